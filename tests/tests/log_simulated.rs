@@ -22,6 +22,8 @@ mod shortages;
 mod spares;
 #[path = "log_simulated/sweep.rs"]
 mod sweep;
+#[path = "log_simulated/volume.rs"]
+mod volume;
 
 use std::path::Path;
 use std::rc::Rc;

@@ -46,6 +46,12 @@ pub const EXTENT_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// the device behind them, and its flush for theirs.
 pub const ZEROS_AHEAD_BYTES: u64 = 4 * 1024 * 1024;
 
+/// Logs whose writes are this long in the mean do without those zeros, which would cost the disk more than they spare the file system.
+pub const LARGE_WRITE_BYTES: usize = 48 * 1024;
+
+/// What a shard's logs leave in the device's cache. All writes wait while that is flushed: 440 ms for what a second had brought.
+pub const SHARD_UNFLUSHED_BYTES_MAX: usize = 16 * 1024 * 1024;
+
 /// Zeros behind the last batch that stay for the next process, which looks at every byte of them. With more the file is cut.
 pub const KEPT_ZEROS_MAX: u64 = 256 * 1024;
 

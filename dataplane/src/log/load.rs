@@ -6,11 +6,12 @@ use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
 
 use super::limits::{
-    PIPELINED_WRITE_BYTES_MIN, SHARD_WRITE_BYTES_IN_FLIGHT, SHARD_WRITES_IN_FLIGHT,
-    SHARD_WRITES_IN_FLIGHT_MAX, WRITE_BUFFERS_MAX, WRITES_IN_FLIGHT_MAX,
+    LARGE_WRITE_BYTES, PIPELINED_WRITE_BYTES_MIN, SHARD_UNFLUSHED_BYTES_MAX,
+    SHARD_WRITE_BYTES_IN_FLIGHT, SHARD_WRITES_IN_FLIGHT, SHARD_WRITES_IN_FLIGHT_MAX,
+    WRITE_BUFFERS_MAX, WRITES_IN_FLIGHT_MAX,
 };
 use super::tail::WriteLimits;
-use crate::io::Instant;
+use crate::io::{Instant, WriteDurability};
 
 /// Logs that write more than this in such a time want the disk for themselves.
 const INTERVAL_MS: u64 = 100;
@@ -32,6 +33,8 @@ pub(super) struct LogLoad {
     bytes: Cell<usize>,
     began: Cell<Instant>,
     bytes_before: Cell<usize>,
+    /// A moving mean, of about the last eight writes.
+    write_bytes: Cell<usize>,
 }
 
 impl LogLoad {
@@ -44,6 +47,12 @@ impl LogLoad {
             self.began.set(now);
         }
         self.bytes.set(self.bytes.get() + bytes);
+        self.write_bytes
+            .set((7 * self.write_bytes.get() + bytes) / 8);
+    }
+
+    pub(super) fn has_large_writes(&self) -> bool {
+        self.write_bytes.get() >= LARGE_WRITE_BYTES
     }
 
     fn writes_little(&self) -> bool {
@@ -59,6 +68,8 @@ pub(super) struct WriteLoad {
     busy: Cell<bool>,
     in_flight: Cell<usize>,
     bytes_in_flight: Cell<usize>,
+    /// Since the last durable write.
+    unflushed_bytes: Cell<usize>,
     /// How many logs were made.
     logs: Cell<usize>,
     /// The number of the log that was the last to write little, and when.
@@ -86,6 +97,17 @@ impl WriteLoad {
         self.bytes.set(self.bytes.get() + bytes as u64);
         self.in_flight.set(self.in_flight.get() + 1);
         self.bytes_in_flight.set(self.bytes_in_flight.get() + bytes);
+    }
+
+    /// How the next write is made: as it has to be, or durable because the device's cache holds enough. Nothing else counts as flushed for
+    /// that; it only keeps the flush short that does count.
+    pub(super) fn paced(&self, needed: WriteDurability, bytes: usize) -> WriteDurability {
+        let unflushed = self.unflushed_bytes.take() + bytes;
+        if needed == WriteDurability::Synced || unflushed >= SHARD_UNFLUSHED_BYTES_MAX {
+            return WriteDurability::Synced;
+        }
+        self.unflushed_bytes.set(unflushed);
+        WriteDurability::Written
     }
 
     pub(super) fn end_write(&self, bytes: usize) {

@@ -1,10 +1,10 @@
 //! Space ahead of the writes: whole extents of zeros, prepared off the append path.
 //!
 //! The file grows by extents that `allocate` reserves, so a write never extends it and the bytes behind the newest batch are always
-//! zeros. Writes into such space still change metadata: a durable one is slower (448 against 312 MB/s measured), and any other is
-//! handed to a kernel worker thread (nine in ten writes, 1.55 against 0.95 CPU s/GB at 64 KiB). So each extent is written with zeros
-//! as well, by a background task, which costs less than what it saves. That task begins behind the last appended byte, names the
-//! range that it is writing, and the writer keeps out of it.
+//! zeros. A write into such space still changes metadata, which doubles the time of a small durable one (276 against 140 us at 4 KiB).
+//! So ahead of a log whose writes are small, zeros are written as well, by a background task. That task begins behind the last appended
+//! byte, names the range that it is writing, and the writer keeps out of it. A log whose writes are large does without: it would have the
+//! disk write everything twice.
 
 use std::io;
 use std::ops::Range;
@@ -217,6 +217,7 @@ impl<I: Io> Log<I> {
             || self.0.progress.is_poisoned()
             || !Rc::ptr_eq(segment, &self.0.active())
             || self.zeros_ahead(segment) >= ZEROS_AHEAD_BYTES
+            || self.0.load.has_large_writes()
         {
             return None;
         }

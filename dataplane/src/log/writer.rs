@@ -66,7 +66,6 @@ impl<I: Io> Log<I> {
             leases,
         } = write;
         let at = FilePosition(blocks.start);
-        let durability = self.write_durability();
         let file = segment
             .file
             .borrow()
@@ -75,6 +74,7 @@ impl<I: Io> Log<I> {
         self.prepare_ahead(&segment, blocks.end);
         let bytes = (blocks.end - blocks.start) as usize;
         let load = &self.0.shared.load;
+        let durability = load.paced(self.write_durability(), bytes);
         load.begin_write(&self.0.load, bytes, self.0.io.now());
         let log = self.clone();
         self.0.io.spawn(async move {

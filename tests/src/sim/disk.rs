@@ -30,6 +30,9 @@ pub struct DiskCounters {
     /// Writes begun while another one to the same block was in flight: their order is anyone's guess.
     pub overlapping_writes: u64,
     pub syncs: u64,
+    /// Written since the device's cache was last emptied, as any sync or durable write has it, and the most that there ever were.
+    pub cached_bytes: u64,
+    pub cached_bytes_max: u64,
 }
 
 pub(super) struct Disk {
@@ -233,14 +236,23 @@ impl Disk {
     fn count(&mut self, operation: &Operation) {
         match operation {
             Operation::Read(..) => self.counters.reads += 1,
-            Operation::Write(file, at, bytes, _) => {
+            Operation::Write(file, at, bytes, durability) => {
+                let cached = self.counters.cached_bytes + bytes.len() as u64;
+                self.counters.cached_bytes_max = self.counters.cached_bytes_max.max(cached);
+                self.counters.cached_bytes = match durability {
+                    WriteDurability::Written => cached,
+                    WriteDurability::Synced => 0,
+                };
                 self.counters.writes += 1;
                 self.counters.written_bytes += bytes.len() as u64;
                 if !self.writes_over(file.number, *at, bytes.len()).is_empty() {
                     self.counters.overlapping_writes += 1;
                 }
             }
-            Operation::Sync(_) => self.counters.syncs += 1,
+            Operation::Sync(_) => {
+                self.counters.syncs += 1;
+                self.counters.cached_bytes = 0;
+            }
             _ => {}
         }
     }
