@@ -17,21 +17,29 @@ pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
     let Clients {
         shard, connections, ..
     } = &*clients;
-    let mut tick = 0u64;
+    shard.io.spawn(keep_files(shard.clone()));
     while !shard.stopping.get() {
         shard.io.sleep_until(shard.io.now().after_ms(TICK_MS)).await;
-        tick += 1;
         publish_metrics(&clients);
         connections.end_hoarder(&shard.io);
         if let Some(idle_ms_max) = clients.connections_idle_ms_max {
             connections.end_idle(&shard.io, idle_ms_max);
         }
+    }
+}
+
+/// A task of its own, because it waits for the disk: when that is slow, metrics are wanted most.
+async fn keep_files<I: Io>(shard: Rc<Shard<I>>) {
+    let mut tick = 0u64;
+    while !shard.stopping.get() {
+        shard.io.sleep_until(shard.io.now().after_ms(TICK_MS)).await;
+        tick += 1;
         if tick.is_multiple_of(GROWN_TICKS) {
-            checkpoint(shard, tick.is_multiple_of(CHECKPOINT_TICKS)).await;
+            checkpoint(&shard, tick.is_multiple_of(CHECKPOINT_TICKS)).await;
         }
         // Before the metadata is complete, `retention.ms` may have been raised since it was stored.
         if tick.is_multiple_of(RETENTION_TICKS) && shard.complete.get() {
-            enforce_retention(shard).await;
+            enforce_retention(&shard).await;
         }
     }
 }

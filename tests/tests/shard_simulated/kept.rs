@@ -7,10 +7,10 @@ use wire::ErrorCode;
 use wire::messages::list_offsets::ListOffsetsPartition;
 
 use super::client::Client;
-use super::{PARTITIONS, TOPIC, World, control};
+use super::{PARTITIONS, PORT, TOPIC, World, control};
 
-/// A write takes some tenths of a second then, or longer than anybody waits.
-const SLOW: u64 = 1_000;
+/// A write takes some hundredths of a second then and the slowest less than a whole one, or longer than anybody waits.
+const SLOW: u64 = 75;
 const STUCK: u64 = 300_000;
 
 #[test]
@@ -56,4 +56,37 @@ fn who_was_answered_from_memory_finds_the_record_before_a_kill_and_after() {
         let values: Vec<&[u8]> = found.iter().map(|record| &record.value[..]).collect();
         assert_eq!(values, [&b"flushed"[..], b"kept", b"kept"], "seed {seed}");
     }
+}
+
+/// One task published metrics and wrote checkpoints, so they stood still just when the disk did.
+#[test]
+fn what_waits_for_a_stuck_disk_is_shown_all_the_while() {
+    static VALUE: [u8; 100_000] = [7; _];
+    let options = SimOptions {
+        keeps_memory: true,
+        ..SimOptions::seeded(1)
+    };
+    let world = World::with_options(control::with_topic(TOPIC, PARTITIONS), options, 1);
+    let clients = world.simulation.boot("clients");
+    let (_broker, process) = world.boot_process("broker", PORT);
+    world.run(&clients, async {
+        let mut client = Client::new(clients.clone());
+        client.produce(TOPIC, 0, &VALUE).await;
+        client.acks = 1;
+        world.simulation.slow_disk("broker", 100 * STUCK);
+        // A checkpoint is due within a minute.
+        for records in 1..=4 {
+            client.produce(TOPIC, 0, &VALUE).await;
+            clients.sleep_until(clients.now().after_ms(25_000)).await;
+            let shards = process.shards.borrow();
+            let shown = shards[0]
+                .shard
+                .metrics
+                .families
+                .kept_bytes
+                .with_label_values(&["0"])
+                .get();
+            assert_eq!(shown as usize / VALUE.len(), records);
+        }
+    });
 }
