@@ -161,6 +161,9 @@ pub const REQUEST_ELEMENTS_MAX: usize = 250_000;
 pub const REQUEST_MEMORY_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub const REQUEST_BYTES_NOT_COUNTED: usize = 16 * 1024;
 
+/// Buffers by which a shard's memory for recent records grows or shrinks at once.
+pub const TAIL_STEP_BUFFERS: usize = 64;
+
 /// How long the allocator keeps what was freed, at most.
 pub const FREED_MEMORY_KEPT: Duration = Duration::from_secs(5);
 

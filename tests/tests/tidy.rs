@@ -63,6 +63,7 @@ const IMPORT_RULES: [ImportRule; 7] = [
             "dataplane/src/broker/check.rs",
             "dataplane/src/broker/kept_tails.rs",
             "dataplane/src/broker/mod.rs",
+            "dataplane/src/broker/tail_size.rs",
             "bench/src/limits/",
             "bench/src/sink/",
         ],

@@ -24,7 +24,11 @@ impl Elsewhere {
     pub(crate) fn new() -> io::Result<Elsewhere> {
         let (sender, calls) = channel::<Call>();
         let thread = thread::Builder::new().name("calls".to_owned());
-        thread.spawn(move || calls.into_iter().for_each(|call| call()))?;
+        thread.spawn(move || {
+            // On the ring's own core it would keep the ring waiting. Where it cannot leave, it is still of use.
+            let _ = crate::host::unpin();
+            calls.into_iter().for_each(|call| call());
+        })?;
         Ok(Elsewhere(sender))
     }
 

@@ -65,6 +65,12 @@ pub fn raise_open_files() -> io::Result<u64> {
     }
 }
 
+/// Whose the files are that this process makes.
+pub fn user() -> u32 {
+    // SAFETY: it takes nothing and cannot fail.
+    unsafe { libc::geteuid() }
+}
+
 /// Keeps the calling thread on one of the CPUs that the process may use, counted from 0 and around.
 pub fn pin_to_cpu(index: usize) -> io::Result<()> {
     let allowed = allowed_cpus()?;
@@ -77,8 +83,17 @@ pub fn pin_to_cpu(index: usize) -> io::Result<()> {
     let mut only = no_cpus();
     // SAFETY: the CPU came from a set of the same size.
     unsafe { libc::CPU_SET(*cpu, &mut only) };
+    run_on(&only)
+}
+
+/// Lets the calling thread run wherever the process's first thread may.
+pub(crate) fn unpin() -> io::Result<()> {
+    run_on(&cpus_of(std::process::id() as libc::pid_t)?)
+}
+
+fn run_on(cpus: &libc::cpu_set_t) -> io::Result<()> {
     // SAFETY: the kernel reads one set, which outlives the call; 0 is the calling thread.
-    let result = unsafe { libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &only) };
+    let result = unsafe { libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), cpus) };
     if result < 0 {
         Err(io::Error::last_os_error())
     } else {
@@ -114,9 +129,14 @@ fn limit_of(resource: libc::__rlimit_resource_t) -> io::Result<libc::rlimit> {
 }
 
 fn allowed_cpus() -> io::Result<libc::cpu_set_t> {
+    cpus_of(0)
+}
+
+fn cpus_of(thread: libc::pid_t) -> io::Result<libc::cpu_set_t> {
     let mut allowed = no_cpus();
     // SAFETY: the kernel writes one set, which outlives the call; 0 is the calling thread.
-    let result = unsafe { libc::sched_getaffinity(0, size_of::<libc::cpu_set_t>(), &mut allowed) };
+    let result =
+        unsafe { libc::sched_getaffinity(thread, size_of::<libc::cpu_set_t>(), &mut allowed) };
     if result < 0 {
         Err(io::Error::last_os_error())
     } else {

@@ -72,6 +72,8 @@ pub struct RingConfig {
     pub unread_bytes_max: usize,
     pub pool_buffer_bytes: usize,
     pub pool_buffers: usize,
+    /// By so many the pool may [grow](Pool::grow).
+    pub pool_buffers_extra: usize,
     /// Where the pool lies that survives the process, if it does.
     pub pool_file: Option<PoolFile>,
     /// Pin the pool for the kernel, which makes unbuffered writes cheaper. Needs room under the memlock limit.
@@ -89,20 +91,32 @@ pub struct PoolFile {
 }
 
 impl PoolFile {
-    /// Makes a file for a pool of this shape, whose memory is there from now on, with so many bytes behind it for whoever made it.
+    /// Makes a file for a pool of this shape, with so many bytes behind it for whoever made it. All memory but that of the `extra` buffers
+    /// is there from now on. After an error nothing is left of it, and a file that was there already is as it was.
     pub fn create(
         path: &Path,
         buffer_bytes: usize,
         buffers: usize,
+        extra: usize,
         notes: usize,
         behind: usize,
     ) -> io::Result<std::fs::File> {
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create_new(true).mode(0o600);
         let file = options.open(path)?;
-        let bytes = buffers * (buffer_bytes + notes * memory::NOTE_BYTES) + behind;
+        let (all, notes_bytes) = (buffers + extra, notes * memory::NOTE_BYTES);
+        let (notes_start, end) = (all * buffer_bytes, all * (buffer_bytes + notes_bytes));
         // Memory that is missing later would end the process with the first touch.
-        memory::reserve(&file, bytes)?;
+        let needed = [
+            0..buffers * buffer_bytes,
+            notes_start..notes_start + buffers * notes_bytes,
+            end..end + behind,
+        ];
+        let made = file.set_len((end + behind) as u64).and_then(|()| {
+            let mut needed = needed.into_iter().filter(|range| !range.is_empty());
+            needed.try_for_each(|range| memory::reserve(&file, range))
+        });
+        made.inspect_err(|_| drop(std::fs::remove_file(path)))?;
         Ok(file)
     }
 }
@@ -117,6 +131,7 @@ impl Default for RingConfig {
             unread_bytes_max: 32 << 20,
             pool_buffer_bytes: 256 << 10,
             pool_buffers: 64,
+            pool_buffers_extra: 0,
             pool_file: None,
             register_memory: true,
             unbuffered_files: true,
@@ -200,6 +215,14 @@ impl Ring {
     /// The pool of the ring's registered buffers.
     pub fn pool(&self) -> &Pool {
         &self.0.pool
+    }
+
+    /// What a call returns that may wait, which a thread beside the ring makes.
+    pub async fn elsewhere<T: Send + 'static>(
+        &self,
+        call: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        self.0.elsewhere.run(call).await
     }
 
     /// Waits until a pooled buffer is free.

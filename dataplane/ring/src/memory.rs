@@ -19,17 +19,23 @@
 //!   | buffer 0 | buffer 1 | ... | notes of 0 | notes of 1 | ...      the first note is 0 while the buffer is free or newly taken
 //! ```
 
+mod growth;
+mod mapping;
+
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
 use std::io;
 use std::ops::{Deref, Range};
-use std::os::fd::AsRawFd;
 use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize, Ordering, fence};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use crossbeam_queue::ArrayQueue;
+
+use self::mapping::Mapping;
+pub(crate) use self::mapping::reserve;
 
 /// Alignment of every buffer's address and capacity, as direct file operations want it.
 pub const BLOCK_BYTES: usize = 4096;
@@ -44,13 +50,15 @@ pub struct Pool(Arc<PoolShared>);
 impl Pool {
     /// Maps `count` buffers of `buffer_bytes`, a multiple of [`BLOCK_BYTES`]. Pages become resident as they are used.
     pub fn new(buffer_bytes: usize, count: usize) -> io::Result<Pool> {
-        Pool::with_notes(buffer_bytes, count, 0, None)
+        Pool::with_notes(buffer_bytes, count, 0, 0, None)
     }
 
-    /// As [`Pool::new`], with so many notes for each buffer, in a file if there is one, which is as long as all of that.
+    /// As [`Pool::new`], with so many notes for each buffer, in a file if there is one, which is as long as all of that. It may
+    /// [grow](Pool::grow) by `extra` buffers.
     pub fn with_notes(
         buffer_bytes: usize,
-        count: usize,
+        permanent: usize,
+        extra: usize,
         notes: usize,
         file: Option<&File>,
     ) -> io::Result<Pool> {
@@ -60,9 +68,10 @@ impl Pool {
                 "a pool wants whole blocks and at least one buffer",
             )
         };
-        if buffer_bytes == 0 || !buffer_bytes.is_multiple_of(BLOCK_BYTES) || count == 0 {
+        if buffer_bytes == 0 || !buffer_bytes.is_multiple_of(BLOCK_BYTES) || permanent == 0 {
             return Err(shape_error());
         }
+        let count = permanent.checked_add(extra).ok_or_else(shape_error)?;
         let with_notes = buffer_bytes.checked_add(notes * NOTE_BYTES);
         let bytes = with_notes.and_then(|bytes| bytes.checked_mul(count));
         let bytes = bytes.ok_or_else(shape_error)?;
@@ -70,7 +79,7 @@ impl Pool {
             Some(file) => Mapping::of_file(bytes, file)?,
             None => Mapping::new(bytes)?,
         };
-        mapping.prefer_huge_pages();
+        mapping.prefer_huge_pages(0..permanent * buffer_bytes);
         let buffers = (0..count)
             .map(|index| Memory {
                 address: mapping.at(index * buffer_bytes),
@@ -81,7 +90,7 @@ impl Pool {
             })
             .collect();
         let free = ArrayQueue::new(count);
-        for index in 0..count {
+        for index in 0..permanent {
             free.push(index)
                 .expect("the queue was made as long as the pool");
         }
@@ -89,6 +98,8 @@ impl Pool {
             buffer_bytes,
             notes,
             buffers,
+            permanent,
+            absent: Mutex::new((permanent..count).collect()),
             free,
             wanted: AtomicBool::new(false),
             on_return: OnceLock::new(),
@@ -104,16 +115,11 @@ impl Pool {
         let pool = Arc::into_raw(Arc::clone(&self.0)).cast_mut();
         memory.pool.store(pool, Ordering::Relaxed);
         memory.handles.store(1, Ordering::Relaxed);
-        let buffer = Buffer {
+        self.0.forget_notes(index);
+        Some(Buffer {
             memory: Handle(NonNull::from(memory)),
             len: 0,
-        };
-        if let Some(first) = buffer.notes().first() {
-            first.store(0, Ordering::Relaxed);
-            // Nobody finds new bytes under what was noted of the old ones.
-            fence(Ordering::SeqCst);
-        }
-        Some(buffer)
+        })
     }
 
     /// What another process would find at a position of the pool's file, for simulations of one.
@@ -133,8 +139,9 @@ impl Pool {
         self.0.buffer_bytes
     }
 
+    /// Buffers that it has whether it has grown or not.
     pub fn count(&self) -> usize {
-        self.0.buffers.len()
+        self.0.permanent
     }
 
     /// Names what is called, on whatever thread it happens, when a buffer comes back after [`Pool::want`]. The first caller stays.
@@ -149,9 +156,12 @@ impl Pool {
         fence(Ordering::SeqCst);
     }
 
-    /// Start and length of all buffers together.
+    /// Start and length of the permanent buffers together.
     pub(crate) fn mapped(&self) -> (*mut u8, usize) {
-        (self.0.mapping.address.as_ptr(), self.0.notes_start())
+        (
+            self.0.mapping.address.as_ptr(),
+            self.count() * self.buffer_bytes(),
+        )
     }
 }
 
@@ -160,6 +170,10 @@ struct PoolShared {
     /// Of each buffer.
     notes: usize,
     buffers: Box<[Memory]>,
+    /// So many of the first buffers always have memory.
+    permanent: usize,
+    /// Those that have none now. Who takes or returns a buffer never locks this.
+    absent: Mutex<BTreeSet<usize>>,
     free: ArrayQueue<usize>,
     wanted: AtomicBool,
     on_return: OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -167,8 +181,39 @@ struct PoolShared {
 }
 
 impl PoolShared {
-    fn notes_start(&self) -> usize {
-        self.buffers.len() * self.buffer_bytes
+    /// Where a buffer's notes begin in the mapping.
+    #[inline]
+    fn notes_start(&self, index: usize) -> usize {
+        self.buffers.len() * self.buffer_bytes + index * self.notes * NOTE_BYTES
+    }
+
+    /// A buffer that nobody has can be taken from now on.
+    fn set_free(&self, index: usize) {
+        self.free
+            .push(index)
+            .expect("a buffer is freed once, so its queue has a place for it");
+        fence(Ordering::SeqCst);
+        if self.wanted.load(Ordering::Relaxed)
+            && self.wanted.swap(false, Ordering::SeqCst)
+            && let Some(wake) = self.on_return.get()
+        {
+            wake();
+        }
+    }
+
+    #[inline]
+    fn notes_of(&self, index: usize) -> &[AtomicU64] {
+        let address = self.mapping.at(self.notes_start(index)).as_ptr();
+        // SAFETY: inside the mapping, where nothing but atomics ever is; aligned, as buffers are whole blocks.
+        unsafe { std::slice::from_raw_parts(address.cast(), self.notes) }
+    }
+
+    /// Before a buffer's bytes change: nobody is to find new ones under what was noted of the old.
+    fn forget_notes(&self, index: usize) {
+        if let Some(first) = self.notes_of(index).first() {
+            first.store(0, Ordering::Relaxed);
+            fence(Ordering::SeqCst);
+        }
     }
 }
 
@@ -239,10 +284,7 @@ impl Buffer {
         }
         // SAFETY: a buffer in use holds its pool.
         let pool = unsafe { &*pool };
-        let start = pool.notes_start() + self.memory.index * pool.notes * NOTE_BYTES;
-        let address = pool.mapping.at(start).as_ptr().cast::<AtomicU64>();
-        // SAFETY: inside the mapping, where nothing but atomics ever is; aligned, as buffers are whole blocks.
-        unsafe { std::slice::from_raw_parts(address, pool.notes) }
+        pool.notes_of(self.memory.index)
     }
 
     /// A shared view of frozen bytes.
@@ -554,113 +596,7 @@ fn release(memory: NonNull<Memory>) {
     }
     // SAFETY: the pointer came from `Arc::into_raw` in `Pool::take`, and the swap above made us the only one to take it back.
     let pool = unsafe { Arc::from_raw(pool.cast_const()) };
-    pool.free
-        .push(header.index)
-        .expect("a buffer is freed once, so its queue has a place for it");
-    fence(Ordering::SeqCst);
-    if pool.wanted.load(Ordering::Relaxed)
-        && pool.wanted.swap(false, Ordering::SeqCst)
-        && let Some(wake) = pool.on_return.get()
-    {
-        wake();
-    }
-}
-
-/// Takes the memory that a file needs to be so long.
-pub(crate) fn reserve(file: &File, bytes: usize) -> io::Result<()> {
-    let bytes = bytes as libc::off_t;
-    // SAFETY: the descriptor is open for as long as the call takes.
-    match unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, bytes) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
-
-const READ_AND_WRITE: libc::c_int = libc::PROT_READ | libc::PROT_WRITE;
-const HUGE_PAGE_BYTES: usize = 2 << 20;
-/// Puts huge pages where there are small ones now (Linux 6.1); `libc` has no name for it.
-const MADV_COLLAPSE: libc::c_int = 25;
-
-/// Maps memory where the kernel likes.
-fn map_anywhere(bytes: usize, protection: libc::c_int) -> io::Result<NonNull<u8>> {
-    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
-    // SAFETY: an anonymous mapping at an address of the kernel's choice touches nothing that exists.
-    mapped(unsafe { libc::mmap(ptr::null_mut(), bytes, protection, flags, -1, 0) })
-}
-
-fn mapped(address: *mut libc::c_void) -> io::Result<NonNull<u8>> {
-    if address == libc::MAP_FAILED {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(NonNull::new(address.cast()).ok_or(io::ErrorKind::OutOfMemory)?)
-}
-
-/// Anonymous private memory or that of a file, unmapped when dropped.
-struct Mapping {
-    address: NonNull<u8>,
-    bytes: usize,
-    /// The range of addresses that is its own.
-    around: (NonNull<u8>, usize),
-}
-
-// SAFETY: a mapping belongs to the process, not to the thread that made it.
-unsafe impl Send for Mapping {}
-// SAFETY: as above; the mapping itself is never read through this type.
-unsafe impl Sync for Mapping {}
-
-impl Mapping {
-    fn new(bytes: usize) -> io::Result<Mapping> {
-        Ok(Mapping::own(map_anywhere(bytes, READ_AND_WRITE)?, bytes))
-    }
-
-    /// What was mapped for nobody else.
-    fn own(address: NonNull<u8>, bytes: usize) -> Mapping {
-        Mapping {
-            address,
-            bytes,
-            around: (address, bytes),
-        }
-    }
-
-    /// The first bytes of a file, as long as that is.
-    fn of_file(bytes: usize, file: &File) -> io::Result<Mapping> {
-        // Pages of a file are huge only where file and addresses begin at such a page.
-        let reserved = bytes + HUGE_PAGE_BYTES;
-        let start = map_anywhere(reserved, libc::PROT_NONE)?;
-        let mut mapping = Mapping::own(start, reserved);
-        let address = mapping.at(start.align_offset(HUGE_PAGE_BYTES)).as_ptr();
-        let flags = libc::MAP_SHARED | libc::MAP_FIXED;
-        let file = file.as_raw_fd();
-        // SAFETY: it takes the place of a part of what was just reserved, and which nobody uses.
-        let address = unsafe { libc::mmap(address.cast(), bytes, READ_AND_WRITE, flags, file, 0) };
-        (mapping.address, mapping.bytes) = (mapped(address)?, bytes);
-        mapping.advise(MADV_COLLAPSE);
-        Ok(mapping)
-    }
-
-    /// Long runs of memory are cheaper for the kernel to hand to a device than single pages.
-    fn prefer_huge_pages(&self) {
-        self.advise(libc::MADV_HUGEPAGE);
-    }
-
-    fn advise(&self, advice: libc::c_int) {
-        // SAFETY: advice on our own mapping that changes no byte of it. A kernel that cannot follow it refuses, which is as well.
-        let _ = unsafe { libc::madvise(self.address.as_ptr().cast(), self.bytes, advice) };
-    }
-
-    fn at(&self, offset: usize) -> NonNull<u8> {
-        assert!(offset <= self.bytes, "an address stays inside its mapping");
-        // SAFETY: the offset is inside the mapping or one past its end.
-        unsafe { self.address.add(offset) }
-    }
-}
-
-impl Drop for Mapping {
-    fn drop(&mut self) {
-        // SAFETY: exactly this range was mapped, and the owner of the last handle is the one who drops it.
-        let result = unsafe { libc::munmap(self.around.0.as_ptr().cast(), self.around.1) };
-        assert!(result == 0, "unmapping our own mapping cannot fail");
-    }
+    pool.set_free(header.index);
 }
 
 #[cfg(test)]

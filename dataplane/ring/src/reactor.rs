@@ -124,8 +124,14 @@ impl Reactor {
         let memory_error = RingError::other("mapping buffers");
         let file = config.pool_file.as_ref();
         let (notes, file) = file.map_or((0, None), |file| (file.notes, Some(&*file.file)));
-        let pool = Pool::with_notes(config.pool_buffer_bytes, config.pool_buffers, notes, file)
-            .map_err(memory_error)?;
+        let pool = Pool::with_notes(
+            config.pool_buffer_bytes,
+            config.pool_buffers,
+            config.pool_buffers_extra,
+            notes,
+            file,
+        )
+        .map_err(memory_error)?;
         let registered = if config.register_memory {
             Registered::register(&uring, &pool)?
         } else {

@@ -85,7 +85,8 @@ pub struct Settings {
     /// Shards, each a thread pinned to a core of its own [default: one per core]
     #[arg(long, global = true, env = "MILLRACE_SHARDS")]
     pub shards: Option<usize>,
-    /// Memory for recent records, over all shards, in MiB [default: 128, or 32 per shard if that is more]
+    /// Memory for recent records, over all shards, in MiB [default: 128 or 32 per shard at first, and up to an eighth of the host's
+    /// while consumers lag]
     #[arg(long, global = true, env = "MILLRACE_TAIL_MIB", value_name = "MIB")]
     pub tail_mib: Option<usize>,
     /// Shared memory for it, which outlives a process that is killed; `none` has such records wait for the disk [default: /dev/shm]
@@ -139,6 +140,8 @@ pub struct BrokerConfig {
     pub data: PathBuf,
     pub shards: usize,
     pub tail_bytes: usize,
+    /// What that may grow by.
+    pub tail_bytes_extra: usize,
     /// `None`: it ends with the process.
     pub tail_dir: Option<PathBuf>,
     pub spare_segments: usize,
@@ -271,6 +274,10 @@ impl Settings {
             data: self.data.context("--data is missing")?,
             shards,
             tail_bytes: tail_mib << 20,
+            tail_bytes_extra: match self.tail_mib {
+                Some(_) => 0,
+                None => super::tail_size::bytes_max().saturating_sub(tail_mib << 20),
+            },
             tail_dir,
             spare_segments: self.spare_segments.unwrap_or(0),
             spare_segment_bytes: spare_segment_mib << 20,

@@ -5,7 +5,7 @@
 //! TAIL_DIR/millrace-DISK-SHARD   buffers | their notes | a last block: "millrace-tail 1 BOOT BYTES-OF-A-BUFFER BUFFERS"
 //! DATA/tails                     the paths of these files, a line each, as long as a process may need them
 //! ```
-//! Files of another boot or of another version are not believed, nor are any once a version has run that does not know them. That they are gone while the host was not booted, as memory of a container
+//! Files of another boot, version or user are not believed, nor are any once a version has run that does not know them. That they are gone while the host was not booted, as memory of a container
 //! may be, is told to the controllers as a loss of power is: there may have been answers that nothing else has.
 
 use anyhow::Context;
@@ -13,7 +13,7 @@ use control_api::ids::DiskId;
 use ring::{PoolFile, Ring, RingConfig};
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -27,6 +27,7 @@ use crate::log::replay::{Remains, replay};
 
 const FORMAT: &str = "millrace-tail 1";
 const PATHS_FILE: &str = "tails";
+const WRITTEN_BY_OTHERS: u32 = 0o002;
 
 /// The files of a running broker, one for each shard.
 pub(super) struct KeptTails {
@@ -51,12 +52,16 @@ impl KeptTails {
             text => text.with_context(|| format!("cannot read {}", paths.display()))?,
         };
         let is_keeping = is_keeping(data).context("cannot read the lock file")?;
+        let listed =
+            fs::metadata(&paths).with_context(|| format!("cannot read {}", paths.display()))?;
+        // Whoever wrote the list may have been another user, and some file systems show none.
+        let users = [listed.uid(), ring::host::user()];
         let open = |path: &Path| {
             if !is_keeping {
                 let text = "an older version has run here since";
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
-            TailFile::open(path, boot)
+            TailFile::open(path, boot, &users)
         };
         let mut files = Vec::new();
         for path in text.lines().map(PathBuf::from) {
@@ -72,7 +77,7 @@ impl KeptTails {
         KeptTails { data, files }.end(unbuffered_files)
     }
 
-    /// Makes the files, each with memory for so many buffers.
+    /// Makes the files, each with memory for so many buffers and places for `extra` more.
     pub(super) fn begin(
         data: &Path,
         directory: &Path,
@@ -80,6 +85,7 @@ impl KeptTails {
         boot: &str,
         shards: usize,
         buffers: usize,
+        extra: usize,
     ) -> io::Result<KeptTails> {
         let prefix = format!("millrace-{}-", format_disk(disk).trim());
         remove_leftovers(directory, &prefix)?;
@@ -89,7 +95,9 @@ impl KeptTails {
         };
         let made = (0..shards).try_for_each(|shard| {
             let path = directory.join(format!("{prefix}{shard}"));
-            tails.files.push(TailFile::create(path, boot, buffers)?);
+            tails
+                .files
+                .push(TailFile::create(path, boot, buffers, extra)?);
             Ok(())
         });
         let paths = tails.files.iter().map(|file| file.path.to_string_lossy());
@@ -161,9 +169,8 @@ impl KeptTails {
 pub(super) fn try_memory(directory: &Path, bytes: usize) -> io::Result<()> {
     let path = directory.join(format!("millrace-check-{}", std::process::id()));
     let (buffers, notes) = (bytes / TAIL_BUFFER_BYTES, words_of(TAIL_BUFFER_BYTES));
-    let made = PoolFile::create(&path, TAIL_BUFFER_BYTES, buffers, notes, BLOCK_BYTES);
-    let removed = fs::remove_file(&path);
-    made.and(removed)
+    PoolFile::create(&path, TAIL_BUFFER_BYTES, buffers, 0, notes, BLOCK_BYTES)?;
+    fs::remove_file(&path)
 }
 
 /// Files of a process that was killed before it had noted them.
@@ -180,12 +187,10 @@ fn remove_leftovers(directory: &Path, prefix: &str) -> io::Result<()> {
 }
 
 impl TailFile {
-    fn create(path: PathBuf, boot: &str, buffers: usize) -> io::Result<TailFile> {
+    fn create(path: PathBuf, boot: &str, buffers: usize, extra: usize) -> io::Result<TailFile> {
         let (buffer_bytes, notes) = (TAIL_BUFFER_BYTES, words_of(TAIL_BUFFER_BYTES));
-        let made = PoolFile::create(&path, buffer_bytes, buffers, notes, BLOCK_BYTES);
-        let file = made.inspect_err(|_| {
-            let _ = fs::remove_file(&path);
-        })?;
+        let file = PoolFile::create(&path, buffer_bytes, buffers, extra, notes, BLOCK_BYTES)?;
+        let buffers = buffers + extra;
         lock_soon(&file)?;
         let label = format!("{FORMAT} {boot} {buffer_bytes} {buffers}");
         let last = file.metadata()?.len() - BLOCK_BYTES as u64;
@@ -198,8 +203,16 @@ impl TailFile {
         })
     }
 
-    /// What a process of this boot left.
-    fn open(path: &Path, boot: &str) -> io::Result<TailFile> {
+    /// What a process of this boot left, which ran as one of `users`. After a boot anybody may make a file of that name.
+    fn open(path: &Path, boot: &str, users: &[u32]) -> io::Result<TailFile> {
+        let found = fs::symlink_metadata(path)?;
+        if !found.is_file()
+            || !users.contains(&found.uid())
+            || found.mode() & WRITTEN_BY_OTHERS != 0
+        {
+            let text = "another user may have written the file";
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
+        }
         let file = File::open(path)?;
         lock_soon(&file)?;
         let (buffer_bytes, buffers) = shape(&file, boot).ok_or_else(|| {
@@ -249,7 +262,8 @@ mod tests {
             let disk = open_disk(&data, boot, || Ok([1; 16])).unwrap();
             disk.lost_power
         };
-        let begin = |boot| KeptTails::begin(&data, &memory, DiskId([1; 16]), boot, 2, 3).unwrap();
+        let begin =
+            |boot| KeptTails::begin(&data, &memory, DiskId([1; 16]), boot, 2, 3, 5).unwrap();
         let left = || fs::read_dir(&memory).unwrap().count();
         assert!(!lost());
         drop(begin(boot));
@@ -271,13 +285,26 @@ mod tests {
     }
 
     #[test]
+    fn a_file_that_another_user_may_have_written_is_not_believed() {
+        use std::os::unix::fs::PermissionsExt;
+        let path = std::env::temp_dir().join(format!("millrace-foreign-{}", std::process::id()));
+        drop(TailFile::create(path.clone(), "this", 1, 0).unwrap());
+        let user = fs::metadata(&path).unwrap().uid();
+        assert!(TailFile::open(&path, "this", &[user]).is_ok());
+        assert!(TailFile::open(&path, "this", &[user + 1]).is_err());
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o666)).unwrap();
+        assert!(TailFile::open(&path, "this", &[user]).is_err());
+        fs::remove_file(&path).unwrap();
+    }
+
+    #[test]
     fn no_files_are_believed_once_an_older_version_has_run() {
         let data = std::env::temp_dir().join(format!("millrace-older-{}", std::process::id()));
         let memory = data.join("memory");
         fs::create_dir_all(&memory).unwrap();
         let start = || drop(DataDirectory::open(&data, 1).unwrap());
         let lost = || open_disk(&data, "this", || Ok([1; 16])).unwrap().lost_power;
-        let begin = || KeptTails::begin(&data, &memory, DiskId([1; 16]), "this", 1, 3).unwrap();
+        let begin = || KeptTails::begin(&data, &memory, DiskId([1; 16]), "this", 1, 3, 0).unwrap();
         start();
         drop(begin());
         start();

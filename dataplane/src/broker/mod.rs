@@ -6,9 +6,11 @@ pub mod assembly;
 pub mod check;
 pub mod config;
 pub mod data_directory;
+mod host_memory;
 pub mod http;
 mod kept_tails;
 pub mod smoke;
+mod tail_size;
 
 use self::assembly::{Assembly, Shape, ShardSeat};
 use self::http::Pages;
@@ -36,6 +38,7 @@ use ring::{PoolFile, Ring, RingConfig};
 use std::fs::File;
 use std::io::{self, Read};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -126,8 +129,8 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
 /// Where the newest records survive this process, if there is shared memory for them.
 fn keep_tails(config: &BrokerConfig, disk: DiskId, boot: &str) -> Option<KeptTails> {
     let (data, directory) = (&config.data, config.tail_dir.as_ref()?);
-    let buffers = buffers_of_shard(config);
-    let begun = KeptTails::begin(data, directory, disk, boot, config.shards, buffers);
+    let (buffers, extra) = (buffers_of_shard(config), extra_buffers_of_shard(config));
+    let begun = KeptTails::begin(data, directory, disk, boot, config.shards, buffers, extra);
     let refused = |error: &io::Error| {
         tracing::warn!(directory = %directory.display(), %error, "no shared memory for the newest records: answers wait for the disk. See `--tail-dir`");
     };
@@ -151,6 +154,10 @@ fn shape(config: &BrokerConfig, connections_max: usize) -> Shape {
 
 fn buffers_of_shard(config: &BrokerConfig) -> usize {
     config.tail_bytes / config.shards / TAIL_BUFFER_BYTES
+}
+
+fn extra_buffers_of_shard(config: &BrokerConfig) -> usize {
+    config.tail_bytes_extra / config.shards / TAIL_BUFFER_BYTES
 }
 
 fn registration(
@@ -223,6 +230,8 @@ fn start_shards(
         let shard = ShardThread {
             listen: (seat.id.0 == 0).then_some(config.listen),
             buffers: buffers_of_shard(config),
+            extra_buffers: extra_buffers_of_shard(config),
+            tail_dir: places.tails.and(config.tail_dir.clone()),
             lock: places.lock.lock()?,
             pool_file: places.tails.map(|tails| tails.pool_file(seat.id.0)),
             unbuffered_files: places.unbuffered_files,
@@ -258,6 +267,9 @@ struct ShardThread {
     /// Where clients come in, if they do so here.
     listen: Option<SocketAddr>,
     buffers: usize,
+    extra_buffers: usize,
+    /// Where `pool_file` is.
+    tail_dir: Option<PathBuf>,
     /// Of the data directory.
     lock: File,
     pool_file: Option<PoolFile>,
@@ -284,6 +296,7 @@ impl ShardThread {
             receive_buffers: RECEIVE_BUFFERS,
             pool_buffer_bytes: TAIL_BUFFER_BYTES,
             pool_buffers: self.buffers,
+            pool_buffers_extra: self.extra_buffers,
             pool_file: self.pool_file,
             unbuffered_files: self.unbuffered_files,
             ..RingConfig::default()
@@ -301,9 +314,18 @@ impl ShardThread {
         };
         let listener = self.listen.map(listen).transpose()?;
         let io = RingIo::new(ring.clone());
-        let (_shard, serving) = self.seat.start(io.clone(), listener);
+        let (shard, serving) = self.seat.start(io.clone(), listener);
         // Nobody waits any more if another shard could not start.
         let _ = started.send(Ok(()));
+        ring.spawn(tail_size::follow_readers(
+            ring.clone(),
+            shard.log_shared.clone(),
+            self.extra_buffers,
+            self.tail_dir,
+            self.metrics
+                .tail_bytes
+                .with_label_values(&[&id.0.to_string()]),
+        ));
         ring.spawn(report_ring(ring.clone(), io, self.metrics, id));
         ring.block_on(serving);
         ring.drop_tasks();

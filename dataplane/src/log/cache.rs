@@ -3,7 +3,7 @@
 //! Appends take room here when the pool is dry; reads of old data never do, so a scan cannot push out recent data. A buffer whose
 //! bytes are not yet written is never given up.
 
-use std::cell::{RefCell, RefMut};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;
 use std::io;
 use std::rc::{Rc, Weak};
@@ -37,6 +37,9 @@ pub(super) struct TailCache {
     /// Held by the one append that waits for several buffers: two that each held some would wait for each other.
     pub(super) gathering: Rc<Gate>,
     zeros: RefCell<Option<Buffer>>,
+    /// Buffers that were given up, and chunks that were read from the disk, since somebody asked.
+    evicted: Cell<usize>,
+    missed: Cell<usize>,
 }
 
 impl TailCache {
@@ -59,12 +62,28 @@ impl TailCache {
             };
             let Some(log) = owner.upgrade() else { continue };
             match log.evict_oldest() {
-                Eviction::Evicted => return true,
+                Eviction::Evicted => {
+                    self.evicted.set(self.evicted.get() + 1);
+                    return true;
+                }
                 Eviction::Empty => {}
                 Eviction::Unwritten => self.queue.borrow_mut().push_back(owner),
             }
         }
         false
+    }
+
+    /// A chunk is read from the disk.
+    pub(super) fn note_miss(&self) {
+        self.missed.set(self.missed.get() + 1);
+    }
+
+    /// More buffers are of no use where none was given up, nor where nobody reads what was.
+    pub(super) fn take_lacked(&self) -> usize {
+        let lacked = self.evicted.get().min(self.missed.take());
+        // What was given up long ago counts less and less: no tail would have held it.
+        self.evicted.set((self.evicted.get() - lacked) * 15 / 16);
+        lacked
     }
 
     /// A written buffer may now be given up: do so at once if an append waits for memory.

@@ -321,6 +321,7 @@ impl<I: Io> Log<I> {
         let Some(buffer) = self.0.shared.chunks.begin(key, wanted) else {
             return false;
         };
+        self.0.shared.tails.note_miss();
         let (log, file) = (self.clone(), file.clone());
         self.0.io.spawn(async move {
             let (io, chunks) = (&log.0.io, &log.0.shared.chunks);

@@ -61,6 +61,20 @@ impl LogShared {
         self.backlog().map_or((0, 0), Backlog::bytes)
     }
 
+    /// How many more buffers would have spared readers the disk, since this was asked last.
+    pub fn take_buffers_lacked(&self) -> usize {
+        self.tails.take_lacked()
+    }
+
+    /// Gives up to so many of the oldest tail buffers back to the pool, as far as they are written.
+    pub fn evict(&self, buffers: usize) {
+        for _ in 0..buffers {
+            if !self.tails.evict() {
+                return;
+            }
+        }
+    }
+
     pub(super) fn backlog(&self) -> Option<&Backlog> {
         self.kept.as_ref().map(|kept| &kept.backlog)
     }

@@ -427,7 +427,9 @@ impl<I: Io> Tail<I> {
             || self
                 .runs
                 .iter()
-                .any(|run| Rc::ptr_eq(&run.segment, segment) && run.submitted < run.bytes)
+                .rev()
+                .take_while(|run| run.submitted < run.bytes)
+                .any(|run| Rc::ptr_eq(&run.segment, segment))
     }
 
     /// Whether there are bytes that are being written or are still to be.
@@ -470,10 +472,7 @@ impl<I: Io> Tail<I> {
 
     /// Where the part of the segment begins that is in memory.
     pub(super) fn start_in(&self, segment: &Rc<Segment<I>>) -> Option<u64> {
-        self.runs
-            .iter()
-            .find(|run| run.segment.is(segment))
-            .map(|run| run.base)
+        self.runs_from(segment, 0).next().map(|run| run.base)
     }
 
     /// The bytes of a range of the segment, as many as are in memory without a gap from its start on.
@@ -484,15 +483,28 @@ impl<I: Io> Tail<I> {
         slices: &mut Vec<Slice>,
     ) {
         let mut position = range.start;
-        for run in self.runs.iter().filter(|run| run.segment.is(segment)) {
+        for run in self.runs_from(segment, position) {
+            if position < run.base || position >= range.end {
+                return;
+            }
             let end = (run.base + run.bytes as u64).min(range.end);
-            if run.base <= position && position < end {
+            if position < end {
                 let buffer = &self.buffers[(run.buffer - self.first_buffer) as usize];
                 let at = |position: u64| run.start + (position - run.base) as usize;
                 slices.push(buffer.slice(at(position)..at(end)));
                 position = end;
             }
         }
+    }
+
+    /// The segment's runs that end behind a position. A large tail has too many to look at each.
+    fn runs_from(&self, segment: &Rc<Segment<I>>, position: u64) -> impl Iterator<Item = &Run<I>> {
+        let end = |run: &Run<I>| (run.segment.segment.base, run.base + run.bytes as u64);
+        let first = self
+            .runs
+            .partition_point(|run| end(run) <= (segment.base, position));
+        let runs = self.runs.range(first..);
+        runs.take_while(move |run| run.segment.is(segment))
     }
 
     /// The newest run and its buffer.

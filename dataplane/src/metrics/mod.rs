@@ -68,6 +68,7 @@ pub struct Metrics {
     pub ring_enters: IntCounterVec,
     pub shard_allocations: IntCounterVec,
     pub spare_segments: IntGaugeVec,
+    pub tail_bytes: IntGaugeVec,
     pub kept_bytes: IntGaugeVec,
     pub kept_bytes_max: IntGaugeVec,
     pub poisoned_partitions: IntGaugeVec,
@@ -166,6 +167,11 @@ impl Metrics {
             spare_segments: gauges(
                 "millrace_spare_segments",
                 "Segment files that are prepared and wait for their use.",
+                &["shard"],
+            )?,
+            tail_bytes: gauges(
+                "millrace_tail_bytes",
+                "Memory for recent records, as far as it has grown.",
                 &["shard"],
             )?,
             kept_bytes: gauges(

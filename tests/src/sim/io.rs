@@ -92,7 +92,7 @@ impl SimIo {
     pub(super) fn new(shared: Rc<Shared>, incarnation: Incarnation) -> SimIo {
         let options = shared.options;
         let pool = |bytes, count, notes| {
-            Pool::with_notes(bytes, count, notes, None)
+            Pool::with_notes(bytes, count, 0, notes, None)
                 .expect("a simulation's pools are small and have a right shape")
         };
         let notes = match options.keeps_memory {

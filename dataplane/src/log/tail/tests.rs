@@ -39,7 +39,7 @@ impl World {
         let notes = words_of(BUFFER_BYTES);
         World {
             tail: Tail::new(Vec::new(), name.map(Rc::new)),
-            pool: Pool::with_notes(BUFFER_BYTES, BUFFERS, notes, None).unwrap(),
+            pool: Pool::with_notes(BUFFER_BYTES, BUFFERS, 0, notes, None).unwrap(),
             segment: Rc::new(ActiveSegment::new(Path::new("/nowhere"), Offset(0))),
             file: vec![STALE; 8 << 20],
             appended: Vec::new(),

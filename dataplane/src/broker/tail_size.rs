@@ -1,0 +1,106 @@
+//! A shard's memory for recent records follows its readers, as a page cache would.
+//!
+//! It grows while they need the disk and appends push records out, up to a share of the host's memory, and shrinks when the host runs short.
+//! A thread beside the shard asks the kernel for both. How much may be answered before the disk has it does not grow.
+
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use prometheus::IntGauge;
+use ring::Ring;
+use ring::directory::volume_bytes;
+
+use super::host_memory::HostMemory;
+use crate::limits::{TAIL_BUFFER_BYTES, TAIL_STEP_BUFFERS};
+use crate::log::LogShared;
+
+/// All shards together may have one part in so many of the host's memory.
+const MEMORY_PARTS: u64 = 8;
+/// They grow while more than one part in so many is left, and shrink with less than one in so many.
+const PLENTY_PARTS: u64 = 4;
+const SHORT_PARTS: u64 = 8;
+
+const LOOK_NANOS: u64 = 250_000_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Room {
+    Short,
+    Enough,
+    Plenty,
+}
+
+/// What all shards together may grow to, unless an operator names a size.
+pub(super) fn bytes_max() -> usize {
+    HostMemory::now().map_or(0, |memory| (memory.total / MEMORY_PARTS) as usize)
+}
+
+/// Runs as long as the shard does, whose pool may grow by `extra` buffers. `directory` is where it lies, if in a file.
+pub(super) async fn follow_readers(
+    ring: Ring,
+    logs: Rc<LogShared>,
+    extra: usize,
+    directory: Option<PathBuf>,
+    shown: IntGauge,
+) {
+    let (mut grown, mut lacked) = (0, 0);
+    let mut goes_on = false;
+    loop {
+        shown.set(((ring.pool().count() + grown) * TAIL_BUFFER_BYTES) as i64);
+        if !goes_on {
+            ring.sleep_until(ring.now() + LOOK_NANOS).await;
+            lacked += logs.take_buffers_lacked();
+        }
+        let wants_more = lacked >= TAIL_STEP_BUFFERS && grown < extra;
+        goes_on = false;
+        if !wants_more && grown == 0 {
+            continue;
+        }
+        let (pool, directory) = (ring.pool().clone(), directory.clone());
+        let changed = match ring.elsewhere(move || room(directory.as_deref())).await {
+            Room::Plenty if wants_more => {
+                lacked -= TAIL_STEP_BUFFERS;
+                ring.elsewhere(move || (pool.grow(TAIL_STEP_BUFFERS), pool.grown()))
+                    .await
+            }
+            Room::Short if grown > 0 => {
+                lacked = 0;
+                logs.evict(TAIL_STEP_BUFFERS);
+                ring.elsewhere(move || (pool.shrink(), pool.grown())).await
+            }
+            Room::Short | Room::Enough | Room::Plenty => {
+                lacked %= TAIL_STEP_BUFFERS;
+                continue;
+            }
+        };
+        let (result, now) = changed;
+        if let Err(error) = result {
+            tracing::debug!(%error, "memory for recent records keeps its size");
+        }
+        goes_on = now != grown;
+        grown = now;
+    }
+}
+
+/// Of memory, and of the file system that shares it.
+fn room(directory: Option<&Path>) -> Room {
+    let of_host = HostMemory::now().map_or(Room::Enough, |memory| {
+        Room::of(memory.available, memory.total)
+    });
+    match directory.map(volume_bytes) {
+        Some(Ok(volume)) => of_host.min(Room::of(volume.usable, volume.total)),
+        Some(Err(_)) | None => of_host,
+    }
+}
+
+impl Room {
+    fn of(left: u64, total: u64) -> Room {
+        let step = (TAIL_STEP_BUFFERS * TAIL_BUFFER_BYTES) as u64;
+        if left < total / SHORT_PARTS {
+            Room::Short
+        } else if left < total / PLENTY_PARTS + step {
+            Room::Enough
+        } else {
+            Room::Plenty
+        }
+    }
+}
