@@ -10,6 +10,7 @@ import os
 import statistics
 import subprocess
 import sys
+import tempfile
 import time
 from pathlib import Path
 
@@ -32,6 +33,14 @@ TICKS = os.sysconf("SC_CLK_TCK")
 LOADS = (0.3, 0.7)
 # Of a run, whose latencies are left out: the client starts then.
 WARM_UP_SHARE = 0.2
+# What stock clients on one core cannot bring about comes from `millrace-bench`: so many partitions, and its arguments.
+GENERATED = {
+    "200 B a request, as fast as it can": (PARTITIONS, "produce --record-bytes 200 --batch-bytes 300 --in-flight 5"),
+    "64 KiB at 100 MB/s, `acks=1`, until a consumer has it":
+        (PARTITIONS, "e2e --record-bytes 65400 --records-per-second 1530 --linger-ms 0 --acks 1"),
+    "1,000 producers of 10 records/s, a partition each":
+        (1000, "produce --record-bytes 200 --batch-bytes 300 --connections 1000 --records-per-second 10000 --linger-ms 0"),
+}
 
 
 class Server:
@@ -45,15 +54,15 @@ class Server:
         return sum(cpu_seconds(pid) for pid in self.pids)
 
     @contextlib.contextmanager
-    def topic(self):
+    def topic(self, name=TOPIC, partitions=PARTITIONS):
         admin = confluent_kafka.admin.AdminClient({"bootstrap.servers": self.bootstrap})
-        topic = confluent_kafka.admin.NewTopic(TOPIC, PARTITIONS, 1, config=self.settings)
-        admin.create_topics([topic])[TOPIC].result()
+        topic = confluent_kafka.admin.NewTopic(name, partitions, 1, config=self.settings)
+        admin.create_topics([topic])[name].result()
         try:
             yield
         finally:
-            admin.delete_topics([TOPIC])[TOPIC].result()
-            wait_until(lambda: TOPIC not in admin.list_topics(timeout=10).topics, "the topic to be gone")
+            admin.delete_topics([name])[name].result()
+            wait_until(lambda: name not in admin.list_topics(timeout=10).topics, "the topic to be gone")
 
 
 def cpu_seconds(pid):
@@ -129,11 +138,16 @@ class Measured:
 
     def run(self, what, server, work, records):
         """Does the work and notes what the server used for it."""
+        # What Kafka has left in the page cache would be written during this run.
+        os.sync()
         begun, before = time.monotonic(), server.cpu_seconds()
         per_second, latency = work() or (None, [])
         seconds, used = time.monotonic() - begun, server.cpu_seconds() - before
         gigabytes = records * RECORD_BYTES / 1e9
-        run = {"mb_per_second": (per_second or records / seconds) * RECORD_BYTES / MB, "cpu_seconds_per_gb": used / gigabytes, "latency_ms": latency}
+        self.note(what, server, (per_second or records / seconds) * RECORD_BYTES / MB, used / gigabytes, latency)
+
+    def note(self, what, server, mb_per_second, cpu_seconds_per_gb, latency_ms):
+        run = {"mb_per_second": mb_per_second, "cpu_seconds_per_gb": cpu_seconds_per_gb, "latency_ms": latency_ms}
         self.runs.setdefault(what, {}).setdefault(server.name, []).append(run)
         print(f"{what}, {server.name}: {run}", file=sys.stderr, flush=True)
 
@@ -147,7 +161,7 @@ class Measured:
             for server, runs in servers.items():
                 latency = ", ".join(f"{statistics.median(column):.1f}" for column in zip(*(run["latency_ms"] for run in runs), strict=True))
                 mb, used = (self.median(what, server, key) for key in ("mb_per_second", "cpu_seconds_per_gb"))
-                yield f"| {what} | {server} | {mb:.0f} | {used:.2f} | {latency} |"
+                yield f"| {what} | {server} | {mb:.1f} | {used:.2f} | {latency} |"
 
 
 def measure(servers, clients, rounds, megabytes, seconds):
@@ -169,6 +183,40 @@ def measure(servers, clients, rounds, megabytes, seconds):
                         work = lambda: client.produce(server.bootstrap, rate * seconds, rate)  # noqa: E731
                         measured.run(f"{client.name}, at {load:.0%} of Kafka's most", server, work, rate * seconds)
     return measured
+
+
+def generate(server, topic, arguments, seconds):
+    """MB/s, CPU s/GB and latencies of a run of `millrace-bench`."""
+    os.sync()
+    with tempfile.NamedTemporaryFile() as report:
+        command = [Path(os.environ["MILLRACE_BIN"]) / "millrace-bench", *arguments.split(), "--bootstrap", server.bootstrap, "--topic", topic,
+                   "--create=false", "--seconds", str(seconds), "--pid", ",".join(map(str, server.pids)), "--json", report.name]
+        subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
+        run = json.load(report)
+    return run["megabytes_per_second"], run["server_cpu_seconds_per_gigabyte"], [run["latency_ms"][name] for name in ("p50", "p99", "p999")]
+
+
+def serves(server, topic):
+    """Whether it has opened all partitions. The generator, unlike stock clients, tries nothing again."""
+    producer = confluent_kafka.Producer({"bootstrap.servers": server.bootstrap})
+    partitions = producer.list_topics(topic, timeout=10).topics[topic].partitions
+    for partition in partitions:
+        producer.produce(topic, b"first", partition=partition)
+    return partitions and producer.flush(60) == 0
+
+
+def measure_generated(measured, servers, rounds, seconds):
+    """Topics stay for all rounds, since many partitions take long to make. A first round warms up."""
+    topics = {server: f"{TOPIC}-{number}" for number, server in enumerate(servers)}
+    for what, (partitions, arguments) in GENERATED.items():
+        with contextlib.ExitStack() as made:
+            for server, topic in topics.items():
+                made.enter_context(server.topic(topic, partitions))
+                wait_until(lambda: serves(server, topic), "all partitions to be served")
+                generate(server, topic, arguments, seconds)
+            for _ in range(rounds):
+                for server, topic in topics.items():
+                    measured.note(what, server, *generate(server, topic, arguments, seconds))
 
 
 def warm_up(server, records):
@@ -198,9 +246,9 @@ def main():
             Server("Millrace, flushed", ours.bootstrap, pids),
             Server("Millrace, `write.caching`", ours.bootstrap, pids, {"write.caching": "true"}),
         ]
-        for server in servers[:2]:
-            warm_up(server, options.megabytes * 1000)
+        warm_up(servers[0], options.megabytes * 1000)
         measured = measure(servers, [Java(), Librdkafka()], options.rounds, options.megabytes, options.seconds)
+        measure_generated(measured, servers, options.rounds, options.seconds)
     options.out.mkdir(exist_ok=True)
     (options.out / "against-kafka.json").write_text(json.dumps(measured.runs, indent=1))
     print("\n".join(measured.table()))

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use anyhow::{Context, Result, bail, ensure};
+use rustix::fs::{FallocateFlags, fallocate};
 
 use super::followers::FOLLOWERS_MAX;
 use super::signal::Signal;
@@ -51,6 +52,9 @@ pub struct Arguments {
     logs: u64,
     #[arg(long, default_value = "1g", value_parser = units::bytes)]
     file_bytes: u64,
+    /// Makes the file anew and only reserves it, as a broker's are that nobody prepared: the first pass is over blocks never written
+    #[arg(long)]
+    fresh: bool,
     /// Ports of other sinks on 127.0.0.1: every frame goes there too, and is answered once they have stored it as well
     #[arg(long, value_name = "PORT", value_delimiter = ',')]
     followers: Vec<u16>,
@@ -98,11 +102,18 @@ fn plan(arguments: &Arguments) -> Result<Plan> {
             "--file-bytes has no room for {} logs",
             plan.logs
         );
-        prewrite(path, plan.region_bytes * plan.logs)
+        let make = if arguments.fresh { reserve } else { prewrite };
+        make(path, plan.region_bytes * plan.logs)
             .with_context(|| format!("cannot write {}", path.display()))?;
         plan.file = Some(path.clone());
     }
     Ok(plan)
+}
+
+fn reserve(path: &Path, bytes: u64) -> io::Result<()> {
+    let file = fs::File::create(path)?;
+    fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
+    file.sync_all()
 }
 
 /// Makes the file's blocks written ones: a write into blocks that are only reserved costs a change of metadata.

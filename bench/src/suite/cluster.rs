@@ -219,7 +219,7 @@ impl<'a> Cluster<'a> {
     pub(super) fn produce_to(&self, run: &str, topic: &str, words: &str) -> Result<Outcome> {
         self.wait_prepared()?;
         self.begin_produce(run, topic, words)?
-            .finish(self.lab.seconds)
+            .finish(self.lab.seconds_max())
     }
 
     /// Any command of this program against the cluster, with a topic if it wants one.

@@ -13,8 +13,8 @@ use rustix::fs::OFlags;
 
 use super::cluster::Cluster;
 use super::lab::{CALIBRATION_SECONDS, Lab, Outcome, fastest, generator_note, progress};
-use super::produce::{PARTITIONS, megabytes};
-use super::rows::{FETCH_COLD, FETCH_TAIL, Row, Sample, UNDER_SCAN};
+use super::produce::megabytes;
+use super::rows::{FETCH_COLD, FETCH_TAIL, OWN_OVER_1MS, OWN_OVER_100US, Row, Sample, UNDER_SCAN};
 use crate::clock::now;
 
 /// Half of the tail's memory, so that all of it is still there.
@@ -32,9 +32,10 @@ const OLD_WORDS: &str =
 const BLOCK_BYTES: usize = 4096;
 const DIRECT_READ_BYTES: usize = 8 << 20;
 
-/// The share of the best rate at which producers run beside a scan: half of the half that the generator holds at a fixed rate on its one
-/// core. More would measure the generator.
-const SCAN_LOAD: f64 = 0.25;
+/// The share of the best rate at which producers run beside a scan. Much more would measure the generator.
+const SCAN_LOAD: f64 = 0.3;
+/// A broker publishes what it has counted once a second.
+const METRICS_LATE: Duration = Duration::from_millis(1200);
 const SCAN_START: Duration = Duration::from_millis(300);
 
 /// One consumer, one answer at a time. Both servers give answers of the size at which the sink is fastest: what suits a processor's caches, no
@@ -152,11 +153,11 @@ fn read_file(path: &Path) -> Result<usize> {
     }
 }
 
-/// Producers at half of what their generator holds, alone and beside a consumer that reads another topic's old data. The consumer shares the producers'
+/// Producers of a broker as installed, alone and beside a consumer that reads another topic's old data. The consumer shares the producers'
 /// core and gives way to them there: what is asked is what a scan costs inside of the broker.
 pub(super) fn under_scan(lab: &Lab) -> Result<Vec<Row>> {
     let seconds = lab.seconds;
-    let cluster = Cluster::start_prepared(lab, PARTITIONS)?;
+    let cluster = Cluster::start(lab, 1)?;
     let produce = format!(
         "--partitions 8 --acks 1 --config write.caching=true --batch-bytes 64k --record-bytes 65400 \
          --connections 4 --in-flight 8 --seconds {seconds}"
@@ -166,10 +167,19 @@ pub(super) fn under_scan(lab: &Lab) -> Result<Vec<Row>> {
     fill_old(&cluster, "produce-under-scan-fill")?;
     let rate = (best.records as f64 / best.seconds * SCAN_LOAD).max(1.0);
     let paced = format!("{produce} --records-per-second {rate:.0} --linger-ms 0");
+    let (mut over_100us, mut over_1ms) = (Vec::new(), Vec::new());
     let pairs = lab.interleave(
         UNDER_SCAN.name,
         |run| cluster.produce(run, &paced),
-        |run| beside_scan(lab, &cluster, run, &paced),
+        |run| {
+            let before = answered_within(&cluster)?;
+            let outcome = beside_scan(lab, &cluster, run, &paced)?;
+            let after = answered_within(&cluster)?;
+            let [in_100us, in_1ms, all] = std::array::from_fn(|bound| after[bound] - before[bound]);
+            over_100us.push(Sample::new(100.0 * (all - in_100us) / all, 1.0));
+            over_1ms.push(Sample::new(100.0 * (all - in_1ms) / all, 0.1));
+            Ok(outcome)
+        },
     )?;
     let samples: Vec<Sample> = pairs
         .iter()
@@ -179,15 +189,26 @@ pub(super) fn under_scan(lab: &Lab) -> Result<Vec<Row>> {
             note: generator_note(scanned, alone),
         })
         .collect();
-    Ok(vec![Row::of_rounds(
-        UNDER_SCAN,
-        "p99 without the scan",
-        &samples,
-    )])
+    Ok(vec![
+        Row::of_rounds(UNDER_SCAN, "p99 without the scan", &samples),
+        Row::of_rounds(OWN_OVER_100US, "allowed", &over_100us),
+        Row::of_rounds(OWN_OVER_1MS, "allowed", &over_1ms),
+    ])
+}
+
+/// Produce requests that were answered within 100 us, within 1 ms, and at all.
+fn answered_within(cluster: &Cluster<'_>) -> Result<[f64; 3]> {
+    sleep(METRICS_LATE);
+    let within = |seconds| {
+        cluster.metric(&format!(
+            r#"millrace_request_seconds_bucket{{api="Produce",stage="total",le="{seconds}"}}"#
+        ))
+    };
+    Ok([within("0.0001")?, within("0.001")?, within("+Inf")?])
 }
 
 fn beside_scan(lab: &Lab, cluster: &Cluster<'_>, run: &str, paced: &str) -> Result<Outcome> {
-    cluster.wait_prepared()?;
+    cluster.settle();
     cluster.drop_page_cache("old")?;
     // It goes on until it is dropped, whatever the producers take to start and to end.
     let scan_words = format!("--seconds {}", lab.seconds * 10 + 60);

@@ -35,6 +35,7 @@ pub(super) struct Lab {
     pub(super) stores: Option<PathBuf>,
     pub(super) rounds: u32,
     pub(super) seconds: u64,
+    pub(super) sustained_seconds: u64,
     pub(super) port: u16,
     pub(super) children: Children,
     pub(super) runs: PathBuf,
@@ -61,6 +62,7 @@ pub(super) struct Outcome {
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Latency {
     pub(super) p99: f64,
+    pub(super) p999: f64,
 }
 
 impl Outcome {
@@ -115,7 +117,7 @@ impl Sink {
             .args(words);
         let pids = self.pids();
         pids.iter().copied().for_each(settle);
-        lab.begin(run, program, &pids)?.finish(lab.seconds)
+        lab.begin(run, program, &pids)?.finish(lab.seconds_max())
     }
 
     fn pids(&self) -> Vec<u32> {
@@ -133,6 +135,27 @@ impl Lab {
 
     pub(super) fn sink(&self, mode: &str, words: &str) -> Result<Sink> {
         self.start_sink("sink", mode, words)
+    }
+
+    /// One run of a sink whose file is made for it, and gone afterwards.
+    pub(super) fn load_fresh_sink(
+        &self,
+        run: &str,
+        mode: &str,
+        sink: &str,
+        load: &str,
+    ) -> Result<Outcome> {
+        let sink = self.start_sink("fresh", mode, &format!("--fresh {sink}"));
+        let outcome = sink.and_then(|sink| sink.load(self, run, load));
+        let removed = fs::remove_file(self.scratch.join("fresh"));
+        let outcome = outcome?;
+        removed.context("cannot remove the sink's file")?;
+        Ok(outcome)
+    }
+
+    /// Of any run.
+    pub(super) fn seconds_max(&self) -> u64 {
+        self.seconds.max(self.sustained_seconds)
     }
 
     /// A sink that answers once two others have stored what it got as well: what no replicated log can leave out.
@@ -327,7 +350,7 @@ mod tests {
     fn outcome(client_cpu: f64) -> Outcome {
         let text = format!(
             r#"{{"command":"produce","settings":{{}},"seconds":4.0,"bytes":2000000000,"records":1,"requests":1,
-            "megabytes_per_second":500.0,"requests_per_second":1.0,"latency_ms":{{"p50":0.1,"p99":0.2}},
+            "megabytes_per_second":500.0,"requests_per_second":1.0,"latency_ms":{{"p50":0.1,"p99":0.2,"p999":0.3}},
             "server_cpu_seconds_per_gigabyte":null,"client_cpu_seconds_per_gigabyte":{client_cpu},"error":null}}"#
         );
         serde_json::from_str(&text).unwrap()
@@ -341,6 +364,7 @@ mod tests {
             stores: None,
             rounds,
             seconds: 1,
+            sustained_seconds: 1,
             port: 0,
             children: Children::default(),
             runs: PathBuf::new(),

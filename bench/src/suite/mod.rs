@@ -2,6 +2,7 @@
 //! process of its own, broker and ceiling take turns, and a line is the median of the rounds' ratios.
 //!
 //! ```text
+//! sustained                   a broker as installed, for a minute, against the sink over files of the same kind
 //! produce  durable  replicated  fetch    against the sink and the disk, in interleaved runs
 //! offsets                     what consumer groups commit, through three controllers
 //! instructions  callgrind     what a request costs, counted and not timed
@@ -27,6 +28,7 @@ mod produce;
 mod replicated;
 mod rows;
 mod stock;
+mod sustained;
 
 use std::cell::RefCell;
 use std::fmt::Display;
@@ -67,6 +69,9 @@ pub struct Arguments {
     /// Seconds of a run
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
+    /// Seconds of a run of the sustained lines
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=600))]
+    sustained_seconds: u64,
     /// First of four ports on 127.0.0.1; where one of them is taken, the next four that are free
     #[arg(long, default_value_t = 29_092, value_parser = clap::value_parser!(u16).range(1024..=65_000))]
     port: u16,
@@ -78,7 +83,19 @@ struct Measurement {
     run: fn(&Lab) -> Result<Vec<Row>>,
 }
 
-const MEASUREMENTS: [Measurement; 15] = [
+const MEASUREMENTS: [Measurement; 18] = [
+    Measurement {
+        lines: &rows::SUSTAINED_KEPT,
+        run: sustained::kept,
+    },
+    Measurement {
+        lines: &rows::SUSTAINED_CACHED,
+        run: sustained::cached,
+    },
+    Measurement {
+        lines: &rows::SUSTAINED_FLUSHED,
+        run: sustained::flushed,
+    },
     Measurement {
         lines: &[
             rows::PRODUCE_64K,
@@ -128,7 +145,7 @@ const MEASUREMENTS: [Measurement; 15] = [
         run: stock::measure,
     },
     Measurement {
-        lines: &[rows::UNDER_SCAN],
+        lines: &[rows::UNDER_SCAN, rows::OWN_OVER_100US, rows::OWN_OVER_1MS],
         run: fetch::under_scan,
     },
     Measurement {
@@ -200,6 +217,7 @@ pub fn run(arguments: Arguments) -> Result<()> {
         stores,
         rounds: arguments.rounds,
         seconds: arguments.seconds,
+        sustained_seconds: arguments.sustained_seconds,
         port: arguments.port,
         children: Children::default(),
         runs: empty_directory(out.join("runs"))?,

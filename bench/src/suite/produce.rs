@@ -32,13 +32,9 @@ pub(super) fn at_64k(lab: &Lab) -> Result<Vec<Row>> {
             produce: "--batch-bytes 64k --connections 4 --in-flight 8",
         },
     )?;
-    let cpu: Vec<Sample> = pairs
-        .iter()
-        .map(|(broker, sink)| Ok(Sample::new(broker.server_cpu()?, sink.server_cpu()?)))
-        .collect::<Result<_>>()?;
     Ok(vec![
         Row::of_rounds(PRODUCE_64K, "sink", &megabytes(&pairs)),
-        Row::of_rounds(PRODUCE_64K_CPU, "sink", &cpu),
+        Row::of_rounds(PRODUCE_64K_CPU, "sink", &cpu(&pairs)?),
         generator(GENERATOR_64K, &pairs),
     ])
 }
@@ -103,6 +99,13 @@ fn compare(lab: &Lab, load: &Load) -> Result<Vec<(Outcome, Outcome)>> {
         },
         |run| cluster.produce(run, &words),
     )
+}
+
+pub(super) fn cpu(pairs: &[(Outcome, Outcome)]) -> Result<Vec<Sample>> {
+    pairs
+        .iter()
+        .map(|(broker, sink)| Ok(Sample::new(broker.server_cpu()?, sink.server_cpu()?)))
+        .collect()
 }
 
 pub(super) fn megabytes(pairs: &[(Outcome, Outcome)]) -> Vec<Sample> {

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 use super::cluster::Cluster;
 use super::lab::{Lab, Outcome, progress};
-use super::produce::megabytes;
+use super::produce::{cpu, megabytes};
 use super::rows::{REPLICATED, REPLICATED_CPU, REPLICATION_LAG, Row, Sample};
 
 const PARTITIONS: u32 = 8;
@@ -33,11 +33,6 @@ pub(super) fn measure(lab: &Lab) -> Result<Vec<Row>> {
         },
         |run| cluster.produce(run, &produce),
     )?;
-    let cpu = pairs.iter().map(|(broker, sink)| {
-        let (value, against) = (broker.server_cpu()?, sink.server_cpu()?);
-        Ok(Sample::new(value, against))
-    });
-    let cpu: Vec<Sample> = cpu.collect::<Result<_>>()?;
     let rates = pairs
         .iter()
         .map(|(broker, _)| broker.records as f64 / broker.seconds);
@@ -45,7 +40,7 @@ pub(super) fn measure(lab: &Lab) -> Result<Vec<Row>> {
     let against = "three sinks, dsync";
     Ok(vec![
         Row::of_rounds(REPLICATED, against, &megabytes(&pairs)),
-        Row::of_rounds(REPLICATED_CPU, against, &cpu),
+        Row::of_rounds(REPLICATED_CPU, against, &cpu(&pairs)?),
         lag(
             lab,
             &cluster,

@@ -54,6 +54,22 @@ const fn spec(name: &'static str, unit: &'static str, target: Target) -> Spec {
     Spec { name, unit, target }
 }
 
+/// Throughput, processor time and the 99.9th percentile of each.
+pub(super) const SUSTAINED_KEPT: [Spec; 3] = [
+    spec("sustained-kept", "MB/s", Target::AtLeast(0.90)),
+    spec("sustained-kept-cpu", "s/GB", Target::Stated),
+    spec("sustained-kept-p999", "ms", Target::AtMost(3.0)),
+];
+pub(super) const SUSTAINED_CACHED: [Spec; 3] = [
+    spec("sustained-cached", "MB/s", Target::AtLeast(0.90)),
+    spec("sustained-cached-cpu", "s/GB", Target::AtMost(1.10)),
+    spec("sustained-cached-p999", "ms", Target::AtMost(3.0)),
+];
+pub(super) const SUSTAINED_FLUSHED: [Spec; 3] = [
+    spec("sustained-flushed", "MB/s", Target::AtLeast(0.85)),
+    spec("sustained-flushed-cpu", "s/GB", Target::Stated),
+    spec("sustained-flushed-p999", "ms", Target::AtMost(3.0)),
+];
 pub(super) const PRODUCE_64K: Spec = spec("produce-64k-throughput", "MB/s", Target::AtLeast(0.90));
 pub(super) const PRODUCE_64K_CPU: Spec = spec("produce-64k-cpu", "s/GB", Target::AtMost(1.15));
 pub(super) const PRODUCE_1M: Spec = spec("produce-1m", "MB/s", Target::AtLeast(0.90));
@@ -71,6 +87,9 @@ pub(super) const FETCH_STOCK_TAIL: Spec =
     spec("fetch-stock-tail", "MB/CPU s", Target::AtLeast(1.0));
 pub(super) const FETCH_STOCK_OLD: Spec = spec("fetch-stock-old", "MB/CPU s", Target::AtLeast(1.0));
 pub(super) const UNDER_SCAN: Spec = spec("produce-under-scan", "ms", Target::AtMost(1.5));
+/// The share of produce requests that the broker itself keeps for longer, from receipt until the answer is sent.
+pub(super) const OWN_OVER_100US: Spec = spec("own-time-over-100us", "%", Target::AtMost(1.0));
+pub(super) const OWN_OVER_1MS: Spec = spec("own-time-over-1ms", "%", Target::AtMost(1.0));
 pub(super) const SHARDS_NO_HOP: Spec = spec(
     "shards-no-hop",
     "instructions/request",
