@@ -15,6 +15,7 @@ import chaos_groups
 import chaos_records
 import chaos_records_check
 import failover
+import failover_load
 import hosts
 import java_clients
 
@@ -37,6 +38,7 @@ def main():
     times = commands.add_parser("failover", help="how long a failure keeps a cluster from its work")
     times.add_argument("--only", choices=failover.KINDS, action="append")
     times.add_argument("--tries", type=int, default=20)
+    times.add_argument("--records-per-second", type=int, default=failover_load.RECORDS_PER_SECOND, help="of all clients, where there is load")
     options = options.parse_args()
     # However it is ended, what it made is removed.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
@@ -125,7 +127,7 @@ def report(faults, command, keep):
 
 
 def measure(options):
-    return failover.run(options.only or failover.KINDS, options.tries)
+    return failover.run(options.only or failover.KINDS, options.tries, options.records_per_second)
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ import time
 import wire
 from cluster import Cluster, wait_until
 from failover_groups import CoordinatorKilled, CoordinatorStopped, ManyJoin
-from failover_load import ManyLedKilled, ManyLedStopped, Returning
+from failover_load import RECORDS_PER_SECOND, ManyLedKilled, ManyLedStopped, Returning
 from failure import BROKERS, LOOK_SECONDS, Failure
 
 PARTITIONS = 6
@@ -105,12 +105,13 @@ def create(cluster, topic, partitions=1):
             time.sleep(LOOK_SECONDS)
 
 
-def run(kinds, tries):
+def run(kinds, tries, records_per_second=RECORDS_PER_SECOND):
     """Prints a line for each kind; whether all was as promised."""
     kept = True
     for kind in kinds:
         cluster = Cluster(brokers=BROKERS)
         failure, seconds = KINDS[kind](cluster), []
+        failure.records_per_second = records_per_second
         try:
             cluster.run()
             for number in range(tries):

@@ -23,7 +23,7 @@ AFTER_SECONDS = 3
 class UnderLoad(Failure):
     """Three replicas of every partition, all of which one broker leads, and clients that produce to them and read them."""
 
-    topic, partitions = "under-load", LED
+    topic, partitions, records_per_second = "under-load", LED, RECORDS_PER_SECOND
 
     def __init__(self, cluster):
         super().__init__(cluster)
@@ -40,7 +40,7 @@ class UnderLoad(Failure):
             self.notes.append(f"without the Java client: {java_clients.missing()}")
             del kinds["java"]
         for name, java in kinds.items():
-            self.clients.append(Client(name, bootstrap, self.cluster.data, RECORDS_PER_SECOND / len(kinds), java))
+            self.clients.append(Client(name, bootstrap, self.cluster.data, self.records_per_second / len(kinds), java))
             self.clients[-1].tell(self.topic, self.partitions)
         wait_until(lambda: all(client.acknowledged() > self.partitions for client in self.clients), "clients to be served", 120)
 
