@@ -5,15 +5,18 @@
 #![allow(clippy::unwrap_used, reason = "a test's helpers fail with the test")]
 
 use std::cell::Cell;
+use std::rc::Rc;
 
 use control_api::ids::BrokerId;
 use control_api::image::PartitionRecord;
+use dataplane::io::Io;
 use millrace_tests::cluster::by_id::Place;
+use millrace_tests::cluster::client::Client;
 use millrace_tests::cluster::control::Way;
 use millrace_tests::cluster::customer::Customer;
 use millrace_tests::cluster::operator::PREFERRED;
 use millrace_tests::cluster::run::{Length, run};
-use millrace_tests::cluster::{Cluster, host};
+use millrace_tests::cluster::{Cluster, host, port};
 use millrace_tests::sim::{CrashKind, FileFault, SimOptions};
 use millrace_tests::sweep::{for_each_seed, for_new_seeds};
 use wire::{BatchBuilder, ErrorCode};
@@ -215,6 +218,34 @@ fn a_follower_takes_nothing_that_a_deposed_leader_has_sent() {
         let answer = try_produce(&cluster, &mut customer, &place, leader);
         assert_eq!(record(&cluster).in_sync.len(), 2);
         assert_eq!(answer, None, "{follower} cannot have it");
+    });
+}
+
+/// As a follower it comes to have a record at that offset, which consumers may see: another one.
+#[test]
+fn a_deposed_leader_acknowledges_nothing_that_the_next_one_has_replaced() {
+    for_each_seed(8, |seed| {
+        let (cluster, mut customer, place) = begin(seed);
+        cluster.pass(1_000);
+        let deposed = record(&cluster).leader.unwrap();
+        let others = || cluster.brokers().filter(|id| *id != deposed);
+        others().for_each(|id| set_apart(&cluster, deposed, id, true));
+        let ways = [Way::FromBroker, Way::ToBroker].map(|way| (deposed, way));
+        cluster.control.borrow_mut().cuts.extend(ways);
+        let answer: Rc<Cell<Answer>> = Rc::default();
+        let mut patient = Client::of(cluster.clients.clone(), port(deposed));
+        let (told, to) = (answer.clone(), place.clone());
+        cluster
+            .clients
+            .spawn(async move { told.set(patient.produce_to(&to, &batch()).await) });
+        cluster.pass(3_000);
+        let leader = record(&cluster).leader.unwrap();
+        let replaced = try_produce(&cluster, &mut customer, &place, leader);
+        assert_eq!(replaced, Some((ErrorCode::None, 1)));
+        others().for_each(|id| set_apart(&cluster, deposed, id, false));
+        cluster.control.borrow_mut().cuts.clear();
+        cluster.pass(6_000);
+        assert_eq!(answer.get(), Some((ErrorCode::NotLeaderOrFollower, -1)));
     });
 }
 
