@@ -255,6 +255,8 @@ def test_a_fetch_that_names_a_partition_again_and_again_is_answered_for_it_once(
         assert answer.take("h") == wire.NONE
 
 
+# All are worked on in turns, so the first answer takes as long as all: on slow cores 24 s with nothing else to do.
+LONG_WAIT_SECONDS = 150
 LONG_NAME = "x" * 30_000
 NAMES_VERY_MUCH = {
     "fetch": lambda: fetch_of(LONG_NAME, range(200_000)),
@@ -272,7 +274,7 @@ def test_requests_that_name_very_much_are_answered_within_the_memory_that_reques
     before = cluster.resident_bytes()
     request = frame(request_of())
     with ExitStack() as open:
-        connections = [open.enter_context(Connection(cluster)) for _ in range(MANY_NAMES_AT_ONCE)]
+        connections = [open.enter_context(Connection(cluster, wait_seconds=LONG_WAIT_SECONDS)) for _ in range(MANY_NAMES_AT_ONCE)]
         for connection in connections:
             connection.send(request)
         check_healthy(cluster)
@@ -421,7 +423,7 @@ def test_many_requests_in_one_segment_are_answered_in_order(cluster):
 def test_memory_of_long_requests_goes_back_to_the_system(cluster):
     before = cluster.resident_bytes()
     with ExitStack() as stack:
-        connections = [stack.enter_context(Connection(cluster)) for _ in range(LONG_REQUESTS)]
+        connections = [stack.enter_context(Connection(cluster, wait_seconds=LONG_WAIT_SECONDS)) for _ in range(LONG_REQUESTS)]
         for connection in connections:
             connection.send(hostile.metadata_of_many(240_000))
         # None of them is read to its end yet, so that there is a moment at which all are there.
