@@ -280,11 +280,10 @@ impl<I: Io> Coordinator<I> {
             let before = held.group.bytes();
             let output = action(&mut held.group, now);
             let may_downgrade = || self.consumer_config(name).migration.downgrades;
-            held.group
-                .downgrade(now, &self.shard.image(), may_downgrade);
+            let effects = held.group.end_step(now, &self.shard.image(), may_downgrade);
             self.bytes
                 .set(self.bytes.get() + held.group.bytes() - before);
-            (output, held.group.take_effects())
+            (output, effects)
         };
         self.tidy(name);
         for effect in effects {

@@ -92,19 +92,24 @@ impl Group {
         }
     }
 
-    /// Leaves the consumer protocol once nobody in the group speaks it any more. `may_downgrade` is asked only then.
-    pub fn downgrade(
+    /// What is to be carried out. The group leaves the consumer protocol once nobody in it speaks that any more; `may_downgrade` is asked
+    /// only then.
+    pub fn end_step(
         &mut self,
         now: Instant,
         image: &MetadataImage,
         may_downgrade: impl FnOnce() -> bool,
-    ) {
+    ) -> Vec<Effect> {
+        // First, or its last answers would go with the group that is replaced.
+        let mut effects = self.take_effects();
         if let Group::Consumer(consumer) = self
             && consumer.speaks_classic()
             && may_downgrade()
         {
             *self = Group::Classic(consumer.downgraded(now, image));
+            effects.extend(self.take_effects());
         }
+        effects
     }
 
     /// For a member of the classic protocol. An error if others are in the group.

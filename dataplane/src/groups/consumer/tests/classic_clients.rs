@@ -1,6 +1,8 @@
 //! Clients that speak the classic protocol in a group of the consumer protocol.
 
 use super::{CONFIG, Client, REBALANCE_MS, World};
+use crate::groups::classic;
+use crate::groups::group::{Effect, Group};
 use crate::groups::subscription::{assignment, encode_assignment, known};
 use crate::shard::group_question::{
     Join, JoinAnswer, Leaving, Name, Protocol, Sender, Sync, Ticket,
@@ -143,4 +145,24 @@ impl Client {
             }
         }
     }
+}
+
+/// Its answer was dropped with the group that had made it, and the client waited for minutes.
+#[test]
+fn who_joins_just_before_its_group_goes_back_to_the_classic_protocol_is_answered() {
+    let world = World::new(1);
+    let (now, join) = (world.now, world.join_of(&world.clients[0]));
+    let mut group = world.group;
+    group.join(now, Ticket(1), join, &CONFIG, &world.image);
+    group.take_effects();
+    group.stored(now, Ok(()));
+    let mut group = Group::Consumer(group);
+    let effects = group.end_step(now, &world.image, || true);
+    assert!(matches!(group, Group::Classic(_)));
+    assert!(matches!(
+        effects[..],
+        [Effect::Consumer(super::Effect::Classic(
+            classic::Effect::Join(Ticket(1), Ok(_))
+        ))]
+    ));
 }
