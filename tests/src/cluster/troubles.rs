@@ -71,6 +71,7 @@ impl Troubles {
     /// One more thing goes wrong.
     pub fn begin(&mut self, cluster: &mut Cluster) {
         let trouble = draw(cluster);
+        tracing::debug!(?trouble, "drawn");
         self.go_through(cluster, trouble);
     }
 
