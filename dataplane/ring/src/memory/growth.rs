@@ -24,12 +24,12 @@ impl Pool {
             let row = row[0]..row[0] + row.len();
             pool.mapping
                 .populate(pool.notes_start(row.start)..pool.notes_start(row.end))?;
+            pool.mapping.prefer_huge_pages(self.bytes_of(&row));
             if let Err(error) = pool.mapping.populate(self.bytes_of(&row)) {
                 // SAFETY: they are absent, so nobody has a handle of them.
                 let _ = unsafe { pool.mapping.discard(self.bytes_of(&row)) };
                 return Err(error);
             }
-            pool.mapping.prefer_huge_pages(self.bytes_of(&row));
             for index in row {
                 absent.remove(&index);
                 pool.set_free(index);

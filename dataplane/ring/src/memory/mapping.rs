@@ -8,6 +8,9 @@ use std::ptr::{self, NonNull};
 
 /// Takes the memory for a range of a file.
 pub(crate) fn reserve(file: &File, range: Range<usize>) -> io::Result<()> {
+    if range.len() >= HUGE_PAGE_BYTES {
+        Mapping::of_file(range.end, file)?.prefer_huge_pages(range.clone());
+    }
     let (start, bytes) = (range.start as libc::off_t, range.len() as libc::off_t);
     // SAFETY: the descriptor is open for as long as the call takes.
     match unsafe { libc::fallocate(file.as_raw_fd(), 0, start, bytes) } {
@@ -80,11 +83,16 @@ impl Mapping {
         Ok(mapping)
     }
 
-    /// Long runs of memory are cheaper for the kernel to hand to a device than single pages.
+    /// Long runs of memory are cheaper for the kernel to hand to a device than single pages. Best asked for before the range has
+    /// memory: to make small pages and copy them takes five times as long.
     pub(super) fn prefer_huge_pages(&self, range: Range<usize>) {
         // A kernel that has none refuses, which is as well.
         let _ = self.advise(0..self.bytes, libc::MADV_HUGEPAGE);
         if self.is_shared {
+            // The kernel makes no huge page where there is no page at all.
+            for start in range.clone().step_by(HUGE_PAGE_BYTES) {
+                let _ = self.populate(start..start + 1);
+            }
             let _ = self.advise(range, MADV_COLLAPSE);
         }
     }
