@@ -52,13 +52,20 @@ fn one_seed_is_one_run() {
 const TOPIC: &str = "t";
 const BROKERS: i32 = 3;
 
-fn create(cluster: &Cluster, customer: &mut Customer) -> Place {
+fn create(
+    cluster: &Cluster,
+    customer: &mut Customer,
+    partitions: i32,
+    configs: &[(&str, &str)],
+) -> Place {
     let creating = async {
         loop {
             let broker = customer.any_broker();
             let factor = BROKERS as i16;
             let created = customer.ask(broker, async |client| {
-                client.try_create_topic_with(TOPIC, 1, factor, &[]).await
+                client
+                    .try_create_topic_with(TOPIC, partitions, factor, configs)
+                    .await
             });
             if let Some(ErrorCode::None | ErrorCode::TopicAlreadyExists) = created.await {
                 return;
@@ -100,7 +107,7 @@ fn begin(seed: u64) -> (Cluster, Customer, Place) {
     let cluster = Cluster::new(SimOptions::seeded(seed), BROKERS, 1);
     let mut customer = cluster.customer();
     cluster.pass(1_000);
-    let place = create(&cluster, &mut customer);
+    let place = create(&cluster, &mut customer, 1, &[]);
     cluster.run(produce(&mut customer, &place));
     (cluster, customer, place)
 }
@@ -175,6 +182,42 @@ fn a_dead_broker_keeps_no_other_out_of_the_in_sync_set() {
             now.in_sync.contains(&returns),
             "{returns} is not in {now:?}"
         );
+    });
+}
+
+/// For how many milliseconds a leader has heard from some replicas of a broker that is back, and not from all.
+fn ms_of_returning(seed: u64, in_sync_min: &str) -> usize {
+    let mut cluster = Cluster::new(SimOptions::seeded(seed), BROKERS, 1);
+    cluster.pass(1_000);
+    let configs = [("min.insync.replicas", in_sync_min)];
+    create(&cluster, &mut cluster.customer(), 120, &configs);
+    cluster.pass(3_000);
+    let (leader, away) = (BrokerId(1), BrokerId(3));
+    cluster.crash(away, CrashKind::ProcessKilled);
+    cluster.pass(3_000);
+    // Its logs are open before the leader reaches it.
+    set_apart(&cluster, leader, away, true);
+    cluster.boot(away);
+    cluster.pass(5_000);
+    set_apart(&cluster, leader, away, false);
+    let shards = cluster.processes.borrow()[&leader].shards.clone();
+    let open = shards.borrow()[0].shard.open_partitions();
+    let led: Vec<_> = open.into_iter().filter(|one| one.leads()).collect();
+    let is_returning = |_: &u64| {
+        cluster.pass(1);
+        let heard = led.iter().filter(|one| one.has_heard(away)).count();
+        (1..led.len()).contains(&heard)
+    };
+    let ms = (0..5_000).filter(is_returning).count();
+    assert!(led.iter().all(|one| one.counts_on(away)));
+    ms
+}
+
+#[test]
+fn replicas_return_one_after_the_other_unless_clients_wait_for_them() {
+    for_each_seed(2, |seed| {
+        let [spare, needed] = ["2", "3"].map(|in_sync_min| ms_of_returning(seed, in_sync_min));
+        assert!(needed < 150 && 150 < spare, "{needed} and {spare} ms");
     });
 }
 

@@ -21,6 +21,10 @@ pub const REFUSED_PAUSE_MS: u64 = 20;
 /// And one whose log has failed, after this long.
 pub const FAILED_PAUSE_MS: u64 = 1_000;
 
+/// Replicas that nobody waits for begin to catch up so far apart, or closer where the last of a stream would wait longer than the second.
+const RETURN_APART_MS: u64 = 5;
+const RETURN_MS_MAX: u64 = 5_000;
+
 /// How far one follower has been told about one partition, in one leader epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Feed {
@@ -66,6 +70,19 @@ impl Default for Feed {
 }
 
 impl Feed {
+    /// Feeds for so many replicas of a follower that is back. They begin one after the other: a thousand reads and sends at once take the
+    /// leader from its producers.
+    pub fn staggered(replicas: usize, now: Instant) -> impl Iterator<Item = Feed> {
+        let replicas = replicas as u64;
+        let all_ms = RETURN_MS_MAX.min(replicas * RETURN_APART_MS);
+        (0..replicas).map(move |place| Feed {
+            state: State::Paused {
+                until: now.after_ms(all_ms * place / replicas),
+            },
+            ..Feed::default()
+        })
+    }
+
     pub fn next(&self, log_end: Offset, high_watermark: Offset, now: Instant) -> Step {
         match self.state {
             State::New => Step::Open,
@@ -310,6 +327,18 @@ mod tests {
             written: Offset(end),
             flushed: Offset(end),
         }
+    }
+
+    #[test]
+    fn however_many_replicas_return_the_last_begins_in_time() {
+        let begun = |replicas, ms| {
+            let opens = |feed: &Feed| feed.next(Offset(9), Offset(9), at(ms)) == Step::Open;
+            Feed::staggered(replicas, at(0)).filter(opens).count()
+        };
+        assert_eq!([0, 1, 100].map(|replicas| begun(replicas, 0)), [0, 1, 1]);
+        assert_eq!(begun(100, 9 * RETURN_APART_MS), 10);
+        assert_eq!(begun(50_000, RETURN_MS_MAX / 2 - 1), 25_000);
+        assert_eq!(begun(50_000, RETURN_MS_MAX), 50_000);
     }
 
     #[test]

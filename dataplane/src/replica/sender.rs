@@ -193,6 +193,19 @@ impl<I: Io> Sender<I> {
             fed.partition.unheard(fed.epoch, self.follower);
             fed.subscription.tell();
         }
+        let fed = self.fed.borrow();
+        let later: Vec<_> = fed.values().filter(|fed| self.can_wait(fed)).collect();
+        let feeds = Feed::staggered(later.len(), self.io.now());
+        for (fed, feed) in later.iter().zip(feeds) {
+            fed.feed.set(feed);
+        }
+    }
+
+    /// Whether the partition serves its clients without this follower.
+    fn can_wait(&self, fed: &Fed<I>) -> bool {
+        let topic = self.shard.partitions.topic_with_id(fed.key.topic);
+        !fed.partition.counts_on(self.follower)
+            && topic.is_some_and(|topic| topic.has_enough_in_sync(fed.key.partition))
     }
 
     async fn send(&self, socket: &I::Socket) -> io::Result<()> {
