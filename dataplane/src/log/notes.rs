@@ -10,9 +10,9 @@
 //! and what a buffer is before its mark. A buffer that is taken for anything has no mark. `replay.rs` reads this.
 
 use std::path::{Component, Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
-use super::types::Offset;
+use super::types::{Note, Offset};
 use crate::io::BLOCK_BYTES;
 
 const SEGMENT: usize = 1;
@@ -49,7 +49,7 @@ impl LogName {
     }
 
     /// A buffer holds bytes of this log's segment from here on.
-    pub(super) fn begin_buffer(&self, notes: &[AtomicU64], segment: Offset) {
+    pub(super) fn begin_buffer(&self, notes: &[Note], segment: Offset) {
         notes[SEGMENT].store(segment.0 as u64, Ordering::Relaxed);
         for (note, word) in notes[NAME..RUNS].iter().zip(self.0) {
             note.store(word, Ordering::Relaxed);
@@ -61,7 +61,7 @@ impl LogName {
     }
 }
 
-fn mark(notes: &[AtomicU64]) -> u64 {
+fn mark(notes: &[Note]) -> u64 {
     let words = notes[SEGMENT..RUNS].iter();
     let crc = words.fold(0, |crc, word| {
         crc32c::crc32c_append(crc, &word.load(Ordering::Relaxed).to_le_bytes())
@@ -75,7 +75,7 @@ fn place(start: usize) -> usize {
 }
 
 /// A run begins with bytes of the block before it, which are written or noted there.
-pub(super) fn begin_run(notes: &[AtomicU64], start: usize, position: u64, carried: usize) {
+pub(super) fn begin_run(notes: &[Note], start: usize, position: u64, carried: usize) {
     notes[place(start)].store(position, Ordering::Relaxed);
     let lengths = (carried as u64) << 32 | carried as u64;
     notes[place(start) + 1].store(lengths, Ordering::Release);
@@ -83,27 +83,27 @@ pub(super) fn begin_run(notes: &[AtomicU64], start: usize, position: u64, carrie
 
 /// So many bytes of the run are whole.
 #[inline]
-pub(super) fn grown(notes: &[AtomicU64], start: usize, bytes: usize) {
+pub(super) fn grown(notes: &[Note], start: usize, bytes: usize) {
     let lengths = &notes[place(start) + 1];
     let written = lengths.load(Ordering::Relaxed) & !u64::from(u32::MAX);
     lengths.store(written | bytes as u64, Ordering::Release);
 }
 
 /// So many bytes of the run are in the file.
-pub(super) fn written(notes: &[AtomicU64], start: usize, written: usize) {
+pub(super) fn written(notes: &[Note], start: usize, written: usize) {
     let lengths = &notes[place(start) + 1];
     let bytes = lengths.load(Ordering::Relaxed) & u64::from(u32::MAX);
     lengths.store((written as u64) << 32 | bytes, Ordering::Release);
 }
 
 /// Whether the file has all of the run.
-pub(super) fn is_written(notes: &[AtomicU64], start: usize) -> bool {
+pub(super) fn is_written(notes: &[Note], start: usize) -> bool {
     let lengths = notes[place(start) + 1].load(Ordering::Relaxed);
     lengths >> 32 == lengths & u64::from(u32::MAX)
 }
 
 /// Nobody wants what the buffer holds.
-pub(super) fn forget(notes: &[AtomicU64]) {
+pub(super) fn forget(notes: &[Note]) {
     notes[0].store(0, Ordering::Release);
 }
 
@@ -122,7 +122,7 @@ pub(super) struct Unwritten {
 }
 
 /// What a buffer's notes say is unwritten. Nothing if they are not whole.
-pub(super) fn unwritten(notes: &[AtomicU64], buffer_bytes: usize) -> Vec<Unwritten> {
+pub(super) fn unwritten(notes: &[Note], buffer_bytes: usize) -> Vec<Unwritten> {
     let word = |place: usize| notes[place].load(Ordering::Relaxed);
     if word(0) != mark(notes) {
         return Vec::new();
@@ -147,7 +147,7 @@ pub(super) fn unwritten(notes: &[AtomicU64], buffer_bytes: usize) -> Vec<Unwritt
     runs.collect()
 }
 
-fn directory(notes: &[AtomicU64]) -> Option<PathBuf> {
+fn directory(notes: &[Note]) -> Option<PathBuf> {
     let bytes = notes[NAME + 1..RUNS].iter();
     let mut bytes: Vec<u8> = bytes
         .flat_map(|word| word.load(Ordering::Relaxed).to_le_bytes())

@@ -387,7 +387,7 @@ impl<I: Io> Tail<I> {
         }
     }
 
-    /// After a failed write nothing more is written, so no buffer is worth keeping for it.
+    /// After a failed write this process writes nothing more.
     pub(super) fn abandon(&mut self) {
         self.abandoned = true;
         let given_up = self.pieces.drain(..).map(|piece| piece.to - piece.from);

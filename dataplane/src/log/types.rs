@@ -6,6 +6,9 @@ use std::ops::RangeInclusive;
 
 use control_api::ids::LeaderEpoch;
 
+/// A word of a buffer's notes. The test of their ordering puts loom's in its place.
+pub(super) type Note = std::sync::atomic::AtomicU64;
+
 /// A record's place in its partition, counted from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Offset(pub i64);
