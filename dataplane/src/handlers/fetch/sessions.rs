@@ -7,6 +7,7 @@
 use crate::limits::{
     FETCH_SESSION_PARTITIONS_MAX, FETCH_SESSIONS_MAX, FETCH_SESSIONS_PARTITIONS_MAX,
 };
+use foldhash::fast::RandomState;
 use std::collections::{HashMap, HashSet, hash_map::Entry};
 use std::rc::Rc;
 use wire::{ErrorCode, Uuid};
@@ -59,7 +60,7 @@ struct FetchSession {
     by_id: bool,
     targets: Vec<(FetchTarget, Told)>,
     /// The place of each partition in `targets`.
-    places: HashMap<(FetchTopicName, i32), usize>,
+    places: HashMap<(FetchTopicName, i32), usize, RandomState>,
     /// Where the next answer starts, so that the partitions take turns at being first.
     first: usize,
     last_used: u64,
@@ -67,7 +68,7 @@ struct FetchSession {
 
 /// The sessions of one shard.
 pub(crate) struct FetchSessions {
-    sessions: HashMap<i32, FetchSession>,
+    sessions: HashMap<i32, FetchSession, RandomState>,
     partitions: usize,
     uses: u64,
     random: u64,
@@ -100,7 +101,7 @@ impl SessionUse {
 pub(crate) struct FetchTargets {
     targets: Vec<FetchTarget>,
     /// Where each partition stands, once there are too many to look for it.
-    places: HashMap<(FetchTopicName, i32), usize, foldhash::fast::RandomState>,
+    places: HashMap<(FetchTopicName, i32), usize, RandomState>,
 }
 
 /// So many targets are looked through faster than a table is made.
@@ -161,7 +162,7 @@ const EPOCH_INITIAL: i32 = 0;
 impl FetchSessions {
     pub(crate) fn new(seed: u64) -> Self {
         FetchSessions {
-            sessions: HashMap::new(),
+            sessions: HashMap::default(),
             partitions: 0,
             uses: 0,
             random: seed | 1,
@@ -249,7 +250,7 @@ impl FetchSessions {
             epoch: 1,
             by_id,
             targets: Vec::new(),
-            places: HashMap::new(),
+            places: HashMap::default(),
             first: 0,
             last_used: self.uses,
         };
