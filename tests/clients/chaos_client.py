@@ -59,7 +59,6 @@ class Client:
             while self.sent and due >= 1:
                 self.produce()
                 due -= 1
-            self.producer.poll(0)
             self.consume(self.round - (time.monotonic() - begun))
         left = self.producer.flush(FLUSH_SECONDS_MAX)
         self.consume(1)
@@ -99,8 +98,11 @@ class Client:
             if not self.sent:
                 time.sleep(max(0, left))
                 return
-            for message in self.consumer.consume(500, max(0, left)):
+            messages = self.consumer.consume(500, 0)
+            for message in messages:
                 self.saw(message)
+            # The wait is the producer's, so that an answer is noted when it comes and not at the end of the round.
+            self.producer.poll(0 if messages or left <= 0 else max(left, 0.001))
             if left <= 0:
                 return
 

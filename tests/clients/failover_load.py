@@ -52,7 +52,7 @@ class UnderLoad(Failure):
 
     def in_sync(self):
         name = "kafka_server_replicamanager_underreplicatedpartitions"
-        pages = [self.cluster.http("broker", broker, "/metrics") for broker in range(1, BROKERS + 1)]
+        pages = (self.cluster.http("broker", broker, "/metrics") for broker in range(1, BROKERS + 1))
         return all(page and f"\n{name} 0\n" in page for page in pages)
 
     def leaders(self):
@@ -133,22 +133,24 @@ class Returning(UnderLoad):
         victim = next(broker for broker in range(BROKERS, 0, -1) if broker != self.leaders()[0])
         calm = time.monotonic()
         time.sleep(CALM_SECONDS)
-        killed, before = time.monotonic(), self.bytes_on(victim)
+        calm_ended, before, killed = time.monotonic(), self.bytes_on(victim), time.monotonic()
         self.cluster.kill("broker", victim)
         time.sleep(CALM_SECONDS)
         started = time.monotonic()
         self.cluster.start("broker", victim)
-        # Each look costs all brokers some of what is measured.
+        # Each look costs the leader some of what is measured.
         wait_until(self.in_sync, "all replicas to be in sync", 600, every=0.5)
         ended = time.monotonic()
         self.notes.append(f"{(self.bytes_on(victim) - before) / 1e6:.0f} MB moved to a broker that was away for {CALM_SECONDS} s")
-        self.phases.append({"before": (calm, killed), "without it": (killed, started), "while it returned": (started, ended)})
+        self.phases.append({"before": (calm, calm_ended), "without it": (killed, started), "while it returned": (started, ended)})
         return ended - started
 
     def bytes_on(self, broker):
         client = kafka.KafkaAdminClient(bootstrap_servers=f"127.0.0.1:{self.cluster.port + broker - 1}")
         described = client.describe_log_dirs(brokers=[broker])
         client.close()
+        # The question takes a core from the clients, which is to be part of no phase.
+        time.sleep(1)
         return size_of(described)
 
     def more(self):
