@@ -31,7 +31,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::rc::Rc;
 
-use control_api::ids::BrokerId;
+use control_api::ids::{BrokerId, Incarnation};
 use dataplane::io::Io;
 
 use crate::sim::{CrashKind, SimIo, SimOptions, Simulation};
@@ -56,6 +56,8 @@ pub struct Cluster {
     pub processes: Processes,
     /// A write to a log was made to fail: nothing else ends one while its process lives.
     pub logs_may_fail: bool,
+    /// Processes that had failed logs when others took their places. What they said of it may still be on its way.
+    pub replaced_with_failed_logs: Vec<Incarnation>,
     brokers: i32,
     shards: usize,
     /// The processes that live.
@@ -81,6 +83,7 @@ impl Cluster {
             control,
             processes: Processes::default(),
             logs_may_fail: false,
+            replaced_with_failed_logs: Vec::new(),
             brokers,
             shards,
             running: BTreeMap::new(),
@@ -100,6 +103,11 @@ impl Cluster {
 
     /// Starts a broker's process, on whatever its last one left.
     pub fn boot(&mut self, id: BrokerId) {
+        if let Some(before) = self.processes.borrow().get(&id)
+            && before.has_failed_logs()
+        {
+            self.replaced_with_failed_logs.push(before.incarnation);
+        }
         let io = self.simulation.boot(&host(id));
         let options = BrokerOptions {
             id,
