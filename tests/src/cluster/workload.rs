@@ -308,8 +308,9 @@ async fn try_send(
     }
     let batch = batch.build();
     let answer = customer.ask_leader(place, async |client, leader| {
-        let answer = client.produce_to(place, &batch).await?;
-        Some((leader, answer))
+        let answer = client.produce_to(place, &batch).await;
+        tracing::debug!(%place, producer, sequence.next, ?leader, ?answer, "produced");
+        Some((leader, answer?))
     });
     answer.await
 }
