@@ -153,7 +153,7 @@ pub enum ReadError {
         log_start: Offset,
         log_end: Offset,
     },
-    /// A new leader does not know yet how far its followers have come (KIP-207).
+    /// A new leader does not know yet how far its followers have come (KIP-207), or its log is still being cut.
     #[error("the high watermark is not known yet")]
     NotKnownYet,
     #[error("what is stored at offset {0} is not a batch")]

@@ -409,7 +409,7 @@ impl<I: Io> Partition<I> {
 
     /// Where a batch stands that was appended before.
     pub fn appended_before(&self, batch: &Batch<'_>) -> Option<Appended> {
-        let takes = self.takes_from_clients();
+        let takes = self.takes_from_clients() && !self.is_being_cut();
         self.log.appended_before(batch).ok()?.filter(|_| takes)
     }
 
@@ -500,6 +500,9 @@ impl<I: Io> Partition<I> {
         at_least_one: bool,
         bound: Bound,
     ) -> Result<Read, ReadError> {
+        if self.is_being_cut() {
+            return Err(ReadError::NotKnownYet);
+        }
         let read = self.log.read(from, bytes_max, at_least_one, bound).await;
         read.map_err(|error| match error {
             // Only a leader knows that there is no such offset: this log may lack what others have.

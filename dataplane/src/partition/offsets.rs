@@ -59,6 +59,9 @@ pub struct EpochEnd {
 impl<I: Io> Partition<I> {
     /// Answers one partition of ListOffsets.
     pub async fn list_offset(&self, query: OffsetQuery) -> Result<ListedOffset, ReadError> {
+        if self.is_being_cut() {
+            return Err(ReadError::NotKnownYet);
+        }
         let end = |offset: Offset| ListedOffset {
             offset: offset.0,
             timestamp: -1,

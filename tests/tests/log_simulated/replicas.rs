@@ -7,7 +7,7 @@ use control_api::ids::{BrokerId, PartitionEpoch};
 use dataplane::io::Instant;
 use dataplane::log::{FoundRecord, Level, WaitError};
 use dataplane::metrics::partitions::PartitionFamilies;
-use dataplane::partition::{Followers, Partition, PartitionIdentity};
+use dataplane::partition::{Followers, OffsetQuery, Partition, PartitionIdentity};
 use dataplane::task::select;
 use millrace_tests::sim::CrashKind;
 
@@ -551,6 +551,45 @@ fn the_epoch_of_a_leader_whose_log_is_being_cut_begins_behind_the_cut() {
         assert_eq!(ended.get(), Some(Offset(1)));
         let began = partition.led_since().map(|(start, _)| start);
         assert_eq!(began, Some(Offset(1)));
+    })
+    .unwrap();
+}
+
+/// After an unclean election a cut goes below the high watermark, and the replica may be elected before a full disk lets it end.
+#[test]
+fn a_leader_whose_log_is_being_cut_tells_nobody_of_what_goes() {
+    let simulation = simulation(6);
+    let io = simulation.boot(HOST);
+    io.run(async {
+        let partition = partition(&io).await;
+        partition.lead(LeaderEpoch(1));
+        let batches = [0, 1].map(|number| numbered(number, 0));
+        for batch in &batches {
+            produce(&partition, batch);
+        }
+        io.sleep_until(io.now().after_ms(1_000)).await;
+        partition.follow(LeaderEpoch(2));
+        let soon = Instant(io.now().0 + 1_000);
+        select::until(&io, soon, partition.truncate(Offset(1))).await;
+        partition.lead(LeaderEpoch(3));
+        assert!(partition.is_being_cut() && partition.high_watermark() == Offset(2));
+        // How far a fetch and ListOffsets say that the log goes, and whether a batch that is sent again counts as stored.
+        let told = async |again: &[u8]| {
+            let latest = OffsetQuery {
+                timestamp: OffsetQuery::LATEST,
+                current_leader_epoch: -1,
+            };
+            let read = partition.read(Offset(0), 1 << 20, true, Bound::HighWatermark);
+            let again = Batch::first(&Records::from_slice(again)).unwrap();
+            (
+                read.await.ok().map(|read| read.next_offset.0),
+                partition.list_offset(latest).await.ok().map(|it| it.offset),
+                partition.appended_before(&again).is_some(),
+            )
+        };
+        assert_eq!(told(&batches[1]).await, (None, None, false));
+        io.sleep_until(io.now().after_ms(1_000)).await;
+        assert_eq!(told(&batches[0]).await, (Some(1), Some(1), true));
     })
     .unwrap();
 }
