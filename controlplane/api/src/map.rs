@@ -53,6 +53,11 @@ impl<K: Ord, V> Map<K, V> {
         self.iter().map(|(key, _)| key)
     }
 
+    /// The first key that is not before this one.
+    pub fn key_from(&self, key: K) -> Option<&K> {
+        self.0.range(key..).next().map(|(key, _)| key)
+    }
+
     pub fn values(&self) -> impl ExactSizeIterator<Item = &V> {
         self.iter().map(|(_, value)| value)
     }

@@ -276,6 +276,22 @@ fn creating_again_with_the_same_id_is_the_same_success() {
 }
 
 #[test]
+fn names_collide_that_differ_in_dots_and_underscores_alone() {
+    let mut cluster = Cluster::with_brokers(1);
+    let mut taken = std::collections::BTreeSet::new();
+    // Every name of up to four of these letters behind a first one, in no order.
+    for mut number in (0..341).map(|number| number * 100 % 341) {
+        let mut name = "t".to_owned();
+        while number > 0 {
+            name.push(['.', 'A', '_', 'a'][(number - 1) % 4]);
+            number = (number - 1) / 4;
+        }
+        let is_free = taken.insert(name.replace('.', "_"));
+        assert_eq!(cluster.create(topic(&name, 1)).is_ok(), is_free, "{name}");
+    }
+}
+
+#[test]
 fn bad_names_are_refused_as_kafka_does() {
     let mut cluster = Cluster::with_brokers(1);
     cluster.create(topic("a.b", 1)).unwrap();

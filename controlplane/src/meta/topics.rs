@@ -169,11 +169,7 @@ pub fn check_name(image: &MetadataImage, name: &str) -> Result<(), ControlError>
     if image.topic_ids.contains_key(name) {
         return Err(ControlError::TopicExists);
     }
-    // Kafka's metric names turn '.' into '_', so two topics that differ in nothing else would share theirs.
-    let same =
-        |other: &&String| other.len() == name.len() && metric_bytes(other).eq(metric_bytes(name));
-    let others = image.topic_ids.keys();
-    match others.filter(|_| name.contains(['.', '_'])).find(same) {
+    match colliding(image, name) {
         Some(other) => Err(ControlError::InvalidTopic(format!(
             "Topic '{name}' collides with existing topic: {other}"
         ))),
@@ -181,7 +177,21 @@ pub fn check_name(image: &MetadataImage, name: &str) -> Result<(), ControlError>
     }
 }
 
-fn metric_bytes(name: &str) -> impl Iterator<Item = u8> {
-    name.bytes()
-        .map(|byte| if byte == b'.' { b'_' } else { byte })
+/// Kafka's metric names turn '.' into '_', so two topics that differ in nothing else would share theirs. Only those spellings are followed
+/// that some topic begins with: to look at all topics for each new one keeps a controller from its heartbeats.
+fn colliding(image: &MetadataImage, name: &str) -> Option<String> {
+    const ALIKE: [char; 2] = ['.', '_'];
+    let begins_a_name = |start: &String| {
+        let next = image.topic_ids.key_from(start.clone());
+        next.is_some_and(|next| next.starts_with(start))
+    };
+    let mut words = name.split(ALIKE);
+    let mut spellings = vec![words.next()?.to_owned()];
+    for word in words {
+        let longer = |start| ALIKE.map(|between| format!("{start}{between}{word}"));
+        let all = spellings.into_iter().flat_map(longer);
+        spellings = all.filter(begins_a_name).collect();
+    }
+    let mut spellings = spellings.into_iter();
+    spellings.find(|other| image.topic_ids.contains_key(other))
 }
