@@ -4,11 +4,14 @@ use super::{admin, new_topics};
 use crate::io::Io;
 use crate::shard::Shard;
 use crate::shard::reconcile::configs_of_broker;
+use crate::task::lasting::lasting;
 use crate::task::pace::Pace;
 use crate::task::select;
-use control_api::message::{ControlError, NewTopic, Request, Response};
+use control_api::message::{ControlError, NewTopic, Request};
 use control_api::topic_config::broker_value;
-use std::collections::{BTreeMap, HashMap};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::rc::Rc;
 use wire::ErrorCode;
 
 /// How long the answer waits for the control plane. A client that gets no leader asks again soon, and the request made here
@@ -19,8 +22,14 @@ const CREATE_WAIT_MS: u64 = 300;
 /// answers without waiting and makes the client ask again.
 const CREATED_WAIT_MS: u64 = 500;
 
-/// Topics that one request may bring into being; the others are created when the client asks again.
+/// Topics that a shard has under way at a time; the others are created when their client asks again.
 const CREATED_TOPICS_MAX: usize = 1_000;
+
+/// Whoever works on one call to the controllers or its outcome sends and answers no heartbeat meanwhile.
+const TOPICS_PER_CALL_MAX: usize = 100;
+
+/// The topics that this shard has asked the controllers for, and has no answer yet. Who names one of them too only waits.
+pub(crate) type UnderWay = Rc<RefCell<HashSet<String>>>;
 
 /// `auto.create.topics.enable`.
 pub(super) fn is_enabled<I: Io>(shard: &Shard<I>) -> bool {
@@ -30,82 +39,84 @@ pub(super) fn is_enabled<I: Io>(shard: &Shard<I>) -> bool {
 
 /// Creates topics with the defaults of the cluster, and says what to answer for each of those that are still unknown then.
 pub(super) async fn create<'a, I: Io>(
-    shard: &Shard<I>,
+    shard: &Rc<Shard<I>>,
+    under_way: &UnderWay,
     names: &[&'a str],
     pace: &mut Pace,
 ) -> HashMap<&'a str, ErrorCode> {
-    let mut asked = Vec::new();
+    let mut awaited = Vec::new();
     let mut errors: HashMap<&str, ErrorCode> = HashMap::with_capacity(names.len());
     for name in names.iter().copied() {
         pace.step().await;
         if !new_topics::is_topic_name(name) {
             errors.insert(name, ErrorCode::InvalidTopicException);
-        } else if asked.len() == CREATED_TOPICS_MAX {
-            errors.insert(name, ErrorCode::LeaderNotAvailable);
-        } else {
-            asked.push(name);
+            continue;
+        }
+        errors.insert(name, ErrorCode::LeaderNotAvailable);
+        if awaited.len() < CREATED_TOPICS_MAX {
+            awaited.push(name);
         }
     }
-    if asked.is_empty() {
+    if awaited.is_empty() {
         return errors;
     }
-    let image = shard.image();
-    let topics = asked.iter().map(|name| NewTopic {
-        name: (*name).to_owned(),
-        id: new_topics::topic_id(|| shard.io.random_u64()),
-        partitions: new_topics::default_partitions(&image, shard.broker),
-        replication_factor: -1,
-        assignment: Vec::new(),
-        configs: BTreeMap::new(),
-    });
-    let request = Request::CreateTopics {
-        topics: topics.collect(),
-        validate_only: false,
+    let asking = async {
+        admin::wait_for_service(shard).await;
+        let asked = ask(shard.clone(), under_way.clone(), claim(under_way, &awaited));
+        lasting(&shard.io, asked).await
     };
-    let failed: HashMap<&str, ErrorCode> = match ask_in_time(shard, request).await {
-        Ok(Response::Topics(results)) if results.len() == asked.len() => {
-            let failed = asked.iter().zip(results);
-            failed
-                .filter_map(|(name, result)| Some((*name, failure(&result.err()?)?)))
-                .collect()
-        }
-        Ok(_) => every(&asked, &ControlError::UnsupportedVersion),
-        Err(error) => every(&asked, &error),
+    let deadline = shard.io.now().after_ms(CREATE_WAIT_MS);
+    let Some(failed) = select::until(&shard.io, deadline, asking).await else {
+        return errors;
     };
-    let created: Vec<&str> = asked
-        .iter()
-        .filter(|name| !failed.contains_key(**name))
-        .copied()
-        .collect();
+    errors.extend((awaited.iter()).filter_map(|name| Some((*name, *failed.get(*name)?))));
+    awaited.retain(|name| !failed.contains_key(*name));
     let known = |image: &control_api::image::MetadataImage| {
-        let mut created = created.iter();
-        created.all(|name| image.topic_ids.contains_key(*name))
+        let mut awaited = awaited.iter();
+        awaited.all(|name| image.topic_ids.contains_key(*name))
     };
     shard.wait_for_image(CREATED_WAIT_MS, known).await;
-    errors.extend(failed);
-    // Only looked at if the topic is still unknown.
-    let late = ErrorCode::LeaderNotAvailable;
-    errors.extend(created.iter().map(|name| (*name, late)));
     errors
 }
 
-async fn ask_in_time<I: Io>(shard: &Shard<I>, request: Request) -> Result<Response, ControlError> {
-    let mut answer = Err(ControlError::Unavailable);
-    let asking = async {
-        admin::wait_for_service(shard).await;
-        answer = shard.peers.ask_control(request).await;
-    };
-    let timeout = shard
-        .io
-        .sleep_until(shard.io.now().after_ms(CREATE_WAIT_MS));
-    select::first(asking, timeout).await;
-    answer
+/// Those that were not under way, and are now.
+fn claim(under_way: &UnderWay, names: &[&str]) -> Vec<String> {
+    let mut under_way = under_way.borrow_mut();
+    let room = CREATED_TOPICS_MAX - under_way.len();
+    let names = names.iter().map(|name| (*name).to_owned());
+    let new = names.filter(|name| under_way.insert(name.clone()));
+    new.take(room).collect()
 }
 
-fn every<'a>(names: &[&'a str], error: &ControlError) -> HashMap<&'a str, ErrorCode> {
-    let code = failure(error);
-    let failed = names.iter().filter_map(|name| Some((*name, code?)));
-    failed.collect()
+/// Returns those that could not be created.
+async fn ask<I: Io>(
+    shard: Rc<Shard<I>>,
+    under_way: UnderWay,
+    names: Vec<String>,
+) -> HashMap<String, ErrorCode> {
+    let mut failed = HashMap::new();
+    for names in names.chunks(TOPICS_PER_CALL_MAX) {
+        let partitions = new_topics::default_partitions(&shard.image(), shard.broker);
+        let topics = names.iter().map(|name| NewTopic {
+            name: name.clone(),
+            id: new_topics::topic_id(|| shard.io.random_u64()),
+            partitions,
+            replication_factor: -1,
+            assignment: Vec::new(),
+            configs: BTreeMap::new(),
+        });
+        let request = Request::CreateTopics {
+            topics: topics.collect(),
+            validate_only: false,
+        };
+        let results = admin::ask_topics(&shard, request, names.len()).await;
+        for (name, result) in names.iter().zip(results) {
+            under_way.borrow_mut().remove(name);
+            let code = result.err().as_ref().and_then(failure);
+            failed.extend(code.map(|code| (name.clone(), code)));
+        }
+    }
+    failed
 }
 
 /// What a client is told about a topic that could not be created; `None` if it was created by someone else a moment ago.

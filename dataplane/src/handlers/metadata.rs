@@ -1,7 +1,8 @@
 //! Metadata: the brokers, and which of them lead the partitions of the topics asked for.
 
+use super::auto_create::{self, UnderWay};
 use super::describe_cluster::{advertised_controller, wait_for_a_broker};
-use super::{authorized_operations, auto_create, new_topics};
+use super::{authorized_operations, new_topics};
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -13,6 +14,7 @@ use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{BrokerRecord, MetadataImage, PartitionRecord, TopicRecord};
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
+use std::rc::Rc;
 use wire::messages::metadata::{
     MetadataRequest, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
     MetadataResponseTopic,
@@ -74,7 +76,8 @@ impl TopicAnswer<'_> {
 pub(crate) const VERSIONS: Versions = 0..=13;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    shard: &Rc<Shard<I>>,
+    under_way: &UnderWay,
     context: &RequestContext<'_>,
     request: &MetadataRequest<'_>,
     answer: &mut Gather,
@@ -84,7 +87,7 @@ pub(crate) async fn handle<I: Io>(
     let wanted = wanted(request, context.version(), &mut pace).await;
     let errors = match &wanted {
         Wanted::Named(names) if request.allow_auto_topic_creation => {
-            create_missing(shard, names, &mut pace).await
+            create_missing(shard, under_way, names, &mut pace).await
         }
         Wanted::All | Wanted::Named(_) | Wanted::Identified(_) | Wanted::Invalid(_) => {
             HashMap::new()
@@ -185,7 +188,8 @@ async fn each_once<T: Copy + Eq + Hash>(items: impl Iterator<Item = T>, pace: &m
 
 /// Creates the topics that do not exist, if the configuration allows it.
 async fn create_missing<'a, I: Io>(
-    shard: &Shard<I>,
+    shard: &Rc<Shard<I>>,
+    under_way: &UnderWay,
     names: &[&'a str],
     pace: &mut Pace,
 ) -> HashMap<&'a str, ErrorCode> {
@@ -200,7 +204,7 @@ async fn create_missing<'a, I: Io>(
     if missing.is_empty() || !auto_create::is_enabled(shard) {
         return HashMap::new();
     }
-    auto_create::create(shard, &missing, pace).await
+    auto_create::create(shard, under_way, &missing, pace).await
 }
 
 /// `errors` say why a topic could not be created.

@@ -63,6 +63,7 @@ use std::rc::Rc;
 pub(crate) struct HandlerState {
     pub(crate) fetch_sessions: RefCell<FetchSessions>,
     pub(crate) producer_ids: Rc<RefCell<ProducerIdBlock>>,
+    pub(crate) new_topics: auto_create::UnderWay,
 }
 
 impl HandlerState {
@@ -70,6 +71,7 @@ impl HandlerState {
         HandlerState {
             fetch_sessions: RefCell::new(FetchSessions::new(seed)),
             producer_ids: Rc::default(),
+            new_topics: Rc::default(),
         }
     }
 }

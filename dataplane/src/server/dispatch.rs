@@ -320,6 +320,7 @@ async fn handle<I: Io>(
             with: &served::told(),
         }),
         ApiKey::Metadata => answer!(metadata::MetadataRequest {
+            with: &state.new_topics,
             unnamed: |request| match request.topics {
                 None => shard.image().topics.len(),
                 Some(_) => 0,

@@ -69,6 +69,8 @@ pub struct ControlPlane {
     available: bool,
     /// How long what shards ask takes beyond the way there and back.
     pub answers_after_ms: u64,
+    /// How many topics each request to create some has named.
+    pub creations: Vec<usize>,
     /// Every registration, in order.
     pub registrations: Vec<Incarnation>,
     pub witness: Option<Witness>,
@@ -100,6 +102,7 @@ impl ControlPlane {
             sessions: Sessions::new(Duration::from_millis(SESSION_MS)),
             available: true,
             answers_after_ms: 0,
+            creations: Vec::new(),
             registrations: Vec::new(),
             witness: None,
         };
@@ -257,6 +260,7 @@ impl ControlPlane {
             Request::RegisterBroker(new) => return self.register(&new, now),
             Request::Heartbeat(beat) => return self.beat(&beat, now),
             Request::CreateTopics { topics, .. } => {
+                self.creations.push(topics.len());
                 let (topics, refused) = proposal::topics(self.meta.image(), topics);
                 return Ok(match self.propose(&MetaCommand::CreateTopics(topics)) {
                     Response::Topics(answers) => {

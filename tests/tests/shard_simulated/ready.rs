@@ -151,6 +151,36 @@ fn a_topic_that_came_into_being_by_being_asked_for_is_served_by_every_shard() {
     });
 }
 
+/// Clients ask again the more, the longer controllers take, which would then take longer still.
+#[test]
+fn topics_that_are_asked_for_again_and_again_are_created_once_and_some_at_a_time() {
+    let world = World::new(1, 1);
+    let clients = world.simulation.boot("clients");
+    let _broker = world.boot();
+    let control = world.control.clone();
+    let mut client = Client::new(clients.clone());
+    world.run(&clients, async {
+        client.produce(TOPIC, 0, b"here").await;
+        control.borrow_mut().creations.clear();
+        control.borrow_mut().answers_after_ms = 1_000;
+        let names: Vec<_> = (0..120).map(|number| format!("{NEW}-{number}")).collect();
+        let topics = names.iter().map(|name| MetadataRequestTopic {
+            name: Some(name),
+            ..Default::default()
+        });
+        let topics: Vec<_> = topics.collect();
+        for _ in 0..2 {
+            let request = AnyRequest::Metadata(MetadataRequest {
+                topics: Some(Array::from(&topics)),
+                ..Default::default()
+            });
+            client.exchange(request, METADATA_VERSION).await.unwrap();
+        }
+        clients.sleep_until(clients.now().after_ms(5_000)).await;
+    });
+    assert_eq!(control.borrow().creations, [100, 20]);
+}
+
 #[test]
 fn a_topic_that_was_deleted_is_gone_from_every_shard() {
     for_each_seed(async |clients, asked| {
