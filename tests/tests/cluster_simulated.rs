@@ -358,3 +358,26 @@ fn what_followers_had_in_an_earlier_epoch_does_not_count() {
         );
     });
 }
+
+/// The network may keep a batch for longer than anybody remembers that the one before it was refused.
+#[test]
+fn a_producers_second_batch_does_not_pass_its_first_however_late_it_comes() {
+    let (mut cluster, mut customer, place) = begin(1);
+    cluster.crash(record(&cluster).leader.unwrap(), CrashKind::ProcessKilled);
+    cluster.pass(60_000);
+    let leader = record(&cluster).leader.unwrap();
+    let mut is_stored = |producer, sequence| {
+        let mut batch = BatchBuilder::new(0);
+        batch.producer(producer, 0, sequence);
+        batch.record(0, None, Some(b"0:0:"), &[]);
+        let batch = batch.build();
+        let asked = customer.ask(leader, async |it| it.produce_to(&place, &batch).await);
+        let (error, _) = cluster.run(asked).unwrap();
+        assert_ne!(error, ErrorCode::OutOfOrderSequenceNumber);
+        error == ErrorCode::None
+    };
+    let late = [1, 2, 0, 1, 2].map(|sequence| is_stored(1, sequence));
+    assert_eq!(late, [false, false, true, true, true]);
+    let forgotten = [7, 8, 7, 8].map(|sequence| is_stored(2, sequence));
+    assert_eq!(forgotten, [false, false, true, true]);
+}

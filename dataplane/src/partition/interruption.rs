@@ -4,8 +4,12 @@
 //! broker its lease; the next comes when that is over, and is out of order. Its producer knows that, and sends all of them again; but told
 //! OUT_OF_ORDER_SEQUENCE_NUMBER, librdkafka also begins a new epoch, in which it sends what is under way to other partitions a second time
 //! (its issue 4953). So whatever follows a refused batch is refused for the same reason.
+//!
+//! Of a producer that the partition does not know, nothing says that a batch is out of order: it may have been forgotten, and begin anywhere.
+//! But producers send again from their oldest batch on. So once batches were refused, however long ago, it begins with one that comes twice.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,25 +22,70 @@ use crate::io::Instant;
 /// By then a producer has sent what was refused again. If it has not, what came before is lost, and it has to hear of that.
 const RETRIED_MS: u64 = 10_000;
 
-/// The last one of a partition, and when it was over.
+/// By then a producer has given a batch up: librdkafka's `message.timeout.ms`.
+const GIVEN_UP_MS: u64 = 300_000;
+
+/// More than so many at a time begin where they like, as in Kafka.
+const STRANGERS_MAX: usize = 256;
+
 #[derive(Default)]
-pub(super) struct Interruption(Cell<Option<(ErrorCode, Instant)>>);
+pub(super) struct Interruption {
+    /// The last one of a partition, and when it was over.
+    last: Cell<Option<(ErrorCode, Instant)>>,
+    /// By the id of a producer that is not known: the lowest sequence that it was refused, and when.
+    strangers: RefCell<BTreeMap<i64, (i32, Instant)>>,
+}
 
 impl Interruption {
     /// Until now batches were refused with `code`.
     pub(super) fn over(&self, code: ErrorCode, now: Instant) {
-        self.0.set(Some((code, now)));
+        self.last.set(Some((code, now)));
     }
 
     /// What to tell producers whose earlier batches may have been refused.
     pub(super) fn refusal(&self, lease: &Lease, now: Instant) -> Option<ErrorCode> {
+        let recent = self.all(lease).find(|(_, over)| is_recent(*over, now));
+        recent.map(|(code, _)| code)
+    }
+
+    /// What to tell a producer that is not known and begins behind sequence 0. `early`: see [`EarlyBatches`].
+    #[cold]
+    pub(super) fn refusal_of_stranger(
+        &self,
+        (producer, sequence): (i64, i32),
+        lease: &Lease,
+        early: Option<Instant>,
+        now: Instant,
+    ) -> Option<ErrorCode> {
+        let again = ErrorCode::NotLeaderOrFollower;
+        let all = self.all(lease).chain(early.map(|at| (again, at)));
+        let (code, over) = all.max_by_key(|(_, over)| *over)?;
+        if is_recent(over, now) {
+            return Some(code);
+        }
+        let mut strangers = self.strangers.borrow_mut();
+        strangers.retain(|_, (_, at)| *at > over && now < at.after_ms(GIVEN_UP_MS));
+        match strangers.get(&producer) {
+            Some((lowest, _)) if sequence == *lowest => None,
+            Some((lowest, _)) if sequence > *lowest => Some(again),
+            None if strangers.len() == STRANGERS_MAX => None,
+            Some(_) | None => {
+                strangers.insert(producer, (sequence, now));
+                Some(again)
+            }
+        }
+    }
+
+    fn all(&self, lease: &Lease) -> impl Iterator<Item = (ErrorCode, Instant)> {
         let without_lease = lease
             .missed_at()
             .map(|missed| (ErrorCode::NotLeaderOrFollower, missed));
-        let all = self.0.get().into_iter().chain(without_lease);
-        let mut recent = all.filter(|(_, over)| now < over.after_ms(RETRIED_MS));
-        recent.next().map(|(code, _)| code)
+        self.last.get().into_iter().chain(without_lease)
     }
+}
+
+fn is_recent(over: Instant, now: Instant) -> bool {
+    now < over.after_ms(RETRIED_MS)
 }
 
 const EARLY_PLACES: usize = 256;
@@ -64,11 +113,11 @@ impl EarlyBatches {
     }
 
     #[cold]
-    pub(crate) fn are_expected(&self, topic: impl Hash, partition: i32, now: Instant) -> bool {
+    pub(crate) fn refused_at(&self, topic: impl Hash, partition: i32) -> Option<Instant> {
         let (place, mark) = self.place(topic, partition);
         let refused = place.load(Ordering::Relaxed);
         let refused_ms = refused ^ mark;
-        refused > 0 && refused_ms >> TIME_BITS == 0 && now.0 / 1_000_000 < refused_ms + RETRIED_MS
+        (refused > 0 && refused_ms >> TIME_BITS == 0).then(|| Instant(0).after_ms(refused_ms))
     }
 
     fn place(&self, topic: impl Hash, partition: i32) -> (&AtomicU64, u64) {
@@ -113,13 +162,37 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_came_too_early_is_expected_for_as_long_as_producers_take_to_send_it_again() {
+    fn a_stranger_begins_with_its_lowest_batch_when_that_comes_again() {
+        let (interruption, lease) = (Interruption::default(), Lease::default());
+        let begins = |sequence, early_ms: Option<u64>, ms| {
+            let (batch, early) = ((1, sequence), early_ms.map(at));
+            let refusal = interruption.refusal_of_stranger(batch, &lease, early, at(ms));
+            refusal.is_none()
+        };
+        assert!(begins(8, None, 0), "nothing was ever refused");
+        assert!(!begins(8, Some(0), 9_998) && !begins(8, Some(0), 9_999));
+        let later = [8, 7, 8, 7].map(|sequence| begins(sequence, Some(0), 10_000));
+        assert_eq!(later, [false, false, false, true]);
+        assert!(!begins(7, Some(11_000), 30_000), "more was refused since");
+        let given_up = [8, 8].map(|sequence| begins(sequence, Some(0), 30_000 + GIVEN_UP_MS));
+        assert_eq!(given_up, [false, true]);
+    }
+
+    #[test]
+    fn only_so_many_strangers_are_remembered() {
+        let (interruption, lease) = (Interruption::default(), Lease::default());
+        let refusal =
+            |id| interruption.refusal_of_stranger((id, 1), &lease, Some(at(0)), at(RETRIED_MS));
+        assert_eq!((0..1_000).filter_map(refusal).count(), STRANGERS_MAX);
+    }
+
+    #[test]
+    fn a_batch_that_came_too_early_is_remembered() {
         let early = EarlyBatches::default();
-        assert!(!early.are_expected("t", 0, at(1)));
+        assert_eq!(early.refused_at("t", 0), None);
         early.clone().refused("t", 0, at(1_000));
-        assert!(early.are_expected("t", 0, at(10_999)));
-        assert!(!early.are_expected("t", 1, at(1_000)));
-        assert!(!early.are_expected("t", 0, at(11_000)));
+        assert_eq!(early.refused_at("t", 0), Some(at(1_000)));
+        assert_eq!(early.refused_at("t", 1), None);
     }
 
     /// One client that asks for a topic that is not there, again and again, would keep others' producers from theirs.
@@ -128,7 +201,7 @@ mod tests {
         let early = EarlyBatches::default();
         early.refused("absent", 0, at(1_000));
         let others = (0..10_000).map(|number| format!("topic-{number}"));
-        let expected = others.filter(|topic| early.are_expected(topic, 0, at(1_001)));
+        let expected = others.filter(|topic| early.refused_at(topic, 0).is_some());
         assert_eq!(expected.count(), 0);
     }
 }

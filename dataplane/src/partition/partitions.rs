@@ -11,7 +11,7 @@ use crate::partition::{EpochEnd, EpochQuery, ListedOffset, OffsetQuery, Partitio
 use control_api::ids::TopicId;
 use std::cell::RefCell;
 use std::rc::Rc;
-use wire::ErrorCode;
+use wire::{Batch, ErrorCode};
 
 pub struct Partitions<I: Io> {
     pub io: I,
@@ -43,16 +43,18 @@ impl<I: Io> Partitions<I> {
         self.routes.borrow().with_id(id).cloned()
     }
 
-    /// What the producer of a batch is told whose first ones have come too early.
+    /// What a producer is told that the partition does not know, and whose first batches may have been refused.
     pub(crate) fn expects_earlier(
         &self,
         route: &TopicRoute<I>,
         partition: &Partition<I>,
+        batch: &Batch<'_>,
     ) -> Option<ErrorCode> {
         let (number, now) = (partition.identity().partition, self.io.now());
-        let expected = self.early.are_expected(route.id, number, now)
-            || self.early.are_expected(route.name(), number, now);
-        expected.then_some(ErrorCode::NotLeaderOrFollower)
+        let by_id = self.early.refused_at(route.id, number);
+        let early = by_id.max(self.early.refused_at(route.name(), number));
+        let begins = (batch.header.producer_id, batch.header.base_sequence);
+        (partition.interruption).refusal_of_stranger(begins, &self.lease, early, now)
     }
 
     /// Where the partition is on this broker.

@@ -65,7 +65,8 @@ async fn wait_for_lease<I: Io>(shard: &Shard<I>, wait_ms_max: u64) {
     let deadline = shard.io.now().after_ms(wait_ms_max);
     loop {
         let now = shard.io.now();
-        if !shard.registered.get() || shard.partitions.lease.holds(now) || now >= deadline {
+        let is_leased = shard.partitions.lease.nanos_left(now) > 0;
+        if !shard.registered.get() || is_leased || now >= deadline {
             return;
         }
         shard.io.sleep_until(now.after_ms(LEASE_LOOK_MS)).await;
