@@ -7,12 +7,14 @@ import socket
 import struct
 import time
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
 
 import hostile
 import wire
+from cluster import running_cluster
 from libraries import create_topic
 from wire import Connection, frame, header
 
@@ -47,6 +49,13 @@ def nobody_else_notices(cluster):
     yield
     assert cluster.is_running() and cluster.pid() == pid
     check_healthy(cluster)
+
+
+@pytest.fixture
+def fresh():
+    """A cluster on which no other test has left anything."""
+    with running_cluster(controllers=1) as cluster:
+        yield cluster
 
 
 def check_healthy(cluster):
@@ -273,14 +282,19 @@ NAMES_VERY_MUCH = {
 def test_requests_that_name_very_much_are_answered_within_the_memory_that_requests_may_take(cluster, request_of):
     before = cluster.resident_bytes()
     request = frame(request_of())
-    with ExitStack() as open:
+
+    # Each reads its answer when it comes: who leaves one lying while others want its memory is sent away.
+    def growth_when_answered(connection):
+        connection.answer()
+        return cluster.resident_bytes() - before
+
+    with ExitStack() as open, ThreadPoolExecutor(MANY_NAMES_AT_ONCE) as readers:
         connections = [open.enter_context(Connection(cluster, wait_seconds=LONG_WAIT_SECONDS)) for _ in range(MANY_NAMES_AT_ONCE)]
+        growths = readers.map(growth_when_answered, connections)
         for connection in connections:
             connection.send(request)
         check_healthy(cluster)
-        for connection in connections:
-            connection.answer()
-            assert cluster.resident_bytes() - before < REQUEST_MEMORY_BYTES_MAX
+        assert max(growths) < REQUEST_MEMORY_BYTES_MAX
 
 
 @pytest.mark.parametrize("request_of", [
@@ -420,18 +434,18 @@ def test_many_requests_in_one_segment_are_answered_in_order(cluster):
             assert struct.unpack(">i", connection.receive(length)[:4]) == (number,)
 
 
-def test_memory_of_long_requests_goes_back_to_the_system(cluster):
-    before = cluster.resident_bytes()
+def test_memory_of_long_requests_goes_back_to_the_system(fresh):
+    before = fresh.resident_bytes()
     with ExitStack() as stack:
-        connections = [stack.enter_context(Connection(cluster, wait_seconds=LONG_WAIT_SECONDS)) for _ in range(LONG_REQUESTS)]
+        connections = [stack.enter_context(Connection(fresh, wait_seconds=LONG_WAIT_SECONDS)) for _ in range(LONG_REQUESTS)]
         for connection in connections:
             connection.send(hostile.metadata_of_many(240_000))
         # None of them is read to its end yet, so that there is a moment at which all are there.
         for connection in connections:
             connection.receive(4)
-        most = cluster.resident_bytes()
+        most = fresh.resident_bytes()
     assert most > before + LONG_REQUESTS_BYTES_MIN, "or there is nothing to give back"
     end = time.monotonic() + KEPT_SECONDS_MAX
-    while cluster.resident_bytes() > before + KEPT_BYTES_MAX:
-        assert time.monotonic() < end, f"{cluster.resident_bytes()} bytes of {most} are kept, {before} before"
+    while fresh.resident_bytes() > before + KEPT_BYTES_MAX:
+        assert time.monotonic() < end, f"{fresh.resident_bytes()} bytes of {most} are kept, {before} before"
         time.sleep(0.5)
