@@ -80,6 +80,7 @@ use self::stamp::{Stamp, stamped_header};
 use self::tail::Tail;
 use crate::io::{Buffer, Instant, Io};
 use crate::task::event::Event;
+use crate::task::pace::give_way;
 
 pub use self::epochs::EpochStart;
 pub use self::lookup::FoundRecord;
@@ -345,6 +346,8 @@ impl<I: Io> Log<I> {
 
     /// Waits until there may be memory for a batch of `bytes` bytes, or until waiting is of no use because the log stopped.
     pub async fn room(&self, bytes: usize) {
+        // Callers try again at once, and buffers come back only while others run.
+        give_way().await;
         let log = &*self.0;
         let bytes = bytes.min(BATCH_BYTES_MAX);
         loop {
@@ -357,10 +360,10 @@ impl<I: Io> Log<I> {
         let _pass = log.shared.tails.gathering.enter().await;
         // The caller appends before any other task runs; if it has gone away, nothing stays behind.
         let _given_back = GiveBack(&log.spare);
-        // A roll may need one buffer more than the rest of the active one saves.
+        // A roll may need one buffer more than the rest of the active one saves; without one, the log's last block may need it.
         loop {
             let generation = log.changed.generation();
-            if log.may_append().is_err() || log.gather(bytes, true) {
+            if log.may_append().is_err() || log.gather(bytes, true) && log.gather(bytes, false) {
                 return;
             }
             let buffer = log.buffer_or_change(generation).await;

@@ -8,7 +8,7 @@ use dataplane::io::Instant;
 use dataplane::log::{FoundRecord, Level, WaitError};
 use dataplane::metrics::partitions::PartitionFamilies;
 use dataplane::partition::{Followers, OffsetQuery, Partition, PartitionIdentity};
-use dataplane::task::select;
+use dataplane::task::{pace, select};
 use millrace_tests::sim::CrashKind;
 
 use super::*;
@@ -645,6 +645,31 @@ fn a_parked_fetch_is_woken_by_data_beyond_its_offset_and_when_the_leader_changes
         assert_ne!(event.generation(), before);
         drop(waiter);
         assert_eq!(partition.parked_fetches(), 0);
+    })
+    .unwrap();
+}
+
+/// A follower tries again for as long as it is told that there is room, and no write ends while it does.
+#[test]
+fn there_is_room_only_once_a_batch_fits_behind_the_logs_last_block() {
+    let simulation = simulation(8);
+    let io = simulation.boot(HOST);
+    io.run(async {
+        let shared = LogShared::new(Vec::new(), SpareSegments::none(), None);
+        let log = open_beside(&io, &shared, DIRECTORY, LogConfig::default()).await;
+        append(&log, &one(&[1; 3_000])).await;
+        io.sleep_until(io.now().after_ms(1_000)).await;
+        shared.evict(usize::MAX);
+        let mut taken: Vec<_> = std::iter::from_fn(|| io.take_buffer()).collect();
+        let fills_a_buffer = one(&vec![2; io.buffer_bytes() - 5_000]);
+        for fits in [false, true] {
+            taken.pop();
+            let room = pace::with_waits(log.room(fills_a_buffer.len()));
+            let room = select::until(&io, io.now().after_ms(1_000), room).await;
+            assert_eq!(try_append(&log, &fills_a_buffer).is_ok(), fits);
+            assert_eq!(room.is_some(), fits, "whether it was told of room");
+            assert_ne!(room, Some(((), 0)), "others have had their turn");
+        }
     })
     .unwrap();
 }
