@@ -81,6 +81,10 @@ pub const REPLICA_BYTES_PER_TURN_MAX: usize = 256 * 1024;
 /// Logs that a shard opens at a time. Each may take a mebibyte to read what it has, and a disk that is given more has no time for anybody else.
 pub const LOGS_OPENED_AT_ONCE_MAX: usize = 8;
 
+/// A shard tells the control link so often that it runs, and is taken for stuck when it has not for so long.
+pub const SHARD_PULSE_MS: u64 = 1_000;
+pub const SHARD_SILENT_MS_MAX: u64 = 10_000;
+
 /// Who is in sync is looked at so often.
 pub const REPLICA_REVIEW_MS: u64 = 500;
 
@@ -222,6 +226,7 @@ const _: () = assert!(
     "the largest frame must fit the budget of large frames without the reserve"
 );
 const _: () = assert!(OPEN_FILES_RESERVED_PART > 1);
+const _: () = assert!(2 * SHARD_PULSE_MS < SHARD_SILENT_MS_MAX);
 const _: () = assert!(
     SCRAPERS_MAX as u64 <= OPEN_FILES_RESERVED_MIN / 4,
     "scrapes leave most of the reserve to logs"

@@ -1,8 +1,11 @@
 """Three brokers, every record on all of them: whoever leads is killed while a client produces, and nothing acknowledged is lost."""
 
+import contextlib
+import ctypes
 import os
 import shutil
 import signal
+from pathlib import Path
 
 import pytest
 from confluent_kafka import Producer
@@ -16,6 +19,7 @@ from test_crash import PARTITIONS, Load, check_acknowledged_are_there, check_eac
 
 BROKERS = 3
 KILLS = 3
+PTRACE_DETACH, PTRACE_SEIZE, PTRACE_INTERRUPT = 17, 0x4206, 0x4207
 
 
 class Replicated(Cluster):
@@ -63,6 +67,38 @@ def test_a_killed_leader_takes_nothing_acknowledged_with_it(cluster, topic):
     found = read_all(cluster, topic)
     check_acknowledged_are_there(load, found)
     check_each_once_and_in_order(load, found)
+
+
+@contextlib.contextmanager
+def stuck(pid, name):
+    """One thread of a process does not run, as under a debugger."""
+    thread = next(int(task.name) for task in Path(f"/proc/{pid}/task").iterdir() if (task / "comm").read_text() == f"{name}\n")
+
+    def ptrace(request):
+        return ctypes.CDLL(None).ptrace(request, thread, None, None) == 0
+    if not ptrace(PTRACE_SEIZE):
+        pytest.skip("this user may not trace a process")
+    assert ptrace(PTRACE_INTERRUPT)
+    try:
+        yield
+    finally:
+        wait_until(lambda: ptrace(PTRACE_DETACH), "the thread to be let go")
+
+
+def test_a_broker_with_a_stuck_shard_says_so_and_leaves_its_partitions_to_others(cluster, topic):
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+    admin.create_topics([NewTopic(topic, num_partitions=1, replica_assignment=[[3, 1, 2]])])[topic].result(30)
+
+    def in_sync():
+        with Connection(cluster, broker=1) as connection:
+            return sorted(connection.describe_partition(topic)[1])
+
+    with stuck(cluster.pid("broker", 3), "shard-0"):
+        wait_until(lambda: in_sync() == [1, 2], "the broker to be fenced")
+        assert cluster.http("broker", 3, "/healthz") is None
+        assert "\nmillrace_shards_stuck 1\n" in cluster.http("broker", 3, "/metrics")
+    wait_until(lambda: in_sync() == [1, 2, 3], "it to be in sync again")
+    assert cluster.http("broker", 3, "/healthz")
 
 
 @pytest.mark.parametrize("in_sync_min", [1, 2])

@@ -49,7 +49,7 @@ pub fn start(address: SocketAddr, pages: Pages) -> io::Result<SocketAddr> {
 async fn serve(listener: TcpListener, pages: Pages) {
     let router = Router::new()
         .route("/metrics", get(metrics))
-        .route("/healthz", get(|| async { "ok\n" }))
+        .route("/healthz", get(health))
         .route("/readyz", get(ready))
         .with_state(pages);
     if let Err(error) = scrapers::serve(listener, SCRAPERS_MAX, router).await {
@@ -70,6 +70,14 @@ async fn metrics(State(pages): State<Pages>) -> impl IntoResponse {
             [(header::CONTENT_TYPE, "text/plain")],
             format!("{error}\n"),
         ),
+    }
+}
+
+/// Whoever supervises the process may start another when this fails.
+async fn health(State(pages): State<Pages>) -> (StatusCode, &'static str) {
+    match pages.link.has_stuck_shards() {
+        true => (StatusCode::SERVICE_UNAVAILABLE, "a shard is stuck\n"),
+        false => (StatusCode::OK, "ok\n"),
     }
 }
 

@@ -293,6 +293,7 @@ impl<D: Door> Link<D> {
                 ControlMessage::Reached(shard, reached) => {
                     self.step(Event::Reached(shard, reached));
                 }
+                ControlMessage::Pulse(shard) => self.step(Event::Pulse(shard)),
                 ControlMessage::ShutDown => self.step(Event::WantsShutdown),
             }
         }

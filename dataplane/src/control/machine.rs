@@ -11,9 +11,11 @@
 //! does not run. So every turn of this machine extends the lease by half a session from now, and a machine that finds that it has not
 //! run for that long extends nothing until a heartbeat which it sent afterwards was answered, and the shards have the metadata that
 //! the leader had at that answer. Heartbeats that nobody answers end nothing: without a majority nobody can take a partition over.
+//! While a shard is stuck (`watchdog.rs`) there are no heartbeats and no lease, as if the whole process were.
 
 use super::failures::Failures;
 use super::image_copy::{ImageCopy, Taken};
+use super::watchdog::Watchdog;
 use crate::io::Instant;
 use crate::partition::routes::{PartitionKey, ShardId};
 use crate::shard::message::{Metadata, Reached};
@@ -58,6 +60,8 @@ pub enum Event {
     StreamEnded,
     /// How far a shard has come with the metadata that it was sent.
     Reached(ShardId, Reached),
+    /// A shard runs.
+    Pulse(ShardId),
     /// A partition's log has failed, or could not be opened.
     Failed(PartitionKey),
     /// Whether the controllers have heard of failures that were told under this registration.
@@ -147,6 +151,7 @@ pub struct View {
     pub metadata_lag: u64,
     /// How often the image was found not to be the controllers'.
     pub divergences: u64,
+    pub shards_stuck: usize,
 }
 
 #[derive(Clone)]
@@ -163,6 +168,7 @@ pub struct Machine {
     registers_at_level: Level,
     registered_at_level: Option<Level>,
     failures: Failures,
+    watchdog: Watchdog,
     refused_since: Option<Instant>,
     /// Why the process stops, if not because it was asked to.
     reason: Option<String>,
@@ -209,6 +215,7 @@ impl Machine {
             registers_at_level: Level::FIRST,
             registered_at_level: None,
             failures: Failures::default(),
+            watchdog: Watchdog::new(shards, now),
             refused_since: None,
             reason: None,
             last_turn: now,
@@ -242,6 +249,7 @@ impl Machine {
             metadata_index: self.applied(),
             metadata_lag: self.leader_index.saturating_sub(self.applied()),
             divergences: self.copy.divergences(),
+            shards_stuck: self.watchdog.stuck(),
         }
     }
 
@@ -291,6 +299,7 @@ impl Machine {
             Event::Update(update) => self.take(now, update),
             Event::StreamEnded => self.watch_at = Some(now.after_ms(WATCH_PAUSE_MS)),
             Event::Reached(shard, reached) => self.reached[shard.0] = reached,
+            Event::Pulse(shard) => self.watchdog.heard(shard, now),
             Event::Failed(partition) => self.failures.add(partition, now),
             Event::ToldFailures {
                 epoch,
@@ -313,7 +322,7 @@ impl Machine {
         std::mem::take(&mut self.effects)
     }
 
-    /// Notices that this process did not run while its lease ended.
+    /// Notices that this process did not run while its lease ended, or that a shard does not.
     fn look_at_clock(&mut self, now: Instant) {
         if now > self.last_turn.after_ms(self.lease_ms) {
             if self.confirmation == Confirmation::Held {
@@ -321,9 +330,15 @@ impl Machine {
                     "this process was held up for longer than its lease: asking the control plane before it appends again"
                 );
             }
+            self.watchdog.excuse(now);
             self.want_confirmation(now);
         }
         self.last_turn = now;
+        // Shards that were told to stop fall silent.
+        let serves = matches!(self.standing, Standing::Joining | Standing::Joined(_));
+        if serves && self.watchdog.look(now) {
+            self.want_confirmation(now);
+        }
     }
 
     fn extend_lease(&mut self, now: Instant) {
@@ -350,7 +365,8 @@ impl Machine {
             self.registers_at_level = self.level();
             self.effects.push(Effect::Register);
         }
-        if is_due(&mut self.beat_at)
+        if self.watchdog.stuck() == 0
+            && is_due(&mut self.beat_at)
             && let Some(beat) = self.heartbeat(false)
         {
             self.effects.push(Effect::Beat(beat));

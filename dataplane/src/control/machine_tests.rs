@@ -2,6 +2,7 @@
 
 use super::super::image_copy::DOUBT_PAUSE_MS;
 use super::*;
+use crate::limits::SHARD_SILENT_MS_MAX;
 use crate::shard::message::Changed;
 use control_api::ids::{LeaderEpoch, PartitionEpoch, TopicId};
 use control_api::image::{BrokerRecord, MetadataEvent, PartitionRecord, TopicRecord};
@@ -60,8 +61,16 @@ impl Link {
         self.tell(Event::Reached(ShardId(0), reached));
     }
 
-    /// Time passes, and the machine runs.
+    /// Time passes, and the machine runs, as its shard does.
     fn pass(&mut self, ms: u64) {
+        for _ in 0..ms.div_ceil(TURN_MS) {
+            self.pass_alone(TURN_MS);
+            self.tell(Event::Pulse(ShardId(0)));
+        }
+    }
+
+    /// Time passes, and nothing but the machine runs.
+    fn pass_alone(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(TURN_MS) {
             self.stop_for(TURN_MS);
             self.tell(Event::Turn);
@@ -579,6 +588,7 @@ fn how_it_stands_can_be_seen() {
         metadata_index: 12,
         metadata_lag: 0,
         divergences: 0,
+        shards_stuck: 0,
     };
     assert_eq!(link.machine.view(), serving);
     link.beaten(20);
@@ -625,4 +635,38 @@ fn controllers_hear_of_logs_that_have_failed_once_they_know_such_a_thing() {
     assert!(!link.asked_for(tells));
     link.tell(raised_at(13));
     assert!(link.asked_for(tells));
+}
+
+#[test]
+fn nothing_is_appended_and_no_heartbeat_sent_while_a_shard_is_stuck() {
+    let is_beat = |effect: &Effect| matches!(effect, Effect::Beat(_));
+    let mut link = Link::in_service();
+    link.pass_alone(SHARD_SILENT_MS_MAX);
+    assert!(link.may_append());
+    let sent = link.now;
+    link.pass_alone(TURN_MS);
+    link.beaten_after(sent, 12);
+    assert!(!link.may_append());
+    link.effects.clear();
+    link.pass_alone(1_000);
+    // Nor is it excused by a pause of the whole process.
+    link.stop_for(1_000);
+    link.pass_alone(1_000);
+    assert!(!link.asked_for(is_beat));
+    assert_eq!(link.machine.view().shards_stuck, 1);
+    link.pass(TURN_MS);
+    assert!(!link.may_append() && link.asked_for(is_beat));
+    link.beaten(12);
+    assert!(link.may_append());
+}
+
+#[test]
+fn a_shard_that_was_held_up_with_its_process_or_told_to_stop_is_not_stuck() {
+    let mut link = Link::in_service();
+    link.stop_for(2 * SHARD_SILENT_MS_MAX);
+    link.pass_alone(1_000);
+    link.tell(Event::WantsShutdown);
+    link.let_go();
+    link.pass_alone(2 * SHARD_SILENT_MS_MAX);
+    assert_eq!(link.machine.view().shards_stuck, 0);
 }

@@ -23,6 +23,7 @@ pub struct LinkMetrics {
     metadata_index: IntGauge,
     metadata_lag: IntGauge,
     divergences: IntCounter,
+    shards_stuck: IntGauge,
 }
 
 impl LinkMetrics {
@@ -71,6 +72,10 @@ impl LinkMetrics {
                 "millrace_metadata_lag_entries",
                 "How far behind the controllers' leader the metadata of the shards was at the last heartbeat's answer.",
             )?,
+            shards_stuck: gauge(
+                "millrace_shards_stuck",
+                "Shards that have not run for ten seconds. While there is one, this broker leaves its partitions to others.",
+            )?,
             divergences,
             lease_seconds,
             beat_seconds,
@@ -84,6 +89,7 @@ impl LinkMetrics {
         self.reachable.set(view.reachable.into());
         self.metadata_index.set(count(view.metadata_index));
         self.metadata_lag.set(count(view.metadata_lag));
+        self.shards_stuck.set(count(view.shards_stuck as u64));
         let known = self.divergences.get();
         self.divergences
             .inc_by(view.divergences.saturating_sub(known));
@@ -91,6 +97,10 @@ impl LinkMetrics {
 
     pub(super) fn beaten(&self, nanos: u64) {
         self.beat_seconds.observe(nanos as f64 / 1e9);
+    }
+
+    pub(crate) fn has_stuck_shards(&self) -> bool {
+        self.shards_stuck.get() > 0
     }
 
     pub(crate) fn show_lease(&self, lease: &Lease, now: Instant) {

@@ -11,6 +11,7 @@ mod link;
 pub mod machine;
 mod metrics;
 mod tokio_door;
+mod watchdog;
 
 pub use image_file::{ImageError, decode_image, encode_image, load_image};
 pub use link::{Link, LinkParts};

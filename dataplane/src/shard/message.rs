@@ -112,6 +112,8 @@ pub enum ControlMessage {
         clean: bool,
     },
     Reached(ShardId, Reached),
+    /// The shard runs.
+    Pulse(ShardId),
     /// The log of a partition has failed, or could not be opened.
     Failed(PartitionKey),
     /// The process was told to end.

@@ -1,9 +1,10 @@
-//! What the control link is told of a shard: how far it has come with the metadata, and which logs have failed.
+//! What the control link is told of a shard: that it runs, how far it has come with the metadata, and which logs have failed.
 //!
 //! The control plane puts a broker in service once its metadata has come to its registration. So an index counts when the shard acts by
 //! it, not when it was sent one, and for a broker that recovers not before the logs are open that it is to serve.
 
 use crate::io::Io;
+use crate::limits::SHARD_PULSE_MS;
 use crate::partition::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::shard::message::{ControlMessage, Reached};
@@ -34,6 +35,7 @@ impl Openings {
 
 /// Tells the control link whenever that changes. Runs until the shard stops.
 pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
+    shard.io.spawn(pulse(shard.clone()));
     shard.io.spawn(tell_failures(shard.clone()));
     let mut told = Reached::default();
     while !shard.stopping.get() {
@@ -45,6 +47,15 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
         }
         told = reached;
         let message = ControlMessage::Reached(shard.id, reached);
+        shard.peers.tell_control(message).await;
+    }
+}
+
+async fn pulse<I: Io>(shard: Rc<Shard<I>>) {
+    let io = &shard.io;
+    while !shard.stopping.get() {
+        io.sleep_until(io.now().after_ms(SHARD_PULSE_MS)).await;
+        let message = ControlMessage::Pulse(shard.id);
         shard.peers.tell_control(message).await;
     }
 }
