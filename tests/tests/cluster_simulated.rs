@@ -10,6 +10,7 @@ use std::rc::Rc;
 use control_api::ids::BrokerId;
 use control_api::image::PartitionRecord;
 use dataplane::io::Io;
+use dataplane::limits::SHARD_SILENT_MS_MAX;
 use millrace_tests::cluster::by_id::Place;
 use millrace_tests::cluster::client::Client;
 use millrace_tests::cluster::control::Way;
@@ -139,6 +140,24 @@ fn another_replica_leads_for_a_log_that_has_failed() {
         cluster.run(produce(&mut customer, &place));
         cluster.crash(failed, CrashKind::ProcessKilled);
         cluster.boot(failed);
+        cluster.pass(10_000);
+        assert_eq!(record(&cluster).in_sync.len(), 3, "it has caught up");
+    });
+}
+
+/// Heartbeats went on beside a shard that spun, so its broker kept what it led.
+#[test]
+fn another_broker_leads_for_one_whose_shard_is_stuck() {
+    for_each_seed(4, |seed| {
+        let (cluster, mut customer, place) = begin(seed);
+        let stuck = record(&cluster).leader.unwrap();
+        let shard = cluster.any_shard(stuck).unwrap();
+        shard.stop();
+        cluster.pass(SHARD_SILENT_MS_MAX + 3_000);
+        let now = record(&cluster);
+        assert!(!now.in_sync.contains(&stuck), "{stuck} in {now:?}");
+        cluster.run(produce(&mut customer, &place));
+        shard.go_on();
         cluster.pass(10_000);
         assert_eq!(record(&cluster).in_sync.len(), 3, "it has caught up");
     });

@@ -32,7 +32,7 @@ pub const PORT: u16 = 9092;
 pub const DATA: &str = "/data";
 /// Append buffers of each shard where nothing else is said, beside those that hold old bytes.
 pub const TAIL_BUFFERS: usize = 32;
-const OLD_BUFFERS: usize = 16;
+pub const OLD_BUFFERS: usize = 16;
 
 /// What a simulated process of two shards needs for that.
 pub const fn buffers_for(tail_buffers: usize) -> usize {
@@ -183,11 +183,12 @@ async fn run(
             0 => io.clone(),
             _ => io.another_shard(),
         };
+        let shard_io = shard_io.on_thread(1 + seat.id.0);
         let (shard, serving) = seat.start(shard_io.clone(), listener.take());
         let inbox = inbox.clone();
         seen.shards.borrow_mut().push(RunningShard { shard, inbox });
         let stopped = seen.stopped.clone();
-        io.spawn(async move {
+        shard_io.clone().spawn(async move {
             match options.is_busy {
                 true => now_and_then_late(shard_io, serving).await,
                 false => serving.await,

@@ -35,7 +35,7 @@ use control_api::ids::{BrokerId, Incarnation};
 use dataplane::io::Io;
 
 use crate::sim::{CrashKind, SimIo, SimOptions, Simulation};
-use broker::{BrokerOptions, PORT, Process};
+use broker::{BrokerOptions, OLD_BUFFERS, PORT, Process, TAIL_BUFFERS};
 use control::ControlPlane;
 use customer::Customer;
 
@@ -60,6 +60,7 @@ pub struct Cluster {
     pub replaced_with_failed_logs: Vec<Incarnation>,
     brokers: i32,
     shards: usize,
+    tail_buffers: usize,
     /// The processes that live.
     running: BTreeMap<BrokerId, SimIo>,
 }
@@ -86,6 +87,7 @@ impl Cluster {
             replaced_with_failed_logs: Vec::new(),
             brokers,
             shards,
+            tail_buffers: TAIL_BUFFERS.min(options.buffers - OLD_BUFFERS),
             running: BTreeMap::new(),
         };
         cluster.brokers().for_each(|id| cluster.boot(id));
@@ -114,7 +116,7 @@ impl Cluster {
             port: port(id),
             shards: self.shards,
             spares: 0,
-            tail_buffers: broker::TAIL_BUFFERS,
+            tail_buffers: self.tail_buffers,
             is_busy: true,
         };
         let process = broker::start(&io, options, &self.control);
@@ -141,6 +143,12 @@ impl Cluster {
     /// The process of a broker that runs.
     pub fn running(&self, id: BrokerId) -> Option<&SimIo> {
         self.running.get(&id)
+    }
+
+    /// The thread of one of its shards.
+    pub fn any_shard(&self, id: BrokerId) -> Option<SimIo> {
+        let shard = self.clients.random_u64() as usize % self.shards;
+        Some(self.running(id)?.on_thread(1 + shard))
     }
 
     /// Runs the world until the clients' work is done.

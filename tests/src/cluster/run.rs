@@ -7,6 +7,7 @@ use control_api::ids::BrokerId;
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 
+use super::broker::{OLD_BUFFERS, TAIL_BUFFERS};
 use super::checks::deleted::Deleted;
 use super::checks::elections::Elections;
 use super::checks::replicas;
@@ -22,6 +23,10 @@ const CONSUMERS: usize = 2;
 const LOSES_ONE_IN: u64 = 30;
 /// All brokers are in service again so long after the last thing went wrong, and everybody has an answer.
 const RECOVERY_MS_MAX: u64 = 30_000;
+
+/// In one history of so many, shards have so few buffers that appends wait for them: one of zeros, and what the largest batch takes.
+const TIGHT_ONE_IN: u64 = 5;
+const TIGHT_BUFFERS_MIN: usize = 5;
 
 /// Whoever is dead is missed by then.
 const MISSED_MS: u64 = 3_000;
@@ -55,13 +60,19 @@ pub struct Outcome {
 pub fn run(seed: u64, length: Length, factor: i16) -> Outcome {
     let shards = 1 + (seed % 2) as usize;
     let brokers = 3 + (seed / 2 % 3) as i32;
+    let is_tight = seed % TIGHT_ONE_IN == TIGHT_ONE_IN - 1;
+    let tail_buffers = match is_tight {
+        true => TIGHT_BUFFERS_MIN + (seed / TIGHT_ONE_IN % 4) as usize,
+        false => TAIL_BUFFERS,
+    };
     let options = SimOptions {
         keeps_memory: !(seed / 6).is_multiple_of(2),
+        buffers: OLD_BUFFERS + tail_buffers,
         ..SimOptions::seeded(seed)
     };
     let mut cluster = Cluster::new(options, brokers, shards);
     cluster.control.borrow_mut().loses_one_in = LOSES_ONE_IN;
-    let habits = draw_habits(&cluster, seed, factor);
+    let habits = draw_habits(&cluster, seed, factor, is_tight);
     let work = Work::new(habits, cluster.control.clone());
     witness(&cluster, &work);
     work.start(cluster.customer(), workload::administer);
@@ -106,7 +117,7 @@ pub fn run(seed: u64, length: Length, factor: i16) -> Outcome {
 }
 
 /// Some histories have all their records in one partition, others a few in each of many.
-fn draw_habits(cluster: &Cluster, seed: u64, factor: i16) -> Habits {
+fn draw_habits(cluster: &Cluster, seed: u64, factor: i16, is_tight: bool) -> Habits {
     let draw = |below: u64| cluster.clients.random_u64() % below;
     let most_have_two = factor > 1 && !seed.is_multiple_of(4);
     Habits {
@@ -116,6 +127,7 @@ fn draw_habits(cluster: &Cluster, seed: u64, factor: i16) -> Habits {
         partitions_max: 1 + draw(4),
         topics_pause_ms_max: 2_000 << draw(3),
         records_pause_ms_max: 20 << draw(3),
+        has_large_batches: is_tight,
     }
 }
 

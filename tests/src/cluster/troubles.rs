@@ -2,6 +2,7 @@
 
 use control_api::ids::BrokerId;
 use dataplane::io::{Instant, Io};
+use dataplane::limits::SHARD_SILENT_MS_MAX;
 
 use super::broker::Process;
 use super::control::Way;
@@ -23,6 +24,8 @@ enum Trouble {
     ShutDown(BrokerId),
     /// It does not run for so long, and then goes on.
     Hold(BrokerId, u64),
+    /// The same of one shard, while the rest of the process runs.
+    HoldShard(BrokerId, u64),
     SlowDisk(BrokerId),
     /// There is no room on it for so long.
     FullDisk(BrokerId, u64),
@@ -120,6 +123,11 @@ impl Troubles {
                     self.last(cluster, ms, Lasting::Held(io));
                 }
             }
+            Trouble::HoldShard(broker, ms) => {
+                if let Some(io) = cluster.any_shard(broker) {
+                    self.last(cluster, ms, Lasting::Held(io));
+                }
+            }
             Trouble::SlowDisk(broker) => {
                 let times = 1 + cluster.clients.random_u64() % 40;
                 cluster.simulation.slow_disk(&host(broker), times);
@@ -158,7 +166,7 @@ fn draw(cluster: &Cluster) -> Trouble {
     let brokers: Vec<BrokerId> = cluster.brokers().collect();
     let any = || brokers[draw(brokers.len() as u64) as usize];
     let broker = any();
-    match draw(21) {
+    match draw(22) {
         0..=2 => Trouble::Crash(broker, CrashKind::ProcessKilled),
         3..=4 => Trouble::Crash(broker, CrashKind::PowerLost),
         5..=6 => Trouble::ShutDown(broker),
@@ -179,6 +187,7 @@ fn draw(cluster: &Cluster) -> Trouble {
         17 => Trouble::LogFails,
         18 => Trouble::Clock(broker),
         19 => Trouble::FullDisk(broker, draw(6_000)),
+        20 => Trouble::HoldShard(broker, draw(2 * SHARD_SILENT_MS_MAX) >> draw(4)),
         _ => Trouble::Nothing,
     }
 }

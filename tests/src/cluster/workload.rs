@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use control_api::image::TopicRecord;
-use dataplane::io::Io;
+use dataplane::io::{BLOCK_BYTES, Io};
+use dataplane::limits::TAIL_BUFFER_BYTES;
 use dataplane::task::event::Event;
 use wire::{BatchBuilder, ErrorCode};
 
@@ -21,6 +22,8 @@ const READ_PAUSE_MS_MAX: u64 = 150;
 /// Topics that come again have one of so many names.
 const NAMES: u64 = 6;
 const RECORDS_PER_BATCH_MAX: u64 = 3;
+const RECORD_BYTES_MAX: u64 = 1_500;
+const LARGE_ONE_IN: u64 = 100;
 /// A topic that cannot be read for so long is deleted without having been looked at.
 const LOOK_MS_MAX: u64 = 3_000;
 
@@ -35,6 +38,8 @@ pub struct Habits {
     /// Between two changes of what topics there are, and between two records of a producer.
     pub topics_pause_ms_max: u64,
     pub records_pause_ms_max: u64,
+    /// Now and then a batch is about as long as a buffer.
+    pub has_large_batches: bool,
 }
 
 /// What all of them share.
@@ -204,7 +209,7 @@ pub async fn produce(work: Rc<Work>, mut customer: Customer) {
             let count = 1 + customer.draw(RECORDS_PER_BATCH_MAX);
             let value = |number: u64| {
                 let mut value = format!("{producer}:{number}:").into_bytes();
-                value.resize(value.len() + customer.draw(1_500) as usize, b'.');
+                value.resize(value.len() + draw_bytes(&work.habits, &customer), b'.');
                 value
             };
             let values: Vec<Vec<u8>> = (number..number + count).map(value).collect();
@@ -220,6 +225,14 @@ pub async fn produce(work: Rc<Work>, mut customer: Customer) {
         }
         work.pause(&customer, work.habits.records_pause_ms_max)
             .await;
+    }
+}
+
+/// Of a record. A large one may fill a buffer, or need a second one, by what its log has in its last block.
+fn draw_bytes(habits: &Habits, customer: &Customer) -> usize {
+    match habits.has_large_batches && customer.draw(LARGE_ONE_IN) == 0 {
+        true => TAIL_BUFFER_BYTES - customer.draw(3 * BLOCK_BYTES as u64) as usize,
+        false => customer.draw(RECORD_BYTES_MAX) as usize,
     }
 }
 

@@ -28,8 +28,8 @@ pub(super) struct Executor {
     next_task: TaskNumber,
     main: Arc<TaskWaker>,
     ready: Vec<TaskNumber>,
-    /// Processes that are stopped, and their tasks that were to run.
-    stopped: Vec<(Incarnation, Vec<TaskNumber>)>,
+    /// What is stopped, and its tasks that were to run.
+    stopped: Vec<(Threads, Vec<TaskNumber>)>,
     woken: Woken,
     events: BTreeMap<EventKey, (Option<Incarnation>, Event)>,
     next_event: u64,
@@ -49,8 +49,22 @@ pub fn speaker() -> (usize, u64) {
 
 type Woken = Arc<Mutex<Vec<TaskNumber>>>;
 
+/// One thread of a process, or all of them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Threads {
+    pub(super) owner: Incarnation,
+    pub(super) only: Option<usize>,
+}
+
+impl Threads {
+    fn run(&self, task: &Task) -> bool {
+        self.owner == task.owner && self.only.is_none_or(|only| only == task.thread)
+    }
+}
+
 struct Task {
     owner: Incarnation,
+    thread: usize,
     /// Absent while it is being polled.
     future: Option<TaskFuture>,
     waker: Arc<TaskWaker>,
@@ -100,7 +114,12 @@ impl Executor {
         self.now
     }
 
-    pub(super) fn spawn(&mut self, owner: Incarnation, future: TaskFuture) -> TaskNumber {
+    pub(super) fn spawn(
+        &mut self,
+        owner: Incarnation,
+        thread: usize,
+        future: TaskFuture,
+    ) -> TaskNumber {
         let number = self.next_task;
         self.next_task += 1;
         let waker = new_waker(number, &self.woken);
@@ -108,6 +127,7 @@ impl Executor {
         let future = Some(future);
         let task = Task {
             owner,
+            thread,
             future,
             waker,
         };
@@ -156,7 +176,7 @@ impl Executor {
                 continue;
             };
             let mut stopped = self.stopped.iter_mut();
-            if let Some((_, waiting)) = stopped.find(|(owner, _)| *owner == task.owner) {
+            if let Some((_, waiting)) = stopped.find(|(threads, _)| threads.run(task)) {
                 waiting.push(number);
                 continue;
             }
@@ -175,17 +195,16 @@ impl Executor {
         }
     }
 
-    /// From now on no task of this incarnation runs, while time and what it has begun go on.
-    pub(super) fn stop(&mut self, owner: Incarnation) {
-        if !self.stopped.iter().any(|(known, _)| *known == owner) {
-            self.stopped.push((owner, Vec::new()));
+    /// From now on no task of these runs, while time and what they have begun go on.
+    pub(super) fn stop(&mut self, threads: Threads) {
+        if !self.stopped.iter().any(|(known, _)| *known == threads) {
+            self.stopped.push((threads, Vec::new()));
         }
     }
 
     /// Everything that was to run meanwhile runs now.
-    pub(super) fn go_on(&mut self, owner: Incarnation) {
-        let of_owner = |stopped: &mut (Incarnation, Vec<TaskNumber>)| stopped.0 == owner;
-        for (_, waiting) in self.stopped.extract_if(.., of_owner) {
+    pub(super) fn go_on(&mut self, threads: Threads) {
+        for (_, waiting) in self.stopped.extract_if(.., |(known, _)| *known == threads) {
             self.ready.extend(waiting);
         }
     }

@@ -22,7 +22,7 @@ use dataplane::log::notes::words_of;
 use dataplane::log::replay::{Remains, replay};
 use ring::memory::Pool;
 
-use super::executor::EventKey;
+use super::executor::{EventKey, Threads};
 use super::network::End;
 use super::operation::{OpenFile, Operation, Outcome};
 use super::world::{Event, Incarnation, RESEND_NANOS, Shared};
@@ -34,9 +34,12 @@ const RECEIVE_BUFFER_BYTES: usize = 32 * 1024;
 #[derive(Clone)]
 pub struct SimIo(Rc<SimIoInner>);
 
+#[derive(Clone)]
 struct SimIoInner {
     shared: Rc<Shared>,
     incarnation: Incarnation,
+    /// On which its tasks run; 0 is the main thread.
+    thread: usize,
     buffers: Pool,
     receive_buffers: Pool,
 }
@@ -107,6 +110,7 @@ impl SimIo {
         }
         SimIo(Rc::new(SimIoInner {
             incarnation,
+            thread: 0,
             buffers,
             receive_buffers: pool(RECEIVE_BUFFER_BYTES, options.receive_buffers, 0),
             shared,
@@ -144,6 +148,14 @@ impl SimIo {
         SimIo::new(Rc::clone(&self.0.shared), self.0.incarnation)
     }
 
+    /// The same life and memory, for tasks of another thread, which can be stopped alone.
+    pub fn on_thread(&self, thread: usize) -> SimIo {
+        SimIo(Rc::new(SimIoInner {
+            thread,
+            ..SimIoInner::clone(&self.0)
+        }))
+    }
+
     /// Runs the world until this future ends; it belongs to this incarnation and ends with it.
     pub fn run<F: Future>(&self, future: F) -> Result<F::Output, Stopped> {
         self.0.shared.run(Some(self.0.incarnation), future)
@@ -156,16 +168,17 @@ impl SimIo {
         }
     }
 
-    /// SIGSTOP: nothing of this process runs until [`SimIo::go_on`]; time goes on, and so does what it has asked the kernel for.
+    /// SIGSTOP: nothing of this process runs until [`SimIo::go_on`]; time goes on, and so does what it has asked the kernel for. On
+    /// another thread than the main one, that alone is stuck.
     pub fn stop(&self) {
         let mut world = self.0.shared.world.borrow_mut();
-        world.executor.stop(self.0.incarnation);
+        world.executor.stop(self.threads());
     }
 
     /// SIGCONT.
     pub fn go_on(&self) {
         let mut world = self.0.shared.world.borrow_mut();
-        world.executor.go_on(self.0.incarnation);
+        world.executor.go_on(self.threads());
     }
 
     /// What the host's kernel calls this boot.
@@ -197,6 +210,13 @@ impl SimIo {
             incarnation: self.0.incarnation,
             address,
         })
+    }
+
+    fn threads(&self) -> Threads {
+        Threads {
+            owner: self.0.incarnation,
+            only: Some(self.0.thread).filter(|thread| *thread > 0),
+        }
     }
 
     fn socket(&self, end: End) -> SimSocket {
@@ -296,7 +316,9 @@ impl Io for SimIo {
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         if self.0.shared.is_running(self.0.incarnation) {
             let mut world = self.0.shared.world.borrow_mut();
-            let number = world.executor.spawn(self.0.incarnation, Box::pin(task));
+            let number = world
+                .executor
+                .spawn(self.0.incarnation, self.0.thread, Box::pin(task));
             world.record("spawn", &[number]);
         }
     }
