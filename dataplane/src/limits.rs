@@ -75,6 +75,11 @@ pub const PENDING_RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 /// Bytes that one gather-send carries.
 pub const SEND_BYTES_MAX: usize = 1024 * 1024;
 
+/// While a shard has answered a producer within so long, longer answers than this are sent so much at a time. That costs their bytes a third
+/// more processor time, and keeps producers from waiting milliseconds for a consumer that catches up.
+pub const SEND_BYTES_PER_TURN_MAX: usize = 128 * 1024;
+pub const PRODUCERS_ACTIVE_MS: u64 = 100;
+
 /// Of one partition's log a follower is sent so much before others on its stream have their turn, unless a batch is larger.
 pub const REPLICA_BYTES_PER_TURN_MAX: usize = 256 * 1024;
 

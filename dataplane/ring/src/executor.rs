@@ -9,11 +9,11 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
-use std::task::{Context, Wake, Waker};
+use std::task::{Context, Poll, Wake, Waker};
 
 use crate::slots::{Key, Slots};
 use crate::task_memory::{TaskFuture, TaskMemory};
@@ -86,6 +86,19 @@ impl Wake for Handle {
             self.remote.wake_task(key);
         }
     }
+}
+
+/// Goes on once the ring has looked at the kernel.
+pub(crate) async fn give_way() {
+    let mut gave_way = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut gave_way, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 fn runs_here(remote: &RemoteWaker) -> bool {

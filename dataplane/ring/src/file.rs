@@ -176,6 +176,11 @@ impl Ring {
         Ok(at.tv_sec.saturating_mul(1000).saturating_add(ms))
     }
 
+    /// Whether any directory still has it.
+    pub async fn has_name(&self, file: &File) -> io::Result<bool> {
+        Ok(self.status(file).await?.stx_nlink > 0)
+    }
+
     async fn status(&self, file: &File) -> io::Result<Box<libc::statx>> {
         let request = Request::Status {
             file: Rc::clone(&file.0),

@@ -17,6 +17,7 @@ pub struct Outgoing {
     /// The first piece that is not wholly sent, and how much of it is.
     at: usize,
     at_sent: usize,
+    bytes_per_turn: Option<usize>,
     vectors: Vec<libc::iovec>,
     header: libc::msghdr,
 }
@@ -46,6 +47,17 @@ impl Outgoing {
         }
     }
 
+    /// Has it sent so many bytes at a time, as long work that gives way: the kernel copies all that a socket takes, megabytes, before it
+    /// looks at the next submission.
+    pub fn in_turns_of(&mut self, bytes: usize) {
+        assert!(bytes > 0, "each turn sends something");
+        self.bytes_per_turn = Some(bytes);
+    }
+
+    pub(crate) fn gives_way(&self) -> bool {
+        self.bytes_per_turn.is_some()
+    }
+
     pub(crate) fn new() -> Outgoing {
         let header = libc::msghdr {
             msg_name: ptr::null_mut(),
@@ -61,6 +73,7 @@ impl Outgoing {
             pieces: Vec::new(),
             at: 0,
             at_sent: 0,
+            bytes_per_turn: None,
             vectors: Vec::new(),
             header,
         }
@@ -72,6 +85,7 @@ impl Outgoing {
         self.inline = inline;
         self.at = 0;
         self.at_sent = 0;
+        self.bytes_per_turn = None;
     }
 
     /// Drops the shared pieces and gives the inline bytes back.
@@ -107,13 +121,18 @@ impl Outgoing {
         let mut vectors = std::mem::take(&mut self.vectors);
         vectors.clear();
         let mut skip = self.at_sent;
+        let mut room = self.bytes_per_turn.unwrap_or(usize::MAX);
         for piece in self.pieces[self.at..].iter().take(PIECES_PER_SEND_MAX) {
             let bytes = &self.bytes(piece)[skip..];
+            let bytes = &bytes[..bytes.len().min(room)];
             vectors.push(libc::iovec {
                 iov_base: bytes.as_ptr().cast_mut().cast(),
                 iov_len: bytes.len(),
             });
-            skip = 0;
+            (skip, room) = (0, room - bytes.len());
+            if room == 0 {
+                break;
+            }
         }
         self.vectors = vectors;
         // With MSG_WAITALL the kernel itself goes on after a short send, which saves a turn.

@@ -23,6 +23,7 @@ use std::task::{Poll, Waker};
 
 use crate::Ring;
 use crate::error::RingError;
+use crate::executor::give_way;
 use crate::memory::{Buffer, Pool, Slice};
 use crate::operation::{InFlight, is_passing, perform};
 use crate::outgoing::Outgoing;
@@ -187,6 +188,9 @@ impl Ring {
     ) -> (io::Result<()>, Vec<u8>) {
         let mut outcome = Ok(());
         while outcome.is_ok() && !message.is_sent() {
+            if message.gives_way() {
+                give_way().await;
+            }
             let descriptor = Rc::clone(&socket.0.state.descriptor);
             let (result, request) = perform(
                 &self.0,

@@ -551,3 +551,21 @@ fn more_operations_than_the_queue_has_entries_all_complete() {
     });
     assert!(ring.counters().submissions_backlogged > 0);
 }
+
+#[test]
+fn a_message_that_is_sent_in_turns_arrives_whole_and_takes_a_turn_for_each_part() {
+    let ring = small_ring();
+    let (socket, mut client) = connect(&ring);
+    let sent = pattern(10_500, 3);
+    let mut message = ring.message(sent.clone());
+    for piece in [0..300, 300..7_000, 7_000..sent.len()] {
+        message.push_inline(piece);
+    }
+    message.in_turns_of(1_000);
+    let before = ring.turn();
+    ring.block_on(ring.send(&socket, message)).0.unwrap();
+    assert!(ring.turn() - before >= 11);
+    let mut received = vec![0; sent.len()];
+    client.read_exact(&mut received).unwrap();
+    assert_eq!(received, sent);
+}

@@ -74,6 +74,8 @@ pub struct Gather {
     pub parts: Vec<GatherPart>,
     /// For the memory that the parts keep from being used again.
     pub charges: Vec<Charge>,
+    /// It is long and others must not wait for it: so much of it is sent at a time.
+    pub bytes_per_turn: Option<usize>,
 }
 
 #[derive(Debug, Clone)]
@@ -88,6 +90,7 @@ impl Gather {
         self.inline.clear();
         self.parts.clear();
         self.charges.clear();
+        self.bytes_per_turn = None;
     }
 
     pub fn bytes(&self) -> usize {
@@ -208,6 +211,8 @@ pub trait Io: Clone + 'static {
     fn file_bytes(&self, file: &Self::File) -> impl Future<Output = io::Result<u64>>;
     /// When the file's content was changed last, in milliseconds since 1970.
     fn changed_ms(&self, file: &Self::File) -> impl Future<Output = io::Result<i64>>;
+    /// Whether any directory still has it.
+    fn has_name(&self, file: &Self::File) -> impl Future<Output = io::Result<bool>>;
 
     // Names. None of these are on the path of a record.
 

@@ -139,6 +139,9 @@ impl Io for RingIo {
                 GatherPart::Shared(slice) => outgoing.push_shared(slice.clone()),
             }
         }
+        if let Some(bytes) = message.bytes_per_turn {
+            outgoing.in_turns_of(bytes);
+        }
         let (result, inline) = self.ring.send(socket, outgoing).await;
         message.inline = inline;
         (result, message)
@@ -222,6 +225,10 @@ impl Io for RingIo {
 
     async fn changed_ms(&self, file: &File) -> io::Result<i64> {
         self.ring.changed_ms(file).await
+    }
+
+    async fn has_name(&self, file: &File) -> io::Result<bool> {
+        self.ring.has_name(file).await
     }
 
     async fn volume_bytes(&self, path: &Path) -> Option<VolumeBytes> {

@@ -3,7 +3,9 @@
 use crate::connection::outbox::Outbox;
 use crate::handlers::{HandlerState, produce};
 use crate::io::{Charge, Instant, Io};
-use crate::limits::{IDLE_LOOKS_MIN, SHORTAGE_STALL_TICKS_MAX};
+use crate::limits::{
+    IDLE_LOOKS_MIN, PRODUCERS_ACTIVE_MS, SEND_BYTES_PER_TURN_MAX, SHORTAGE_STALL_TICKS_MAX,
+};
 use crate::request::context::Peer;
 use crate::request::memory::RequestMemory;
 use crate::server::pending::PendingRequest;
@@ -19,6 +21,8 @@ pub struct Clients<I: Io> {
     pub request_memory: RequestMemory,
     pub(super) state: HandlerState,
     pub(super) answered_produces: produce::Answered<I>,
+    /// When a producer was answered last.
+    pub(super) produced_at: Cell<Option<Instant>>,
     pub(super) connections: Registry<I>,
     /// Open connections of each shard.
     pub(super) loads: Arc<[AtomicUsize]>,
@@ -36,11 +40,20 @@ impl<I: Io> Clients<I> {
             request_memory: RequestMemory::default(),
             state: HandlerState::new(shard.io.random_u64()),
             answered_produces: produce::Answered::default(),
+            produced_at: Cell::new(None),
             connections: Registry::default(),
             loads,
             connections_idle_ms_max,
             shard,
         })
+    }
+
+    /// How much of an answer of so many bytes is sent at a time, if not all.
+    pub(super) fn bytes_per_turn(&self, bytes: usize, now: Instant) -> Option<usize> {
+        let is_recent = |at: Instant| now < at.after_ms(PRODUCERS_ACTIVE_MS);
+        let hinders =
+            bytes > SEND_BYTES_PER_TURN_MAX && self.produced_at.get().is_some_and(is_recent);
+        hinders.then_some(SEND_BYTES_PER_TURN_MAX)
     }
 
     /// Makes the number of open connections visible to the accepting shard and the metrics.

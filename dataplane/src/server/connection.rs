@@ -177,6 +177,9 @@ async fn send_answers<I: Io>(
     let ready = shard.io.now();
     let mut answered = AnsweredRequests::new(&shard.metrics, ready);
     answered.add(&first, hopped);
+    if first.api == ApiKey::Produce {
+        client.clients.produced_at.set(Some(ready));
+    }
     let may_acknowledge = shard.partitions.lease.holds(ready);
     first.finish(shard, message, may_acknowledge)?;
     first.reuse(&client.clients);
@@ -193,6 +196,7 @@ async fn send_answers<I: Io>(
     {
         next.reuse(&client.clients);
     }
+    message.bytes_per_turn = client.clients.bytes_per_turn(message.bytes(), ready);
     kept.borrow_mut().append(&mut message.charges);
     let (result, returned) = shard.io.send(&client.socket, std::mem::take(message)).await;
     *message = returned;

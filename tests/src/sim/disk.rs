@@ -33,6 +33,8 @@ pub struct DiskCounters {
     /// Written since the device's cache was last emptied, as any sync or durable write has it, and the most that there ever were.
     pub cached_bytes: u64,
     pub cached_bytes_max: u64,
+    /// The most that a file was cut by, or had when it was removed while nobody had it open.
+    pub freed_bytes_max: u64,
 }
 
 pub(super) struct Disk {
@@ -257,6 +259,12 @@ impl Disk {
         }
     }
 
+    fn count_freed(&mut self, number: FileNumber, left: u64) {
+        let bytes = self.files.get(&number).map_or(0, |file| file.data.len());
+        let most = &mut self.counters.freed_bytes_max;
+        *most = bytes.saturating_sub(left).max(*most);
+    }
+
     fn apply(
         &mut self,
         operation: Operation,
@@ -283,6 +291,7 @@ impl Disk {
             }
             Operation::Truncate(file, bytes) => {
                 let stamp = self.stamp;
+                self.count_freed(file.number, bytes);
                 self.file(file.number)?.truncate(stamp, bytes);
                 self.touch(file.number);
             }
@@ -293,13 +302,23 @@ impl Disk {
                 let file = self.files.get(&file.number).ok_or(ErrorKind::NotFound)?;
                 return Ok(Outcome::Time(file.changed_ms));
             }
+            Operation::HasName(file) => {
+                return Ok(Outcome::Truth(self.names.visible().contains(&file.number)));
+            }
             Operation::CreateDirectories(path) => self.names.create_directories(&path)?,
             Operation::List(path) => {
                 self.need_descriptor()?;
                 return self.names.list(&path).map(Outcome::Names);
             }
             Operation::Rename(from, to) => self.names.rename(&from, &to)?,
-            Operation::RemoveFile(path) => self.names.remove_file(&path)?,
+            Operation::RemoveFile(path) => {
+                let number = self.names.lookup(&path)?;
+                self.names.remove_file(&path)?;
+                let is_closed = |file: &DiskFile| Rc::strong_count(&file.open) == 1;
+                if self.files.get(&number).is_some_and(is_closed) {
+                    self.count_freed(number, 0);
+                }
+            }
             Operation::RemoveDirectory(path) => self.names.remove_directory(&path)?,
             Operation::ReadFile(path, bytes_max) => {
                 self.need_descriptor()?;

@@ -555,6 +555,13 @@ impl Io for SimIo {
         }
     }
 
+    async fn has_name(&self, file: &SimFile) -> io::Result<bool> {
+        match self.operate(Operation::HasName(file.0.clone())).await? {
+            Outcome::Truth(has_name) => Ok(has_name),
+            _ => unreachable!("it has one or not"),
+        }
+    }
+
     async fn changed_ms(&self, file: &SimFile) -> io::Result<i64> {
         match self.operate(Operation::ChangedMs(file.0.clone())).await? {
             Outcome::Time(ms) => Ok(ms),

@@ -20,6 +20,7 @@ pub(super) enum Operation {
     Truncate(OpenFile, u64),
     FileBytes(OpenFile),
     ChangedMs(OpenFile),
+    HasName(OpenFile),
     CreateDirectories(PathBuf),
     List(PathBuf),
     Rename(PathBuf, PathBuf),
@@ -60,6 +61,7 @@ impl Operation {
             | Operation::Allocate(file, ..)
             | Operation::Truncate(file, _)
             | Operation::FileBytes(file)
+            | Operation::HasName(file)
             | Operation::ChangedMs(file) => Cow::Borrowed(&*file.path),
             Operation::Open(path, _)
             | Operation::OpenEmpty(path)
@@ -84,6 +86,7 @@ impl Operation {
             Operation::Truncate(_, bytes) => ("truncate", [*bytes, 0]),
             Operation::FileBytes(_) => ("file_bytes", [0, 0]),
             Operation::ChangedMs(_) => ("changed_ms", [0, 0]),
+            Operation::HasName(_) => ("has_name", [0, 0]),
             Operation::CreateDirectories(_) => ("create_directories", [0, 0]),
             Operation::List(_) => ("list", [0, 0]),
             Operation::Rename(..) => ("rename", [0, 0]),
@@ -114,5 +117,6 @@ pub(super) enum Outcome {
     Bytes(Vec<u8>),
     Length(u64),
     Time(i64),
+    Truth(bool),
     Names(Vec<String>),
 }

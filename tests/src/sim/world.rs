@@ -320,6 +320,7 @@ impl World {
             Ok(Outcome::Time(ms)) => [0, *ms as u64],
             Ok(Outcome::Names(names)) => [0, names.len() as u64],
             Ok(Outcome::Done | Outcome::File(_)) => [0, 0],
+            Ok(Outcome::Truth(truth)) => [0, u64::from(*truth)],
             Err(error) => [1, error.kind() as u64],
         };
         self.record(
