@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use control_api::ids::LeaderEpoch;
 use dataplane::io::ring::RingIo;
+use dataplane::log::limits::FREED_BYTES_AT_ONCE;
 use dataplane::log::{
     AppendError, Appended, Bound, Level, Log, LogConfig, LogShared, Offset, SpareSegments,
 };
@@ -53,6 +54,17 @@ fn batch(number: usize) -> Vec<u8> {
         &[],
     );
     builder.build()
+}
+
+async fn open(io: &RingIo, path: &Path, config: LogConfig) -> Log<RingIo> {
+    let shared = LogShared::new(Vec::new(), SpareSegments::none(), None);
+    let owner = Rc::new(Leadership::default());
+    let log = Log::open(io.clone(), shared, path, config, owner);
+    let log = log.await.unwrap();
+    log.begin_epoch(LeaderEpoch(
+        log.latest_epoch().map_or(1, |epoch| epoch.0 + 1),
+    ));
+    log
 }
 
 async fn append(log: &Log<RingIo>, bytes: &[u8]) -> Appended {
@@ -103,22 +115,7 @@ fn round_trip(name: &str, config: LogConfig) {
     let ring = ring();
     let io = RingIo::new(ring.clone());
     ring.block_on(async move {
-        let open = async || {
-            let shared = LogShared::new(Vec::new(), SpareSegments::none(), None);
-            let log = Log::open(
-                io.clone(),
-                shared,
-                &path,
-                config,
-                Rc::new(Leadership::default()),
-            )
-            .await
-            .unwrap();
-            log.begin_epoch(LeaderEpoch(
-                log.latest_epoch().map_or(1, |epoch| epoch.0 + 1),
-            ));
-            log
-        };
+        let open = async || open(&io, &path, config).await;
         let log = open().await;
         for number in 0..200 {
             let appended = append(&log, &batch(number)).await;
@@ -172,4 +169,28 @@ fn cached_writes_come_back_after_a_reopening() {
             ..LogConfig::default()
         },
     );
+}
+
+#[test]
+fn a_long_segment_is_cut_to_nothing_when_it_goes_unless_a_backup_has_a_link_to_it() {
+    let directory = Directory::new("linked");
+    let (path, ring) = (directory.0.join("0"), ring());
+    let segment = path.join("00000000000000000000.log");
+    let io = RingIo::new(ring.clone());
+    for is_linked in [false, true] {
+        let file = ring.block_on(async {
+            let (log, batch) = (open(&io, &path, LogConfig::default()).await, batch(60));
+            while log.bytes() <= FREED_BYTES_AT_ONCE {
+                append(&log, &batch).await;
+            }
+            log.flush().await.unwrap();
+            if is_linked {
+                std::fs::hard_link(&segment, directory.0.join("backup")).unwrap();
+            }
+            let file = std::fs::File::open(&segment).unwrap();
+            log.delete().await.unwrap();
+            file
+        });
+        assert_eq!(file.metadata().unwrap().len() > 0, is_linked);
+    }
 }

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use super::limits::EXTENT_BYTES_MIN;
 use super::segment::Segment;
 use super::types::{Offset, block_ceil, block_floor};
-use crate::io::{Io, OpenMode};
+use crate::io::{Instant, Io, OpenMode};
 
 pub(super) struct ActiveSegment<I: Io> {
     /// What readers find of it.
@@ -23,6 +23,8 @@ pub(super) struct ActiveSegment<I: Io> {
     /// Zeros have been written up to here.
     pub(super) zeroed: Cell<u64>,
     pub(super) next_extent: Cell<u64>,
+    /// When it was last made longer.
+    pub(super) extended: Cell<Option<Instant>>,
     /// What the zeroing task writes now: no other write may touch it.
     pub(super) zeroing: RefCell<Option<Range<u64>>>,
     pub(super) zeroing_runs: Cell<bool>,
@@ -43,6 +45,7 @@ impl<I: Io> ActiveSegment<I> {
             allocated: Cell::new(there),
             zeroed: Cell::new(there),
             next_extent: Cell::new(EXTENT_BYTES_MIN),
+            extended: Cell::new(None),
             zeroing: RefCell::new(None),
             zeroing_runs: Cell::new(false),
         }

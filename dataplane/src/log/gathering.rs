@@ -1,10 +1,10 @@
 //! Few bytes of a log wait for more before they are written, where nobody waits for the disk: fewer and larger writes cost less.
 //!
-//! That is so where memory survives the process and the topic has `write.caching`. They wait for [`GATHERING_MS`], or until somebody wants them
-//! on the disk after all, and in no more logs than leave memory for others.
+//! That is so where memory survives the process and the topic has `write.caching`. They wait for up to [`GATHERING_MS_MAX`], or until somebody
+//! wants them on the disk after all, and in no more logs than leave memory for others.
 
 use super::Log;
-use super::limits::{GATHERED_BYTES, GATHERING_MS};
+use super::limits::{GATHERED_BYTES, GATHERING_MS_MAX, GATHERING_PARTS_OF_FLUSH};
 use crate::io::Io;
 
 impl<I: Io> Log<I> {
@@ -27,7 +27,8 @@ impl<I: Io> Log<I> {
         {
             return false;
         }
-        let deadline = log.io.now().after_ms(GATHERING_MS);
+        let wait_ms = log.config.get().flush_ms / GATHERING_PARTS_OF_FLUSH;
+        let deadline = log.io.now().after_ms(wait_ms.min(GATHERING_MS_MAX));
         log.gathers.set(Some(deadline));
         let log = self.clone();
         self.0.io.spawn(async move {

@@ -34,13 +34,22 @@ pub const WRITE_BUFFERS_MAX: usize = 4;
 /// A second write is begun beside one in flight only for this many bytes of whole blocks: smaller ones are better coalesced.
 pub const PIPELINED_WRITE_BYTES_MIN: usize = 64 * 1024;
 
-/// Where nobody waits for the disk, less than this waits so long for more: larger writes cost less.
+/// Where nobody waits for the disk, less than this waits so long for more, or one part in so many of `flush.ms`: larger writes cost less.
 pub const GATHERED_BYTES: usize = 256 * 1024;
-pub const GATHERING_MS: u64 = 10;
+pub const GATHERING_MS_MAX: u64 = 100;
+pub const GATHERING_PARTS_OF_FLUSH: u64 = 10;
 
 /// Space that is prepared ahead of the writes grows from the first to the second of these.
 pub const EXTENT_BYTES_MIN: u64 = 64 * 1024;
 pub const EXTENT_BYTES_MAX: u64 = 32 * 1024 * 1024;
+
+/// It stays this small for a log that has taken so long to use up the last: what is left of it need not be cut off at the next start.
+pub const SLOW_EXTENT_BYTES_MAX: u64 = 128 * 1024;
+pub const SLOW_EXTENT_MS: u64 = 10_000;
+
+/// A freed segment gives its blocks back so many at a time. Where the file system has the device discard them, all writes wait for that: a
+/// second for a gigabyte.
+pub const FREED_BYTES_AT_ONCE: u64 = 16 * 1024 * 1024;
 
 /// Zeros are written behind the newest batch as far as this, not through a whole extent at once: whatever is written meanwhile would wait in
 /// the device behind them, and its flush for theirs.
@@ -124,6 +133,7 @@ const _: () = assert!(
     TERMINATOR_BYTES <= BLOCK_BYTES,
     "one more block always holds the terminator"
 );
+const _: () = assert!(2 * SLOW_EXTENT_BYTES_MAX <= KEPT_ZEROS_MAX);
 const _: () = assert!(EXTENT_BYTES_MIN.is_multiple_of(BLOCK_BYTES as u64));
 const _: () = assert!(
     SPARE_BYTES_MAX <= SEGMENT_BYTES_MAX && SPARE_BYTES_MAX.is_multiple_of(BLOCK_BYTES as u64)

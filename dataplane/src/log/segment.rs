@@ -12,7 +12,7 @@ use super::ages::SegmentClock;
 use super::checkpoint::SegmentSummary;
 use super::chunks::{ChunkCache, ChunkKey};
 use super::index::Index;
-use super::limits::INDEX_FILE_BYTES_MAX;
+use super::limits::{FREED_BYTES_AT_ONCE, INDEX_FILE_BYTES_MAX};
 use super::spare::SpareSegments;
 use super::types::Offset;
 use crate::io::{Io, OpenMode};
@@ -170,8 +170,31 @@ impl<I: Io> Segment<I> {
     ) -> io::Result<()> {
         self.cool();
         ignore_missing(io.remove_file(&self.index_path()).await)?;
-        if Rc::strong_count(self) > handles || !spares.offer(io, &self.path).await {
-            ignore_missing(io.remove_file(&self.path).await)?;
+        if Rc::strong_count(self) <= handles && spares.offer(io, &self.path).await {
+            return Ok(());
+        }
+        let long = match self.bytes.get() > FREED_BYTES_AT_ONCE {
+            true => io.open(&self.path, OpenMode::Direct).await.ok(),
+            false => None,
+        };
+        ignore_missing(io.remove_file(&self.path).await)?;
+        if let Some(file) = long {
+            // What is left of it goes when it is closed.
+            let _ = self.free_little_by_little(io, &file).await;
+        }
+        Ok(())
+    }
+
+    /// Cuts the removed file to nothing, unless a backup has a hard link to it. No loss of power brings back a part of it, and
+    /// who still reads it finds its end, and then that it was deleted.
+    async fn free_little_by_little(&self, io: &I, file: &I::File) -> io::Result<()> {
+        if io.has_name(file).await? {
+            return Ok(());
+        }
+        let directory = self.path.parent().expect("its path was made of one");
+        io.sync_directory(directory).await?;
+        for steps_left in (0..self.bytes.get().div_ceil(FREED_BYTES_AT_ONCE)).rev() {
+            io.truncate(file, steps_left * FREED_BYTES_AT_ONCE).await?;
         }
         Ok(())
     }

@@ -13,7 +13,8 @@ use std::rc::Rc;
 use super::Log;
 use super::active::ActiveSegment;
 use super::limits::{
-    EXTENT_BYTES_MAX, EXTENT_BYTES_MIN, SEGMENT_BYTES_MAX, TERMINATOR_BYTES, ZEROS_AHEAD_BYTES,
+    EXTENT_BYTES_MAX, EXTENT_BYTES_MIN, SEGMENT_BYTES_MAX, SLOW_EXTENT_BYTES_MAX, SLOW_EXTENT_MS,
+    TERMINATOR_BYTES, ZEROS_AHEAD_BYTES,
 };
 use super::segment::ignore_missing;
 use super::shortage::{is_shortage, never_passes};
@@ -90,6 +91,10 @@ impl<I: Io> Log<I> {
             self.begin_file(segment).await?;
         }
         let file = segment.open(io).await?;
+        let (now, before) = (io.now(), segment.extended.replace(Some(io.now())));
+        if before.is_some_and(|before| now >= before.after_ms(SLOW_EXTENT_MS)) {
+            (segment.next_extent).set(segment.next_extent.get().min(SLOW_EXTENT_BYTES_MAX));
+        }
         while segment.allocated.get() < until {
             let at = segment.allocated.get();
             let extent = segment.next_extent.get();

@@ -1,8 +1,9 @@
 //! A log that takes much: what the disk is asked for, and what becomes of answers when it cannot keep up.
 
 use dataplane::log::Level;
-use dataplane::log::limits::SHARD_UNFLUSHED_BYTES_MAX;
-use millrace_tests::sim::CrashKind;
+use dataplane::log::limits::{FREED_BYTES_AT_ONCE, SHARD_UNFLUSHED_BYTES_MAX};
+use millrace_tests::sim::{CrashKind, Stopped};
+use millrace_tests::sweep::for_each_seed;
 
 use super::*;
 
@@ -59,6 +60,63 @@ fn a_cached_log_leaves_little_in_the_devices_cache_and_calls_nothing_flushed_for
         "{most}"
     );
     assert_eq!(log.flushed(), Offset(0));
+}
+
+/// A device that discards them took a second for the blocks of a segment, and no write meanwhile.
+#[test]
+fn a_long_segment_is_freed_little_by_little_and_comes_back_whole_or_not_at_all() {
+    for_each_seed(6, free_until_the_power_lasts);
+}
+
+/// Loses it after each operation in turn.
+fn free_until_the_power_lasts(seed: u64) {
+    let batch = one(&value(1, BATCH_BYTES));
+    let batches = FREED_BYTES_AT_ONCE / BATCH_BYTES as u64 + 3;
+    let config = LogConfig {
+        segment_bytes: batches * batch.len() as u64,
+        retention_ms: -1,
+        retention_bytes: 1,
+        ..durable()
+    };
+    for operations in 1.. {
+        let simulation = simulation(100 * seed + operations);
+        let io = simulation.boot(HOST);
+        let freed = io.run(async {
+            let log = open(&io, config).await;
+            for _ in 0..=batches {
+                append(&log, &batch).await;
+            }
+            log.checkpoint().await.unwrap();
+            io.sleep_until(io.now().after_ms(1_000)).await;
+            simulation.crash_after(HOST, operations, CrashKind::PowerLost);
+            log.enforce_retention(io.wall_clock_ms()).await.unwrap()
+        });
+        let left = simulation.file_bytes(HOST, FIRST_SEGMENT);
+        assert!(left.is_none_or(|left| left.len() as u64 == config.segment_bytes));
+        if freed != Err(Stopped::Crashed) {
+            let most = simulation.disk_counters(HOST).freed_bytes_max;
+            return assert_eq!((freed, most), (Ok(1), FREED_BYTES_AT_ONCE));
+        }
+    }
+}
+
+/// A broker that came back cut a thousand files, and wrote the same zeros again.
+#[test]
+fn a_slow_log_has_no_more_space_ahead_than_its_next_process_keeps() {
+    let simulation = simulation(1);
+    let batch = one(&value(1, 30_000));
+    for _ in 0..3 {
+        let io = simulation.boot(HOST);
+        let run = io.run(async {
+            let log = open(&io, in_one_segment(durable())).await;
+            for _ in 0..25 {
+                append(&log, &batch).await;
+                io.sleep_until(io.now().after_ms(8_000)).await;
+            }
+        });
+        run.unwrap();
+    }
+    assert_eq!(simulation.disk_counters(HOST).freed_bytes_max, 0);
 }
 
 /// Ten minutes of a disk at a fifth of its speed, under 70% of what it took before.
