@@ -20,6 +20,9 @@ const MEMORY_PARTS: u64 = 8;
 const PLENTY_PARTS: u64 = 4;
 const SHORT_PARTS: u64 = 8;
 
+/// Growing takes one part in so many of a core's time at most. In a virtual machine fresh memory may take 10 ms for each megabyte.
+const GROWING_PARTS: u64 = 10;
+
 const LOOK_NANOS: u64 = 250_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,8 +62,13 @@ pub(super) async fn follow_readers(
         let changed = match ring.elsewhere(move || room(directory.as_deref())).await {
             Room::Plenty if wants_more => {
                 lacked -= TAIL_STEP_BUFFERS;
-                ring.elsewhere(move || (pool.grow(TAIL_STEP_BUFFERS), pool.grown()))
-                    .await
+                let begun = ring.now();
+                let growing = ring.elsewhere(move || (pool.grow(TAIL_STEP_BUFFERS), pool.grown()));
+                let changed = growing.await;
+                // The process may have been held up meanwhile.
+                let took = (ring.now() - begun).min(LOOK_NANOS);
+                ring.sleep_until(begun + GROWING_PARTS * took).await;
+                changed
             }
             Room::Short if grown > 0 => {
                 lacked = 0;
