@@ -239,8 +239,8 @@ impl Lags {
         followers.map(|lag| (lag.broker, lag.end, lag.caught_up))
     }
 
-    /// Looks at all followers, as often as it likes: whoever was not caught up for `lag_ms_max` leaves the in-sync set, and whoever has all
-    /// that consumers may have seen, and the start of this leader epoch, joins it. `None` while that is the set that there is.
+    /// Looks at all followers, as often as it likes: whoever was not caught up for `lag_ms_max` leaves the in-sync set, and whoever was
+    /// and has all that consumers may have seen, and the start of this leader epoch, joins it. `None` while that is the set that there is.
     pub fn review(
         &mut self,
         watermark: &Watermark,
@@ -270,7 +270,8 @@ impl Lags {
             let is_late = now >= lag.caught_up.after_ms(lag_ms_max);
             let has_all = end.is_some_and(|end| end >= high_watermark.max(epoch_start));
             let stays = follower.in_sync && !is_late;
-            let joins = !follower.in_sync && has_all && now >= lag.ineligible_until;
+            // While too few are in sync the high watermark stands still, so that one who is stuck has all, and would come and go.
+            let joins = !follower.in_sync && !is_late && has_all && now >= lag.ineligible_until;
             changes |= follower.in_sync != (stays || joins);
             if stays || joins {
                 wanted.in_sync.push(follower.broker);

@@ -4,6 +4,7 @@
 use std::rc::Rc;
 
 use control_api::ids::BrokerId;
+use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 
@@ -72,6 +73,9 @@ pub fn run(seed: u64, length: Length, factor: i16) -> Outcome {
     };
     let mut cluster = Cluster::new(options, brokers, shards);
     cluster.control.borrow_mut().loses_one_in = LOSES_ONE_IN;
+    if cluster.clients.random_u64().is_multiple_of(2) {
+        make_leaders_impatient(&cluster);
+    }
     let habits = draw_habits(&cluster, seed, factor, is_tight);
     let work = Work::new(habits, cluster.control.clone());
     witness(&cluster, &work);
@@ -114,6 +118,23 @@ pub fn run(seed: u64, length: Length, factor: i16) -> Outcome {
         virtual_ms: cluster.simulation.now_nanos() / 1_000_000,
         acknowledged: work.records.acknowledged(),
     }
+}
+
+/// Few troubles last for as long as a leader waits by default before it has a follower leave the in-sync set.
+fn make_leaders_impatient(cluster: &Cluster) {
+    let set = ConfigOperation::Set("replica.lag.time.max.ms".to_owned(), "1000".to_owned());
+    let change = ConfigChange {
+        resource: ConfigResource::Broker(None),
+        operations: vec![set],
+        replace_all: false,
+    };
+    cluster
+        .control
+        .borrow_mut()
+        .propose(&MetaCommand::AlterConfigs {
+            changes: vec![change],
+            list_defaults: Default::default(),
+        });
 }
 
 /// Some histories have all their records in one partition, others a few in each of many.
