@@ -11,6 +11,7 @@ use control_api::ids::BrokerId;
 use control_api::image::PartitionRecord;
 use dataplane::io::Io;
 use dataplane::limits::SHARD_SILENT_MS_MAX;
+use dataplane::metrics::Metrics;
 use millrace_tests::cluster::by_id::Place;
 use millrace_tests::cluster::client::Client;
 use millrace_tests::cluster::control::Way;
@@ -105,10 +106,14 @@ async fn produce(customer: &mut Customer, place: &Place) {
 
 /// A cluster with a partition on all brokers, and a record in it.
 fn begin(seed: u64) -> (Cluster, Customer, Place) {
+    begin_with(seed, &[])
+}
+
+fn begin_with(seed: u64, configs: &[(&str, &str)]) -> (Cluster, Customer, Place) {
     let cluster = Cluster::new(SimOptions::seeded(seed), BROKERS, 1);
     let mut customer = cluster.customer();
     cluster.pass(1_000);
-    let place = create(&cluster, &mut customer, 1, &[]);
+    let place = create(&cluster, &mut customer, 1, configs);
     cluster.run(produce(&mut customer, &place));
     (cluster, customer, place)
 }
@@ -254,7 +259,118 @@ fn try_produce(cluster: &Cluster, customer: &mut Customer, place: &Place, to: Br
     cluster.run(asked)
 }
 
+/// Asks once, and waits for as long as the broker takes.
+fn begin_producing(cluster: &Cluster, place: &Place, to: BrokerId) -> Rc<Cell<Answer>> {
+    let answer: Rc<Cell<Answer>> = Rc::default();
+    let mut patient = Client::of(cluster.clients.clone(), port(to));
+    let (told, place) = (answer.clone(), place.clone());
+    let asking = async move { told.set(patient.produce_to(&place, &batch()).await) };
+    cluster.clients.spawn(asking);
+    answer
+}
+
 type Answer = Option<(ErrorCode, i64)>;
+
+fn metrics(cluster: &Cluster, id: BrokerId) -> Metrics {
+    let shards = cluster.processes.borrow()[&id].shards.clone();
+    shards.borrow()[0].shard.metrics.families.clone()
+}
+
+#[test]
+fn a_follower_that_lags_leaves_the_in_sync_set_and_producers_hear_that_too_few_are_left() {
+    /// The default of `replica.lag.time.max.ms`.
+    const LAG_MS_MAX: u64 = 30_000;
+    for_each_seed(4, |seed| {
+        let (cluster, mut customer, place) = begin_with(seed, &[("min.insync.replicas", "3")]);
+        let leader = record(&cluster).leader.unwrap();
+        let late = cluster.brokers().find(|id| *id != leader).unwrap();
+        set_apart(&cluster, leader, late, true);
+        begin_producing(&cluster, &place, leader);
+        cluster.pass(LAG_MS_MAX - 3_000);
+        assert_eq!(record(&cluster).in_sync.len(), 3);
+        let appended = begin_producing(&cluster, &place, leader);
+        cluster.pass(6_000);
+        let shrunk = record(&cluster);
+        assert!(!shrunk.in_sync.contains(&late));
+        cluster.pass(5_000);
+        assert_eq!(record(&cluster), shrunk, "it does not come and go");
+        let too_few = ErrorCode::NotEnoughReplicasAfterAppend;
+        assert_eq!(appended.get(), Some((too_few, -1)));
+        let refused = try_produce(&cluster, &mut customer, &place, leader);
+        assert_eq!(refused, Some((ErrorCode::NotEnoughReplicas, -1)));
+        set_apart(&cluster, leader, late, false);
+        cluster.pass(6_000);
+        let stored = try_produce(&cluster, &mut customer, &place, leader);
+        assert_eq!(stored, Some((ErrorCode::None, 3)));
+    });
+}
+
+#[test]
+fn after_a_loss_of_power_on_all_brokers_at_once_all_that_was_flushed_is_there() {
+    for_each_seed(16, |seed| {
+        let caches = seed % 2 == 1;
+        let caching = caches.to_string();
+        let configs = [
+            ("min.insync.replicas", "2"),
+            ("write.caching", &caching),
+            ("retention.ms", "-1"),
+        ];
+        let (mut cluster, mut customer, place) = begin_with(seed, &configs);
+        cluster.pass(2_000);
+        cluster.run(produce(&mut customer, &place));
+        for id in cluster.brokers() {
+            cluster.crash(id, CrashKind::PowerLost);
+        }
+        for id in cluster.brokers() {
+            cluster.pass(customer.draw(2_000));
+            cluster.boot(id);
+        }
+        cluster.pass(10_000);
+        let now = record(&cluster);
+        assert_eq!(now.in_sync.len(), 3);
+        let mut customer = cluster.customer();
+        let reading = customer.ask(now.leader.unwrap(), async |client| {
+            client.fetch_from(&place, now.leader_epoch.0, 0).await
+        });
+        let found = cluster.run(reading).unwrap().records.len();
+        assert!(found == 2 || caches && found == 1, "{found} records");
+    });
+}
+
+#[test]
+fn what_is_acknowledged_and_not_flushed_is_shown_until_it_is() {
+    let (cluster, ..) = begin_with(1, &[("write.caching", "true"), ("flush.ms", "5000")]);
+    let shown = |id| {
+        let family = metrics(&cluster, id).acked_unflushed_bytes;
+        family.with_label_values(&["0"]).get() as usize
+    };
+    cluster.pass(2_000);
+    assert!(cluster.brokers().all(|id| shown(id) == batch().len()));
+    cluster.pass(5_000);
+    assert!(cluster.brokers().all(|id| shown(id) == 0));
+}
+
+#[test]
+fn a_follower_counts_that_an_unclean_election_has_cost_it_records() {
+    let (mut cluster, mut customer, place) =
+        begin_with(1, &[("unclean.leader.election.enable", "true")]);
+    let first = record(&cluster).leader.unwrap();
+    let others: Vec<_> = cluster.brokers().filter(|id| *id != first).collect();
+    for id in &others {
+        cluster.crash(*id, CrashKind::ProcessKilled);
+    }
+    cluster.run(produce(&mut customer, &place));
+    cluster.running(first).unwrap().stop();
+    cluster.pass(3_000);
+    cluster.boot(others[0]);
+    cluster.pass(3_000);
+    assert_eq!(record(&cluster).leader, Some(others[0]));
+    cluster.running(first).unwrap().go_on();
+    cluster.boot(others[1]);
+    cluster.pass(10_000);
+    let cuts = |id| metrics(&cluster, id).replicas.cuts_below_watermark.get();
+    assert_eq!([first, others[0], others[1]].map(cuts), [1, 0, 0]);
+}
 
 /// It would else count as stored by this replica whatever the next leader has at these offsets.
 #[test]
@@ -294,12 +410,7 @@ fn a_deposed_leader_acknowledges_nothing_that_the_next_one_has_replaced() {
         others().for_each(|id| set_apart(&cluster, deposed, id, true));
         let ways = [Way::FromBroker, Way::ToBroker].map(|way| (deposed, way));
         cluster.control.borrow_mut().cuts.extend(ways);
-        let answer: Rc<Cell<Answer>> = Rc::default();
-        let mut patient = Client::of(cluster.clients.clone(), port(deposed));
-        let (told, to) = (answer.clone(), place.clone());
-        cluster
-            .clients
-            .spawn(async move { told.set(patient.produce_to(&to, &batch()).await) });
+        let answer = begin_producing(&cluster, &place, deposed);
         cluster.pass(3_000);
         let leader = record(&cluster).leader.unwrap();
         let replaced = try_produce(&cluster, &mut customer, &place, leader);

@@ -71,6 +71,7 @@ pub struct Metrics {
     pub tail_bytes: IntGaugeVec,
     pub kept_bytes: IntGaugeVec,
     pub kept_bytes_max: IntGaugeVec,
+    pub acked_unflushed_bytes: IntGaugeVec,
     pub poisoned_partitions: IntGaugeVec,
     pub stalled_partitions: IntGaugeVec,
 }
@@ -182,6 +183,11 @@ impl Metrics {
             kept_bytes_max: gauges(
                 "millrace_kept_bytes_max",
                 "Bytes of records that are answered before the disk has them. 0: memory ends with the process, so every answer waits for the disk.",
+                &["shard"],
+            )?,
+            acked_unflushed_bytes: gauges(
+                "millrace_acked_unflushed_bytes",
+                "Bytes of records that acks=1 and write.caching may have acknowledged, and that a loss of power would take from this broker. Estimated from their number.",
                 &["shard"],
             )?,
             shard_allocations: counters(

@@ -42,6 +42,7 @@ pub struct ReplicaFamilies {
     counts: [IntGauge; GAUGES],
     pub in_sync_shrinks: IntCounter,
     pub in_sync_expands: IntCounter,
+    pub cuts_below_watermark: IntCounter,
     pub lag_bytes: IntGaugeVec,
     pub lag_seconds: GaugeVec,
 }
@@ -59,6 +60,11 @@ impl ReplicaFamilies {
             registry.register(Box::new(counter.clone()))?;
             prometheus::Result::Ok(counter)
         };
+        let cuts_below_watermark = IntCounter::new(
+            "millrace_replica_cuts_below_watermark_total",
+            "Times that a follower here removed records which consumers may have read, because its leader lacks them.",
+        )?;
+        registry.register(Box::new(cuts_below_watermark.clone()))?;
         let labels = ["follower", "shard"];
         let bytes = Opts::new(
             "millrace_replica_lag_bytes",
@@ -82,6 +88,7 @@ impl ReplicaFamilies {
                 "isrexpands_total",
                 "Times that the in-sync set of a partition led here got another replica.",
             )?,
+            cuts_below_watermark,
             lag_bytes,
             lag_seconds,
         })

@@ -546,6 +546,14 @@ impl<I: Io> Partition<I> {
         self.log.bytes_from(offset)
     }
 
+    /// How much is kept and not flushed, about.
+    pub fn unflushed_bytes(&self) -> u64 {
+        match (self.log.flushed(), self.log.kept()) {
+            (flushed, kept) if flushed < kept => self.bytes_from(flushed) - self.bytes_from(kept),
+            _ => 0,
+        }
+    }
+
     /// The idempotent producers that the log remembers.
     pub fn producers(&self) -> Vec<ActiveProducer> {
         self.log.producers()

@@ -20,6 +20,7 @@ use super::protocol::{ProtocolError, Refusal, STORED_MAX, Slot, ToFollower, ToLe
 use crate::connection::frame::{FrameError, FrameReader};
 use crate::io::{Gather, GatherPart, Io};
 use crate::log::{AppendError, LogError, Offset};
+use crate::metrics::replicas::ReplicaFamilies;
 use crate::partition::Partition;
 use crate::partition::news::{News, Subscription};
 use crate::partition::routes::PartitionKey;
@@ -152,7 +153,9 @@ impl<I: Io> Receiver<I> {
         match frame {
             ToFollower::Cut { to, .. } if self.keeps(&followed, to) => Err(Refusal::Failed),
             ToFollower::Cut { to, .. } => {
-                let end = followed.cut(to).await?;
+                let end = followed
+                    .cut(to, &self.shard.metrics.families.replicas)
+                    .await?;
                 self.agree(slot, &followed, end)
             }
             ToFollower::Begin { at, .. } => {
@@ -310,11 +313,12 @@ impl<I: Io> Followed<I> {
         following.check_append(Some(standing(&self.partition)))
     }
 
-    async fn cut(&self, to: Offset) -> Result<Offset, Refusal> {
+    async fn cut(&self, to: Offset, metrics: &ReplicaFamilies) -> Result<Offset, Refusal> {
         self.check()?;
         let (seen, identity) = (self.partition.high_watermark(), self.partition.identity());
         if to < seen.min(self.partition.log_end()) {
             tracing::warn!(partition = %identity, %to, %seen, "the leader's log lacks records that consumers may have read: they are removed here too");
+            metrics.cuts_below_watermark.inc();
         }
         self.done(self.partition.truncate(to).await)
     }

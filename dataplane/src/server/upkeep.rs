@@ -49,37 +49,26 @@ fn publish_metrics<I: Io>(clients: &Clients<I>) {
     let metrics = &shard.metrics;
     let families = &metrics.families;
     let label = shard.id.0.to_string();
-    families
-        .connections
-        .with_label_values(&[&label])
-        .set(clients.connections.count() as i64);
-    families
-        .spare_segments
-        .with_label_values(&[&label])
-        .set(shard.log_shared.spares.ready() as i64);
     let (kept, kept_max) = shard.log_shared.kept_bytes();
-    families
-        .kept_bytes
-        .with_label_values(&[&label])
-        .set(kept as i64);
-    families
-        .kept_bytes_max
-        .with_label_values(&[&label])
-        .set(kept_max as i64);
-    let (mut poisoned, mut stalled) = (0, 0);
+    let (mut poisoned, mut stalled, mut unflushed) = (0, 0, 0);
     for partition in shard.open_partitions() {
         partition.publish_metrics();
-        poisoned += i64::from(partition.is_poisoned());
-        stalled += i64::from(partition.is_stalled());
+        poisoned += u64::from(partition.is_poisoned());
+        stalled += u64::from(partition.is_stalled());
+        unflushed += partition.unflushed_bytes();
     }
-    families
-        .poisoned_partitions
-        .with_label_values(&[&label])
-        .set(poisoned);
-    families
-        .stalled_partitions
-        .with_label_values(&[&label])
-        .set(stalled);
+    let spares = shard.log_shared.spares.ready();
+    for (family, value) in [
+        (&families.connections, clients.connections.count() as u64),
+        (&families.spare_segments, spares as u64),
+        (&families.kept_bytes, kept),
+        (&families.kept_bytes_max, kept_max),
+        (&families.acked_unflushed_bytes, unflushed),
+        (&families.poisoned_partitions, poisoned),
+        (&families.stalled_partitions, stalled),
+    ] {
+        family.with_label_values(&[&label]).set(value as i64);
+    }
     standing::publish(shard);
     shard
         .partitions
