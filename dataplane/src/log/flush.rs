@@ -7,7 +7,9 @@ use std::rc::Rc;
 
 use super::active::ActiveSegment;
 use super::checkpoint::{Checkpoint, RecoveryPoint};
-use super::limits::{INDEX_WRITE_BYTES, KEPT_ZEROS_MAX, READ_AT_OPEN_BYTES_MAX, SEGMENTS_MAX};
+use super::limits::{
+    KEPT_ZEROS_MAX, READ_AT_OPEN_BYTES_MAX, SEGMENTS_MAX, UNINDEXED_BYTES_MIN, UNINDEXED_PARTS,
+};
 use super::segment::{Segment, ignore_missing};
 use super::types::Offset;
 use super::{Log, LogError};
@@ -217,7 +219,8 @@ impl<I: Io> Log<I> {
         // State and index are taken together, before the flush that makes them true on disk.
         let checkpoint = self.snapshot(&active, clean);
         let grown = active.bytes.get() - active.index_stored_bytes.get();
-        let worth_storing = INDEX_WRITE_BYTES.min(self.config().segment_bytes / 2);
+        let worth_storing = UNINDEXED_BYTES_MIN.max(active.bytes.get() / UNINDEXED_PARTS);
+        let worth_storing = worth_storing.min(self.config().segment_bytes / 2);
         let index = (clean && grown > 0 || grown >= worth_storing)
             .then(|| {
                 active

@@ -99,8 +99,10 @@ pub const CHECKPOINT_BYTES_MIN: u64 = 16 * 1024 * 1024;
 /// Bytes that opening a log may have to read for want of a checkpoint or an index: about what those would cost to write.
 pub const READ_AT_OPEN_BYTES_MAX: u64 = 64 * 1024;
 
-/// Segment bytes that may pass before a checkpoint writes the active segment's index again, or half a segment if that is less.
-pub const INDEX_WRITE_BYTES: u64 = 64 * 1024 * 1024;
+/// A checkpoint writes the active segment's index again once it lacks one part in so many of the segment, and so many bytes at least, or half of
+/// what the segment may hold. Opening reads what it lacks; the index is a 256th of the segment at most.
+pub const UNINDEXED_PARTS: u64 = 16;
+pub const UNINDEXED_BYTES_MIN: u64 = 256 * 1024;
 
 /// Entries of one index file, and its bytes.
 pub const INDEX_ENTRIES_MAX: usize = 4 * 1024 * 1024;

@@ -326,16 +326,17 @@ impl<'a, I: Io> Recovery<'a, I> {
         if checked_from < u64::MAX && end < checked_from {
             return Ok(false);
         }
-        let first_timestamp = scanner
-            .header(0, self.config.offsets_due(base))
-            .await?
-            .filter(|_| end > 0)
-            .map(|header| header.max_timestamp);
+        scanner.stop_reading_ahead();
         self.partial = scanner
             .bytes(block_floor(end), (end - block_floor(end)) as usize)
             .await?
             .map_or_else(Vec::new, |bytes| bytes.to_vec());
         let zeros = self.zeros_to_keep(&mut scanner, base, end).await?;
+        let first_timestamp = scanner
+            .header(0, self.config.offsets_due(base))
+            .await?
+            .filter(|_| end > 0)
+            .map(|header| header.max_timestamp);
         let segment = Rc::new(Segment::scanned(self.directory, index, first_timestamp));
         segment.index_stored_bytes.set(stored_bytes);
         let grown = end > checked_from;

@@ -14,6 +14,8 @@ pub(super) struct Scanner<I: Io> {
     io: I,
     file: I::File,
     file_bytes: u64,
+    /// What is read at once, at least.
+    read_bytes: usize,
     chunk_position: u64,
     chunk: Slice,
 }
@@ -27,6 +29,7 @@ impl<I: Io> Scanner<I> {
             io: io.clone(),
             file,
             file_bytes,
+            read_bytes: SCAN_BYTES,
             chunk_position: 0,
             chunk: Slice::default(),
         })
@@ -34,6 +37,11 @@ impl<I: Io> Scanner<I> {
 
     pub(super) fn file_bytes(&self) -> u64 {
         self.file_bytes
+    }
+
+    /// The walk is over: what is asked for from here on lies here and there.
+    pub(super) fn stop_reading_ahead(&mut self) {
+        self.read_bytes = 0;
     }
 
     /// The header at `position`, if one could stand there: a whole batch of format 2 that begins with an offset that is due and lies in the
@@ -93,7 +101,7 @@ impl<I: Io> Scanner<I> {
         let held = self.chunk_position..self.chunk_position + self.chunk.len() as u64;
         if position < held.start || position + bytes as u64 > held.end {
             let first = block_floor(position);
-            let end = position + SCAN_BYTES.max(bytes) as u64;
+            let end = position + self.read_bytes.max(bytes) as u64;
             let wanted = block_ceil(end.min(self.file_bytes)) - first;
             self.chunk = Slice::default();
             self.chunk = read_up_to(&self.io, &self.file, first, wanted as usize).await?;

@@ -25,6 +25,7 @@ const FILES_TO_COLLECT_MIN: usize = 64;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskCounters {
     pub reads: u64,
+    pub read_bytes: u64,
     pub writes: u64,
     pub written_bytes: u64,
     /// Writes begun while another one to the same block was in flight: their order is anyone's guess.
@@ -237,7 +238,10 @@ impl Disk {
 
     fn count(&mut self, operation: &Operation) {
         match operation {
-            Operation::Read(..) => self.counters.reads += 1,
+            Operation::Read(.., bytes) => {
+                self.counters.reads += 1;
+                self.counters.read_bytes += *bytes as u64;
+            }
             Operation::Write(file, at, bytes, durability) => {
                 let cached = self.counters.cached_bytes + bytes.len() as u64;
                 self.counters.cached_bytes_max = self.counters.cached_bytes_max.max(cached);

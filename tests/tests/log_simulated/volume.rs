@@ -119,6 +119,19 @@ fn a_slow_log_has_no_more_space_ahead_than_its_next_process_keeps() {
     assert_eq!(simulation.disk_counters(HOST).freed_bytes_max, 0);
 }
 
+/// The index was written every 64 MiB, and up to there a broker that was killed read all of every log.
+#[test]
+fn after_a_kill_little_is_read_of_what_a_checkpoint_covers() {
+    let simulation = simulation(1);
+    let log = fill(&simulation, durable(), 100, BATCH_BYTES);
+    simulation.run(log.checkpoint()).unwrap().unwrap();
+    let io = simulation.boot(HOST);
+    let again = io.run(open(&io, in_one_segment(durable()))).unwrap();
+    assert_eq!(again.log_end(), Offset(100));
+    let read = simulation.disk_counters(HOST).read_bytes;
+    assert!(read < log.bytes() / 8, "{read}");
+}
+
 /// Ten minutes of a disk at a fifth of its speed, under 70% of what it took before.
 #[test]
 fn behind_a_slow_disk_answers_slow_down_in_the_open_and_recover_by_themselves() {
