@@ -489,6 +489,42 @@ fn what_followers_had_in_an_earlier_epoch_does_not_count() {
     });
 }
 
+/// What this batch of an idempotent producer is answered with, if it is.
+fn try_sequence(
+    cluster: &Cluster,
+    customer: &mut Customer,
+    place: &Place,
+    to: BrokerId,
+    (producer, sequence): (i64, i32),
+) -> Option<ErrorCode> {
+    let mut batch = BatchBuilder::new(0);
+    batch.producer(producer, 0, sequence);
+    batch.record(0, None, Some(b"0:0:"), &[]);
+    let batch = batch.build();
+    let asked = customer.ask(to, async |client| client.produce_to(place, &batch).await);
+    cluster.run(asked).map(|(error, _)| error)
+}
+
+/// What it lacks may have been acknowledged by the next one.
+#[test]
+fn a_deposed_leader_calls_no_batch_out_of_order() {
+    for_each_seed(4, |seed| {
+        let (cluster, mut customer, place) = begin(seed);
+        cluster.pass(20_000);
+        let mut send =
+            |to, sequence| try_sequence(&cluster, &mut customer, &place, to, (1, sequence));
+        let deposed = record(&cluster).leader.unwrap();
+        assert_eq!(send(deposed, 0), Some(ErrorCode::None));
+        assert_eq!(send(deposed, 2), Some(ErrorCode::OutOfOrderSequenceNumber));
+        let ways = [Way::FromBroker, Way::ToBroker].map(|way| (deposed, way));
+        cluster.control.borrow_mut().cuts.extend(ways);
+        cluster.pass(2_000);
+        let leader = record(&cluster).leader.unwrap();
+        assert_eq!(send(leader, 1), Some(ErrorCode::None));
+        assert_eq!(send(deposed, 2), Some(ErrorCode::NotLeaderOrFollower));
+    });
+}
+
 /// The network may keep a batch for longer than anybody remembers that the one before it was refused.
 #[test]
 fn a_producers_second_batch_does_not_pass_its_first_however_late_it_comes() {
@@ -497,12 +533,8 @@ fn a_producers_second_batch_does_not_pass_its_first_however_late_it_comes() {
     cluster.pass(60_000);
     let leader = record(&cluster).leader.unwrap();
     let mut is_stored = |producer, sequence| {
-        let mut batch = BatchBuilder::new(0);
-        batch.producer(producer, 0, sequence);
-        batch.record(0, None, Some(b"0:0:"), &[]);
-        let batch = batch.build();
-        let asked = customer.ask(leader, async |it| it.produce_to(&place, &batch).await);
-        let (error, _) = cluster.run(asked).unwrap();
+        let batch = (producer, sequence);
+        let error = try_sequence(&cluster, &mut customer, &place, leader, batch).unwrap();
         assert_ne!(error, ErrorCode::OutOfOrderSequenceNumber);
         error == ErrorCode::None
     };

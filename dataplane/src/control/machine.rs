@@ -107,6 +107,7 @@ pub enum Effect {
     Publish,
     Store(Arc<MetadataImage>),
     LeaseUntil(Instant),
+    ConfirmedUntil(Instant),
     StopShards,
     /// The process ends; for a reason that is an error, or in order.
     End(Result<(), String>),
@@ -177,6 +178,8 @@ pub struct Machine {
     reached: Vec<Reached>,
     /// What the leader had at its last answer.
     leader_index: u64,
+    /// When that was asked for, until the shards have it too.
+    leader_asked: Option<Instant>,
     stored: u64,
     /// What the leader had, and when it should be here too.
     behind: Option<(u64, Instant)>,
@@ -221,6 +224,7 @@ impl Machine {
             last_turn: now,
             reached: vec![Reached::default(); shards],
             leader_index: 0,
+            leader_asked: None,
             behind: None,
             shards_running: shards,
             wants_shutdown: false,
@@ -350,6 +354,12 @@ impl Machine {
         if self.confirmation == Confirmation::Held {
             let end = now.after_ms(self.lease_ms);
             self.effects.push(Effect::LeaseUntil(end));
+        }
+        if self.applied() >= self.leader_index
+            && let Some(asked) = self.leader_asked.take()
+        {
+            let end = asked.after_ms(self.lease_ms);
+            self.effects.push(Effect::ConfirmedUntil(end));
         }
     }
 
@@ -494,6 +504,7 @@ impl Machine {
         }
         self.lease_ms = u64::from(beaten.lease_ms);
         self.leader_index = beaten.metadata_index;
+        self.leader_asked = Some(sent);
         if self.image().index < beaten.metadata_index {
             self.behind
                 .get_or_insert((beaten.metadata_index, now.after_ms(BEHIND_MS_MAX)));

@@ -330,9 +330,12 @@ impl<I: Io> Partition<I> {
         appended
     }
 
-    /// What the producer of a batch is told that does not follow the one before, while that may have been refused.
+    /// What the producer of a batch is told that does not follow the one before, while that may have been refused, or be with another leader.
     pub(crate) fn interrupted(&self, lease: &Lease) -> Option<ErrorCode> {
-        self.interruption.refusal(lease, self.io.now())
+        let now = self.io.now();
+        let may_be_deposed = !self.leadership.is_alone() && !lease.is_confirmed(now);
+        let elsewhere = may_be_deposed.then_some(ErrorCode::NotLeaderOrFollower);
+        elsewhere.or_else(|| self.interruption.refusal(lease, now))
     }
 
     pub(crate) fn knows_producer(&self, id: i64) -> bool {
