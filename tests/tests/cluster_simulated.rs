@@ -9,6 +9,8 @@ use std::rc::Rc;
 
 use control_api::ids::BrokerId;
 use control_api::image::PartitionRecord;
+use control_api::message::NewTopic;
+use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 use dataplane::limits::SHARD_SILENT_MS_MAX;
 use dataplane::metrics::Metrics;
@@ -542,4 +544,29 @@ fn a_producers_second_batch_does_not_pass_its_first_however_late_it_comes() {
     assert_eq!(late, [false, false, true, true, true]);
     let forgotten = [7, 8, 7, 8].map(|sequence| is_stored(2, sequence));
     assert_eq!(forgotten, [false, false, true, true]);
+}
+
+/// Brokers have removed its files, and would take it for a topic whose records they have lost.
+#[test]
+fn a_deleted_topic_stays_away_when_a_request_for_it_comes_late() {
+    for_each_seed(2, |seed| {
+        let (cluster, _customer, place) = begin(seed);
+        let late = NewTopic {
+            name: TOPIC.into(),
+            id: place.id,
+            partitions: 1,
+            replication_factor: BROKERS as i16,
+            assignment: Vec::new(),
+            configs: Default::default(),
+        };
+        let deletion = MetaCommand::DeleteTopics(vec![place.id]);
+        for command in [deletion, MetaCommand::CreateTopics(vec![late])] {
+            cluster.control.borrow_mut().propose(&command);
+            cluster.pass(1_000);
+        }
+        for process in cluster.processes.borrow().values() {
+            let image = process.shards.borrow()[0].shard.image();
+            assert!(image.topic(TOPIC).is_none());
+        }
+    });
 }

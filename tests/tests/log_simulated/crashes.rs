@@ -4,19 +4,12 @@ use std::cell::{Cell, RefCell};
 
 use dataplane::log::Level;
 use millrace_tests::sim::CrashKind;
+use millrace_tests::sweep::for_each_seed;
 
 use super::*;
 
 /// Offset and value of a batch.
 type Answered = (i64, Vec<u8>);
-
-/// Ten, or as many as MILLRACE_SEEDS says.
-fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("MILLRACE_SEEDS")
-        .ok()
-        .and_then(|seeds| seeds.parse().ok())
-        .unwrap_or(10)
-}
 
 /// Appends until the crash, reopens, and checks; then once more on the recovered log.
 fn crash_and_recover(seed: u64, config: LogConfig, kind: CrashKind, level: Level) {
@@ -77,24 +70,24 @@ fn crash_and_recover_in(
 
 #[test]
 fn what_was_answered_as_written_survives_a_kill() {
-    for seed in seeds() {
+    for_each_seed(10, |seed| {
         crash_and_recover(seed, cached(), CrashKind::ProcessKilled, Level::Kept);
         crash_and_recover(seed, durable(), CrashKind::ProcessKilled, Level::Kept);
-    }
+    });
 }
 
 #[test]
 fn what_was_answered_as_flushed_survives_the_loss_of_power() {
-    for seed in seeds() {
+    for_each_seed(10, |seed| {
         crash_and_recover(seed, durable(), CrashKind::PowerLost, Level::Flushed);
         crash_and_recover(seed, cached(), CrashKind::PowerLost, Level::Flushed);
-    }
+    });
 }
 
 /// As it does in files of shared memory.
 #[test]
 fn where_memory_survives_a_kill_all_that_was_appended_does() {
-    for seed in seeds() {
+    for_each_seed(10, |seed| {
         let simulation = || {
             Simulation::new(SimOptions {
                 keeps_memory: true,
@@ -108,12 +101,12 @@ fn where_memory_survives_a_kill_all_that_was_appended_does() {
             crash_and_recover_in(&simulation(), seed, config, killed, Level::Kept);
             crash_and_recover_in(&simulation(), seed, config, lost, Level::Flushed);
         }
-    }
+    });
 }
 
 #[test]
 fn a_file_system_that_can_reserve_no_space_loses_nothing() {
-    for seed in seeds() {
+    for_each_seed(10, |seed| {
         let simulation = || {
             Simulation::new(SimOptions {
                 allocates: false,
@@ -125,7 +118,7 @@ fn a_file_system_that_can_reserve_no_space_loses_nothing() {
         let (killed, lost) = (CrashKind::ProcessKilled, CrashKind::PowerLost);
         crash_and_recover_in(&simulation(), seed, cached(), killed, Level::Kept);
         crash_and_recover_in(&simulation(), seed, durable(), lost, Level::Flushed);
-    }
+    });
 }
 
 /// Batches that fill several buffers before the writer runs, so that they go in one write, and a crash at every operation from the first

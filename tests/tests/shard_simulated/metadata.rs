@@ -73,6 +73,12 @@ fn a_broker_that_followed_a_log_which_is_lost_follows_what_the_controllers_have(
             let mut control = world.control.borrow_mut();
             (0..20).for_each(|number| control::add_topic(&mut control, &format!("{number}-other")));
         }
+        // The digest would mend a mixture of both logs soon, but shards act by it until then.
+        for _ in 0..500 {
+            world.pass(&clients, 1);
+            let image = process.shards.borrow()[0].shard.image();
+            assert!(image.topic("lost-0").is_none() || image.topic("19-other").is_none());
+        }
         create(&world, &clients, "new", 3);
         world.pass(&clients, 1_000);
         assert!(is_up_to_date(&world, &process));
