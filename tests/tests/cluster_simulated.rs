@@ -10,6 +10,7 @@ use std::rc::Rc;
 use control_api::ids::BrokerId;
 use control_api::image::PartitionRecord;
 use control_api::message::NewTopic;
+use control_api::partitions::Reassignment;
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 use dataplane::limits::SHARD_SILENT_MS_MAX;
@@ -507,23 +508,42 @@ fn try_sequence(
     cluster.run(asked).map(|(error, _)| error)
 }
 
-/// What it lacks may have been acknowledged by the next one.
+/// What it lacks may have been acknowledged by the next one: when its session has ended, or at once when the partition was moved away.
 #[test]
 fn a_deposed_leader_calls_no_batch_out_of_order() {
     for_each_seed(4, |seed| {
         let (cluster, mut customer, place) = begin(seed);
         cluster.pass(20_000);
-        let mut send =
-            |to, sequence| try_sequence(&cluster, &mut customer, &place, to, (1, sequence));
+        let mut send = |to, batch| try_sequence(&cluster, &mut customer, &place, to, batch);
         let deposed = record(&cluster).leader.unwrap();
-        assert_eq!(send(deposed, 0), Some(ErrorCode::None));
-        assert_eq!(send(deposed, 2), Some(ErrorCode::OutOfOrderSequenceNumber));
+        let again = Some(ErrorCode::NotLeaderOrFollower);
+        for producer in [1, 2] {
+            assert_eq!(send(deposed, (producer, 0)), Some(ErrorCode::None));
+        }
+        send(deposed, (2, 2));
+        cluster.pass(500);
+        let out_of_order = Some(ErrorCode::OutOfOrderSequenceNumber);
+        assert_eq!(send(deposed, (2, 2)), out_of_order, "it still leads");
         let ways = [Way::FromBroker, Way::ToBroker].map(|way| (deposed, way));
         cluster.control.borrow_mut().cuts.extend(ways);
-        cluster.pass(2_000);
+        if seed % 2 == 0 {
+            let away = MetaCommand::ReassignPartitions(vec![Reassignment {
+                topic: place.id,
+                partition: 0,
+                replicas: Some(cluster.brokers().filter(|id| *id != deposed).collect()),
+            }]);
+            cluster.control.borrow_mut().propose(&away);
+        }
+        while record(&cluster).leader == Some(deposed) {
+            cluster.pass(10);
+        }
+        cluster.pass(100);
         let leader = record(&cluster).leader.unwrap();
-        assert_eq!(send(leader, 1), Some(ErrorCode::None));
-        assert_eq!(send(deposed, 2), Some(ErrorCode::NotLeaderOrFollower));
+        assert_eq!(send(leader, (1, 1)), Some(ErrorCode::None));
+        for _ in 0..3 {
+            assert_eq!(send(deposed, (1, 2)), again);
+            cluster.pass(500);
+        }
     });
 }
 
@@ -568,5 +588,37 @@ fn a_deleted_topic_stays_away_when_a_request_for_it_comes_late() {
             let image = process.shards.borrow()[0].shard.image();
             assert!(image.topic(TOPIC).is_none());
         }
+    });
+}
+
+#[test]
+fn a_follower_that_takes_nothing_keeps_nothing_from_the_other() {
+    const BATCHES: i64 = 200;
+    for_each_seed(2, |seed| {
+        let (cluster, _customer, place) = begin(seed);
+        let leader = record(&cluster).leader.unwrap();
+        let others: Vec<_> = cluster.brokers().filter(|id| *id != leader).collect();
+        set_apart(&cluster, leader, others[0], true);
+        for _ in 0..BATCHES {
+            let (mut patient, place) = (
+                Client::of(cluster.clients.clone(), port(leader)),
+                place.clone(),
+            );
+            cluster.clients.spawn(async move {
+                let mut batch = BatchBuilder::new(0);
+                batch.record(0, None, Some(&[0; 50_000]), &[]);
+                patient.produce_to(&place, &batch.build()).await;
+            });
+            cluster.pass(20);
+        }
+        cluster.pass(1_000);
+        let end = |id| {
+            let shards = cluster.processes.borrow()[&id].shards.clone();
+            let shards = shards.borrow();
+            let mut partitions = shards.iter().flat_map(|it| it.shard.open_partitions());
+            partitions.next().unwrap().log_end().0
+        };
+        assert_eq!(record(&cluster).in_sync.len(), 3);
+        assert_eq!([others[0], others[1]].map(end), [1, 1 + BATCHES]);
     });
 }

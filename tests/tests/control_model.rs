@@ -278,7 +278,7 @@ impl World {
                 };
                 return self.tell(which, Event::Reached(ShardId(0), reached), hears_late);
             }
-            Effect::Store(_) | Effect::TellFailures { .. } | Effect::ConfirmedUntil(_) => return,
+            Effect::Store(_) | Effect::TellFailures { .. } | Effect::Confirmed(_) => return,
             Effect::LeaseUntil(end) => {
                 self.processes[which].lease = end;
                 return;

@@ -124,7 +124,7 @@ impl<D: Door> Link<D> {
                 self.door.spawn(link.store_in_turn(image));
             }
             Effect::LeaseUntil(end) => self.lease.set_end(end),
-            Effect::ConfirmedUntil(end) => self.lease.confirm_until(end),
+            Effect::Confirmed(at) => self.lease.confirm(at),
             Effect::StopShards => self.door.spawn(async move {
                 for shard in &link.shards {
                     link.send(shard, Message::Stop).await;

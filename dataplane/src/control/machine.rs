@@ -107,7 +107,7 @@ pub enum Effect {
     Publish,
     Store(Arc<MetadataImage>),
     LeaseUntil(Instant),
-    ConfirmedUntil(Instant),
+    Confirmed(Instant),
     StopShards,
     /// The process ends; for a reason that is an error, or in order.
     End(Result<(), String>),
@@ -358,8 +358,7 @@ impl Machine {
         if self.applied() >= self.leader_index
             && let Some(asked) = self.leader_asked.take()
         {
-            let end = asked.after_ms(self.lease_ms);
-            self.effects.push(Effect::ConfirmedUntil(end));
+            self.effects.push(Effect::Confirmed(asked));
         }
     }
 

@@ -82,7 +82,7 @@ pub(crate) fn append<I: Io>(
     let appended = partition.append(batch).map_err(|error| match error {
         AppendError::Busy => Refused::Busy,
         AppendError::OutOfOrderSequence { .. } => {
-            let refusal = partition.interrupted(lease);
+            let refusal = partition.interrupted(batch, lease);
             Refused::Code(refusal.unwrap_or(ErrorCode::OutOfOrderSequenceNumber))
         }
         other => Refused::Code(errors::append_error_code(&other)),

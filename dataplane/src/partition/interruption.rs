@@ -34,6 +34,8 @@ pub(super) struct Interruption {
     last: Cell<Option<(ErrorCode, Instant)>>,
     /// By the id of a producer that is not known: the lowest sequence that it was refused, and when.
     strangers: RefCell<BTreeMap<i64, (i32, Instant)>>,
+    /// By the id of a producer: the sequence of a batch that did not follow its last one here, and when it came first.
+    gaps: RefCell<BTreeMap<i64, (i32, Instant)>>,
 }
 
 impl Interruption {
@@ -46,6 +48,23 @@ impl Interruption {
     pub(super) fn refusal(&self, lease: &Lease, now: Instant) -> Option<ErrorCode> {
         let recent = self.all(lease).find(|(_, over)| is_recent(*over, now));
         recent.map(|(code, _)| code)
+    }
+
+    /// Whether what is missing before a batch may be with another leader. It is not if this one still led after the batch came first.
+    #[cold]
+    pub(super) fn doubts(
+        &self,
+        (producer, sequence): (i64, i32),
+        lease: &Lease,
+        now: Instant,
+    ) -> bool {
+        let mut gaps = self.gaps.borrow_mut();
+        gaps.retain(|_, (_, came)| is_recent(*came, now));
+        if gaps.len() == STRANGERS_MAX && !gaps.contains_key(&producer) {
+            return false;
+        }
+        let (first, came) = *gaps.entry(producer).or_insert((sequence, now));
+        sequence != first || lease.confirmed_at() <= came
     }
 
     /// What to tell a producer that is not known and begins behind sequence 0. `early`: see [`EarlyBatches`].

@@ -3,7 +3,7 @@
 //! The control link extends the lease; shards look at it before they append and again before they acknowledge. A process that was
 //! stopped, or whose machine slept, finds it run out, because time went on: another process may have its partitions by now.
 //!
-//! It goes on while no controller answers, so it does not say that the metadata is current. [`Lease::is_confirmed`] does.
+//! It goes on while no controller answers, so it does not say that the metadata is current. [`Lease::confirmed_at`] does.
 
 use crate::io::Instant;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ struct Times {
     end: AtomicU64,
     /// 0 before it was ever missed.
     missed: AtomicU64,
-    confirmed_until: AtomicU64,
+    confirmed: AtomicU64,
 }
 
 impl Lease {
@@ -41,14 +41,13 @@ impl Lease {
         self.0.end.load(Ordering::Relaxed).saturating_sub(now.0)
     }
 
-    /// Whether the shards have what the controllers had less than a lease ago: too little time for the session to end, or for another
-    /// leader to find that this replica lags. So nobody has acknowledged anything without this broker that it does not know of.
-    pub fn is_confirmed(&self, now: Instant) -> bool {
-        now.0 < self.0.confirmed_until.load(Ordering::Relaxed)
+    /// The shards have all that the controllers had at this moment.
+    pub fn confirmed_at(&self) -> Instant {
+        Instant(self.0.confirmed.load(Ordering::Relaxed))
     }
 
-    pub fn confirm_until(&self, end: Instant) {
-        self.0.confirmed_until.store(end.0, Ordering::Relaxed);
+    pub fn confirm(&self, at: Instant) {
+        self.0.confirmed.store(at.0, Ordering::Relaxed);
     }
 
     /// It ends at this moment, which may be earlier than was said before.

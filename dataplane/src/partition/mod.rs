@@ -331,11 +331,13 @@ impl<I: Io> Partition<I> {
     }
 
     /// What the producer of a batch is told that does not follow the one before, while that may have been refused, or be with another leader.
-    pub(crate) fn interrupted(&self, lease: &Lease) -> Option<ErrorCode> {
-        let now = self.io.now();
-        let may_be_deposed = !self.leadership.is_alone() && !lease.is_confirmed(now);
-        let elsewhere = may_be_deposed.then_some(ErrorCode::NotLeaderOrFollower);
-        elsewhere.or_else(|| self.interruption.refusal(lease, now))
+    pub(crate) fn interrupted(&self, batch: &Batch<'_>, lease: &Lease) -> Option<ErrorCode> {
+        let (interruption, now) = (&self.interruption, self.io.now());
+        let batch = (batch.header.producer_id, batch.header.base_sequence);
+        interruption.refusal(lease, now).or_else(|| {
+            let doubts = !self.leadership.is_alone() && interruption.doubts(batch, lease, now);
+            doubts.then_some(ErrorCode::NotLeaderOrFollower)
+        })
     }
 
     pub(crate) fn knows_producer(&self, id: i64) -> bool {
