@@ -28,6 +28,9 @@ const GIVEN_UP_MS: u64 = 300_000;
 /// More than so many at a time begin where they like, as in Kafka.
 const STRANGERS_MAX: usize = 256;
 
+/// More than so many producers at a time are told to come again, whether something is missing or not.
+const GAPS_MAX: usize = 256;
+
 #[derive(Default)]
 pub(super) struct Interruption {
     /// The last one of a partition, and when it was over.
@@ -60,8 +63,9 @@ impl Interruption {
     ) -> bool {
         let mut gaps = self.gaps.borrow_mut();
         gaps.retain(|_, (_, came)| is_recent(*came, now));
-        if gaps.len() == STRANGERS_MAX && !gaps.contains_key(&producer) {
-            return false;
+        // It is remembered once another is forgotten.
+        if gaps.len() == GAPS_MAX && !gaps.contains_key(&producer) {
+            return true;
         }
         let (first, came) = *gaps.entry(producer).or_insert((sequence, now));
         sequence != first || lease.confirmed_at() <= came
@@ -178,6 +182,29 @@ mod tests {
         let refusal = Some(ErrorCode::NotLeaderOrFollower);
         assert_eq!(interruption.refusal(&lease, at(4_000)), refusal);
         assert_eq!(interruption.refusal(&lease, at(13_000)), None);
+    }
+
+    #[test]
+    fn a_gap_is_doubted_until_the_controllers_have_answered_since() {
+        let (interruption, lease) = (Interruption::default(), Lease::default());
+        let doubts = |sequence, ms| interruption.doubts((1, sequence), &lease, at(ms));
+        lease.confirm(at(1_000));
+        assert!(doubts(5, 1_000) && doubts(5, 1_100));
+        lease.confirm(at(1_150));
+        assert!(doubts(6, 1_200), "that one came later");
+        assert!(!doubts(5, 1_200));
+    }
+
+    #[test]
+    fn a_gap_that_is_not_remembered_is_doubted_until_it_is() {
+        let (interruption, lease) = (Interruption::default(), Lease::default());
+        let doubts = |id, ms| interruption.doubts((id, 1), &lease, at(ms));
+        assert!((0..1_000).all(|id| doubts(id, 0)));
+        lease.confirm(at(1));
+        assert_eq!((0..1_000).filter(|id| !doubts(*id, 2)).count(), GAPS_MAX);
+        assert!(doubts(999, RETRIED_MS));
+        lease.confirm(at(RETRIED_MS + 1));
+        assert!(!doubts(999, RETRIED_MS + 2));
     }
 
     #[test]
