@@ -28,6 +28,8 @@ pub struct NodeConfig {
     pub snapshot_log_bytes: u64,
     /// How long a committed offset is kept (`offsets.retention.minutes`).
     pub offsets_retention: Duration,
+    /// How often partitions are given back to their first replicas (`leader.imbalance.check.interval.seconds`), if at all.
+    pub leader_balance: Option<Duration>,
     /// How many entries stay in the log behind a snapshot, for followers that are a little behind.
     pub log_entries_kept: u64,
 }

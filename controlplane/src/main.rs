@@ -319,6 +319,13 @@ struct ServeArgs {
     /// For how many minutes a committed offset is kept after its last commit, as Kafka's offsets.retention.minutes.
     #[arg(long, env = "MILLRACE_CONTROLLER_OFFSETS_RETENTION_MINUTES", default_value_t = 10_080, value_parser = clap::value_parser!(u32).range(1..=i64::from(i32::MAX)))]
     offsets_retention_minutes: u32,
+    /// Every so many seconds partitions are given back to their first replicas, as with Kafka's leader.imbalance.check.interval.seconds; 0: never.
+    #[arg(
+        long,
+        env = "MILLRACE_CONTROLLER_LEADER_BALANCE_SECONDS",
+        default_value_t = 300
+    )]
+    leader_balance_seconds: u32,
     /// A snapshot is taken when the log behind the last one is longer than it, and than so many bytes.
     #[arg(long, env = "MILLRACE_CONTROLLER_SNAPSHOT_LOG_BYTES", default_value_t = 16 << 20, value_parser = clap::value_parser!(u64).range(1..))]
     snapshot_log_bytes: u64,
@@ -654,6 +661,8 @@ async fn serve(args: ServeArgs) -> anyhow::Result<()> {
         snapshot_log_bytes: args.snapshot_log_bytes,
         log_entries_kept: args.log_entries_kept,
         offsets_retention: Duration::from_secs(60 * u64::from(args.offsets_retention_minutes)),
+        leader_balance: (args.leader_balance_seconds > 0)
+            .then(|| Duration::from_secs(args.leader_balance_seconds.into())),
     })
     .await?;
     tokio::select! {

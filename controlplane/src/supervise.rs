@@ -19,8 +19,6 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-/// Kafka's `leader.imbalance.check.interval.seconds`.
-const BALANCE_LOOK: Duration = Duration::from_secs(300);
 /// How often the leader looks for silent brokers.
 const SESSION_LOOK: Duration = Duration::from_millis(20);
 const SNAPSHOT_LOOK: Duration = Duration::from_millis(200);
@@ -78,8 +76,11 @@ pub(crate) async fn lead_brokers(node: Arc<Node>) {
 
 /// While this node leads `meta`: has brokers lead again what they led before they were away.
 pub(crate) async fn balance_leaders(node: Arc<Node>) {
+    let Some(pause) = node.config.leader_balance else {
+        return;
+    };
     loop {
-        sleep(BALANCE_LOOK).await;
+        sleep(pause).await;
         if node.meta.led_term().is_none() {
             continue;
         }

@@ -10,7 +10,7 @@ import kafka
 import pytest
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 
-from cluster import wait_until
+from cluster import running_cluster, wait_until
 from test_crash import PARTITIONS, Load, check_acknowledged_are_there, check_each_once_and_in_order, read_all
 from test_replicas import BROKERS, cluster  # noqa: F401 (the fixture)
 
@@ -147,6 +147,16 @@ def test_what_cannot_be_moved_or_elected_is_said_in_kafkas_words(cluster, topic,
 
     assert elect(admin, topic, PREFERRED) == ELECTION_NOT_NEEDED
     assert elect(admin, topic, UNCLEAN) == ELECTION_NOT_NEEDED
+
+
+def test_a_broker_that_returns_leads_again_unasked(monkeypatch, topic):
+    monkeypatch.setenv("MILLRACE_CONTROLLER_LEADER_BALANCE_SECONDS", "1")
+    with running_cluster(controllers=1, brokers=2) as own:
+        create(own, topic, [[2, 1]])
+        own.kill("broker", 2)
+        wait_until(lambda: partitions(own, topic)[0].leader == 1, "another leader")
+        own.start("broker", 2)
+        wait_until(lambda: partitions(own, topic)[0].leader == 2, "its first replica to lead")
 
 
 def test_a_dead_broker_is_seen_in_the_metrics_and_is_not_elected(cluster, topic):

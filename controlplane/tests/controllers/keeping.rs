@@ -39,6 +39,7 @@ impl Alone {
             },
             snapshot_log_bytes,
             offsets_retention,
+            leader_balance: None,
             log_entries_kept: 10,
         })
         .await
