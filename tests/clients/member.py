@@ -2,10 +2,12 @@
 
     member.py LIBRARY BOOTSTRAP GROUP TOPIC [NAME=VALUE ...]
 
-A record is processed once its line is out; its offset is committed behind that. SIGTERM has it leave the group.
+A record is processed once its line is out; its offset is committed behind that. SIGTERM has it leave the group; SIGABRT ends it, and says
+where it was.
 """
 
 import asyncio
+import faulthandler
 import json
 import signal
 import sys
@@ -128,6 +130,7 @@ RUN = {"confluent-kafka": run_confluent, "kafka-python": run_kafka_python, "aiok
 
 def main():
     library, bootstrap, group, topic, *options = sys.argv[1:]
+    faulthandler.enable()
     signal.signal(signal.SIGTERM, lambda *_: ending.set())
     options = dict(option.split("=", 1) for option in options)
     options = {name: int(value) if value.isdigit() else value for name, value in options.items()}

@@ -114,8 +114,12 @@ class Group:
         try:
             wait_until(is_settled, "each partition to have one owner", SECONDS)
         except AssertionError:
-            print(*(member.said[-8:] for member in live), sep="\n")
             print(f"the coordinator says: {self.described()}")
+            for member in live:
+                print(f"exit status {member.process.poll()} after {member.said[-8:]}")
+                member.send(signal.SIGABRT)
+                member.send(signal.SIGCONT)
+                member.reader.join(SECONDS)
             raise
 
     def finish(self):
