@@ -13,8 +13,9 @@ use control_api::message::NewTopic;
 use control_api::partitions::Reassignment;
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
-use dataplane::limits::SHARD_SILENT_MS_MAX;
+use dataplane::limits::{SHARD_SILENT_MS_MAX, TAIL_BUFFER_BYTES};
 use dataplane::metrics::Metrics;
+use millrace_tests::cluster::broker::TAIL_BUFFERS;
 use millrace_tests::cluster::by_id::Place;
 use millrace_tests::cluster::client::Client;
 use millrace_tests::cluster::control::Way;
@@ -620,5 +621,71 @@ fn a_follower_that_takes_nothing_keeps_nothing_from_the_other() {
         };
         assert_eq!(record(&cluster).in_sync.len(), 3);
         assert_eq!([others[0], others[1]].map(end), [1, 1 + BATCHES]);
+    });
+}
+
+/// With one partition, and with more than there are chunks to read into.
+#[test]
+fn a_follower_far_behind_is_fed_unbuffered_and_the_tail_stays_in_memory() {
+    const BATCHES: i32 = 640;
+    const VALUE_BYTES: usize = 50_000;
+    for_each_seed(2, |seed| {
+        let partitions = [1, 20][seed as usize % 2];
+        let mut cluster = Cluster::new(SimOptions::seeded(seed), BROKERS, 1);
+        let mut customer = cluster.customer();
+        cluster.pass(1_000);
+        let first = create(
+            &cluster,
+            &mut customer,
+            3 * partitions,
+            &[("retention.ms", "-1")],
+        );
+        let records = |cluster: &Cluster| -> Vec<PartitionRecord> {
+            let control = cluster.control.borrow();
+            let topic = control.image().topic(TOPIC).unwrap();
+            topic.partitions.iter().cloned().collect()
+        };
+        let leader = record(&cluster).leader.unwrap();
+        let numbered = (0..).zip(records(&cluster));
+        let led = numbered.filter(|(_, record)| record.leader == Some(leader));
+        let place = |(partition, _)| Place {
+            partition,
+            ..first.clone()
+        };
+        let places: Vec<_> = led.map(place).collect();
+        let behind = cluster.brokers().find(|id| *id != leader).unwrap();
+        cluster.crash(behind, CrashKind::ProcessKilled);
+        cluster.pass(3_000);
+
+        let mut batch = BatchBuilder::new(0);
+        batch.record(0, None, Some(&[0; VALUE_BYTES]), &[]);
+        let batch = batch.build();
+        let mut client = Client::of(cluster.clients.clone(), port(leader));
+        let mut produced = Vec::new();
+        for place in &places {
+            for _ in 0..BATCHES / partitions {
+                let (error, offset) = cluster.run(client.produce_to(place, &batch)).unwrap();
+                assert_eq!(error, ErrorCode::None);
+                produced.push((place, offset));
+            }
+        }
+        // Half of what the tail can hold.
+        let recent =
+            &produced[produced.len() - TAIL_BUFFERS * TAIL_BUFFER_BYTES / 2 / VALUE_BYTES..];
+        let disk = |cluster: &Cluster| cluster.simulation.disk_counters(&host(leader));
+        let before = disk(&cluster);
+        cluster.boot(behind);
+        cluster.pass(20_000);
+        assert!(records(&cluster).iter().all(|it| it.in_sync.len() == 3));
+        let fed = disk(&cluster);
+        assert_eq!(fed.buffered_read_bytes, before.buffered_read_bytes);
+        let read = (fed.read_bytes - before.read_bytes) as usize / VALUE_BYTES;
+        let old = produced.len() / 2..produced.len() - recent.len();
+        assert!(old.contains(&read), "{read} batches came from the disk");
+        for (place, offset) in recent {
+            let fetched = cluster.run(client.fetch_from(place, -1, *offset)).unwrap();
+            assert_eq!((fetched.error, fetched.records.len()), (ErrorCode::None, 1));
+        }
+        assert_eq!(disk(&cluster).reads, fed.reads);
     });
 }

@@ -26,6 +26,8 @@ const FILES_TO_COLLECT_MIN: usize = 64;
 pub struct DiskCounters {
     pub reads: u64,
     pub read_bytes: u64,
+    /// Those of them that went through the page cache.
+    pub buffered_read_bytes: u64,
     pub writes: u64,
     pub written_bytes: u64,
     /// Writes begun while another one to the same block was in flight: their order is anyone's guess.
@@ -238,9 +240,12 @@ impl Disk {
 
     fn count(&mut self, operation: &Operation) {
         match operation {
-            Operation::Read(.., bytes) => {
+            Operation::Read(file, .., bytes) => {
                 self.counters.reads += 1;
                 self.counters.read_bytes += *bytes as u64;
+                if file.mode == OpenMode::ReadCached {
+                    self.counters.buffered_read_bytes += *bytes as u64;
+                }
             }
             Operation::Write(file, at, bytes, durability) => {
                 let cached = self.counters.cached_bytes + bytes.len() as u64;
