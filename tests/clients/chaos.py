@@ -18,6 +18,7 @@ import failover
 import failover_load
 import hosts
 import java_clients
+import slow_disk
 
 MINUTES = 10
 
@@ -39,10 +40,13 @@ def main():
     times.add_argument("--only", choices=failover.KINDS, action="append")
     times.add_argument("--tries", type=int, default=20)
     times.add_argument("--records-per-second", type=int, default=failover_load.RECORDS_PER_SECOND, help="of all clients, where there is load")
+    slow = commands.add_parser("slow-disk", help="a broker's disk takes much less than its producers send")
+    slow.add_argument("--minutes", type=float, default=10)
     options = options.parse_args()
     # However it is ended, what it made is removed.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    passed = {None: records, "control": control, "groups": groups, "check": check, "failover": measure}[options.command](options)
+    runs = {None: records, "control": control, "groups": groups, "check": check, "failover": measure, "slow-disk": throttled}
+    passed = runs[options.command](options)
     sys.exit(0 if passed else 1)
 
 
@@ -66,6 +70,16 @@ def records(options):
     if java_clients.missing():
         print(f"without the Java client: {java_clients.missing()}")
     return report(faults, command, run.folder)
+
+
+def throttled(options):
+    why = slow_disk.missing()
+    if why:
+        print(f"skipped: {why}")
+        return True
+    faults = slow_disk.run(options.minutes)
+    print("\n".join(faults) or "no violation")
+    return not faults
 
 
 def control(options):
