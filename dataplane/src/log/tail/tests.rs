@@ -63,12 +63,20 @@ impl World {
         (next >> 33) as usize % below
     }
 
+    /// In a new one, bytes that are noted before they are copied would pass for the zeros behind the log.
+    fn used_buffer(&self) -> Buffer {
+        let mut buffer = self.pool.take().unwrap();
+        buffer.append(BUFFER_BYTES, |bytes| bytes.fill(STALE));
+        assert!(buffer.clear());
+        buffer
+    }
+
     fn append(&mut self, bytes: usize) {
         let batch: Vec<u8> = (0..bytes).map(|at| (at % 200) as u8 + 1).collect();
         let needed = self
             .tail
             .buffers_needed(bytes, BUFFER_BYTES, Some(&self.segment));
-        let mut fresh: Vec<Buffer> = (0..needed).map(|_| self.pool.take().unwrap()).collect();
+        let mut fresh: Vec<Buffer> = (0..needed).map(|_| self.used_buffer()).collect();
         let next_offset = Offset(self.ends.len() as i64 + 1);
         let is_killed = self.random(KILLS_ONE_IN) == 0;
         let (head, rest) = batch.split_at(BATCH_BYTES_MIN);
