@@ -36,6 +36,9 @@ class Owned:
     """Says what the member owns whenever that has changed."""
 
     def __init__(self):
+        self.forget()
+
+    def forget(self):
         self.partitions = None
 
     def are(self, partitions):
@@ -76,6 +79,8 @@ def run_kafka_python(bootstrap, group, topic, options):
         metadata_max_age_ms=2000, **SESSION | options,
     )
     owned = Owned()
+    # One that was held up may lose and get back what it had within one poll.
+    signal.signal(signal.SIGCONT, lambda *_: owned.forget())
     while not ending.is_set():
         batches = consumer.poll(POLL_MS)
         owned.are(consumer.assignment())
