@@ -643,7 +643,7 @@ fn a_follower_far_behind_is_fed_unbuffered_and_the_tail_stays_in_memory() {
         let records = |cluster: &Cluster| -> Vec<PartitionRecord> {
             let control = cluster.control.borrow();
             let topic = control.image().topic(TOPIC).unwrap();
-            topic.partitions.iter().cloned().collect()
+            topic.partitions.to_vec()
         };
         let leader = record(&cluster).leader.unwrap();
         let numbered = (0..).zip(records(&cluster));
