@@ -73,9 +73,11 @@ pub const SPARE_BYTES_MAX: u64 = 1 << 30;
 /// Bytes that one read answers at most, unless a single batch is larger.
 pub const READ_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Bytes read at once to find a batch, and to recover a segment.
+/// Bytes read at once to find a batch.
 pub const LOOKUP_BYTES: usize = 32 * 1024;
-pub const SCAN_BYTES: usize = 1024 * 1024;
+
+/// And to recover a segment: what a pooled buffer holds. A longer read needs memory of its own, whose new pages cost more than it saves.
+pub const SCAN_BYTES: usize = crate::limits::TAIL_BUFFER_BYTES;
 
 /// What is read at once of a segment that is not in memory; as long as a pooled buffer.
 pub const CHUNK_BYTES: usize = crate::limits::TAIL_BUFFER_BYTES;

@@ -101,7 +101,7 @@ impl<I: Io> Scanner<I> {
         let held = self.chunk_position..self.chunk_position + self.chunk.len() as u64;
         if position < held.start || position + bytes as u64 > held.end {
             let first = block_floor(position);
-            let end = position + self.read_bytes.max(bytes) as u64;
+            let end = (first + self.read_bytes as u64).max(position + bytes as u64);
             let wanted = block_ceil(end.min(self.file_bytes)) - first;
             self.chunk = Slice::default();
             self.chunk = read_up_to(&self.io, &self.file, first, wanted as usize).await?;
