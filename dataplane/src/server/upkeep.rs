@@ -1,13 +1,14 @@
 //! What a shard does by the clock: metrics, idle connections, checkpoints and retention.
 
 use crate::io::Io;
+use crate::partition::PartitionIdentity;
 use crate::server::clients::Clients;
 use crate::shard::{Shard, standing};
 use std::rc::Rc;
 
 const TICK_MS: u64 = 1000;
 /// Together they bound what recovery has to read after a crash: a partition that has grown much is checkpointed soon, any other
-/// after a minute, because every checkpoint costs the disk several flushes.
+/// once a minute, because every checkpoint costs the disk several flushes.
 const GROWN_TICKS: u64 = 5;
 const CHECKPOINT_TICKS: u64 = 60;
 const RETENTION_TICKS: u64 = 10;
@@ -30,13 +31,13 @@ pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
 
 /// A task of its own, because it waits for the disk: when that is slow, metrics are wanted most.
 async fn keep_files<I: Io>(shard: Rc<Shard<I>>) {
+    // By the clock, or processes that live less than a minute would all get to the same partitions.
+    let first_turn = (shard.io.wall_clock_ms() / 1000).unsigned_abs();
     let mut tick = 0u64;
     while !shard.stopping.get() {
         shard.io.sleep_until(shard.io.now().after_ms(TICK_MS)).await;
         tick += 1;
-        if tick.is_multiple_of(GROWN_TICKS) {
-            checkpoint(&shard, tick.is_multiple_of(CHECKPOINT_TICKS)).await;
-        }
+        checkpoint(&shard, first_turn + tick).await;
         // Before the metadata is complete, `retention.ms` may have been raised since it was stored.
         if tick.is_multiple_of(RETENTION_TICKS) && shard.complete.get() {
             enforce_retention(&shard).await;
@@ -79,20 +80,29 @@ fn publish_metrics<I: Io>(clients: &Clients<I>) {
     metrics.flush();
 }
 
-async fn checkpoint<I: Io>(shard: &Shard<I>, all: bool) {
+async fn checkpoint<I: Io>(shard: &Shard<I>, tick: u64) {
     for partition in shard.open_partitions() {
         // The stop closes them.
         if shard.stopping.get() {
             return;
         }
-        let stored = match all {
-            true => partition.checkpoint().await,
-            false => partition.checkpoint_if_grown().await,
+        let stored = if is_turn_of(partition.identity(), tick) {
+            partition.checkpoint().await
+        } else if tick.is_multiple_of(GROWN_TICKS) {
+            partition.checkpoint_if_grown().await
+        } else {
+            continue;
         };
         if let Err(error) = stored {
             tracing::error!(partition = %partition.identity(), %error, "cannot write the checkpoint");
         }
     }
+}
+
+/// Each partition has its own second of the minute: a thousand checkpoints in a row keep producers waiting for seconds.
+fn is_turn_of(identity: &PartitionIdentity, tick: u64) -> bool {
+    let of_topic = u64::from(crc32c::crc32c(identity.topic.as_bytes()));
+    (of_topic + identity.partition as u64 + tick).is_multiple_of(CHECKPOINT_TICKS)
 }
 
 async fn enforce_retention<I: Io>(shard: &Shard<I>) {
@@ -103,6 +113,28 @@ async fn enforce_retention<I: Io>(shard: &Shard<I>) {
         }
         if let Err(error) = partition.enforce_retention(now_ms).await {
             tracing::error!(partition = %partition.identity(), %error, "cannot delete old segments");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_partition_has_one_turn_in_a_minute_and_few_have_the_same() {
+        let identity = |topic, partition| PartitionIdentity { topic, partition };
+        let of_one_topic = (0..1_000).map(|number| identity("t".into(), number));
+        let of_as_many = (0..1_000).map(|number| identity(format!("t{number}"), 0));
+        let all: Vec<_> = of_one_topic.chain(of_as_many).collect();
+        let minute = 1_000..1_000 + CHECKPOINT_TICKS;
+        for one in &all {
+            let turns = minute.clone().filter(|tick| is_turn_of(one, *tick));
+            assert_eq!(turns.count(), 1, "{one}");
+        }
+        for tick in minute {
+            let due = all.iter().filter(|one| is_turn_of(one, tick)).count();
+            assert!(due < 60, "{due} at {tick}");
         }
     }
 }
