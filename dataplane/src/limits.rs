@@ -83,8 +83,17 @@ pub const PRODUCERS_ACTIVE_MS: u64 = 100;
 /// Of one partition's log a follower is sent so much before others on its stream have their turn, unless a batch is larger.
 pub const REPLICA_BYTES_PER_TURN_MAX: usize = 256 * 1024;
 
-/// Logs that a shard opens at a time. Each may take a mebibyte to read what it has, and a disk that is given more has no time for anybody else.
+/// Logs that a shard opens at a time. Each takes a buffer to read what it has, and a disk that is given more has no time for anybody else.
 pub const LOGS_OPENED_AT_ONCE_MAX: usize = 8;
+
+/// Replicas that nobody waits for are opened, and begin to catch up, so far apart; closer where the last would wait longer than the second.
+pub const RETURN_APART_MS: u64 = 10;
+pub const RETURN_MS_MAX: u64 = 5_000;
+
+/// The time over which so many of them are spread.
+pub fn return_ms(replicas: u64) -> u64 {
+    RETURN_MS_MAX.min(replicas * RETURN_APART_MS)
+}
 
 /// A shard tells the control link so often that it runs, and is taken for stuck when it has not for so long.
 pub const SHARD_PULSE_MS: u64 = 1_000;

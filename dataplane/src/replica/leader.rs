@@ -12,6 +12,7 @@ use control_api::ids::BrokerId;
 
 use super::protocol::Refusal;
 use crate::io::Instant;
+use crate::limits::return_ms;
 use crate::log::Offset;
 use crate::partition::watermark::{Stored, Watermark};
 
@@ -20,10 +21,6 @@ pub const REFUSED_PAUSE_MS: u64 = 20;
 
 /// And one whose log has failed, after this long.
 pub const FAILED_PAUSE_MS: u64 = 1_000;
-
-/// Replicas that nobody waits for begin to catch up so far apart, or closer where the last of a stream would wait longer than the second.
-const RETURN_APART_MS: u64 = 5;
-const RETURN_MS_MAX: u64 = 5_000;
 
 /// How far one follower has been told about one partition, in one leader epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +71,7 @@ impl Feed {
     /// leader from its producers.
     pub fn staggered(replicas: usize, now: Instant) -> impl Iterator<Item = Feed> {
         let replicas = replicas as u64;
-        let all_ms = RETURN_MS_MAX.min(replicas * RETURN_APART_MS);
+        let all_ms = return_ms(replicas);
         (0..replicas).map(move |place| Feed {
             state: State::Paused {
                 until: now.after_ms(all_ms * place / replicas),
@@ -305,6 +302,7 @@ impl Lag {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::{RETURN_APART_MS, RETURN_MS_MAX};
 
     const ONE: BrokerId = BrokerId(1);
     const TWO: BrokerId = BrokerId(2);

@@ -4,7 +4,7 @@
 //! each shard of each broker that has such a follower; each connects anew whenever it breaks.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use control_api::ids::{BrokerId, Incarnation, LeaderEpoch, RegisteredBroker};
@@ -20,7 +20,7 @@ use super::sender::Sender;
 use super::throttle::Throttle;
 use crate::connection::frame::FrameReader;
 use crate::io::{Instant, Io};
-use crate::limits::REPLICA_REVIEW_MS;
+use crate::limits::{REPLICA_REVIEW_MS, return_ms};
 use crate::partition::Partition;
 use crate::partition::routes::{PartitionKey, shard_of};
 use crate::partition::watermark::{Follower, Watermark};
@@ -36,8 +36,8 @@ const CONNECT_MS_MAX: u64 = 2_000;
 const RECONNECT_MS_MIN: u64 = 20;
 const RECONNECT_MS_MAX: u64 = 1_000;
 
-/// While a broker's replicas catch up, those that have are not let into in-sync sets for this long: producers would wait for a disk that is
-/// busy with the others.
+/// While a broker's replicas catch up, those that have are not let into in-sync sets until this long after the last has begun: producers
+/// would wait for a disk that is busy with the others.
 const JOINING_PUT_OFF_MS_MAX: u64 = 2_000;
 
 struct Streams<I: Io> {
@@ -58,8 +58,8 @@ struct Broker<I: Io> {
     /// One until it has said how many.
     shards: Cell<u32>,
     senders: RefCell<Vec<Rc<Sender<I>>>>,
-    /// Since when it lives and has replicas that lack something.
-    catches_up_since: Cell<Option<Instant>>,
+    /// Since when it lives and has replicas that lack something, and how many those were at most.
+    catching_up: Cell<Option<(Instant, u64)>>,
     /// Of what its replicas that catch up get.
     throttle: Rc<Throttle>,
 }
@@ -125,7 +125,7 @@ impl<I: Io> Streams<I> {
                 incarnation: Cell::new(None),
                 shards: Cell::new(1),
                 senders: RefCell::default(),
-                catches_up_since: Cell::default(),
+                catching_up: Cell::default(),
                 throttle: Rc::default(),
             })
         };
@@ -325,7 +325,7 @@ impl<I: Io> Streams<I> {
         image: &MetadataImage,
         now: Instant,
     ) {
-        let mut behind = BTreeSet::new();
+        let mut behind = BTreeMap::new();
         for partition in led.map(|led| &led.partition) {
             let (seen, write_caching) = (partition.high_watermark(), partition.write_caching());
             let lacks = |it: &&Follower| {
@@ -333,15 +333,17 @@ impl<I: Io> Streams<I> {
                 !it.in_sync && end.is_none_or(|end| end < seen)
             };
             partition.with_followers(|known| {
-                let lacking = known.followers().iter().filter(lacks);
-                behind.extend(lacking.map(|follower| follower.broker));
+                for follower in known.followers().iter().filter(lacks) {
+                    *behind.entry(follower.broker).or_default() += 1;
+                }
             });
         }
         for (id, broker) in &*self.brokers.borrow() {
             let lives = image.brokers.get(id).is_some_and(|known| !known.fenced);
-            let since = broker.catches_up_since.get().unwrap_or(now);
-            let catches_up = lives && behind.contains(id);
-            broker.catches_up_since.set(catches_up.then_some(since));
+            let (since, most) = broker.catching_up.get().unwrap_or((now, 0));
+            let lacking = behind.get(id).filter(|_| lives);
+            let catching_up = lacking.map(|lacking| (since, most.max(*lacking)));
+            broker.catching_up.set(catching_up);
         }
     }
 
@@ -378,8 +380,9 @@ impl<I: Io> Broker<I> {
 
     /// Whether its replicas may join in-sync sets: none lacks anything, or one does for long.
     fn has_caught_up(&self, now: Instant) -> bool {
-        let since = self.catches_up_since.get();
-        since.is_none_or(|since| now >= since.after_ms(JOINING_PUT_OFF_MS_MAX))
+        self.catching_up.get().is_none_or(|(since, replicas)| {
+            now >= since.after_ms(return_ms(replicas) + JOINING_PUT_OFF_MS_MAX)
+        })
     }
 }
 

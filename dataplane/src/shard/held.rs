@@ -24,3 +24,14 @@ pub(super) enum Fate {
     /// The metadata does not have it, and nobody knows why.
     SetAside,
 }
+
+impl<I: Io> Held<I> {
+    /// Whether its log has failed, or could not be opened.
+    pub(super) fn has_failed(&self) -> bool {
+        match self {
+            Held::Open(partition) => partition.is_poisoned(),
+            Held::Failed => true,
+            Held::Opening(_) | Held::Leaving(_) => false,
+        }
+    }
+}

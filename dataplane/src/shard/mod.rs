@@ -10,6 +10,7 @@ mod held;
 pub mod log_sizes;
 pub mod mesh;
 pub mod message;
+mod opening_turns;
 pub mod peers;
 pub mod question;
 pub mod ready;
@@ -22,11 +23,11 @@ pub mod strays;
 use self::held::Held;
 use self::mesh::Sender;
 use self::message::{ControlMessage, Message};
+use self::opening_turns::OpeningTurns;
 use self::peers::Peers;
 use self::report::Openings;
 use crate::connection::frame_memory::FrameMemory;
 use crate::io::{Instant, Io};
-use crate::limits::LOGS_OPENED_AT_ONCE_MAX;
 use crate::log::LogShared;
 use crate::metrics::{Metrics, ShardMetrics};
 use crate::partition::Partition;
@@ -38,7 +39,6 @@ use crate::partition::partitions::Partitions;
 use crate::partition::routes::{PartitionKey, ShardId};
 use crate::task::event::Event;
 use crate::task::select;
-use crate::task::turns::Turns;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::secret::Secret;
@@ -102,7 +102,7 @@ pub struct Shard<I: Io> {
     held: RefCell<BTreeMap<PartitionKey, Held<I>>>,
     opening: Arc<AtomicUsize>,
     openings: Openings,
-    turns_to_open: Turns,
+    opening_turns: OpeningTurns,
     pub(crate) stopping: Cell<bool>,
     reached: Arc<[AtomicU64]>,
 }
@@ -133,7 +133,7 @@ impl<I: Io> Shard<I> {
             held: RefCell::default(),
             opening: parts.opening,
             openings: Openings::default(),
-            turns_to_open: Turns::new(LOGS_OPENED_AT_ONCE_MAX),
+            opening_turns: OpeningTurns::new(),
             stopping: Cell::new(false),
             reached: parts.reached,
             io: parts.io,
@@ -199,11 +199,7 @@ impl<I: Io> Shard<I> {
     /// The partitions whose logs have failed, or could not be opened.
     fn failed_partitions(&self) -> Vec<PartitionKey> {
         let held = self.held.borrow();
-        let failed = held.iter().filter(|(_, held)| match held {
-            Held::Open(partition) => partition.is_poisoned(),
-            Held::Failed => true,
-            Held::Opening(_) | Held::Leaving(_) => false,
-        });
+        let failed = held.iter().filter(|(_, held)| held.has_failed());
         failed.map(|(key, _)| *key).collect()
     }
 

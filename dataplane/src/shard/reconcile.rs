@@ -10,7 +10,7 @@ use crate::partition::{Followers, Partition, PartitionIdentity};
 use crate::shard::Shard;
 use crate::shard::held::{Fate, Held};
 use crate::shard::message::{Changed, Metadata};
-use crate::shard::{standing, strays};
+use crate::shard::{opening_turns, standing, strays};
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
 use control_api::partitions::in_sync_needed;
@@ -28,6 +28,7 @@ use std::sync::atomic::Ordering;
 pub fn take<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
     *shard.image.borrow_mut() = metadata.image.clone();
     apply(shard, metadata);
+    opening_turns::review(shard);
     shard.reached[shard.id.0].store(metadata.image.index, Ordering::Release);
     shard.changed.notify();
 }
@@ -292,8 +293,10 @@ async fn open<I: Io>(
         }
     };
     shard.openings.end(wanted_at, key);
+    if held.has_failed() {
+        shard.hindered.notify();
+    }
     let before = shard.held.borrow_mut().insert(key, held);
-    shard.hindered.notify();
     // The metadata may have moved on while the log was opened.
     if let Some(Held::Opening(Some(fate))) = before {
         let held = shard.held.borrow_mut().insert(key, Held::Leaving(None));
@@ -324,7 +327,7 @@ async fn open_in_time<I: Io>(
 ) -> Result<Rc<Partition<I>>, LogError> {
     let mut refused = false;
     loop {
-        let turn = shard.turns_to_open.take(&shard.io).await;
+        let turn = shard.opening_turns.take(&shard.io).await;
         let opened = open_log(shard, directory, identity.clone(), config).await;
         drop(turn);
         match opened {
