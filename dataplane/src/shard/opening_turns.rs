@@ -5,12 +5,10 @@
 
 use crate::io::{Instant, Io};
 use crate::limits::{LOGS_OPENED_AT_ONCE_MAX, return_ms};
-use crate::partition::routes::TopicRoute;
-use crate::shard::Shard;
+use crate::partition::routes::{Routes, TopicRoute};
 use crate::task::turns::{Turn, Turns};
 use control_api::ids::BrokerId;
 use std::cell::Cell;
-use std::sync::atomic::Ordering;
 
 pub(super) struct OpeningTurns {
     turns: Turns,
@@ -38,22 +36,19 @@ impl OpeningTurns {
         }
         turn
     }
-}
 
-/// Sets the pace by the shard's routes, which have just changed.
-pub(super) fn review<I: Io>(shard: &Shard<I>) {
-    let recovers = !shard.registered.get() && shard.opening.load(Ordering::Acquire) > 0;
-    let spared: Option<u64> = if recovers {
-        let routes = shard.partitions.routes.borrow();
-        let of_topics = routes.iter().map(|it| spared_replicas(it, shard.broker));
-        of_topics.sum()
-    } else {
-        None
-    };
-    // Each shard spreads its own logs over the time that all of the broker's are given.
-    let all_nanos = spared.map_or(0, return_ms) * 1_000_000;
-    let apart = all_nanos / shard.held.borrow().len().max(1) as u64;
-    shard.opening_turns.apart_nanos.set(apart);
+    pub(super) fn hurry(&self) {
+        self.apart_nanos.set(0);
+    }
+
+    /// Sets the pace for a broker that is not in service yet; `logs` are those of this shard.
+    pub(super) fn pace<I: Io>(&self, routes: &Routes<I>, broker: BrokerId, logs: usize) {
+        let of_topics = routes.iter().map(|route| spared_replicas(route, broker));
+        let spared: Option<u64> = of_topics.sum();
+        // Each shard spreads its own logs over the time that all of the broker's are given.
+        let all_nanos = spared.map_or(0, return_ms) * 1_000_000;
+        self.apart_nanos.set(all_nanos / logs.max(1) as u64);
+    }
 }
 
 /// How many replicas a broker has of a topic; `None` unless the partition of each is led, and has enough in sync, without it.

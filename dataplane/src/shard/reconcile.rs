@@ -10,7 +10,7 @@ use crate::partition::{Followers, Partition, PartitionIdentity};
 use crate::shard::Shard;
 use crate::shard::held::{Fate, Held};
 use crate::shard::message::{Changed, Metadata};
-use crate::shard::{opening_turns, standing, strays};
+use crate::shard::{standing, strays};
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
 use control_api::partitions::in_sync_needed;
@@ -28,9 +28,18 @@ use std::sync::atomic::Ordering;
 pub fn take<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
     *shard.image.borrow_mut() = metadata.image.clone();
     apply(shard, metadata);
-    opening_turns::review(shard);
+    pace_openings(shard);
     shard.reached[shard.id.0].store(metadata.image.index, Ordering::Release);
     shard.changed.notify();
+}
+
+fn pace_openings<I: Io>(shard: &Shard<I>) {
+    if shard.registered.get() || shard.opening.load(Ordering::Acquire) == 0 {
+        return shard.opening_turns.hurry();
+    }
+    let routes = shard.partitions.routes.borrow();
+    let logs = shard.held.borrow().len();
+    shard.opening_turns.pace(&routes, shard.broker, logs);
 }
 
 fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
