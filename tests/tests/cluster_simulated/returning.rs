@@ -48,6 +48,25 @@ fn logs_are_opened_one_after_the_other_unless_clients_wait_for_one() {
 }
 
 #[test]
+fn a_broker_that_opens_its_logs_at_leisure_hurries_once_another_is_gone() {
+    for_each_seed(2, |seed| {
+        let open_after = |another_dies: bool| {
+            let (mut cluster, away) = without_a_broker(seed, 450, "2");
+            cluster.boot(away);
+            cluster.pass(300);
+            if another_dies {
+                cluster.crash(BrokerId(1), CrashKind::ProcessKilled);
+            }
+            cluster.pass(2_700);
+            let shards = cluster.processes.borrow()[&away].shards.clone();
+            shards.borrow()[0].shard.open_partitions().len()
+        };
+        assert!(open_after(false) < 400);
+        assert_eq!(open_after(true), 450);
+    });
+}
+
+#[test]
 fn the_first_of_many_replicas_that_return_join_no_in_sync_set_before_the_last_has_begun() {
     for_each_seed(2, |seed| {
         let (mut cluster, away) = without_a_broker(seed, 900, "2");
