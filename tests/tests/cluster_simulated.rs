@@ -4,6 +4,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test's helpers fail with the test")]
 
+#[path = "cluster_simulated/retention.rs"]
+mod retention;
 #[path = "cluster_simulated/returning.rs"]
 mod returning;
 
@@ -98,10 +100,13 @@ fn batch() -> Vec<u8> {
 }
 
 async fn produce(customer: &mut Customer, place: &Place) {
-    let batch = batch();
+    produce_batch(customer, place, &batch()).await;
+}
+
+async fn produce_batch(customer: &mut Customer, place: &Place, batch: &[u8]) {
     loop {
         let answer = customer.ask_leader(place, async |client, _| {
-            client.produce_to(place, &batch).await
+            client.produce_to(place, batch).await
         });
         if let Some((ErrorCode::None, _)) = answer.await {
             return;

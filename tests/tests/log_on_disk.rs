@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test's helpers fail with the test")]
 
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -192,5 +193,43 @@ fn a_long_segment_is_cut_to_nothing_when_it_goes_unless_a_backup_has_a_link_to_i
             file
         });
         assert_eq!(file.metadata().unwrap().len() > 0, is_linked);
+    }
+}
+
+#[test]
+fn a_freed_segment_is_written_again_unless_a_backup_has_a_link_to_it() {
+    for is_linked in [false, true] {
+        let (directory, ring) = (Directory::new("recycled"), ring());
+        let path = directory.0.join("0");
+        let segment = path.join("00000000000000000000.log");
+        let io = RingIo::new(ring.clone());
+        // More is retained than the tail has.
+        let config = LogConfig {
+            segment_bytes: 1 << 20,
+            retention_bytes: 12 << 20,
+            write_caching: true,
+            ..LogConfig::default()
+        };
+        let (held, mut file) = ring.block_on(async {
+            let (log, batch) = (open(&io, &path, config).await, batch(60));
+            let fill = async |bytes| {
+                while log.bytes() <= bytes {
+                    append(&log, &batch).await;
+                }
+                log.flush().await.unwrap();
+            };
+            fill(14 << 20).await;
+            if is_linked {
+                std::fs::hard_link(&segment, directory.0.join("backup")).unwrap();
+            }
+            let (held, file) = (std::fs::read(&segment), std::fs::File::open(&segment));
+            log.enforce_retention(0).await.unwrap();
+            fill(20 << 20).await;
+            log.close().await.unwrap();
+            (held.unwrap(), file.unwrap())
+        });
+        let mut holds = Vec::new();
+        file.read_to_end(&mut holds).unwrap();
+        assert_eq!(holds == held, is_linked);
     }
 }

@@ -10,6 +10,8 @@ mod crashes;
 mod files;
 #[path = "log_simulated/gaps.rs"]
 mod gaps;
+#[path = "log_simulated/recycling.rs"]
+mod recycling;
 #[path = "log_simulated/replicas.rs"]
 mod replicas;
 #[path = "log_simulated/retention.rs"]

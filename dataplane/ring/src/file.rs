@@ -176,9 +176,9 @@ impl Ring {
         Ok(at.tv_sec.saturating_mul(1000).saturating_add(ms))
     }
 
-    /// Whether any directory still has it.
-    pub async fn has_name(&self, file: &File) -> io::Result<bool> {
-        Ok(self.status(file).await?.stx_nlink > 0)
+    /// How many names it has.
+    pub async fn links(&self, file: &File) -> io::Result<u32> {
+        Ok(self.status(file).await?.stx_nlink)
     }
 
     async fn status(&self, file: &File) -> io::Result<Box<libc::statx>> {

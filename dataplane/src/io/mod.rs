@@ -211,8 +211,8 @@ pub trait Io: Clone + 'static {
     fn file_bytes(&self, file: &Self::File) -> impl Future<Output = io::Result<u64>>;
     /// When the file's content was changed last, in milliseconds since 1970.
     fn changed_ms(&self, file: &Self::File) -> impl Future<Output = io::Result<i64>>;
-    /// Whether any directory still has it.
-    fn has_name(&self, file: &Self::File) -> impl Future<Output = io::Result<bool>>;
+    /// How many names it has.
+    fn links(&self, file: &Self::File) -> impl Future<Output = io::Result<u32>>;
 
     // Names. None of these are on the path of a record.
 

@@ -227,8 +227,8 @@ impl Io for RingIo {
         self.ring.changed_ms(file).await
     }
 
-    async fn has_name(&self, file: &File) -> io::Result<bool> {
-        self.ring.has_name(file).await
+    async fn links(&self, file: &File) -> io::Result<u32> {
+        self.ring.links(file).await
     }
 
     async fn volume_bytes(&self, path: &Path) -> Option<VolumeBytes> {

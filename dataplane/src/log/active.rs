@@ -18,9 +18,9 @@ pub(super) struct ActiveSegment<I: Io> {
     pub(super) segment: Rc<Segment<I>>,
     /// Open from the first write to the sealing.
     pub(super) file: RefCell<Option<I::File>>,
-    /// The file exists up to here, and reads as zeros behind the batches.
+    /// The file exists up to here. Behind the batches it reads as zeros, unless it is a recycled one.
     pub(super) allocated: Cell<u64>,
-    /// Zeros have been written up to here.
+    /// Every block has been written up to here, with zeros if with nothing else.
     pub(super) zeroed: Cell<u64>,
     pub(super) next_extent: Cell<u64>,
     /// When it was last made longer.

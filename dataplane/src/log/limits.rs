@@ -51,6 +51,21 @@ pub const SLOW_EXTENT_MS: u64 = 10_000;
 /// second for a gigabyte.
 pub const FREED_BYTES_AT_ONCE: u64 = 16 * 1024 * 1024;
 
+/// A log recycles freed segments while it has filled two within this time, and one part in so many of the disk is free.
+pub const RECYCLING_TWO_SEGMENTS_MS: u64 = 600_000;
+pub const RECYCLING_FREE_PARTS: u64 = 8;
+
+/// What waits for that in one log; one file may be longer.
+pub const RECYCLED_BYTES_MAX: u64 = 1 << 30;
+pub const RECYCLED_FILES_MAX: u64 = 16;
+
+/// What no disk tears.
+pub const SECTOR_BYTES: u64 = 512;
+
+/// A segment is recycled with one split header in so many bytes, and a few more. Each costs a write, and batches of 10 KiB have as many.
+pub const SPLIT_HEADER_EVERY_BYTES: u64 = 256 * 1024;
+pub const SPLIT_HEADERS_SPARE: u64 = 32;
+
 /// Zeros are written behind the newest batch as far as this, not through a whole extent at once: whatever is written meanwhile would wait in
 /// the device behind them, and its flush for theirs.
 pub const ZEROS_AHEAD_BYTES: u64 = 4 * 1024 * 1024;

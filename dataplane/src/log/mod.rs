@@ -13,7 +13,7 @@
 //! ```
 //! Invariants:
 //! - What an answer names as written is in the file; what it names as flushed was synced. A failed write or sync ends both for good.
-//! - In a segment file, zeros follow the newest batch. No file is used again without having been cut and allocated anew.
+//! - In a segment file, zeros follow the newest batch. No file has batches of another log, or any with offsets that are to come.
 //! - No borrow of the state is held across an await; state is reserved before one.
 
 mod active;
@@ -39,6 +39,7 @@ mod progress;
 mod read;
 mod records;
 mod recovery;
+mod recycling;
 pub mod replay;
 mod retention;
 mod scan;
@@ -47,6 +48,7 @@ mod shared;
 mod shortage;
 mod space;
 pub mod spare;
+mod split_headers;
 mod stamp;
 mod tail;
 mod truncate;
@@ -74,6 +76,7 @@ use self::load::LogLoad;
 use self::producers::{Producers, Repeated, Sequenced};
 use self::progress::Progress;
 use self::read::ReadEnds;
+use self::recycling::Recycling;
 use self::segment::Segment;
 use self::shortage::Shortage;
 use self::stamp::{Stamp, stamped_header};
@@ -127,6 +130,7 @@ struct Inner<I: Io> {
     unsealed: RefCell<VecDeque<Rc<ActiveSegment<I>>>>,
     /// Segments below the log start whose files are still there, oldest first.
     doomed: RefCell<VecDeque<Rc<Segment<I>>>>,
+    recycling: Recycling,
     /// Segments with completed writes that no flush has covered.
     dirty: RefCell<Vec<Rc<ActiveSegment<I>>>>,
     closed: Cell<bool>,
@@ -186,6 +190,7 @@ impl<I: Io> Log<I> {
             warm: RefCell::default(),
             unsealed: RefCell::default(),
             doomed: RefCell::default(),
+            recycling: Recycling::default(),
             dirty: RefCell::default(),
             closed: Cell::new(false),
             deleted: Cell::new(false),
@@ -565,6 +570,9 @@ impl<I: Io> Inner<I> {
         let mut segments = self.segments.borrow_mut();
         segments.push_back(Rc::clone(&fresh.segment));
         let full = self.active.replace(Rc::clone(&fresh));
+        if full.bytes() >= self.config.get().segment_bytes / 2 {
+            self.recycling.note_filled(self.io.now());
+        }
         self.unsealed.borrow_mut().push_back(full);
         fresh
     }
@@ -627,6 +635,8 @@ impl<I: Io> Inner<I> {
         let index = index
             .as_mut()
             .expect("the active segment's index is loaded");
+        let position = index.covered_bytes();
+        segment.split_headers.borrow_mut().note(position);
         index.append(
             offsets.start,
             offsets.end,

@@ -90,7 +90,7 @@ pub(super) async fn recover<I: Io>(
     Ok(recovered)
 }
 
-/// Small files that were being replaced, and indexes whose segments are gone.
+/// Small files that were being replaced, those that waited to be recycled, and indexes whose segments are gone.
 async fn remove_leftovers<I: Io>(io: &I, directory: &Path, names: &[String]) -> io::Result<()> {
     let is_leftover = |name: &&String| {
         let index = name.strip_suffix(".index");
@@ -385,7 +385,7 @@ impl<'a, I: Io> Recovery<'a, I> {
     }
 
     /// After a crash zeros follow the last batch; anything else was a write that did not complete. How many of them can stay, as all that
-    /// there is was looked at. None in a file without batches, whose name may not last yet.
+    /// there is was looked at: a recycled file has more behind them. None in a file without batches, whose name may not last yet.
     async fn zeros_to_keep(
         &self,
         scanner: &mut Scanner<I>,
@@ -400,12 +400,17 @@ impl<'a, I: Io> Recovery<'a, I> {
             left.min(TERMINATOR_BYTES as u64)
         };
         let next = scanner.bytes(end, looked_at as usize).await?;
-        let is_torn = next.is_some_and(|bytes| bytes.iter().fold(0, |all, byte| all | byte) != 0);
-        if is_torn {
+        let next = next.unwrap_or_default();
+        let are_zeros = |bytes: &[u8]| bytes.iter().fold(0, |all, byte| all | byte) == 0;
+        if !are_zeros(&next[..next.len().min(TERMINATOR_BYTES)]) {
             let directory = self.directory.display();
             tracing::warn!(%directory, segment = %base, position = end, "the log ends in a batch that is not whole: cut");
         }
-        Ok(if may_stay && !is_torn { left } else { 0 })
+        Ok(if may_stay && are_zeros(&next) {
+            left
+        } else {
+            0
+        })
     }
 
     /// Where a scanned file ends from now on. Nothing is written any more to one that others follow.

@@ -22,6 +22,7 @@ impl<I: Io> Log<I> {
         if self.0.closed.get() {
             return Ok(0);
         }
+        self.give_back_unwanted().await;
         self.learn_ages().await;
         if let Some(rolled) = self.roll_if_all_is_due(now_ms) {
             self.sealed_soon(&rolled).await;
@@ -82,14 +83,23 @@ impl<I: Io> Log<I> {
             if self.0.deleted.get() {
                 return Ok(());
             }
-            // Here, in the list of the doomed, and by whoever still reads it.
-            segment.free(&self.0.io, &self.0.shared.spares, 2).await?;
+            self.free(&segment).await?;
             if !self.start_is_stored(&segment) {
                 self.0.io.sync_directory(&self.0.directory).await?;
             }
             let mut doomed = self.0.doomed.borrow_mut();
             doomed.retain(|known| !Rc::ptr_eq(known, &segment));
         }
+    }
+
+    async fn free(&self, segment: &Rc<Segment<I>>) -> Result<(), LogError> {
+        // The caller's, and the one in the list of the doomed.
+        const HANDLES: usize = 2;
+        if self.start_is_stored(segment) && self.recycle(segment, HANDLES).await {
+            return Ok(());
+        }
+        let spares = &self.0.shared.spares;
+        Ok(segment.free(&self.0.io, spares, HANDLES).await?)
     }
 
     /// Whether nothing lies on the disk for good that comes behind the log start.

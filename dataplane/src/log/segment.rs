@@ -1,7 +1,8 @@
 //! One segment file: batches back to back from a base offset on, and its sparse index. What is written of it is `active.rs`'s.
 //!
 //! The partition's log owns its segments and is alone in using them. The file's name is the base offset in twenty digits, so names
-//! sort as offsets do. What follows the last batch in the file is zeros, never bytes of another life: see `space.rs`.
+//! sort as offsets do. What follows the last batch in the file is zeros (`space.rs`), and behind those may lie what this log has
+//! deleted (`recycling.rs`); never bytes of another log.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -14,6 +15,7 @@ use super::chunks::{ChunkCache, ChunkKey};
 use super::index::Index;
 use super::limits::{FREED_BYTES_AT_ONCE, INDEX_FILE_BYTES_MAX};
 use super::spare::SpareSegments;
+use super::split_headers::SplitHeaders;
 use super::types::Offset;
 use crate::io::{Io, OpenMode};
 
@@ -32,6 +34,8 @@ pub(super) struct Segment<I: Io> {
     pub(super) index: RefCell<Option<Index>>,
     /// Up to where the stored index reaches.
     pub(super) index_stored_bytes: Cell<u64>,
+    /// Known where this process has appended every batch.
+    pub(super) split_headers: RefCell<SplitHeaders>,
 
     /// For reading; open while the segment is warm.
     reader: RefCell<Option<I::File>>,
@@ -54,6 +58,7 @@ impl<I: Io> Segment<I> {
             clock: Cell::default(),
             index: RefCell::new(Some(Index::new(base))),
             index_stored_bytes: Cell::new(0),
+            split_headers: RefCell::new(SplitHeaders::NONE_YET),
             reader: RefCell::new(None),
             chunk_key: Cell::new(None),
             sealed: Cell::new(false),
@@ -70,6 +75,7 @@ impl<I: Io> Segment<I> {
             .set((summary.max_timestamp, summary.max_timestamp_offset));
         segment.index_stored_bytes.set(summary.bytes);
         segment.index.replace(None);
+        segment.split_headers.replace(SplitHeaders::UNKNOWN);
         segment.sealed.set(true);
         segment
     }
@@ -86,6 +92,7 @@ impl<I: Io> Segment<I> {
         segment.max_timestamp.set(index.max_timestamp());
         segment.first_timestamp.set(first_timestamp);
         segment.index.replace(Some(index));
+        segment.split_headers.replace(SplitHeaders::UNKNOWN);
         segment
     }
 
@@ -160,44 +167,69 @@ impl<I: Io> Segment<I> {
         Ok(())
     }
 
-    /// Removes the files; the index first, so that no index outlives its segment. The other file is left to be used again if more are
-    /// wanted and nobody but the caller's `handles` knows the segment: a reader that has it open must not see what it holds next.
+    /// The first step of deleting it, so that no index outlives its segment.
+    pub(super) async fn remove_index(&self, io: &I) -> io::Result<()> {
+        self.cool();
+        ignore_missing(io.remove_file(&self.index_path()).await)
+    }
+
+    /// Removes the files, or leaves the segment's own to be prepared if more are wanted.
     pub(super) async fn free(
         self: &Rc<Self>,
         io: &I,
         spares: &SpareSegments,
         handles: usize,
     ) -> io::Result<()> {
-        self.cool();
-        ignore_missing(io.remove_file(&self.index_path()).await)?;
-        if Rc::strong_count(self) <= handles && spares.offer(io, &self.path).await {
+        self.remove_index(io).await?;
+        let may_be_offered = spares.wants_more() && self.open_if_alone(io, handles).await.is_some();
+        if may_be_offered && spares.offer(io, &self.path).await {
             return Ok(());
         }
-        let long = match self.bytes.get() > FREED_BYTES_AT_ONCE {
-            true => io.open(&self.path, OpenMode::Direct).await.ok(),
-            false => None,
-        };
-        ignore_missing(io.remove_file(&self.path).await)?;
-        if let Some(file) = long {
-            // What is left of it goes when it is closed.
-            let _ = self.free_little_by_little(io, &file).await;
-        }
-        Ok(())
+        remove_segment_file(io, &self.path, self.bytes.get()).await
     }
 
-    /// Cuts the removed file to nothing, unless a backup has a hard link to it. No loss of power brings back a part of it, and
-    /// who still reads it finds its end, and then that it was deleted.
-    async fn free_little_by_little(&self, io: &I, file: &I::File) -> io::Result<()> {
-        if io.has_name(file).await? {
-            return Ok(());
+    /// The file, if nobody would see what it holds next: no reader knows the segment beside the caller's `handles`, and no backup has a
+    /// hard link to it.
+    pub(super) async fn open_if_alone(self: &Rc<Self>, io: &I, handles: usize) -> Option<I::File> {
+        if Rc::strong_count(self) > handles {
+            return None;
         }
-        let directory = self.path.parent().expect("its path was made of one");
-        io.sync_directory(directory).await?;
-        for steps_left in (0..self.bytes.get().div_ceil(FREED_BYTES_AT_ONCE)).rev() {
-            io.truncate(file, steps_left * FREED_BYTES_AT_ONCE).await?;
-        }
-        Ok(())
+        let file = io.open(&self.path, OpenMode::Direct).await.ok()?;
+        (io.links(&file).await.ok()? == 1).then_some(file)
     }
+}
+
+/// Removes a file of so many bytes, a long one without keeping other writes waiting for all of it.
+pub(super) async fn remove_segment_file<I: Io>(io: &I, path: &Path, bytes: u64) -> io::Result<()> {
+    let long = match bytes > FREED_BYTES_AT_ONCE {
+        true => io.open(path, OpenMode::Direct).await.ok(),
+        false => None,
+    };
+    ignore_missing(io.remove_file(path).await)?;
+    if let Some(file) = long {
+        // What is left of it goes when it is closed.
+        let _ = free_little_by_little(io, &file, path, bytes).await;
+    }
+    Ok(())
+}
+
+/// Cuts the file that was at `path` to nothing, unless a backup has a hard link to it. No loss of power brings back a part of it, and
+/// who still reads it finds its end, and then that it was deleted.
+async fn free_little_by_little<I: Io>(
+    io: &I,
+    file: &I::File,
+    path: &Path,
+    bytes: u64,
+) -> io::Result<()> {
+    if io.links(file).await? > 0 {
+        return Ok(());
+    }
+    let directory = path.parent().expect("its path was made of one");
+    io.sync_directory(directory).await?;
+    for steps_left in (0..bytes.div_ceil(FREED_BYTES_AT_ONCE)).rev() {
+        io.truncate(file, steps_left * FREED_BYTES_AT_ONCE).await?;
+    }
+    Ok(())
 }
 
 pub(super) fn segment_path(directory: &Path, base: Offset) -> PathBuf {

@@ -1,5 +1,6 @@
 //! What the logs of one shard share: memory for recent and for old bytes, and segment files prepared ahead of need.
 
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -17,6 +18,7 @@ pub struct LogShared {
     pub spares: SpareSegments,
     pub(super) load: WriteLoad,
     kept: Option<KeptMemory>,
+    recycled: Cell<u64>,
 }
 
 /// Buffers that survive the process, with notes of what they hold.
@@ -48,6 +50,7 @@ impl LogShared {
             spares,
             load: WriteLoad::default(),
             kept,
+            recycled: Cell::new(0),
         })
     }
 
@@ -64,6 +67,15 @@ impl LogShared {
     /// How many more buffers would have spared readers the disk, since this was asked last.
     pub fn take_buffers_lacked(&self) -> usize {
         self.tails.take_lacked()
+    }
+
+    /// How many segments were begun in the file of a freed one, since this was asked last.
+    pub fn take_recycled(&self) -> u64 {
+        self.recycled.take()
+    }
+
+    pub(super) fn note_recycled(&self) {
+        self.recycled.set(self.recycled.get() + 1);
     }
 
     /// Gives up to so many of the oldest tail buffers back to the pool, as far as they are written.

@@ -1,6 +1,6 @@
 //! Space ahead of the writes: whole extents of zeros, prepared off the append path.
 //!
-//! The file grows by extents that `allocate` reserves, so a write never extends it and the bytes behind the newest batch are always
+//! The file grows by extents that `allocate` reserves, so a write never extends it and new space reads as
 //! zeros. A write into such space still changes metadata, which doubles the time of a small durable one (276 against 140 us at 4 KiB).
 //! So ahead of a log whose writes are small, zeros are written as well, by a background task. That task begins behind the last appended
 //! byte, names the range that it is writing, and the writer keeps out of it. A log whose writes are large does without: it would have the
@@ -138,14 +138,17 @@ impl<I: Io> Log<I> {
         io.sync(file).await.map_err(never_passes)
     }
 
-    /// Makes the segment's file: one that is prepared already, else an empty one.
+    /// Makes the segment's file: one that the log has freed, one that is prepared, else an empty one.
     async fn begin_file(&self, segment: &ActiveSegment<I>) -> io::Result<()> {
         let io = &self.0.io;
         // Whatever files of this name held belongs to another life.
         ignore_missing(io.remove_file(&segment.segment.index_path()).await)?;
         let spares = &self.0.shared.spares;
         let bytes_max = self.segment_bytes_max();
-        let prepared = spares.take(io, segment.path(), bytes_max).await?;
+        let prepared = match self.take_recycled(segment.path()).await {
+            None => spares.take(io, segment.path(), bytes_max).await?,
+            recycled => recycled,
+        };
         let file = segment.create(io).await?;
         if prepared.is_none() {
             io.truncate(&file, 0).await?;

@@ -111,8 +111,7 @@ impl SpareSegments {
 
     /// Takes over the file of a segment that is gone and that nobody reads any more; false if there are enough, or it cannot be had.
     pub(super) async fn offer<I: Io>(&self, io: &I, path: &Path) -> bool {
-        // Before the directory was read, a number could be one that is taken.
-        if !self.opened.get() || self.count() >= self.wanted {
+        if !self.wants_more() {
             return false;
         }
         let raw = self.next_path(RAW);
@@ -124,6 +123,11 @@ impl SpareSegments {
         }
         self.changed.notify();
         true
+    }
+
+    /// Not before the directory was read: a number could be one that is taken.
+    pub(super) fn wants_more(&self) -> bool {
+        self.opened.get() && self.count() < self.wanted
     }
 
     fn count(&self) -> usize {

@@ -68,6 +68,7 @@ pub struct Metrics {
     pub ring_enters: IntCounterVec,
     pub shard_allocations: IntCounterVec,
     pub spare_segments: IntGaugeVec,
+    pub segments_recycled: IntCounterVec,
     pub tail_bytes: IntGaugeVec,
     pub kept_bytes: IntGaugeVec,
     pub kept_bytes_max: IntGaugeVec,
@@ -163,6 +164,11 @@ impl Metrics {
             ring_enters: counters(
                 "millrace_ring_enters_total",
                 "io_uring_enter calls since the start.",
+                &["shard"],
+            )?,
+            segments_recycled: counters(
+                "millrace_segments_recycled_total",
+                "Segments that were begun in the file of one that retention had freed.",
                 &["shard"],
             )?,
             spare_segments: gauges(

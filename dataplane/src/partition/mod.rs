@@ -598,6 +598,11 @@ impl<I: Io> Partition<I> {
         self.log.checkpoint().await
     }
 
+    /// Whether retention is worth looking at often.
+    pub fn fills_segments(&self) -> bool {
+        self.log.fills_segments()
+    }
+
     /// Deletes closed segments that are too old or too many; returns how many.
     pub async fn enforce_retention(&self, now_ms: i64) -> Result<usize, LogError> {
         self.log.enforce_retention(now_ms).await

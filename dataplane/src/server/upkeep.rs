@@ -39,8 +39,8 @@ async fn keep_files<I: Io>(shard: Rc<Shard<I>>) {
         tick += 1;
         checkpoint(&shard, first_turn + tick).await;
         // Before the metadata is complete, `retention.ms` may have been raised since it was stored.
-        if tick.is_multiple_of(RETENTION_TICKS) && shard.complete.get() {
-            enforce_retention(&shard).await;
+        if shard.complete.get() {
+            enforce_retention(&shard, tick).await;
         }
     }
 }
@@ -70,6 +70,8 @@ fn publish_metrics<I: Io>(clients: &Clients<I>) {
     ] {
         family.with_label_values(&[&label]).set(value as i64);
     }
+    let recycled = families.segments_recycled.with_label_values(&[&label]);
+    recycled.inc_by(shard.log_shared.take_recycled());
     standing::publish(shard);
     shard
         .partitions
@@ -105,11 +107,15 @@ fn is_turn_of(identity: &PartitionIdentity, tick: u64) -> bool {
     (of_topic + identity.partition as u64 + tick).is_multiple_of(CHECKPOINT_TICKS)
 }
 
-async fn enforce_retention<I: Io>(shard: &Shard<I>) {
+/// A busy partition does not wait for the others: it wants the files of its old segments for its next ones.
+async fn enforce_retention<I: Io>(shard: &Shard<I>, tick: u64) {
     let now_ms = shard.io.wall_clock_ms();
     for partition in shard.open_partitions() {
         if shard.stopping.get() {
             return;
+        }
+        if !tick.is_multiple_of(RETENTION_TICKS) && !partition.fills_segments() {
+            continue;
         }
         if let Err(error) = partition.enforce_retention(now_ms).await {
             tracing::error!(partition = %partition.identity(), %error, "cannot delete old segments");

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use dataplane::io::{BLOCK_BYTES, OpenMode, WriteDurability};
+use dataplane::io::{BLOCK_BYTES, OpenMode, VolumeBytes, WriteDurability};
 
 use super::faults::FileFault;
 use super::file::{SECTOR_BYTES, SimFileData, Unsynced, tear};
@@ -467,21 +467,25 @@ impl Disk {
         self.reserve(needed * BLOCK_BYTES as u64)
     }
 
-    /// Whether the disk has room for so much more. A file without a name takes none once nobody has it open.
+    /// Whether the disk has room for so much more.
     fn reserve(&self, bytes: u64) -> io::Result<()> {
-        if bytes == 0 || self.capacity_bytes == u64::MAX {
-            return Ok(());
+        if bytes > 0 && (self.volume_bytes()).is_some_and(|volume| volume.usable < bytes) {
+            return Err(ErrorKind::StorageFull.into());
         }
+        Ok(())
+    }
+
+    /// `None` if it has no end. A file without a name takes no room once nobody has it open.
+    pub(super) fn volume_bytes(&self) -> Option<VolumeBytes> {
+        let total = Some(self.capacity_bytes).filter(|bytes| *bytes < u64::MAX)?;
         let named = self.names.visible();
         let there = |(number, file): &(&FileNumber, &DiskFile)| {
             named.contains(number) || Rc::strong_count(&file.open) > 1
         };
         let files = self.files.iter().filter(there);
         let used: u64 = files.map(|(_, file)| file.data.blocks_used()).sum();
-        if (used * BLOCK_BYTES as u64).saturating_add(bytes) > self.capacity_bytes {
-            return Err(ErrorKind::StorageFull.into());
-        }
-        Ok(())
+        let usable = total.saturating_sub(used * BLOCK_BYTES as u64);
+        Some(VolumeBytes { total, usable })
     }
 
     /// Forgets files that no name, no change of names and no handle leads to.

@@ -555,9 +555,9 @@ impl Io for SimIo {
         }
     }
 
-    async fn has_name(&self, file: &SimFile) -> io::Result<bool> {
+    async fn links(&self, file: &SimFile) -> io::Result<u32> {
         match self.operate(Operation::HasName(file.0.clone())).await? {
-            Outcome::Truth(has_name) => Ok(has_name),
+            Outcome::Truth(has_name) => Ok(u32::from(has_name)),
             _ => unreachable!("it has one or not"),
         }
     }
@@ -570,7 +570,8 @@ impl Io for SimIo {
     }
 
     async fn volume_bytes(&self, _: &Path) -> Option<VolumeBytes> {
-        None
+        let world = self.0.shared.world.borrow();
+        world.hosts[self.0.incarnation.host].disk.volume_bytes()
     }
 
     async fn create_directories(&self, path: &Path) -> io::Result<()> {
