@@ -70,7 +70,7 @@ impl LogShared {
     }
 
     /// How many segments were begun in the file of a freed one, since this was asked last.
-    pub fn take_recycled(&self) -> u64 {
+    pub fn take_recycled_count(&self) -> u64 {
         self.recycled.take()
     }
 

@@ -1,7 +1,7 @@
 //! Space ahead of the writes: whole extents of zeros, prepared off the append path.
 //!
-//! The file grows by extents that `allocate` reserves, so a write never extends it and new space reads as
-//! zeros. A write into such space still changes metadata, which doubles the time of a small durable one (276 against 140 us at 4 KiB).
+//! The file grows by extents that `allocate` reserves, so a write never extends it and new space reads as zeros.
+//! A write into such space still changes metadata, which doubles the time of a small durable one (276 against 140 us at 4 KiB).
 //! So ahead of a log whose writes are small, zeros are written as well, by a background task. That task begins behind the last appended
 //! byte, names the range that it is writing, and the writer keeps out of it. A log whose writes are large does without: it would have the
 //! disk write everything twice.

@@ -71,7 +71,7 @@ fn publish_metrics<I: Io>(clients: &Clients<I>) {
         family.with_label_values(&[&label]).set(value as i64);
     }
     let recycled = families.segments_recycled.with_label_values(&[&label]);
-    recycled.inc_by(shard.log_shared.take_recycled());
+    recycled.inc_by(shard.log_shared.take_recycled_count());
     standing::publish(shard);
     shard
         .partitions

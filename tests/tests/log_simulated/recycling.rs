@@ -122,7 +122,8 @@ fn no_crash_gives_a_deleted_batch_a_new_offset() {
                 _ => (CrashKind::PowerLost, Level::Flushed),
             };
             let run: Result<(), _> = busy.io.run(async {
-                busy.step_until(|| busy.shared.take_recycled() > 0).await;
+                busy.step_until(|| busy.shared.take_recycled_count() > 0)
+                    .await;
                 simulation.crash_after(HOST, 1 + busy.io.random_u64() % 40, kind);
                 loop {
                     answered.set(busy.step(level).await);
@@ -165,8 +166,8 @@ fn no_file_waits_beyond_a_cut_and_the_log_goes_on_without() {
     io.run(log.truncate(log.log_start())).unwrap().unwrap();
     assert_eq!(waiting(&simulation), 0);
     log.begin_epoch(LeaderEpoch(2));
-    busy.shared.take_recycled();
-    io.run(busy.step_until(|| busy.shared.take_recycled() > 0))
+    busy.shared.take_recycled_count();
+    io.run(busy.step_until(|| busy.shared.take_recycled_count() > 0))
         .unwrap();
     busy.check(log.log_end());
     busy.have_a_file_wait(&simulation);
