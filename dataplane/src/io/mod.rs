@@ -141,8 +141,8 @@ pub trait Io: Clone + 'static {
         &self,
         listener: &Self::Listener,
     ) -> impl Future<Output = io::Result<(Self::Socket, SocketAddr)>>;
-    /// Where a host is that is named by address or by name.
-    fn resolve(&self, host: &str, port: u16) -> impl Future<Output = io::Result<SocketAddr>>;
+    /// All addresses of a host, which is given by name or by address.
+    fn resolve(&self, host: &str, port: u16) -> impl Future<Output = io::Result<Vec<SocketAddr>>>;
     /// Connects to a peer. Whoever does not want to wait for the system to give up drops the future.
     fn connect(&self, address: SocketAddr) -> impl Future<Output = io::Result<Self::Socket>>;
     /// The next bytes that arrived, in a receive buffer of the ring; empty at the end of the stream.

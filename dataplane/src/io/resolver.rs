@@ -11,27 +11,27 @@ use atomic_waker::AtomicWaker;
 
 #[derive(Default)]
 struct Lookup {
-    found: Mutex<Option<io::Result<SocketAddr>>>,
+    found: Mutex<Option<io::Result<Vec<SocketAddr>>>>,
     waker: AtomicWaker,
 }
 
 impl Lookup {
-    fn take(&self) -> Option<io::Result<SocketAddr>> {
+    fn take(&self) -> Option<io::Result<Vec<SocketAddr>>> {
         let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
         found.take()
     }
 }
 
-/// The first address of a host.
-pub(super) async fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
+/// All addresses of a host, in the order that the system prefers.
+pub(super) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
-        return Ok(SocketAddr::new(ip, port));
+        return Ok(vec![SocketAddr::new(ip, port)]);
     }
     let lookup = Arc::new(Lookup::default());
     let (answering, host) = (Arc::clone(&lookup), host.to_owned());
     let looking = move || {
         let found = (host.as_str(), port).to_socket_addrs();
-        let found = found.and_then(|mut found| found.next().ok_or(io::ErrorKind::NotFound.into()));
+        let found = found.map(Iterator::collect);
         let mut place = answering
             .found
             .lock()
@@ -64,9 +64,9 @@ mod tests {
         let ring = Ring::new(RingConfig::default()).unwrap();
         let find = |host| ring.block_on(resolve(host, 9092));
         for (host, address) in [("10.1.2.3", "10.1.2.3:9092"), ("[::1]", "[::1]:9092")] {
-            assert_eq!(find(host).unwrap().to_string(), address);
+            assert_eq!(find(host).unwrap()[0].to_string(), address);
         }
-        assert!(find("localhost").unwrap().ip().is_loopback());
+        assert!(find("localhost").unwrap()[0].ip().is_loopback());
         assert!(find("no-such-host.invalid").is_err());
     }
 }

@@ -106,7 +106,7 @@ impl Io for RingIo {
         self.ring.accept(listener).await
     }
 
-    async fn resolve(&self, host: &str, port: u16) -> io::Result<SocketAddr> {
+    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         resolver::resolve(host, port).await
     }
 

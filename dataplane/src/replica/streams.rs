@@ -171,7 +171,8 @@ impl<I: Io> Streams<I> {
         };
         let io = &self.shard.io;
         let address = io.resolve(&peer.host, peer.port).await;
-        let address = address.map_err(StreamError::from)?;
+        let addresses = address.map_err(StreamError::from)?;
+        let address = *addresses.first().ok_or(HandshakeError::Other)?;
         let socket = io.connect(address).await.map_err(StreamError::from)?;
         let memory = self.shard.frame_memory.clone();
         let mut frames = FrameReader::new(io.clone(), socket.clone(), memory);

@@ -356,9 +356,9 @@ impl Io for SimIo {
     }
 
     /// There are no names in this world.
-    async fn resolve(&self, host: &str, port: u16) -> io::Result<SocketAddr> {
+    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let ip = host.parse().map_err(|_| ErrorKind::NotFound)?;
-        Ok(SocketAddr::new(ip, port))
+        Ok(vec![SocketAddr::new(ip, port)])
     }
 
     async fn connect(&self, address: SocketAddr) -> io::Result<SimSocket> {
