@@ -7,6 +7,7 @@ import os
 import pytest
 
 from cluster import Cluster
+from skips import pytest_make_collect_report, pytest_runtest_makereport  # noqa: F401
 
 numbers = itertools.count(1)
 

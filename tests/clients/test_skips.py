@@ -1,0 +1,41 @@
+"""With CI=true, every way to skip a test fails the run."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+SKIPPING = {
+    "call": "def test_it(): pytest.skip('no tool')",
+    "mark": "@pytest.mark.skipif(True, reason='no tool')\ndef test_it(): pass",
+    "fixture": "@pytest.fixture\ndef tool(): pytest.skip('no tool')\ndef test_it(tool): pass",
+    "module": "pytest.skip('no tool', allow_module_level=True)",
+    "xfail": "def test_it(): pytest.xfail('no tool')",
+}
+
+
+def run_pytest(directory, ci):
+    environment = {**os.environ, "CI": ci, "PYTHONPATH": str(Path(__file__).parent), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    command = [sys.executable, "-m", "pytest", "-p", "conftest", "-q", "-ra", "--continue-on-collection-errors"]
+    return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
+
+
+@pytest.fixture
+def skipping_tests(tmp_path):
+    for name, source in SKIPPING.items():
+        (tmp_path / f"test_{name}.py").write_text(f"import pytest\n{source}\n")
+    return tmp_path
+
+
+def test_skips_are_failures_in_ci(skipping_tests):
+    result = run_pytest(skipping_tests, ci="true")
+    assert result.returncode == 1, result.stdout
+    assert result.stdout.splitlines()[-1].startswith("2 failed, 3 errors in"), result.stdout
+
+
+def test_skips_are_allowed_elsewhere(skipping_tests):
+    result = run_pytest(skipping_tests, ci="")
+    assert result.returncode == 0, result.stdout
+    assert result.stdout.splitlines()[-1].startswith("4 skipped, 1 xfailed in"), result.stdout
