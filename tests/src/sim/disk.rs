@@ -57,6 +57,12 @@ pub(super) struct Disk {
     pub(super) counters: DiskCounters,
 }
 
+/// A copy of all files and directories of a disk, as readers saw them at one moment.
+pub struct DiskSnapshot {
+    names: Names,
+    files: BTreeMap<FileNumber, DiskFile>,
+}
+
 #[derive(Default)]
 struct DiskFile {
     data: SimFileData,
@@ -208,6 +214,30 @@ impl Disk {
         self.names = Names::new();
         self.files.clear();
         self.in_flight.clear();
+    }
+
+    pub(super) fn snapshot(&self) -> DiskSnapshot {
+        let mut names = self.names.clone();
+        names.sync_all();
+        let files = durable_copies(&self.files);
+        DiskSnapshot { names, files }
+    }
+
+    /// Replaces everything on the disk. No process may be using it.
+    pub(super) fn restore(&mut self, snapshot: &DiskSnapshot) {
+        self.names = snapshot.names.clone();
+        self.files = durable_copies(&snapshot.files);
+        self.in_flight.clear();
+        self.collect_unreachable();
+    }
+
+    pub(super) fn flip_bit(&mut self, path: &Path, at: u64, bit: u8) -> bool {
+        let file = self.names.lookup(path).and_then(|number| self.file(number));
+        file.is_ok_and(|file| file.flip_bit(at, bit))
+    }
+
+    pub(super) fn remove_tree(&mut self, path: &Path) -> bool {
+        self.names.remove_tree(path).is_ok()
     }
 
     /// A file's bytes as a test sees them, past all operations.
@@ -510,6 +540,18 @@ impl Disk {
             None => Err(ErrorKind::NotFound.into()),
         }
     }
+}
+
+fn durable_copies(files: &BTreeMap<FileNumber, DiskFile>) -> BTreeMap<FileNumber, DiskFile> {
+    let copies = files.iter().map(|(&number, file)| {
+        let copy = DiskFile {
+            data: file.data.durable_copy(),
+            changed_ms: file.changed_ms,
+            open: Rc::default(),
+        };
+        (number, copy)
+    });
+    copies.collect()
 }
 
 fn is_aligned(bytes: u64) -> bool {

@@ -263,6 +263,38 @@ impl SimFileData {
         self.truncated.clear();
     }
 
+    /// A durable copy of what readers see now. It shares the blocks' memory.
+    pub(super) fn durable_copy(&self) -> SimFileData {
+        let blocks = self.blocks.iter().filter_map(|(&index, block)| {
+            let copy = Block {
+                synced: Some(block.latest().clone()?),
+                versions: Vec::new(),
+            };
+            Some((index, copy))
+        });
+        SimFileData {
+            blocks: blocks.collect(),
+            synced_size: self.size(),
+            ..SimFileData::default()
+        }
+    }
+
+    /// Inverts one bit in every version of its block, so that no crash undoes it. False if the file is shorter.
+    pub(super) fn flip_bit(&mut self, at: u64, bit: u8) -> bool {
+        if at >= self.len() {
+            return false;
+        }
+        let block = self.blocks.entry(at / BLOCK_BYTES as u64).or_default();
+        let versions = block.versions.iter_mut();
+        let contents = versions.map(|version| &mut version.content);
+        for content in contents.chain([&mut block.synced]) {
+            let mut bytes = bytes_of(content);
+            bytes[at as usize % BLOCK_BYTES] ^= 1 << bit;
+            *content = content_of(&bytes);
+        }
+        true
+    }
+
     fn size(&self) -> Size {
         self.sizes
             .last()

@@ -38,7 +38,7 @@ use disk::Disk;
 use faults::Faults;
 use world::{Incarnation, Shared, World};
 
-pub use disk::DiskCounters;
+pub use disk::{DiskCounters, DiskSnapshot};
 pub use executor::speaker;
 pub use faults::{FaultPlan, FileFault, Shortage};
 pub use io::{SimFile, SimHandoff, SimIo, SimListener, SimSocket};
@@ -199,6 +199,24 @@ impl Simulation {
         }
     }
 
+    /// While a disk hangs, none of its operations finishes. The hang outlasts the host's processes.
+    pub fn hang_disk(&self, host: &str, hung: bool) {
+        let number = self.host(host);
+        let mut world = self.shared.world.borrow_mut();
+        if hung {
+            world.hosts[number].hung.get_or_insert_default();
+        } else {
+            world.resume_disk(number);
+        }
+    }
+
+    /// The connections that exist between two hosts drop everything from now on, and neither end ever sees an error or a close. New
+    /// connections work. Returns how many went silent.
+    pub fn silence_connections(&self, one: &str, other: &str) -> usize {
+        let hosts = [self.host(one), self.host(other)];
+        self.shared.world.borrow_mut().network.black_hole(hosts)
+    }
+
     /// How many files a host's process may have open at once.
     pub fn set_descriptors(&self, host: &str, descriptors_max: usize) {
         self.with_disk(host, |disk| disk.set_descriptors(descriptors_max));
@@ -231,6 +249,32 @@ impl Simulation {
         let number = world.host(host);
         // Which files of memory belong to a disk is written there.
         world.hosts[number].memory.clear();
+    }
+
+    /// Copies a host's disk atomically, whether the host runs or not. The copy lacks what is only in shared memory.
+    pub fn snapshot_disk(&self, host: &str) -> DiskSnapshot {
+        self.with_disk(host, |disk| disk.snapshot())
+    }
+
+    /// Replaces the disk of a host that is not running with a copy. Shared memory does not belong to the copy and is dropped; as in
+    /// production, a broker that had some takes that for a power loss.
+    pub fn restore_disk(&self, host: &str, snapshot: &DiskSnapshot) {
+        let number = self.host(host);
+        let host = &mut self.shared.world.borrow_mut().hosts[number];
+        assert!(!host.running, "the disk of a running host is restored");
+        host.disk.restore(snapshot);
+        host.memory.clear();
+        host.power_losses += u64::from(self.shared.options.keeps_memory);
+    }
+
+    /// Durably inverts bit `bit` (0 to 7) of the byte at position `at`, in place: open descriptors see it. False if there is no such byte.
+    pub fn flip_bit(&self, host: &str, path: impl AsRef<Path>, at: u64, bit: u8) -> bool {
+        self.with_disk(host, |disk| disk.flip_bit(path.as_ref(), at, bit))
+    }
+
+    /// Durably removes a file or a directory tree, like `rm -r`: open descriptors keep working. False if there is no such path.
+    pub fn remove_path(&self, host: &str, path: impl AsRef<Path>) -> bool {
+        self.with_disk(host, |disk| disk.remove_tree(path.as_ref()))
     }
 
     /// Puts a durable file on a host's disk, over any that has its name. Meant for a host that is not running.

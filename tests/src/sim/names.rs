@@ -19,6 +19,7 @@ pub(super) type FileNumber = u64;
 
 const ROOT: FileNumber = 0;
 
+#[derive(Clone)]
 pub(super) struct Names {
     directories: BTreeMap<FileNumber, Directory>,
     next_number: FileNumber,
@@ -26,12 +27,13 @@ pub(super) struct Names {
     journal: Vec<Vec<NameChange>>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Directory {
     entries: BTreeMap<String, FileNumber>,
     durable: BTreeMap<String, FileNumber>,
 }
 
+#[derive(Clone)]
 struct NameChange {
     directory: FileNumber,
     name: String,
@@ -124,6 +126,13 @@ impl Names {
             return Err(ErrorKind::DirectoryNotEmpty.into());
         }
         self.remove(path)
+    }
+
+    /// Durably removes a file, or a directory with everything in it.
+    pub(super) fn remove_tree(&mut self, path: &Path) -> io::Result<()> {
+        self.lookup(path)?;
+        self.remove(path)?;
+        self.sync_directory(path.parent().ok_or(ErrorKind::InvalidInput)?)
     }
 
     /// Makes every change in the directory durable, and with each also the earlier changes in whatever other directory it touches.

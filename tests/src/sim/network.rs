@@ -67,6 +67,8 @@ struct Connection {
     reset: bool,
     /// A side lost its power: whoever has the other end learns that once it sends something.
     silent: bool,
+    /// The network drops every packet of it for good, resets and closes included.
+    black_holed: bool,
 }
 
 #[derive(Default)]
@@ -132,6 +134,7 @@ impl Network {
             closed: [false; 2],
             reset: false,
             silent: false,
+            black_holed: false,
         };
         self.connections.insert(number, connection);
         Ok(accepted.peer())
@@ -163,7 +166,7 @@ impl Network {
             Ok(connection) => connection,
             Err(error) => return Some(Err(error)),
         };
-        let peer_closed = connection.closed[1 - end.side];
+        let peer_closed = connection.closed[1 - end.side] && !connection.black_holed;
         if connection.closed[end.side] || (peer_closed && connection.incoming[end.side].ended) {
             return Some(Err(ErrorKind::BrokenPipe.into()));
         }
@@ -227,7 +230,8 @@ impl Network {
 
     /// A delivery is due. Returns how many bytes it brought, and whether another one is to follow.
     pub(super) fn deliver(&mut self, end: End, random: &mut Random) -> (usize, bool) {
-        let Some(connection) = self.connections.get_mut(&end.connection) else {
+        let connection = self.connections.get_mut(&end.connection);
+        let Some(connection) = connection.filter(|connection| !connection.black_holed) else {
             return (0, false);
         };
         let stream = &mut connection.incoming[end.side];
@@ -279,7 +283,8 @@ impl Network {
 
     /// Both sides lose the connection and what was under way.
     pub(super) fn reset(&mut self, number: ConnectionNumber) {
-        let Some(connection) = self.connections.get_mut(&number) else {
+        let connection = self.connections.get_mut(&number);
+        let Some(connection) = connection.filter(|connection| !connection.black_holed) else {
             return;
         };
         connection.reset = true;
@@ -289,6 +294,19 @@ impl Network {
             self.woken.extend(stream.receiver.take());
             self.woken.extend(stream.sender.take());
         }
+    }
+
+    /// Drops all further packets of the open connections between two hosts. Returns how many there are.
+    pub(super) fn black_hole(&mut self, hosts: [usize; 2]) -> usize {
+        let mut count = 0;
+        for connection in self.connections.values_mut() {
+            let [one, other] = connection.owners.map(|owner| owner.host);
+            let is_open = !connection.reset && connection.closed == [false; 2];
+            if is_open && ([one, other] == hosts || [other, one] == hosts) {
+                count += usize::from(!std::mem::replace(&mut connection.black_holed, true));
+            }
+        }
+        count
     }
 
     /// A process is gone: the kernel closes or resets what it had, unless it dies silently, and nobody listens there any more.

@@ -17,6 +17,7 @@ use super::{
 };
 
 mod crashed_peers;
+mod damage;
 mod handing_on;
 
 const SEEDS: std::ops::Range<u64> = 0..64;

@@ -71,6 +71,8 @@ pub(super) struct Host {
     pub(super) power_losses: u64,
     /// How many times as long as usual its disk takes.
     pub(super) disk_slowness: u64,
+    /// While its disk hangs: the operations that would have finished by now.
+    pub(super) hung: Option<Vec<Event>>,
     /// Of the world's clock.
     pub(super) clock_ahead_ms: i64,
 }
@@ -158,6 +160,11 @@ impl Shared {
     }
 
     fn fire(&self, event: Event) {
+        if let Event::FinishOperation { incarnation, .. } = &event
+            && let Some(hung) = &mut self.world.borrow_mut().hosts[incarnation.host].hung
+        {
+            return hung.push(event);
+        }
         match event {
             Event::Wake(waker) => waker.wake(),
             Event::Deliver(end) => self.world.borrow_mut().deliver(end),
@@ -236,6 +243,7 @@ impl World {
                 crash_after: None,
                 power_losses: 0,
                 disk_slowness: 1,
+                hung: None,
                 clock_ahead_ms: 0,
             });
             self.hosts.len() - 1
@@ -287,6 +295,16 @@ impl World {
         };
         self.executor
             .schedule(at, Some(incarnation), event, &mut self.random);
+    }
+
+    /// Lets the operations that waited for a hung disk finish, in any order.
+    pub(super) fn resume_disk(&mut self, host: usize) {
+        let life = self.hosts[host].life;
+        for event in self.hosts[host].hung.take().into_iter().flatten() {
+            let at = self.executor.now() + self.random.latency(80_000);
+            let owner = Some(Incarnation { host, life });
+            self.executor.schedule(at, owner, event, &mut self.random);
+        }
     }
 
     /// As a host's clock has it.
@@ -406,6 +424,7 @@ impl World {
         let incarnation = Incarnation { host, life };
         self.record("crash", &[host as u64, life, kind as u64]);
         self.hosts[host].crash_after = None;
+        self.hosts[host].hung.iter_mut().for_each(Vec::clear);
         self.hosts[host].power_losses += u64::from(kind == CrashKind::PowerLost);
         if kind == CrashKind::PowerLost {
             self.hosts[host].memory.clear();
