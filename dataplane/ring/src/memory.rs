@@ -21,6 +21,7 @@
 
 mod growth;
 mod mapping;
+mod tmpfs;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -36,6 +37,7 @@ use crossbeam_queue::ArrayQueue;
 
 use self::mapping::Mapping;
 pub(crate) use self::mapping::reserve;
+pub use self::tmpfs::require_tmpfs;
 
 /// Alignment of every buffer's address and capacity, as direct file operations want it.
 pub const BLOCK_BYTES: usize = 4096;

@@ -6,6 +6,8 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::time::Duration;
 
+use super::lock_guard;
+
 /// Locked until this and all copies of the lock are closed; the kernel closes them with the process.
 pub struct DataDirectory {
     lock: File,
@@ -14,6 +16,8 @@ pub struct DataDirectory {
 const LOCK_TRIES: u32 = 200;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 const LOCK_FILE: &str = "lock";
+/// Lists the shared-memory files that may hold records which the logs lack.
+pub(super) const PATHS_FILE: &str = "tails";
 const IDENTITY_FILE: &str = "broker.id";
 
 /// What is in the lock file of a directory whose newest records may be in shared memory. Versions that know of no such memory empty the file
@@ -26,11 +30,16 @@ impl DataDirectory {
         let shown = path.display();
         fs::create_dir_all(path)
             .with_context(|| format!("cannot make the data directory {shown}"))?;
+        let lock_path = path.join(LOCK_FILE);
+        if !lock_path.exists() && path.join(PATHS_FILE).exists() {
+            lock_guard::restore(path, &lock_path, KEEPS_TAILS)
+                .with_context(|| format!("cannot restore {}", lock_path.display()))?;
+        }
         let lock = OpenOptions::new()
             .write(true)
             .create(true)
             .truncate(false)
-            .open(path.join(LOCK_FILE))
+            .open(&lock_path)
             .with_context(|| format!("cannot write to the data directory {shown}"))?;
         match lock_soon(&lock) {
             Ok(()) => {}
@@ -54,7 +63,10 @@ impl DataDirectory {
 
 /// Notes that from now on some records may be in shared memory alone.
 pub(super) fn mark_keeping(data: &Path) -> io::Result<()> {
-    fs::write(data.join(LOCK_FILE), KEEPS_TAILS)
+    let lock = data.join(LOCK_FILE);
+    fs::write(&lock, KEEPS_TAILS)?;
+    lock_guard::create(data, &lock);
+    Ok(())
 }
 
 /// Whether no version has run here since that knows nothing of such records, and may have written others in their places.

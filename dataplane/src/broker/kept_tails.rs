@@ -15,9 +15,10 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::broker::data_directory::{is_keeping, lock_soon, mark_keeping};
+use crate::broker::data_directory::{PATHS_FILE, is_keeping, lock_soon, mark_keeping};
+use crate::broker::lock_guard;
 use crate::control::disk_file::{format_disk, mark_lost};
 use crate::io::BLOCK_BYTES;
 use crate::io::ring::RingIo;
@@ -26,16 +27,26 @@ use crate::log::notes::words_of;
 use crate::log::replay::{Remains, replay};
 
 const FORMAT: &str = "millrace-tail 1";
-const PATHS_FILE: &str = "tails";
 const WRITTEN_BY_OTHERS: u32 = 0o002;
 
 /// The files of a running broker, one for each shard.
 pub(super) struct KeptTails {
     data: PathBuf,
     files: Vec<TailFile>,
+    /// Held while `DATA/tails` is rewritten or removed.
+    list_lock: Arc<Mutex<()>>,
+}
+
+/// One shard's file and its line in `DATA/tails`.
+#[derive(Clone)]
+pub(super) struct ListedTail {
+    tail: TailFile,
+    list: PathBuf,
+    list_lock: Arc<Mutex<()>>,
 }
 
 /// Locked for as long as its process lives.
+#[derive(Clone)]
 struct TailFile {
     path: PathBuf,
     file: Arc<File>,
@@ -73,8 +84,15 @@ impl KeptTails {
                 }
             }
         }
-        let data = data.to_path_buf();
-        KeptTails { data, files }.end(unbuffered_files)
+        KeptTails::new(data, files).end(unbuffered_files)
+    }
+
+    fn new(data: &Path, files: Vec<TailFile>) -> KeptTails {
+        KeptTails {
+            data: data.to_path_buf(),
+            files,
+            list_lock: Arc::default(),
+        }
     }
 
     /// Makes the files, each with memory for so many buffers and places for `extra` more.
@@ -89,10 +107,7 @@ impl KeptTails {
     ) -> io::Result<KeptTails> {
         let prefix = format!("millrace-{}-", format_disk(disk).trim());
         remove_leftovers(directory, &prefix)?;
-        let mut tails = KeptTails {
-            data: data.to_path_buf(),
-            files: Vec::new(),
-        };
+        let mut tails = KeptTails::new(data, Vec::new());
         let made = (0..shards).try_for_each(|shard| {
             let path = directory.join(format!("{prefix}{shard}"));
             tails
@@ -116,6 +131,15 @@ impl KeptTails {
         PoolFile {
             file: Arc::clone(&self.files[shard].file),
             notes: words_of(TAIL_BUFFER_BYTES),
+        }
+    }
+
+    /// For the task that watches the shard's file.
+    pub(super) fn listed(&self, shard: usize) -> ListedTail {
+        ListedTail {
+            tail: self.files[shard].clone(),
+            list: self.data.join(PATHS_FILE),
+            list_lock: Arc::clone(&self.list_lock),
         }
     }
 
@@ -152,6 +176,10 @@ impl KeptTails {
 
     /// Nobody needs them any more.
     pub(super) fn remove(&self) {
+        let _locked = self
+            .list_lock
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let files = self.files.iter().map(|tail| tail.path.clone());
         // Files that are listed and gone would be taken for a loss, if the process is killed in between.
         for path in [self.data.join(PATHS_FILE)].into_iter().chain(files) {
@@ -162,11 +190,54 @@ impl KeptTails {
                 _ => {}
             }
         }
+        lock_guard::remove(&self.data);
+    }
+}
+
+impl ListedTail {
+    pub(super) fn path(&self) -> &Path {
+        &self.tail.path
+    }
+
+    /// Whether the next process would find this very file. It does not block: the file is on a tmpfs, and its path is cached while it is open.
+    pub(super) fn is_linked(&self) -> bool {
+        match (fs::symlink_metadata(self.path()), self.tail.file.metadata()) {
+            (Ok(named), Ok(open)) => (named.dev(), named.ino()) == (open.dev(), open.ino()),
+            _ => false,
+        }
+    }
+
+    /// Takes the file off the list, so that the next process does not miss it. It blocks on the disk.
+    pub(super) fn unlist(&self) {
+        let _locked = self
+            .list_lock
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let temporary = self.list.with_extension("tmp");
+        let rewritten = fs::read_to_string(&self.list).and_then(|text| {
+            let others = text.lines().filter(|line| Path::new(line) != self.path());
+            fs::write(
+                &temporary,
+                String::from_iter(others.flat_map(|line| [line, "\n"])),
+            )?;
+            fs::rename(&temporary, &self.list)
+        });
+        match rewritten {
+            Ok(()) => {
+                tracing::info!(file = %self.path().display(), "every record that was acknowledged from the removed file is written");
+            }
+            // The broker has stopped meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => {
+                tracing::warn!(file = %self.list.display(), %error, "cannot update the list of shared-memory files: a kill will be reported as a loss");
+            }
+        }
     }
 }
 
 /// Whether there is memory for so much.
 pub(super) fn try_memory(directory: &Path, bytes: usize) -> io::Result<()> {
+    ring::memory::require_tmpfs(directory)?;
     let path = directory.join(format!("millrace-check-{}", std::process::id()));
     let (buffers, notes) = (bytes / TAIL_BUFFER_BYTES, words_of(TAIL_BUFFER_BYTES));
     PoolFile::create(&path, TAIL_BUFFER_BYTES, buffers, 0, notes, BLOCK_BYTES)?;
@@ -317,5 +388,61 @@ mod tests {
         KeptTails::recover(&data, "this", false).unwrap();
         assert!(lost());
         fs::remove_dir_all(&data).unwrap();
+    }
+
+    /// Kills a broker, lets `meanwhile` change its data directory, and returns whether the next start gives up the shared memory.
+    fn is_lost_after(name: &str, meanwhile: impl FnOnce(&Path)) -> bool {
+        let data = std::env::temp_dir().join(format!("millrace-{name}-{}", std::process::id()));
+        let memory = data.join("memory");
+        fs::create_dir_all(&memory).unwrap();
+        fs::create_dir(data.join("topics")).unwrap();
+        File::create(data.join("topics/segment")).unwrap();
+        drop(DataDirectory::open(&data, 1).unwrap());
+        drop(KeptTails::begin(&data, &memory, DiskId([1; 16]), "this", 1, 3, 0).unwrap());
+        meanwhile(&data);
+        drop(DataDirectory::open(&data, 1).unwrap());
+        KeptTails::recover(&data, "this", false).unwrap();
+        let disk = open_disk(&data, "this", || Ok([1; 16])).unwrap();
+        fs::remove_dir_all(&data).unwrap();
+        disk.lost_power
+    }
+
+    fn remove_lock(data: &Path) {
+        fs::remove_file(data.join("lock")).unwrap();
+    }
+
+    fn run_older_version(data: &Path) {
+        File::create(data.join("lock")).unwrap();
+    }
+
+    #[test]
+    fn removing_the_lock_file_loses_nothing() {
+        assert!(!is_lost_after("unlocked", remove_lock));
+        assert!(!is_lost_after("unguarded", |data| {
+            fs::remove_file(data.join("tails.guard")).unwrap();
+            remove_lock(data);
+        }));
+    }
+
+    #[test]
+    fn removing_the_lock_file_does_not_hide_an_older_version() {
+        assert!(is_lost_after("older-first", |data| {
+            run_older_version(data);
+            remove_lock(data);
+        }));
+        assert!(is_lost_after("older-second", |data| {
+            remove_lock(data);
+            run_older_version(data);
+        }));
+        assert!(is_lost_after("older-between", |data| {
+            remove_lock(data);
+            run_older_version(data);
+            let segment = File::create(data.join("topics/segment")).unwrap();
+            let written = segment.metadata().unwrap().modified().unwrap();
+            segment
+                .set_modified(written + std::time::Duration::from_secs(60))
+                .unwrap();
+            remove_lock(data);
+        }));
     }
 }

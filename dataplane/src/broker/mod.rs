@@ -9,14 +9,16 @@ pub mod data_directory;
 mod host_memory;
 pub mod http;
 mod kept_tails;
+mod lock_guard;
 pub mod smoke;
 mod tail_size;
+mod tail_watch;
 
 use self::assembly::{Assembly, Shape, ShardSeat};
 use self::http::Pages;
 use crate::broker::config::BrokerConfig;
 use crate::broker::data_directory::DataDirectory;
-use crate::broker::kept_tails::KeptTails;
+use crate::broker::kept_tails::{KeptTails, ListedTail};
 use crate::control::disk_file::{boot_of_host, open_disk};
 use crate::control::{Controllers, Link, LinkMetrics, TokioDoor, load_image};
 use crate::io::Io;
@@ -32,6 +34,7 @@ use control_api::image::MetadataImage;
 use control_api::level::Levels;
 use control_api::message::{BrokerDisk, BrokerRegistration};
 use control_api::process::BUILD;
+use prometheus::IntCounter;
 use ring::directory::probe_directory;
 use ring::signals::Termination;
 use ring::{PoolFile, Ring, RingConfig};
@@ -130,7 +133,9 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
 fn keep_tails(config: &BrokerConfig, disk: DiskId, boot: &str) -> Option<KeptTails> {
     let (data, directory) = (&config.data, config.tail_dir.as_ref()?);
     let (buffers, extra) = (buffers_of_shard(config), extra_buffers_of_shard(config));
-    let begun = KeptTails::begin(data, directory, disk, boot, config.shards, buffers, extra);
+    let begun = ring::memory::require_tmpfs(directory).and_then(|()| {
+        KeptTails::begin(data, directory, disk, boot, config.shards, buffers, extra)
+    });
     let refused = |error: &io::Error| {
         tracing::warn!(directory = %directory.display(), %error, "no shared memory for the newest records: answers wait for the disk. See `--tail-dir`");
     };
@@ -225,6 +230,8 @@ fn start_shards(
 ) -> anyhow::Result<Vec<JoinHandle<()>>> {
     let (started, outcomes) = mpsc::channel();
     let mut threads = Vec::new();
+    let tails_removed =
+        tail_watch::register_counter(&metrics.registry).context("cannot make the metrics")?;
     for seat in seats {
         let thread = thread::Builder::new().name(format!("shard-{}", seat.id.0));
         let shard = ShardThread {
@@ -234,6 +241,8 @@ fn start_shards(
             tail_dir: places.tails.and(config.tail_dir.clone()),
             lock: places.lock.lock()?,
             pool_file: places.tails.map(|tails| tails.pool_file(seat.id.0)),
+            listed_tail: places.tails.map(|tails| tails.listed(seat.id.0)),
+            tails_removed: tails_removed.clone(),
             unbuffered_files: places.unbuffered_files,
             metrics: metrics.clone(),
             seat,
@@ -273,6 +282,8 @@ struct ShardThread {
     /// Of the data directory.
     lock: File,
     pool_file: Option<PoolFile>,
+    listed_tail: Option<ListedTail>,
+    tails_removed: IntCounter,
     unbuffered_files: bool,
     metrics: Metrics,
 }
@@ -315,6 +326,9 @@ impl ShardThread {
         let listener = self.listen.map(listen).transpose()?;
         let io = RingIo::new(ring.clone());
         let (shard, serving) = self.seat.start(io.clone(), listener);
+        if let Some(tail) = self.listed_tail {
+            tail_watch::start(&shard, tail, self.tails_removed);
+        }
         // Nobody waits any more if another shard could not start.
         let _ = started.send(Ok(()));
         ring.spawn(tail_size::follow_readers(

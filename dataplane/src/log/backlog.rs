@@ -5,13 +5,32 @@
 //!   a write ends ---> as many bytes as it wrote are answered, the oldest first
 //! ```
 //! So a producer that is faster than the disk finds it out little by little, at the pace of the writes, and not from the last free buffer.
+//!
+//! If the memory stops surviving the process, because its file was removed, every later batch waits for its own write.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
 
 use super::limits::GATHERED_BYTES;
 use super::types::Offset;
+use crate::io::Instant;
+
+/// Says whether the memory would still survive the process.
+pub(super) type MemoryCheck = Box<dyn Fn() -> bool>;
+
+/// The check costs system calls, so its result is reused for this long.
+const MEMORY_CHECK_VALID_MS: u64 = 1;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Memory {
+    /// It survives the process. The check is repeated from this time on.
+    Survives(Instant),
+    /// It does not, and records that were acknowledged from it may be unwritten.
+    Draining,
+    /// It does not, and nothing depends on it.
+    Drained,
+}
 
 /// A log whose answers wait.
 pub(super) trait Keeper {
@@ -27,6 +46,8 @@ pub(super) struct Backlog {
     line: RefCell<VecDeque<Waiting>>,
     /// Logs that gather bytes for a larger write.
     gathering: Cell<usize>,
+    memory: Cell<Memory>,
+    memory_check: OnceCell<MemoryCheck>,
 }
 
 struct Waiting {
@@ -43,6 +64,56 @@ impl Backlog {
             in_line: Cell::new(0),
             line: RefCell::default(),
             gathering: Cell::new(0),
+            memory: Cell::new(Memory::Survives(Instant::default())),
+            memory_check: OnceCell::new(),
+        }
+    }
+
+    pub(super) fn set_memory_check(&self, check: MemoryCheck) {
+        let is_first = self.memory_check.set(check).is_ok();
+        assert!(is_first, "a shard has one memory check");
+    }
+
+    /// Runs the check if its last result has expired. When it fails, the batches in the queue are left to their own writes.
+    #[inline]
+    pub(super) fn memory_survives(&self, now: impl FnOnce() -> Instant) -> bool {
+        let Memory::Survives(expiry) = self.memory.get() else {
+            return false;
+        };
+        let Some(check) = self.memory_check.get() else {
+            return true;
+        };
+        let now = now();
+        if now < expiry {
+            return true;
+        }
+        if check() {
+            self.memory
+                .set(Memory::Survives(now.after_ms(MEMORY_CHECK_VALID_MS)));
+            return true;
+        }
+        self.memory.set(Memory::Draining);
+        self.line.borrow_mut().clear();
+        self.in_line.set(0);
+        self.note_if_drained();
+        false
+    }
+
+    pub(super) fn is_drained(&self) -> bool {
+        self.memory.get() == Memory::Drained
+    }
+
+    fn note_if_drained(&self) {
+        if self.memory.get() == Memory::Draining && self.unwritten.get() == 0 {
+            self.memory.set(Memory::Drained);
+        }
+    }
+
+    /// How many bytes may be acknowledged before they are written.
+    fn limit(&self) -> u64 {
+        match self.memory.get() {
+            Memory::Survives(_) => self.answered_max,
+            Memory::Draining | Memory::Drained => 0,
         }
     }
 
@@ -53,10 +124,15 @@ impl Backlog {
         log: impl FnOnce() -> Weak<dyn Keeper>,
         end: Offset,
         bytes: usize,
+        now: impl FnOnce() -> Instant,
     ) -> bool {
+        let survives = self.memory_survives(now);
         let bytes = bytes as u64;
         let has_room = self.has_room();
         self.unwritten.set(self.unwritten.get() + bytes);
+        if !survives {
+            return false;
+        }
         if has_room && self.in_line.get() == 0 {
             return true;
         }
@@ -71,6 +147,7 @@ impl Backlog {
     /// So many bytes are in their files, or never will be.
     pub(super) fn written(&self, bytes: u64) {
         self.unwritten.set(self.unwritten.get() - bytes);
+        self.note_if_drained();
         while self.has_room()
             && let Some(next) = self.next()
         {
@@ -94,7 +171,7 @@ impl Backlog {
     pub(super) fn begin_gathering(&self) -> bool {
         let logs = self.gathering.get() + 1;
         // Each keeps a buffer.
-        let may = (logs * GATHERED_BYTES) as u64 <= self.answered_max / 2;
+        let may = (logs * GATHERED_BYTES) as u64 <= self.limit() / 2;
         if may {
             self.gathering.set(logs);
         }
@@ -107,7 +184,7 @@ impl Backlog {
 
     /// Bytes that only memory has, and how many may be answered of them.
     pub(super) fn bytes(&self) -> (u64, u64) {
-        (self.unwritten.get(), self.answered_max)
+        (self.unwritten.get(), self.limit())
     }
 }
 
@@ -130,7 +207,7 @@ mod tests {
         let logs = [(); 2].map(|()| Rc::new(Log::default()));
         let append = |log: usize, end, bytes| {
             let weak: Weak<Log> = Rc::downgrade(&logs[log]);
-            backlog.appended(|| weak, Offset(end), bytes)
+            backlog.appended(|| weak, Offset(end), bytes, Instant::default)
         };
         let kept = || [logs[0].0.get(), logs[1].0.get()];
         assert!(append(0, 1, 60));
@@ -148,5 +225,31 @@ mod tests {
         assert!(append(0, 5, 1));
         backlog.written(100);
         assert_eq!(backlog.bytes(), (0, 100));
+    }
+
+    #[test]
+    fn nothing_is_acknowledged_from_memory_that_no_longer_survives_the_process() {
+        let limit = 4 * GATHERED_BYTES;
+        let backlog = Backlog::new(limit as u64);
+        let (log, is_linked) = (Rc::new(Log::default()), Rc::new(Cell::new(true)));
+        let checked = Rc::clone(&is_linked);
+        backlog.set_memory_check(Box::new(move || checked.get()));
+        let append = |end, bytes, ms| {
+            let weak: Weak<Log> = Rc::downgrade(&log);
+            backlog.appended(|| weak, Offset(end), bytes, || Instant(0).after_ms(ms))
+        };
+        assert!(append(1, limit, 0));
+        assert!(!append(2, 10, 0), "it waits in the queue");
+        is_linked.set(false);
+        assert!(!append(3, 10, MEMORY_CHECK_VALID_MS));
+        backlog.written(limit as u64);
+        assert_eq!(log.0.get(), 0, "the queue acknowledges nothing");
+        assert!(!backlog.is_drained());
+        assert!(!backlog.begin_gathering());
+        backlog.written(20);
+        is_linked.set(true);
+        assert!(!append(4, 10, 1000));
+        assert!(backlog.is_drained());
+        assert_eq!(backlog.bytes(), (10, 0));
     }
 }

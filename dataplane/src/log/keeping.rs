@@ -12,7 +12,7 @@ impl<I: Io> Log<I> {
     pub(super) fn keep(&self, end: Offset, bytes: usize) {
         let weak = || -> Weak<dyn Keeper> { Rc::downgrade(&self.0) as Weak<Inner<I>> };
         if let Some(backlog) = self.0.backlog()
-            && backlog.appended(weak, end, bytes)
+            && backlog.appended(weak, end, bytes, || self.0.io.now())
         {
             self.0.progress.advance_kept(end);
         }

@@ -4,13 +4,13 @@ use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, MemoryCheck};
 use super::cache::TailCache;
 use super::chunks::ChunkCache;
 use super::load::WriteLoad;
 use super::notes::LogName;
 use super::spare::SpareSegments;
-use crate::io::Buffer;
+use crate::io::{Buffer, Instant};
 
 pub struct LogShared {
     pub(super) tails: TailCache,
@@ -62,6 +62,24 @@ impl LogShared {
     /// Bytes that only memory has, and how many may be answered of them.
     pub fn kept_bytes(&self) -> (u64, u64) {
         self.backlog().map_or((0, 0), Backlog::bytes)
+    }
+
+    /// Sets the check that says whether the buffers would still survive the process. Without one they always do.
+    pub fn set_memory_check(&self, check: MemoryCheck) {
+        if let Some(backlog) = self.backlog() {
+            backlog.set_memory_check(check);
+        }
+    }
+
+    /// Whether the logs may acknowledge records from memory. Once false, it stays false.
+    pub fn memory_survives(&self, now: Instant) -> bool {
+        self.backlog()
+            .is_some_and(|backlog| backlog.memory_survives(|| now))
+    }
+
+    /// Whether the logs have stopped acknowledging from memory, and no write of a record that they acknowledged from it is pending.
+    pub fn is_drained(&self) -> bool {
+        self.backlog().is_none_or(Backlog::is_drained)
     }
 
     /// How many more buffers would have spared readers the disk, since this was asked last.
