@@ -18,6 +18,7 @@ import failover
 import failover_load
 import hosts
 import java_clients
+import skips
 import slow_disk
 
 MINUTES = 10
@@ -50,11 +51,16 @@ def main():
     sys.exit(0 if passed else 1)
 
 
+def skip(why):
+    """Whether a run that this machine cannot do counts as passed."""
+    print(f"skipped: {why}")
+    return not skips.are_failures()
+
+
 def records(options):
     why = hosts.missing()
     if why:
-        print(f"skipped: {why}")
-        return True
+        return skip(why)
     command = f"scripts/chaos --minutes {options.minutes or MINUTES:g} --seed {options.seed}"
     programs = Path(os.environ["MILLRACE_BIN"])
     run = chaos_records.Chaos(options.minutes or MINUTES, options.seed, programs, lambda line: print(line, flush=True))
@@ -75,8 +81,7 @@ def records(options):
 def throttled(options):
     why = slow_disk.missing()
     if why:
-        print(f"skipped: {why}")
-        return True
+        return skip(why)
     faults = slow_disk.run(options.minutes)
     print("\n".join(faults) or "no violation")
     return not faults

@@ -6,11 +6,14 @@ On its standard input come lines `TOPIC PARTITIONS`. When that ends, it waits un
 words with tabs between them, the times in milliseconds of the clock that counts on:
 
     acked TOPIC PARTITION KEY OFFSET SENT ACKED       the offset is -1 where the broker did not say it again
-    saw TOPIC PARTITION OFFSET KEY
+    saw TOPIC PARTITION OFFSET KEY [RECEIVED]
     fault WHAT
     end UNANSWERED
 
-A key is `NAME:NUMBER`; numbers count from 0 in each partition. ChaosClient.java does the same with the Java client."""
+A key is `NAME:NUMBER`; numbers count from 0 in each partition. ChaosClient.java does the same with the Java client.
+
+The setting `bulk.value.bytes` is this program's own, for topics with retention: all values have that size, and a consumer that retention
+overtakes goes on at the log start."""
 
 import itertools
 import os
@@ -32,14 +35,16 @@ class Client:
         self.round = min(ROUND_SECONDS_MAX, 5 / self.rate)
         self.file = open(path, "w", encoding="utf-8")  # pylint: disable=consider-using-with
         common = {"bootstrap.servers": bootstrap, **dict(setting.split("=") for setting in settings)}
+        bulk_bytes = int(common.pop("bulk.value.bytes", 0))
+        self.values = [random.randbytes(bulk_bytes)] if bulk_bytes else [bytes(size) for size in VALUE_BYTES]
         # An order and a number are promised only of records that are never given up.
         self.producer = Producer({
             **common, "enable.idempotence": True, "acks": "all", "message.timeout.ms": 0, "error_cb": self.failed,
         })
-        # The offset that it wants is always there: being sent elsewhere is a fault.
+        # Without retention the offset that it wants is always there: being sent elsewhere is a fault.
         self.consumer = Consumer({
-            **common, "group.id": name, "enable.auto.commit": False, "auto.offset.reset": "error", "check.crcs": True,
-            "queued.max.messages.kbytes": 4096,
+            **common, "group.id": name, "enable.auto.commit": False, "auto.offset.reset": "earliest" if bulk_bytes else "error",
+            "check.crcs": True, "queued.max.messages.kbytes": 4096,
         })
         self.sent, self.places = {}, itertools.cycle(())
 
@@ -74,7 +79,7 @@ class Client:
     def produce(self):
         place = next(self.places)
         number, sent = self.sent[place], now()
-        value = bytes(random.choice(VALUE_BYTES))
+        value = random.choice(self.values)
         try:
             self.producer.produce(
                 place[0], value, f"{self.name}:{number}", place[1], on_delivery=lambda error, message: self.answered(error, message, sent)
@@ -109,7 +114,7 @@ class Client:
     def saw(self, message):
         error = message.error()
         if error is None:
-            self.note("saw", message.topic(), message.partition(), message.offset(), message.key().decode())
+            self.note("saw", message.topic(), message.partition(), message.offset(), message.key().decode(), now())
         elif error.code() == KafkaError._AUTO_OFFSET_RESET or error.fatal():  # pylint: disable=protected-access
             self.note("fault", f"reading {message.topic()}/{message.partition()}: {error}")
 

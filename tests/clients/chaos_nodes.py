@@ -20,17 +20,22 @@ CLIENT_PORT, CONTROL_PORT, METRICS_PORT = 9092, 9093, 9100
 # This one's data are on a file system of their own, which can be filled.
 SMALL = "broker-2"
 SMALL_BYTES = 3 << 30
-TAIL_MIB = 64
+# The least that a broker takes: a segment is recycled only after its records have left this memory.
+TAIL_MIB_PER_SHARD = 32
+# How a panic or a memory error ends a process.
+CRASH_STATUSES = (101, -signal.SIGABRT, -signal.SIGSEGV, -signal.SIGBUS, -signal.SIGILL)
 END_SECONDS_MAX = 30
 SOURCE_OF_CLOCK = Path(__file__).with_name("clock.c")
 
 
 class Nodes:
-    """The processes. One that ended by itself is a fault only if its log has a panic: it may have good reasons, and says them there."""
+    """The processes. One that ended by itself is a fault only if it panicked or crashed: it may have good reasons, and says them there."""
 
     def __init__(self, network, folder, programs):
         self.network, self.folder, self.programs = network, folder, programs
         self.processes = {}
+        # Every process that was started, and by broker process the segments that it had recycled when it was last asked.
+        self.started, self.recycled = [], {}
         self.secret = folder / "secret"
         self.secret.write_bytes(base64.b64encode(os.urandom(32)))
         self.secret.chmod(0o600)
@@ -71,7 +76,7 @@ class Nodes:
             "--metrics", f"{self.network.address(node)}:{METRICS_PORT}", "--data", self.data(node), "--secret-file", self.secret,
         ]
         if kind == "broker":
-            command += ["--controllers", self.controllers, "--shards", shards, "--tail-mib", TAIL_MIB]
+            command += ["--controllers", self.controllers, "--shards", shards, "--tail-mib", TAIL_MIB_PER_SHARD * shards]
         else:
             command += ["--peers", ",".join(f"{one[-1]}={self.address(one)}" for one in CONTROLLERS)]
         environment = {**os.environ, "LD_PRELOAD": str(self.clock), "CLOCK_OFF_FILE": str(self.clock_file(node))}
@@ -80,6 +85,7 @@ class Nodes:
                 [*self.network.on(node), *map(str, command)],
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True, env=environment,
             )
+        self.started.append((node, self.processes[node]))
 
     def runs(self, node):
         return node in self.processes and self.processes[node].poll() is None
@@ -107,6 +113,21 @@ class Nodes:
             for line in self.log(node).read_text(errors="replace").splitlines() if self.log(node).exists() else ():
                 if "panicked at" in line:
                     yield f"{node}: {line}"
+        for node, process in self.started:
+            if process.poll() in CRASH_STATUSES:
+                yield f"{node} crashed with status {process.returncode}"
+
+    def metrics(self, node):
+        """Empty if the node does not respond."""
+        page = f"http://{self.network.address(node)}:{METRICS_PORT}/metrics"
+        command = [*self.network.on(node), "curl", "-s", "--noproxy", "*", "--max-time", "2", page]
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout
+
+    def count_recycled(self):
+        for node in filter(self.runs, BROKERS):
+            lines = [line for line in self.metrics(node).splitlines() if line.startswith("millrace_segments_recycled_total")]
+            if lines:
+                self.recycled[self.processes[node]] = sum(int(line.rsplit(" ", 1)[1]) for line in lines)
 
     # --- Disks and clocks ---------------------------------------------------------------------------------------------------
 
@@ -181,6 +202,4 @@ class Nodes:
         """What the processes say of themselves, and what each of their threads waits for in the kernel: of a cluster that does not get well."""
         (self.folder / "logs" / "partitions.json").write_text(json.dumps(self.partitions()))
         for node in filter(self.runs, NODES):
-            page = f"http://{self.network.address(node)}:{METRICS_PORT}/metrics"
-            metrics = subprocess.run([*self.network.on(node), "curl", "-s", "--max-time", "2", page], capture_output=True, text=True, check=False)
-            (self.folder / "logs" / f"{node}.state").write_text("\n".join([*waits(self.processes[node].pid), metrics.stdout]))
+            (self.folder / "logs" / f"{node}.state").write_text("\n".join([*waits(self.processes[node].pid), self.metrics(node)]))

@@ -1,5 +1,5 @@
 """Controllers and brokers on hosts of their own that are killed, stopped, cut off, delayed, filled up, wiped and told a wrong time, while
-stock clients produce and consume and operators create topics and move replicas: `scripts/chaos --minutes M --seed S`.
+stock clients produce and consume and operators create topics, move replicas and delete records: `scripts/chaos --minutes M --seed S`.
 
 What is done in which round follows from the seed alone. In between, and in the end, the cluster has to become well again and serve every
 client. What was seen goes to chaos_records_check.py together with what the clients were told."""
@@ -17,10 +17,11 @@ import zlib
 from pathlib import Path
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 
 import chaos_records_check
 import java_clients
+from chaos_deletion import Deleter
 from chaos_nodes import BROKERS, CONTROLLERS, NODES, SMALL, Nodes
 from cluster import forget_memory, wait_until
 from hosts import Network
@@ -28,11 +29,21 @@ from recording import Client
 
 PYTHON_CLIENTS = ["client-1", "client-2"]
 JAVA_CLIENT = "client-3"
-CLIENTS = [*PYTHON_CLIENTS, JAVA_CLIENT]
+BULK_CLIENT = "client-4"
+CLIENTS = [*PYTHON_CLIENTS, JAVA_CLIENT, BULK_CLIENT]
 RECORDS_PER_SECOND = 30
 # Clients that wait for a minute for a lost answer, as they do by default, try out little.
 PYTHON_SETTINGS = ["request.timeout.ms=5000", "socket.timeout.ms=10000", "reconnect.backoff.max.ms=1000", "topic.metadata.refresh.interval.ms=10000"]
 JAVA_SETTINGS = ["request.timeout.ms=5000", "metadata.max.age.ms=10000"]
+# One client sends batches of several records, so that DeleteRecords falls inside of them.
+LINGER_MS = {"client-1": 5, "client-2": 1000}
+
+# One partition gets enough bytes for retention to delete segments that have left the brokers' memory, which are recycled.
+BULK_TOPIC, BULK_VALUE_BYTES = "bulk", 70_000
+# A record's key and headers, and a batch header of its own, take less than 128 bytes.
+RETENTION = {"bytes": 36 << 20, "record_bytes_max": BULK_VALUE_BYTES + 128}
+# A run of this length that has recycled no segment or deleted no record has not tested what it is meant to.
+COVERAGE_MINUTES = 5
 
 TOPICS_AT_FIRST, TOPICS_MAX, PARTITIONS_MAX = 4, 14, 4
 SEGMENT_BYTES = [1 << 20, 4 << 20, 64 << 20]
@@ -47,9 +58,9 @@ OPERATOR_PAUSE_SECONDS = 8
 class Operator(threading.Thread):
     """Creates topics, which all clients are told of, and moves replicas, until it is stopped."""
 
-    def __init__(self, nodes, clients, seed):
+    def __init__(self, nodes, clients, deleter, seed):
         super().__init__(daemon=True)
-        self.nodes, self.clients = nodes, clients
+        self.nodes, self.clients, self.deleter = nodes, clients, deleter
         self.draw = random.Random(f"{seed} operator")
         self.admin = AdminClient({"bootstrap.servers": nodes.bootstrap, "socket.timeout.ms": 10_000, "log_level": 0})
         self.topics, self.moves = [], 0
@@ -67,9 +78,12 @@ class Operator(threading.Thread):
 
     def create(self):
         topic, partitions = f"chaos-{len(self.topics)}", self.draw.randint(1, PARTITIONS_MAX)
+        self.create_for(self.clients, topic, partitions, self.draw.choice(SEGMENT_BYTES))
+
+    def create_for(self, clients, topic, partitions, segment_bytes, retention=None):
         config = {
-            "min.insync.replicas": "2", "retention.ms": "-1", "segment.bytes": str(self.draw.choice(SEGMENT_BYTES)),
-            "write.caching": self.draw.choice(["true", "false", "false"]),
+            "min.insync.replicas": "2", "retention.ms": "-1", "segment.bytes": str(segment_bytes),
+            "retention.bytes": str(retention["bytes"] if retention else -1), "write.caching": self.draw.choice(["true", "false", "false"]),
         }
         new = NewTopic(topic, num_partitions=partitions, replication_factor=len(BROKERS), config=config)
         while not self.stopped.is_set():
@@ -84,8 +98,18 @@ class Operator(threading.Thread):
         else:
             return
         self.topics.append(topic)
-        for client in self.clients:
+        self.deleter.add(topic, partitions, [client.path for client in clients], retention)
+        for client in clients:
             client.tell(topic, partitions)
+
+    def end_retention(self):
+        """The log start must stand still while the log is read at the end."""
+        entry = ConfigEntry("retention.bytes", "-1", incremental_operation=AlterConfigOpType.SET)
+        resource = ConfigResource("topic", BULK_TOPIC, incremental_configs=[entry])
+
+        def is_altered():
+            return self.admin.incremental_alter_configs([resource], request_timeout=10)[resource].exception() is None
+        wait_until(is_altered, "retention to be switched off", HEAL_SECONDS_MAX, every=0.5)
 
     def move(self):
         """To two brokers, of which each is needed then, or back to all."""
@@ -106,12 +130,15 @@ class Chaos:
         self.draw = random.Random(seed)
         self.folder = Path(tempfile.mkdtemp(prefix=f"millrace-chaos-{seed}-"))
         self.network = Network([*NODES, *CLIENTS])
-        self.nodes, self.clients, self.operator = None, [], None
+        self.nodes, self.clients, self.operator, self.deleter = None, [], None, None
         self.seen, self.done = {}, {}
 
     def run(self):
         """The promises that were broken, one line each."""
         faults = []
+        if not java_clients.missing():
+            # Maven cannot download the client from inside the namespaces.
+            java_clients.command("ChaosClient")
         with self.network, self.network.entered():
             try:
                 self.begin()
@@ -130,6 +157,8 @@ class Chaos:
         (self.folder / "seen.json").write_text(json.dumps(self.seen))
         if self.seen:
             faults += chaos_records_check.check(history, self.seen)
+            if self.minutes >= COVERAGE_MINUTES and not (self.recycled() and self.deleter.acknowledged()):
+                faults.append("the run recycled no segment or had no DeleteRecords acknowledged")
         return [*faults, *(self.nodes.panics() if self.nodes else ())]
 
     def begin(self):
@@ -138,14 +167,19 @@ class Chaos:
             self.nodes.start(node)
         wait_until(lambda: self.nodes.unwell() is None, "the cluster to start")
         for name in PYTHON_CLIENTS:
-            self.clients.append(self.client(name, settings=PYTHON_SETTINGS))
+            self.clients.append(self.client(name, settings=[*PYTHON_SETTINGS, f"linger.ms={LINGER_MS[name]}"]))
         if not java_clients.missing():
             self.clients.append(self.client(JAVA_CLIENT, java=True, settings=JAVA_SETTINGS))
-        self.operator = Operator(self.nodes, self.clients, self.seed)
+        self.deleter = Deleter(self.nodes.bootstrap.split(","), self.seed)
+        self.operator = Operator(self.nodes, list(self.clients), self.deleter, self.seed)
         for _ in range(TOPICS_AT_FIRST):
             self.operator.create()
+        bulk = self.client(BULK_CLIENT, settings=[*PYTHON_SETTINGS, f"bulk.value.bytes={BULK_VALUE_BYTES}"])
+        self.clients.append(bulk)
+        self.operator.create_for([bulk], BULK_TOPIC, 1, min(SEGMENT_BYTES), RETENTION)
         self.until_well()
         self.operator.start()
+        self.deleter.start()
 
     def client(self, name, **more):
         return Client(name, self.nodes.bootstrap, self.folder, RECORDS_PER_SECOND, on=self.network.on(name), **more)
@@ -153,14 +187,20 @@ class Chaos:
     def finish(self):
         """Everything is answered and in sync, so all replicas are to be equal."""
         self.until_well()
-        self.operator.stopped.set()
-        self.operator.join()
-        assert not self.operator.failure, self.operator.failure
+        for thread in (self.operator, self.deleter):
+            thread.stopped.set()
+            thread.join()
+            assert not thread.failure, thread.failure
+        self.operator.end_retention()
         for client in self.clients:
             client.finish()
         self.until_in_sync()
-        rows = self.nodes.partitions()
-        found = {f"{row['topic']}/{row['partition']}": {"records": [], "replicas": {}} for row in rows}
+        self.nodes.count_recycled()
+        rows = wait_until(self.nodes.partitions, "the list of partitions")
+        found = {}
+        for row in rows:
+            place, in_sync = f"{row['topic']}/{row['partition']}", [f"broker-{broker}" for broker in row["in_sync"]]
+            found[place] = {"records": [], "replicas": {}, "in_sync": in_sync, **self.deleter.observed.get(place, {})}
         self.read_records(found)
         self.nodes.end(BROKERS, signal.SIGTERM)
         self.nodes.end(CONTROLLERS, signal.SIGTERM)
@@ -173,10 +213,15 @@ class Chaos:
     def read_records(self, found):
         """All that a consumer finds who begins now."""
         consumer = Consumer({"bootstrap.servers": self.nodes.bootstrap, "group.id": "judge", "auto.offset.reset": "error", "log_level": 0})
-        places = [TopicPartition(topic, int(partition), 0) for topic, partition in (place.split("/") for place in found)]
-        left = {place: consumer.get_watermark_offsets(place, timeout=30)[1] for place in places}
+        places, total = [], 0
+        for place in found:
+            topic, partition = place.split("/")
+            start, end = consumer.get_watermark_offsets(TopicPartition(topic, int(partition)), timeout=30)
+            found[place]["log_start"] = start
+            places.append(TopicPartition(topic, int(partition), start))
+            total += end - start
         consumer.assign(places)
-        total, deadline = sum(left.values()), time.monotonic() + HEAL_SECONDS_MAX
+        deadline = time.monotonic() + HEAL_SECONDS_MAX
         while total:
             assert time.monotonic() < deadline, f"{total} records cannot be read"
             for message in consumer.consume(1000, 1):
@@ -187,8 +232,8 @@ class Chaos:
 
     def end(self):
         """Ends what still runs, whatever state it is in."""
-        if self.operator:
-            self.operator.stopped.set()
+        for thread in filter(None, (self.operator, self.deleter)):
+            thread.stopped.set()
         for client in self.clients:
             client.end()
         if self.nodes:
@@ -204,7 +249,11 @@ class Chaos:
         counts = {client.name: client.count for client in self.clients}
         moves = self.operator.moves if self.operator else 0
         fill = "" if self.nodes and self.nodes.can_fill else "; no disk was filled: this user may not mount a file system"
-        return f"acknowledged: {counts}; topics moved: {moves}{fill}"
+        deletions = self.deleter.acknowledged() if self.deleter else 0
+        return f"acknowledged: {counts}; topics moved: {moves}; DeleteRecords: {deletions}; segments recycled: {self.recycled()}{fill}"
+
+    def recycled(self):
+        return sum(self.nodes.recycled.values()) if self.nodes else 0
 
     # --- Rounds. Each kind of failure answers what it did, or `None` where it cannot be had -------------------------------------
 
@@ -220,6 +269,7 @@ class Chaos:
             # One disk may be lost at a time, while the others have what was on it.
             chosen = [self.wipe]
             self.until_well()
+        self.nodes.count_recycled()
         said = []
         for kind in dict.fromkeys(chosen):
             what = kind()
@@ -321,6 +371,7 @@ class Chaos:
     def until_well(self):
         """All replicas are in sync, and every client is served."""
         self.until_in_sync()
+        self.deleter.sample_healthy_cluster()
         served = {client: client.acknowledged() for client in self.clients}
         wait_until(
             lambda: all(client.acknowledged() > before for client, before in served.items()), "every client to be served", HEAL_SECONDS_MAX
@@ -328,7 +379,7 @@ class Chaos:
 
 
 def batches(partition):
-    """The offset and a checksum of each batch that a partition's files hold; behind the last one of a file there are zeros."""
+    """The offset, a checksum and the next offset of each batch in a partition's files; behind the last one of a file there are zeros."""
     for segment in sorted(partition.glob("*.log")):
         content, position = segment.read_bytes(), 0
         while position + 12 <= len(content):
@@ -336,5 +387,6 @@ def batches(partition):
             if length == 0:
                 break
             end = position + 12 + length
-            yield [offset, zlib.crc32(content[position:end])]
+            (last_offset_delta,) = struct.unpack_from(">i", content, position + 23)
+            yield [offset, zlib.crc32(content[position:end]), offset + last_offset_delta + 1]
             position = end

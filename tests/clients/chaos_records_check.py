@@ -2,14 +2,19 @@
 nothing else, so a run that was kept can be judged again.
 
 `history`: by client, the lines that it wrote down (chaos_client.py), each a list of words. `seen`: by partition (`TOPIC/NUMBER`), the
-`records` that a consumer finds in the end, as [offset, key], and of each of its `replicas` the batches on disk, as [offset, checksum]."""
+`records` that a consumer finds in the end, as [offset, key], and of each of its `replicas` the batches on disk, as [offset, checksum, offset behind the
+batch], and the replicas that are `in_sync`. chaos_deletion_check.py describes the keys about deleted records."""
 
 import itertools
+
+from chaos_deletion_check import Limits, deleted_records, log_starts
 
 
 def check(history, seen):
     """One line for each promise that was broken."""
-    return [fault for promise in (told, acknowledged, once_and_in_order, read, replicas) for fault in promise(history, seen)]
+    whole = {place: {**found, "records": deleted_records(history, place, found) + found["records"]} for place, found in seen.items()}
+    promises = (told, log_starts, acknowledged, once_and_in_order, read, replicas)
+    return [fault for promise in promises for fault in promise(history, whole)]
 
 
 def lines(history, what):
@@ -55,23 +60,34 @@ def once_and_in_order(_, seen):
 
 
 def read(history, seen):
-    """Consumers saw every record in turn, and what they saw is still there."""
+    """Consumers saw every record in turn unless retention had deleted it, and what they saw has not changed."""
     kept = {place: dict(found["records"]) for place, found in seen.items()}
+    limits = {place: Limits(history, place, found) for place, found in seen.items()}
     position = {}
-    for client, (_, topic, partition, offset, key) in lines(history, "saw"):
+    for client, (_, topic, partition, offset, key, *time) in lines(history, "saw"):
         place, offset = f"{topic}/{partition}", int(offset)
         due = position.get((client, place), 0)
-        if offset != due:
+        was_overtaken = time and place in limits and due < offset <= limits[place].by_retention(int(time[0]))
+        if offset != due and not was_overtaken:
             yield f"{client} saw offset {offset} of {place} after {due - 1}"
         position[client, place] = offset + 1
         if kept.get(place, {}).get(offset) != key:
             yield f"{client} saw {key} at {offset} of {place}, where {kept.get(place, {}).get(offset)} is now"
 
 
-def replicas(_, seen):
-    """All replicas have the same batches, and consumers find the same number of records in them."""
+def replicas(history, seen):
+    """All replicas are in sync, and have the same batches from the log start to the last record that consumers find."""
     for place, found in seen.items():
-        batches = sorted(found["replicas"].items())
+        for replica in sorted(set(found["replicas"]) - set(found["in_sync"])):
+            yield f"{replica} is not in the ISR of {place} in the end"
+        # Each replica enforces retention on segments of its own, so it may have deleted more than the leader.
+        start = max(found.get("log_start", 0), Limits(history, place, found).by_retention())
+        end = len(found["records"])
+        batches = sorted((replica, [batch for batch in stored if batch[2] > start]) for replica, stored in found["replicas"].items())
+        for replica, stored in batches:
+            offsets = [offset for first, _, behind in stored for offset in range(max(first, start), behind)]
+            if offsets != list(range(start, end)):
+                yield f"{replica} does not store exactly the offsets from {start} up to {end} of {place}"
         for (one, left), (other, right) in itertools.pairwise(batches):
             if left != right:
                 pairs = itertools.zip_longest(left, right)

@@ -31,8 +31,11 @@ HISTORY = {
     ],
     "two": [["acked", "t", "0", "two:0", "1", "10", "12"], ["end", "0"]],
 }
-BATCHES = [[0, 11], [1, 12], [2, 13]]
-SEEN = {"t/0": {"records": [[0, "one:0"], [1, "two:0"], [2, "one:1"]], "replicas": {"broker-1": BATCHES, "broker-2": BATCHES}}}
+BATCHES = [[0, 11, 1], [1, 12, 2], [2, 13, 3]]
+SEEN = {"t/0": {
+    "records": [[0, "one:0"], [1, "two:0"], [2, "one:1"]], "replicas": {"broker-1": BATCHES, "broker-2": BATCHES},
+    "in_sync": ["broker-1", "broker-2"],
+}}
 
 
 def test_what_may_be_is_no_fault():
@@ -60,7 +63,7 @@ def leave_a_gap(_, seen):
 
 
 def differ(_, seen):
-    seen["t/0"]["replicas"]["broker-2"] = [[0, 11], [1, 99], [2, 13]]
+    seen["t/0"]["replicas"]["broker-2"] = [[0, 11, 1], [1, 99, 2], [2, 13, 3]]
 
 
 def lag(_, seen):

@@ -58,14 +58,17 @@ PROGRAMS = {
 def run(bootstrap):
     """Prints a line for each library; returns how many failed."""
     failed = 0
+    skips_fail = os.environ.get("CI") == "true"
     for library, (needed, program, name) in PROGRAMS.items():
         if not shutil.which(needed):
             print(f"{library:31} skipped: there is no {needed}", flush=True)
+            failed += skips_fail
             continue
         try:
             command = program(name)
         except Missing as missing:
             print(f"{library:31} skipped: {missing}", flush=True)
+            failed += skips_fail
             continue
         done = subprocess.run([*command, bootstrap], capture_output=True, text=True, timeout=SECONDS_MAX, env={**os.environ, "NODE_NO_WARNINGS": "1"})
         failed += done.returncode != 0
