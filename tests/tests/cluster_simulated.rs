@@ -25,6 +25,7 @@ use millrace_tests::cluster::by_id::Place;
 use millrace_tests::cluster::client::Client;
 use millrace_tests::cluster::control::Way;
 use millrace_tests::cluster::customer::Customer;
+use millrace_tests::cluster::kinds::Kinds;
 use millrace_tests::cluster::operator::PREFERRED;
 use millrace_tests::cluster::run::{Length, run};
 use millrace_tests::cluster::{Cluster, host, port};
@@ -38,7 +39,7 @@ const LENGTH: Length = Length::Steps(20);
 fn sweep(seeds: u64, factor: i16) {
     let acknowledged = Cell::new(0);
     for_new_seeds(seeds, |seed| {
-        let outcome = run(seed, LENGTH, factor);
+        let outcome = run(seed, LENGTH, factor, Kinds::DEFAULT);
         acknowledged.set(acknowledged.get() + outcome.acknowledged);
     });
     assert!(acknowledged.get() > 0, "somebody was served");
@@ -56,8 +57,14 @@ fn nothing_acknowledged_or_seen_is_lost_whichever_replica_leads() {
 
 #[test]
 fn one_seed_is_one_run() {
-    assert_eq!(run(3, LENGTH, 1), run(3, LENGTH, 1));
-    assert_eq!(run(4, LENGTH, 3), run(4, LENGTH, 3));
+    assert_eq!(
+        run(3, LENGTH, 1, Kinds::DEFAULT),
+        run(3, LENGTH, 1, Kinds::DEFAULT)
+    );
+    assert_eq!(
+        run(4, LENGTH, 3, Kinds::DEFAULT),
+        run(4, LENGTH, 3, Kinds::DEFAULT)
+    );
 }
 
 const TOPIC: &str = "t";

@@ -4,16 +4,21 @@ use std::fmt;
 use std::ops::Range;
 use std::process::ExitCode;
 
+use millrace_tests::cluster::coverage::Coverage;
+use millrace_tests::cluster::kinds::Kinds;
 use millrace_tests::cluster::run::{Length, run};
 use millrace_tests::sim::speaker;
 use millrace_tests::sweep::parse_seeds;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
-const USAGE: &str = "usage: scripts/sim [--seed S | --seeds A..B] [--steps N=20 | --minutes M] [--factor F=3] [--twice] [--log]
+const USAGE: &str = "usage: scripts/sim [--seed S | --seeds A..B] [--steps N=20 | --minutes M] [--factor F=3] [--faults KINDS] [--keep-going] [--twice] [--log]
   --steps   how many things go wrong, one after the other
   --minutes for how long of the cluster's time things go wrong
   --factor  how many replicas each partition has, up to 3
+  --faults  the optional kinds that seeds draw from: all, none, or a list such as restore,bit-flip of retention, recycling,
+            delete-records, unclean-election, restore, bit-flip, missing-file, hung-disk, full-disk and silent-connection
+  --keep-going  runs the remaining seeds after one has failed
   --twice   runs each seed a second time and fails if anything differs
   --log     prints what brokers and controllers log, each line with its time and the number of its host";
 
@@ -21,6 +26,7 @@ struct Options {
     seeds: Range<u64>,
     history: History,
     twice: bool,
+    keep_going: bool,
 }
 
 /// What a seed makes a history of.
@@ -28,6 +34,7 @@ struct Options {
 struct History {
     length: Length,
     factor: i16,
+    kinds: Kinds,
 }
 
 impl Options {
@@ -37,13 +44,17 @@ impl Options {
             history: History {
                 length: Length::Steps(20),
                 factor: 3,
+                kinds: Kinds::DEFAULT,
             },
             twice: false,
+            keep_going: false,
         };
         let history = &mut options.history;
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
                 "--twice" => options.twice = true,
+                "--keep-going" => options.keep_going = true,
+                "--faults" => history.kinds = Kinds::parse(&arguments.next()?)?,
                 "--log" => show_log(),
                 "--factor" => history.factor = arguments.next()?.parse().ok()?,
                 "--steps" => history.length = Length::Steps(arguments.next()?.parse().ok()?),
@@ -86,19 +97,7 @@ impl fmt::Display for History {
             Length::Steps(steps) => write!(f, "--steps {steps}")?,
             Length::Minutes(minutes) => write!(f, "--minutes {minutes}")?,
         }
-        write!(f, " --factor {}", self.factor)
-    }
-}
-
-/// Says how to run a seed again when what it ran has failed.
-struct AgainOnPanic(u64, History);
-
-impl Drop for AgainOnPanic {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let AgainOnPanic(seed, history) = self;
-            eprintln!("failed at seed {seed}; again: scripts/sim --seed {seed} {history}");
-        }
+        write!(f, " --factor {} --faults {}", self.factor, self.kinds)
     }
 }
 
@@ -111,21 +110,41 @@ fn main() -> ExitCode {
         seeds,
         history,
         twice,
+        keep_going,
     } = options;
     let count = seeds.end.saturating_sub(seeds.start);
-    let (mut virtual_ms, mut acknowledged) = (0, 0);
+    let (mut virtual_ms, mut acknowledged, mut failed) = (0, 0, 0);
+    let coverage = Coverage::default();
     for seed in seeds {
-        let _again = AgainOnPanic(seed, history);
-        let outcome = run(seed, history.length, history.factor);
-        if twice {
-            let again = run(seed, history.length, history.factor);
-            assert_eq!(outcome, again, "one seed came to two runs");
-        }
+        let once = || run(seed, history.length, history.factor, history.kinds);
+        let outcome = std::panic::catch_unwind(|| {
+            let outcome = once();
+            if twice {
+                assert_eq!(outcome, once(), "one seed came to two runs");
+            }
+            outcome
+        });
+        let Ok(outcome) = outcome else {
+            eprintln!("failed at seed {seed}; again: scripts/sim --seed {seed} {history}");
+            failed += 1;
+            match keep_going {
+                true => continue,
+                false => return ExitCode::FAILURE,
+            }
+        };
         if count == 1 {
             println!("{outcome:?}");
         }
         virtual_ms += outcome.virtual_ms;
         acknowledged += outcome.acknowledged;
+        coverage.merge(&outcome.coverage);
+    }
+    for (effect, times) in coverage.counts() {
+        println!("{times:>9} {effect:?}");
+    }
+    if failed > 0 {
+        println!("{count} seeds, {history}: {failed} failed");
+        return ExitCode::FAILURE;
     }
     println!(
         "{count} seeds, {history}: no violation in {} s of their time, {acknowledged} records acknowledged",

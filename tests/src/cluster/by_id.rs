@@ -6,6 +6,9 @@ use std::rc::Rc;
 use control_api::ids::TopicId;
 use dataplane::partition::OffsetQuery;
 use wire::messages::AnyRequest;
+use wire::messages::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopic,
+};
 use wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use wire::messages::list_offsets::ListOffsetsPartition;
@@ -23,6 +26,8 @@ use super::client::{ALL, Client, Produced, TIMEOUT_MS, answer_reader, records_of
 const PRODUCE_VERSION: i16 = 13;
 const FETCH_VERSION: i16 = 13;
 const DELETE_VERSION: i16 = 6;
+const DELETE_RECORDS_VERSION: i16 = 2;
+const DELETE_RECORDS_TIMEOUT_MS: i32 = 1_000;
 const EPOCH_VERSION: i16 = 4;
 const FETCH_BYTES_MAX: i32 = 20_000;
 
@@ -43,6 +48,7 @@ impl fmt::Display for Place {
 /// What a partition answers to a fetch.
 pub struct Fetched {
     pub error: ErrorCode,
+    pub log_start: i64,
     pub records: Vec<Produced>,
 }
 
@@ -105,6 +111,7 @@ impl Client {
         let data = topic.partitions.iter().next()?;
         Some(Fetched {
             error: ErrorCode::from_i16(data.error_code).unwrap(),
+            log_start: data.log_start_offset,
             records: records_of(data.records.unwrap_or_default(), offset),
         })
     }
@@ -117,6 +124,37 @@ impl Client {
             timestamp: OffsetQuery::LATEST,
         };
         self.try_list_offset(&place.topic, question).await
+    }
+
+    /// Where a leader in this epoch says that a partition starts.
+    pub async fn start_of(&mut self, place: &Place, current_leader_epoch: i32) -> Option<i64> {
+        let question = ListOffsetsPartition {
+            partition_index: place.partition,
+            current_leader_epoch,
+            timestamp: OffsetQuery::EARLIEST,
+        };
+        self.try_list_offset(&place.topic, question).await
+    }
+
+    /// Deletes the records before an offset. DeleteRecords names topics by name alone.
+    pub async fn delete_records(&mut self, place: &Place, before: i64) -> Option<ErrorCode> {
+        let partitions = [DeleteRecordsPartition {
+            partition_index: place.partition,
+            offset: before,
+        }];
+        let topics = [DeleteRecordsTopic {
+            name: &place.topic,
+            partitions: Array::from(&partitions),
+        }];
+        let request = AnyRequest::DeleteRecords(DeleteRecordsRequest {
+            topics: Array::from(&topics),
+            timeout_ms: DELETE_RECORDS_TIMEOUT_MS,
+        });
+        let answer = self.exchange(request, DELETE_RECORDS_VERSION).await?;
+        let mut reader = answer_reader(&answer, ApiKey::DeleteRecords, DELETE_RECORDS_VERSION);
+        let response = DeleteRecordsResponse::decode(&mut reader, DELETE_RECORDS_VERSION).unwrap();
+        let topic = response.topics.iter().next()?;
+        ErrorCode::from_i16(topic.partitions.iter().next()?.error_code)
     }
 
     /// Where a partition's leader epoch ended, or why nobody says; `newest` is the newest one that the client has heard of.

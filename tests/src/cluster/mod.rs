@@ -4,6 +4,7 @@
 //!   run.rs        one history: clients at work, while things go wrong, until all is well again
 //!     ├── workload.rs  producers, consumers, topics that come and go; operator.rs: replicas that move, leaders that are elected
 //!     ├── troubles.rs  crashes, lost power and disks, cuts, stops, clocks
+//!     │     └── scenarios.rs, damage.rs  unclean elections, restored disks, flipped bits, missing files (kinds.rs says which)
 //!     ├── checks/      what must hold, one file each
 //!     └── Cluster     N hosts, each with the broker that `Assembly` makes (broker.rs)
 //!           └── door.rs ──> control.rs    what the broker's link says to controllers, late, lost or twice
@@ -17,12 +18,17 @@ pub mod by_id;
 pub mod checks;
 pub mod client;
 pub mod control;
+pub mod coverage;
 pub mod customer;
+mod damage;
 pub mod door;
+pub mod kinds;
 pub mod losses;
 mod offsets;
 pub mod operator;
 pub mod run;
+mod scenarios;
+pub mod stored;
 pub mod troubles;
 pub mod workload;
 
@@ -32,11 +38,14 @@ use std::future::Future;
 use std::rc::Rc;
 
 use control_api::ids::{BrokerId, Incarnation};
+use control_api::image::PartitionRecord;
 use dataplane::io::Io;
 
 use crate::sim::{CrashKind, SimIo, SimOptions, Simulation};
 use broker::{BrokerOptions, OLD_BUFFERS, PORT, Process, TAIL_BUFFERS};
+use by_id::Place;
 use control::ControlPlane;
+use coverage::{Coverage, Effect};
 use customer::Customer;
 
 /// How often the controllers look for brokers that are silent.
@@ -58,6 +67,7 @@ pub struct Cluster {
     pub logs_may_fail: bool,
     /// Processes that had failed logs when others took their places. What they said of it may still be on its way.
     pub replaced_with_failed_logs: Vec<Incarnation>,
+    pub coverage: Coverage,
     brokers: i32,
     shards: usize,
     tail_buffers: usize,
@@ -85,6 +95,7 @@ impl Cluster {
             processes: Processes::default(),
             logs_may_fail: false,
             replaced_with_failed_logs: Vec::new(),
+            coverage: Coverage::default(),
             brokers,
             shards,
             tail_buffers: TAIL_BUFFERS.min(options.buffers - OLD_BUFFERS),
@@ -110,6 +121,7 @@ impl Cluster {
         {
             self.replaced_with_failed_logs.push(before.incarnation);
         }
+        self.count_recycled(id);
         let io = self.simulation.boot(&host(id));
         let options = BrokerOptions {
             id,
@@ -143,6 +155,71 @@ impl Cluster {
     /// The process of a broker that runs.
     pub fn running(&self, id: BrokerId) -> Option<&SimIo> {
         self.running.get(&id)
+    }
+
+    /// Whether the broker's process was started and has not ended.
+    pub fn is_alive(&self, id: BrokerId) -> bool {
+        self.running(id).is_some() && self.processes.borrow()[&id].ended.borrow().is_none()
+    }
+
+    /// Whether the broker's latest process is alive, registered, unfenced and healthy.
+    pub fn is_in_service(&self, id: BrokerId) -> bool {
+        let (control, process) = (self.control.borrow(), &self.processes.borrow()[&id]);
+        let current = control.image().brokers.get(&id).is_some_and(|record| {
+            record.incarnation == process.incarnation && !record.fenced && !record.shutting_down
+        });
+        // A dead broker may not be fenced yet.
+        current && self.is_alive(id) && !process.leaving.get() && !process.has_failed_logs()
+    }
+
+    /// What the controllers know of a partition.
+    pub fn partition(&self, place: &Place) -> Option<PartitionRecord> {
+        let control = self.control.borrow();
+        let topic = control.image().topics.get(&place.id)?;
+        topic.partitions.get(place.partition as usize).cloned()
+    }
+
+    /// All partitions that the controllers know.
+    pub fn places(&self) -> Vec<Place> {
+        let control = self.control.borrow();
+        let places = control.image().topics.values().flat_map(|topic| {
+            (0..topic.partitions.len() as i32).map(|partition| Place {
+                id: topic.id,
+                topic: topic.name.as_str().into(),
+                partition,
+            })
+        });
+        places.collect()
+    }
+
+    /// The partitions that have a replica on this broker.
+    pub fn places_on(&self, id: BrokerId) -> Vec<Place> {
+        let mut places = self.places();
+        places.retain(|place| self.partition(place).unwrap().replicas.contains(&id));
+        places
+    }
+
+    /// A random number below `end`.
+    pub fn draw(&self, end: u64) -> u64 {
+        self.clients.random_u64() % end
+    }
+
+    /// A random one of these, unless there are none.
+    pub fn pick<T>(&self, mut choices: Vec<T>) -> Option<T> {
+        let index = self.draw(choices.len().max(1) as u64) as usize;
+        (!choices.is_empty()).then(|| choices.swap_remove(index))
+    }
+
+    /// Adds the segments that the broker's latest process has recycled to the coverage. Called once for each process.
+    fn count_recycled(&self, id: BrokerId) {
+        let Some(process) = self.processes.borrow().get(&id).cloned() else {
+            return;
+        };
+        for running in process.shards.borrow().iter() {
+            let family = &running.shard.metrics.families.segments_recycled;
+            let recycled = family.with_label_values(&[&running.shard.id.0.to_string()]);
+            self.coverage.add(Effect::SegmentRecycled, recycled.get());
+        }
     }
 
     /// The thread of one of its shards.

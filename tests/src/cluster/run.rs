@@ -13,9 +13,11 @@ use super::checks::deleted::Deleted;
 use super::checks::elections::Elections;
 use super::checks::replicas;
 use super::checks::service::Service;
+use super::coverage::Coverage;
+use super::kinds::{Kind, Kinds};
 use super::troubles::Troubles;
 use super::workload::{self, Habits, Work, look_through};
-use super::{Cluster, operator};
+use super::{Cluster, operator, stored};
 use crate::sim::{CrashKind, FaultPlan, SimOptions};
 
 const PRODUCERS_MAX: u64 = 5;
@@ -28,6 +30,9 @@ const RECOVERY_MS_MAX: u64 = 30_000;
 /// In one history of so many, shards have so few buffers that appends wait for them: one of zeros, and what the largest batch takes.
 const TIGHT_ONE_IN: u64 = 5;
 const TIGHT_BUFFERS_MIN: usize = 5;
+
+/// Between two pairs of batches of a single producer: about a segment a second.
+const RECYCLING_PAUSE_MS_MAX: u64 = 250;
 
 /// Whoever is dead is missed by then.
 const MISSED_MS: u64 = 3_000;
@@ -48,20 +53,24 @@ const RESTS_ONE_IN: u64 = 10;
 const REST_MS_MAX: u64 = 120_000;
 
 /// What a history came to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// Over all that happened, in order.
     pub trace_hash: u64,
     pub events: u64,
     pub virtual_ms: u64,
     pub acknowledged: usize,
+    pub kinds: Kinds,
+    pub coverage: Coverage,
 }
 
-/// Runs the history of a seed, with so many replicas of each partition.
-pub fn run(seed: u64, length: Length, factor: i16) -> Outcome {
+/// Runs the history of a seed, with so many replicas of each partition and some of the `allowed` kinds of faults.
+pub fn run(seed: u64, length: Length, factor: i16, allowed: Kinds) -> Outcome {
+    let kinds = allowed.draw(seed);
+    tracing::debug!(%kinds, "drawn");
     let shards = 1 + (seed % 2) as usize;
     let brokers = 3 + (seed / 2 % 3) as i32;
-    let is_tight = seed % TIGHT_ONE_IN == TIGHT_ONE_IN - 1;
+    let is_tight = seed % TIGHT_ONE_IN == TIGHT_ONE_IN - 1 || kinds.has(Kind::Recycling);
     let tail_buffers = match is_tight {
         true => TIGHT_BUFFERS_MIN + (seed / TIGHT_ONE_IN % 4) as usize,
         false => TAIL_BUFFERS,
@@ -76,12 +85,20 @@ pub fn run(seed: u64, length: Length, factor: i16) -> Outcome {
     if cluster.clients.random_u64().is_multiple_of(2) {
         make_leaders_impatient(&cluster);
     }
-    let habits = draw_habits(&cluster, seed, factor, is_tight);
+    let producers = 1 + cluster.clients.random_u64() % PRODUCERS_MAX;
+    let mut habits = draw_habits(&cluster, seed, factor, is_tight, kinds);
+    if kinds.has(Kind::Recycling) {
+        (habits.topics_max, habits.partitions_max) = (1, 1);
+        habits.keeps_topics = true;
+        habits.records_pause_ms_max = RECYCLING_PAUSE_MS_MAX * producers;
+    }
     let work = Work::new(habits, cluster.control.clone());
     witness(&cluster, &work);
     work.start(cluster.customer(), workload::administer);
     work.start(cluster.customer(), operator::operate);
-    let producers = 1 + cluster.clients.random_u64() % PRODUCERS_MAX;
+    if kinds.has(Kind::DeleteRecords) {
+        work.start(cluster.customer(), workload::delete_records);
+    }
     (0..producers).for_each(|_| work.start(cluster.customer(), workload::produce));
     (0..CONSUMERS).for_each(|_| work.start(cluster.customer(), workload::consume));
     let mut troubles = Troubles::default();
@@ -94,7 +111,7 @@ pub fn run(seed: u64, length: Length, factor: i16) -> Outcome {
         if is_over {
             break;
         }
-        troubles.begin(&mut cluster);
+        troubles.begin(&mut cluster, &work);
         let pause_ms = cluster.clients.random_u64() % TROUBLES_PAUSE_MS_MAX;
         cluster.pass(pause_ms);
         troubles.end_due(&cluster);
@@ -109,7 +126,9 @@ pub fn run(seed: u64, length: Length, factor: i16) -> Outcome {
         }
     }
     troubles.end_all(&cluster);
-    recover(&mut cluster, &work);
+    recover(&mut cluster, &work, &mut troubles);
+    cluster.brokers().for_each(|id| cluster.count_recycled(id));
+    cluster.coverage.merge(&work.records.coverage);
     // It knows the work, which knows the control plane.
     cluster.control.borrow_mut().witness = None;
     Outcome {
@@ -117,6 +136,8 @@ pub fn run(seed: u64, length: Length, factor: i16) -> Outcome {
         events: cluster.simulation.events(),
         virtual_ms: cluster.simulation.now_nanos() / 1_000_000,
         acknowledged: work.records.acknowledged(),
+        kinds,
+        coverage: cluster.coverage.clone(),
     }
 }
 
@@ -138,7 +159,7 @@ fn make_leaders_impatient(cluster: &Cluster) {
 }
 
 /// Some histories have all their records in one partition, others a few in each of many.
-fn draw_habits(cluster: &Cluster, seed: u64, factor: i16, is_tight: bool) -> Habits {
+fn draw_habits(cluster: &Cluster, seed: u64, factor: i16, is_tight: bool, kinds: Kinds) -> Habits {
     let draw = |below: u64| cluster.clients.random_u64() % below;
     let most_have_two = factor > 1 && !seed.is_multiple_of(4);
     Habits {
@@ -149,6 +170,8 @@ fn draw_habits(cluster: &Cluster, seed: u64, factor: i16, is_tight: bool) -> Hab
         topics_pause_ms_max: 2_000 << draw(3),
         records_pause_ms_max: 20 << draw(3),
         has_large_batches: is_tight,
+        keeps_topics: kinds != Kinds::NONE && draw(2) == 0,
+        kinds,
     }
 }
 
@@ -183,7 +206,7 @@ fn start_some(cluster: &mut Cluster, one_in: u64) {
 }
 
 /// Nothing goes wrong any more: every broker comes into service, every client has its answer, and all that was promised is there.
-fn recover(cluster: &mut Cluster, work: &Rc<Work>) {
+fn recover(cluster: &mut Cluster, work: &Rc<Work>, troubles: &mut Troubles) {
     cluster.control.borrow_mut().loses_one_in = 0;
     cluster.simulation.set_faults(FaultPlan::default());
     // What was to fail has failed by then.
@@ -194,11 +217,19 @@ fn recover(cluster: &mut Cluster, work: &Rc<Work>) {
         start_some(cluster, 1);
         cluster.pass(100);
     }
-    elect_where_nobody_may_lead(cluster);
+    elect_where_nobody_may_lead(cluster, work);
     work.stop.set(true);
     while work.busy.get() > 0 {
-        assert!(cluster.clients.now() < deadline, "a client has no answer");
+        let late = cluster.clients.now() >= deadline;
+        assert!(!late, "a client has no answer: {}", out_of_sync(cluster));
         cluster.pass(20);
+    }
+    wait_for_replicas(cluster);
+    let deadline = cluster.clients.now().after_ms(RECOVERY_MS_MAX);
+    while !troubles.damage.is_repaired(cluster, work) {
+        let late = cluster.clients.now() >= deadline;
+        assert!(!late, "not repaired: {}", troubles.damage.describe());
+        cluster.pass(500);
     }
     wait_for_replicas(cluster);
     do_without_one(cluster);
@@ -211,14 +242,14 @@ fn recover(cluster: &mut Cluster, work: &Rc<Work>) {
         let end = work.records.end(&place);
         assert!(cluster.run(looking), "{place} is not there up to {end}");
     }
-    let processes = cluster.processes.clone();
-    cluster.run(replicas::check(&processes));
+    replicas::check(cluster, work);
 }
 
 fn wait_for_replicas(cluster: &Cluster) {
     let deadline = cluster.clients.now().after_ms(RECOVERY_MS_MAX);
     while !all_in_sync(cluster) {
-        assert!(cluster.clients.now() < deadline, "a replica stays behind");
+        let late = cluster.clients.now() >= deadline;
+        assert!(!late, "a replica stays behind: {}", out_of_sync(cluster));
         cluster.pass(100);
     }
 }
@@ -235,7 +266,11 @@ fn do_without_one(cluster: &mut Cluster) {
     let deadline = cluster.clients.now().after_ms(RECOVERY_MS_MAX);
     while !all_but_one_in_sync(cluster, away) {
         let late = cluster.clients.now() >= deadline;
-        assert!(!late, "{away} keeps others out of sync");
+        assert!(
+            !late,
+            "{away} keeps others out of sync: {}",
+            out_of_sync(cluster)
+        );
         cluster.pass(100);
     }
     cluster.boot(away);
@@ -260,18 +295,39 @@ fn all_but_one_in_sync(cluster: &Cluster, away: BrokerId) -> bool {
 
 /// A topic that was made on a broker alone whose disk had just gone, before anybody missed it, has no replica that may have everything. As
 /// nothing in it was acknowledged, an operator gives up nothing, which the checks show.
-fn elect_where_nobody_may_lead(cluster: &Cluster) {
+/// Partitions with records must find their leader without an operator.
+fn elect_where_nobody_may_lead(cluster: &Cluster, work: &Work) {
+    let places = cluster.places();
     let mut control = cluster.control.borrow_mut();
-    let topics = control.image().topics.values();
-    let places =
-        topics.flat_map(|topic| (0..topic.partitions.len() as u32).map(|one| (topic.id, one)));
-    let left: Vec<_> = places
+    let empty = places
+        .into_iter()
+        .filter(|place| work.records.end(place) == 0);
+    let left: Vec<_> = empty
+        .map(|place| (place.id, place.partition as u32))
         .filter(|(topic, partition)| control.complete(*topic, *partition).is_empty())
         .collect();
     control.propose(&MetaCommand::ElectLeaders {
         partitions: Some(left),
         unclean: true,
     });
+}
+
+/// For the message of a failed check: the partitions without a leader or a full ISR, with each replica's log start, high watermark and end.
+fn out_of_sync(cluster: &Cluster) -> String {
+    let mut text = String::new();
+    for place in cluster.places() {
+        let record = cluster.partition(&place).unwrap();
+        if record.leader.is_some() && record.in_sync.len() == record.replicas.len() {
+            continue;
+        }
+        text += &format!("\n{place}: {record:?}");
+        for id in record.replicas {
+            let log = stored::replica(cluster, id, &place);
+            let offsets = log.map(|it| [it.log_start().0, it.high_watermark().0, it.log_end().0]);
+            text += &format!(" {id}: {offsets:?}");
+        }
+    }
+    text
 }
 
 /// Every replica of every partition is one that may lead.
@@ -283,17 +339,5 @@ fn all_in_sync(cluster: &Cluster) -> bool {
 }
 
 fn all_in_service(cluster: &Cluster) -> bool {
-    let control = cluster.control.borrow();
-    let processes = cluster.processes.borrow();
-    let in_service = |id: BrokerId| {
-        let process = &processes[&id];
-        let record = control.image().brokers.get(&id);
-        let current = record.is_some_and(|record| {
-            record.incarnation == process.incarnation && !record.fenced && !record.shutting_down
-        });
-        // Whoever is dead may not be missed yet.
-        let lives = cluster.running(id).is_some() && process.ended.borrow().is_none();
-        current && lives && !process.leaving.get() && !process.has_failed_logs()
-    };
-    cluster.brokers().all(in_service)
+    cluster.brokers().all(|id| cluster.is_in_service(id))
 }

@@ -6,12 +6,21 @@ use dataplane::limits::SHARD_SILENT_MS_MAX;
 
 use super::broker::Process;
 use super::control::Way;
+use super::coverage::Effect;
+use super::damage::{self, Damage};
+use super::kinds::Kind;
 use super::losses::{Loss, Losses};
-use super::{CLIENTS, Cluster, host};
+use super::workload::Work;
+use super::{CLIENTS, Cluster, host, scenarios};
 use crate::sim::{CrashKind, FileFault, SimIo};
 
 /// Brokers refuse records of more than an hour ahead.
 const CLOCK_MS_MAX: u64 = 1_800_000;
+
+/// Of so many steps, one has a fault of an optional kind, if the history has any.
+const OPTIONAL_ONE_IN: u64 = 4;
+/// Longer than a broker needs to give up on its disk, and than the interval of retention.
+const LONG_MS: u64 = 11_000;
 
 /// What goes wrong in a step.
 #[derive(Clone, Copy, Debug)]
@@ -59,6 +68,7 @@ enum Ways {
 enum Lasting {
     Held(SimIo),
     FullDisk(BrokerId),
+    HungDisk(BrokerId),
     NoMajority,
     Cut(BrokerId, Peer, Ways),
 }
@@ -66,16 +76,26 @@ enum Lasting {
 #[derive(Default)]
 pub struct Troubles {
     losses: Losses,
+    pub(super) damage: Damage,
     /// What goes on, and until when.
     lasting: Vec<(Instant, Lasting)>,
 }
 
 impl Troubles {
     /// One more thing goes wrong.
-    pub fn begin(&mut self, cluster: &mut Cluster) {
+    pub fn begin(&mut self, cluster: &mut Cluster, work: &Work) {
+        let kinds = work.habits.kinds;
+        if kinds.has(Kind::Restore) {
+            self.take_backups(cluster);
+        }
+        let is_fault = |kind: &Kind| !matches!(kind, Kind::Recycling | Kind::DeleteRecords);
+        let optional = cluster.pick(kinds.iter().filter(is_fault).collect());
+        if let Some(kind) = optional.filter(|_| cluster.draw(OPTIONAL_ONE_IN) == 0) {
+            return self.inject(cluster, work, kind);
+        }
         let trouble = draw(cluster);
         tracing::debug!(?trouble, "drawn");
-        self.go_through(cluster, trouble);
+        self.go_through(cluster, work, trouble);
     }
 
     /// Ends what has lasted for as long as it was to.
@@ -98,12 +118,87 @@ impl Troubles {
         }
     }
 
-    fn go_through(&mut self, cluster: &mut Cluster, trouble: Trouble) {
+    fn take_backups(&mut self, cluster: &Cluster) {
+        for id in cluster.brokers() {
+            let one_in = match (self.damage.has_copy(id), cluster.is_alive(id)) {
+                (false, _) | (true, false) => 3,
+                (true, true) => 20,
+            };
+            if cluster.draw(one_in) == 0 {
+                self.damage.copy_disk(cluster, id);
+            }
+        }
+    }
+
+    /// One fault of an optional kind, on a replica of any partition.
+    fn inject(&mut self, cluster: &mut Cluster, work: &Work, kind: Kind) {
+        let Some(place) = cluster.pick(work.records.places()) else {
+            return;
+        };
+        let record = cluster.partition(&place).unwrap();
+        let leader = record.leader.filter(|_| cluster.draw(2) == 0);
+        let broker = leader.or_else(|| cluster.pick(record.replicas)).unwrap();
+        tracing::debug!(?kind, %broker, %place, "drawn");
+        let may_lose = work.habits.factor > 1 && self.nothing_is_lost(cluster, work);
+        match kind {
+            Kind::Recycling | Kind::DeleteRecords => unreachable!("{kind:?} is workload"),
+            Kind::Retention if cluster.draw(2) == 0 => scenarios::idle(cluster, work, LONG_MS),
+            Kind::UncleanElection if may_lose => {
+                scenarios::elect_uncleanly(cluster, work, broker, &place);
+            }
+            Kind::BitFlip | Kind::MissingFile if !may_lose || cluster.draw(4) == 0 => {
+                damage::damage_metadata(cluster, work, kind, broker, &place);
+            }
+            Kind::Restore | Kind::BitFlip | Kind::MissingFile if may_lose => {
+                let target = (broker, &place);
+                scenarios::destroy_records(cluster, work, &mut self.damage, kind, target);
+            }
+            Kind::HungDisk | Kind::FullDisk => self.block_disk(cluster, work, kind, broker),
+            Kind::SilentConnection => silence(cluster, broker),
+            _ => {}
+        }
+    }
+
+    /// Whether one more copy of the records may go: no earlier loss is unknown to the controllers or unrepaired.
+    fn nothing_is_lost(&mut self, cluster: &Cluster, work: &Work) -> bool {
+        cluster.simulation.aimed_faults() == 0
+            && !has_failed_logs(cluster)
+            && self.losses.are_known(&cluster.control.borrow())
+            && self.damage.is_repaired(cluster, work)
+    }
+
+    /// A disk hangs or is full. Sometimes the history waits for the cluster to react before anything else goes wrong.
+    fn block_disk(&mut self, cluster: &Cluster, work: &Work, kind: Kind, broker: BrokerId) {
+        let (lasting, effect) = match kind {
+            Kind::HungDisk => (Lasting::HungDisk(broker), Effect::LeaderLeftHungDisk),
+            _ => (Lasting::FullDisk(broker), Effect::LeaderLeftFullDisk),
+        };
+        self.last(cluster, cluster.draw(LONG_MS), lasting);
+        if cluster.draw(3) > 0 {
+            return;
+        }
+        let leads = |place: &_| cluster.partition(place).map(|it| it.leader == Some(broker));
+        let mut led = cluster.places_on(broker);
+        led.retain(|place| leads(place) == Some(true));
+        cluster.pass(300);
+        scenarios::idle(cluster, work, LONG_MS);
+        let has_left = |place: &_| {
+            let record = cluster.partition(place);
+            record.is_some_and(|it| it.replicas.contains(&broker) && !it.in_sync.contains(&broker))
+        };
+        if cluster.is_in_service(broker) && led.iter().any(has_left) {
+            cluster.coverage.count(effect);
+        }
+    }
+
+    fn go_through(&mut self, cluster: &mut Cluster, work: &Work, trouble: Trouble) {
+        let is_repaired = self.damage.is_repaired(cluster, work);
         let control = cluster.control.clone();
         let log_fails = cluster.simulation.aimed_faults() > 0 || has_failed_logs(cluster);
         let losses = &mut self.losses;
-        let mut may_lose =
-            |broker, loss| !log_fails && losses.allow(broker, loss, &control.borrow());
+        let mut may_lose = |broker, loss| {
+            is_repaired && !log_fails && losses.allow(broker, loss, &control.borrow())
+        };
         match trouble {
             Trouble::Nothing => {}
             Trouble::Crash(broker, CrashKind::PowerLost) if !may_lose(broker, Loss::Power) => {}
@@ -136,11 +231,12 @@ impl Troubles {
             Trouble::Clock(broker) => {
                 let ahead = cluster.clients.random_u64() % (2 * CLOCK_MS_MAX);
                 let ahead_ms = ahead as i64 - CLOCK_MS_MAX as i64;
+                work.records.note_clock(ahead_ms);
                 cluster.simulation.skew_clock(&host(broker), ahead_ms);
             }
             // What a disk that was lost had may be in that log alone.
             Trouble::LogFails => {
-                if losses.are_known(&control.borrow()) {
+                if is_repaired && losses.are_known(&control.borrow()) {
                     cluster.logs_may_fail = true;
                     let simulation = &cluster.simulation;
                     simulation.fail_once(FileFault::WriteError, ".log", 0);
@@ -192,6 +288,19 @@ fn draw(cluster: &Cluster) -> Trouble {
     }
 }
 
+/// The connections between a broker and the clients or another broker go silent for good.
+fn silence(cluster: &Cluster, broker: BrokerId) {
+    let other = cluster.pick(cluster.brokers().collect());
+    let (other, effect) = match other.filter(|other| *other != broker) {
+        Some(other) => (host(other), Effect::ReplicationConnectionSilenced),
+        None => (CLIENTS.to_owned(), Effect::ClientConnectionSilenced),
+    };
+    let silenced = cluster
+        .simulation
+        .silence_connections(&host(broker), &other);
+    cluster.coverage.add(effect, silenced as u64);
+}
+
 fn end(cluster: &Cluster, lasting: Lasting) {
     set(cluster, &lasting, false);
 }
@@ -206,6 +315,7 @@ fn set(cluster: &Cluster, lasting: &Lasting, on: bool) {
             let bytes = if on { 0 } else { u64::MAX };
             cluster.simulation.set_disk_bytes(&host(*broker), bytes);
         }
+        Lasting::HungDisk(broker) => cluster.simulation.hang_disk(&host(*broker), on),
         Lasting::NoMajority => control.set_available(!on),
         Lasting::Cut(broker, peer, ways) => {
             let from_broker = *ways != Ways::ToBroker;

@@ -11,10 +11,13 @@ use dataplane::task::event::Event;
 use wire::{BatchBuilder, ErrorCode};
 
 use super::by_id::Place;
-use super::checks::records::Records;
+use super::checks::log_start::Deletion;
+use super::checks::records::{Attempt, Records};
 use super::client::Produced;
 use super::control::ControlPlane;
+use super::coverage::Effect;
 use super::customer::{Customer, Leader};
+use super::kinds::{Kind, Kinds};
 
 const RETRY_MS_MAX: u64 = 40;
 /// Between two reads of a consumer.
@@ -23,6 +26,11 @@ const READ_PAUSE_MS_MAX: u64 = 150;
 const NAMES: u64 = 6;
 const RECORDS_PER_BATCH_MAX: u64 = 3;
 const RECORD_BYTES_MAX: u64 = 1_500;
+/// Segments are recycled only if they are large, and have left the tail in memory.
+const RECYCLING_RECORD_BYTES_MAX: u64 = 70_000;
+const DELETE_PAUSE_MS_MAX: u64 = 700;
+/// Topics whose names begin so are never created again.
+const UNIQUE_PREFIX: &str = "topic-";
 const LARGE_ONE_IN: u64 = 100;
 /// A topic that cannot be read for so long is deleted without having been looked at.
 const LOOK_MS_MAX: u64 = 3_000;
@@ -40,6 +48,9 @@ pub struct Habits {
     pub records_pause_ms_max: u64,
     /// Now and then a batch is about as long as a buffer.
     pub has_large_batches: bool,
+    /// No topic is deleted, so logs grow long.
+    pub keeps_topics: bool,
+    pub kinds: Kinds,
 }
 
 /// What all of them share.
@@ -119,7 +130,17 @@ pub async fn administer(work: Rc<Work>, mut customer: Customer) {
         let places = work.records.places();
         let topics = places.chunk_by(|one, other| one.id == other.id);
         let topics: Vec<&[Place]> = topics.collect();
-        if topics.len() >= work.habits.topics_max || (topics.len() > 1 && customer.draw(3) == 0) {
+        let Habits {
+            topics_max,
+            keeps_topics,
+            ..
+        } = work.habits;
+        if keeps_topics && topics.len() >= topics_max {
+            return;
+        }
+        if topics.len() >= topics_max
+            || (!keeps_topics && topics.len() > 1 && customer.draw(3) == 0)
+        {
             let topic = topics[customer.draw(topics.len() as u64) as usize];
             for place in topic {
                 look_through(&work, &mut customer, place, LOOK_MS_MAX).await;
@@ -127,8 +148,8 @@ pub async fn administer(work: Rc<Work>, mut customer: Customer) {
             delete(&work, &mut customer, &topic[0]).await;
         } else {
             let name = match customer.draw(2) {
-                0 => format!("again-{}", customer.draw(NAMES)),
-                _ => format!("topic-{number}"),
+                0 if !keeps_topics => format!("again-{}", customer.draw(NAMES)),
+                _ => format!("{UNIQUE_PREFIX}{number}"),
             };
             if !places.iter().any(|place| *place.topic == *name) {
                 let topic = create(&work, &mut customer, &name).await;
@@ -140,7 +161,11 @@ pub async fn administer(work: Rc<Work>, mut customer: Customer) {
 }
 
 /// One replica alone must flush.
-fn draw_configs(habits: &Habits, customer: &Customer) -> Vec<(&'static str, &'static str)> {
+fn draw_configs(
+    habits: &Habits,
+    customer: &Customer,
+    name: &str,
+) -> Vec<(&'static str, &'static str)> {
     let mut configs = Vec::new();
     if habits.in_sync_min == 2 {
         configs.push(("min.insync.replicas", "2"));
@@ -151,13 +176,29 @@ fn draw_configs(habits: &Habits, customer: &Customer) -> Vec<(&'static str, &'st
     if habits.factor > 1 && customer.draw(6) == 0 {
         configs.push(("unclean.leader.election.enable", "true"));
     }
+    let one_of = |values: [&'static str; 3]| values[customer.draw(3) as usize];
+    let kinds = habits.kinds;
+    if kinds.has(Kind::Recycling) {
+        configs.extend([("segment.bytes", "1048576"), ("retention.bytes", "2000000")]);
+        return configs;
+    }
+    if kinds != Kinds::NONE && customer.draw(4) > 0 {
+        configs.push(("segment.ms", one_of(["300", "1000", "3000"])));
+    }
+    // A consumer asks for the log start by the topic's name.
+    if kinds.has(Kind::Retention) && name.starts_with(UNIQUE_PREFIX) {
+        configs.push(match customer.draw(2) {
+            0 => ("retention.bytes", one_of(["1", "10000", "50000"])),
+            _ => ("retention.ms", one_of(["500", "3000", "10000"])),
+        });
+    }
     configs
 }
 
 /// Whoever is asked may answer too late, so whether it is there is looked up. What was asked for long ago may be, too.
 async fn create(work: &Work, customer: &mut Customer, name: &str) -> TopicRecord {
     let partitions = 1 + customer.draw(work.habits.partitions_max) as i32;
-    let configs = draw_configs(&work.habits, customer);
+    let configs = draw_configs(&work.habits, customer, name);
     loop {
         let broker = customer.any_broker();
         let factor = work.habits.factor;
@@ -183,6 +224,39 @@ async fn delete(work: &Work, customer: &mut Customer, topic: &Place) {
         });
         asked.await;
         work.pause(customer, RETRY_MS_MAX).await;
+    }
+}
+
+/// Deletes records before any offset that is known to exist, often inside a batch and often close to the end.
+pub async fn delete_records(work: Rc<Work>, mut customer: Customer) {
+    while !work.stop.get() {
+        work.pause(&customer, DELETE_PAUSE_MS_MAX).await;
+        let place = work.any_partition(&customer);
+        // A late request must not reach another topic of the same name.
+        let Some(place) = place.filter(|place| place.topic.starts_with(UNIQUE_PREFIX)) else {
+            continue;
+        };
+        let (records, end) = (&work.records, work.records.end(&place));
+        let before = end - (customer.draw(end as u64 + 1) >> customer.draw(6)) as i64;
+        let answer = customer.ask_leader(&place, async |client, leader| {
+            let counts_from = records.counts_from(&place);
+            let earlier = records.log_start(&place, |it| it.note_request(before))?;
+            let error = client.delete_records(&place, before).await?;
+            tracing::debug!(%place, before, ?leader, ?error, "deleted records");
+            let counts = leader.epoch >= counts_from && records.counts_from(&place) == counts_from;
+            if error != ErrorCode::None || !counts {
+                return None;
+            }
+            let deletion = Deletion {
+                before,
+                leader_epoch: leader.epoch,
+            };
+            records.log_start(&place, |it| it.note_response(earlier, deletion))
+        });
+        match answer.await {
+            Some(()) => records.coverage.count(Effect::DeleteRecordsAcknowledged),
+            None => customer.forget(&place),
+        }
     }
 }
 
@@ -217,19 +291,36 @@ pub async fn produce(work: Rc<Work>, mut customer: Customer) {
             values
         };
         let (first, second) = (draw(), draw());
+        note_sent(&work, &place, &first);
+        note_sent(&work, &place, &second);
+        let mut attempt = Attempt {
+            is_first: true,
+            created_ms: customer.io.wall_clock_ms(),
+        };
         let by = (producer, &mut *sequence);
-        let behind = send(&work, &mut customer, &place, by, (&first, true), &second).await;
+        let behind = send(&work, &mut customer, &place, by, (&first, attempt), &second).await;
         if behind != Behind::Acknowledged {
-            let (by, is_first) = ((producer, sequence), behind == Behind::Unsent);
-            send(&work, &mut customer, &place, by, (&second, is_first), &[]).await;
+            attempt.is_first = behind == Behind::Unsent;
+            let by = (producer, sequence);
+            send(&work, &mut customer, &place, by, (&second, attempt), &[]).await;
         }
         work.pause(&customer, work.habits.records_pause_ms_max)
             .await;
     }
 }
 
+fn note_sent(work: &Work, place: &Place, values: &[Vec<u8>]) {
+    for value in values {
+        work.records
+            .log_start(place, |it| it.note_sent(value.len()));
+    }
+}
+
 /// Of a record. A large one may fill a buffer, or need a second one, by what its log has in its last block.
 fn draw_bytes(habits: &Habits, customer: &Customer) -> usize {
+    if habits.kinds.has(Kind::Recycling) {
+        return customer.draw(RECYCLING_RECORD_BYTES_MAX) as usize;
+    }
     match habits.has_large_batches && customer.draw(LARGE_ONE_IN) == 0 {
         true => TAIL_BUFFER_BYTES - customer.draw(3 * BLOCK_BYTES as u64) as usize,
         false => customer.draw(RECORD_BYTES_MAX) as usize,
@@ -251,7 +342,7 @@ async fn send(
     customer: &mut Customer,
     place: &Place,
     (producer, sequence): (i64, &mut Sequence),
-    (values, mut is_first): (&[Vec<u8>], bool),
+    (values, mut attempt): (&[Vec<u8>], Attempt),
     behind: &[Vec<u8>],
 ) -> Behind {
     let mut fate = Behind::Unsent;
@@ -263,7 +354,7 @@ async fn send(
         match try_send(customer, place, (producer, *sequence), values).await {
             Some((leader, (ErrorCode::None, offset))) => {
                 for (offset, value) in (offset..).zip(values) {
-                    (work.records).acknowledge(place, leader, offset, value, is_first);
+                    (work.records).acknowledge(place, leader, offset, value, attempt);
                 }
                 *sequence = after;
                 if fate == Behind::Acknowledged {
@@ -278,6 +369,7 @@ async fn send(
                     "{place} lacks what producer {producer} sent before"
                 );
                 // What this one goes on from was given up.
+                note_sent(work, place, values);
                 sequence.epoch += 1;
                 sequence.next = 0;
             }
@@ -285,8 +377,9 @@ async fn send(
                 fate = Behind::Unanswered;
                 match try_send(customer, place, (producer, after), behind).await {
                     Some((leader, (ErrorCode::None, offset))) => {
+                        attempt.is_first = false;
                         for (offset, value) in (offset..).zip(behind) {
-                            (work.records).acknowledge(place, leader, offset, value, false);
+                            (work.records).acknowledge(place, leader, offset, value, attempt);
                         }
                         fate = Behind::Acknowledged;
                     }
@@ -300,7 +393,7 @@ async fn send(
             }
             _ => {}
         }
-        is_first = false;
+        attempt.is_first = false;
         customer.forget(place);
         work.pause(customer, RETRY_MS_MAX).await;
     }
@@ -359,7 +452,7 @@ pub async fn consume(work: Rc<Work>, mut customer: Customer) {
             && work.records.is_first(&place)
             && !work.records.may_lose(&place)
         {
-            look_for_truncation(&mut customer, &place, last).await;
+            look_for_truncation(&work, &mut customer, &place, last).await;
             continue;
         }
         let end = &mut position.end;
@@ -387,24 +480,38 @@ pub async fn consume(work: Rc<Work>, mut customer: Customer) {
             0 => customer.draw(*end as u64 + 1) as i64,
             _ => *end,
         };
-        if let Some(records) = fetch(&work, &mut customer, &place, from).await {
-            let last = records.last();
-            *end = last.map_or(from, |last| last.offset + 1).max(*end);
-            let last = last.map(|last| (last.offset, last.leader_epoch));
-            position.last = position.last.max(last);
+        match fetch(&work, &mut customer, &place, from).await {
+            Some(Read::Records(records)) => {
+                let last = records.last();
+                *end = last.map_or(from, |last| last.offset + 1).max(*end);
+                let last = last.map(|last| (last.offset, last.leader_epoch));
+                position.last = position.last.max(last);
+            }
+            Some(Read::StartsAt(start)) => *end = start.max(*end),
+            None => {}
         }
     }
 }
 
 /// As stock clients do when they hear of another leader (KIP-320), whoever says so: a log that ends before what they have seen was cut.
-async fn look_for_truncation(customer: &mut Customer, place: &Place, last: (i64, i32)) {
+async fn look_for_truncation(
+    work: &Work,
+    customer: &mut Customer,
+    place: &Place,
+    last: (i64, i32),
+) {
+    let counts_from = work.records.counts_from(place);
     let (offset, epoch) = last;
     let broker = customer.any_broker();
     let newest = customer.newest_epoch(place).unwrap_or(epoch).max(epoch);
     let asked = customer.ask(broker, async |client| {
         client.epoch_end(place, newest, epoch).await
     });
-    if let Some((ErrorCode::None, end)) = asked.await {
+    // An operator's unclean election may have come meanwhile.
+    if let Some((ErrorCode::None, end)) = asked.await
+        && work.records.has(place)
+        && work.records.counts_from(place) == counts_from
+    {
         assert!(
             end > offset,
             "broker {broker} says that epoch {epoch} of {place} ended at {end}, but {offset} was read"
@@ -412,27 +519,52 @@ async fn look_for_truncation(customer: &mut Customer, place: &Place, last: (i64,
     }
 }
 
+/// What a fetch came to.
+enum Read {
+    Records(Vec<Produced>),
+    /// The offset is before the log start.
+    StartsAt(i64),
+}
+
 /// What a consumer that has seen a partition up to `from` is given next; `None` if nobody serves it now.
-async fn fetch(
-    work: &Work,
-    customer: &mut Customer,
-    place: &Place,
-    from: i64,
-) -> Option<Vec<Produced>> {
-    let counts_from = work.records.counts_from(place);
+async fn fetch(work: &Work, customer: &mut Customer, place: &Place, from: i64) -> Option<Read> {
+    let (records, io) = (&work.records, customer.io.clone());
+    let counts_from = records.counts_from(place);
+    let deleted = records.log_start(place, |it| it.acknowledged());
+    let deleted = deleted.unwrap_or_default();
     let answer = customer.ask_leader(place, async |client, leader| {
-        let fetched = client.fetch_from(place, leader.epoch, from).await?;
+        let mut fetched = client.fetch_from(place, leader.epoch, from).await?;
+        if fetched.error == ErrorCode::OffsetOutOfRange {
+            fetched.log_start = match records.log_start_may_move(place) {
+                true => client.start_of(place, leader.epoch).await?,
+                false => 0,
+            };
+        }
         Some((leader, fetched))
     });
-    if let Some((leader, fetched)) = answer.await {
+    // A leader that was deposed by an unclean election may show what was given up.
+    let counts = |(leader, _): &(Leader, _)| leader.epoch >= records.counts_from(place);
+    if let Some((leader, fetched)) = answer.await.filter(counts) {
+        let start = fetched.log_start;
         match fetched.error {
-            // A leader that was deposed by an unclean election may show what was given up.
-            ErrorCode::None if leader.epoch >= work.records.counts_from(place) => {
-                work.records.see(place, leader, &fetched.records);
-                return Some(fetched.records);
+            ErrorCode::None => {
+                assert!(
+                    fetched.records.is_empty() || from >= deleted.before.min(start),
+                    "{place}@{from} is served after {deleted:?}: {leader:?}"
+                );
+                for (expected, record) in (from..).zip(&fetched.records) {
+                    assert_eq!(record.offset, expected, "a gap in {place}: {leader:?}");
+                }
+                records.see(place, leader, &fetched.records);
+                records.hear_start(place, leader, start, deleted, io.wall_clock_ms());
+                return Some(Read::Records(fetched.records));
             }
-            ErrorCode::OffsetOutOfRange if work.records.counts_from(place) == counts_from => {
-                work.records.miss(place, leader, from);
+            ErrorCode::OffsetOutOfRange if records.counts_from(place) == counts_from => {
+                if from < start {
+                    records.hear_start(place, leader, start, deleted, io.wall_clock_ms());
+                    return Some(Read::StartsAt(start));
+                }
+                records.miss(place, leader, from);
             }
             _ => {}
         }
@@ -452,21 +584,32 @@ pub async fn look_through(
     let deadline = customer.io.now().after_ms(ms_max);
     let end = work.records.end(place);
     let counts_from = work.records.counts_from(place);
-    let mut found: Vec<Produced> = Vec::new();
+    let (mut start, mut found) = (0, Vec::new());
     while customer.io.now() < deadline {
-        let next = found.len() as i64;
-        let fetched = fetch(work, customer, place, next).await;
+        let next = start + found.len() as i64;
+        let read = fetch(work, customer, place, next).await;
         if work.records.counts_from(place) != counts_from {
             // What was found so far may be of another log.
             return true;
         }
-        let is_end = fetched.as_ref().is_some_and(|records| records.is_empty());
-        found.extend(fetched.into_iter().flatten());
-        if found.len() as i64 >= end && (is_end || !work.stop.get()) {
-            work.records.check_all(place, &found);
+        let mut is_end = false;
+        match read {
+            Some(Read::Records(records)) => {
+                is_end = records.is_empty();
+                found.extend(records);
+            }
+            Some(Read::StartsAt(later)) => {
+                work.records.check_all(place, start, &found);
+                (start, found) = (later, Vec::new());
+            }
+            None => {}
+        }
+        let reached = start + found.len() as i64;
+        if reached >= end && (is_end || !work.stop.get()) {
+            work.records.check_all(place, start, &found);
             return true;
         }
-        if found.len() as i64 == next {
+        if reached == next {
             work.pause(customer, RETRY_MS_MAX).await;
         }
     }

@@ -42,6 +42,7 @@ pub use disk::{DiskCounters, DiskSnapshot};
 pub use executor::speaker;
 pub use faults::{FaultPlan, FileFault, Shortage};
 pub use io::{SimFile, SimHandoff, SimIo, SimListener, SimSocket};
+pub(crate) use random::Random;
 pub use trace::TraceEvent;
 
 /// The shape of a simulated world.

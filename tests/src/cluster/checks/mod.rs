@@ -2,6 +2,7 @@
 
 pub mod deleted;
 pub mod elections;
+pub mod log_start;
 pub mod records;
 pub mod replicas;
 pub mod service;

@@ -3,7 +3,7 @@
 //!
 //! A record says who produced it and as which of his: `producer:number:...`. Producers are idempotent and number what they send, so in a
 //! partition the numbers of each grow. Where a topic allows it, an unclean election gives up what was known of a partition: only what
-//! leaders say in that epoch or later counts from then on.
+//! leaders say in that epoch or later counts from then on. A record before the log start is not lost if `log_start.rs` justifies that.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,8 +12,10 @@ use std::rc::Rc;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::TopicRecord;
 
+use super::log_start::{DeletedRecord, Deletion, LogStart};
 use crate::cluster::by_id::Place;
 use crate::cluster::client::Produced;
+use crate::cluster::coverage::Coverage;
 use crate::cluster::customer::Leader;
 
 /// What clients were told, by topic. One that is to be deleted goes before anybody is asked to.
@@ -23,6 +25,9 @@ pub struct Records {
     /// Names that topics have ever had.
     names: RefCell<BTreeSet<Rc<str>>>,
     acknowledged: Cell<usize>,
+    /// The most that any broker's clock has been ahead of the clients'.
+    clock_ahead_ms: Cell<i64>,
+    pub coverage: Coverage,
 }
 
 struct Topic {
@@ -41,6 +46,7 @@ struct Partition {
     may_lose: bool,
     /// The leader epoch of the last unclean election; 0 if there was none.
     counts_from: i32,
+    log_start: LogStart,
 }
 
 struct Known {
@@ -48,6 +54,19 @@ struct Known {
     is_acknowledged: bool,
     /// The leader that appended it, if it is the one that acknowledged it.
     leader: Option<BrokerId>,
+    /// Its timestamp is no earlier than this.
+    created_ms: Option<i64>,
+    /// It is known to have been appended after the last unclean election.
+    is_new: bool,
+}
+
+/// How a producer came to send a batch.
+#[derive(Clone, Copy)]
+pub struct Attempt {
+    /// No broker was asked to append it before, so the one that acknowledges it appended it.
+    pub is_first: bool,
+    /// When its records were made.
+    pub created_ms: i64,
 }
 
 impl Records {
@@ -56,6 +75,7 @@ impl Records {
         let may_lose = config.is_some_and(|value| value == "true");
         let partition = |_| Partition {
             may_lose,
+            log_start: LogStart::new(record),
             ..Partition::default()
         };
         let name: Rc<str> = record.name.as_str().into();
@@ -114,6 +134,76 @@ impl Records {
         self.with(place, |it| it.counts_from).unwrap_or(0)
     }
 
+    /// Runs an operator's unclean election, which may lose records whatever the topic's configuration says.
+    pub fn allowing_loss<R>(&self, place: &Place, elect: impl FnOnce() -> R) -> R {
+        let before = self.with(place, |it| std::mem::replace(&mut it.may_lose, true));
+        let result = elect();
+        self.with(place, |it| it.may_lose = before == Some(true));
+        result
+    }
+
+    /// What the checks know of a partition's log start; `None` if its topic is gone.
+    pub fn log_start<R>(&self, place: &Place, work: impl FnOnce(&mut LogStart) -> R) -> Option<R> {
+        self.with(place, |it| work(&mut it.log_start))
+    }
+
+    pub fn log_start_may_move(&self, place: &Place) -> bool {
+        self.log_start(place, |it| it.may_move()) == Some(true)
+    }
+
+    pub fn log_start_may_regress(&self, place: &Place) {
+        self.log_start(place, LogStart::allow_regress);
+    }
+
+    pub fn note_clock(&self, ahead_ms: i64) {
+        self.clock_ahead_ms
+            .set(self.clock_ahead_ms.get().max(ahead_ms));
+    }
+
+    /// A leader said where the log starts, in response to a request that was sent after `deleted` was acknowledged.
+    pub fn hear_start(
+        &self,
+        place: &Place,
+        leader: Leader,
+        start: i64,
+        deleted: Deletion,
+        now_ms: i64,
+    ) {
+        let Some(still) = self.log_start(place, |it| it.acknowledged()) else {
+            return;
+        };
+        if leader.epoch < self.counts_from(place) {
+            return;
+        }
+        assert!(
+            start >= deleted.before.min(still.before) || leader.epoch < deleted.leader_epoch,
+            "{place} starts at {start} after {deleted:?}: {leader:?}"
+        );
+        self.check_log_start(place, start, now_ms);
+    }
+
+    /// Every known record before this log start was allowed to go.
+    pub fn check_log_start(&self, place: &Place, start: i64, now_ms: i64) {
+        let now_ms = now_ms + self.clock_ahead_ms.get();
+        self.with(place, |partition| {
+            let may_move = partition.log_start.may_move();
+            assert!(start == 0 || may_move, "{place} starts at {start}");
+            let verified = partition.log_start.verified().min(start);
+            for (&offset, known) in partition.known.range(verified..start) {
+                let record = DeletedRecord {
+                    offset,
+                    value_bytes: known.value.len(),
+                    age_ms: known.created_ms.map(|created_ms| now_ms - created_ms),
+                    is_new: known.is_new,
+                };
+                match partition.log_start.justify(&record) {
+                    Ok(rule) => rule.into_iter().for_each(|it| self.coverage.count(it)),
+                    Err(why) => panic!("{place} starts at {start}, so {offset} is lost: {why}"),
+                }
+            }
+        });
+    }
+
     /// A replica was elected in this epoch that may lack anything. True if the topic allows that.
     pub fn give_up(&self, topic: TopicId, partition: u32, leader_epoch: i32) -> bool {
         let mut topics = self.topics.borrow_mut();
@@ -124,35 +214,38 @@ impl Records {
             if partition.may_lose {
                 partition.known.clear();
                 partition.end = 0;
+                partition.log_start.note_unclean_election();
                 partition.counts_from = leader_epoch;
             }
             partition.may_lose
         })
     }
 
-    /// `is_first`: nobody was asked to append it before, so it was this leader who did.
     pub fn acknowledge(
         &self,
         place: &Place,
         leader: Leader,
         offset: i64,
         value: &[u8],
-        is_first: bool,
+        attempt: Attempt,
     ) {
         self.acknowledged.set(self.acknowledged.get() + 1);
         self.with_word_of(place, leader, |partition| {
             let known = partition.know(place, offset, value);
             let before = std::mem::replace(&mut known.is_acknowledged, true);
             assert!(!before, "{place}@{offset} was acknowledged twice");
-            known.leader = is_first.then_some(leader.broker);
+            known.leader = attempt.is_first.then_some(leader.broker);
+            known.created_ms = Some(attempt.created_ms);
+            known.is_new |= attempt.is_first;
         });
     }
 
     /// A leader gave these to a consumer.
     pub fn see(&self, place: &Place, leader: Leader, records: &[Produced]) {
         self.with_word_of(place, leader, |partition| {
-            for Produced { offset, value, .. } in records {
-                partition.know(place, *offset, value);
+            for record in records {
+                let is_new = record.leader_epoch >= partition.counts_from;
+                partition.know(place, record.offset, &record.value).is_new |= is_new;
             }
         });
     }
@@ -175,9 +268,9 @@ impl Records {
         });
     }
 
-    /// What a partition holds from its first offset on, up to where it was known to go at least.
-    pub fn check_all(&self, place: &Place, found: &[Produced]) {
-        self.with(place, |partition| partition.check_all(place, found));
+    /// What a partition holds from its log start on, up to where it was known to go at least.
+    pub fn check_all(&self, place: &Place, start: i64, found: &[Produced]) {
+        self.with(place, |partition| partition.check_all(place, start, found));
     }
 
     /// Unless it was said before everything was given up.
@@ -203,6 +296,8 @@ impl Partition {
             value: value.to_vec(),
             is_acknowledged: false,
             leader: None,
+            created_ms: None,
+            is_new: false,
         };
         let known = self.known.entry(offset).or_insert_with(new);
         assert!(
@@ -212,10 +307,10 @@ impl Partition {
         known
     }
 
-    fn check_all(&self, place: &Place, found: &[Produced]) {
+    fn check_all(&self, place: &Place, start: i64, found: &[Produced]) {
         let mut numbers: BTreeMap<&[u8], u64> = BTreeMap::new();
         let mut leaders: BTreeMap<i32, BrokerId> = BTreeMap::new();
-        for (expected, record) in (0..).zip(found) {
+        for (expected, record) in (start..).zip(found) {
             assert_eq!(record.offset, expected, "a gap in {place}");
             let (producer, number) = author(&record.value);
             let last = numbers.insert(producer, number);

@@ -1,0 +1,66 @@
+//! Counts what the faults of a history really did. A fault that is drawn but never takes effect tests nothing.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effect {
+    RecordDeletedBySize,
+    RecordDeletedByAge,
+    SegmentRecycled,
+    DeleteRecordsAcknowledged,
+    /// A replica's log start was found inside a batch at the end of a history.
+    LogStartInsideBatch,
+    /// An operator's unclean election chose a replica that lacked acknowledged records.
+    UncleanElectionLostRecords,
+    /// That replica's log ended before the start of the former leader's log.
+    LogStartBeyondNewLeader,
+    /// A restored disk lacked committed records.
+    RestoredCopyOfStoppedBroker,
+    RestoredCopyOfRunningBroker,
+    /// The damaged replica was the last one in the ISR.
+    LastInSyncReplicaDamaged,
+    FlipInClosedSegment,
+    FlipInActiveSegment,
+    FlipInBatchHeader,
+    FlipInIndex,
+    FlipInCheckpoint,
+    FlipWhileRunning,
+    SegmentRemoved,
+    IndexRemoved,
+    CheckpointRemoved,
+    DirectoryRemoved,
+    /// A replica that had lost records holds them again.
+    ReplicaRepaired,
+    /// A running broker lost a leadership while its disk hung.
+    LeaderLeftHungDisk,
+    LeaderLeftFullDisk,
+    ReplicationConnectionSilenced,
+    ClientConnectionSilenced,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Coverage(RefCell<BTreeMap<Effect, u64>>);
+
+impl Coverage {
+    pub fn count(&self, effect: Effect) {
+        self.add(effect, 1);
+    }
+
+    pub fn add(&self, effect: Effect, count: u64) {
+        if count > 0 {
+            *self.0.borrow_mut().entry(effect).or_default() += count;
+        }
+    }
+
+    pub fn merge(&self, other: &Coverage) {
+        for (effect, count) in other.counts() {
+            self.add(effect, count);
+        }
+    }
+
+    /// The effects that occurred, and how often.
+    pub fn counts(&self) -> BTreeMap<Effect, u64> {
+        self.0.borrow().clone()
+    }
+}

@@ -1,0 +1,118 @@
+//! The optional kinds of faults and workload. Each seed draws its own subset of the allowed kinds (swarm testing): a history with few
+//! kinds goes deep into each, and one with many finds how they interact.
+
+use std::fmt;
+
+use crate::sim::Random;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// Topics with short segments and small `retention.ms` or `retention.bytes`.
+    Retention,
+    /// One partition with enough traffic to recycle its segments.
+    Recycling,
+    DeleteRecords,
+    /// An operator elects a replica that lacks acknowledged records.
+    UncleanElection,
+    /// A broker's disk is replaced by an earlier copy.
+    Restore,
+    BitFlip,
+    MissingFile,
+    HungDisk,
+    /// A disk stays full for long enough that its broker should give up leadership.
+    FullDisk,
+    SilentConnection,
+}
+
+const NAMES: [(Kind, &str); 10] = [
+    (Kind::Retention, "retention"),
+    (Kind::Recycling, "recycling"),
+    (Kind::DeleteRecords, "delete-records"),
+    (Kind::UncleanElection, "unclean-election"),
+    (Kind::Restore, "restore"),
+    (Kind::BitFlip, "bit-flip"),
+    (Kind::MissingFile, "missing-file"),
+    (Kind::HungDisk, "hung-disk"),
+    (Kind::FullDisk, "full-disk"),
+    (Kind::SilentConnection, "silent-connection"),
+];
+
+/// Recycling takes megabytes of records, so fewer seeds draw it.
+const RECYCLING_ONE_IN: u64 = 12;
+
+/// A set of kinds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Kinds(u16);
+
+impl Kinds {
+    pub const NONE: Kinds = Kinds(0);
+    pub const ALL: Kinds = Kinds((1 << NAMES.len()) - 1);
+    /// What a sweep draws from unless it is told otherwise.
+    pub const DEFAULT: Kinds = Kinds::NONE;
+
+    pub fn of(kinds: &[Kind]) -> Kinds {
+        Kinds(kinds.iter().fold(0, |bits, kind| bits | 1 << *kind as u16))
+    }
+
+    /// Parses `all`, `none`, or names separated by commas.
+    pub fn parse(text: &str) -> Option<Kinds> {
+        let kind = |name| Some(NAMES.iter().find(|(_, known)| *known == name)?.0);
+        match text {
+            "all" => Some(Kinds::ALL),
+            "none" => Some(Kinds::NONE),
+            _ => {
+                let kinds: Option<Vec<Kind>> = text.split(',').map(kind).collect();
+                Some(Kinds::of(&kinds?))
+            }
+        }
+    }
+
+    pub fn has(self, kind: Kind) -> bool {
+        self.0 & 1 << kind as u16 != 0
+    }
+
+    pub fn iter(self) -> impl Iterator<Item = Kind> {
+        let all = NAMES.into_iter().map(|(kind, _)| kind);
+        all.filter(move |kind| self.has(*kind))
+    }
+
+    /// The subset for one seed. A set of one or two kinds is used whole: whoever names so few wants to see them.
+    pub fn draw(self, seed: u64) -> Kinds {
+        if self.0.count_ones() <= 2 {
+            return self;
+        }
+        // The simulation does not exist yet, and its shape depends on the result.
+        let mut random = Random::new(!seed);
+        let is_drawn = |kind: &Kind| match kind {
+            Kind::Recycling => random.below(RECYCLING_ONE_IN) == 0,
+            _ => random.coin(),
+        };
+        Kinds::of(&self.iter().filter(is_drawn).collect::<Vec<_>>())
+    }
+}
+
+/// In the form that [`Kinds::parse`] reads.
+impl fmt::Display for Kinds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let named = NAMES.iter().filter(|(kind, _)| self.has(*kind));
+        let names: Vec<&str> = named.map(|(_, name)| *name).collect();
+        match *self {
+            Kinds::ALL => f.write_str("all"),
+            Kinds::NONE => f.write_str("none"),
+            _ => f.write_str(&names.join(",")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_set_is_parsed_as_it_is_printed() {
+        for text in ["all", "none", "restore", "retention,bit-flip"] {
+            assert_eq!(Kinds::parse(text).unwrap().to_string(), text);
+        }
+        assert_eq!(Kinds::parse("restore,nonsense"), None);
+    }
+}

@@ -1,0 +1,102 @@
+//! Reads a replica's segment files from outside its broker, to see which batches the disk really holds intact.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use control_api::ids::BrokerId;
+use dataplane::partition::Partition;
+use wire::Records;
+
+use super::broker::DATA;
+use super::by_id::Place;
+use super::{Cluster, host};
+use crate::sim::SimIo;
+
+pub struct StoredBatch {
+    pub offsets: Range<i64>,
+    pub file: PathBuf,
+    pub position: u64,
+    pub bytes: Vec<u8>,
+}
+
+/// The batches with a valid CRC in a replica's files, by base offset. Each file is read up to its first invalid batch.
+pub struct StoredLog(BTreeMap<i64, StoredBatch>);
+
+impl StoredLog {
+    pub fn read(cluster: &Cluster, broker: BrokerId, place: &Place) -> StoredLog {
+        let mut batches = BTreeMap::new();
+        for file in files(cluster, broker, place, "log") {
+            let content = cluster.simulation.file_bytes(&host(broker), &file).unwrap();
+            let base = file.file_stem().unwrap().to_string_lossy().parse();
+            let (mut next, mut position): (i64, u64) = (base.unwrap(), 0);
+            for batch in Records::from_slice(&content).batches() {
+                let Ok(batch) = batch else { break };
+                if batch.header.base_offset != next || batch.check_crc().is_err() {
+                    break;
+                }
+                let stored = StoredBatch {
+                    offsets: next..batch.header.last_offset() + 1,
+                    file: file.clone(),
+                    position,
+                    bytes: batch.bytes.to_vec(),
+                };
+                (next, position) = (stored.offsets.end, position + stored.bytes.len() as u64);
+                batches.insert(stored.offsets.start, stored);
+            }
+        }
+        StoredLog(batches)
+    }
+
+    /// The batches that hold any of these offsets.
+    pub fn batches(&self, offsets: Range<i64>) -> impl Iterator<Item = &StoredBatch> {
+        self.0.values().filter(move |batch| {
+            batch.offsets.end.min(offsets.end) > batch.offsets.start.max(offsets.start)
+        })
+    }
+
+    /// Whether every one of these offsets is there.
+    pub fn covers(&self, offsets: Range<i64>) -> bool {
+        let mut next = offsets.start;
+        for batch in self.batches(offsets.clone()) {
+            if batch.offsets.start <= next {
+                next = batch.offsets.end;
+            }
+        }
+        next >= offsets.end
+    }
+
+    /// Whether the other log has an identical copy of each batch that this one has among these offsets.
+    pub fn is_part_of(&self, other: &StoredLog, offsets: Range<i64>) -> bool {
+        self.batches(offsets).all(|batch| {
+            let copy = other.0.get(&batch.offsets.start);
+            copy.is_some_and(|copy| copy.bytes == batch.bytes)
+        })
+    }
+}
+
+pub fn directory(place: &Place) -> PathBuf {
+    let topic = format!("{}-{}", place.topic, place.id);
+    let topic = Path::new(DATA).join("topics").join(topic);
+    topic.join(place.partition.to_string())
+}
+
+/// A replica's files with this extension, oldest segment first.
+pub fn files(cluster: &Cluster, broker: BrokerId, place: &Place, extension: &str) -> Vec<PathBuf> {
+    let directory = directory(place);
+    let mut paths = cluster.simulation.paths(&host(broker));
+    paths.retain(|path| {
+        path.starts_with(&directory) && path.extension().is_some_and(|it| it == extension)
+    });
+    paths
+}
+
+/// The replica as the broker's latest process has it open, or had when it ended.
+pub fn replica(cluster: &Cluster, broker: BrokerId, place: &Place) -> Option<Rc<Partition<SimIo>>> {
+    let shards = cluster.processes.borrow()[&broker].shards.clone();
+    let shards = shards.borrow();
+    let mut open = shards.iter().flat_map(|one| one.shard.open_partitions());
+    let directory = directory(place);
+    open.find(|partition| partition.directory() == directory)
+}
