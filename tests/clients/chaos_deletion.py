@@ -81,6 +81,7 @@ class Deleter(threading.Thread):
         self.histories: dict[str, list[Path]] = {}
         self.observed: dict[str, dict[str, Any]] = {}
         self.stopped = threading.Event()
+        self.is_paused = False
         self.failure: str | None = None
 
     def add(self, topic: str, partitions: int, histories: list[Path], retention: dict[str, int] | None = None) -> None:
@@ -91,7 +92,8 @@ class Deleter(threading.Thread):
     def run(self) -> None:
         try:
             while not self.stopped.wait(self.draw.random() * PAUSE_SECONDS_MAX):
-                self.delete(self.draw.choice(list(self.observed)))
+                if not self.is_paused:
+                    self.delete(self.draw.choice(list(self.observed)))
         except Exception as error:
             self.failure = f"the deleter: {error!r}"
 

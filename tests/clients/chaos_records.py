@@ -52,6 +52,8 @@ FAULT_SECONDS_MAX = 15
 DELAY_MS_MAX = 300
 CLOCK_OFF_SECONDS_MAX = 1_800
 HEAL_SECONDS_MAX = 120
+# DeleteRecords pauses when the cluster needs longer than this to recover: a new log start could free a replica that is stuck at the old one.
+DELETING_WHILE_HEALING_SECONDS = 5
 OPERATOR_PAUSE_SECONDS = 8
 
 
@@ -359,13 +361,15 @@ class Chaos:
             self.nodes.start(node, shards)
 
     def until_in_sync(self):
-        deadline = time.monotonic() + HEAL_SECONDS_MAX
+        begun = time.monotonic()
         while True:
             self.repair()
             reason = self.nodes.unwell()
+            waited = time.monotonic() - begun
+            self.deleter.is_paused = reason is not None and waited > DELETING_WHILE_HEALING_SECONDS
             if reason is None:
                 return
-            assert time.monotonic() < deadline, f"not well after {HEAL_SECONDS_MAX} s: {reason}"
+            assert waited < HEAL_SECONDS_MAX, f"not well after {HEAL_SECONDS_MAX} s: {reason}"
             time.sleep(0.5)
 
     def until_well(self):
