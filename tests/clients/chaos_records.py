@@ -35,8 +35,8 @@ RECORDS_PER_SECOND = 30
 # Clients that wait for a minute for a lost answer, as they do by default, try out little.
 PYTHON_SETTINGS = ["request.timeout.ms=5000", "socket.timeout.ms=10000", "reconnect.backoff.max.ms=1000", "topic.metadata.refresh.interval.ms=10000"]
 JAVA_SETTINGS = ["request.timeout.ms=5000", "metadata.max.age.ms=10000"]
-# One client sends batches of several records, so that DeleteRecords falls inside of them.
-LINGER_MS = {"client-1": 5, "client-2": 1000}
+# Two clients send batches of several records, so that DeleteRecords falls inside of them.
+LINGER_MS = {"client-1": 5, "client-2": 1000, JAVA_CLIENT: 1000}
 
 # One partition gets enough bytes for retention to delete segments that have left the brokers' memory, which are recycled.
 BULK_TOPIC, BULK_VALUE_BYTES = "bulk", 70_000
@@ -171,7 +171,7 @@ class Chaos:
         for name in PYTHON_CLIENTS:
             self.clients.append(self.client(name, settings=[*PYTHON_SETTINGS, f"linger.ms={LINGER_MS[name]}"]))
         if not java_clients.missing():
-            self.clients.append(self.client(JAVA_CLIENT, java=True, settings=JAVA_SETTINGS))
+            self.clients.append(self.client(JAVA_CLIENT, java=True, settings=[*JAVA_SETTINGS, f"linger.ms={LINGER_MS[JAVA_CLIENT]}"]))
         self.deleter = Deleter(self.nodes.bootstrap.split(","), self.seed)
         self.operator = Operator(self.nodes, list(self.clients), self.deleter, self.seed)
         for _ in range(TOPICS_AT_FIRST):
