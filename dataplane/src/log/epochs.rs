@@ -38,8 +38,8 @@ impl Epochs {
 
     /// The epoch that `offset` belongs to.
     pub(super) fn at(&self, offset: Offset) -> Option<LeaderEpoch> {
-        let entry = self.0.iter().rev().find(|entry| entry.start <= offset);
-        entry.map(|entry| entry.epoch)
+        let after = self.0.partition_point(|entry| entry.start <= offset);
+        Some(self.0[after.checked_sub(1)?].epoch)
     }
 
     /// Notes that `epoch` begins at `start`, unless it or a later one has begun. Epochs in which nothing was appended give way.

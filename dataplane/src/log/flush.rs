@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use super::active::ActiveSegment;
 use super::checkpoint::{Checkpoint, RecoveryPoint};
+use super::io_watch::Operation;
 use super::limits::{
     KEPT_ZEROS_MAX, READ_AT_OPEN_BYTES_MAX, SEGMENTS_MAX, UNINDEXED_BYTES_MIN, UNINDEXED_PARTS,
 };
@@ -204,7 +205,8 @@ impl<I: Io> Log<I> {
                 continue;
             }
             let file = segment.open(&self.0.io).await?;
-            self.0.io.sync(&file).await?;
+            let syncing = self.0.io.sync(&file);
+            self.0.io_watch.during(Operation::Flush, syncing).await?;
         }
         Ok(())
     }

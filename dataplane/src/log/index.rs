@@ -9,6 +9,7 @@
 //! ```
 
 use super::codec::{CodecError, Decoder, Encoder};
+use super::corruption::Boundary;
 use super::limits::INDEX_ENTRIES_MAX;
 use super::types::Offset;
 
@@ -105,12 +106,12 @@ impl Index {
     }
 
     /// Where a batch stands that is not after the one with `offset`.
-    pub(super) fn position_of(&self, offset: Offset) -> u64 {
+    pub(super) fn boundary_of(&self, offset: Offset) -> Boundary {
         let relative = offset.0.saturating_sub(self.base.0);
         let after = self
             .entries
             .partition_point(|entry| i64::from(entry.relative_offset) <= relative);
-        self.position_before(after)
+        self.boundary_before(after)
     }
 
     /// The last batch that is known to stand at `position` or before it, with an offset of at most `offset`: where, and its base offset.
@@ -124,18 +125,28 @@ impl Index {
         Some((u64::from(entry.position), Offset(base_offset)))
     }
 
+    /// The first indexed batch that starts after `position`.
+    pub(super) fn first_after(&self, position: u64) -> Option<Boundary> {
+        let after = self
+            .entries
+            .partition_point(|entry| u64::from(entry.position) <= position);
+        (after < self.entries.len()).then(|| self.boundary_before(after + 1))
+    }
+
     /// Where a batch stands that is not after the first one with a timestamp of at least `timestamp`.
-    pub(super) fn position_of_timestamp(&self, timestamp: i64) -> u64 {
+    pub(super) fn boundary_of_timestamp(&self, timestamp: i64) -> Boundary {
         let after = self
             .entries
             .partition_point(|entry| entry.max_timestamp_before < timestamp);
-        self.position_before(after)
+        self.boundary_before(after)
     }
 
-    fn position_before(&self, after: usize) -> u64 {
-        after
-            .checked_sub(1)
-            .map_or(0, |index| u64::from(self.entries[index].position))
+    fn boundary_before(&self, after: usize) -> Boundary {
+        let entry = after.checked_sub(1).map(|index| self.entries[index]);
+        Boundary {
+            position: entry.map_or(0, |entry| u64::from(entry.position)),
+            offset: Offset(self.base.0 + entry.map_or(0, |entry| i64::from(entry.relative_offset))),
+        }
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -217,7 +228,7 @@ mod tests {
         let index = index();
         for offset in 100..300 {
             let batch = (offset - 100) as u64 / 10 * 1000;
-            let position = index.position_of(Offset(offset));
+            let position = index.boundary_of(Offset(offset)).position;
             assert!(
                 position <= batch && batch - position <= 3000,
                 "offset {offset}"
@@ -225,10 +236,10 @@ mod tests {
             assert!(position.is_multiple_of(1000));
         }
         for batch in 0..20 {
-            let position = index.position_of_timestamp(5000 + batch);
+            let position = index.boundary_of_timestamp(5000 + batch).position;
             assert!(position <= batch as u64 * 1000 && batch as u64 * 1000 - position <= 3000);
         }
-        assert_eq!(index.position_of_timestamp(0), 0);
+        assert_eq!(index.boundary_of_timestamp(0).position, 0);
         assert_eq!(index.max_timestamp(), (5019, Offset(290)));
     }
 

@@ -140,6 +140,29 @@ pub const SHORTAGE_RETRY_MS: u64 = 100;
 /// After this long without success it takes no more batches.
 pub const SHORTAGE_STALL_MS: u64 = 2_000;
 
+/// Corrupt ranges that one log records.
+pub const CORRUPT_RANGES_MAX: usize = 256;
+
+/// Bytes of CRC computation that count as one step of a paced loop.
+pub const CRC_BYTES_PER_STEP: usize = 1024;
+
+/// One search for the end of a corrupt range stops at a batch boundary after this many bytes or unreadable blocks.
+pub const RESYNC_BYTES_MAX: u64 = 16 * 1024 * 1024;
+pub const RESYNC_READ_ERRORS_MAX: u32 = 64;
+
+/// Consecutive valid headers that confirm a batch found by scanning, if the next index entry is further away.
+pub const RESYNC_HEADERS_MAX: u32 = 128;
+
+/// A repair writes this many bytes at a time, rounded up to a whole batch.
+pub const REPAIR_BYTES_MAX: usize = 1024 * 1024;
+
+/// A file operation is hung after this long without progress in the shard, or after the longer time while other logs make progress.
+pub const HUNG_MS: u64 = 4_000;
+pub const HUNG_BESIDE_PROGRESS_MS: u64 = 7_000;
+
+/// A longer gap between two polls for hung operations counts as this much: the process may have been paused.
+pub const HUNG_POLL_GAP_MS_MAX: u64 = 1_000;
+
 /// Segments that a checkpoint can list, and the bytes of its file.
 pub const SEGMENTS_MAX: usize = 100_000;
 pub const CHECKPOINT_BYTES_MAX: usize = 16 * 1024 * 1024;

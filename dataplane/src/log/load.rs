@@ -67,6 +67,7 @@ pub(super) struct WriteLoad {
     looked: Cell<Instant>,
     busy: Cell<bool>,
     in_flight: Cell<usize>,
+    writes_ended: Cell<u64>,
     bytes_in_flight: Cell<usize>,
     /// Since the last durable write.
     unflushed_bytes: Cell<usize>,
@@ -110,7 +111,12 @@ impl WriteLoad {
         WriteDurability::Written
     }
 
+    pub(super) fn writes_ended(&self) -> u64 {
+        self.writes_ended.get()
+    }
+
     pub(super) fn end_write(&self, bytes: usize) {
+        self.writes_ended.set(self.writes_ended.get() + 1);
         self.in_flight.set(self.in_flight.get() - 1);
         self.bytes_in_flight.set(self.bytes_in_flight.get() - bytes);
     }

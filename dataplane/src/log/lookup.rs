@@ -1,15 +1,18 @@
 //! Finds records by time, for ListOffsets.
 
+use std::ops::Range;
 use std::rc::Rc;
 
 use control_api::ids::LeaderEpoch;
 use wire::{BATCH_HEADER_BYTES, BatchHeader};
 
 use super::Log;
-use super::read::{Walk, batch_bytes};
+use super::corruption::{Boundary, Entry};
+use super::read::unstable_reads;
 use super::records::first_at_or_after;
 use super::segment::Segment;
 use super::types::{Offset, ReadError};
+use super::walk::Walk;
 use crate::io::Io;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,13 +57,15 @@ impl<I: Io> Log<I> {
                 continue;
             }
             self.load_index(segment).await?;
-            let position = segment
+            let at = segment
                 .index
                 .borrow()
                 .as_ref()
-                .map_or(0, |index| index.position_of_timestamp(timestamp));
+                .map_or(segment.start(), |index| {
+                    index.boundary_of_timestamp(timestamp)
+                });
             let from = self.log_start();
-            if let Some(found) = self.first_in(segment, position, timestamp, from).await? {
+            if let Some(found) = self.first_in(segment, at, timestamp, from).await? {
                 return Ok(Some(found).filter(|found| found.offset < self.high_watermark()));
             }
         }
@@ -84,29 +89,40 @@ impl<I: Io> Log<I> {
         };
         let place = self.locate(offset).await?;
         let found = self
-            .first_in(&place.segment, place.position, timestamp, Offset(0))
+            .first_in(&place.segment, place.boundary(), timestamp, Offset(0))
             .await?;
         Ok(found.filter(|found| found.offset < self.high_watermark()))
     }
 
+    /// Fails if the record may lie in a corrupt range.
     async fn first_in(
         &self,
         segment: &Rc<Segment<I>>,
-        mut position: u64,
+        mut at: Boundary,
         timestamp: i64,
         from: Offset,
     ) -> Result<Option<FoundRecord>, ReadError> {
-        let mut walk = Walk::new(self, Rc::clone(segment));
-        while let Some(header) = walk.header(position).await? {
-            let bytes = batch_bytes(&header, segment, position)?;
-            if header.max_timestamp >= timestamp && header.last_offset() >= from.0 {
-                let records = self.records_at(segment, position, bytes).await?;
-                let found = first_at_or_after(&header, &records, timestamp, from).await;
-                if let Some((offset, found)) = found {
-                    return Ok(Some(found_record(&header, offset, found)));
+        let generation = self.0.corruption.generation();
+        let mut walk = Walk::new(self, segment);
+        while let Some(entry) = walk.entry(at).await? {
+            at = match entry {
+                Entry::Corrupt { end, .. } if end.offset <= self.log_start() => end,
+                Entry::Corrupt { .. } => {
+                    return Err(self.unless_raced(generation, ReadError::Damaged(at.offset)));
                 }
-            }
-            position += bytes;
+                Entry::Batch { header, end } => {
+                    if header.max_timestamp >= timestamp && header.last_offset() >= from.0 {
+                        let records = self
+                            .records_at(segment, &header, at.position..end.position)
+                            .await?;
+                        let found = first_at_or_after(&header, &records, timestamp, from).await;
+                        if let Some((offset, found)) = found {
+                            return Ok(Some(found_record(&header, offset, found)));
+                        }
+                    }
+                    end
+                }
+            };
         }
         Ok(None)
     }
@@ -114,13 +130,16 @@ impl<I: Io> Log<I> {
     async fn records_at(
         &self,
         segment: &Rc<Segment<I>>,
-        position: u64,
-        bytes: u64,
+        header: &BatchHeader,
+        batch: Range<u64>,
     ) -> Result<Vec<u8>, ReadError> {
-        let window = self.window(segment, position, bytes as usize, 0).await?;
-        let records = position + BATCH_HEADER_BYTES as u64..position + bytes;
+        let bytes = (batch.end - batch.start) as usize;
+        let window = self.window(segment, batch.start, bytes, 0).await?;
+        if !window.has_crc(header, batch.clone()) {
+            return Err(unstable_reads());
+        }
         Ok(window
-            .slices(records)
+            .slices(batch.start + BATCH_HEADER_BYTES as u64..batch.end)
             .iter()
             .flat_map(|slice| slice.iter().copied())
             .collect())

@@ -23,12 +23,14 @@ mod cache;
 mod checkpoint;
 mod chunks;
 mod codec;
+mod corruption;
 pub mod decompress;
 mod epochs;
 mod flush;
 pub(crate) mod gate;
 mod gathering;
 mod index;
+mod io_watch;
 mod keeping;
 pub mod limits;
 mod load;
@@ -53,6 +55,8 @@ mod stamp;
 mod tail;
 mod truncate;
 mod types;
+mod walk;
+mod window;
 mod writer;
 
 use std::cell::{Cell, RefCell};
@@ -85,6 +89,7 @@ use crate::io::{Buffer, Instant, Io};
 use crate::task::event::Event;
 use crate::task::pace::give_way;
 
+pub use self::corruption::{RepairError, ScrubCursor};
 pub use self::epochs::EpochStart;
 pub use self::lookup::FoundRecord;
 pub use self::producers::ActiveProducer;
@@ -131,6 +136,8 @@ struct Inner<I: Io> {
     /// Segments below the log start whose files are still there, oldest first.
     doomed: RefCell<VecDeque<Rc<Segment<I>>>>,
     recycling: Recycling,
+    corruption: corruption::Corruption,
+    io_watch: io_watch::IoWatch,
     /// Segments with completed writes that no flush has covered.
     dirty: RefCell<Vec<Rc<ActiveSegment<I>>>>,
     closed: Cell<bool>,
@@ -191,6 +198,8 @@ impl<I: Io> Log<I> {
             unsealed: RefCell::default(),
             doomed: RefCell::default(),
             recycling: Recycling::default(),
+            corruption: Default::default(),
+            io_watch: Default::default(),
             dirty: RefCell::default(),
             closed: Cell::new(false),
             deleted: Cell::new(false),

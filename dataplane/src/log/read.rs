@@ -1,25 +1,30 @@
 //! Reads whole batches: recent ones from the tail's memory, older ones from chunks of the file.
 //!
 //! A read covers one segment. The sparse index and a walk over batch headers find its start; a few remembered places spare a reader
-//! that goes on where its last read ended both, and have the next chunks read ahead for it.
+//! that goes on where its last read ended both, and have the next chunks read ahead for it. Every batch that comes from disk is
+//! verified: a read ends before a corrupt batch, and fails if it starts at one.
 
 use std::io;
 use std::ops::Range;
 use std::rc::Rc;
 
-use wire::{BATCH_HEADER_BYTES, BatchHeader};
+use wire::BATCH_HEADER_BYTES;
 
 use super::chunks::{ChunkKey, Found};
+use super::corruption::{Boundary, Entry, Verifier, is_transient};
 use super::index::Index;
+use super::io_watch::Operation;
 use super::limits::{
-    BATCH_BYTES_MAX, CHUNK_BYTES, CHUNKS_AHEAD, LOOKUP_BYTES, READ_BYTES_MAX, READ_ENDS_MAX,
-    WARM_SEGMENTS_MAX,
+    CHUNK_BYTES, CHUNKS_AHEAD, CRC_BYTES_PER_STEP, READ_BYTES_MAX, READ_ENDS_MAX, WARM_SEGMENTS_MAX,
 };
-use super::scan::{Scanner, read_exactly};
+use super::scan::{read_exactly, read_until_error};
 use super::segment::Segment;
 use super::types::{Bound, Offset, ReadError, block_ceil, block_floor};
+use super::walk::Walk;
+use super::window::Window;
 use super::{Inner, Log};
 use crate::io::{FilePosition, Io, OpenMode, Slice};
+use crate::task::pace::Pace;
 
 /// Whole batches, back to back, and the log's offsets when they were read.
 #[derive(Debug)]
@@ -38,15 +43,21 @@ pub struct Read {
 pub(super) struct BatchLocation<I: Io> {
     pub(super) segment: Rc<Segment<I>>,
     pub(super) position: u64,
+    /// The offset that is due at `position`.
+    pub(super) offset: Offset,
+    /// A corrupt range starts here and holds the offset that was asked for.
+    pub(super) is_corrupt: bool,
     /// A read ended here not long ago.
     continues: bool,
 }
 
-/// Bytes of a segment in memory.
-pub(super) struct Window {
-    position: u64,
-    parts: Vec<Slice>,
-    bytes: u64,
+impl<I: Io> BatchLocation<I> {
+    pub(super) fn boundary(&self) -> Boundary {
+        Boundary {
+            position: self.position,
+            offset: self.offset,
+        }
+    }
 }
 
 impl<I: Io> Log<I> {
@@ -68,13 +79,26 @@ impl<I: Io> Log<I> {
         if from >= upper || bytes_max == 0 && !at_least_one {
             return Ok(log.answer(Vec::new(), 0, from));
         }
+        let generation = log.corruption.generation();
         match self
             .read_below(from, bytes_max.min(READ_BYTES_MAX), at_least_one, upper)
             .await
         {
             // Retention may have removed the segment meanwhile.
-            Err(error) => Err(log.check_range(from).err().unwrap_or(error)),
+            Err(error) => Err(log
+                .check_range(from)
+                .err()
+                .unwrap_or_else(|| self.unless_raced(generation, error))),
             read => read,
+        }
+    }
+
+    /// A read that failed while truncation or repair changed the files is to be tried again.
+    pub(super) fn unless_raced(&self, generation: u64, error: ReadError) -> ReadError {
+        let raced = self.0.corruption.generation() != generation || self.is_being_cut();
+        match raced || self.0.closed.get() {
+            true => ReadError::NotKnownYet,
+            false => error,
         }
     }
 
@@ -85,53 +109,79 @@ impl<I: Io> Log<I> {
         at_least_one: bool,
         upper: Offset,
     ) -> Result<Read, ReadError> {
-        let log = &*self.0;
         let place = self.locate(from).await?;
+        if place.is_corrupt {
+            return Err(ReadError::Damaged(from));
+        }
+        // The second attempt is for a batch that was bad in the cache and is intact on disk.
+        for _ in 0..2 {
+            let read = self.read_at(&place, from, bytes_max, at_least_one, upper);
+            if let Some(read) = read.await? {
+                return Ok(read);
+            }
+            if let Entry::Corrupt { .. } = self.diagnose(&place.segment, place.boundary()).await? {
+                return Err(ReadError::Damaged(from));
+            }
+        }
+        Err(unstable_reads())
+    }
+
+    /// `None` if the first batch fails its checks. A later one that does ends the read, and the next read starts at it.
+    async fn read_at(
+        &self,
+        place: &BatchLocation<I>,
+        from: Offset,
+        bytes_max: usize,
+        at_least_one: bool,
+        upper: Offset,
+    ) -> Result<Option<Read>, ReadError> {
+        let (log, generation) = (&*self.0, self.0.corruption.generation());
         let (segment, start) = (&place.segment, place.position);
         let ahead = if place.continues { CHUNKS_AHEAD } else { 0 };
         let mut window = self
             .window(segment, start, bytes_max.max(BATCH_HEADER_BYTES), ahead)
             .await?;
-        let first = window
-            .header(segment, start)
-            .ok_or(ReadError::Damaged(from))?;
-        let first_bytes = batch_bytes(&first, segment, start)?;
-        if first_bytes as usize > bytes_max {
-            if !at_least_one {
-                return Ok(log.answer(Vec::new(), 0, from));
-            }
-            window = self
-                .window(segment, start, first_bytes as usize, ahead)
-                .await?;
+        let Some((first, first_end)) = window.checked_header(log, segment, place.boundary()) else {
+            return Ok(None);
+        };
+        let first_bytes = (first_end.position - start) as usize;
+        if first.base_offset >= upper.0 || first_bytes > bytes_max && !at_least_one {
+            return Ok(Some(log.answer(Vec::new(), 0, from)));
         }
-        let limit = bytes_max.max(first_bytes as usize) as u64;
-        let (mut end, mut next_offset) = window
-            .known_end(segment, start, start + limit, upper)
-            .unwrap_or((start, from));
-        while let Some(header) = window.header(segment, end) {
-            let bytes = batch_bytes(&header, segment, end)?;
-            if header.base_offset >= upper.0
-                || end + bytes > window.end()
-                || end + bytes - start > limit
-            {
+        if first_bytes > bytes_max {
+            window = self.window(segment, start, first_bytes, ahead).await?;
+        }
+        let limit = window.end().min(start + bytes_max.max(first_bytes) as u64);
+        let known =
+            (!window.is_from_disk(start)).then(|| window.known_end(segment, start, limit, upper));
+        let mut end = known.flatten().unwrap_or(place.boundary());
+        let mut pace = Pace::default();
+        while let Some((header, next)) = window.checked_header(log, segment, end) {
+            if header.base_offset >= upper.0 || next.position > limit {
                 break;
             }
-            (end, next_offset) = (end + bytes, Offset(header.last_offset() + 1));
+            if window.is_from_disk(end.position) {
+                if !window.has_crc(&header, end.position..next.position) {
+                    break;
+                }
+                let bytes = (next.position - end.position) as usize;
+                pace.steps(1 + bytes / CRC_BYTES_PER_STEP).await;
+            }
+            end = next;
         }
-        if end == start {
-            return Ok(log.answer(Vec::new(), 0, from));
+        if end.position == start {
+            return Ok(None);
         }
-        log.read_ends
-            .borrow_mut()
-            .note(next_offset, segment.base, end);
-        Ok(log.answer(
-            window.slices(start..end),
-            (end - start) as usize,
-            next_offset,
-        ))
+        // A truncation may have put other batches at this position.
+        if log.corruption.generation() == generation {
+            let mut read_ends = log.read_ends.borrow_mut();
+            read_ends.note(end.offset, segment.base, end.position);
+        }
+        let (slices, bytes) = (window.slices(start..end.position), end.position - start);
+        Ok(Some(log.answer(slices, bytes as usize, end.offset)))
     }
 
-    /// The batch that holds an offset below the log's end, or the first behind the gap that it lies in.
+    /// The batch or the corrupt range that holds an offset below the log's end, or the first batch behind the gap that it lies in.
     pub(super) async fn locate(&self, offset: Offset) -> Result<BatchLocation<I>, ReadError> {
         let log = &*self.0;
         let segment = log.segment_of(offset);
@@ -139,29 +189,30 @@ impl<I: Io> Log<I> {
             return Ok(BatchLocation {
                 segment,
                 position,
+                offset,
+                is_corrupt: false,
                 continues: true,
             });
         }
         self.load_index(&segment).await?;
-        let mut position = segment
-            .index
-            .borrow()
-            .as_ref()
-            .map_or(0, |index| index.position_of(offset));
-        let mut walk = Walk::new(self, Rc::clone(&segment));
+        let mut at = segment.boundary_before(offset);
+        let mut walk = Walk::new(self, &segment);
         loop {
-            let header = walk
-                .header(position)
-                .await?
-                .ok_or(ReadError::Damaged(offset))?;
-            if header.last_offset() >= offset.0 {
+            let (end, is_corrupt) = match walk.entry(at).await? {
+                Some(Entry::Batch { end, .. }) => (end, false),
+                Some(Entry::Corrupt { end, .. }) => (end, true),
+                None => return Err(ReadError::Damaged(offset)),
+            };
+            if end.offset > offset {
                 return Ok(BatchLocation {
-                    segment,
-                    position,
+                    segment: Rc::clone(&segment),
+                    position: at.position,
+                    offset: at.offset,
+                    is_corrupt,
                     continues: false,
                 });
             }
-            position += batch_bytes(&header, &segment, position)?;
+            at = end;
         }
     }
 
@@ -180,24 +231,34 @@ impl<I: Io> Log<I> {
         Ok(())
     }
 
+    /// A corrupt range is indexed like one batch that may hold the segment's largest timestamp. Such an index is not stored.
     async fn rebuild_index(&self, segment: &Rc<Segment<I>>) -> Result<Index, ReadError> {
-        let io = &self.0.io;
         tracing::warn!(segment = %segment.path().display(), "the index is missing or damaged: built anew");
-        let mut scanner = Scanner::open(io, segment.path()).await?;
+        let generation = self.0.corruption.generation();
+        let mut verifier = Verifier::new(self, segment, segment.end());
         let mut index = Index::new(segment.base);
-        while index.covered_bytes() < segment.bytes.get() {
-            let (position, offset) = (index.covered_bytes(), index.next_offset());
-            let header = scanner
-                .header(position, self.config().offsets_due(offset))
-                .await?
-                .ok_or(ReadError::Damaged(offset))?;
-            let offset = Offset(header.base_offset);
-            let bytes = batch_bytes(&header, segment, position)? as usize;
-            let next_offset = Offset(header.last_offset() + 1);
-            let interval = self.config().index_interval_bytes;
-            index.append(offset, next_offset, bytes, header.max_timestamp, interval);
+        let (mut at, mut is_intact) = (segment.start(), true);
+        while at.position < segment.bytes.get() {
+            let (offset, end, timestamp) = match verifier.entry(at).await? {
+                Entry::Batch { header, end } => {
+                    (Offset(header.base_offset), end, header.max_timestamp)
+                }
+                Entry::Corrupt { end, cause } => {
+                    self.record(segment, generation, at..end, cause);
+                    is_intact = false;
+                    (at.offset, end, segment.max_timestamp.get().0)
+                }
+            };
+            let (bytes, interval) = (
+                end.position - at.position,
+                self.config().index_interval_bytes,
+            );
+            index.append(offset, end.offset, bytes as usize, timestamp, interval);
+            at = end;
         }
-        self.keep_index(segment, &index).await;
+        if is_intact {
+            self.keep_index(segment, &index).await;
+        }
         Ok(index)
     }
 
@@ -222,7 +283,7 @@ impl<I: Io> Log<I> {
 
 impl<I: Io> Log<I> {
     /// Bytes of the segment from `position` on: `bytes` of them, or up to the end of its batches. Of those that are not in memory,
-    /// `ahead` chunks more are read in advance.
+    /// `ahead` chunks more are read in advance. The window ends early where the file is unreadable or ends.
     pub(super) async fn window(
         &self,
         segment: &Rc<Segment<I>>,
@@ -235,10 +296,13 @@ impl<I: Io> Log<I> {
             position,
             parts: Vec::new(),
             bytes: 0,
+            disk_end: segment.recovered_bytes.get(),
         };
         while window.end() < end {
             let at = window.end();
-            let memory = {
+            let memory = if segment.bypasses_tail.get() {
+                None
+            } else {
                 let tail = self.0.tail.borrow();
                 tail.slices(segment, at..end, &mut window.parts);
                 tail.start_in(segment).filter(|start| *start > at)
@@ -252,8 +316,15 @@ impl<I: Io> Log<I> {
                 range: at..end.min(memory.unwrap_or(end)),
                 file_end: memory.unwrap_or(segment.bytes.get()),
             };
-            let part = self.old_bytes(segment, old, ahead).await?;
+            let part = match self.old_bytes(segment, old, ahead).await {
+                Ok(part) => part,
+                Err(error) if is_transient(&error) || self.0.deleted.get() => {
+                    return Err(error.into());
+                }
+                Err(_) => break,
+            };
             window.bytes += part.len() as u64;
+            window.disk_end = window.disk_end.max(window.end());
             window.parts.push(part);
         }
         Ok(window)
@@ -265,12 +336,15 @@ impl<I: Io> Log<I> {
         segment: &Rc<Segment<I>>,
         old: OldBytes,
         ahead: u64,
-    ) -> Result<Slice, ReadError> {
+    ) -> io::Result<Slice> {
         if self.0.deleted.get() {
-            return Err(ReadError::Io(io::ErrorKind::NotFound.into()));
+            return Err(io::ErrorKind::NotFound.into());
         }
         let chunks = &self.0.shared.chunks;
-        let file = segment.open_reader(&self.0.io).await?;
+        let (io, watch) = (&self.0.io, &self.0.io_watch);
+        let file = watch
+            .during(Operation::Read, segment.open_reader(io))
+            .await?;
         let first = old.range.start / CHUNK_BYTES as u64;
         let last = (old.range.end - 1) / CHUNK_BYTES as u64;
         // What is not needed yet gives way to producers.
@@ -301,10 +375,17 @@ impl<I: Io> Log<I> {
                 }
                 // All chunks are in use, or the read failed: then this one says why.
                 Found::Absent => {
-                    let io = &self.0.io;
-                    let file = io.open(segment.path(), OpenMode::ReadCached).await?;
-                    let slice = read_exactly(io, &file, old.range.start, wanted.len()).await?;
-                    return Ok(slice);
+                    let (position, bytes) = (old.range.start, wanted.len());
+                    let reading = async {
+                        let cached = io.open(segment.path(), OpenMode::ReadCached).await?;
+                        match read_exactly(io, &cached, position, bytes).await {
+                            Err(error) if !is_transient(&error) => {
+                                read_until_error(io, &file, position, bytes).await
+                            }
+                            read => read,
+                        }
+                    };
+                    return watch.during(Operation::Read, reading).await;
                 }
             }
         }
@@ -326,7 +407,8 @@ impl<I: Io> Log<I> {
         self.0.io.spawn(async move {
             let (io, chunks) = (&log.0.io, &log.0.shared.chunks);
             let blocks = block_ceil(end - at) as usize;
-            let (result, buffer) = io.read(&file, FilePosition(at), buffer, blocks).await;
+            let reading = io.read(&file, FilePosition(at), buffer, blocks);
+            let (result, buffer) = log.0.io_watch.during(Operation::Read, reading).await;
             let held = |read: usize| {
                 let start = (at - chunk) as usize;
                 start..start + read.min((end - at) as usize)
@@ -370,7 +452,7 @@ impl<I: Io> Inner<I> {
         }
     }
 
-    fn segment_of(&self, offset: Offset) -> Rc<Segment<I>> {
+    pub(super) fn segment_of(&self, offset: Offset) -> Rc<Segment<I>> {
         let segments = self.segments.borrow();
         let before = segments.partition_point(|segment| segment.next.get() <= offset);
         Rc::clone(&segments[before.min(segments.len() - 1)])
@@ -392,129 +474,11 @@ impl<I: Io> Inner<I> {
     }
 }
 
-/// Reads header after header of a segment, a window at a time.
-pub(super) struct Walk<'a, I: Io> {
-    log: &'a Log<I>,
-    segment: Rc<Segment<I>>,
-    window: Option<Window>,
-}
-
-impl<'a, I: Io> Walk<'a, I> {
-    pub(super) fn new(log: &'a Log<I>, segment: Rc<Segment<I>>) -> Walk<'a, I> {
-        Walk {
-            log,
-            segment,
-            window: None,
-        }
-    }
-
-    /// The header at a position where a batch begins; `None` at the end of the segment.
-    pub(super) async fn header(&mut self, position: u64) -> Result<Option<BatchHeader>, ReadError> {
-        if let Some(header) = self
-            .window
-            .as_ref()
-            .and_then(|window| window.header(&self.segment, position))
-        {
-            return Ok(Some(header));
-        }
-        if position >= self.segment.bytes.get() {
-            return Ok(None);
-        }
-        let window = self
-            .log
-            .window(&self.segment, position, LOOKUP_BYTES, 0)
-            .await?;
-        let header = window.header(&self.segment, position);
-        self.window = Some(window);
-        header
-            .map(Some)
-            .ok_or(ReadError::Damaged(self.segment.base))
-    }
-}
-
-impl Window {
-    fn end(&self) -> u64 {
-        self.position + self.bytes
-    }
-
-    /// Where a batch begins, and its offset, behind `start` but not behind `end` or the offset `upper`, as far as the index knows one: so
-    /// that not each of very many small batches before it has to be looked at.
-    fn known_end<I: Io>(
-        &self,
-        segment: &Segment<I>,
-        start: u64,
-        end: u64,
-        upper: Offset,
-    ) -> Option<(u64, Offset)> {
-        let last = end.min(self.end()).checked_sub(BATCH_HEADER_BYTES as u64)?;
-        let index = segment.index.borrow();
-        let (position, offset) = index.as_ref()?.last_up_to(last, upper)?;
-        let is_there = |header: BatchHeader| header.base_offset == offset.0;
-        let found = position > start && self.header(segment, position).is_some_and(is_there);
-        found.then_some((position, offset))
-    }
-
-    /// The header of the batch at `position`, if it is in the window and could be one of the segment's.
-    fn header<I: Io>(&self, segment: &Segment<I>, position: u64) -> Option<BatchHeader> {
-        let mut bytes = [0; BATCH_HEADER_BYTES];
-        if position < self.position || !self.copy(position, &mut bytes) {
-            return None;
-        }
-        let header = BatchHeader::parse(&bytes);
-        let ours = header.magic == 2
-            && header.base_offset >= segment.base.0
-            && header.last_offset_delta >= 0;
-        ours.then_some(header)
-    }
-
-    fn copy(&self, position: u64, target: &mut [u8]) -> bool {
-        let mut skip = (position - self.position) as usize;
-        let mut filled = 0;
-        for part in &self.parts {
-            if skip >= part.len() {
-                skip -= part.len();
-                continue;
-            }
-            let bytes = (part.len() - skip).min(target.len() - filled);
-            target[filled..filled + bytes].copy_from_slice(&part[skip..skip + bytes]);
-            filled += bytes;
-            skip = 0;
-            if filled == target.len() {
-                return true;
-            }
-        }
-        false
-    }
-
-    pub(super) fn slices(&self, range: Range<u64>) -> Vec<Slice> {
-        let mut slices = Vec::with_capacity(self.parts.len());
-        let mut at = self.position;
-        for part in &self.parts {
-            let end = at + part.len() as u64;
-            let (from, to) = (range.start.max(at), range.end.min(end));
-            if from < to {
-                slices.push(part.slice((from - at) as usize..(to - at) as usize));
-            }
-            at = end;
-        }
-        slices
-    }
-}
-
-/// A batch's length, if it lies inside the segment.
-pub(super) fn batch_bytes<I: Io>(
-    header: &BatchHeader,
-    segment: &Segment<I>,
-    position: u64,
-) -> Result<u64, ReadError> {
-    let damaged = ReadError::Damaged(Offset(header.base_offset));
-    let Ok(bytes) = header.batch_bytes() else {
-        return Err(damaged);
-    };
-    if bytes > BATCH_BYTES_MAX || position + bytes as u64 > segment.bytes.get() {
-        return Err(damaged);
-    }
-    Ok(bytes as u64)
+/// A batch passes its checks in one read and fails them in the next.
+pub(super) fn unstable_reads() -> ReadError {
+    ReadError::Io(io::Error::other(
+        "repeated reads of a batch give different results",
+    ))
 }
 
 /// Where the last reads ended, so that the next ones begin there without a search.

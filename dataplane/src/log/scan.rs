@@ -1,4 +1,4 @@
-//! Walks the batches of a segment file from the disk: for recovery, and to rebuild an index.
+//! Walks the batches of a segment file from the disk: for recovery.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -8,7 +8,7 @@ use wire::{BATCH_HEADER_BYTES, Batch, BatchHeader, Records};
 
 use super::limits::{BATCH_BYTES_MAX, SCAN_BYTES};
 use super::types::{Offset, block_ceil, block_floor};
-use crate::io::{Buffer, FilePosition, Io, OpenMode, Slice};
+use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Io, OpenMode, Slice};
 
 pub(super) struct Scanner<I: Io> {
     io: I,
@@ -126,6 +126,28 @@ pub(super) async fn read_exactly<I: Io>(
     is_whole
         .then_some(read)
         .ok_or(io::ErrorKind::UnexpectedEof.into())
+}
+
+/// Reads a direct file block by block, and returns the bytes before the first block that is unreadable or missing: at least one.
+pub(super) async fn read_until_error<I: Io>(
+    io: &I,
+    file: &I::File,
+    position: u64,
+    bytes: usize,
+) -> io::Result<Slice> {
+    let first = block_floor(position);
+    let start = (position - first) as usize;
+    let mut buffer = Buffer::allocate(start + bytes).ok_or(io::ErrorKind::OutOfMemory)?;
+    let (mut held, mut result) = (0, Ok(BLOCK_BYTES));
+    while held < start + bytes && matches!(result, Ok(BLOCK_BYTES)) {
+        let at = FilePosition(first + held as u64);
+        (result, buffer) = io.read(file, at, buffer, BLOCK_BYTES).await;
+        held += result.as_ref().unwrap_or(&0);
+    }
+    match held > start {
+        true => Ok(buffer.slice(start..held.min(start + bytes))),
+        false => Err(result.err().unwrap_or(io::ErrorKind::UnexpectedEof.into())),
+    }
 }
 
 /// Bytes of a file, in a pooled buffer if one is free and large enough; fewer at its end.

@@ -12,6 +12,7 @@ use std::rc::Rc;
 use super::ages::SegmentClock;
 use super::checkpoint::SegmentSummary;
 use super::chunks::{ChunkCache, ChunkKey};
+use super::corruption::Boundary;
 use super::index::Index;
 use super::limits::{FREED_BYTES_AT_ONCE, INDEX_FILE_BYTES_MAX};
 use super::spare::SpareSegments;
@@ -36,6 +37,10 @@ pub(super) struct Segment<I: Io> {
     pub(super) index_stored_bytes: Cell<u64>,
     /// Known where this process has appended every batch.
     pub(super) split_headers: RefCell<SplitHeaders>,
+    /// Bytes that the file had when the log was opened. The tail's copy of the last block of them was read from disk.
+    pub(super) recovered_bytes: Cell<u64>,
+    /// The file was repaired, so what the tail has of it may be out of date.
+    pub(super) bypasses_tail: Cell<bool>,
 
     /// For reading; open while the segment is warm.
     reader: RefCell<Option<I::File>>,
@@ -59,6 +64,8 @@ impl<I: Io> Segment<I> {
             index: RefCell::new(Some(Index::new(base))),
             index_stored_bytes: Cell::new(0),
             split_headers: RefCell::new(SplitHeaders::NONE_YET),
+            recovered_bytes: Cell::new(0),
+            bypasses_tail: Cell::new(false),
             reader: RefCell::new(None),
             chunk_key: Cell::new(None),
             sealed: Cell::new(false),
@@ -88,6 +95,7 @@ impl<I: Io> Segment<I> {
     ) -> Segment<I> {
         let segment = Segment::new(directory, index.base());
         segment.bytes.set(index.covered_bytes());
+        segment.recovered_bytes.set(index.covered_bytes());
         segment.next.set(index.next_offset());
         segment.max_timestamp.set(index.max_timestamp());
         segment.first_timestamp.set(first_timestamp);
@@ -102,6 +110,28 @@ impl<I: Io> Segment<I> {
 
     pub(super) fn index_path(&self) -> PathBuf {
         self.path.with_extension("index")
+    }
+
+    pub(super) fn start(&self) -> Boundary {
+        Boundary {
+            position: 0,
+            offset: self.base,
+        }
+    }
+
+    pub(super) fn end(&self) -> Boundary {
+        Boundary {
+            position: self.bytes.get(),
+            offset: self.next.get(),
+        }
+    }
+
+    /// A boundary that is not after the batch with `offset`: the nearest one if the index is loaded.
+    pub(super) fn boundary_before(&self, offset: Offset) -> Boundary {
+        let index = self.index.borrow();
+        index
+            .as_ref()
+            .map_or(self.start(), |index| index.boundary_of(offset))
     }
 
     pub(super) fn summary(&self) -> SegmentSummary {
@@ -129,6 +159,12 @@ impl<I: Io> Segment<I> {
         let file = self.chunk_key.get().unwrap_or_else(|| chunks.name_file());
         self.chunk_key.set(Some(file));
         ChunkKey { file, number }
+    }
+
+    /// Makes the next read open the file again and miss the chunks that were cached so far.
+    pub(super) fn drop_cached_bytes(&self) {
+        self.reader.replace(None);
+        self.chunk_key.set(None);
     }
 
     /// Lets go of what only readers need.

@@ -12,6 +12,7 @@ use std::rc::Rc;
 
 use super::Log;
 use super::active::ActiveSegment;
+use super::io_watch::Operation;
 use super::limits::{
     EXTENT_BYTES_MAX, EXTENT_BYTES_MIN, SEGMENT_BYTES_MAX, SLOW_EXTENT_BYTES_MAX, SLOW_EXTENT_MS,
     TERMINATOR_BYTES, ZEROS_AHEAD_BYTES,
@@ -90,7 +91,7 @@ impl<I: Io> Log<I> {
         if segment.allocated.get() == 0 {
             self.begin_file(segment).await?;
         }
-        let file = segment.open(io).await?;
+        let file = self.allocating(segment.open(io)).await?;
         let (now, before) = (io.now(), segment.extended.replace(Some(io.now())));
         if before.is_some_and(|before| now >= before.after_ms(SLOW_EXTENT_MS)) {
             (segment.next_extent).set(segment.next_extent.get().min(SLOW_EXTENT_BYTES_MAX));
@@ -100,7 +101,10 @@ impl<I: Io> Log<I> {
             let extent = segment.next_extent.get();
             let left = self.segment_bytes_max().saturating_sub(at);
             let bytes = extent.min(left).max(block_ceil(until - at));
-            match io.allocate(&file, FilePosition(at), bytes).await {
+            match self
+                .allocating(io.allocate(&file, FilePosition(at), bytes))
+                .await
+            {
                 Ok(()) => segment.allocated.set(at + bytes),
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                     self.extend_by_zeros(segment, &file, at + bytes).await?;
@@ -129,37 +133,47 @@ impl<I: Io> Log<I> {
             let at = segment.allocated.get();
             let zeros = tails.some_zeros(io, (until - at) as usize)?;
             let end = at + zeros.len() as u64;
-            io.write(file, FilePosition(at), zeros, WriteDurability::Written)
+            self.allocating(io.write(file, FilePosition(at), zeros, WriteDurability::Written))
                 .await?;
             segment.zeroed.set(end);
             segment.allocated.set(end);
             self.write_what_is_ready();
         }
-        io.sync(file).await.map_err(never_passes)
+        self.allocating(io.sync(file)).await.map_err(never_passes)
     }
 
     /// Makes the segment's file: one that the log has freed, one that is prepared, else an empty one.
     async fn begin_file(&self, segment: &ActiveSegment<I>) -> io::Result<()> {
         let io = &self.0.io;
         // Whatever files of this name held belongs to another life.
-        ignore_missing(io.remove_file(&segment.segment.index_path()).await)?;
+        let index = segment.segment.index_path();
+        ignore_missing(self.allocating(io.remove_file(&index)).await)?;
         let spares = &self.0.shared.spares;
         let bytes_max = self.segment_bytes_max();
-        let prepared = match self.take_recycled(segment.path()).await {
-            None => spares.take(io, segment.path(), bytes_max).await?,
+        let prepared = match self.allocating(self.take_recycled(segment.path())).await {
+            None => {
+                self.allocating(spares.take(io, segment.path(), bytes_max))
+                    .await?
+            }
             recycled => recycled,
         };
-        let file = segment.create(io).await?;
+        let file = self.allocating(segment.create(io)).await?;
         if prepared.is_none() {
-            io.truncate(&file, 0).await?;
+            self.allocating(io.truncate(&file, 0)).await?;
         }
         // No write may begin, and so none be answered as flushed, before the file's name would last.
-        io.sync_directory(&self.0.directory).await?;
+        self.allocating(io.sync_directory(&self.0.directory))
+            .await?;
         if let Some(bytes) = prepared {
             segment.zeroed.set(bytes);
             segment.allocated.set(bytes);
         }
         Ok(())
+    }
+
+    /// Runs one step of making space, watched for a hung disk.
+    async fn allocating<T>(&self, step: impl Future<Output = T>) -> T {
+        self.0.io_watch.during(Operation::Allocate, step).await
     }
 
     /// Up to where extents are made in advance: what the segment may hold, and its terminator.
@@ -199,7 +213,8 @@ impl<I: Io> Log<I> {
             segment.zeroing.replace(Some(range.clone()));
             let (io, at) = (&self.0.io, FilePosition(range.start));
             let begun = io.now();
-            io.write(&file, at, zeros, WriteDurability::Written).await?;
+            self.allocating(io.write(&file, at, zeros, WriteDurability::Written))
+                .await?;
             segment.zeroing.replace(None);
             segment.zeroed.set(range.end);
             self.write_what_is_ready();

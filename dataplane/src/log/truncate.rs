@@ -67,6 +67,7 @@ impl<I: Io> Log<I> {
         }
         self.0.truncating.set(true);
         let changed = change.await;
+        self.forget_truncated_corruption();
         self.0.truncating.set(false);
         self.tell_owner();
         if let Err(LogError::Io(error)) = &changed {

@@ -156,7 +156,7 @@ pub enum ReadError {
     /// A new leader does not know yet how far its followers have come (KIP-207), or its log is still being cut.
     #[error("the high watermark is not known yet")]
     NotKnownYet,
-    #[error("what is stored at offset {0} is not a batch")]
+    #[error("the batch at offset {0} is corrupt")]
     Damaged(Offset),
     #[error("reading a segment failed: {0}")]
     Io(#[from] io::Error),

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::rc::{Rc, Weak};
 
 use super::active::ActiveSegment;
+use super::io_watch::Operation;
 use super::load::Writer;
 use super::shortage::{is_shortage, never_passes};
 use super::tail::{Next, Write};
@@ -78,7 +79,8 @@ impl<I: Io> Log<I> {
         load.begin_write(&self.0.load, bytes, self.0.io.now());
         let log = self.clone();
         self.0.io.spawn(async move {
-            let result = log.0.io.write(&file, at, leases, durability).await;
+            let writing = log.0.io.write(&file, at, leases, durability);
+            let result = log.0.io_watch.during(Operation::Write, writing).await;
             log.0.shared.load.end_write(bytes);
             log.end_write(pieces, &segment, durability, result);
         });

@@ -9,6 +9,7 @@ mod deletion;
 mod errors;
 pub mod foreign_appends;
 pub mod inspection;
+mod integrity;
 pub mod interruption;
 mod leadership;
 pub mod lease;
@@ -88,6 +89,7 @@ impl<I: Io> Partition<I> {
         leadership.forget_replicas();
         let owner = Rc::clone(&leadership);
         let log = Log::open(io.clone(), shared, &directory, config, owner).await?;
+        log.set_name(identity.to_string());
         leadership.set(false, log.latest_epoch().unwrap_or_default());
         let metrics = shown.add(&identity.topic, identity.partition);
         Ok(Rc::new(Partition {

@@ -164,7 +164,8 @@ async fn read_one<I: Io>(
         if let Err(gone) = partitions.readable_here(read.key, &read.readable) {
             return gone;
         }
-        if let crate::log::ReadError::Damaged(_) | crate::log::ReadError::Io(_) = &error {
+        // The log reports each corrupt range once.
+        if let crate::log::ReadError::Io(_) = &error {
             tracing::error!(partition = %partition.identity(), %error, "a read failed");
         }
         errors::read_error_code(&error)

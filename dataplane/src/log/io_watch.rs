@@ -1,0 +1,107 @@
+//! Detects a hung disk: file operations of a log that are pending and make no progress.
+//!
+//! An operation only changes two counters. The clock is read by whoever polls [`Log::is_io_hung`], and only time between polls that follow
+//! each other closely is counted, so a process that was paused does not blame its disk.
+
+use std::cell::Cell;
+use std::future::Future;
+
+use super::Log;
+use super::limits::{HUNG_BESIDE_PROGRESS_MS, HUNG_MS, HUNG_POLL_GAP_MS_MAX};
+use crate::io::{Instant, Io};
+
+/// Each kind is timed separately: on a frozen file system, reads complete while writes do not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
+    Write,
+    Flush,
+    /// Creating a file or changing its length.
+    Allocate,
+    Read,
+}
+
+const OPERATIONS: [Operation; 4] = [
+    Operation::Write,
+    Operation::Flush,
+    Operation::Allocate,
+    Operation::Read,
+];
+
+#[derive(Default)]
+pub(super) struct IoWatch {
+    timers: [Timer; OPERATIONS.len()],
+    polled: Cell<Instant>,
+}
+
+#[derive(Default)]
+struct Timer {
+    pending: Cell<u32>,
+    /// The last poll found an operation pending, and none has completed since.
+    is_running: Cell<bool>,
+    /// Time without a completion in this log, and in the whole shard.
+    log_ms: Cell<u64>,
+    shard_ms: Cell<u64>,
+    /// The shard's count of completions at the last poll.
+    shard_completions: Cell<u64>,
+}
+
+struct Pending<'a>(&'a Timer);
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        self.0.pending.set(self.0.pending.get() - 1);
+    }
+}
+
+impl IoWatch {
+    /// Runs one file operation. A failure counts as progress; an operation that is dropped does not.
+    pub(super) async fn during<T>(&self, kind: Operation, operation: impl Future<Output = T>) -> T {
+        let timer = &self.timers[kind as usize];
+        timer.pending.set(timer.pending.get() + 1);
+        let _pending = Pending(timer);
+        let output = operation.await;
+        timer.is_running.set(false);
+        output
+    }
+}
+
+impl Timer {
+    fn poll(&self, is_waiting: bool, shard_completions: u64, elapsed_ms: u64) -> bool {
+        let continues = self.is_running.replace(is_waiting) && is_waiting;
+        let shard_is_stuck = self.shard_completions.replace(shard_completions) == shard_completions;
+        let advance =
+            |ms: &Cell<u64>, goes_on| ms.set(if goes_on { ms.get() + elapsed_ms } else { 0 });
+        advance(&self.log_ms, continues);
+        advance(&self.shard_ms, continues && shard_is_stuck);
+        self.shard_ms.get() >= HUNG_MS || self.log_ms.get() >= HUNG_BESIDE_PROGRESS_MS
+    }
+}
+
+impl<I: Io> Log<I> {
+    /// Whether a file operation that this log waits for makes no progress. Must be called at least once a second.
+    pub fn is_io_hung(&self, now: Instant) -> bool {
+        let (watch, shared) = (&self.0.io_watch, &self.0.shared);
+        let elapsed_ms =
+            (now.0 / 1_000_000).saturating_sub(watch.polled.replace(now).0 / 1_000_000);
+        let elapsed_ms = elapsed_ms.min(HUNG_POLL_GAP_MS_MAX);
+        let mut is_hung = false;
+        for (kind, timer) in OPERATIONS.into_iter().zip(&watch.timers) {
+            let completions = match kind {
+                Operation::Read => shared.chunks.changed().generation(),
+                Operation::Write | Operation::Flush | Operation::Allocate => {
+                    shared.load.writes_ended()
+                }
+            };
+            // A log that is queued behind the writes of other logs is as stuck as they are.
+            let is_queued = kind == Operation::Write
+                && self.0.waits_for_turn.get()
+                && (!timer.is_running.get() || timer.shard_completions.get() == completions);
+            is_hung |= timer.poll(
+                timer.pending.get() > 0 || is_queued,
+                completions,
+                elapsed_ms,
+            );
+        }
+        is_hung
+    }
+}
