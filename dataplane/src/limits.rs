@@ -83,6 +83,19 @@ pub const PRODUCERS_ACTIVE_MS: u64 = 100;
 /// Of one partition's log a follower is sent so much before others on its stream have their turn, unless a batch is larger.
 pub const REPLICA_BYTES_PER_TURN_MAX: usize = 256 * 1024;
 
+/// Each end of a replication stream sends a heartbeat this often, and closes the stream after this many intervals of silence.
+pub const REPLICA_HEARTBEAT_MS: u64 = 1_000;
+pub const REPLICA_SILENT_TICKS_MAX: u64 = 4;
+
+/// Bytes of large replication frames that one shard may hold, besides the one frame that has the reserve.
+pub const REPLICA_FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// Replication handshakes that one shard serves at a time; a new one evicts the oldest.
+pub const REPLICA_HANDSHAKES_MAX: usize = 128;
+
+/// Connections beyond the connection limit that may wait to show that they are replication streams.
+pub const OVERFLOW_CONNECTIONS_MAX: usize = 16;
+
 /// Logs that a shard opens at a time. Each takes a buffer to read what it has, and a disk that is given more has no time for anybody else.
 pub const LOGS_OPENED_AT_ONCE_MAX: usize = 8;
 

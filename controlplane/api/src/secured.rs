@@ -32,31 +32,52 @@ const PARTING_BYTES_MAX: u64 = 16 << 10;
 pub struct Credentials {
     pub(crate) secret: Secret,
     tls: Option<Tls>,
+    replication: SecretSource,
     refusals: Arc<Refusals>,
+}
+
+/// Where the secret comes from with which two brokers authenticate a replication stream.
+#[derive(Clone, Debug, Default)]
+pub enum SecretSource {
+    /// The cluster has no credentials.
+    #[default]
+    None,
+    /// The cluster's secret file.
+    File(Secret),
+    /// A TLS handshake for each stream, in a cluster that has certificates and no secret file.
+    Tls(Tls),
 }
 
 impl From<Secret> for Credentials {
     fn from(secret: Secret) -> Self {
-        Credentials {
-            secret,
-            ..Credentials::default()
-        }
+        Credentials::new(secret, None)
     }
 }
 
 impl Credentials {
     /// The error is one line that names the file.
     pub fn load(secret_file: Option<&Path>, tls: Option<TlsFiles>) -> Result<Self, String> {
-        Ok(Credentials {
-            secret: Secret::load(secret_file)?,
-            tls: tls.map(Tls::load).transpose()?,
-            refusals: Arc::default(),
-        })
+        let secret = Secret::load(secret_file)?;
+        Ok(Credentials::new(secret, tls.map(Tls::load).transpose()?))
     }
 
-    /// For connections that are not opened here.
-    pub fn secret(&self) -> &Secret {
-        &self.secret
+    fn new(secret: Secret, tls: Option<Tls>) -> Self {
+        let replication = match &tls {
+            _ if secret.is_some() => SecretSource::File(secret.clone()),
+            Some(tls) => SecretSource::Tls(tls.clone()),
+            None => SecretSource::None,
+        };
+        Credentials {
+            secret,
+            tls,
+            replication,
+            refusals: Arc::default(),
+        }
+    }
+
+    /// For replication streams, which are not opened here.
+    pub fn secret(&self) -> &SecretSource {
+        &self.replication
     }
 
     /// A process that can demand nothing talks to its own machine only.

@@ -4,6 +4,11 @@
 //! is shown without a restart; files that cannot be used are said to be so once, and what was read before goes on. Sessions
 //! are not resumed: connections are few and kept.
 
+mod exchange;
+
+pub use exchange::KeyExchange;
+
+use exchange::BrokerVerifier;
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::default_provider;
@@ -20,6 +25,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
@@ -69,7 +75,7 @@ impl TlsFiles {
 
 /// Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Tls {
+pub struct Tls {
     shared: Arc<Shared>,
 }
 
@@ -89,6 +95,8 @@ struct Current {
 pub(crate) struct Configs {
     pub(crate) client: Arc<ClientConfig>,
     pub(crate) server: Arc<ServerConfig>,
+    /// For connections to brokers.
+    broker_client: Arc<ClientConfig>,
 }
 
 /// What tells a file from the one that stood there before: when it was written, how long it is, and which it is.
@@ -126,6 +134,22 @@ impl Tls {
             let _ = timeout(LOOK_TIME_MAX, looking).await;
         }
         self.current().configs.clone()
+    }
+
+    /// Starts a thread that reloads changed files for as long as this is in use. A [`KeyExchange`] runs on a thread that must not wait
+    /// for a disk, so it never checks the files itself.
+    pub fn reload_in_background(&self) -> io::Result<()> {
+        let shared = Arc::downgrade(&self.shared);
+        let reloading = move || {
+            while let Some(tls) = shared.upgrade().map(|shared| Tls { shared }) {
+                if tls.is_look_due() {
+                    tls.look();
+                }
+                thread::sleep(LOOK_PAUSE);
+            }
+        };
+        let thread = thread::Builder::new().name("tls-reload".to_owned());
+        thread.spawn(reloading).map(drop)
     }
 
     fn is_look_due(&self) -> bool {
@@ -233,7 +257,11 @@ impl Material {
         verifier
             .verify_client_cert(&self.chain[0], &self.chain[1..], UnixTime::now())
             .map_err(unusable)?;
+        let mut broker_client = client.clone();
+        let verifier = Arc::new(BrokerVerifier(verifier));
+        broker_client.dangerous().set_certificate_verifier(verifier);
         Ok(Configs {
+            broker_client: Arc::new(broker_client),
             client: Arc::new(client),
             server: Arc::new(server),
         })

@@ -65,6 +65,17 @@ pub fn raise_open_files() -> io::Result<u64> {
     }
 }
 
+/// Fills `bytes`, at most 256 of them, from the kernel's cryptographic random number generator.
+pub fn fill_random(bytes: &mut [u8]) -> io::Result<()> {
+    // SAFETY: the kernel writes at most `bytes.len()` bytes into the slice, which outlives the call.
+    let filled = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
+    match usize::try_from(filled) {
+        Ok(filled) if filled == bytes.len() => Ok(()),
+        Ok(_) => Err(io::ErrorKind::UnexpectedEof.into()),
+        Err(_) => Err(io::Error::last_os_error()),
+    }
+}
+
 /// Whose the files are that this process makes.
 pub fn user() -> u32 {
     // SAFETY: it takes nothing and cannot fail.

@@ -18,7 +18,7 @@ use crate::shard::{Shard, ShardParts};
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::message::BrokerRegistration;
-use control_api::secret::Secret;
+use control_api::secured::SecretSource;
 use std::future::Future;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -41,8 +41,8 @@ pub struct Shape {
     pub connections_idle_ms_max: Option<u64>,
     /// What is to become this broker's own default of `write.caching`; `None` leaves it as it is.
     pub write_caching: Option<bool>,
-    /// The cluster's, which other brokers have to know.
-    pub secret: Secret,
+    /// Authenticates replication streams.
+    pub secret: SecretSource,
 }
 
 /// A broker of which nothing runs yet.
@@ -100,6 +100,11 @@ impl<I: Io> Assembly<I> {
         metrics: Metrics,
         link_metrics: LinkMetrics,
     ) -> Assembly<I> {
+        if let SecretSource::Tls(tls) = &shape.secret
+            && let Err(error) = tls.reload_in_background()
+        {
+            tracing::warn!(%error, "cannot start a thread; replication may not use renewed TLS certificates until a restart");
+        }
         let (peers, inboxes): (Vec<Sender<Message<I>>>, Vec<_>) =
             (0..shape.shards).map(|_| inbox()).unzip();
         let (control, from_shards) = inbox();

@@ -70,13 +70,13 @@ pub struct Settings {
     /// The file with the cluster's secret; without it and without TLS only controllers on this machine are joined [default: none]
     #[arg(long, env = "MILLRACE_SECRET_FILE", value_name = "FILE")]
     pub secret_file: Option<PathBuf>,
-    /// The certificate that controllers are shown over TLS, in PEM, with those between it and the CA [default: no TLS]
+    /// The certificate that controllers and other brokers are shown over TLS, in PEM, with those between it and the CA [default: no TLS]
     #[arg(long, env = "MILLRACE_TLS_CERT", value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
     /// The certificate's private key, in PEM
     #[arg(long, env = "MILLRACE_TLS_KEY", value_name = "FILE")]
     pub tls_key: Option<PathBuf>,
-    /// The CA that the controllers' certificates must be signed by, in PEM
+    /// The CA that the certificates of controllers and other brokers must be signed by, in PEM
     #[arg(long, env = "MILLRACE_TLS_CA", value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
     /// The directory of this broker's data.

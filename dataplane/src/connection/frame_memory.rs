@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 /// What one shard's connections may hold for their frames.
 pub struct FrameMemory {
-    held_bytes: Cell<usize>,
+    held_bytes: Rc<Cell<usize>>,
     large: MemoryBudget,
     reserve: MemoryBudget,
     reserve_bytes: usize,
@@ -64,7 +64,7 @@ impl FrameMemory {
     /// For large frames, and for one of them beyond that.
     pub fn new(large_bytes_max: usize, reserve_bytes: usize) -> FrameMemory {
         FrameMemory {
-            held_bytes: Cell::new(0),
+            held_bytes: Rc::default(),
             large: MemoryBudget::new(large_bytes_max),
             reserve: MemoryBudget::new(reserve_bytes),
             reserve_bytes,
@@ -76,6 +76,20 @@ impl FrameMemory {
             large_buffers: Pool::new(LARGE_FRAME_BUFFER_BYTES, LARGE_FRAME_BUFFERS).ok(),
             moved_buffers: Pool::new(MOVED_FRAME_BUFFER_BYTES, MOVED_FRAME_BUFFERS).ok(),
         }
+    }
+
+    /// Separate budgets for the same shard's replication streams. The receive buffers, and so their limits, are shared.
+    pub fn for_replication(&self) -> FrameMemory {
+        FrameMemory {
+            held_bytes: self.held_bytes.clone(),
+            pinned: self.pinned.clone(),
+            ..FrameMemory::new(REPLICA_FRAME_BYTES_MAX, LARGE_FRAME_RESERVE_BYTES)
+        }
+    }
+
+    /// Whether a frame is waiting for memory.
+    pub fn has_waiters(&self) -> bool {
+        !self.line_of_large.is_empty() || !self.line_of_moved.is_empty()
     }
 
     /// Bytes of receive buffers that unfinished frames hold.

@@ -86,6 +86,15 @@ pub enum GatherPart {
 }
 
 impl Gather {
+    /// A message of just these bytes.
+    pub fn of(inline: Vec<u8>) -> Gather {
+        Gather {
+            parts: vec![GatherPart::Inline(0..inline.len())],
+            inline,
+            ..Gather::default()
+        }
+    }
+
     pub fn clear(&mut self) {
         self.inline.clear();
         self.parts.clear();
@@ -121,7 +130,15 @@ pub trait Io: Clone + 'static {
     fn now(&self) -> Instant;
     /// Milliseconds since 1970, for record timestamps and retention only.
     fn wall_clock_ms(&self) -> i64;
+    /// Predictable; not for secrets.
     fn random_u64(&self) -> u64;
+    /// Fills `bytes` for use as a nonce. The default is reproducible and suits a simulation only; a real world asks the operating system.
+    fn fill_nonce(&self, bytes: &mut [u8]) -> io::Result<()> {
+        for chunk in bytes.chunks_mut(8) {
+            chunk.copy_from_slice(&self.random_u64().to_be_bytes()[..chunk.len()]);
+        }
+        Ok(())
+    }
     /// Runs a task on this shard until it ends. Tasks are never moved to another thread.
     fn spawn(&self, task: impl Future<Output = ()> + 'static);
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()>;

@@ -82,6 +82,10 @@ impl Io for RingIo {
         mixed ^ (mixed >> 31)
     }
 
+    fn fill_nonce(&self, bytes: &mut [u8]) -> io::Result<()> {
+        ::ring::host::fill_random(bytes)
+    }
+
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         self.ring.spawn(task);
     }
@@ -355,6 +359,18 @@ mod tests {
         drop(client);
         let end = other.ring.block_on(other.receive(&socket)).unwrap();
         assert!(end.is_empty());
+    }
+
+    #[test]
+    fn nonces_do_not_follow_from_the_state_of_the_generator() {
+        let io = io();
+        let nonces = [(); 2].map(|()| {
+            let mut nonce = [0; 32];
+            io.random_state.set(1);
+            io.fill_nonce(&mut nonce).unwrap();
+            nonce
+        });
+        assert_ne!(nonces[0], nonces[1]);
     }
 
     #[test]

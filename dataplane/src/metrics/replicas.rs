@@ -2,7 +2,7 @@
 //!
 //! A gauge is the sum of what each shard has, so a shard adds what has changed of its part.
 
-use prometheus::{GaugeVec, IntCounter, IntGauge, IntGaugeVec, Opts, Registry};
+use prometheus::{GaugeVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 use std::cell::Cell;
 
 /// How the replicas of one shard stand. Names and help of the gauges are in the same order in [`COUNTS`].
@@ -45,6 +45,7 @@ pub struct ReplicaFamilies {
     pub cuts_below_watermark: IntCounter,
     pub lag_bytes: IntGaugeVec,
     pub lag_seconds: GaugeVec,
+    pub connection_failures: IntCounterVec,
 }
 
 impl ReplicaFamilies {
@@ -78,6 +79,12 @@ impl ReplicaFamilies {
         registry.register(Box::new(lag_bytes.clone()))?;
         let lag_seconds = GaugeVec::new(seconds, &labels)?;
         registry.register(Box::new(lag_seconds.clone()))?;
+        let failures = Opts::new(
+            "millrace_replication_connection_failures_total",
+            "Replication connections that could not be opened or that ended, by this broker's role, the other broker and the cause.",
+        );
+        let connection_failures = IntCounterVec::new(failures, &["role", "peer", "cause"])?;
+        registry.register(Box::new(connection_failures.clone()))?;
         Ok(ReplicaFamilies {
             counts: [a?, b?, c?, d?, e?, f?],
             in_sync_shrinks: counter(
@@ -91,6 +98,7 @@ impl ReplicaFamilies {
             cuts_below_watermark,
             lag_bytes,
             lag_seconds,
+            connection_failures,
         })
     }
 }

@@ -7,22 +7,34 @@
 //!    |<-- answer: verdict, process, shards, nonce, HMAC ----|
 //!    |--- HMAC over both ---------------------------------->|      the stream is open
 //! ```
-//! Both prove that they know the cluster's secret, over nonces that are new each time. Whoever has none lets in nobody but its own machine:
-//! see [`Admission`].
+//! Both prove that they know a secret, over nonces that are new each time. It is the cluster's secret file if there is one. With
+//! certificates alone the hello has version 2, a mutual TLS handshake follows it, one frame per flight, and yields the secret. A broker
+//! without credentials admits only its own machine.
 
 use control_api::ids::{BrokerEpoch, BrokerId, Incarnation};
 use control_api::secret::{PROOF_BYTES, Secret};
-use smallvec::SmallVec;
+use control_api::secured::SecretSource;
+use control_api::tls::KeyExchange;
+use std::io;
 use std::net::SocketAddr;
-use wire::{Reader, Scratch};
+use wire::Reader;
 
+use super::failures::Cause;
 use super::protocol::{ProtocolError, VERSION};
-use super::receiver::StreamError;
-use crate::connection::frame::FrameReader;
-use crate::io::{Gather, GatherPart, Io};
+use crate::io::{Buffer, Gather, Io};
+use crate::task::pace;
 
 /// No Kafka API has this key, and it is never advertised.
 pub const STREAM_API: i16 = 32_000;
+
+/// The version of a hello that a TLS handshake follows.
+const VERSION_TLS: i16 = 2;
+
+pub const HELLO_BYTES_MAX: usize = 256;
+
+/// A flight holds a certificate chain. A side receives at most two flights.
+const TLS_FLIGHT_BYTES_MAX: usize = 64 * 1024;
+const TLS_FLIGHTS_MAX: usize = 2;
 
 const NONCE_BYTES: usize = 32;
 const CLUSTER_ID_BYTES_MAX: usize = 64;
@@ -33,12 +45,12 @@ const LEADER: &[u8] = b"millrace leader";
 /// What a broker demands of another one at some address.
 #[derive(Clone, Debug)]
 pub struct Admission {
-    secret: Secret,
+    secret: SecretSource,
     is_local: bool,
 }
 
 impl Admission {
-    pub fn new(secret: Secret, peer: SocketAddr) -> Admission {
+    pub fn new(secret: SecretSource, peer: SocketAddr) -> Admission {
         Admission {
             secret,
             is_local: peer.ip().to_canonical().is_loopback(),
@@ -46,13 +58,18 @@ impl Admission {
     }
 
     fn admits(&self) -> bool {
-        self.secret.is_some() || self.is_local
+        !matches!(self.secret, SecretSource::None) || self.is_local
+    }
+
+    pub fn uses_tls(&self) -> bool {
+        matches!(self.secret, SecretSource::Tls(_))
     }
 }
 
 /// What a leader's shard wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
+    pub uses_tls: bool,
     pub from: BrokerId,
     pub from_epoch: BrokerEpoch,
     pub to: BrokerId,
@@ -71,16 +88,49 @@ pub struct Welcome {
 
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
-    #[error(transparent)]
-    Stream(#[from] StreamError),
-    #[error("the connection ended in the handshake")]
+    #[error("cannot resolve {0}: {1}")]
+    Resolve(String, io::Error),
+    #[error("the broker has no known address")]
+    NoAddress,
+    #[error("cannot connect to {0}: {1}")]
+    Connect(SocketAddr, io::Error),
+    #[error("the handshake failed: {0}")]
+    Io(#[from] io::Error),
+    #[error("invalid handshake: {0}")]
+    Protocol(#[from] ProtocolError),
+    #[error("the peer closed the connection during the handshake; its log says why")]
     Ended,
-    #[error("it does not know this cluster's secret")]
+    #[error("the peer did not finish the handshake in time")]
+    TimedOut,
+    #[error("the peer does not know this cluster's secret")]
     Secret,
-    #[error("it is another broker, or of another cluster")]
+    #[error("TLS authentication failed: {0}")]
+    Tls(String),
+    #[error(
+        "one broker authenticates by certificate and the other does not: give all brokers the same credentials and release"
+    )]
+    Method,
+    #[error(
+        "the follower is another broker, belongs to another cluster or is not registered yet, or the leader was superseded"
+    )]
     Other,
-    #[error("it is on another machine, and there is no cluster secret: give --secret-file")]
+    #[error(
+        "the peer is on another machine, and this broker has no credentials: give --secret-file or --tls-cert"
+    )]
     Unprotected,
+}
+
+impl HandshakeError {
+    pub fn cause(&self) -> Cause {
+        match self {
+            Self::Resolve(..) | Self::NoAddress => Cause::Resolve,
+            Self::Connect(..) => Cause::Connect,
+            Self::Io(_) | Self::Ended | Self::TimedOut => Cause::Handshake,
+            Self::Protocol(_) => Cause::Protocol,
+            Self::Secret | Self::Tls(_) | Self::Method | Self::Unprotected => Cause::Authentication,
+            Self::Other => Cause::Refused,
+        }
+    }
 }
 
 /// Whether what looks like a request begins a stream.
@@ -91,7 +141,12 @@ pub fn is_hello(request: &[u8]) -> bool {
 impl Hello {
     fn write(&self, bytes: &mut Vec<u8>) {
         bytes.extend(STREAM_API.to_be_bytes());
-        bytes.extend(i16::from(VERSION).to_be_bytes());
+        let version = if self.uses_tls {
+            VERSION_TLS
+        } else {
+            VERSION.into()
+        };
+        bytes.extend(version.to_be_bytes());
         bytes.extend(self.from.0.to_be_bytes());
         bytes.extend(self.from_epoch.0.to_be_bytes());
         bytes.extend(self.to.0.to_be_bytes());
@@ -102,8 +157,10 @@ impl Hello {
 
     pub fn read(bytes: &[u8]) -> Result<Hello, ProtocolError> {
         let mut reader = Reader::new(bytes);
-        let known = reader.read_i16()? == STREAM_API && reader.read_i16()? == i16::from(VERSION);
+        let (api, version) = (reader.read_i16()?, reader.read_i16()?);
+        let known = api == STREAM_API && [VERSION.into(), VERSION_TLS].contains(&version);
         let hello = Hello {
+            uses_tls: version == VERSION_TLS,
             from: BrokerId(reader.read_i32()?),
             from_epoch: BrokerEpoch(reader.read_i64()? as u64),
             to: BrokerId(reader.read_i32()?),
@@ -148,19 +205,16 @@ fn read_answer(bytes: &[u8; ANSWER_BYTES]) -> Option<Welcome> {
     (is_welcome && welcome.shards > 0).then_some(welcome)
 }
 
-pub fn draw_nonce<I: Io>(io: &I) -> [u8; NONCE_BYTES] {
+pub fn draw_nonce<I: Io>(io: &I) -> io::Result<[u8; NONCE_BYTES]> {
     let mut nonce = [0; NONCE_BYTES];
-    for chunk in nonce.chunks_exact_mut(8) {
-        chunk.copy_from_slice(&io.random_u64().to_be_bytes());
-    }
-    nonce
+    io.fill_nonce(&mut nonce)?;
+    Ok(nonce)
 }
 
 /// The leader's side.
 pub async fn offer<I: Io>(
     io: &I,
     socket: &I::Socket,
-    frames: &mut FrameReader<I>,
     hello: &Hello,
     admission: &Admission,
 ) -> Result<Welcome, HandshakeError> {
@@ -170,11 +224,27 @@ pub async fn offer<I: Io>(
     let mut said = Vec::new();
     hello.write(&mut said);
     send(io, socket, &[&said]).await?;
-    let answer: [u8; ANSWER_BYTES + PROOF_BYTES] = receive(frames).await?;
-    let (answer, proof) = answer.split_first_chunk().ok_or(HandshakeError::Ended)?;
-    let proof = proof.try_into().map_err(|_| HandshakeError::Ended)?;
-    let secret = &admission.secret;
+    let mut session = None;
+    let secret = match &admission.secret {
+        SecretSource::None => Secret::none(),
+        SecretSource::File(secret) => secret.clone(),
+        SecretSource::Tls(tls) => {
+            pace::give_way().await;
+            let client = KeyExchange::client(tls).map_err(HandshakeError::Tls)?;
+            exchange_keys(io, socket, session.insert(client)).await?
+        }
+    };
+    let frame = receive(io, socket, ANSWER_BYTES + PROOF_BYTES).await?;
+    let parts = frame.split_first_chunk();
+    let parts = parts.and_then(|(answer, proof)| Some((answer, proof.try_into().ok()?)));
+    let Some((answer, proof)) = parts else {
+        // In TLS 1.3 the alert that rejects a client's certificate arrives after the client's handshake is complete.
+        let alert = session.and_then(|mut session| session.incoming(&frame).err());
+        return Err(alert.map_or(ProtocolError::Value.into(), HandshakeError::Tls));
+    };
     if !secret.accepts(&[FOLLOWER, &said, answer], proof) {
+        // An invalid proof lets the follower log the cause too.
+        let _ = send(io, socket, &[&[0; PROOF_BYTES]]).await;
         return Err(HandshakeError::Secret);
     }
     let welcome = read_answer(answer).ok_or(HandshakeError::Other)?;
@@ -186,7 +256,6 @@ pub async fn offer<I: Io>(
 pub async fn accept<I: Io>(
     io: &I,
     socket: &I::Socket,
-    frames: &mut FrameReader<I>,
     said: &[u8],
     welcome: Option<Welcome>,
     admission: &Admission,
@@ -194,44 +263,86 @@ pub async fn accept<I: Io>(
     if !admission.admits() {
         return Err(HandshakeError::Unprotected);
     }
-    let answer = answer_bytes(welcome, draw_nonce(io));
-    let secret = &admission.secret;
+    if Hello::read(said)?.uses_tls != admission.uses_tls() {
+        return Err(HandshakeError::Method);
+    }
+    let secret = match &admission.secret {
+        SecretSource::None => Secret::none(),
+        SecretSource::File(secret) => secret.clone(),
+        SecretSource::Tls(tls) => {
+            let mut server = KeyExchange::server(tls).map_err(HandshakeError::Tls)?;
+            exchange_keys(io, socket, &mut server).await?
+        }
+    };
+    let answer = answer_bytes(welcome, draw_nonce(io)?);
     let proof = secret.sign(&[FOLLOWER, said, &answer]);
     send(io, socket, &[&answer, &proof]).await?;
     if welcome.is_none() {
         return Err(HandshakeError::Other);
     }
-    let proof: [u8; PROOF_BYTES] = receive(frames).await?;
+    let proof = receive(io, socket, PROOF_BYTES).await?;
+    let proof = proof.try_into().map_err(|_| ProtocolError::Value)?;
     match secret.accepts(&[LEADER, said, &answer], proof) {
         true => Ok(()),
         false => Err(HandshakeError::Secret),
     }
 }
 
-async fn send<I: Io>(io: &I, socket: &I::Socket, parts: &[&[u8]]) -> Result<(), HandshakeError> {
-    let content = parts.concat();
-    let mut inline = (content.len() as u32).to_be_bytes().to_vec();
-    inline.extend(content);
-    let message = Gather {
-        parts: vec![GatherPart::Inline(0..inline.len())],
-        inline,
-        ..Gather::default()
-    };
-    let (sent, _) = io.send(socket, message).await;
-    Ok(sent.map_err(StreamError::from)?)
+/// Runs either side of the TLS handshake and returns its secret.
+async fn exchange_keys<I: Io>(
+    io: &I,
+    socket: &I::Socket,
+    session: &mut KeyExchange,
+) -> Result<Secret, HandshakeError> {
+    for _ in 0..=TLS_FLIGHTS_MAX {
+        let flight = session.outgoing();
+        if !flight.is_empty() {
+            send(io, socket, &[&flight]).await?;
+        }
+        if let Some(secret) = session.secret() {
+            return Ok(secret);
+        }
+        let flight = receive(io, socket, TLS_FLIGHT_BYTES_MAX).await?;
+        // A flight costs public-key operations. However many handshakes run, a turn of the shard processes one flight.
+        pace::give_way().await;
+        if let Err(reason) = session.incoming(&flight) {
+            let _ = send(io, socket, &[&session.outgoing()]).await;
+            return Err(HandshakeError::Tls(reason));
+        }
+    }
+    Err(ProtocolError::Value.into())
 }
 
-/// A frame of exactly so many bytes.
-async fn receive<I: Io, const N: usize>(
-    frames: &mut FrameReader<I>,
-) -> Result<[u8; N], HandshakeError> {
-    let frame = frames.next().await.map_err(StreamError::from)?;
-    let frame = frame.ok_or(HandshakeError::Ended)?;
-    let parts: SmallVec<[&[u8]; 8]> = frame.parts().collect();
-    let scratch = Scratch::new();
-    let mut reader = Reader::fragments(&parts, &scratch);
-    let bytes = reader.read_array().map_err(ProtocolError::from);
-    Ok(bytes.map_err(StreamError::from)?)
+async fn send<I: Io>(io: &I, socket: &I::Socket, parts: &[&[u8]]) -> io::Result<()> {
+    let content = parts.concat();
+    let mut frame = (content.len() as u32).to_be_bytes().to_vec();
+    frame.extend(content);
+    io.send(socket, Gather::of(frame)).await.0
+}
+
+/// Receives one frame and no byte behind it. It uses no frame memory, so an unauthenticated peer can hold none.
+pub async fn receive<I: Io>(
+    io: &I,
+    socket: &I::Socket,
+    bytes_max: usize,
+) -> Result<Vec<u8>, HandshakeError> {
+    let prefix = receive_exactly(io, socket, 4).await?;
+    let prefix = prefix.try_into().map_err(|_| HandshakeError::Ended)?;
+    let bytes = wire::frame_length(prefix, bytes_max).map_err(|_| ProtocolError::Value)?;
+    receive_exactly(io, socket, bytes).await
+}
+
+async fn receive_exactly<I: Io>(
+    io: &I,
+    socket: &I::Socket,
+    bytes: usize,
+) -> Result<Vec<u8>, HandshakeError> {
+    let buffer = Buffer::allocate(bytes).ok_or(io::Error::from(io::ErrorKind::OutOfMemory))?;
+    let (received, buffer) = io.receive_into(socket, buffer, bytes).await;
+    match received? == bytes {
+        true => Ok(buffer.as_slice().to_vec()),
+        false => Err(HandshakeError::Ended),
+    }
 }
 
 #[cfg(test)]
@@ -241,6 +352,7 @@ mod tests {
     #[test]
     fn a_hello_comes_back_as_it_went_and_nothing_else_is_one() {
         let hello = Hello {
+            uses_tls: true,
             from: BrokerId(3),
             from_epoch: BrokerEpoch(u64::MAX),
             to: BrokerId(1),

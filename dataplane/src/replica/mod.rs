@@ -8,11 +8,16 @@
 //! ```
 //! These are pure: they know neither sockets nor logs nor time but what they are told. `streams.rs` keeps a stream to each shard that has
 //! followers, `sender.rs` and `receiver.rs` are its two ends, and `handshake.rs` is how it begins. `throttle.rs` holds up who catches up.
+//! `dial.rs` connects, `inbound.rs` accepts, `link.rs` detects silence, and `failures.rs` reports connections that fail.
 
+pub mod dial;
 pub mod divergence;
+pub mod failures;
 pub mod follower;
 pub mod handshake;
+pub mod inbound;
 pub mod leader;
+pub mod link;
 pub mod protocol;
 pub mod receiver;
 pub mod sender;

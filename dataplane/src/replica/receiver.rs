@@ -6,7 +6,6 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::SocketAddr;
 use std::rc::Rc;
 
 use control_api::ids::LeaderEpoch;
@@ -15,9 +14,9 @@ use smallvec::SmallVec;
 use wire::{Reader, Records, Scratch};
 
 use super::follower::{Following, Standing};
-use super::handshake::{self, Admission, Hello, Welcome};
+use super::link::Link;
 use super::protocol::{ProtocolError, Refusal, STORED_MAX, Slot, ToFollower, ToLeader};
-use crate::connection::frame::{FrameError, FrameReader};
+use crate::connection::frame::FrameError;
 use crate::io::{Gather, GatherPart, Io};
 use crate::log::{AppendError, LogError, Offset};
 use crate::metrics::replicas::ReplicaFamilies;
@@ -36,6 +35,12 @@ pub enum StreamError {
     Protocol(#[from] ProtocolError),
     #[error(transparent)]
     Io(#[from] io::Error),
+    #[error("the peer closed the connection")]
+    Closed,
+    #[error("nothing arrived from the peer for {0} s")]
+    Silent(u64),
+    #[error("a newer connection or process has replaced this one")]
+    Replaced,
 }
 
 struct Receiver<I: Io> {
@@ -56,47 +61,12 @@ struct Followed<I: Io> {
     subscription: Rc<Subscription>,
 }
 
-/// How long a leader may take to prove who it is.
-const HANDSHAKE_MS_MAX: u64 = 2_000;
-
-/// Serves a stream from another broker's shard, which said this first, until it ends.
-pub async fn serve<I: Io>(
-    shard: Rc<Shard<I>>,
-    socket: I::Socket,
-    address: SocketAddr,
-    said: Vec<u8>,
-) {
-    let io = &shard.io;
-    let memory = shard.frame_memory.clone();
-    let mut frames = FrameReader::new(io.clone(), socket.clone(), memory);
-    let admission = Admission::new(shard.secret.clone(), address);
-    let welcome = welcome(&shard, &said);
-    let accepting = handshake::accept(io, &socket, &mut frames, &said, welcome, &admission);
-    let deadline = io.now().after_ms(HANDSHAKE_MS_MAX);
-    match select::until(io, deadline, accepting).await {
-        Some(Ok(())) => run(&shard, &socket, frames).await,
-        Some(Err(error)) => {
-            tracing::info!(%address, %error, "a stream from a leader was refused");
-        }
-        None => {}
-    }
-}
-
-/// What to answer, unless this is not the broker that is meant, or whoever asks was superseded by another process.
-fn welcome<I: Io>(shard: &Shard<I>, said: &[u8]) -> Option<Welcome> {
-    let hello = Hello::read(said).ok()?;
-    let image = shard.image();
-    let ours = image.brokers.get(&shard.broker)?;
-    let theirs = image.brokers.get(&hello.from);
-    let is_current = theirs.is_none_or(|theirs| theirs.epoch <= hello.from_epoch);
-    let is_meant = hello.to == shard.broker && hello.cluster_id == image.cluster_id;
-    (is_meant && is_current && shard.is_registered()).then_some(Welcome {
-        incarnation: ours.incarnation,
-        shards: shard.peers.count() as u32,
-    })
-}
-
-async fn run<I: Io>(shard: &Rc<Shard<I>>, socket: &I::Socket, mut frames: FrameReader<I>) {
+/// Serves an authenticated stream until it fails. `observe` sees each frame before it is handled.
+pub(super) async fn run<I: Io>(
+    shard: &Rc<Shard<I>>,
+    link: &Link<I>,
+    observe: &dyn Fn(&ToFollower<'_>),
+) -> StreamError {
     let receiver = Receiver {
         shard: shard.clone(),
         slots: RefCell::default(),
@@ -104,26 +74,29 @@ async fn run<I: Io>(shard: &Rc<Shard<I>>, socket: &I::Socket, mut frames: FrameR
         answers: RefCell::default(),
         kept: RefCell::default(),
     };
-    let taking = async {
-        if let Err(error) = receiver.take_frames(&mut frames).await {
-            tracing::info!(%error, "a stream from a leader ended");
-        }
-    };
-    let telling = async {
-        if let Err(error) = receiver.tell(socket).await {
-            tracing::info!(%error, "a stream from a leader ended");
-        }
-    };
-    select::first(taking, telling).await;
-    receiver.slots.take().values().for_each(|it| it.end());
+    let telling = async { Ok(receiver.tell(link).await?) };
+    let ended = select::either(receiver.take_frames(link, observe), telling).await;
+    ended.err().unwrap_or(StreamError::Closed)
+}
+
+impl<I: Io> Drop for Receiver<I> {
+    fn drop(&mut self) {
+        self.slots.take().values().for_each(|it| it.end());
+    }
 }
 
 impl<I: Io> Receiver<I> {
-    async fn take_frames(&self, frames: &mut FrameReader<I>) -> Result<(), StreamError> {
-        while let Some(frame) = frames.next().await? {
+    async fn take_frames(
+        &self,
+        link: &Link<I>,
+        observe: &dyn Fn(&ToFollower<'_>),
+    ) -> Result<(), StreamError> {
+        let frames = &mut link.reader();
+        while let Some(frame) = link.receive(frames).await? {
             let parts: SmallVec<[&[u8]; 8]> = frame.parts().collect();
             let scratch = Scratch::new();
             let frame = ToFollower::read(&mut Reader::fragments(&parts, &scratch))?;
+            observe(&frame);
             let slot = frame.slot();
             if let Err(refusal) = self.take(frame).await {
                 self.close(slot);
@@ -256,7 +229,7 @@ impl<I: Io> Receiver<I> {
     }
 
     /// Sends answers, and what logs have stored, as soon as there is any: all of it at once.
-    async fn tell(&self, socket: &I::Socket) -> io::Result<()> {
+    async fn tell(&self, link: &Link<I>) -> io::Result<()> {
         let mut message = Gather::default();
         let mut stored = Vec::new();
         loop {
@@ -292,7 +265,7 @@ impl<I: Io> Receiver<I> {
             }
             let all = GatherPart::Inline(0..message.inline.len());
             message.parts.push(all);
-            let (sent, returned) = self.shard.io.send(socket, message).await;
+            let (sent, returned) = link.send(message).await;
             sent?;
             message = returned;
         }

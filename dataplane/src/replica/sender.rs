@@ -15,10 +15,10 @@ use wire::{Reader, Records, Scratch};
 
 use super::divergence::{self, History};
 use super::leader::{Feed, REFUSED_PAUSE_MS, Step};
+use super::link::Link;
 use super::protocol::{Refusal, Slot, ToFollower, ToLeader};
 use super::receiver::StreamError;
 use super::throttle::{self, Limits, Throttle};
-use crate::connection::frame::FrameReader;
 use crate::io::{Gather, GatherPart, Instant, Io};
 use crate::limits::{REPLICA_BYTES_PER_TURN_MAX, SEND_BYTES_MAX};
 use crate::log::{Bound, ReadError};
@@ -161,19 +161,11 @@ impl<I: Io> Sender<I> {
     }
 
     /// Feeds the follower over this connection until it ends.
-    pub async fn run(&self, socket: &I::Socket, frames: &mut FrameReader<I>) {
+    pub async fn run(&self, link: &Link<I>) -> StreamError {
         self.begin_anew();
-        let hearing = async {
-            if let Err(error) = self.hear(frames).await {
-                tracing::info!(follower = %self.follower, %error, "a stream to a follower ended");
-            }
-        };
-        let sending = async {
-            if let Err(error) = self.send(socket).await {
-                tracing::info!(follower = %self.follower, %error, "a stream to a follower ended");
-            }
-        };
-        select::first(hearing, sending).await;
+        let sending = async { Ok(self.send(link).await?) };
+        let ended = select::either(self.hear(link), sending).await;
+        ended.err().unwrap_or(StreamError::Closed)
     }
 
     /// Numbers of slots and of partitions: none is used twice.
@@ -208,7 +200,7 @@ impl<I: Io> Sender<I> {
             && topic.is_some_and(|topic| topic.has_enough_in_sync(fed.key.partition))
     }
 
-    async fn send(&self, socket: &I::Socket) -> io::Result<()> {
+    async fn send(&self, link: &Link<I>) -> io::Result<()> {
         let mut message = Gather::default();
         loop {
             self.end_pauses();
@@ -236,7 +228,7 @@ impl<I: Io> Sender<I> {
                 self.wait(seen).await;
                 continue;
             }
-            let (sent, returned) = self.io.send(socket, message).await;
+            let (sent, returned) = link.send(message).await;
             sent?;
             message = returned;
         }
@@ -433,8 +425,9 @@ impl<I: Io> Sender<I> {
     }
 
     /// Takes the follower's answers.
-    async fn hear(&self, frames: &mut FrameReader<I>) -> Result<(), StreamError> {
-        while let Some(frame) = frames.next().await? {
+    async fn hear(&self, link: &Link<I>) -> Result<(), StreamError> {
+        let frames = &mut link.reader();
+        while let Some(frame) = link.receive(frames).await? {
             let parts: SmallVec<[&[u8]; 8]> = frame.parts().collect();
             let scratch = Scratch::new();
             self.answered(ToLeader::read(&mut Reader::fragments(&parts, &scratch))?);

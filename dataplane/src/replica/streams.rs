@@ -13,12 +13,14 @@ use control_api::message::{Request, Response};
 use control_api::partitions::{InSyncChange, InSyncRefusal};
 use control_api::topic_config::broker_value;
 
+use super::dial::AddressCache;
+use super::failures::{Cause, FailureLog};
 use super::handshake::{self, Admission, HandshakeError, Hello, Welcome};
 use super::leader::{Lags, Standing};
+use super::link::{Link, Role, STABLE_MS};
 use super::receiver::StreamError;
 use super::sender::Sender;
 use super::throttle::Throttle;
-use crate::connection::frame::FrameReader;
 use crate::io::{Instant, Io};
 use crate::limits::{REPLICA_REVIEW_MS, return_ms};
 use crate::partition::Partition;
@@ -29,12 +31,14 @@ use crate::shard::reconcile::configs_of_broker;
 use crate::task::event::Event;
 use crate::task::select;
 
-/// How long a connection and its handshake may take.
-const CONNECT_MS_MAX: u64 = 2_000;
-
 /// A stream that ended is opened again after this long, and each time that fails after twice as long, up to the second.
 const RECONNECT_MS_MIN: u64 = 20;
 const RECONNECT_MS_MAX: u64 = 1_000;
+
+/// A follower without heartbeats looks silent while it waits for its disk, and each new stream would block there too. So after this
+/// many silent streams in a row each one waits twice as long, until a stream has worked for `SILENCES_FORGOTTEN_MS`.
+const SILENCES_WITHOUT_BACKOFF: u32 = 2;
+const SILENCES_FORGOTTEN_MS: u64 = 10_000;
 
 /// While a broker's replicas catch up, those that have are not let into in-sync sets until this long after the last has begun: producers
 /// would wait for a disk that is busy with the others.
@@ -48,6 +52,7 @@ struct Streams<I: Io> {
     leads_more: Event,
     /// Of what replicas that catch up get from here.
     throttle: Rc<Throttle>,
+    failures: FailureLog,
 }
 
 /// Another broker, and a sender to each of its shards.
@@ -79,6 +84,10 @@ pub async fn run<I: Io>(shard: Rc<Shard<I>>) {
         led: RefCell::default(),
         leads_more: Event::default(),
         throttle: Rc::default(),
+        failures: FailureLog::new(
+            Role::Leader,
+            shard.metrics.families.replicas.connection_failures.clone(),
+        ),
     });
     shard.io.spawn(review(streams.clone()));
     loop {
@@ -162,37 +171,38 @@ impl<I: Io> Streams<I> {
         &self,
         broker: &Broker<I>,
         to_shard: usize,
-    ) -> Result<(I::Socket, FrameReader<I>, Welcome), HandshakeError> {
+        addresses: &AddressCache,
+    ) -> Result<(I::Socket, Welcome), HandshakeError> {
         let image = self.shard.image();
         let peer = image.brokers.get(&broker.id);
         let ours = image.brokers.get(&self.shard.broker);
         let (Some(peer), Some(ours)) = (peer, ours) else {
-            return Err(HandshakeError::Other);
+            return Err(HandshakeError::NoAddress);
         };
         let io = &self.shard.io;
-        let address = io.resolve(&peer.host, peer.port).await;
-        let addresses = address.map_err(StreamError::from)?;
-        let address = *addresses.first().ok_or(HandshakeError::Other)?;
-        let socket = io.connect(address).await.map_err(StreamError::from)?;
-        let memory = self.shard.frame_memory.clone();
-        let mut frames = FrameReader::new(io.clone(), socket.clone(), memory);
-        let hello = Hello {
-            from: self.shard.broker,
-            from_epoch: ours.epoch,
-            to: broker.id,
-            to_shard: to_shard as u32,
-            cluster_id: image.cluster_id.clone(),
-            nonce: handshake::draw_nonce(io),
+        let cluster_id = &image.cluster_id;
+        let attempt = |address| async move {
+            let socket = io.connect(address).await;
+            let socket = socket.map_err(|error| HandshakeError::Connect(address, error))?;
+            let admission = Admission::new(self.shard.secret.clone(), address);
+            let hello = Hello {
+                uses_tls: admission.uses_tls(),
+                from: self.shard.broker,
+                from_epoch: ours.epoch,
+                to: broker.id,
+                to_shard: to_shard as u32,
+                cluster_id: cluster_id.clone(),
+                nonce: handshake::draw_nonce(io)?,
+            };
+            let welcome = handshake::offer(io, &socket, &hello, &admission).await?;
+            Ok((socket, welcome))
         };
-        let admission = Admission::new(self.shard.secret.clone(), address);
-        let offer = handshake::offer(io, &socket, &mut frames, &hello, &admission);
-        let welcome = offer.await?;
-        Ok((socket, frames, welcome))
+        addresses.dial(io, (&peer.host, peer.port), attempt).await
     }
 
     /// Until another process than this one registers under the broker's id. One that ends while it is cut off says nothing on its connections,
     /// and a leader that has nothing to send would not find out.
-    async fn replaced(&self, broker: BrokerId, served: Incarnation) {
+    async fn replaced(&self, broker: BrokerId, served: Incarnation) -> StreamError {
         let registered = || {
             let image = self.shard.image();
             let record = image.brokers.get(&broker);
@@ -204,7 +214,7 @@ impl<I: Io> Streams<I> {
             let seen = self.shard.changed.generation();
             let now = registered();
             if now != known && now != Some(served) {
-                return;
+                return StreamError::Replaced;
             }
             self.shard.changed.changed_since(seen).await;
         }
@@ -416,26 +426,48 @@ async fn keep<I: Io>(
     to_shard: usize,
 ) {
     let io = streams.shard.io.clone();
+    let (failures, peer) = (&streams.failures, Some(broker.id));
+    let addresses = AddressCache::default();
     let mut pause_ms = RECONNECT_MS_MIN;
+    let mut silences: u32 = 0;
     loop {
         sender.wanted().await;
-        let deadline = io.now().after_ms(CONNECT_MS_MAX);
-        let opened = select::until(&io, deadline, streams.open(&broker, to_shard)).await;
-        match opened.unwrap_or(Err(HandshakeError::Ended)) {
-            Ok((_, _, welcome)) if welcome.shards != broker.shards.get() => {
+        pause_ms = RECONNECT_MS_MAX.min(2 * pause_ms);
+        match streams.open(&broker, to_shard, &addresses).await {
+            Ok((_, welcome)) if welcome.shards != broker.shards.get() => {
                 streams.spread(&broker, welcome.shards);
                 continue;
             }
-            Ok((socket, mut frames, welcome)) => {
+            Ok((socket, welcome)) => {
                 broker.incarnation.set(Some(welcome.incarnation));
-                pause_ms = RECONNECT_MS_MIN;
+                let opened = io.now();
+                let memory = streams.shard.replica_frame_memory.clone();
+                let link = Link::new(io.clone(), socket, memory, Role::Leader);
                 let replaced = streams.replaced(broker.id, welcome.incarnation);
-                select::first(sender.run(&socket, &mut frames), replaced).await;
+                let watching = select::either(replaced, failures.watch_recovery(&io, broker.id));
+                let patience =
+                    2u64.saturating_pow(silences.saturating_sub(SILENCES_WITHOUT_BACKOFF));
+                let error = link
+                    .run(patience, select::either(sender.run(&link), watching))
+                    .await;
+                let has_lasted = |ms| io.now() >= opened.after_ms(ms);
+                silences = match error {
+                    StreamError::Silent(seconds)
+                        if !has_lasted(seconds * 1000 + SILENCES_FORGOTTEN_MS) =>
+                    {
+                        silences + 1
+                    }
+                    _ => 0,
+                };
+                if has_lasted(STABLE_MS) {
+                    pause_ms = RECONNECT_MS_MIN;
+                }
+                failures.failed(io.now(), peer, Cause::of(&error), &error);
             }
-            Err(error) => {
-                tracing::debug!(broker = %broker.id, %error, "no stream to a follower");
-                pause_ms = RECONNECT_MS_MAX.min(2 * pause_ms);
-            }
+            // The broker was removed from the cluster.
+            Err(HandshakeError::NoAddress)
+                if streams.shard.image().brokers.get(&broker.id).is_none() => {}
+            Err(error) => failures.failed(io.now(), peer, error.cause(), &error),
         }
         io.sleep_until(io.now().after_ms(pause_ms)).await;
     }

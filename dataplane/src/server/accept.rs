@@ -1,9 +1,11 @@
 //! Accepts clients and gives each to the shard with the fewest.
 
-use crate::io::{Instant, Io};
+use crate::io::Io;
+use crate::limits::CONNECTIONS_MAX;
 use crate::partition::routes::ShardId;
 use crate::server::clients::Clients;
 use crate::server::connection;
+use crate::server::overflow::Overflow;
 use crate::shard::Shard;
 use crate::shard::message::Message;
 use crate::shard::reconcile::configs_of_broker;
@@ -12,32 +14,23 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
-/// A warning that clients could cause at will is said again after this long.
-const SAID_AGAIN_MS: u64 = 10_000;
-
-/// With `connections_max` of them on all shards, or as many as `max.connections` says, the next is closed.
+/// With `connections_max` of them on all shards, or as many as `max.connections` says, the next is closed unless it is a replication stream.
 pub(super) async fn run<I: Io>(
     clients: Rc<Clients<I>>,
     listener: I::Listener,
     connections_max: usize,
 ) {
     let io = &clients.shard.io;
-    let mut said = Instant::default();
+    let overflow = Overflow::new(clients.shard.clone());
+    let connections_max = connections_max.min(CONNECTIONS_MAX * clients.loads.len());
     loop {
         match io.accept(&listener).await {
             Ok((socket, address)) => {
                 let limit = connections_max.min(configured_max(&clients.shard));
                 if count(&clients) < limit {
                     place(&clients, socket, address);
-                    continue;
-                }
-                let now = io.now();
-                if now >= said.after_ms(SAID_AGAIN_MS) {
-                    said = now;
-                    tracing::warn!(
-                        limit,
-                        "closed new connections: there are as many as `max.connections` and the limit of open files beside the logs allow"
-                    );
+                } else {
+                    overflow.take(socket, address, limit).await;
                 }
             }
             Err(error) => {

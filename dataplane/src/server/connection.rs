@@ -16,12 +16,13 @@ use crate::io::{Gather, Instant, Io};
 use crate::limits::*;
 use crate::metrics::{ShardMetrics, Stage};
 use crate::partition::routes::ShardId;
-use crate::replica::handshake::Hello;
+use crate::replica::handshake::{HELLO_BYTES_MAX, Hello};
 use crate::request::context::Peer;
 use crate::request::errors::RequestError;
 use crate::server::clients::{Client, Clients, KeptMemory};
 use crate::server::dispatch;
 use crate::server::pending::{PendingRequest, Started};
+use crate::shard::Shard;
 use crate::shard::message::Message;
 use crate::task::pace;
 use smallvec::SmallVec;
@@ -60,7 +61,8 @@ async fn read<I: Io>(client: Rc<Client<I>>) {
         Ok(()) => {}
         Err(ConnectionError::Request(RequestError::Stream(hello))) => {
             drop(frames);
-            return hand_stream_on(&client, hello).await;
+            client.outbox.leave();
+            return hand_stream_on(shard, client.socket.clone(), client.peer.address, hello).await;
         }
         // A client's mistake or a lost connection: nothing for an operator to act on.
         Err(error) => tracing::debug!(client = %client.peer, %error, "connection ended"),
@@ -69,15 +71,20 @@ async fn read<I: Io>(client: Rc<Client<I>>) {
 }
 
 /// Another broker has connected, and wants a shard: its socket goes there. If that has very much to do, the other tries again.
-async fn hand_stream_on<I: Io>(client: &Client<I>, hello: Vec<u8>) {
-    client.outbox.leave();
-    let shard = &client.clients.shard;
-    let wanted = Hello::read(&hello).map(|hello| hello.to_shard as usize);
-    let handoff = shard.io.hand_off_used(client.socket.clone()).await;
-    if let (Ok(wanted), Ok(handoff)) = (wanted, handoff) {
+pub(super) async fn hand_stream_on<I: Io>(
+    shard: &Shard<I>,
+    socket: I::Socket,
+    address: SocketAddr,
+    mut hello: Vec<u8>,
+) {
+    // An invalid hello stays on this shard, which reports it.
+    let wanted = Hello::read(&hello).map_or(shard.id.0, |hello| hello.to_shard as usize);
+    hello.truncate(HELLO_BYTES_MAX);
+    hello.shrink_to_fit();
+    if let Ok(handoff) = shard.io.hand_off_used(socket).await {
         let message = Message::Stream {
             handoff,
-            address: client.peer.address,
+            address,
             hello,
         };
         let wanted = ShardId(wanted % shard.peers.count());

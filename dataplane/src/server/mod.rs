@@ -8,6 +8,7 @@ pub mod clients;
 mod closing;
 mod connection;
 mod dispatch;
+mod overflow;
 mod pending;
 mod upkeep;
 pub(crate) mod write_caching;
@@ -16,7 +17,8 @@ use self::clients::Clients;
 use crate::groups::coordinator::Coordinator;
 use crate::groups::{claims, log_ends};
 use crate::io::Io;
-use crate::replica::{receiver, streams};
+use crate::replica::inbound::Inbound;
+use crate::replica::streams;
 use crate::shard::mesh::Receiver;
 use crate::shard::message::{ControlMessage, Message};
 use crate::shard::{Shard, ShardParts, reconcile, report, serve};
@@ -62,6 +64,7 @@ impl<I: Io> Server<I> {
         shard.io.spawn(coordinator.clone().run());
         shard.io.spawn(log_ends::report(shard.clone()));
         shard.io.spawn(claims::follow_metadata(coordinator.clone()));
+        let inbound = Inbound::new(shard.clone());
         loop {
             match inbox.receive().await {
                 Message::Metadata(metadata) => reconcile::take(shard, &metadata),
@@ -74,8 +77,9 @@ impl<I: Io> Server<I> {
                     hello,
                 } => {
                     let socket = shard.io.take_over(handoff);
-                    let stream = receiver::serve(shard.clone(), socket, address, hello);
-                    shard.io.spawn(stream);
+                    shard
+                        .io
+                        .spawn(inbound.clone().serve(socket, address, hello));
                 }
                 Message::Question { from, question } => serve::serve(shard, from, question),
                 Message::GroupQuestion { from, question } => coordinator.serve(from, question),

@@ -41,7 +41,7 @@ use crate::task::event::Event;
 use crate::task::select;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
-use control_api::secret::Secret;
+use control_api::secured::SecretSource;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -69,8 +69,8 @@ pub struct ShardParts<I: Io> {
     pub log_shared: Rc<LogShared>,
     /// Buffers that the tails of this shard's partitions may use.
     pub tail_buffers: usize,
-    /// The cluster's, which other brokers have to know.
-    pub secret: Secret,
+    /// Authenticates replication streams.
+    pub secret: SecretSource,
 }
 
 pub struct Shard<I: Io> {
@@ -80,6 +80,8 @@ pub struct Shard<I: Io> {
     pub io: I,
     pub metrics: ShardMetrics,
     pub frame_memory: Rc<FrameMemory>,
+    /// Replication has budgets of its own, because clients may hold theirs while they wait for replication.
+    pub replica_frame_memory: Rc<FrameMemory>,
     pub log_shared: Rc<LogShared>,
     pub partitions: Rc<Partitions<I>>,
     foreign_appends: Rc<ForeignAppends<I>>,
@@ -97,7 +99,7 @@ pub struct Shard<I: Io> {
     pub(crate) hindered: Rc<Event>,
     /// Partitions with followers that this shard has begun to lead, or whose replicas have changed since somebody looked.
     pub(crate) newly_led: RefCell<Vec<(PartitionKey, Rc<Partition<I>>)>>,
-    pub(crate) secret: Secret,
+    pub(crate) secret: SecretSource,
     /// In an order, so that what goes through all of them does so in the same one in every run.
     held: RefCell<BTreeMap<PartitionKey, Held<I>>>,
     opening: Arc<AtomicUsize>,
@@ -112,12 +114,14 @@ impl<I: Io> Shard<I> {
         let answer_memory = AnswerMemory::new(parts.tail_buffers * parts.io.buffer_bytes() / 2);
         let partitions = Partitions::new(parts.io.clone(), parts.lease, parts.early, answer_memory);
         let partitions = Rc::new(partitions);
+        let frame_memory = Rc::new(FrameMemory::default());
         Rc::new(Shard {
             id: parts.id,
             broker: parts.broker,
             data: parts.data,
             metrics: ShardMetrics::new(parts.metrics),
-            frame_memory: Rc::default(),
+            replica_frame_memory: Rc::new(frame_memory.for_replication()),
+            frame_memory,
             log_shared: parts.log_shared,
             foreign_appends: ForeignAppends::new(partitions.clone()),
             partitions,
@@ -194,6 +198,11 @@ impl<I: Io> Shard<I> {
             Some(Held::Open(partition)) => Some(partition.clone()),
             Some(Held::Opening(_) | Held::Failed | Held::Leaving(_)) | None => None,
         }
+    }
+
+    /// How many partitions this shard has, open or not.
+    pub(crate) fn held_count(&self) -> usize {
+        self.held.borrow().len()
     }
 
     /// The partitions whose logs have failed, or could not be opened.

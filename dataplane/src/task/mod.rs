@@ -1,6 +1,7 @@
 //! What the tasks of a shard wait with.
 
 pub mod abandon;
+pub mod bounded;
 pub mod event;
 pub mod lasting;
 pub mod line;

@@ -18,6 +18,16 @@ pub async fn first(one: impl Future<Output = ()>, other: impl Future<Output = ()
     .await
 }
 
+/// The output of whichever future ends first; `one` is polled first.
+pub async fn either<T>(one: impl Future<Output = T>, other: impl Future<Output = T>) -> T {
+    let (mut one, mut other) = (pin!(one), pin!(other));
+    poll_fn(|context| match one.as_mut().poll(context) {
+        Poll::Pending => other.as_mut().poll(context),
+        ready => ready,
+    })
+    .await
+}
+
 /// The future's output, or `None` once the deadline has passed; then the future is dropped.
 pub async fn until<I: Io, T>(
     io: &I,

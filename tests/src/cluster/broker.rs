@@ -11,7 +11,7 @@ use std::task::ready;
 use control_api::ids::{BrokerId, Incarnation};
 use control_api::level::Levels;
 use control_api::message::BrokerRegistration;
-use control_api::secret::Secret;
+use control_api::secured::SecretSource;
 use dataplane::broker::assembly::{Assembly, Shape};
 use dataplane::control::{Link, LinkMetrics};
 use dataplane::io::Io;
@@ -171,7 +171,7 @@ async fn run(
         connections_max: CONNECTIONS_MAX,
         connections_idle_ms_max: Some(CONNECTIONS_IDLE_MS_MAX),
         write_caching: None,
-        secret: Secret::none(),
+        secret: SecretSource::None,
     };
     let metrics = Metrics::new().unwrap();
     let link_metrics = LinkMetrics::new(&metrics.registry).unwrap();

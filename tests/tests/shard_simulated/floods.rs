@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use control_api::ids::TopicId;
-use control_api::secret::Secret;
+use control_api::secured::SecretSource;
 use dataplane::io::Io;
 use dataplane::limits::{
     APPEND_CALLS_MAX, PRODUCE_BATCH_BYTES_MIN, PRODUCE_ELEMENTS_MAX, REQUEST_BYTES_PER_TURN_MAX,
@@ -124,7 +124,7 @@ fn replies_that_find_an_inbox_full_arrive_once_there_is_room() {
             None,
         ),
         tail_buffers: TAIL_BUFFERS,
-        secret: Secret::none(),
+        secret: SecretSource::None,
     };
     let server = Server::new(ServerParts {
         shard,

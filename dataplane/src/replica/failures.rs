@@ -1,0 +1,184 @@
+//! Counts and logs the failures of one shard's replication connections, and their recovery.
+//!
+//! Every failure is counted. A failure that restarts and elections do not cause is logged at once; the others are logged when they
+//! keep happening. Each peer and cause gets at most one warning per [`WARN_INTERVAL_MS`].
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::future::pending;
+
+use control_api::ids::BrokerId;
+use prometheus::IntCounterVec;
+
+use super::link::{Role, STABLE_MS};
+use super::receiver::StreamError;
+use crate::connection::frame::FrameError;
+use crate::io::{Instant, Io};
+
+const WARN_INTERVAL_MS: u64 = 30_000;
+
+/// Failures keep happening when there were this many, over at least this long.
+const REPEATED_FAILURES_MIN: u64 = 3;
+const REPEATED_MS_MIN: u64 = 2_000;
+
+/// A failure after this long without one starts a new series.
+const SERIES_GAP_MS: u64 = 60_000;
+
+/// The `cause` label, ordered by how far the connection got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Cause {
+    Resolve,
+    Connect,
+    Handshake,
+    Refused,
+    Authentication,
+    Protocol,
+    Closed,
+    Silent,
+}
+
+impl Cause {
+    pub fn of(error: &StreamError) -> Cause {
+        match error {
+            StreamError::Protocol(_) | StreamError::Frame(FrameError::BadLength(_)) => {
+                Cause::Protocol
+            }
+            StreamError::Frame(_)
+            | StreamError::Io(_)
+            | StreamError::Closed
+            | StreamError::Replaced => Cause::Closed,
+            StreamError::Silent(_) => Cause::Silent,
+        }
+    }
+
+    fn label(self) -> &'static str {
+        match self {
+            Cause::Resolve => "resolve",
+            Cause::Connect => "connect",
+            Cause::Handshake => "handshake",
+            Cause::Refused => "refused",
+            Cause::Authentication => "authentication",
+            Cause::Protocol => "protocol",
+            Cause::Closed => "closed",
+            Cause::Silent => "silent",
+        }
+    }
+
+    fn is_abnormal(self) -> bool {
+        matches!(
+            self,
+            Cause::Authentication | Cause::Protocol | Cause::Silent
+        )
+    }
+}
+
+/// The failures of a shard in one role. The peer is `None` unless it is a registered broker, which bounds the map and the labels.
+pub struct FailureLog {
+    role: Role,
+    counter: IntCounterVec,
+    peers: RefCell<BTreeMap<Option<BrokerId>, Series>>,
+}
+
+/// The recent failures with one peer.
+#[derive(Default)]
+struct Series {
+    failures: u64,
+    first: Instant,
+    last: Instant,
+    warned: BTreeMap<Cause, Instant>,
+    /// A warning was logged, and no recovery since.
+    is_reported: bool,
+}
+
+impl FailureLog {
+    pub fn new(role: Role, counter: IntCounterVec) -> FailureLog {
+        FailureLog {
+            role,
+            counter,
+            peers: RefCell::default(),
+        }
+    }
+
+    pub fn failed(&self, now: Instant, peer: Option<BrokerId>, cause: Cause, error: &dyn Display) {
+        let mut peers = self.peers.borrow_mut();
+        let series = peers.entry(peer).or_default();
+        let warns = series.add(now, cause);
+        let peer = peer.map_or_else(|| "unknown".to_owned(), |id| id.to_string());
+        let (role, direction) = self.names();
+        let (cause, failures) = (cause.label(), series.failures);
+        self.counter.with_label_values(&[role, &peer, cause]).inc();
+        match warns {
+            true => {
+                tracing::warn!(%peer, %cause, failures, %error, "replication {direction} is failing")
+            }
+            false => {
+                tracing::debug!(%peer, %cause, %error, "a replication connection {direction} failed")
+            }
+        }
+    }
+
+    /// Runs beside an open stream and logs the recovery once the stream has lasted. It never resolves.
+    pub async fn watch_recovery<I: Io>(&self, io: &I, peer: BrokerId) -> StreamError {
+        io.sleep_until(io.now().after_ms(STABLE_MS)).await;
+        if let Some(series) = self.peers.borrow_mut().get_mut(&Some(peer))
+            && std::mem::take(&mut series.is_reported)
+        {
+            let (_, direction) = self.names();
+            tracing::info!(%peer, failures = series.failures, "replication {direction} has recovered");
+        }
+        pending().await
+    }
+
+    fn names(&self) -> (&'static str, &'static str) {
+        match self.role {
+            Role::Leader => ("leader", "to a follower"),
+            Role::Follower => ("follower", "from a leader"),
+        }
+    }
+}
+
+impl Series {
+    /// Adds a failure; true if it is to be logged as a warning.
+    fn add(&mut self, now: Instant, cause: Cause) -> bool {
+        if self.failures == 0 || now >= self.last.after_ms(SERIES_GAP_MS) {
+            (self.failures, self.first) = (0, now);
+        }
+        self.failures += 1;
+        self.last = now;
+        let repeats =
+            self.failures >= REPEATED_FAILURES_MIN && now >= self.first.after_ms(REPEATED_MS_MIN);
+        let last_warning = self.warned.get(&cause);
+        let is_due = last_warning.is_none_or(|at| now >= at.after_ms(WARN_INTERVAL_MS));
+        let warns = is_due && (repeats || cause.is_abnormal());
+        if warns {
+            self.warned.insert(cause, now);
+            self.is_reported = true;
+        }
+        warns
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The seconds at which a warning is logged, of failures at these seconds.
+    fn warnings(cause: Cause, seconds: impl IntoIterator<Item = u64>) -> Vec<u64> {
+        let mut series = Series::default();
+        let warns = |second: &u64| series.add(Instant(0).after_ms(second * 1000), cause);
+        seconds.into_iter().filter(warns).collect()
+    }
+
+    #[test]
+    fn ordinary_failures_are_logged_only_when_they_keep_happening() {
+        assert_eq!(warnings(Cause::Closed, [0, 0, 0, 0, 100, 200, 300]), [0; 0]);
+        assert_eq!(warnings(Cause::Closed, [0, 20, 40]), [40]);
+        assert_eq!(warnings(Cause::Connect, 0..70), [2, 32, 62]);
+    }
+
+    #[test]
+    fn abnormal_failures_are_logged_at_once_and_rate_limited() {
+        assert_eq!(warnings(Cause::Authentication, 0..70), [0, 30, 60]);
+    }
+}

@@ -1,0 +1,155 @@
+//! The replication streams that leaders open to one shard: authentication, supervision, and the end of streams that were replaced.
+//!
+//! A leader that gives up a connection cannot tell the follower. Frames of that connection may still arrive, and a late `Cut` would
+//! remove records that the new stream has acknowledged. So opening a partition ends the same leader's older stream that had it open.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use control_api::ids::BrokerId;
+
+use super::failures::{Cause, FailureLog};
+use super::handshake::{self, Admission, HandshakeError, Hello, Welcome};
+use super::link::{Link, Role};
+use super::protocol::ToFollower;
+use super::receiver::{self, StreamError};
+use crate::io::Io;
+use crate::limits::REPLICA_HANDSHAKES_MAX;
+use crate::partition::routes::PartitionKey;
+use crate::shard::Shard;
+use crate::task::bounded::BoundedTasks;
+use crate::task::select;
+
+/// How long a leader may take to authenticate.
+const HANDSHAKE_MS_MAX: u64 = 3_000;
+
+pub struct Inbound<I: Io> {
+    shard: Rc<Shard<I>>,
+    failures: FailureLog,
+    handshakes: BoundedTasks,
+    next_number: Cell<u64>,
+    /// By leader, in the order in which their hellos arrived.
+    streams: RefCell<BTreeMap<(BrokerId, u64), Stream<I>>>,
+}
+
+struct Stream<I: Io> {
+    link: Rc<Link<I>>,
+    partitions: BTreeSet<PartitionKey>,
+}
+
+impl<I: Io> Inbound<I> {
+    pub fn new(shard: Rc<Shard<I>>) -> Rc<Self> {
+        let counter = shard.metrics.families.replicas.connection_failures.clone();
+        Rc::new(Inbound {
+            shard,
+            failures: FailureLog::new(Role::Follower, counter),
+            handshakes: BoundedTasks::new(REPLICA_HANDSHAKES_MAX),
+            next_number: Cell::new(0),
+            streams: RefCell::default(),
+        })
+    }
+
+    /// Serves a connection whose first frame was `said`, until it ends.
+    pub async fn serve(self: Rc<Self>, socket: I::Socket, address: SocketAddr, said: Vec<u8>) {
+        let (shard, io) = (&self.shard, &self.shard.io);
+        let number = self.next_number.replace(self.next_number.get() + 1);
+        let leader = match self.authenticate(&socket, address, &said).await {
+            Ok(leader) => leader,
+            Err(error) => {
+                let claimed = Hello::read(&said).ok().map(|hello| hello.from);
+                return self.report(claimed, address, error.cause(), &error);
+            }
+        };
+        let memory = shard.replica_frame_memory.clone();
+        let link = Link::new(io.clone(), socket, memory, Role::Follower);
+        let stream = Stream {
+            link: link.clone(),
+            partitions: BTreeSet::new(),
+        };
+        self.streams.borrow_mut().insert((leader, number), stream);
+        let observe = |frame: &ToFollower<'_>| self.replace_older(leader, number, frame);
+        let receiving = receiver::run(shard, &link, &observe);
+        let recovery = self.failures.watch_recovery(io, leader);
+        let error = link.run(1, select::either(receiving, recovery)).await;
+        self.streams.borrow_mut().remove(&(leader, number));
+        // A leader closes its first connection unused when it learns how many shards this broker has.
+        if link.has_received() || !matches!(error, StreamError::Closed) {
+            self.report(Some(leader), address, Cause::of(&error), &error);
+        }
+    }
+
+    async fn authenticate(
+        &self,
+        socket: &I::Socket,
+        address: SocketAddr,
+        said: &[u8],
+    ) -> Result<BrokerId, HandshakeError> {
+        let io = &self.shard.io;
+        let hello = Hello::read(said)?;
+        let admission = Admission::new(self.shard.secret.clone(), address);
+        let accepting = handshake::accept(io, socket, said, self.welcome(&hello), &admission);
+        let limited = select::until(io, io.now().after_ms(HANDSHAKE_MS_MAX), accepting);
+        let outcome = self.handshakes.run(limited).await.flatten();
+        outcome.unwrap_or(Err(HandshakeError::TimedOut))?;
+        Ok(hello.from)
+    }
+
+    /// What to respond, unless the hello is for another broker or comes from a process that was superseded.
+    fn welcome(&self, hello: &Hello) -> Option<Welcome> {
+        let shard = &self.shard;
+        let image = shard.image();
+        let ours = image.brokers.get(&shard.broker)?;
+        let theirs = image.brokers.get(&hello.from);
+        let is_current = theirs.is_none_or(|theirs| theirs.epoch <= hello.from_epoch);
+        let is_meant = hello.to == shard.broker && hello.cluster_id == image.cluster_id;
+        (is_meant && is_current && shard.is_registered()).then_some(Welcome {
+            incarnation: ours.incarnation,
+            shards: shard.peers.count() as u32,
+        })
+    }
+
+    /// If `frame` opens a partition, ends the leader's older streams that have opened it.
+    fn replace_older(&self, leader: BrokerId, number: u64, frame: &ToFollower<'_>) {
+        let ToFollower::Open {
+            topic, partition, ..
+        } = *frame
+        else {
+            return;
+        };
+        let partition = partition as i32;
+        let key = PartitionKey { topic, partition };
+        if self.shard.open_partition(key).is_none() {
+            return;
+        }
+        let mut streams = self.streams.borrow_mut();
+        for (_, older) in streams.range((leader, 0)..(leader, number)) {
+            if older.partitions.contains(&key) {
+                older.link.fail(StreamError::Replaced);
+            }
+        }
+        if let Some(stream) = streams.get_mut(&(leader, number)) {
+            stream.partitions.insert(key);
+            // Deleted partitions are pruned once they outnumber the rest, which keeps the set bounded.
+            if stream.partitions.len() > 2 * self.shard.held_count() {
+                stream
+                    .partitions
+                    .retain(|key| self.shard.open_partition(*key).is_some());
+            }
+        }
+    }
+
+    fn report(
+        &self,
+        peer: Option<BrokerId>,
+        address: SocketAddr,
+        cause: Cause,
+        error: &dyn std::error::Error,
+    ) {
+        let peer = peer.filter(|id| self.shard.image().brokers.get(id).is_some());
+        let error = format_args!("{address}: {error}");
+        self.failures
+            .failed(self.shard.io.now(), peer, cause, &error);
+    }
+}

@@ -1,0 +1,84 @@
+//! Connections that arrive while clients are at the connection limit. Only a replication stream gets through.
+//!
+//! Brokers connect to the client port, so the first frame decides: a replication hello goes on to authenticate, and anything else is
+//! closed without a response. A few connections wait for that frame at a time, and a new one evicts the oldest.
+
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use super::connection;
+use crate::io::{Instant, Io};
+use crate::limits::OVERFLOW_CONNECTIONS_MAX;
+use crate::replica::handshake;
+use crate::shard::Shard;
+use crate::task::bounded::BoundedTasks;
+use crate::task::select;
+
+/// A broker sends its hello as soon as it has connected.
+const HELLO_MS_MAX: u64 = 500;
+
+/// Accepting pauses this long after each `OVERFLOW_CONNECTIONS_MAX / 2` connections, so none is evicted before it was read.
+const BURST_PAUSE_MS: u64 = 2;
+
+const WARN_INTERVAL_MS: u64 = 10_000;
+
+pub(super) struct Overflow<I: Io> {
+    shard: Rc<Shard<I>>,
+    waiting: BoundedTasks,
+    accepted: Cell<usize>,
+    warned: Cell<Option<Instant>>,
+}
+
+impl<I: Io> Overflow<I> {
+    pub(super) fn new(shard: Rc<Shard<I>>) -> Rc<Self> {
+        Rc::new(Overflow {
+            shard,
+            waiting: BoundedTasks::new(OVERFLOW_CONNECTIONS_MAX),
+            accepted: Cell::new(0),
+            warned: Cell::new(None),
+        })
+    }
+
+    /// Takes a connection beyond `limit`. The caller accepts the next one when this returns.
+    pub(super) async fn take(
+        self: &Rc<Self>,
+        socket: I::Socket,
+        address: SocketAddr,
+        limit: usize,
+    ) {
+        let io = &self.shard.io;
+        io.spawn(self.clone().screen(socket, address, limit));
+        self.accepted.set(self.accepted.get() + 1);
+        if self
+            .accepted
+            .get()
+            .is_multiple_of(OVERFLOW_CONNECTIONS_MAX / 2)
+        {
+            io.sleep_until(io.now().after_ms(BURST_PAUSE_MS)).await;
+        }
+    }
+
+    async fn screen(self: Rc<Self>, socket: I::Socket, address: SocketAddr, limit: usize) {
+        let io = &self.shard.io;
+        let first = handshake::receive(io, &socket, handshake::HELLO_BYTES_MAX);
+        let limited = select::until(io, io.now().after_ms(HELLO_MS_MAX), first);
+        if let Some(Some(Ok(first))) = self.waiting.run(limited).await
+            && handshake::is_hello(&first)
+        {
+            return connection::hand_stream_on(&self.shard, socket, address, first).await;
+        }
+        let now = io.now();
+        if self
+            .warned
+            .get()
+            .is_none_or(|at| now >= at.after_ms(WARN_INTERVAL_MS))
+        {
+            self.warned.set(Some(now));
+            tracing::warn!(
+                limit,
+                "closed new connections: there are as many as `max.connections` and the limit of open files beside the logs allow"
+            );
+        }
+    }
+}

@@ -1,0 +1,193 @@
+"""Connections between real brokers: authentication by certificate, the connection limit, names with several addresses, and what is logged."""
+
+import contextlib
+import hmac
+import os
+import socket
+import struct
+import subprocess
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+import hosts
+from cluster import ROOT, free_port, wait_until
+from wire import CREATE_TOPICS, NONE, Connection, array, batch, frame, header, i8, i16, i32, string
+
+PROGRAMS = Path(os.environ.get("MILLRACE_BIN", ROOT / "target" / "release"))
+TOPIC = "t"
+NEW_KEY = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+
+
+class Site:
+    """A controller and two brokers that are started one by one, each on its own host if there is a network."""
+
+    def __init__(self, directory, network=None):
+        self.directory, self.network = directory, network
+        self.port = free_port(1, 2)
+        self.processes = {}
+
+    def address(self, name):
+        return self.network.address(name) if self.network else "127.0.0.1"
+
+    @property
+    def controller(self):
+        return f"{self.address('c')}:{self.port + 3000}"
+
+    def openssl(self, words):
+        subprocess.run(["openssl", *words.split()], cwd=self.directory, check=True, capture_output=True)
+
+    def certify(self, name, extension="extendedKeyUsage=clientAuth", ca="ca"):
+        """The flags for a new certificate. By default it is the least that a broker needs: no name, and for TLS clients only."""
+        if not (self.directory / f"{ca}.pem").exists():
+            self.openssl(f"req -x509 {NEW_KEY} -days 2 -subj /CN={ca} -keyout {ca}.key -out {ca}.pem")
+        self.openssl(f"req -new {NEW_KEY} -subj /CN={name} -addext {extension} -keyout {name}.key -out {name}.csr")
+        self.openssl(f"x509 -req -in {name}.csr -CA {ca}.pem -CAkey {ca}.key -copy_extensions copy -days 2 -out {name}.pem")
+        self.trust(name, "ca", ca)
+        return ["--tls-cert", f"{name}.pem", "--tls-key", f"{name}.key", "--tls-ca", f"{name}.trusted"]
+
+    def trust(self, name, *authorities):
+        (self.directory / f"{name}.trusted").write_text("".join((self.directory / f"{ca}.pem").read_text() for ca in set(authorities)))
+
+    def start(self, name, program, *arguments, prefix=()):
+        command = [*prefix, *(self.network.on(name) if self.network else []), PROGRAMS.resolve() / program, *arguments, "--data", name]
+        with (self.directory / f"{name}.log").open("a") as log:
+            self.processes[name] = subprocess.Popen(list(map(str, command)), cwd=self.directory, stdout=log, stderr=log)
+
+    def start_controller(self, *flags):
+        addresses = ["--listen", self.controller, "--peers", f"1={self.controller}", "--metrics", f"127.0.0.1:{self.port + 2000}"]
+        self.start("c", "millrace-controller", "serve", "--id", 1, *addresses, *flags)
+
+    def start_broker(self, number, *flags, prefix=()):
+        host = self.address(f"b{number}")
+        addresses = ["--listen", f"{host}:{self.port + number - 1}", "--metrics", f"{host}:{self.port + 999 + number}"]
+        settings = ["--id", number, "--controllers", self.controller, "--shards", 2, "--tail-dir", "none"]
+        self.start(f"b{number}", "millrace-broker", *addresses, *settings, *flags, prefix=prefix)
+        wait_until(lambda: self.page(number, "readyz") is not None, f"broker {number} to be ready")
+
+    def stop(self, name):
+        process = self.processes.pop(name)
+        process.kill()
+        process.wait()
+
+    def page(self, number, path):
+        url = f"http://{self.address(f'b{number}')}:{self.port + 999 + number}/{path}"
+        with contextlib.suppress(OSError), urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=5) as page:
+            return page.read().decode()
+        return None
+
+    def log(self, name):
+        return (self.directory / f"{name}.log").read_text()
+
+    def connect(self, number):
+        connection = Connection.__new__(Connection)
+        connection.socket = socket.create_connection((self.address(f"b{number}"), self.port + number - 1), timeout=15)
+        return connection
+
+    def create_topic(self):
+        """One partition that broker 1 leads and that needs both brokers for a write."""
+        topic = string(TOPIC) + i32(-1) + i16(-1) + array(i32(0) + array(i32(1), i32(2))) + array(string("min.insync.replicas") + string("2"))
+        with self.connect(1) as connection:
+            response = connection.exchange(header(CREATE_TOPICS, 2) + array(topic) + i32(10_000) + i8(0))
+        assert (response.take("i"), response.take("i"), response.string(), response.take("h")) == (0, 1, TOPIC, NONE)
+
+    def assert_replicates(self):
+        def acknowledged():
+            with self.connect(1) as connection:
+                return connection.produce(TOPIC, batch([b"v"]))[0] == NONE
+
+        wait_until(acknowledged, "an acks=all write")
+
+
+@pytest.fixture
+def site(tmp_path):
+    site = Site(tmp_path)
+    yield site
+    for name in list(site.processes):
+        site.stop(name)
+        print(name, site.log(name))
+
+
+def start_with_certificates(site):
+    site.start_controller(*site.certify("c", f"subjectAltName=IP:{site.address('c')}"))
+    for number in (1, 2):
+        site.start_broker(number, *site.certify(f"b{number}"))
+
+
+def test_brokers_on_different_hosts_replicate_with_certificates_alone(site):
+    if reason := hosts.missing():
+        pytest.skip(reason)
+    with hosts.Network(["c", "b1", "b2"]) as site.network, site.network.entered():
+        start_with_certificates(site)
+        site.create_topic()
+        site.assert_replicates()
+
+
+def test_a_local_client_without_a_certificate_opens_no_stream(site):
+    start_with_certificates(site)
+    for version in (1, 2):
+        with site.connect(2) as connection:
+            hello = struct.pack(">hhiqiI", 32000, version, 99, 0, 2, 0) + bytes(32)
+            connection.send(frame(hello) + frame(hmac.digest(b"", hello, "sha256")))
+            with contextlib.suppress(ConnectionError):
+                response = connection.receive(struct.unpack(">i", connection.receive(4))[0])
+                assert response[0] == 21, "nothing but a TLS alert"
+            assert connection.is_closed()
+    counted = 'millrace_replication_connection_failures_total{cause="authentication",peer="unknown",role="follower"} 2'
+    wait_until(lambda: counted in site.page(2, "metrics"), "both attempts to be counted")
+
+
+@pytest.mark.parametrize("stranger", [1, 2])
+def test_a_broker_of_an_unknown_ca_is_refused_and_logged_until_the_ca_file_is_renewed(site, stranger):
+    site.start_controller(*site.certify("c", "subjectAltName=IP:127.0.0.1"))
+    flags = {number: site.certify(f"b{number}", ca="other" if number == stranger else "ca") for number in (1, 2)}
+    site.trust("c", "ca", "other")
+    for number in (1, 2):
+        site.start_broker(number, *flags[number])
+    site.create_topic()
+
+    def warnings(name):
+        return [line for line in site.log(name).splitlines() if "WARN" in line and "authentication" in line]
+
+    wait_until(lambda: warnings("b1") and warnings("b2"), "both brokers to log the cause")
+    assert "not of this cluster's CA" in warnings(f"b{3 - stranger}")[0]
+    assert "does not know the CA" in warnings(f"b{stranger}")[0]
+    site.trust(f"b{3 - stranger}", "ca", "other")
+    site.assert_replicates()
+    wait_until(lambda: all("has recovered" in site.log(name) for name in ("b1", "b2")), "both brokers to log the recovery")
+
+
+def test_clients_at_the_connection_limit_lock_out_other_clients_and_no_leader(site):
+    site.start_controller()
+    for number in (1, 2):
+        site.start_broker(number)
+    command = [PROGRAMS / "millrace-controller", "configs", "set", "max.connections=5", "--controllers", site.controller]
+    subprocess.run(command, check=True, capture_output=True, timeout=60)
+    with contextlib.ExitStack() as connections:
+
+        def is_refused():
+            try:
+                connections.enter_context(site.connect(2)).exchange(header(18, 0))
+            except ConnectionError:
+                return True
+            return False
+
+        wait_until(is_refused, "the limit to be reached")
+        idle = [connections.enter_context(site.connect(2)) for _ in range(100)]
+        site.create_topic()
+        site.assert_replicates()
+        assert is_refused()
+        assert idle[-1].is_closed()
+
+
+def test_a_leader_tries_every_address_of_a_name(site):
+    if reason := hosts.missing():
+        pytest.skip(reason)
+    names = site.directory / "hosts"
+    names.write_text("::1 follower\n127.0.0.1 follower\n")
+    site.start_controller()
+    site.start_broker(1, prefix=["unshare", "--mount", "sh", "-c", f'mount --bind {names} /etc/hosts && exec "$@"', "sh"])
+    site.start_broker(2, "--advertise", f"follower:{site.port + 1}")
+    site.create_topic()
+    site.assert_replicates()
