@@ -11,6 +11,7 @@ use crate::metrics::Metrics;
 use crate::partition::interruption::EarlyBatches;
 use crate::partition::lease::Lease;
 use crate::partition::routes::ShardId;
+use crate::replica::failures::FailureHistory;
 use crate::server::{Server, ServerParts, write_caching};
 use crate::shard::mesh::{Receiver, Sender, inbox};
 use crate::shard::message::{ControlMessage, Message};
@@ -71,6 +72,7 @@ struct Common<I: Io> {
     reached: Arc<[AtomicU64]>,
     lease: Lease,
     early: EarlyBatches,
+    replication_failures: FailureHistory,
     metrics: Metrics,
     opening: Arc<AtomicUsize>,
 }
@@ -85,6 +87,7 @@ impl<I: Io> Clone for Common<I> {
             reached: self.reached.clone(),
             lease: self.lease.clone(),
             early: self.early.clone(),
+            replication_failures: self.replication_failures.clone(),
             metrics: self.metrics.clone(),
             opening: self.opening.clone(),
         }
@@ -118,6 +121,7 @@ impl<I: Io> Assembly<I> {
             control: control.clone(),
             lease: lease.clone(),
             early: EarlyBatches::default(),
+            replication_failures: FailureHistory::default(),
             metrics,
             opening: opening.clone(),
         };
@@ -195,6 +199,7 @@ impl<I: Io> ShardSeat<I> {
         let server = Server::new(ServerParts {
             shard,
             loads: common.loads,
+            replication_failures: common.replication_failures,
             connections_idle_ms_max: shape.connections_idle_ms_max,
         });
         if let Some(listener) = listener {

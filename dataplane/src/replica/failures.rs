@@ -1,12 +1,12 @@
-//! Counts and logs the failures of one shard's replication connections, and their recovery.
+//! Counts and logs the failures of a broker's replication connections, and their recovery.
 //!
 //! Every failure is counted. A failure that restarts and elections do not cause is logged at once; the others are logged when they
 //! keep happening. Each peer and cause gets at most one warning per [`WARN_INTERVAL_MS`].
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::future::pending;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use control_api::ids::BrokerId;
 use prometheus::IntCounterVec;
@@ -73,11 +73,25 @@ impl Cause {
     }
 }
 
-/// The failures of a shard in one role. The peer is `None` unless it is a registered broker, which bounds the map and the labels.
+/// The recent failures of all shards, which share a rate limit; a stream may also fail on one shard and recover on another. It is
+/// locked only when a connection fails or has just been opened.
+#[derive(Clone, Default)]
+pub struct FailureHistory(Arc<Mutex<SeriesByPeer>>);
+
+/// The peer is `None` unless it is a registered broker, which bounds the map and the labels.
+type SeriesByPeer = BTreeMap<(Role, Option<BrokerId>), Series>;
+
+impl FailureHistory {
+    fn lock(&self) -> MutexGuard<'_, SeriesByPeer> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Reports the failures of a shard in one role.
 pub struct FailureLog {
     role: Role,
     counter: IntCounterVec,
-    peers: RefCell<BTreeMap<Option<BrokerId>, Series>>,
+    history: FailureHistory,
 }
 
 /// The recent failures with one peer.
@@ -92,21 +106,22 @@ struct Series {
 }
 
 impl FailureLog {
-    pub fn new(role: Role, counter: IntCounterVec) -> FailureLog {
+    pub fn new(role: Role, counter: IntCounterVec, history: FailureHistory) -> FailureLog {
         FailureLog {
             role,
             counter,
-            peers: RefCell::default(),
+            history,
         }
     }
 
     pub fn failed(&self, now: Instant, peer: Option<BrokerId>, cause: Cause, error: &dyn Display) {
-        let mut peers = self.peers.borrow_mut();
-        let series = peers.entry(peer).or_default();
+        let mut history = self.history.lock();
+        let series = history.entry((self.role, peer)).or_default();
         let warns = series.add(now, cause);
         let peer = peer.map_or_else(|| "unknown".to_owned(), |id| id.to_string());
         let (role, direction) = self.names();
         let (cause, failures) = (cause.label(), series.failures);
+        drop(history);
         self.counter.with_label_values(&[role, &peer, cause]).inc();
         match warns {
             true => {
@@ -121,11 +136,17 @@ impl FailureLog {
     /// Runs beside an open stream and logs the recovery once the stream has lasted. It never resolves.
     pub async fn watch_recovery<I: Io>(&self, io: &I, peer: BrokerId) -> StreamError {
         io.sleep_until(io.now().after_ms(STABLE_MS)).await;
-        if let Some(series) = self.peers.borrow_mut().get_mut(&Some(peer))
-            && std::mem::take(&mut series.is_reported)
-        {
+        let recovered = |series: &mut Series| {
+            std::mem::take(&mut series.is_reported).then_some(series.failures)
+        };
+        let failures = self
+            .history
+            .lock()
+            .get_mut(&(self.role, Some(peer)))
+            .and_then(recovered);
+        if let Some(failures) = failures {
             let (_, direction) = self.names();
-            tracing::info!(%peer, failures = series.failures, "replication {direction} has recovered");
+            tracing::info!(%peer, failures, "replication {direction} has recovered");
         }
         pending().await
     }

@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use control_api::ids::BrokerId;
 
-use super::failures::{Cause, FailureLog};
+use super::failures::{Cause, FailureHistory, FailureLog};
 use super::handshake::{self, Admission, HandshakeError, Hello, Welcome};
 use super::link::{Link, Role};
 use super::protocol::ToFollower;
@@ -40,11 +40,11 @@ struct Stream<I: Io> {
 }
 
 impl<I: Io> Inbound<I> {
-    pub fn new(shard: Rc<Shard<I>>) -> Rc<Self> {
+    pub fn new(shard: Rc<Shard<I>>, history: FailureHistory) -> Rc<Self> {
         let counter = shard.metrics.families.replicas.connection_failures.clone();
         Rc::new(Inbound {
             shard,
-            failures: FailureLog::new(Role::Follower, counter),
+            failures: FailureLog::new(Role::Follower, counter, history),
             handshakes: BoundedTasks::new(REPLICA_HANDSHAKES_MAX),
             next_number: Cell::new(0),
             streams: RefCell::default(),

@@ -14,7 +14,7 @@ use control_api::partitions::{InSyncChange, InSyncRefusal};
 use control_api::topic_config::broker_value;
 
 use super::dial::AddressCache;
-use super::failures::{Cause, FailureLog};
+use super::failures::{Cause, FailureHistory, FailureLog};
 use super::handshake::{self, Admission, HandshakeError, Hello, Welcome};
 use super::leader::{Lags, Standing};
 use super::link::{Link, Role, STABLE_MS};
@@ -77,7 +77,7 @@ struct Led<I: Io> {
 }
 
 /// Feeds followers for as long as the shard runs.
-pub async fn run<I: Io>(shard: Rc<Shard<I>>) {
+pub async fn run<I: Io>(shard: Rc<Shard<I>>, history: FailureHistory) {
     let streams = Rc::new(Streams {
         shard: shard.clone(),
         brokers: RefCell::default(),
@@ -87,6 +87,7 @@ pub async fn run<I: Io>(shard: Rc<Shard<I>>) {
         failures: FailureLog::new(
             Role::Leader,
             shard.metrics.families.replicas.connection_failures.clone(),
+            history,
         ),
     });
     shard.io.spawn(review(streams.clone()));

@@ -17,6 +17,7 @@ use self::clients::Clients;
 use crate::groups::coordinator::Coordinator;
 use crate::groups::{claims, log_ends};
 use crate::io::Io;
+use crate::replica::failures::FailureHistory;
 use crate::replica::inbound::Inbound;
 use crate::replica::streams;
 use crate::shard::mesh::Receiver;
@@ -33,12 +34,14 @@ pub struct ServerParts<I: Io> {
     pub loads: Arc<[AtomicUsize]>,
     /// How long nothing may move on a connection; `None` for as long as it likes.
     pub connections_idle_ms_max: Option<u64>,
+    pub replication_failures: FailureHistory,
 }
 
 pub struct Server<I: Io> {
     pub shard: Rc<Shard<I>>,
     pub clients: Rc<Clients<I>>,
     coordinator: Rc<Coordinator<I>>,
+    replication_failures: FailureHistory,
 }
 
 impl<I: Io> Server<I> {
@@ -46,6 +49,7 @@ impl<I: Io> Server<I> {
         let shard = Shard::new(parts.shard);
         Rc::new(Server {
             clients: Clients::new(shard.clone(), parts.loads, parts.connections_idle_ms_max),
+            replication_failures: parts.replication_failures,
             coordinator: Coordinator::new(shard.clone()),
             shard,
         })
@@ -57,14 +61,17 @@ impl<I: Io> Server<I> {
             shard,
             clients,
             coordinator,
+            replication_failures,
         } = self;
         shard.io.spawn(upkeep::run(clients.clone()));
-        shard.io.spawn(streams::run(shard.clone()));
+        shard
+            .io
+            .spawn(streams::run(shard.clone(), replication_failures.clone()));
         shard.io.spawn(report::run(shard.clone()));
         shard.io.spawn(coordinator.clone().run());
         shard.io.spawn(log_ends::report(shard.clone()));
         shard.io.spawn(claims::follow_metadata(coordinator.clone()));
-        let inbound = Inbound::new(shard.clone());
+        let inbound = Inbound::new(shard.clone(), replication_failures.clone());
         loop {
             match inbox.receive().await {
                 Message::Metadata(metadata) => reconcile::take(shard, &metadata),
