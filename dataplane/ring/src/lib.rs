@@ -262,6 +262,11 @@ impl Ring {
         self.0.turn_number()
     }
 
+    /// Calls `report` whenever an operation is put off because the kernel cannot start a worker thread. Only the first one set counts.
+    pub fn on_no_worker(&self, report: impl Fn() + 'static) {
+        let _ = self.0.on_no_worker.set(Box::new(report));
+    }
+
     pub fn counters(&self) -> Counters {
         self.0.counters()
     }

@@ -35,6 +35,9 @@ const STARTS_MAX: usize = 64;
 const STARTS_AT_ONCE: usize = 8;
 const PAUSE_NANOS: u64 = 1_000_000;
 
+/// A request that found no worker thread is started again after a pause that doubles up to this.
+const NO_WORKER_PAUSE_NANOS_MAX: u64 = 100_000_000;
+
 /// What a completion belongs to.
 pub(crate) enum InFlight {
     Single {
@@ -143,7 +146,7 @@ async fn until_it_counts<T, S: Future<Output = (i32, T)>>(
             let ring = Ring(Rc::clone(reactor));
             ring.sleep_until(now_nanos() + PAUSE_NANOS).await;
         }
-        let (result, returned) = start(request).await;
+        let (result, returned) = until_it_runs(reactor, request, &start).await;
         request = returned;
         match result {
             0.. => return (Ok(result as usize), request),
@@ -152,6 +155,33 @@ async fn until_it_counts<T, S: Future<Output = (i32, T)>>(
         }
     }
     (Err(io::Error::from_raw_os_error(libc::EAGAIN)), request)
+}
+
+/// Starts something until the kernel runs it.
+///
+/// io_uring hands blocking operations to worker threads. If it has none and cannot start one (RLIMIT_NPROC, a cgroup's `pids.max`), it
+/// completes the queued operation with ECANCELED without having issued it. This ring cancels only operations whose future is gone, so
+/// an ECANCELED that a future sees is that case. Even an fsync can be started again: it has not run, so it has consumed no error.
+/// There is no limit, because callers cannot tell an fsync that never ran from one that failed.
+async fn until_it_runs<T, S: Future<Output = (i32, T)>>(
+    reactor: &Rc<Reactor>,
+    mut request: T,
+    start: &impl Fn(T) -> S,
+) -> (i32, T) {
+    let mut pause_nanos = PAUSE_NANOS;
+    loop {
+        let (result, returned) = start(request).await;
+        if result != -libc::ECANCELED {
+            return (result, returned);
+        }
+        request = returned;
+        if let Some(report) = reactor.on_no_worker.get() {
+            report();
+        }
+        let ring = Ring(Rc::clone(reactor));
+        ring.sleep_until(now_nanos() + pause_nanos).await;
+        pause_nanos = NO_WORKER_PAUSE_NANOS_MAX.min(2 * pause_nanos);
+    }
 }
 
 /// Errors that say only "try again".
@@ -197,7 +227,7 @@ mod tests {
 
     #[test]
     fn any_other_error_is_the_result_at_once() {
-        for errno in [libc::ENOMEM, libc::ENOSPC, libc::EIO, libc::ECANCELED] {
+        for errno in [libc::ENOMEM, libc::ENOSPC, libc::EIO] {
             let (result, started, _) = come_to(&[-errno]);
             assert_eq!((result, started), (Err(Some(errno)), 1));
         }

@@ -8,7 +8,7 @@
 //! ```
 //! There is one system call per turn and no other on the path of a record.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::future::Future;
 use std::io;
@@ -77,6 +77,7 @@ pub(crate) struct Reactor {
     pub(crate) truncates: bool,
     pub(crate) elsewhere: Elsewhere,
     pub(crate) unbuffered_files: bool,
+    pub(crate) on_no_worker: OnceCell<Box<dyn Fn()>>,
     closing: Cell<bool>,
     counts: Counts,
 }
@@ -169,6 +170,7 @@ impl Reactor {
             elsewhere: Elsewhere::new().map_err(RingError::other("starting a thread"))?,
             truncates: probe.is_supported(opcode::Ftruncate::CODE),
             unbuffered_files: config.unbuffered_files,
+            on_no_worker: OnceCell::new(),
             closing: Cell::new(false),
             counts: Counts {
                 started_nanos: now_nanos(),

@@ -20,6 +20,7 @@ use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::message::BrokerRegistration;
 use control_api::secured::SecretSource;
+use prometheus::IntCounter;
 use std::future::Future;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -74,6 +75,7 @@ struct Common<I: Io> {
     early: EarlyBatches,
     replication_failures: FailureHistory,
     metrics: Metrics,
+    thread_shortages: IntCounter,
     opening: Arc<AtomicUsize>,
 }
 
@@ -89,6 +91,7 @@ impl<I: Io> Clone for Common<I> {
             early: self.early.clone(),
             replication_failures: self.replication_failures.clone(),
             metrics: self.metrics.clone(),
+            thread_shortages: self.thread_shortages.clone(),
             opening: self.opening.clone(),
         }
     }
@@ -122,6 +125,7 @@ impl<I: Io> Assembly<I> {
             lease: lease.clone(),
             early: EarlyBatches::default(),
             replication_failures: FailureHistory::default(),
+            thread_shortages: thread_shortages(&metrics),
             metrics,
             opening: opening.clone(),
         };
@@ -158,6 +162,7 @@ impl<I: Io> ShardSeat<I> {
     ) -> (Rc<Shard<I>>, impl Future<Output = ()> + use<I>) {
         let (id, common, inbox) = (self.id, self.common, self.inbox);
         let shape = common.shape;
+        io.count_thread_shortages(common.thread_shortages);
         let chunks = chunk_buffers(shape.buffers);
         let spares = shape.data.join("spare");
         let own = shape.spare_segments / shape.shards
@@ -211,6 +216,17 @@ impl<I: Io> ShardSeat<I> {
         }
         (shard, async move { server.run(inbox).await })
     }
+}
+
+fn thread_shortages(metrics: &Metrics) -> IntCounter {
+    let counter = IntCounter::new(
+        "millrace_io_thread_shortages_total",
+        "File operations that were retried because the kernel could not start an io_uring worker thread.",
+    );
+    let counter = counter.expect("the name is valid");
+    let registered = metrics.registry.register(Box::new(counter.clone()));
+    registered.expect("a broker is assembled once per registry");
+    counter
 }
 
 /// How many of a shard's buffers hold old bytes on their way to consumers.

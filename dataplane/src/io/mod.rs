@@ -197,6 +197,9 @@ pub trait Io: Clone + 'static {
 
     // Files.
 
+    /// Counts in `counter` each operation that is retried because the system cannot start a thread for it, if that can happen.
+    fn count_thread_shortages(&self, _counter: prometheus::IntCounter) {}
+
     fn open(&self, path: &Path, mode: OpenMode) -> impl Future<Output = io::Result<Self::File>>;
     /// Writes a lease, or several one behind the other, whole at `at`: one write, which is flushed once if it is durable. One that ends
     /// short is an error.

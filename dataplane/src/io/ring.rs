@@ -181,6 +181,18 @@ impl Io for RingIo {
         self.ring.shutdown(socket);
     }
 
+    fn count_thread_shortages(&self, counter: prometheus::IntCounter) {
+        const WARN_INTERVAL_MS: u64 = 10_000;
+        let next_warning = Cell::new(Instant(0));
+        self.ring.on_no_worker(move || {
+            counter.inc();
+            if now() >= next_warning.get() {
+                next_warning.set(now().after_ms(WARN_INTERVAL_MS));
+                tracing::warn!("io_uring cannot start a worker thread; file operations are paused, raise `ulimit -u` or the cgroup's pids.max");
+            }
+        });
+    }
+
     async fn open(&self, path: &Path, mode: OpenMode) -> io::Result<File> {
         match mode {
             OpenMode::Direct => self.ring.open_direct(path).await,
