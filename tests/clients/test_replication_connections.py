@@ -1,4 +1,4 @@
-"""Connections between real brokers: authentication by certificate, the connection limit, names with several addresses, and what is logged."""
+"""Connections between real brokers: authentication by certificate, the connection limit, names with several addresses, and logging."""
 
 import contextlib
 import hmac
@@ -87,7 +87,8 @@ class Site:
 
     def create_topic(self):
         """One partition that broker 1 leads and that needs both brokers for a write."""
-        topic = string(TOPIC) + i32(-1) + i16(-1) + array(i32(0) + array(i32(1), i32(2))) + array(string("min.insync.replicas") + string("2"))
+        configs = array(string("min.insync.replicas") + string("2"))
+        topic = string(TOPIC) + i32(-1) + i16(-1) + array(i32(0) + array(i32(1), i32(2))) + configs
         with self.connect(1) as connection:
             response = connection.exchange(header(CREATE_TOPICS, 2) + array(topic) + i32(10_000) + i8(0))
         assert (response.take("i"), response.take("i"), response.string(), response.take("h")) == (0, 1, TOPIC, NONE)
