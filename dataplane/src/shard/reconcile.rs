@@ -48,11 +48,15 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
     let configs = configs_of_broker(image, shard.broker);
     let selector = broker_value(&configs, "replica.selector.class");
     shard.selects_replicas.set(selector == RACK_AWARE_SELECTOR);
+    let was_complete = shard.complete.replace(metadata.complete);
     let take = |topic: &TopicRecord| {
         let config = TopicConfig::resolve(&topic.configs, &configs);
         let known = shard.partitions.topic_with_id(topic.id);
         let same = |known: Rc<TopicRoute<I>>| known.record == *topic && known.config == config;
         if !same_standing || !known.is_some_and(same) {
+            if metadata.complete {
+                give_up_moved(shard, topic, metadata.changed != Changed::Everything);
+            }
             take_topic(shard, topic, config);
         }
     };
@@ -79,11 +83,11 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
         };
         leave_topic(shard, &route, fate);
     }
-    if metadata.complete && !shard.complete.replace(true) {
+    if metadata.complete && !was_complete {
         image
             .topics
             .values()
-            .for_each(|topic| give_up_moved(shard, topic));
+            .for_each(|topic| give_up_moved(shard, topic, false));
         shard.io.spawn(set_strays_aside(shard.clone()));
     }
 }
@@ -105,9 +109,6 @@ fn take_topic<I: Io>(shard: &Rc<Shard<I>>, topic: &TopicRecord, config: TopicCon
         if belongs_here(shard, key, record) {
             hold(shard, key, &topic.name, log_config);
         }
-    }
-    if shard.complete.get() {
-        give_up_moved(shard, topic);
     }
     let slots = (0u32..)
         .zip(&topic.partitions)
@@ -132,9 +133,12 @@ fn belongs_here<I: Io>(shard: &Shard<I>, key: PartitionKey, record: &PartitionRe
         && shard_of(key.topic, key.partition as u32, shard.peers.count()) == shard.id
 }
 
-/// Deletes the replicas of a topic that were moved to other brokers, which have everything by then: the control plane has seen them in
-/// sync. Metadata that is not complete may be from before this broker was given them.
-fn give_up_moved<I: Io>(shard: &Rc<Shard<I>>, topic: &TopicRecord) {
+/// Removes the replicas of a topic that the metadata places on other brokers. Call it before the topic's route is replaced, and only
+/// with complete metadata: an earlier image may be from before this broker was given them.
+///
+/// A replica is deleted if the deltas just received (`by_deltas`) took it away, because the controllers commit that only once the
+/// remaining replicas are in sync. A snapshot does not say why a replica is missing, so then it is set aside.
+fn give_up_moved<I: Io>(shard: &Rc<Shard<I>>, topic: &TopicRecord, by_deltas: bool) {
     let directory = strays::topic_directory(&shard.data, &topic.name, topic.id);
     for (number, record) in (0..).zip(&topic.partitions) {
         let key = PartitionKey {
@@ -149,7 +153,11 @@ fn give_up_moved<I: Io>(shard: &Rc<Shard<I>>, topic: &TopicRecord) {
             resign(partition, record);
         }
         let families = &shard.metrics.families;
-        if let_go(shard, key, &directory, Fate::Delete) {
+        let fate = match by_deltas && is_placed_here(shard, key) {
+            true => Fate::Delete,
+            false => Fate::SetAside,
+        };
+        if let_go(shard, key, &directory, fate) {
             families.partitions.forget(&topic.name, number);
         }
     }
