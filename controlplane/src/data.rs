@@ -3,6 +3,7 @@
 //! ```text
 //! DIR/lock             held while the process lives
 //! DIR/identity         the node, its disk and its cluster, written once
+//! DIR/restoring        present while `restore` changes the meta group
 //! DIR/meta/log         Raft log and vote        DIR/offsets/log
 //! DIR/meta/snapshot    the latest snapshot      DIR/offsets/snapshot
 //! ```
@@ -24,6 +25,7 @@ use std::path::{Path, PathBuf};
 const IDENTITY_FORMAT: &str = "millrace-controller 3";
 const IDENTITY_FILE: &str = "identity";
 const NEW_IDENTITY_FILE: &str = "identity.new";
+const RESTORING_FILE: &str = "restoring";
 /// The directories of the Raft groups.
 pub(crate) const GROUPS: [&str; 2] = ["meta", "offsets"];
 
@@ -40,18 +42,13 @@ impl DataDirectory {
         let shown = path.display();
         fs::create_dir_all(path)
             .with_context(|| format!("cannot create data directory {shown}"))?;
-        let lock = File::create(path.join("lock"))
-            .with_context(|| format!("cannot write in data directory {shown}"))?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => {
-                bail!("data directory {shown} is in use by another controller")
-            }
-            Err(TryLockError::Error(error)) => {
-                return Err(error).with_context(|| format!("cannot lock data directory {shown}"));
-            }
+        let lock = lock(path)?;
+        if path.join(RESTORING_FILE).exists() {
+            bail!(
+                "the restore of data directory {shown} was interrupted: run `millrace-controller restore` again"
+            );
         }
-        let disk = match read_disk(path, id)? {
+        let disk = match read_disk(path, Some(id))? {
             Some(disk) => disk,
             None => format(path, id, peers)
                 .with_context(|| format!("cannot write in data directory {shown}"))?,
@@ -63,14 +60,55 @@ impl DataDirectory {
         })
     }
 
+    /// Opens the directory of any node. Formats nothing, and accepts an interrupted restore.
+    pub(crate) fn open_for_restore(path: &Path) -> anyhow::Result<Self> {
+        let Some(disk) = read_disk(path, None)? else {
+            bail!("{} is not a controller's data directory", path.display());
+        };
+        Ok(DataDirectory {
+            path: path.to_owned(),
+            disk,
+            _lock: lock(path)?,
+        })
+    }
+
+    /// No controller starts on the directory until [`Self::finish_restore`] has run.
+    pub(crate) fn begin_restore(&self) -> anyhow::Result<()> {
+        let file = self.path.join(RESTORING_FILE);
+        let created = File::create(&file).and_then(|_| sync(&self.path));
+        created.with_context(|| format!("cannot create {}", file.display()))
+    }
+
+    pub(crate) fn finish_restore(&self) -> anyhow::Result<()> {
+        let file = self.path.join(RESTORING_FILE);
+        let removed = fs::remove_file(&file).and_then(|()| sync(&self.path));
+        removed.with_context(|| format!("cannot remove {}", file.display()))
+    }
+
     /// Where one Raft group keeps its files.
     pub(crate) fn group(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
 }
 
+fn lock(path: &Path) -> anyhow::Result<File> {
+    let shown = path.display();
+    let lock = File::create(path.join("lock"))
+        .with_context(|| format!("cannot write in data directory {shown}"))?;
+    match lock.try_lock() {
+        Ok(()) => {}
+        Err(TryLockError::WouldBlock) => {
+            bail!("data directory {shown} is in use by another controller")
+        }
+        Err(TryLockError::Error(error)) => {
+            return Err(error).with_context(|| format!("cannot lock data directory {shown}"));
+        }
+    }
+    Ok(lock)
+}
+
 /// What the identity file says; `None` where the directory was never formatted to its end.
-fn read_disk(path: &Path, id: u64) -> anyhow::Result<Option<u64>> {
+fn read_disk(path: &Path, id: Option<u64>) -> anyhow::Result<Option<u64>> {
     let file = path.join(IDENTITY_FILE);
     let shown = path.display();
     let found = match fs::read_to_string(&file) {
@@ -109,7 +147,7 @@ fn read_disk(path: &Path, id: u64) -> anyhow::Result<Option<u64>> {
     let Some((node, disk)) = parsed else {
         bail!("data directory {shown} is damaged: its identity file is not readable");
     };
-    if node != id {
+    if let Some(id) = id.filter(|id| *id != node) {
         bail!("data directory {shown} belongs to node {node}, not to node {id}");
     }
     Ok(Some(disk))

@@ -31,6 +31,7 @@ pub mod proposal;
 pub mod quorum;
 pub mod raft;
 mod requests;
+pub mod restore;
 pub mod rules;
 pub mod running;
 mod server;

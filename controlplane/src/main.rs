@@ -59,6 +59,15 @@ enum Command {
     Features(FeaturesArgs),
     /// What a controller that does not run has on disk: its snapshots and logs, one line for each thing in them.
     Dump(DumpArgs),
+    /// Bring a stopped controller that was restored from an older copy up to date with the brokers' metadata.
+    Restore {
+        /// The controller's data directory.
+        #[arg(long, value_name = "DIR")]
+        data: PathBuf,
+        /// The metadata.image file of every broker. Give each controller the same files.
+        #[arg(long, value_name = "FILE", num_args = 1.., required = true)]
+        metadata: Vec<PathBuf>,
+    },
 }
 
 #[derive(Args)]
@@ -447,6 +456,13 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Dump(args) => {
             let form = form(args.json);
             operator::dump(&args.path, form, &mut std::io::stdout().lock())?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        Command::Restore { data, metadata } => {
+            println!(
+                "{}",
+                controlplane::restore::restore(&data, &metadata).await?
+            );
             return Ok(ExitCode::SUCCESS);
         }
         Command::Status(args) => (Question::Status, args),

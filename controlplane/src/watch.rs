@@ -10,11 +10,11 @@ use control_api::client::KEEP_ALIVE;
 use control_api::frame::{self, FrameError, KIND_UPDATE, META_GROUP};
 use control_api::ids::Position;
 use control_api::image::MetadataImage;
-use control_api::message::MetadataUpdate;
+use control_api::message::{MetadataUpdate, Request, Response};
 use std::io;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
-use tracing::warn;
+use tracing::error;
 
 /// Runs until the connection ends. Index 0 asks for a snapshot first.
 pub(crate) async fn stream(
@@ -40,10 +40,6 @@ pub(crate) async fn stream(
                 position = send_image(node, &mut link, MetadataUpdate::Snapshot).await?
             }
             Next::Replacement => position = replace(node, &mut link, position).await?,
-            // The leader has all that was ever committed, so what goes further is no part of it.
-            Next::Wait if leads_up_to_date(node, position).await => {
-                position = replace(node, &mut link, position).await?;
-            }
             Next::Changes(frames) if !frames.is_empty() => {
                 for frame in &frames {
                     link.write(frame).await?;
@@ -59,6 +55,9 @@ pub(crate) async fn stream(
                     let frame = frame::encode(link.level.get(), KIND_UPDATE, META_GROUP, &update);
                     link.write(&frame).await?;
                     keep_alive_at = Instant::now() + KEEP_ALIVE;
+                    if next == Next::Wait && is_beyond_leader(node, position).await {
+                        position = replace(node, &mut link, position).await?;
+                    }
                 }
                 wait(&mut applied, keep_alive_at, &mut link).await?;
             }
@@ -85,11 +84,10 @@ async fn wait(
     }
 }
 
-/// Whether this node leads, and has not come as far as that with everything that a majority has.
-async fn leads_up_to_date(node: &Node, position: Position) -> bool {
-    node.meta.led_term().is_some()
-        && node.meta.read_barrier().await.is_ok()
-        && node.meta.shared.history().after(position) == Next::Wait
+/// Whether the leader, which has every committed entry, confirms that the log ends before `position`.
+async fn is_beyond_leader(node: &Node, position: Position) -> bool {
+    let asked = node.client.call(Request::MetadataIndex, KEEP_ALIVE).await;
+    matches!(asked, Ok(Response::MetadataIndex(index)) if index < position.index)
 }
 
 async fn replace(
@@ -97,9 +95,10 @@ async fn replace(
     link: &mut ProvenConnection,
     position: Position,
 ) -> Result<Position, FrameError> {
-    warn!(
+    error!(
         ?position,
-        "a broker follows from a place that this log never had: it gets a snapshot"
+        "a broker has metadata that this log lacks: if the controllers were restored from an older copy, stop them and run \
+         `millrace-controller restore` (docs/backup-and-restore.md)"
     );
     send_image(node, link, MetadataUpdate::Replacement).await
 }

@@ -7,6 +7,7 @@ pub(crate) mod machine;
 mod machines;
 pub(crate) mod memory;
 pub(crate) mod network;
+pub(crate) mod offline;
 mod repair;
 pub(crate) mod snapshot;
 #[cfg(test)]

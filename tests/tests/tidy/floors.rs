@@ -42,6 +42,7 @@ const FLOORS: [Floors; 2] = [
             "golden_tests",
             "crash_tests",
             "running",
+            "restore",
             "server",
             "http",
             "watch",

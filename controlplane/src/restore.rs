@@ -1,0 +1,80 @@
+//! `millrace-controller restore`: installs the brokers' newest metadata as the `meta` state of a stopped controller.
+//!
+//! The result depends on the image files alone, so every controller that is given the same files gets the same state at the same
+//! log position. The members of the quorum and the `offsets` group stay as the data directory has them.
+
+mod image;
+
+use crate::data::DataDirectory;
+use crate::meta::MetaState;
+use crate::raft::offline::StoppedGroup;
+use anyhow::{Context, bail, ensure};
+use control_api::codec;
+use control_api::image::MetadataImage;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Restores the controller in `data` from brokers' `metadata.image` files. Returns a summary for the operator.
+pub async fn restore(data: &Path, files: &[PathBuf]) -> anyhow::Result<String> {
+    let images = files.iter().map(|file| {
+        let image = read_image(file).with_context(|| format!("cannot read {}", file.display()))?;
+        Ok((file.as_path(), image))
+    });
+    let images = images.collect::<anyhow::Result<Vec<_>>>()?;
+    let (file, newest) = image::newest(&images)?;
+    let restored = image::with_margins(newest)?;
+    let at = restored.position();
+
+    let shown = data.display();
+    let directory = DataDirectory::open_for_restore(data)?;
+    let meta = StoppedGroup::<MetaState>::open(&directory.group("meta"))
+        .await
+        .with_context(|| format!("cannot read the meta group in {shown}"))?;
+    let own = meta.state().image();
+    // A quorum that no broker has joined replaces controllers of which there is no backup.
+    ensure!(
+        own.cluster_id == newest.cluster_id || (own.brokers.is_empty() && own.topics.is_empty()),
+        "{shown} belongs to cluster {}, and {} to cluster {}",
+        own.cluster_id,
+        file.display(),
+        newest.cluster_id
+    );
+    let last = meta.last();
+    if last.index > at.index || last.term > at.term {
+        bail!(
+            "{shown} was restored already and is ahead of {}: use the brokers' current files",
+            file.display()
+        );
+    }
+
+    directory.begin_restore()?;
+    meta.install(at, MetaState::of(restored))
+        .await
+        .with_context(|| format!("cannot write in {shown}"))?;
+    directory.finish_restore()?;
+    Ok(format!(
+        "restored {} topics of cluster {} from {} (term {}, index {}); the controller continues at term {}, index {}",
+        newest.topics.len(),
+        newest.cluster_id,
+        file.display(),
+        newest.term,
+        newest.index,
+        at.term,
+        at.index
+    ))
+}
+
+/// A broker stores the CRC-32C of the encoded image, then the image.
+fn read_image(file: &Path) -> anyhow::Result<MetadataImage> {
+    let bytes = fs::read(file)?;
+    let encoded = bytes.split_first_chunk::<4>();
+    let encoded = encoded.filter(|(crc, encoded)| crc32c::crc32c(encoded).to_le_bytes() == **crc);
+    let (_, encoded) = encoded.context("it is corrupt, or not a broker's metadata.image")?;
+    let image: MetadataImage = codec::decode(encoded)?;
+    image.check_level()?;
+    ensure!(
+        !image.cluster_id.is_empty(),
+        "its broker has never joined a cluster"
+    );
+    Ok(image)
+}

@@ -1,0 +1,201 @@
+//! Chooses the image to restore and moves it ahead of everything that the lost log may have contained.
+//!
+//! A broker stores its image every half second, so even the newest file may lack the last entries. The margins cover the epochs and
+//! producer ids that those entries used.
+
+use crate::limits::{INDEX_MAX, TERM_STEP_MAX};
+use anyhow::{Context, bail, ensure};
+use control_api::image::{MetadataImage, PartitionRecord};
+use control_api::level::Level;
+use std::path::Path;
+
+/// Brokers recognize a restore by this step in the index.
+const INDEX_MARGIN: u64 = 1 << 40;
+const TERM_MARGIN: u64 = 1 << 16;
+const EPOCH_MARGIN: i32 = 10_000;
+const PRODUCER_ID_MARGIN: i64 = 1 << 32;
+/// From this feature level on, a partition without an ISR elects a leader by itself.
+const LONGEST_LOG_LEVEL: Level = Level(8);
+
+const _: () = assert!(
+    TERM_MARGIN < TERM_STEP_MAX,
+    "a controller that was not restored must accept the new term"
+);
+
+/// The image with the highest index. Fails unless it can be a later state of each of the others.
+pub(super) fn newest<'a>(
+    images: &'a [(&'a Path, MetadataImage)],
+) -> anyhow::Result<(&'a Path, &'a MetadataImage)> {
+    let newest = images.iter().max_by_key(|(_, image)| image.index);
+    let (file, newest) = newest.context("no metadata file was given")?;
+    for (other_file, other) in images {
+        let (file, other_file) = (file.display(), other_file.display());
+        ensure!(
+            other.cluster_id == newest.cluster_id,
+            "{file} and {other_file} belong to different clusters"
+        );
+        if !continues(newest, other) {
+            bail!(
+                "{file} and {other_file} come from different histories: leave out the file of each broker that was in service under \
+                 the outdated controllers (docs/backup-and-restore.md)"
+            );
+        }
+    }
+    Ok((file, newest))
+}
+
+fn continues(newer: &MetadataImage, older: &MetadataImage) -> bool {
+    if newer.index == older.index {
+        return newer == older;
+    }
+    // A broker epoch is the index of the registration.
+    let mut earlier = newer
+        .brokers
+        .values()
+        .filter(|it| it.epoch.0 <= older.index);
+    let same_registrations = earlier.all(|broker| {
+        let known = older.brokers.get(&broker.id);
+        known.is_some_and(|it| (it.epoch, it.incarnation) == (broker.epoch, broker.incarnation))
+    });
+    let epochs_grew = older.topics.values().all(|old| {
+        let new = newer.topics.get(&old.id).into_iter();
+        let mut pairs = new.flat_map(|new| new.partitions.iter().zip(&old.partitions));
+        pairs.all(|(new, old)| new.partition_epoch >= old.partition_epoch)
+    });
+    same_registrations
+        && epochs_grew
+        && newer.term >= older.term
+        && newer.next_producer_id >= older.next_producer_id
+}
+
+/// The image as the restored controllers start with it: nothing has a leader or a coordinator, and no broker is registered.
+/// Every broker, running or not, therefore registers again and gets an epoch above all earlier ones.
+pub(super) fn with_margins(image: &MetadataImage) -> anyhow::Result<MetadataImage> {
+    let raised = raise(image.clone()).filter(|image| image.index < INDEX_MAX);
+    raised.context("an index, epoch or producer id of the image is too large to be raised")
+}
+
+fn raise(mut image: MetadataImage) -> Option<MetadataImage> {
+    image.index = image.index.checked_add(INDEX_MARGIN)?;
+    image.term = image.term.checked_add(TERM_MARGIN)?;
+    image.next_producer_id = image.next_producer_id.checked_add(PRODUCER_ID_MARGIN)?;
+    image.brokers.clear();
+    for coordinator in &mut image.coordinators {
+        coordinator.owner = None;
+        coordinator.epoch = coordinator.epoch.checked_add(EPOCH_MARGIN)?;
+    }
+    let ids: Vec<_> = image.topics.keys().copied().collect();
+    for id in ids {
+        for partition in &mut image.topics.get_mut(&id)?.partitions {
+            raise_partition(partition, image.feature_level)?;
+        }
+    }
+    Some(image)
+}
+
+fn raise_partition(partition: &mut PartitionRecord, level: Level) -> Option<()> {
+    partition.leader = None;
+    partition.leader_epoch.0 = partition.leader_epoch.0.checked_add(EPOCH_MARGIN)?;
+    partition.partition_epoch.0 = partition.partition_epoch.0.checked_add(EPOCH_MARGIN)?;
+    // The image's ISR may be out of date. Without one, the controllers wait for all replicas and elect the longest log.
+    if level >= LONGEST_LOG_LEVEL && partition.replicas.len() > 1 {
+        partition.in_sync.clear();
+    }
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicId};
+    use control_api::image::{CoordinatorRecord, TopicRecord};
+
+    const TOPIC: TopicId = TopicId([7; 16]);
+
+    fn image(index: u64, epoch: i32) -> MetadataImage {
+        let partition = |replicas: &[i32]| PartitionRecord {
+            replicas: replicas.iter().copied().map(BrokerId).collect(),
+            in_sync: vec![BrokerId(1)],
+            leader: Some(BrokerId(1)),
+            leader_epoch: LeaderEpoch(epoch),
+            partition_epoch: PartitionEpoch(epoch),
+        };
+        let mut image = MetadataImage {
+            index,
+            term: 2,
+            cluster_id: "ours".into(),
+            feature_level: Level(7),
+            coordinators: vec![CoordinatorRecord {
+                owner: Some(BrokerId(1)),
+                epoch,
+            }],
+            ..MetadataImage::default()
+        };
+        let topic = TopicRecord {
+            id: TOPIC,
+            name: "t".into(),
+            partitions: vec![partition(&[1]), partition(&[1, 2])],
+            configs: Default::default(),
+        };
+        image.topics.insert(TOPIC, topic);
+        image
+    }
+
+    fn choose(a: MetadataImage, b: MetadataImage) -> Result<String, String> {
+        let images = [(Path::new("a"), a), (Path::new("b"), b)];
+        let chosen = newest(&images).map(|(file, _)| file.display().to_string());
+        chosen.map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn the_newest_image_of_one_history_is_chosen() {
+        assert_eq!(choose(image(9, 4), image(5, 3)).unwrap(), "a");
+        assert_eq!(choose(image(5, 3), image(9, 3)).unwrap(), "b");
+    }
+
+    #[test]
+    fn images_of_different_histories_or_clusters_are_refused() {
+        let more_ids = MetadataImage {
+            next_producer_id: 1_000,
+            ..image(5, 3)
+        };
+        for other in [image(5, 4), image(9, 4), more_ids] {
+            let refusal = choose(image(9, 3), other).unwrap_err();
+            assert!(refusal.contains("different histories"), "{refusal}");
+        }
+        let foreign = MetadataImage {
+            cluster_id: "theirs".into(),
+            ..image(5, 3)
+        };
+        let refusal = choose(image(9, 3), foreign).unwrap_err();
+        assert!(refusal.contains("different clusters"), "{refusal}");
+    }
+
+    #[test]
+    fn replicated_partitions_lose_their_isr_once_the_longest_log_can_be_elected() {
+        let image = MetadataImage {
+            feature_level: LONGEST_LOG_LEVEL,
+            ..image(9, 3)
+        };
+        let restored = with_margins(&image).unwrap();
+        let partitions = &restored.topics[&TOPIC].partitions;
+        assert_eq!(partitions[0].in_sync, [BrokerId(1)]);
+        assert_eq!(partitions[1].in_sync, []);
+    }
+
+    #[test]
+    fn every_counter_is_raised_and_nothing_has_a_leader() {
+        let restored = with_margins(&image(9, 3)).unwrap();
+        assert_eq!(restored.index, 9 + INDEX_MARGIN);
+        assert_eq!(restored.next_producer_id, PRODUCER_ID_MARGIN);
+        let (owner, epoch) = (None, 3 + EPOCH_MARGIN);
+        assert_eq!(restored.coordinators, [CoordinatorRecord { owner, epoch }]);
+        for partition in &restored.topics[&TOPIC].partitions {
+            assert_eq!(partition.leader, None);
+            assert_eq!(partition.leader_epoch.0, epoch);
+            assert_eq!(partition.partition_epoch.0, epoch);
+            assert_eq!(partition.in_sync, [BrokerId(1)]);
+        }
+        assert!(with_margins(&image(9, i32::MAX)).is_err());
+    }
+}
