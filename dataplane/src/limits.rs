@@ -41,16 +41,28 @@ pub const LARGE_FRAME_STEP_BYTES: usize = 1024 * 1024;
 /// takes the kernel 2 ms while other shards do the same.
 pub const FRESH_STEP_BYTES: usize = LARGE_FRAME_STEP_BYTES / 4;
 
-/// A large frame may take its time, but after this long others do not wait for the memory that it keeps: its connection is closed. Whether
-/// they wait is looked at so often.
-pub const LARGE_FRAME_HURRIED_MS: u64 = 20_000;
-pub const LARGE_FRAME_LOOK_MS: u64 = 1_000;
+/// Once half of the budget is in use, a step is as long as what has arrived so far, but at least this. A client then has to send bytes
+/// to hold memory.
+pub const LARGE_FRAME_STEP_BYTES_MIN: usize = 8 * 1024;
 
-/// Bytes of smaller frames that had to leave the receive buffers of a shard because they have to wait.
-pub const MOVED_FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Frames over `LARGE_FRAME_BUFFER_BYTES` leave this fraction of the budget to smaller ones, the size that most producers send.
+pub const LARGE_FRAME_HEADROOM_PART: usize = 5;
 
-/// Of these, what batches on their way to other shards leave to frames that have to wait.
-pub const MOVED_FRAME_BYTES_KEPT: usize = MOVED_FRAME_BYTES_MAX / 4;
+/// The sender of a large frame is checked after each such time spent waiting for its bytes. While other frames wait for memory, it is
+/// disconnected if it has sent less than the minimum in so many checks in a row, or has kept them waiting for so many checks in all.
+pub const LARGE_FRAME_CHECK_MS: u64 = 500;
+pub const LARGE_FRAME_CHECK_BYTES_MIN: u64 = 32 * 1024;
+pub const LARGE_FRAME_SLOW_CHECKS_MAX: u32 = 4;
+pub const LARGE_FRAME_CONTENDED_CHECKS_MAX: u32 = 20;
+
+/// Bytes in each of a shard's budgets for what is copied out of the receive buffers; `connection/frame_memory.rs` lists them.
+pub const MOVED_FRAME_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// Frames are read only while the budget of parked frames has this much left: enough to empty every receive buffer into whole blocks.
+pub const PARKED_HEADROOM_BYTES: usize = 2 * RECEIVE_BUFFER_BYTES * RECEIVE_BUFFERS;
+
+/// The longest that a fetch waits for records if it holds request memory beyond the first half of a budget.
+pub const FETCH_WAIT_UNDER_PRESSURE_MS_MAX: i32 = 500;
 
 /// Buffers of a shard that stay mapped for large frames, and for frames and batches that have to leave the receive buffers. Who finds none
 /// free, or needs a larger one, has it mapped.
@@ -165,6 +177,9 @@ pub const COPYING_ANSWERS: usize = 128;
 /// While there is none, so many seconds in a row without a byte taken end the connection that keeps most of it, one each second.
 pub const SHORTAGE_STALL_TICKS_MAX: u32 = 5;
 
+/// A client that would need longer than this to read the responses it holds counts as taking nothing.
+pub const SHORTAGE_DRAIN_SECONDS_MAX: usize = 60;
+
 /// A fetch for whose records there is no memory looks again after this long.
 pub const MEMORY_WAIT_MS: u64 = 5;
 
@@ -260,7 +275,7 @@ const _: () = assert!(
 );
 const _: () = assert!(FRAME_BYTES_COPIED_MAX < RECEIVE_BUFFER_BYTES);
 const _: () = assert!(
-    FRAME_BYTES_HELD_MAX <= MOVED_FRAME_BYTES_MAX - MOVED_FRAME_BYTES_KEPT,
+    FRAME_BYTES_HELD_MAX <= MOVED_FRAME_BYTES_MAX - PARKED_HEADROOM_BYTES,
     "any batch that is not large can hop"
 );
 const _: () = assert!(TAIL_BUFFER_BYTES.is_multiple_of(crate::io::BLOCK_BYTES));
@@ -268,7 +283,8 @@ const _: () = assert!(
     FETCH_BYTES_MAX < i32::MAX as usize,
     "a response's length is an i32"
 );
-const _: () = assert!(PLAIN_REQUEST_BYTES_MAX <= MOVED_FRAME_BYTES_MAX);
+const _: () = assert!(PLAIN_REQUEST_BYTES_MAX <= MOVED_FRAME_BYTES_MAX / 2);
+const _: () = assert!(control_api::topic_config::BATCH_BYTES_MAX <= MOVED_FRAME_BYTES_MAX);
 const _: () = assert!(FETCH_SESSION_PARTITIONS_MAX <= FETCH_SESSIONS_PARTITIONS_MAX);
 const _: () = assert!(
     control_api::topic_config::BATCH_BYTES_MAX <= COPIED_BYTES_MAX,

@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a test's helpers fail with the test")]
 
+#[path = "frames/progress.rs"]
+mod progress;
+
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -28,7 +31,11 @@ struct World {
 
 impl World {
     fn new() -> World {
-        let simulation = Simulation::seeded(1);
+        World::seeded(1)
+    }
+
+    fn seeded(seed: u64) -> World {
+        let simulation = Simulation::seeded(seed);
         let io = simulation.boot("broker");
         let listener = io.listen(address()).unwrap();
         World {

@@ -13,6 +13,8 @@ mod elsewhere;
 mod fetching;
 #[path = "shard_simulated/floods.rs"]
 mod floods;
+#[path = "shard_simulated/hoarding.rs"]
+mod hoarding;
 #[path = "shard_simulated/idle.rs"]
 mod idle;
 #[path = "shard_simulated/kept.rs"]

@@ -5,18 +5,18 @@
 //! Frame 1, 2, 4: one piece where it lies.   Frame 3: two pieces.
 //! ```
 //! While a connection waits for the rest of a frame, what it has is copied out if it is small (a slow client must not pin a
-//! receive buffer), held if the shard's budget allows, copied otherwise, and left to the socket while there is no memory for that. A large frame gets a buffer of its own and the socket is
+//! receive buffer), held if the shard's budget allows, copied otherwise, and received as a large frame if there is no memory for that.
+//! A large frame gets a buffer of its own and the socket is
 //! received straight into it. Behind a large frame another one is expected: its length is received alone, because what a burst
 //! leaves in receive buffers would have to be copied out of them.
 
 use crate::connection::frame_memory::{LargeBuffer, SharedRecords};
+use crate::connection::sender_watch::SenderWatch;
 use crate::io::{Buffer, Charge, Instant, Io, Slice};
 use crate::limits::*;
 use crate::task::pace;
-use crate::task::select;
 use std::collections::VecDeque;
 use std::io;
-use std::pin::pin;
 use std::rc::Rc;
 
 pub use crate::connection::frame_memory::FrameMemory;
@@ -44,6 +44,8 @@ pub struct Frame {
     own: Option<LargeBuffer>,
     /// For the receive buffers that it keeps while it waits.
     pinned: Option<Charge>,
+    /// For all of its bytes, if more than a little is in `head`.
+    copied: Option<Charge>,
 }
 
 impl Frame {
@@ -64,7 +66,7 @@ impl Frame {
     }
 
     /// Makes sure that the frame keeps few receive buffers from others, because it has to wait: it moves out of them if too many that
-    /// wait lie there already. Where there is no memory for that it stays.
+    /// wait lie there already. The reader has made sure of the memory for that.
     pub fn settle(&mut self, memory: &Rc<FrameMemory>) {
         if self.own.is_some() || self.pinned.is_some() {
             return;
@@ -73,7 +75,14 @@ impl Frame {
         if self.pinned.is_some() {
             return;
         }
-        let Some(mut own) = memory.moved(self.bytes()) else {
+        if self.copied.is_some() || self.bytes() <= FRAME_BYTES_COPIED_MAX {
+            self.head.reserve_exact(self.bytes() - self.head.len());
+            self.pieces
+                .drain(..)
+                .for_each(|piece| self.head.extend_from_slice(&piece));
+            return;
+        }
+        let Some(mut own) = memory.parked(self.bytes()) else {
             return;
         };
         let Some(buffer) = &mut own.buffer else {
@@ -85,6 +94,23 @@ impl Frame {
         self.pieces.clear();
         self.pieces.push(whole);
         self.own = Some(own);
+    }
+
+    /// Whether [`Frame::share`] needs no memory.
+    pub fn has_own_buffer(&self) -> bool {
+        self.own.is_some()
+    }
+
+    /// Whether [`Frame::settle`] left it in the receive buffers.
+    pub fn is_pinned(&self) -> bool {
+        self.pinned.is_some()
+    }
+
+    /// Releases its memory and leaves it empty.
+    pub fn clear(&mut self) {
+        self.head = Vec::new();
+        self.pieces.clear();
+        (self.own, self.pinned, self.copied) = (None, None, None);
     }
 
     /// Shared views of `pieces`, which are parts of this frame, for another shard to read. Little is copied, since a view of it would keep
@@ -115,10 +141,7 @@ impl Frame {
         if moved_bytes == 0 {
             return Some(SharedRecords::new(slices, None, pinned));
         }
-        if !memory.may_hop(moved_bytes) {
-            return None;
-        }
-        let mut moved = memory.moved(moved_bytes)?;
+        let mut moved = memory.hop(moved_bytes)?;
         let buffer = moved.buffer.as_mut()?;
         for (slice, piece) in slices.iter_mut().zip(pieces) {
             if slice.is_empty() {
@@ -162,8 +185,8 @@ pub struct FrameReader<I: Io> {
     received: Instant,
     /// How often others had their turn while this waited for bytes.
     turns: u64,
-    /// For a frame of which more than a little is in `head`, or was when it was cut, and when others need not wait for it any more.
-    moved: Option<(Charge, Instant)>,
+    /// For a frame of which more than a little is in `head`.
+    copied: Option<Charge>,
     spare_pieces: Vec<Slice>,
     spare_head: Vec<u8>,
 }
@@ -182,7 +205,7 @@ impl<I: Io> FrameReader<I> {
             prefix: None,
             received: Instant(0),
             turns: 0,
-            moved: None,
+            copied: None,
             spare_pieces: Vec::new(),
             spare_head: Vec::new(),
         }
@@ -190,27 +213,35 @@ impl<I: Io> FrameReader<I> {
 
     /// The next frame, or `None` when the client closed the connection between frames.
     pub async fn next(&mut self) -> Result<Option<Frame>, FrameError> {
-        if self.head.is_empty() {
-            self.moved = None;
-        }
         if self.expects_large && !self.receive_prefix().await? {
             return Ok(None);
         }
         loop {
+            let mut held_bytes = None;
             if let Some(bytes) = self.announced_bytes()? {
                 self.expects_large = false;
+                if self.needs_parking_room(bytes) {
+                    self.release_buffers();
+                    self.memory.wait_to_park(&self.io).await;
+                    continue;
+                }
                 if self.available >= 4 + bytes {
                     self.skip(4);
                     return Ok(Some(self.cut(bytes)));
                 }
-                if bytes > FRAME_BYTES_HELD_MAX {
+                if bytes <= FRAME_BYTES_HELD_MAX {
+                    held_bytes = self.settle(bytes);
+                }
+                if held_bytes.is_none() {
                     self.skip(4);
                     let frame = self.receive_large(bytes).await?;
                     self.expects_large = self.available == 0;
                     return Ok(Some(frame));
                 }
+            } else {
+                self.copy_out();
             }
-            if !self.receive().await? {
+            if !self.receive(held_bytes.unwrap_or(0)).await? {
                 return if self.available == 0 {
                     Ok(None)
                 } else {
@@ -248,26 +279,17 @@ impl<I: Io> FrameReader<I> {
         self.io.give_back(&self.socket, self.pieces.drain(..));
     }
 
-    /// Copies what has arrived of an unfinished frame out of the receive buffers. What is more than a little is counted, all of the frame
-    /// at once, so that no two frames wait for memory that the other has. Who has to wait for that receives again what has arrived.
-    async fn copy_out(&mut self) -> Result<(), FrameError> {
-        if self.available > FRAME_BYTES_COPIED_MAX && self.moved.is_none() {
-            let bytes = self.announced_bytes()?.unwrap_or(self.available);
-            let charge = match self.memory.charge_moved(bytes) {
-                Some(charge) => charge,
-                None => {
-                    self.release_buffers();
-                    let room = || self.memory.charge_moved(bytes);
-                    self.memory.line_of_moved.until(&self.io, room).await
-                }
-            };
-            let hurry_after = self.io.now().after_ms(LARGE_FRAME_HURRIED_MS);
-            self.moved = Some((charge, hurry_after));
-        }
+    /// Whether a frame of this size must not be read now, because it would be stuck in the receive buffers if it had to wait.
+    fn needs_parking_room(&self, bytes: usize) -> bool {
+        let is_parked = bytes > FRAME_BYTES_COPIED_MAX && bytes <= FRAME_BYTES_HELD_MAX;
+        is_parked && self.copied.is_none() && !self.memory.may_park()
+    }
+
+    /// Copies what has arrived of an unfinished frame out of the receive buffers.
+    fn copy_out(&mut self) {
         for piece in self.pieces.drain(..) {
             self.head.extend_from_slice(&piece);
         }
-        Ok(())
     }
 
     /// The length prefix of the next frame, once its four bytes are here.
@@ -318,14 +340,11 @@ impl<I: Io> FrameReader<I> {
     }
 
     /// Receives once more; false at the end of the stream.
-    async fn receive(&mut self) -> Result<bool, FrameError> {
-        let held_bytes = self.settle().await?;
-        self.memory
-            .set_held_bytes(self.memory.held_bytes() + held_bytes);
-        let (received, waited) = pace::with_waits(self.receive_rest()).await;
+    async fn receive(&mut self, held_bytes: usize) -> Result<bool, FrameError> {
+        let held = HeldBytes::new(&self.memory, held_bytes);
+        let (received, waited) = pace::with_waits(self.io.receive(&self.socket)).await;
         self.turns += waited;
-        self.memory
-            .set_held_bytes(self.memory.held_bytes() - held_bytes);
+        drop(held);
         let slice = received?;
         if slice.is_empty() {
             return Ok(false);
@@ -336,34 +355,20 @@ impl<I: Io> FrameReader<I> {
         Ok(true)
     }
 
-    /// An unfinished frame may take its time, unless it had to move and others wait for that memory.
-    async fn receive_rest(&self) -> Result<Slice, FrameError> {
-        let receiving = self.io.receive(&self.socket);
-        let Some((_, hurry_after)) = self.moved else {
-            return Ok(receiving.await?);
-        };
-        let mut receiving = pin!(receiving);
-        loop {
-            let look_at = self.io.now().after_ms(LARGE_FRAME_LOOK_MS);
-            if let Some(received) = select::until(&self.io, look_at, receiving.as_mut()).await {
-                return Ok(received?);
-            }
-            if !self.memory.line_of_moved.is_empty() && self.io.now() > hurry_after {
-                return Err(FrameError::Stalled);
-            }
-        }
-    }
-
-    /// Decides where an unfinished frame waits; returns the receive-buffer bytes that it goes on to hold.
-    async fn settle(&mut self) -> Result<usize, FrameError> {
+    /// Decides where an unfinished frame of `bytes` bytes waits; returns the receive-buffer bytes that it goes on to hold, or `None` if
+    /// there is no room for it. A copy of more than a little is charged for the whole frame, so it never waits for more memory.
+    fn settle(&mut self, bytes: usize) -> Option<usize> {
         let pinned = self.pieces.len() * RECEIVE_BUFFER_BYTES;
         let small = self.available <= FRAME_BYTES_COPIED_MAX;
         let scattered = self.pieces.len() >= FRAME_PIECES_MAX;
-        if small || scattered || self.memory.held_bytes() + pinned > HELD_BYTES_MAX {
-            self.copy_out().await?;
-            return Ok(0);
+        if !small && !scattered && self.memory.held_bytes() + pinned <= HELD_BYTES_MAX {
+            return Some(pinned);
         }
-        Ok(pinned)
+        if !small && self.copied.is_none() {
+            self.copied = Some(self.memory.charge_unfinished(bytes)?);
+        }
+        self.copy_out();
+        Some(0)
     }
 
     fn skip(&mut self, bytes: usize) {
@@ -420,6 +425,7 @@ impl<I: Io> FrameReader<I> {
             pieces,
             own: None,
             pinned: None,
+            copied: self.copied.take(),
         }
     }
 
@@ -438,11 +444,7 @@ impl<I: Io> FrameReader<I> {
                 .for_each(|part| buffer.extend_from_slice(part));
         }
         self.recycle(start);
-        let hurry_after = self.io.now().after_ms(LARGE_FRAME_HURRIED_MS);
-        let step_max = match bytes {
-            ..=LARGE_FRAME_BUFFER_BYTES => LARGE_FRAME_STEP_BYTES,
-            _ => FRESH_STEP_BYTES,
-        };
+        let mut sender = SenderWatch::default();
         while let Some(buffer) = own.buffer.take() {
             let missing = bytes - buffer.len();
             if missing == 0 {
@@ -456,13 +458,18 @@ impl<I: Io> FrameReader<I> {
                     pieces,
                     own: Some(own),
                     pinned: None,
+                    copied: None,
                 });
             }
-            let step = missing.min(step_max);
-            let charged = self.charge_step(&mut own, uncharged + step, hurry_after);
-            charged.await?;
+            let step = missing.min(self.memory.step_bytes(&own, buffer.len()));
+            self.memory
+                .charge_step(&self.io, &mut own, uncharged + step)
+                .await;
             uncharged = 0;
-            let (received, buffer) = self.receive_step(buffer, step, hurry_after).await?;
+            let receiving = self.io.receive_into(&self.socket, buffer, step);
+            let is_contended = || self.memory.is_contended(&own);
+            let watched = sender.receive(&self.io, &self.socket, is_contended, receiving);
+            let (received, buffer) = watched.await.ok_or(FrameError::Stalled)?;
             own.buffer = Some(buffer);
             if received? < step {
                 return Err(FrameError::Truncated);
@@ -474,39 +481,20 @@ impl<I: Io> FrameReader<I> {
         }
         unreachable!("the buffer is put back in every round")
     }
+}
 
-    /// Others' large frames may use the whole budget; then this socket is not read until some of them are done.
-    async fn charge_step(
-        &self,
-        own: &mut LargeBuffer,
-        bytes: usize,
-        hurry_after: Instant,
-    ) -> Result<(), FrameError> {
-        let line = &self.memory.line_of_large;
-        let attempt = || match own.charge(bytes) {
-            true => Some(Ok(())),
-            false if self.io.now() > hurry_after => Some(Err(FrameError::Stalled)),
-            false => None,
-        };
-        line.until(&self.io, attempt).await
+/// Counts receive buffers as held until it is dropped, which may be with a cancelled read.
+struct HeldBytes<'a>(&'a FrameMemory, usize);
+
+impl<'a> HeldBytes<'a> {
+    fn new(memory: &'a FrameMemory, bytes: usize) -> Self {
+        memory.set_held_bytes(memory.held_bytes() + bytes);
+        HeldBytes(memory, bytes)
     }
+}
 
-    /// A frame may take its time, unless others wait for the memory that it keeps.
-    async fn receive_step(
-        &self,
-        buffer: Buffer,
-        step: usize,
-        hurry_after: Instant,
-    ) -> Result<(io::Result<usize>, Buffer), FrameError> {
-        let mut receiving = pin!(self.io.receive_into(&self.socket, buffer, step));
-        loop {
-            let look_at = self.io.now().after_ms(LARGE_FRAME_LOOK_MS);
-            if let Some(received) = select::until(&self.io, look_at, receiving.as_mut()).await {
-                return Ok(received);
-            }
-            if !self.memory.line_of_large.is_empty() && self.io.now() > hurry_after {
-                return Err(FrameError::Stalled);
-            }
-        }
+impl Drop for HeldBytes<'_> {
+    fn drop(&mut self) {
+        self.0.set_held_bytes(self.0.held_bytes() - self.1);
     }
 }

@@ -1,22 +1,29 @@
 //! The memory of one shard in which frames lie: what they hold of the receive buffers, and what they have of their own.
 //!
 //! ```text
-//! held    unfinished frames where they were received, few enough that most receive buffers remain for others
-//! large   frames too large for that, counted as they arrive; the reserve is for one of them, which can so always be finished
-//! pinned  whole frames that wait, and batches on their way to another shard, where they were received
-//! moved   what had to leave the receive buffers because more than that waits, and whatever is small
+//! held          unfinished frames where they were received, few enough that most receive buffers remain for others
+//! unfinished    the same, copied out; a frame that finds no room here is received as a large one
+//! large         frames counted as they arrive; the reserve is for one of them, which can so always be finished
+//! pinned        whole frames that wait, and batches on their way to another shard, where they were received
+//! parked        whole frames that wait, copied out
+//! requests      copies of requests other than Produce, while they are handled
+//! hops          copies of batches for another shard, for inspection or for recompression
+//! recompressed  the output of recompression
 //! ```
+//! Each budget has its own wait queue, and a task that holds one budget waits only for those below it in this list, so waits form no
+//! cycle. Large frames do wait for more of the budget that they hold; the reserve breaks that cycle.
+//!
 //! Memory of a frame's own is counted until the last view of it is gone, on whichever shard: a batch that hopped may wait there for
 //! long. Full means that a socket is not read.
 //!
 //! Some of it stays mapped and goes from frame to frame. To map memory, to unmap it, and to touch a page of it for the first time takes
 //! a lock that the threads of all shards share: a flood of frames with memory of their own would keep every shard waiting for it.
 
-use crate::io::{BLOCK_BYTES, Buffer, Charge, MemoryBudget, Pool, Slice};
+use crate::io::{BLOCK_BYTES, Buffer, Charge, Io, MemoryBudget, Pool, Slice};
 use crate::limits::*;
 use crate::task::line::Line;
 use std::cell::{Cell, RefCell};
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
 
 /// What one shard's connections may hold for their frames.
@@ -26,11 +33,20 @@ pub struct FrameMemory {
     reserve: MemoryBudget,
     reserve_bytes: usize,
     pinned: MemoryBudget,
-    moved: MemoryBudget,
+    unfinished: MemoryBudget,
+    parked: MemoryBudget,
+    requests: MemoryBudget,
+    hops: MemoryBudget,
+    recompressed: MemoryBudget,
     /// Where small batches are copied to, one behind the other, and full ones that others may still view.
     small: RefCell<Vec<LargeBuffer>>,
-    /// Large frames that wait for room for their next step, and frames that wait to move.
-    pub(crate) line_of_large: Line,
+    /// Wait queues. Large frames over `LARGE_FRAME_BUFFER_BYTES` have their own, so that smaller ones do not wait behind them.
+    line_of_large: Line,
+    line_of_huge: Line,
+    line_of_parked: Line,
+    line_of_requests: Line,
+    line_of_hops: Line,
+    /// For [`FrameMemory::moved`].
     pub(crate) line_of_moved: Line,
     /// Buffers that stay mapped.
     large_buffers: Option<Pool>,
@@ -41,7 +57,7 @@ pub struct FrameMemory {
 pub(crate) struct LargeBuffer {
     pub(crate) buffer: Option<Buffer>,
     lent: Arc<Lent>,
-    memory: Weak<FrameMemory>,
+    is_huge: bool,
 }
 
 /// What a frame's own memory is counted as, for as long as somebody may view it.
@@ -69,9 +85,17 @@ impl FrameMemory {
             reserve: MemoryBudget::new(reserve_bytes),
             reserve_bytes,
             pinned: MemoryBudget::new(PINNED_BYTES_MAX),
-            moved: MemoryBudget::new(MOVED_FRAME_BYTES_MAX),
+            unfinished: MemoryBudget::new(MOVED_FRAME_BYTES_MAX),
+            parked: MemoryBudget::new(MOVED_FRAME_BYTES_MAX),
+            requests: MemoryBudget::new(MOVED_FRAME_BYTES_MAX),
+            hops: MemoryBudget::new(MOVED_FRAME_BYTES_MAX),
+            recompressed: MemoryBudget::new(MOVED_FRAME_BYTES_MAX),
             small: RefCell::default(),
             line_of_large: Line::default(),
+            line_of_huge: Line::default(),
+            line_of_parked: Line::default(),
+            line_of_requests: Line::default(),
+            line_of_hops: Line::default(),
             line_of_moved: Line::default(),
             large_buffers: Pool::new(LARGE_FRAME_BUFFER_BYTES, LARGE_FRAME_BUFFERS).ok(),
             moved_buffers: Pool::new(MOVED_FRAME_BUFFER_BYTES, MOVED_FRAME_BUFFERS).ok(),
@@ -89,7 +113,9 @@ impl FrameMemory {
 
     /// Whether a frame is waiting for memory.
     pub fn has_waiters(&self) -> bool {
-        !self.line_of_large.is_empty() || !self.line_of_moved.is_empty()
+        !self.line_of_large.is_empty()
+            || !self.line_of_huge.is_empty()
+            || !self.line_of_parked.is_empty()
     }
 
     /// Bytes of receive buffers that unfinished frames hold.
@@ -108,7 +134,14 @@ impl FrameMemory {
 
     /// Bytes that had to leave the receive buffers.
     pub fn moved_bytes(&self) -> usize {
-        self.moved.charged()
+        let budgets = [
+            &self.unfinished,
+            &self.parked,
+            &self.requests,
+            &self.hops,
+            &self.recompressed,
+        ];
+        budgets.into_iter().map(MemoryBudget::charged).sum()
     }
 
     /// A charge for so many receive buffers that are kept from others for long.
@@ -134,7 +167,7 @@ impl FrameMemory {
                 Some(free) => all.remove(free),
                 None if self.may_hop(SMALL_BATCHES_BYTES) => self.own(
                     Buffer::allocate(SMALL_BATCHES_BYTES)?,
-                    self.charge_moved(SMALL_BATCHES_BYTES)?,
+                    self.hops.try_charge(SMALL_BATCHES_BYTES)?,
                 ),
                 None => return None,
             };
@@ -150,54 +183,130 @@ impl FrameMemory {
         Some((buffer.slice(start..buffer.len()), own.lent.clone()))
     }
 
-    /// Whether so many bytes may hop now. A part is left to frames that wait here.
+    /// Whether a batch of so many bytes can be copied for another shard now.
     pub(crate) fn may_hop(&self, bytes: usize) -> bool {
-        self.moved.left() >= bytes.next_multiple_of(BLOCK_BYTES) + MOVED_FRAME_BYTES_KEPT
+        self.hops.left() >= bytes.next_multiple_of(BLOCK_BYTES).max(SMALL_BATCHES_BYTES)
     }
 
-    /// A charge for so many bytes that move into a connection's own memory.
-    pub(crate) fn charge_moved(&self, bytes: usize) -> Option<Charge> {
-        self.moved.try_charge(bytes)
+    pub(crate) async fn wait_to_hop<I: Io>(&self, io: &I, bytes: usize) {
+        let room = || self.may_hop(bytes).then_some(());
+        self.line_of_hops.until(io, room).await;
+    }
+
+    /// Whether a frame that is read now could leave the receive buffers if it had to wait.
+    pub(crate) fn may_park(&self) -> bool {
+        self.parked.left() >= PARKED_HEADROOM_BYTES
+    }
+
+    pub(crate) async fn wait_to_park<I: Io>(&self, io: &I) {
+        let room = || self.may_park().then_some(());
+        self.line_of_parked.until(io, room).await;
+    }
+
+    /// A charge for a whole frame of which the start moves into its connection's own memory.
+    pub(crate) fn charge_unfinished(&self, bytes: usize) -> Option<Charge> {
+        self.unfinished.try_charge(bytes)
+    }
+
+    /// A charge for the copy of a request, unless there is no room or others wait for some.
+    pub(crate) fn try_charge_request(&self, bytes: usize) -> Option<Charge> {
+        let is_next = self.line_of_requests.is_empty();
+        is_next.then(|| self.requests.try_charge(bytes)).flatten()
+    }
+
+    pub(crate) async fn charge_request<I: Io>(&self, io: &I, bytes: usize) -> Charge {
+        let room = || self.requests.try_charge(bytes);
+        self.line_of_requests.until(io, room).await
     }
 
     /// A buffer for a frame of that size. One that was not used before takes memory only as it is filled.
-    pub(crate) fn large(self: &Rc<Self>, bytes: usize) -> Option<LargeBuffer> {
+    pub(crate) fn large(&self, bytes: usize) -> Option<LargeBuffer> {
         let buffer = take_or_map(self.large_buffers.as_ref(), bytes)?;
-        Some(self.own(buffer, self.large.try_charge(0)?))
+        let mut own = self.own(buffer, self.large.try_charge(0)?);
+        own.is_huge = bytes > LARGE_FRAME_BUFFER_BYTES;
+        Some(own)
     }
 
-    /// A buffer for so many bytes that move, if there is room for them.
-    pub(crate) fn moved(self: &Rc<Self>, bytes: usize) -> Option<LargeBuffer> {
-        let charge = self.moved.try_charge(bytes.next_multiple_of(BLOCK_BYTES))?;
+    /// How many more bytes of a large frame to charge and receive at once.
+    pub(crate) fn step_bytes(&self, frame: &LargeBuffer, received_bytes: usize) -> usize {
+        let step_max = if frame.is_huge {
+            FRESH_STEP_BYTES
+        } else {
+            LARGE_FRAME_STEP_BYTES
+        };
+        match self.large.charged() > self.large.left() {
+            true => received_bytes.clamp(LARGE_FRAME_STEP_BYTES_MIN, step_max),
+            false => step_max,
+        }
+    }
+
+    /// Waits until `bytes` more of an unfinished large frame are charged.
+    pub(crate) async fn charge_step<I: Io>(&self, io: &I, frame: &mut LargeBuffer, bytes: usize) {
+        // The frame with the reserve must not queue behind frames that wait for the reserve.
+        if frame.lent.reserve.is_some() {
+            return;
+        }
+        let line = if frame.is_huge {
+            &self.line_of_huge
+        } else {
+            &self.line_of_large
+        };
+        let room = || self.try_charge_step(frame, bytes).then_some(());
+        line.until(io, room).await;
+    }
+
+    fn try_charge_step(&self, frame: &mut LargeBuffer, bytes: usize) -> bool {
+        let (charged, left) = (self.large.charged(), self.large.left());
+        let fits = !frame.is_huge || left >= bytes + (charged + left) / LARGE_FRAME_HEADROOM_PART;
+        let lent = Arc::get_mut(&mut frame.lent).expect("nobody views a frame before it is whole");
+        if lent.reserve.is_some() || (fits && lent.charge.resize(lent.charge.bytes() + bytes)) {
+            return true;
+        }
+        lent.reserve = self.reserve.try_charge(self.reserve_bytes);
+        // The reserve covers the whole frame.
+        lent.reserve.is_some() && lent.charge.resize(0)
+    }
+
+    /// Whether other frames wait for memory that this one holds.
+    pub(crate) fn is_contended(&self, frame: &LargeBuffer) -> bool {
+        let hinders_huge = frame.is_huge || frame.lent.reserve.is_some();
+        !self.line_of_large.is_empty() || (hinders_huge && !self.line_of_huge.is_empty())
+    }
+
+    /// A buffer for a whole frame that waits, if there is room.
+    pub(crate) fn parked(&self, bytes: usize) -> Option<LargeBuffer> {
+        self.buffer_in(&self.parked, bytes)
+    }
+
+    /// A buffer for a batch that goes to another shard, if there is room.
+    pub(crate) fn hop(&self, bytes: usize) -> Option<LargeBuffer> {
+        self.buffer_in(&self.hops, bytes)
+    }
+
+    /// A buffer for a recompressed batch, if there is room.
+    pub(crate) fn moved(&self, bytes: usize) -> Option<LargeBuffer> {
+        self.buffer_in(&self.recompressed, bytes)
+    }
+
+    fn buffer_in(&self, budget: &MemoryBudget, bytes: usize) -> Option<LargeBuffer> {
+        let charge = budget.try_charge(bytes.next_multiple_of(BLOCK_BYTES))?;
         let buffer = take_or_map(self.moved_buffers.as_ref(), bytes)?;
         Some(self.own(buffer, charge))
     }
 
-    fn own(self: &Rc<Self>, buffer: Buffer, charge: Charge) -> LargeBuffer {
+    fn own(&self, buffer: Buffer, charge: Charge) -> LargeBuffer {
         LargeBuffer {
             buffer: Some(buffer),
             lent: Arc::new(Lent {
                 charge,
                 reserve: None,
             }),
-            memory: Rc::downgrade(self),
+            is_huge: false,
         }
     }
 }
 
 impl LargeBuffer {
-    /// Counts `bytes` more of a large frame that is not whole yet; false while there is no room.
-    pub(crate) fn charge(&mut self, bytes: usize) -> bool {
-        let lent = Arc::get_mut(&mut self.lent).expect("nobody views a frame before it is whole");
-        if lent.reserve.is_some() || lent.charge.resize(lent.charge.bytes() + bytes) {
-            return true;
-        }
-        if let Some(memory) = self.memory.upgrade() {
-            lent.reserve = memory.reserve.try_charge(memory.reserve_bytes);
-        }
-        lent.reserve.is_some()
-    }
-
     /// Makes it empty, unless somebody still views it.
     fn clear(&mut self) -> bool {
         self.buffer.as_mut().is_some_and(Buffer::clear)
@@ -263,7 +372,7 @@ mod tests {
             let mut steps = 0;
             for (large, missing) in &mut unfinished {
                 let step = LARGE_FRAME_STEP_BYTES.min(*missing);
-                if large.charge(step) {
+                if memory.try_charge_step(large, step) {
                     *missing -= step;
                     steps += 1;
                 }
@@ -273,6 +382,24 @@ mod tests {
             unfinished.retain(|(_, missing)| *missing > 0);
         }
         assert_eq!(memory.large_bytes(), 0);
+    }
+
+    /// Frames that waited for a copy of their batches or requests once held the very memory that the copies needed.
+    #[test]
+    fn waiting_frames_leave_room_for_what_they_wait_for() {
+        let memory = FrameMemory::default();
+        let bytes = FRAME_BYTES_HELD_MAX;
+        let _unfinished: Vec<_> = std::iter::from_fn(|| memory.charge_unfinished(bytes)).collect();
+        let _parked: Vec<_> = std::iter::from_fn(|| memory.parked(bytes)).collect();
+        assert!(!memory.may_park() && memory.for_replication().may_park());
+        let _requests: Vec<_> = std::iter::from_fn(|| memory.try_charge_request(bytes)).collect();
+        assert!(memory.may_hop(bytes));
+        let _hops: Vec<_> = std::iter::from_fn(|| memory.hop(bytes)).collect();
+        assert!(
+            memory
+                .moved(control_api::topic_config::BATCH_BYTES_MAX)
+                .is_some()
+        );
     }
 
     #[test]
@@ -326,7 +453,7 @@ mod tests {
     fn a_frame_is_counted_until_its_last_view_is_gone() {
         let memory = Rc::new(FrameMemory::default());
         let mut large = memory.large(3000).expect("memory");
-        assert!(large.charge(3000));
+        assert!(memory.try_charge_step(&mut large, 3000));
         let lent = large.lend();
         drop(large);
         assert_eq!(memory.large_bytes(), 3000);

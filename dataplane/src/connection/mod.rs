@@ -3,3 +3,4 @@
 pub mod frame;
 pub mod frame_memory;
 pub mod outbox;
+mod sender_watch;

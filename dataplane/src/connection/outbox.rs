@@ -108,6 +108,11 @@ impl<R> Outbox<R> {
         Ok(if answered { queue.pop_front() } else { None })
     }
 
+    /// Visits the requests that wait, oldest first.
+    pub fn for_each(&self, visit: impl FnMut(&R)) {
+        self.queue.borrow().iter().for_each(visit);
+    }
+
     /// Answers of so many bytes were sent.
     pub fn sent(&self, bytes: usize) {
         self.bytes.set(self.bytes.get().saturating_sub(bytes));

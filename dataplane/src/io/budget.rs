@@ -49,6 +49,11 @@ impl MemoryBudget {
         self.0.shortages.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// How often [`MemoryBudget::note_shortage`] was called.
+    pub fn shortages(&self) -> usize {
+        self.0.shortages.load(Ordering::Relaxed)
+    }
+
     /// Takes `bytes` bytes of the budget, or nothing if it has not that many left.
     pub fn try_charge(&self, bytes: usize) -> Option<Charge> {
         let mut charge = Charge {
@@ -67,6 +72,11 @@ impl Charge {
     /// How often its budget was short so far.
     pub fn shortages(&self) -> usize {
         self.ledger.shortages.load(Ordering::Relaxed)
+    }
+
+    /// Whether more than half of its budget is in use.
+    pub fn is_under_pressure(&self) -> bool {
+        self.ledger.charged.load(Ordering::Relaxed) > self.ledger.bytes_max / 2
     }
 
     /// Makes it a charge of `bytes` bytes. False, and nothing changes, if the budget has not that many more left.

@@ -153,7 +153,7 @@ impl<I: Io> Link<I> {
     pub async fn receive(&self, frames: &mut FrameReader<I>) -> Result<Option<Frame>, StreamError> {
         loop {
             self.is_receiving.set(true);
-            let Some(frame) = frames.next().await? else {
+            let Some(mut frame) = frames.next().await? else {
                 return Ok(None);
             };
             self.is_receiving.set(false);
@@ -161,6 +161,13 @@ impl<I: Io> Link<I> {
             if equals(&frame, &self.peer_heartbeat) {
                 self.peer_sends_heartbeats.set(true);
             } else if !equals(&frame, &self.probe_response) {
+                if self.role == Role::Follower {
+                    // The follower may wait for its disk, and must leave receive buffers to other connections meanwhile.
+                    frame.settle(&self.memory);
+                    if !frame.is_pinned() {
+                        frames.release_buffers();
+                    }
+                }
                 return Ok(Some(frame));
             }
         }

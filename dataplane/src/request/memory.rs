@@ -32,6 +32,11 @@ impl RequestMemory {
         self.budget.charged()
     }
 
+    /// How often a request found no room.
+    pub fn shortages(&self) -> usize {
+        self.budget.shortages()
+    }
+
     /// Whether somebody waits for room.
     pub fn is_wanted(&self) -> bool {
         !self.line.is_empty()

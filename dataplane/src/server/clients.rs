@@ -4,17 +4,21 @@ use crate::connection::outbox::Outbox;
 use crate::handlers::{HandlerState, produce};
 use crate::io::{Charge, Instant, Io};
 use crate::limits::{
-    IDLE_LOOKS_MIN, PRODUCERS_ACTIVE_MS, SEND_BYTES_PER_TURN_MAX, SHORTAGE_STALL_TICKS_MAX,
+    IDLE_LOOKS_MIN, PRODUCERS_ACTIVE_MS, REQUEST_BYTES_NOT_COUNTED, SEND_BYTES_PER_TURN_MAX,
+    SHORTAGE_DRAIN_SECONDS_MAX, SHORTAGE_STALL_TICKS_MAX,
 };
 use crate::request::context::Peer;
 use crate::request::memory::RequestMemory;
-use crate::server::pending::PendingRequest;
+use crate::server::pending::{Pending, PendingRequest};
 use crate::shard::Shard;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::fmt::Display;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+const EVICTION_LOG_INTERVAL_MS: u64 = 10_000;
 
 pub struct Clients<I: Io> {
     pub shard: Rc<Shard<I>>,
@@ -28,6 +32,8 @@ pub struct Clients<I: Io> {
     pub(super) loads: Arc<[AtomicUsize]>,
     /// How long nothing may move on a connection; `None` for as long as it likes.
     pub(super) connections_idle_ms_max: Option<u64>,
+    /// Slow senders disconnected so far, and when that is next logged.
+    evictions: Cell<(u64, Instant)>,
 }
 
 impl<I: Io> Clients<I> {
@@ -44,6 +50,7 @@ impl<I: Io> Clients<I> {
             connections: Registry::default(),
             loads,
             connections_idle_ms_max,
+            evictions: Cell::default(),
             shard,
         })
     }
@@ -54,6 +61,16 @@ impl<I: Io> Clients<I> {
         let hinders =
             bytes > SEND_BYTES_PER_TURN_MAX && self.produced_at.get().is_some_and(is_recent);
         hinders.then_some(SEND_BYTES_PER_TURN_MAX)
+    }
+
+    /// Reports a client that was disconnected for sending a large frame too slowly.
+    pub(super) fn evicted(&self, client: &Peer, error: &dyn Display) {
+        let (now, (before, mut next_log)) = (self.shard.io.now(), self.evictions.get());
+        if now >= next_log {
+            next_log = now.after_ms(EVICTION_LOG_INTERVAL_MS);
+            tracing::warn!(%client, %error, total = before + 1, "disconnected a slow client");
+        }
+        self.evictions.set((before + 1, next_log));
     }
 
     /// Makes the number of open connections visible to the accepting shard and the metrics.
@@ -70,6 +87,8 @@ pub(super) struct Client<I: Io> {
     pub(super) socket: I::Socket,
     pub(super) peer: Peer,
     pub(super) outbox: Outbox<PendingRequest<I>>,
+    /// The writer is waiting for the socket.
+    pub(super) is_sending: Cell<bool>,
 }
 
 /// The open connections of a shard.
@@ -84,6 +103,7 @@ pub(super) type KeptMemory = Rc<RefCell<Vec<Charge>>>;
 
 struct OpenConnection<I: Io> {
     socket: I::Socket,
+    client: Weak<Client<I>>,
     kept: KeptMemory,
     shortage: ShortageWatch,
     /// What had moved in either direction when it was last looked at, and since when nothing more has.
@@ -107,11 +127,12 @@ impl<I: Io> Registry<I> {
     }
 
     /// Notes a connection until [`Registry::remove`] is given its number.
-    pub(super) fn add(&self, socket: I::Socket, now: Instant) -> (u64, KeptMemory) {
+    pub(super) fn add(&self, client: &Rc<Client<I>>, now: Instant) -> (u64, KeptMemory) {
         let id = self.next.replace(self.next.get() + 1);
         let kept = KeptMemory::default();
         let connection = OpenConnection {
-            socket,
+            socket: client.socket.clone(),
+            client: Rc::downgrade(client),
             kept: kept.clone(),
             shortage: ShortageWatch::default(),
             moved_bytes: Cell::new(0),
@@ -142,18 +163,17 @@ impl<I: Io> Registry<I> {
     /// taken nothing for a while the one that keeps most is ended: it can ask again, and others need not wait for it.
     pub(super) fn end_hoarder(&self, io: &I) {
         let open = self.open.borrow();
-        let stalled = open.values().filter(|connection| {
-            let kept = connection.kept.borrow();
-            let shortages = kept.iter().map(Charge::shortages).sum();
-            let watch = &connection.shortage;
-            !kept.is_empty() && watch.is_stalled(shortages, || io.moved_bytes(&connection.socket))
+        let stalled = open.values().filter_map(|connection| {
+            let (bytes, shortages) = connection.unread_responses();
+            let moved_bytes = || io.moved_bytes(&connection.socket);
+            let is_stalled = connection
+                .shortage
+                .is_stalled(shortages, bytes, moved_bytes);
+            is_stalled.then_some((bytes, connection))
         });
-        let kept_bytes = |connection: &&OpenConnection<I>| -> usize {
-            connection.kept.borrow().iter().map(Charge::bytes).sum()
-        };
-        if let Some(hoarder) = stalled.max_by_key(kept_bytes) {
+        if let Some((bytes, hoarder)) = stalled.max_by_key(|(bytes, _)| *bytes) {
             tracing::info!(
-                bytes = kept_bytes(&hoarder),
+                bytes,
                 "ended a connection whose client takes nothing of an answer while others wait for its memory"
             );
             io.shutdown(&hoarder.socket);
@@ -170,15 +190,26 @@ struct ShortageWatch {
 }
 
 impl ShortageWatch {
-    /// Whether there was a shortage in each of the last seconds, in none of which the client took anything.
-    fn is_stalled(&self, shortages: usize, moved_bytes: impl FnOnce() -> Option<u64>) -> bool {
+    /// Whether there was a shortage in each of the last seconds, in none of which the client took enough of its `bytes`.
+    fn is_stalled(
+        &self,
+        shortages: usize,
+        bytes: usize,
+        moved_bytes: impl FnOnce() -> Option<u64>,
+    ) -> bool {
         let before = self.shortages.replace(shortages);
         if shortages <= before {
             self.still_ticks.set(0);
             return false;
         }
         let moved = moved_bytes();
-        let still = self.moved_bytes.replace(moved) == moved;
+        let earlier = self.moved_bytes.replace(moved);
+        let taken = moved
+            .zip(earlier)
+            .map(|(now, earlier)| now.saturating_sub(earlier));
+        let still = taken.map_or(moved == earlier, |taken| {
+            taken <= (bytes / SHORTAGE_DRAIN_SECONDS_MAX) as u64
+        });
         self.still_ticks
             .set(if still { self.still_ticks.get() + 1 } else { 0 });
         self.still_ticks.get() >= SHORTAGE_STALL_TICKS_MAX
@@ -186,6 +217,37 @@ impl ShortageWatch {
 }
 
 impl<I: Io> OpenConnection<I> {
+    /// The memory that responses hold until the client reads them, queued ones included, and the shortages of its budgets.
+    fn unread_responses(&self) -> (usize, usize) {
+        let Some(client) = self
+            .client
+            .upgrade()
+            .filter(|client| client.is_sending.get())
+        else {
+            return (0, 0);
+        };
+        let (mut bytes, mut shortages) = (0, 0);
+        let mut add = |more_bytes, more_shortages| {
+            bytes += more_bytes;
+            shortages += more_shortages;
+        };
+        self.kept
+            .borrow()
+            .iter()
+            .for_each(|it| add(it.bytes(), it.shortages()));
+        client.outbox.for_each(|request| match &request.pending {
+            Pending::Answered(response) => response
+                .charges
+                .iter()
+                .for_each(|it| add(it.bytes(), it.shortages())),
+            Pending::Produce(produce) if produce.bytes() > REQUEST_BYTES_NOT_COUNTED => {
+                add(produce.bytes(), client.clients.request_memory.shortages());
+            }
+            Pending::Produce(_) | Pending::Later(_) => {}
+        });
+        (bytes, shortages)
+    }
+
     fn is_idle(&self, io: &I, now: Instant, idle_ms_max: u64) -> bool {
         self.look_at.set(now.after_ms(idle_ms_max / IDLE_LOOKS_MIN));
         let moved = io.moved_bytes(&self.socket);

@@ -26,6 +26,7 @@ use crate::shard::Shard;
 use crate::shard::message::Message;
 use crate::task::pace;
 use smallvec::SmallVec;
+use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -41,13 +42,14 @@ pub(super) fn start<I: Io>(clients: &Rc<Clients<I>>, socket: I::Socket, address:
         return;
     }
     let io = &clients.shard.io;
-    let (id, kept) = clients.connections.add(socket.clone(), io.now());
     let client = Rc::new(Client {
         clients: clients.clone(),
         socket,
         peer: Peer::new(address),
         outbox: Outbox::default(),
+        is_sending: Cell::new(false),
     });
+    let (id, kept) = clients.connections.add(&client, io.now());
     io.spawn(read(client.clone()));
     io.spawn(write(client, kept, id));
     clients.show_count();
@@ -63,6 +65,9 @@ async fn read<I: Io>(client: Rc<Client<I>>) {
             drop(frames);
             client.outbox.leave();
             return hand_stream_on(shard, client.socket.clone(), client.peer.address, hello).await;
+        }
+        Err(error @ ConnectionError::Frame(FrameError::Stalled)) => {
+            client.clients.evicted(&client.peer, &error)
         }
         // A client's mistake or a lost connection: nothing for an operator to act on.
         Err(error) => tracing::debug!(client = %client.peer, %error, "connection ended"),
@@ -111,7 +116,18 @@ async fn read_requests<I: Io>(
     // A request begins when it is here and the one before it has been begun: the clock is read once for each.
     let mut free_since = Instant(0);
     let (mut turn, mut bytes_in_turn) = (frames.turns(), 0);
-    while let Some(frame) = frames.next().await? {
+    loop {
+        // This wait lasts as long as the client reads no responses, so the connection holds no frame memory during it.
+        if !outbox.has_room() {
+            frames.release_buffers();
+            if !outbox.room().await {
+                break;
+            }
+            free_since = io.now();
+        }
+        let Some(frame) = frames.next().await? else {
+            break;
+        };
         if frames.turns() != turn {
             (turn, bytes_in_turn) = (frames.turns(), 0);
         } else if bytes_in_turn >= REQUEST_BYTES_PER_TURN_MAX {
@@ -122,12 +138,6 @@ async fn read_requests<I: Io>(
         }
         bytes_in_turn += PRODUCE_BATCH_BYTES_MIN + frame.bytes();
         let received = frames.received();
-        if !outbox.has_room() {
-            if !outbox.room().await {
-                break;
-            }
-            free_since = io.now();
-        }
         let started = Started {
             received,
             at: received.max(free_since),
@@ -205,7 +215,9 @@ async fn send_answers<I: Io>(
     }
     message.bytes_per_turn = client.clients.bytes_per_turn(message.bytes(), ready);
     kept.borrow_mut().append(&mut message.charges);
+    client.is_sending.set(true);
     let (result, returned) = shard.io.send(&client.socket, std::mem::take(message)).await;
+    client.is_sending.set(false);
     *message = returned;
     // An idle connection keeps nothing of its last answer's memory.
     message.clear();

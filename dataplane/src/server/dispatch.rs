@@ -41,7 +41,7 @@ pub(super) async fn begin<I: Io>(
     }
     // Other requests are small and may wait long: copies let go of the receive buffers, of this frame and of what came behind it.
     // Their handlers live in a box of their own, so that an idle connection does not carry the largest of them.
-    let copied = copy_charge(clients, &mut frame).await;
+    let copied = copy_charge(clients, frames, &mut frame).await;
     let mut bytes = Vec::with_capacity(frame.bytes());
     frame.copy_to(&mut bytes);
     frames.recycle(frame);
@@ -49,7 +49,7 @@ pub(super) async fn begin<I: Io>(
     if handshake::is_hello(&bytes) {
         return Err(RequestError::Stream(bytes));
     }
-    let (api, mut pending) = Box::pin(handle(client, started, bytes)).await?;
+    let (api, mut pending) = Box::pin(handle(client, started, bytes, copied.as_ref())).await?;
     drop(copied);
     if let Pending::Answered(answer) = &mut pending {
         let kept = clients
@@ -69,19 +69,23 @@ pub(super) async fn begin<I: Io>(
 }
 
 /// Waits for room for the copy of a frame, if it is of some length.
-async fn copy_charge<I: Io>(clients: &Clients<I>, frame: &mut Frame) -> Option<Charge> {
+async fn copy_charge<I: Io>(
+    clients: &Clients<I>,
+    frames: &mut FrameReader<I>,
+    frame: &mut Frame,
+) -> Option<Charge> {
     if frame.bytes() <= FRAME_BYTES_COPIED_MAX {
         return None;
     }
     let shard = &clients.shard;
     let memory = &shard.frame_memory;
     let bytes = frame.bytes();
-    if let Some(charge) = memory.charge_moved(bytes) {
+    if let Some(charge) = memory.try_charge_request(bytes) {
         return Some(charge);
     }
     frame.settle(memory);
-    let room = || memory.charge_moved(bytes);
-    Some(memory.line_of_moved.until(&shard.io, room).await)
+    frames.release_buffers();
+    Some(memory.charge_request(&shard.io, bytes).await)
 }
 
 /// Counts a request that wants no answer: it is at its end once it was begun.
@@ -116,7 +120,13 @@ async fn begin_produce<I: Io>(
                 // It may take long, and others have use for the receive buffers.
                 frame.settle(&shard.frame_memory);
                 frames.release_buffers();
-                if let Some(produce) = &mut produce {
+                if let Blocked::FrameMemory(bytes) = blocked {
+                    // Settling may have given the frame a buffer that can be shared without a copy.
+                    if !frame.has_own_buffer() {
+                        shard.frame_memory.wait_to_hop(&shard.io, bytes).await;
+                    }
+                    pace::give_way().await;
+                } else if let Some(produce) = &mut produce {
                     blocked.passed(shard, produce).await;
                 }
             }
@@ -130,7 +140,7 @@ async fn begin_produce<I: Io>(
     if produce.is_answered(acks)? {
         let bytes = produce.bytes();
         if bytes > REQUEST_BYTES_NOT_COUNTED {
-            frame.settle(&shard.frame_memory);
+            frame.clear();
             frames.release_buffers();
             produce.keep(clients.request_memory.charge(&shard.io, bytes).await);
         }
@@ -264,6 +274,7 @@ async fn handle<I: Io>(
     client: &Client<I>,
     started: Started,
     frame: Vec<u8>,
+    copied: Option<&Charge>,
 ) -> Result<(ApiKey, Pending<I>), RequestError> {
     let Clients {
         shard,
@@ -296,7 +307,7 @@ async fn handle<I: Io>(
             answer!($message::$request {})
         };
         ($message:ident :: $request:ident {
-            $(with: $state:expr,)? $(timeout: $timeout_ms:ident,)? $(unnamed: $unnamed:expr,)?
+            $(with: $state:expr,)? $(timeout: $timeout_ms:ident,)? $(unnamed: $unnamed:expr,)? $(wait: $wait_ms:ident,)?
         }) => {{
             let request = $message::$request::decode_in_turns(&mut reader, context.version()).await?;
             $(context.deadline = context::deadline(started.at, request.$timeout_ms);)?
@@ -304,6 +315,10 @@ async fn handle<I: Io>(
             let elements = REQUEST_ELEMENTS_MAX - reader.elements_left() + unnamed;
             let bytes = elements.saturating_mul(element_bytes(api));
             let _charge = request_memory.charge(&shard.io, bytes).await;
+            $(
+                let mut request = request;
+                request.$wait_ms = request.$wait_ms.min(wait_ms_max([copied, _charge.as_ref()]));
+            )?
             let handled = handlers::$message::handle(shard, $($state,)? &context, &request, &mut answer).await?;
             Handled::from(handled)
         }};
@@ -315,6 +330,7 @@ async fn handle<I: Io>(
                 let sessions = state.fetch_sessions.borrow();
                 sessions.partitions_of(request.session_id)
             },
+            wait: max_wait_ms,
         }),
         ApiKey::ApiVersions => answer!(api_versions::ApiVersionsRequest {
             with: &served::told(),
@@ -405,6 +421,15 @@ async fn handle<I: Io>(
         Handled::Later(later) => Pending::Later(later),
     };
     Ok((api, pending))
+}
+
+/// How long a request that holds these charges may wait at its client's wish. Long waits get half of a budget at most, and the other
+/// half fits any request.
+fn wait_ms_max(charges: [Option<&Charge>; 2]) -> i32 {
+    match charges.into_iter().flatten().any(Charge::is_under_pressure) {
+        true => FETCH_WAIT_UNDER_PRESSURE_MS_MAX,
+        false => i32::MAX,
+    }
 }
 
 /// What a request means without naming it.
