@@ -62,7 +62,7 @@ pub const MOVED_FRAME_BYTES_MAX: usize = 32 * 1024 * 1024;
 pub const PARKED_HEADROOM_BYTES: usize = 2 * RECEIVE_BUFFER_BYTES * RECEIVE_BUFFERS;
 
 /// The longest that a fetch waits for records if it holds request memory beyond the first half of a budget.
-pub const FETCH_WAIT_UNDER_PRESSURE_MS_MAX: i32 = 500;
+pub const FETCH_WAIT_UNDER_PRESSURE_MS_MAX: i32 = 1_000;
 
 /// Buffers of a shard that stay mapped for large frames, and for frames and batches that have to leave the receive buffers. Who finds none
 /// free, or needs a larger one, has it mapped.

@@ -42,6 +42,8 @@ pub struct Frame {
     pieces: Vec<Slice>,
     /// Of memory that is its own, which `pieces` view.
     own: Option<LargeBuffer>,
+    /// `own` is from the budget of parked frames. It is not shared, or one slow partition could use that budget up.
+    is_parked: bool,
     /// For the receive buffers that it keeps while it waits.
     pinned: Option<Charge>,
     /// For all of its bytes, if more than a little is in `head`.
@@ -94,11 +96,7 @@ impl Frame {
         self.pieces.clear();
         self.pieces.push(whole);
         self.own = Some(own);
-    }
-
-    /// Whether [`Frame::share`] needs no memory.
-    pub fn has_own_buffer(&self) -> bool {
-        self.own.is_some()
+        self.is_parked = true;
     }
 
     /// Whether [`Frame::settle`] left it in the receive buffers.
@@ -121,7 +119,7 @@ impl Frame {
         memory: &Rc<FrameMemory>,
         pieces: impl Iterator<Item = &'a [u8]> + Clone,
     ) -> Option<SharedRecords> {
-        if let Some(own) = &self.own {
+        if let Some(own) = self.own.as_ref().filter(|_| !self.is_parked) {
             let slices = pieces.map(|piece| self.view(piece).unwrap_or_default());
             return Some(SharedRecords::new(slices.collect(), Some(own.lend()), None));
         }
@@ -130,7 +128,7 @@ impl Frame {
             let (slice, lent) = memory.copy_small(bytes, pieces)?;
             return Some(SharedRecords::new(vec![slice], Some(lent), None));
         }
-        let pinned = memory.pin(self.pieces.len());
+        let pinned = memory.pin(self.pieces.len()).filter(|_| !self.is_parked);
         let mut moved_bytes = 0;
         let mut slices: Vec<Slice> = Vec::new();
         for piece in pieces.clone() {
@@ -424,6 +422,7 @@ impl<I: Io> FrameReader<I> {
             head,
             pieces,
             own: None,
+            is_parked: false,
             pinned: None,
             copied: self.copied.take(),
         }
@@ -457,6 +456,7 @@ impl<I: Io> FrameReader<I> {
                     head: Vec::new(),
                     pieces,
                     own: Some(own),
+                    is_parked: false,
                     pinned: None,
                     copied: None,
                 });

@@ -121,10 +121,7 @@ async fn begin_produce<I: Io>(
                 frame.settle(&shard.frame_memory);
                 frames.release_buffers();
                 if let Blocked::FrameMemory(bytes) = blocked {
-                    // Settling may have given the frame a buffer that can be shared without a copy.
-                    if !frame.has_own_buffer() {
-                        shard.frame_memory.wait_to_hop(&shard.io, bytes).await;
-                    }
+                    shard.frame_memory.wait_to_hop(&shard.io, bytes).await;
                     pace::give_way().await;
                 } else if let Some(produce) = &mut produce {
                     blocked.passed(shard, produce).await;
