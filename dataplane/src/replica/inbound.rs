@@ -147,7 +147,7 @@ impl<I: Io> Inbound<I> {
         cause: Cause,
         error: &dyn std::error::Error,
     ) {
-        let peer = peer.filter(|id| self.shard.image().brokers.get(id).is_some());
+        let peer = peer.filter(|id| self.shard.image().brokers.contains_key(id));
         let error = format_args!("{address}: {error}");
         self.failures
             .failed(self.shard.io.now(), peer, cause, &error);

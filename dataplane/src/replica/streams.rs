@@ -467,7 +467,7 @@ async fn keep<I: Io>(
             }
             // The broker was removed from the cluster.
             Err(HandshakeError::NoAddress)
-                if streams.shard.image().brokers.get(&broker.id).is_none() => {}
+                if !streams.shard.image().brokers.contains_key(&broker.id) => {}
             Err(error) => failures.failed(io.now(), peer, error.cause(), &error),
         }
         io.sleep_until(io.now().after_ms(pause_ms)).await;
