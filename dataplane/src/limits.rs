@@ -58,6 +58,9 @@ pub const LARGE_FRAME_CONTENDED_CHECKS_MAX: u32 = 20;
 /// Bytes in each of a shard's budgets for what is copied out of the receive buffers; `connection/frame_memory.rs` lists them.
 pub const MOVED_FRAME_BYTES_MAX: usize = 32 * 1024 * 1024;
 
+/// The budget for copies of batches on their way to other shards is smaller: they also fill the tails there.
+pub const HOP_BYTES_MAX: usize = MOVED_FRAME_BYTES_MAX * 3 / 4;
+
 /// Frames are read only while the budget of parked frames has this much left: enough to empty every receive buffer into whole blocks.
 pub const PARKED_HEADROOM_BYTES: usize = 2 * RECEIVE_BUFFER_BYTES * RECEIVE_BUFFERS;
 
@@ -275,7 +278,7 @@ const _: () = assert!(
 );
 const _: () = assert!(FRAME_BYTES_COPIED_MAX < RECEIVE_BUFFER_BYTES);
 const _: () = assert!(
-    FRAME_BYTES_HELD_MAX <= MOVED_FRAME_BYTES_MAX - PARKED_HEADROOM_BYTES,
+    FRAME_BYTES_HELD_MAX <= HOP_BYTES_MAX,
     "any batch that is not large can hop"
 );
 const _: () = assert!(TAIL_BUFFER_BYTES.is_multiple_of(crate::io::BLOCK_BYTES));

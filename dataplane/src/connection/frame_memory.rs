@@ -88,7 +88,7 @@ impl FrameMemory {
             unfinished: MemoryBudget::new(MOVED_FRAME_BYTES_MAX),
             parked: MemoryBudget::new(MOVED_FRAME_BYTES_MAX),
             requests: MemoryBudget::new(MOVED_FRAME_BYTES_MAX),
-            hops: MemoryBudget::new(MOVED_FRAME_BYTES_MAX),
+            hops: MemoryBudget::new(HOP_BYTES_MAX),
             recompressed: MemoryBudget::new(MOVED_FRAME_BYTES_MAX),
             small: RefCell::default(),
             line_of_large: Line::default(),
