@@ -54,10 +54,22 @@ impl Drop for Pending<'_> {
 }
 
 impl IoWatch {
+    /// For an operation that is never dropped. [`IoWatch::complete`] must follow.
+    pub(super) fn begin(&self, kind: Operation) {
+        let pending = &self.timers[kind as usize].pending;
+        pending.set(pending.get() + 1);
+    }
+
+    pub(super) fn complete(&self, kind: Operation) {
+        let timer = &self.timers[kind as usize];
+        timer.pending.set(timer.pending.get() - 1);
+        timer.is_running.set(false);
+    }
+
     /// Runs one file operation. A failure counts as progress; an operation that is dropped does not.
     pub(super) async fn during<T>(&self, kind: Operation, operation: impl Future<Output = T>) -> T {
         let timer = &self.timers[kind as usize];
-        timer.pending.set(timer.pending.get() + 1);
+        self.begin(kind);
         let _pending = Pending(timer);
         let output = operation.await;
         timer.is_running.set(false);

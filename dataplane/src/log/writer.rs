@@ -76,11 +76,11 @@ impl<I: Io> Log<I> {
         let bytes = (blocks.end - blocks.start) as usize;
         let load = &self.0.shared.load;
         let durability = load.paced(self.write_durability(), bytes);
+        self.0.io_watch.begin(Operation::Write);
         load.begin_write(&self.0.load, bytes, self.0.io.now());
         let log = self.clone();
         self.0.io.spawn(async move {
-            let writing = log.0.io.write(&file, at, leases, durability);
-            let result = log.0.io_watch.during(Operation::Write, writing).await;
+            let result = log.0.io.write(&file, at, leases, durability).await;
             log.0.shared.load.end_write(bytes);
             log.end_write(pieces, &segment, durability, result);
         });
@@ -93,6 +93,7 @@ impl<I: Io> Log<I> {
         durability: WriteDurability,
         result: io::Result<()>,
     ) {
+        self.0.io_watch.complete(Operation::Write);
         if durability == WriteDurability::Written {
             self.note_dirty(segment);
         }
