@@ -14,6 +14,7 @@ use control_api::message::{
 };
 use control_api::partitions::{InSyncChange, Reassignment};
 use control_api::registration::RegistrationWithoutDisk;
+use control_api::replica_health::{DiskGeneration, ReplicaReports};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -86,6 +87,11 @@ pub enum MetaCommand {
         broker: RegisteredBroker,
         partitions: Vec<(TopicId, u32)>,
     },
+    ReportDiskGeneration {
+        broker: RegisteredBroker,
+        generation: DiskGeneration,
+    },
+    ReportReplicas(ReplicaReports),
 }
 
 formats! {
@@ -106,6 +112,8 @@ formats! {
         141 ElectLeaders { partitions: Option<Vec<(TopicId, u32)>>, unclean: bool },
         142 ReassignPartitions(Vec<Reassignment>),
         143 PartitionsFailed { broker: RegisteredBroker, partitions: Vec<(TopicId, u32)> },
+        144 ReportDiskGeneration { broker: RegisteredBroker, generation: DiskGeneration },
+        145 ReportReplicas(ReplicaReports),
     }
 }
 
@@ -133,6 +141,9 @@ impl Command for MetaCommand {
             | MetaCommand::ElectLeaders { .. }
             | MetaCommand::ReassignPartitions(_) => Level(3),
             MetaCommand::PartitionsFailed { .. } => Level::DISKS,
+            MetaCommand::ReportDiskGeneration { .. } | MetaCommand::ReportReplicas(_) => {
+                Level::REPLICA_REPORTS
+            }
         }
     }
 }

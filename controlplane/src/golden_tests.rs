@@ -25,6 +25,7 @@ use values::{
     offsets_commands, offsets_image, quorum_changes, requests, responses, updates,
 };
 
+mod replica_health;
 mod values;
 
 fn directory() -> PathBuf {
@@ -80,16 +81,33 @@ where
 #[test]
 fn every_version_of_everything_is_still_read() {
     let mut known = BTreeSet::new();
-    check("request", requests(), &mut known);
-    check("response", responses(), &mut known);
+    check(
+        "request",
+        [requests(), replica_health::requests()].concat(),
+        &mut known,
+    );
+    check(
+        "response",
+        [responses(), replica_health::responses()].concat(),
+        &mut known,
+    );
     let all_events = events().into_iter().chain([group_event()]);
     check("event", all_events.collect(), &mut known);
     // They have events and images in them, whose own forms have changed since.
     check_at(Level::GROUPS, "update", updates(), &mut known);
     check("image", vec![image_with_groups()], &mut known);
-    check("meta-command", meta_commands(), &mut known);
+    check(
+        "broker",
+        vec![replica_health::replica_checkpoint()],
+        &mut known,
+    );
+    check(
+        "meta-command",
+        [meta_commands(), replica_health::commands()].concat(),
+        &mut known,
+    );
     check("offsets-command", offsets_commands(), &mut known);
-    check("state", vec![meta_state()], &mut known);
+    check("state", vec![replica_health::state()], &mut known);
     check("state", vec![offsets_image()], &mut known);
     check::<WireVote>("peer", samples::votes(), &mut known);
     check::<WireMembership>("peer", samples::memberships(), &mut known);
@@ -123,6 +141,13 @@ fn every_change_of_a_quorum_is_still_read() {
         assert_eq!(stored, bytes, "{file} is written otherwise");
         assert_eq!(codec::decode::<Request>(&stored), Ok(request));
     }
+}
+
+/// A cluster that is upgraded one process at a time keeps writing this version.
+#[test]
+fn the_state_below_level_8_is_written_as_before() {
+    let stored = golden("state-MetaState.4", Vec::new);
+    assert_eq!(codec::encode_at(Level(7), &meta_state()), stored);
 }
 
 const GROUP_CONFIGS: &str = "request-AlterConfigs-Group.1";

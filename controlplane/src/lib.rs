@@ -30,6 +30,7 @@ mod peer;
 pub mod proposal;
 pub mod quorum;
 pub mod raft;
+mod replica_reports;
 mod requests;
 pub mod restore;
 pub mod rules;

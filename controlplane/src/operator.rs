@@ -9,6 +9,7 @@ mod groups;
 mod health;
 mod kafka;
 mod moves;
+mod partition_health;
 mod placement;
 mod quorum;
 mod table;
@@ -28,6 +29,7 @@ use anyhow::bail;
 use control_api::client::ControlClient;
 use control_api::level::Level;
 use control_api::message::{NodeStatus, RaftGroupStatus, Request, Response};
+use partition_health::Findings;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -78,7 +80,10 @@ pub async fn ask(
         );
     };
     Ok(match question {
-        Question::Status => status(&answers, newest, form),
+        Question::Status => {
+            let findings = partition_health::find(client, &newest.image).await;
+            status(&answers, newest, findings, form)
+        }
         Question::Topics => print(&topics::table(&newest.image), form),
         Question::Features { .. } => features::describe(&answers, form),
         Question::Brokers | Question::Groups => {
@@ -160,8 +165,9 @@ fn leaders(answers: &Answers) -> impl Iterator<Item = &RaftGroupStatus> {
         .filter(|group| group.has_majority)
 }
 
-fn status(answers: &Answers, newest: &NodeStatus, form: Form) -> Answer {
-    let problems = health::problems(answers);
+fn status(answers: &Answers, newest: &NodeStatus, findings: Findings, form: Form) -> Answer {
+    let problems = [health::problems(answers), findings.problems].concat();
+    let warnings = findings.warnings;
     let table = status_table(answers);
     let verdict = match problems.is_empty() {
         true => "well",
@@ -177,6 +183,7 @@ fn status(answers: &Answers, newest: &NodeStatus, form: Form) -> Answer {
                 "verdict": verdict,
                 "healthy": problems.is_empty(),
                 "problems": problems,
+                "warnings": warnings,
                 "cluster_id": image.cluster_id,
                 "feature_level": newest.feature_level.0,
                 "brokers": image.brokers.len(),
@@ -206,6 +213,7 @@ fn status(answers: &Answers, newest: &NodeStatus, form: Form) -> Answer {
             text.push_str(&format!("verdict: {verdict}\n"));
             let lines = problems.iter().map(|problem| format!("  {problem}\n"));
             text.extend(lines);
+            text.extend(warnings.iter().map(|it| format!("  warning: {it}\n")));
             text
         }
     };

@@ -11,6 +11,7 @@ use crate::meta::MetaState;
 use crate::node::Node;
 use crate::proposal;
 use crate::quorum;
+use crate::replica_reports;
 use control_api::frame::{META_GROUP, OFFSETS_GROUP};
 use control_api::groups::{GroupAction, GroupChange, GroupSummaries, GroupSummary, StoredGroup};
 use control_api::ids::{BrokerId, TopicId};
@@ -100,6 +101,11 @@ pub(crate) async fn answer(node: &Node, request: Request) -> Response {
         Request::PartitionsFailed { broker, partitions } => {
             partitions_failed(node, broker, partitions).await
         }
+        Request::ReportDiskGeneration { broker, generation } => {
+            replica_reports::disk_generation(node, broker, generation).await
+        }
+        Request::ReportReplicas(reports) => replica_reports::replicas(node, reports).await,
+        Request::DescribeReplicaHealth(places) => replica_reports::describe(node, places).await,
         Request::ElectLeaders {
             partitions,
             unclean,

@@ -34,6 +34,10 @@ pub struct Rules {
     pub configured_groups_max: usize,
     /// Whether a partition begins a leader epoch when one of its replicas is taken out.
     pub removal_begins_epoch: bool,
+    /// Whether brokers report on their replicas, and complete disks and unclean elections are remembered.
+    pub tracks_integrity: bool,
+    /// Whether a reassignment to fewer replicas waits until all of them are in the ISR.
+    pub shrinking_waits: bool,
 }
 
 const OF_LEVEL_1: Rules = Rules {
@@ -54,6 +58,8 @@ const OF_LEVEL_1: Rules = Rules {
     generations_bytes_max: 0,
     configured_groups_max: 0,
     removal_begins_epoch: false,
+    tracks_integrity: false,
+    shrinking_waits: false,
 };
 
 /// Partitions have replicas from here on.
@@ -82,13 +88,19 @@ const OF_LEVEL_7: Rules = Rules {
     ..OF_LEVEL_6
 };
 
+const OF_LEVEL_8: Rules = Rules {
+    tracks_integrity: true,
+    shrinking_waits: true,
+    ..OF_LEVEL_7
+};
+
 /// More copies than anybody keeps, and few enough that all of them fit the metadata.
 const REPLICAS_MAX: i16 = 16;
 
 /// Other ones than before, so that a program which goes by its own and not by the level's can be told.
 const OF_TRIAL: Rules = Rules {
     producer_ids_per_block: 2_000,
-    ..OF_LEVEL_7
+    ..OF_LEVEL_8
 };
 
 impl Rules {
@@ -101,6 +113,7 @@ impl Rules {
             Level(5) => &OF_LEVEL_5,
             Level(6) => &OF_LEVEL_6,
             Level(7) => &OF_LEVEL_7,
+            Level(8) => &OF_LEVEL_8,
             _ => &OF_LEVEL_1,
         }
     }
@@ -131,6 +144,8 @@ mod tests {
             generations_bytes_max: 0,
             configured_groups_max: 0,
             removal_begins_epoch: false,
+            tracks_integrity: false,
+            shrinking_waits: false,
         };
         assert_eq!(*Rules::of(Level(1)), rules);
         assert_eq!(*Rules::of(Level(2)), rules);
@@ -159,5 +174,11 @@ mod tests {
             ..rules
         };
         assert_eq!(*Rules::of(Level(7)), rules);
+        let rules = Rules {
+            tracks_integrity: true,
+            shrinking_waits: true,
+            ..rules
+        };
+        assert_eq!(*Rules::of(Level(8)), rules);
     }
 }

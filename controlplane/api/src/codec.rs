@@ -31,14 +31,15 @@ const TRIAL_VERSION: u8 = 200;
 const TRIAL_FIELD: [u8; 4] = *b"more";
 
 /// What is said of a kind: which numbers are whose. None is ever given again.
-const FAMILIES: [(std::ops::RangeInclusive<u8>, &str); 12] = [
+const FAMILIES: [(std::ops::RangeInclusive<u8>, &str); 13] = [
     (0..=1, "something of a program that wrote no kinds"),
-    (2..=15, "an empty message"),
-    (16..=47, "a request"),
+    (2..=2, "an empty message"),
+    (3..=47, "a request"),
     (48..=79, "an answer"),
     (80..=87, "a metadata update"),
     (88..=119, "a metadata event"),
-    (120..=127, "a metadata image"),
+    (120..=123, "a metadata image"),
+    (124..=127, "a broker's checkpoint"),
     (128..=159, "a command to meta"),
     (160..=191, "a command to offsets"),
     (192..=223, "a message between controllers"),

@@ -12,7 +12,18 @@ pub struct BrokerId(pub i32);
 
 /// The log index at which a broker's current registration was committed. A later registration has a higher epoch.
 #[derive(
-    Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord,
+    Archive,
+    Serialize,
+    Deserialize,
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
 )]
 pub struct BrokerEpoch(pub u64);
 

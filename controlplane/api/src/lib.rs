@@ -23,6 +23,7 @@ pub mod metadata_stream;
 pub mod partitions;
 pub mod process;
 pub mod registration;
+pub mod replica_health;
 pub mod scrapers;
 pub mod secret;
 pub mod secured;

@@ -18,6 +18,7 @@ use crate::partitions::{
 };
 use crate::registration::RegistrationWithoutDisk;
 pub use crate::registration::{BrokerDisk, BrokerRegistration};
+use crate::replica_health::{DiskGeneration, PartitionHealth, ReplicaReports};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -130,6 +131,15 @@ pub enum Request {
     FindEligibleReplicas(Vec<(TopicId, u32)>),
     /// Group `offsets`, linearizable: those of these groups that are known, in the order asked for. Answered by `Response::Groups`.
     SummarizeGroups { groups: Vec<String> },
+    /// Sent as part of a registration, and whenever the broker has stored a higher generation. Answered by `Response::DiskChecked`.
+    ReportDiskGeneration {
+        broker: RegisteredBroker,
+        generation: DiskGeneration,
+    },
+    /// Answered by `Response::MetadataIndex`: an image at that index shows the effects of the reports.
+    ReportReplicas(ReplicaReports),
+    /// Linearizable. Describes these partitions, or with `None` all that have a problem. Answered by `Response::ReplicaHealth`.
+    DescribeReplicaHealth(Option<Vec<(TopicId, u32)>>),
 }
 
 crate::formats! {
@@ -166,6 +176,9 @@ crate::formats! {
         45 ReportLogEnds(Vec<LogEnd>),
         46 FindEligibleReplicas(Vec<(TopicId, u32)>),
         47 SummarizeGroups { groups: Vec<String> },
+        3 ReportDiskGeneration { broker: RegisteredBroker, generation: DiskGeneration },
+        4 ReportReplicas(ReplicaReports),
+        5 DescribeReplicaHealth(Option<Vec<(TopicId, u32)>>),
     }
 }
 
@@ -204,6 +217,9 @@ impl Request {
             | Request::ReassignPartitions { .. }
             | Request::ListReassignments
             | Request::FindEligibleReplicas(_)
+            | Request::ReportDiskGeneration { .. }
+            | Request::ReportReplicas(_)
+            | Request::DescribeReplicaHealth(_)
             | Request::PartitionsFailed { .. } => META_GROUP,
         }
     }
@@ -245,6 +261,11 @@ pub enum Response {
     Reassignments(Vec<OngoingReassignment>),
     StoredGroups(Vec<StoredGroup>),
     EligibleReplicas(Vec<Vec<BrokerId>>),
+    DiskChecked {
+        /// The data directory is an older copy of the one that the broker last ran on.
+        is_older: bool,
+    },
+    ReplicaHealth(Vec<PartitionHealth>),
 }
 
 /// One member of a Raft group: a disk of a node, and where the node is.
@@ -320,6 +341,8 @@ crate::formats! {
         63 Reassignments(Vec<OngoingReassignment>),
         64 StoredGroups(Vec<StoredGroup>),
         65 EligibleReplicas(Vec<Vec<BrokerId>>),
+        66 DiskChecked { is_older: bool },
+        67 ReplicaHealth(Vec<PartitionHealth>),
     }
 }
 

@@ -29,7 +29,8 @@ pub struct InSyncChange {
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
     /// All members, the leader among them. Each is named by the process that the leader found in sync: another one under its id may
-    /// have lost what that one had (KIP-903).
+    /// have lost what that one had (KIP-903). From feature level 8 on, a leader hands the partition to a follower whose log extends its
+    /// own by naming that follower alone.
     pub in_sync: Vec<RegisteredBroker>,
 }
 

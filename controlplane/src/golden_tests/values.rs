@@ -31,9 +31,9 @@ use std::collections::BTreeMap;
 
 mod groups;
 
-const TOPIC: TopicId = TopicId([7; 16]);
-const BROKER: BrokerId = BrokerId(4);
-const EPOCH: BrokerEpoch = BrokerEpoch(9);
+pub(super) const TOPIC: TopicId = TopicId([7; 16]);
+pub(super) const BROKER: BrokerId = BrokerId(4);
+pub(super) const EPOCH: BrokerEpoch = BrokerEpoch(9);
 const FIRST: Levels = Levels {
     min: Level(1),
     max: Level(1),
@@ -47,7 +47,7 @@ fn configs() -> BTreeMap<String, String> {
     BTreeMap::from([(text("retention.ms"), text("1000"))])
 }
 
-fn registration() -> BrokerRegistration {
+pub(super) fn registration() -> BrokerRegistration {
     BrokerRegistration {
         id: BROKER,
         incarnation: Incarnation([3; 16]),
@@ -64,7 +64,7 @@ fn registration() -> BrokerRegistration {
     }
 }
 
-fn registered() -> RegisteredBroker {
+pub(super) fn registered() -> RegisteredBroker {
     RegisteredBroker {
         id: BROKER,
         epoch: EPOCH,
@@ -392,7 +392,7 @@ pub(super) fn responses() -> Vec<Response> {
     ]
 }
 
-fn broker() -> BrokerRecord {
+pub(super) fn broker() -> BrokerRecord {
     BrokerRecord {
         id: BROKER,
         epoch: EPOCH,
@@ -407,7 +407,7 @@ fn broker() -> BrokerRecord {
     }
 }
 
-fn partition() -> PartitionRecord {
+pub(super) fn partition() -> PartitionRecord {
     PartitionRecord {
         replicas: vec![BROKER, BrokerId(5)],
         in_sync: vec![BROKER],
@@ -417,7 +417,7 @@ fn partition() -> PartitionRecord {
     }
 }
 
-fn topic() -> TopicRecord {
+pub(super) fn topic() -> TopicRecord {
     TopicRecord {
         id: TOPIC,
         name: text("orders"),

@@ -38,6 +38,7 @@ pub(super) fn register(
     }
     if is_other_process {
         change.unpublished.forget_failures(new.id);
+        change.integrity.forget_process(new.id);
         if change.image.feature_level >= Level::GROUPS {
             // It has nothing of what the process before it had in memory.
             coordinators::balance(change);
@@ -107,6 +108,9 @@ pub(super) fn unregister(
     }
     change.push(MetadataEvent::BrokerRemoved(broker.id));
     change.unpublished.forget_disks(change.image);
+    change.integrity.forget_process(broker.id);
+    let disks = &change.unpublished.disks;
+    (change.integrity.generations).retain(|id, _| disks.contains_key(id));
     Ok(())
 }
 

@@ -38,6 +38,15 @@ pub(super) fn alter(
         ConfigResource::Group(group) => MetadataEvent::GroupConfigsChanged { group, configs },
     });
     change.unpublished.settings_changed(change.image);
+    let image = &*change.image;
+    change.integrity.change_all(|place, integrity| {
+        if let Some(record) = super::partition(image, place) {
+            integrity.follow(
+                record,
+                super::unpublished::has_enough(image, place.0, record),
+            );
+        }
+    });
     // Whoever allows it waits for it. Below that level nothing came of it before a broker did.
     if allows_more && change.image.feature_level >= Level::DISKS {
         election::settle_leaderless(change);

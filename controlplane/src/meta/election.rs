@@ -3,10 +3,12 @@
 //! ```text
 //!  in-sync set   its members that live and are to stay; if there are none, those that live; if there are none, as it was
 //!  leader        the one that it has, if that is among them and lives; else the first of them in assignment order that is to stay;
-//!                else the first eligible replica that is; else, where the topic allows an unclean election, the first replica that is, one
+//!                else the first eligible replica that is; else the one whose log contains all others; else, where the topic allows an unclean election, the first replica that is, one
 //!                whose disk was exchanged last
 //!  eligible      who has left the set, while fewer are in sync than `min.insync.replicas` asks for (KIP-966)
 //! ```
+//!
+//! A stalled member leaves the ISR, and a corrupt one does not lead, while there is a healthy one (`reports.rs`).
 //!
 //! The last members stay in the set although they are gone: they have everything that was acknowledged, and only they and the eligible
 //! replicas may lead. Who is eligible has everything too, because the leader of so small a set lets consumers see no more, and acknowledges
@@ -39,14 +41,24 @@ pub(super) fn elect(
     let known = change.partition(place);
     let mut known = known.ok_or(ElectionRefusal::UnknownPartition)?;
     let record = &mut known.record;
+    let integrity = &mut known.integrity;
     match unclean {
-        true if record.leader.is_some() => return Err(ElectionRefusal::NotNeeded),
+        // The operator gives up the committed records that only a diverged replica holds.
+        true if record.leader.is_some() => {
+            if !integrity.conditions.values().any(|it| it.diverged) {
+                return Err(ElectionRefusal::NotNeeded);
+            }
+            record.leader_epoch.0 += 1;
+            integrity.unclean_epoch = Some(record.leader_epoch);
+            change.elections.unclean += 1;
+        }
         true => {}
         false => {
             if record.leader == record.replicas.first().copied() {
                 return Err(ElectionRefusal::NotNeeded);
             }
-            let leader = preferred(change.image, record);
+            let is_healthy = |id: &BrokerId| integrity.condition(*id) == Default::default();
+            let leader = preferred(change.image, record).filter(is_healthy);
             let leader = leader.ok_or(ElectionRefusal::PreferredNotAvailable)?;
             record.leader = Some(leader);
             record.leader_epoch.0 += 1;
@@ -122,7 +134,10 @@ pub(super) fn settle(change: &mut Change, place: (TopicId, u32), wanted: Partiti
     let before = partition(change.image, place);
     let members = |record: &PartitionRecord| (record.leader, record.in_sync.clone());
     match before.map(members) == Some(members(&settled.record)) {
-        true => change.unpublished.keep(place, settled.reserve),
+        true => {
+            change.unpublished.keep(place, settled.reserve);
+            change.integrity.store(place, settled.integrity);
+        }
         false => change.push_partition(place, settled),
     }
 }
@@ -136,23 +151,37 @@ pub(super) fn settled(
 ) -> Partition {
     let (image, elections) = (&*change.image, &mut *change.elections);
     let ready = |id: &BrokerId| may_lead(image, &partition, *id);
-    let Partition { record, reserve } = &partition;
-    let in_sync = remaining(image, &record.in_sync, ready);
+    let Partition {
+        record,
+        reserve,
+        integrity,
+    } = &partition;
+    let writes = |id: &BrokerId| ready(id) && !integrity.condition(*id).stalled;
+    let in_sync = remaining(image, &record.in_sync, writes, ready);
     let mut complete: Vec<BrokerId> = partition.complete().collect();
     let first = |of: &dyn Fn(&BrokerId) -> bool| record.replicas.iter().copied().find(of);
     let stays = record.leader;
     let stays = stays.filter(|id| is_live(image, *id) && in_sync.contains(id));
     let sound = stays.filter(|id| !reserve.failed.contains(id));
-    let leader = sound.or_else(|| first(&|id| in_sync.contains(id) && ready(id)));
+    let is_intact = |id: &BrokerId| !integrity.condition(*id).corrupt;
+    let member = |id: &BrokerId| in_sync.contains(id) && ready(id);
+    let leader = (sound.filter(is_intact))
+        .or_else(|| first(&|id| member(id) && is_intact(id)))
+        .or(sound)
+        .or_else(|| first(&member));
+    let longest = || integrity.longest_log(&record.replicas, ready);
+    let mut is_forced = false;
     let (leader, in_sync, count) = if leader.is_some() {
         (leader, in_sync, &mut elections.in_sync)
     } else if let Some(eligible) = first(&|id| complete.contains(id) && ready(id)) {
         (Some(eligible), vec![eligible], &mut elections.eligible)
-    } else if let Some(forced) = first(&|id| unclean && ready(id) && !reserve.emptied.contains(id))
-        .or_else(|| first(&|id| unclean && ready(id)))
-    {
+    } else if let Some(longest) = complete.is_empty().then(longest).flatten() {
+        // Records that no replica holds any more may be lost, so operators see it counted.
+        (Some(longest), vec![longest], &mut elections.unclean)
+    } else if let Some(forced) = unclean.then(|| unclean_leader(image, &partition)).flatten() {
         // Only the new leader's log counts.
         complete.clear();
+        is_forced = true;
         (Some(forced), vec![forced], &mut elections.unclean)
     } else {
         // If anybody, one whose log has failed: it tells clients so.
@@ -178,15 +207,33 @@ pub(super) fn settled(
         let waits = complete.contains(id) && !settled.in_sync.contains(id);
         !enough && waits && !reserve.failed.contains(id)
     });
+    let mut integrity = integrity.clone();
+    integrity.follow(&settled, enough || is_forced);
+    if is_forced && change.rules.tracks_integrity {
+        integrity.unclean_epoch = Some(settled.leader_epoch);
+    }
     Partition {
         record: settled,
         reserve,
+        integrity,
     }
+}
+
+/// The live replica with the newest records if that is known; otherwise the first one, preferably not one that has lost records.
+fn unclean_leader(image: &MetadataImage, partition: &Partition) -> Option<BrokerId> {
+    let replicas = partition.record.replicas.iter().copied();
+    let ready: Vec<_> = replicas
+        .filter(|id| may_lead(image, partition, *id))
+        .collect();
+    let kept_its_log = |id: &&BrokerId| !partition.reserve.emptied.contains(id);
+    let first = ready.iter().find(kept_its_log).or(ready.first()).copied();
+    partition.integrity.newest_log(&ready).or(first)
 }
 
 fn remaining(
     image: &MetadataImage,
     in_sync: &[BrokerId],
+    writes: impl Fn(&BrokerId) -> bool,
     ready: impl Fn(&BrokerId) -> bool,
 ) -> Vec<BrokerId> {
     let those = |stays: &dyn Fn(&BrokerId) -> bool| {
@@ -194,7 +241,8 @@ fn remaining(
         let left: Vec<_> = members.filter(stays).collect();
         (!left.is_empty()).then_some(left)
     };
-    let left = those(&ready).or_else(|| those(&|id| is_live(image, *id)));
+    let left = those(&writes).or_else(|| those(&ready));
+    let left = left.or_else(|| those(&|id| is_live(image, *id)));
     left.unwrap_or_else(|| in_sync.to_vec())
 }
 

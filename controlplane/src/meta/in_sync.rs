@@ -5,7 +5,7 @@
 
 use super::unpublished::Partition;
 use super::{Change, brokers, election, reassignment};
-use control_api::ids::{BrokerId, PartitionEpoch, RegisteredBroker};
+use control_api::ids::{BrokerId, PartitionEpoch, RegisteredBroker, TopicId};
 use control_api::image::MetadataImage;
 use control_api::message::{ControlError, Response};
 use control_api::partitions::{InSyncChange, InSyncRefusal};
@@ -46,7 +46,7 @@ fn alter_one(
         return Err(InSyncRefusal::PartitionChanged);
     }
     if !asked(&leader) {
-        return Err(InSyncRefusal::WithoutLeader);
+        return Err(hand_over(change, place, known, &wanted.in_sync));
     }
     for member in joining {
         if !may_join(change.image, &known, *member) {
@@ -66,10 +66,33 @@ fn alter_one(
     }
 }
 
+/// The leader has found a follower whose log extends its own, and has committed nothing since its election: that follower has everything
+/// that the leader has, and perhaps committed records that the leader has lost. Returns what the leader is told.
+fn hand_over(
+    change: &mut Change,
+    place: (TopicId, u32),
+    mut known: Partition,
+    wanted: &[RegisteredBroker],
+) -> InSyncRefusal {
+    // An unclean election has given up what others hold beyond this leader's log.
+    let is_unclean = known.integrity.unclean_epoch == Some(known.record.leader_epoch);
+    let ([successor], true) = (wanted, change.rules.tracks_integrity && !is_unclean) else {
+        return InSyncRefusal::WithoutLeader;
+    };
+    if !may_join(change.image, &known, *successor) {
+        return InSyncRefusal::Ineligible(successor.id);
+    }
+    known.record.in_sync = vec![successor.id];
+    let elected = election::settled(change, place.0, known, false);
+    change.push_partition(place, elected);
+    InSyncRefusal::FencedLeaderEpoch
+}
+
 /// What a replica had stored when its log failed may still look like all there is.
 fn may_join(image: &MetadataImage, partition: &Partition, member: RegisteredBroker) -> bool {
     let known = image.brokers.get(&member.id);
     partition.record.replicas.contains(&member.id)
         && known.is_some_and(|broker| broker.epoch == member.epoch)
         && election::may_lead(image, partition, member.id)
+        && !partition.integrity.condition(member.id).stalled
 }

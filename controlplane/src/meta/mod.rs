@@ -10,9 +10,11 @@ mod coordinators;
 mod election;
 mod elections;
 mod in_sync;
+mod integrity;
 mod placement;
 mod reassignment;
 mod replicas;
+mod reports;
 mod topics;
 mod unpublished;
 
@@ -30,8 +32,11 @@ use control_api::image_without_groups::ImageWithoutGroups;
 use control_api::level::Level;
 use control_api::message::{ControlError, Response};
 use control_api::partitions::OngoingReassignment;
+use control_api::replica_health::PartitionHealth;
+use integrity::Integrity;
 use reassignment::Moves;
 use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeSet;
 use unpublished::{Partition, Unpublished};
 
 /// All that the `meta` log has come to.
@@ -48,6 +53,32 @@ pub struct MetaState {
     #[rkyv(with = rkyv::with::Skip)]
     elections: Elections,
     unpublished: Unpublished,
+    integrity: Integrity,
+}
+
+/// Below level 8 brokers send no replica reports.
+#[derive(Archive, Serialize, Deserialize)]
+struct WithoutIntegrity {
+    image: MetadataImage,
+    unpublished: Unpublished,
+}
+
+impl From<&MetaState> for WithoutIntegrity {
+    fn from(state: &MetaState) -> Self {
+        WithoutIntegrity {
+            image: state.image.clone(),
+            unpublished: state.unpublished.clone(),
+        }
+    }
+}
+
+impl From<WithoutIntegrity> for MetaState {
+    fn from(stored: WithoutIntegrity) -> Self {
+        MetaState {
+            unpublished: stored.unpublished,
+            ..MetaState::of(stored.image)
+        }
+    }
 }
 
 /// Below level 3 no replica moves.
@@ -119,13 +150,15 @@ impl From<WithMoves> for MetaState {
 }
 
 formats! {
-    struct MetaState: 225 was [1 below 3: WithoutMoves, 2 below 4: WithMoves, 3 below 6: WithoutGroups]
+    struct MetaState: 225 was [1 below 3: WithoutMoves, 2 below 4: WithMoves, 3 below 6: WithoutGroups, 4 below 8: WithoutIntegrity]
 }
 
 /// The other fields follow from these.
 impl PartialEq for MetaState {
     fn eq(&self, other: &Self) -> bool {
-        self.image == other.image && self.unpublished == other.unpublished
+        self.image == other.image
+            && self.unpublished == other.unpublished
+            && self.integrity == other.integrity
     }
 }
 
@@ -137,6 +170,7 @@ impl MetaState {
             partition_count: topics.map(|topic| topic.partitions.len()).sum(),
             elections: Elections::default(),
             unpublished: Unpublished::default(),
+            integrity: Integrity::default(),
             image,
         }
     }
@@ -145,6 +179,7 @@ impl MetaState {
     pub(crate) fn completed(self) -> Self {
         MetaState {
             unpublished: self.unpublished,
+            integrity: self.integrity,
             ..MetaState::of(self.image)
         }
     }
@@ -157,6 +192,36 @@ impl MetaState {
     pub fn eligible(&self, topic: TopicId, partition: u32) -> &[BrokerId] {
         let reserve = self.unpublished.reserves.get(&(topic, partition));
         reserve.map_or(&[], |reserve| &reserve.eligible)
+    }
+
+    /// Describes these partitions, or with `None` all that have a problem.
+    pub fn replica_health(&self, places: Option<&[(TopicId, u32)]>) -> Vec<PartitionHealth> {
+        let describe = |place: &(TopicId, u32)| {
+            let reserve = self.unpublished.reserves.get(place);
+            let known = self.integrity.partitions.get(place);
+            let known = known.cloned().unwrap_or_default();
+            PartitionHealth {
+                topic: place.0,
+                partition: place.1,
+                unclean_epoch: known.unclean_epoch,
+                failed: reserve.map(|it| it.failed.clone()).unwrap_or_default(),
+                conditions: known.conditions.into_iter().collect(),
+                absent_disks: known.absent_disks.iter().map(|(id, _)| *id).collect(),
+            }
+        };
+        if let Some(places) = places {
+            return places.iter().map(describe).collect();
+        }
+        let places = self.unpublished.reserves.keys();
+        let places: BTreeSet<_> = places.chain(self.integrity.partitions.keys()).collect();
+        let has_problem = |it: &PartitionHealth| {
+            !(it.failed.is_empty() && it.conditions.is_empty() && it.absent_disks.is_empty())
+        };
+        places
+            .into_iter()
+            .map(describe)
+            .filter(has_problem)
+            .collect()
     }
 
     /// The disk that the broker had its replicas on last, if it was ever said.
@@ -195,6 +260,7 @@ impl MetaState {
             partition_count: &mut self.partition_count,
             elections: &mut self.elections,
             unpublished: &mut self.unpublished,
+            integrity: &mut self.integrity,
             events: Vec::new(),
         };
         let response = match command {
@@ -270,6 +336,10 @@ impl MetaState {
             MetaCommand::PartitionsFailed { broker, partitions } => {
                 done(replicas::failed(&mut change, *broker, partitions))
             }
+            MetaCommand::ReportDiskGeneration { broker, generation } => {
+                or_error(reports::disk_generation(&mut change, *broker, *generation))
+            }
+            MetaCommand::ReportReplicas(all) => or_error(reports::apply(&mut change, all)),
         };
         let events = change.events;
         (response, events)
@@ -295,6 +365,7 @@ struct Change<'a> {
     partition_count: &'a mut usize,
     elections: &'a mut Elections,
     unpublished: &'a mut Unpublished,
+    integrity: &'a mut Integrity,
     events: Vec<MetadataEvent>,
 }
 
@@ -312,7 +383,13 @@ impl Change<'_> {
         let record = partition(self.image, place)?.clone();
         let reserve = self.unpublished.reserves.get(&place).cloned();
         let reserve = reserve.unwrap_or_default();
-        Some(Partition { record, reserve })
+        let integrity = self.integrity.partitions.get(&place).cloned();
+        let integrity = integrity.unwrap_or_default();
+        Some(Partition {
+            record,
+            reserve,
+            integrity,
+        })
     }
 
     /// Whoever was a replica may hear late that it is none any more, and deletes its files only then. What it has must not count when it is one
@@ -321,6 +398,7 @@ impl Change<'_> {
         let Partition {
             mut record,
             reserve,
+            integrity,
         } = changed;
         let taken_out = partition(self.image, place).is_some_and(|known| {
             let stay = |id| record.replicas.contains(id);
@@ -330,6 +408,7 @@ impl Change<'_> {
             record.leader_epoch.0 += 1;
         }
         self.unpublished.keep(place, reserve);
+        self.integrity.store(place, integrity);
         let (topic, partition) = place;
         self.push(MetadataEvent::PartitionChanged {
             topic,
@@ -384,6 +463,9 @@ fn raise(change: &mut Change, level: Level) -> Result<(), ControlError> {
         )));
     }
     change.push(MetadataEvent::FeatureLevelSet(level));
+    if !change.rules.tracks_integrity && Rules::of(level).tracks_integrity {
+        reports::begin(change);
+    }
     Ok(())
 }
 

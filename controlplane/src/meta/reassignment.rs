@@ -69,10 +69,14 @@ pub(super) fn ended(change: &mut Change, place: (TopicId, u32), mut known: Parti
     };
     let left = without(&known.record.in_sync, &under_way.removing);
     let there = |id: &BrokerId| left.contains(id);
-    if left.is_empty() || !under_way.adding.iter().all(there) {
+    let target = without(&known.record.replicas, &under_way.removing);
+    // As in Kafka: with fewer replicas, one that is in sync is not given up for one that is not.
+    let shrinks = change.rules.shrinking_waits && under_way.adding.len() < under_way.removing.len();
+    let awaited = if shrinks { &target } else { &under_way.adding };
+    if left.is_empty() || !awaited.iter().all(there) {
         return known;
     }
-    known.record.replicas = without(&known.record.replicas, &under_way.removing);
+    known.record.replicas = target;
     known.record.in_sync = left;
     change.unpublished.moves.remove(&place);
     known

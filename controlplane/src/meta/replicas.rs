@@ -7,11 +7,14 @@
 //! a loss of power   those of topics with `write.caching`, while another         the last that may have everything
 //! a failed log      that one, while another has everything                      the last that has everything: clients are told of the error
 //! ```
+//! From feature level 8 on, the last complete replica leaves after a loss of power too, and the longest log is elected (`reports.rs`); and
+//! a complete disk is remembered while its broker runs on another one.
+//!
 //! So a partition whose last complete replica was on a disk that is gone has no leader, like any whose last complete replica is away: an
 //! operator who gives up what is missing has one elected that is not in sync (`kafka-leader-election --election-type unclean`).
 
 use super::unpublished::Partition;
-use super::{Change, brokers, configs, election};
+use super::{Change, brokers, configs, election, reports};
 use control_api::ids::{BrokerId, RegisteredBroker, TopicId};
 use control_api::image::TopicRecord;
 use control_api::message::{BrokerDisk, ControlError};
@@ -22,19 +25,28 @@ pub(super) fn told_disk(change: &mut Change, id: BrokerId, disk: BrokerDisk, in_
     if in_service {
         return;
     }
-    if known.is_some_and(|known| known != disk.id) {
-        leave(change, id, |_, partition| {
-            let mut left = partition.without(id);
-            if !left.reserve.emptied.contains(&id) {
-                left.reserve.emptied.push(id);
+    let tracks_integrity = change.rules.tracks_integrity;
+    if let Some(previous) = known.filter(|known| *known != disk.id) {
+        leave(change, id, |_, mut partition| {
+            let has_others = partition.record.replicas.len() > 1;
+            if tracks_integrity && has_others && partition.complete().any(|it| it == id) {
+                partition.integrity.absent_disks.push((id, previous));
             }
-            (left.record.replicas.len() > 1).then_some(left)
+            (has_others || tracks_integrity).then(|| partition.incomplete(id))
         });
-    } else if disk.lost_power {
+        if !tracks_integrity {
+            return;
+        }
+    }
+    if disk.lost_power {
         let by_default = configs::cache_writes_by_default(change.image);
-        leave(change, id, |topic, partition| {
-            let may_lack = configs::caches_writes(topic, by_default) && has_another(&partition, id);
-            may_lack.then(|| partition.without(id))
+        leave(change, id, |topic, mut partition| {
+            reports::take_absent_disk(&mut partition, id, disk.id);
+            let has_others = match tracks_integrity {
+                true => partition.record.replicas.len() > 1,
+                false => has_another(&partition, id),
+            };
+            (has_others && configs::caches_writes(topic, by_default)).then(|| partition.without(id))
         });
     }
 }
@@ -68,8 +80,8 @@ fn has_another(partition: &Partition, broker: BrokerId) -> bool {
     partition.complete().any(|id| id != broker)
 }
 
-/// What becomes of each of the broker's replicas that leave.
-fn leave(
+/// Changes each of the broker's replicas for which `left` returns something.
+pub(super) fn leave(
     change: &mut Change,
     broker: BrokerId,
     left: impl Fn(&TopicRecord, Partition) -> Option<Partition>,

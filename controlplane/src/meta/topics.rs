@@ -63,6 +63,7 @@ pub(super) fn delete(change: &mut Change, id: TopicId) -> Result<TopicRecord, Co
     change.push(MetadataEvent::TopicDeleted(id));
     let deleted_max = change.rules.deleted_topics_max;
     change.unpublished.forget_topic(id, deleted_max);
+    change.integrity.forget_topic(id);
     Ok(record)
 }
 

@@ -1,7 +1,8 @@
 //! What controllers know beside the metadata, and brokers need not.
 
+use super::integrity::PartitionIntegrity;
 use super::reassignment::Moves;
-use control_api::ids::{BrokerId, DiskId, TopicId};
+use control_api::ids::{BrokerId, DiskId, LeaderEpoch, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord};
 use control_api::map::Map;
 use control_api::partitions::in_sync_needed;
@@ -36,6 +37,7 @@ pub struct Reserve {
 pub(super) struct Partition {
     pub(super) record: PartitionRecord,
     pub(super) reserve: Reserve,
+    pub(super) integrity: PartitionIntegrity,
 }
 
 impl Unpublished {
@@ -122,6 +124,21 @@ impl Partition {
         self.record.in_sync.retain(|id| *id != broker);
         self.reserve.eligible.retain(|id| *id != broker);
         self
+    }
+
+    /// A replica that has lost records. An unclean election picks it last. The only replica stays, since no other has more; its next
+    /// election counts as unclean.
+    pub(super) fn incomplete(mut self, broker: BrokerId) -> Partition {
+        if self.record.replicas.len() == 1 {
+            let next_epoch = self.record.leader_epoch.0 + i32::from(self.record.leader.is_none());
+            self.integrity.unclean_epoch = Some(LeaderEpoch(next_epoch));
+            return self;
+        }
+        if !self.reserve.emptied.contains(&broker) {
+            self.reserve.emptied.push(broker);
+        }
+        self.integrity.logs.remove(&broker);
+        self.without(broker)
     }
 
     /// The replicas that have everything that was acknowledged.

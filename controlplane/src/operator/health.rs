@@ -156,7 +156,7 @@ fn offline_partitions(newest: &NodeStatus) -> Option<String> {
     })
 }
 
-fn some(names: &[String]) -> String {
+pub(super) fn some(names: &[String]) -> String {
     let shown = names[..names.len().min(NAMED_MAX)].join(", ");
     match names.len() > NAMED_MAX {
         true => format!("{shown}, ..."),

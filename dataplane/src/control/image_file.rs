@@ -100,14 +100,14 @@ mod tests {
     #[test]
     fn an_image_at_a_later_level_is_refused() {
         let image = MetadataImage {
-            feature_level: Level(9),
+            feature_level: Level(99),
             ..MetadataImage::default()
         };
         let refused = decode_image(&encode_image(&image)).unwrap_err().to_string();
         let newest = Level::NEWEST.0;
         assert_eq!(
             refused,
-            format!("it is at feature level 9, and this program supports levels 1 to {newest}")
+            format!("it is at feature level 99, and this program supports levels 1 to {newest}")
         );
     }
 

@@ -294,6 +294,14 @@ impl ControlPlane {
             Request::ReassignPartitions { partitions } => {
                 MetaCommand::ReassignPartitions(partitions)
             }
+            Request::ReportDiskGeneration { broker, generation } => {
+                MetaCommand::ReportDiskGeneration { broker, generation }
+            }
+            Request::ReportReplicas(reports) => MetaCommand::ReportReplicas(reports),
+            Request::DescribeReplicaHealth(places) => {
+                let described = self.meta.replica_health(places.as_deref());
+                return Ok(Response::ReplicaHealth(described));
+            }
             Request::ListReassignments => {
                 return Ok(Response::Reassignments(self.meta.reassignments()));
             }

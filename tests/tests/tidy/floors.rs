@@ -49,6 +49,7 @@ const FLOORS: [Floors; 2] = [
             "peer",
             "deaths",
             "requests",
+            "replica_reports",
             "supervise",
             "quorum",
             "levels",

@@ -1,5 +1,7 @@
 //! What controllers remember beside the metadata: who is eligible, which disks there are, what has failed, and which topics are gone.
 
+mod reports;
+
 use super::*;
 use crate::meta::configs::WRITE_CACHING_DEFAULT;
 use control_api::ids::DiskId;
@@ -7,7 +9,11 @@ use control_api::message::{BrokerDisk, ConfigChange, ConfigOperation, ConfigReso
 
 /// Three brokers that have said what disks they have, and a topic of one partition on all of them.
 fn with_topic(configs: &[(&str, &str)]) -> Cluster {
-    let mut cluster = Cluster::at(Level::NEWEST);
+    with_topic_at(Level::NEWEST, configs)
+}
+
+fn with_topic_at(level: Level, configs: &[(&str, &str)]) -> Cluster {
+    let mut cluster = Cluster::at(level);
     for id in 1..=3 {
         cluster.return_with(id, 1, disk(id));
     }
@@ -215,11 +221,10 @@ fn a_disk_is_known_from_the_first_time_that_it_is_named() {
 
 #[test]
 fn after_a_loss_of_power_only_what_was_flushed_counts_unless_nobody_else_has_more() {
-    for write_caching in [true, false] {
-        let mut cluster = with_topic(&[
-            ("min.insync.replicas", "2"),
-            ("write.caching", &write_caching.to_string()),
-        ]);
+    for (level, write_caching) in [(7, true), (7, false), (8, true), (8, false)] {
+        let caching = write_caching.to_string();
+        let configs = [("min.insync.replicas", "2"), ("write.caching", &caching)];
+        let mut cluster = with_topic_at(Level(level), &configs);
         (1..=3).rev().for_each(|id| cluster.fence(id));
         cluster.return_with(1, 2, after_loss_of_power(1));
         if !write_caching {
@@ -228,11 +233,12 @@ fn after_a_loss_of_power_only_what_was_flushed_counts_unless_nobody_else_has_mor
         }
         assert_eq!(cluster.standing(), (vec![], vec![2], None));
         cluster.return_with(2, 2, after_loss_of_power(2));
-        assert_eq!(
-            cluster.standing(),
-            (vec![2], vec![], Some(2)),
-            "it is the last"
-        );
+        let expected = match level {
+            7 => (vec![2], vec![], Some(2)),
+            // Another replica may have flushed more: the longest log is elected once all have reported.
+            _ => (vec![], vec![], None),
+        };
+        assert_eq!(cluster.standing(), expected);
     }
 }
 

@@ -1,0 +1,129 @@
+//! The state that brokers' replica reports leave behind (feature level 8). `reports.rs` applies the reports; `election.rs` acts on this.
+
+use control_api::ids::{BrokerId, DiskId, LeaderEpoch, TopicId};
+use control_api::image::PartitionRecord;
+use control_api::map::Map;
+use control_api::replica_health::{DiskGeneration, LogPosition, LogSummary, ReplicaCondition};
+use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// How many disks are remembered for each broker.
+const DISKS_MAX: usize = 8;
+
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct Integrity {
+    /// The newest generation of each broker's recent disks, the one reported last at the end.
+    pub(super) generations: BTreeMap<BrokerId, Vec<(DiskId, DiskGeneration)>>,
+    /// The last report applied, by broker and shard.
+    pub(super) sequences: BTreeMap<(BrokerId, u32), u64>,
+    /// Only partitions whose entry is not the default.
+    pub(super) partitions: Map<(TopicId, u32), PartitionIntegrity>,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct PartitionIntegrity {
+    /// Only replicas that have a problem.
+    pub(super) conditions: BTreeMap<BrokerId, ReplicaCondition>,
+    /// Disks that held a complete replica when their broker registered without them. They stay complete as long as an eligible leader
+    /// replica would.
+    pub(super) absent_disks: Vec<(BrokerId, DiskId)>,
+    /// The leader epoch of the last election that was allowed to lose committed records.
+    pub(super) unclean_epoch: Option<LeaderEpoch>,
+    /// While there is no leader: the highest high watermark that an incomplete replica knew.
+    pub(super) committed: Option<LogPosition>,
+    /// While there is no leader: what the replicas hold.
+    pub(super) logs: BTreeMap<BrokerId, LogSummary>,
+}
+
+impl Integrity {
+    pub(super) fn store(&mut self, place: (TopicId, u32), integrity: PartitionIntegrity) {
+        if integrity == PartitionIntegrity::default() {
+            self.partitions.remove(&place);
+        } else if self.partitions.get(&place) != Some(&integrity) {
+            self.partitions.insert(place, integrity);
+        }
+    }
+
+    pub(super) fn change_all(&mut self, change: impl Fn((TopicId, u32), &mut PartitionIntegrity)) {
+        for (place, before) in self.partitions.clone().iter() {
+            let mut integrity = before.clone();
+            change(*place, &mut integrity);
+            self.store(*place, integrity);
+        }
+    }
+
+    pub(super) fn forget_topic(&mut self, topic: TopicId) {
+        let places = self.partitions.keys().filter(|(of, _)| *of == topic);
+        for place in places.copied().collect::<Vec<_>>() {
+            self.partitions.remove(&place);
+        }
+    }
+
+    /// A new process of the broker reports everything again.
+    pub(super) fn forget_process(&mut self, broker: BrokerId) {
+        self.sequences.retain(|(id, _), _| *id != broker);
+        self.change_all(|_, integrity| {
+            integrity.conditions.remove(&broker);
+            integrity.logs.remove(&broker);
+        });
+    }
+
+    /// Raises the generation of a disk, and returns what it was.
+    pub(super) fn raise_generation(
+        &mut self,
+        broker: BrokerId,
+        disk: DiskId,
+        generation: DiskGeneration,
+    ) -> DiskGeneration {
+        let disks = self.generations.entry(broker).or_default();
+        let known = disks.iter().position(|(id, _)| *id == disk);
+        let before = known.map_or_else(DiskGeneration::default, |place| disks.remove(place).1);
+        disks.push((disk, before.max(generation)));
+        if disks.len() > DISKS_MAX {
+            disks.remove(0);
+        }
+        before
+    }
+}
+
+impl PartitionIntegrity {
+    pub(super) fn condition(&self, broker: BrokerId) -> ReplicaCondition {
+        self.conditions.get(&broker).copied().unwrap_or_default()
+    }
+
+    /// The replica whose log contains every other replica's log and everything known to be committed. Electing it loses no record that a
+    /// replica still holds. There is none until all replicas have reported, or while a complete disk may return.
+    pub(super) fn longest_log(
+        &self,
+        replicas: &[BrokerId],
+        may_lead: impl Fn(&BrokerId) -> bool,
+    ) -> Option<BrokerId> {
+        if !self.absent_disks.is_empty() {
+            return None;
+        }
+        let ends = replicas.iter().map(|id| Some(self.logs.get(id)?.end()));
+        let mut required: Vec<LogPosition> = ends.collect::<Option<_>>()?;
+        required.extend(self.committed);
+        let has_all = |log: &LogSummary| required.iter().all(|end| log.contains(*end));
+        let mut candidates = replicas.iter().copied().filter(may_lead);
+        candidates.find(|id| !self.logs[id].lacks_prefix && has_all(&self.logs[id]))
+    }
+
+    /// For an unclean election: the candidate with the newest records, if all candidates have reported.
+    pub(super) fn newest_log(&self, candidates: &[BrokerId]) -> Option<BrokerId> {
+        // Of equal logs the last one wins, which is the first in assignment order.
+        let ends = (candidates.iter().rev()).map(|id| Some((self.logs.get(id)?.end(), *id)));
+        let ends: Vec<_> = ends.collect::<Option<_>>()?;
+        let newest = ends.into_iter().max_by_key(|(end, _)| *end);
+        newest.map(|(_, id)| id)
+    }
+
+    /// Drops what no longer applies to the partition. `is_committing`: the ISR is large enough for the high watermark to advance.
+    pub(super) fn follow(&mut self, record: &PartitionRecord, is_committing: bool) {
+        let is_replica = |id: &BrokerId| record.replicas.contains(id);
+        self.conditions.retain(|id, _| is_replica(id));
+        (self.absent_disks).retain(|(id, _)| is_replica(id) && !is_committing);
+        (self.logs).retain(|id, _| is_replica(id) && record.leader.is_none());
+        self.committed = self.committed.filter(|_| record.leader.is_none());
+    }
+}

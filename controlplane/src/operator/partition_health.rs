@@ -1,0 +1,240 @@
+//! What `status` says about partitions: problems, which fail it, and warnings, which do not.
+
+use super::health::some;
+use control_api::client::ControlClient;
+use control_api::ids::{BrokerId, TopicId};
+use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
+use control_api::level::Level;
+use control_api::message::{Request, Response};
+use control_api::replica_health::PartitionHealth;
+use control_api::topic_config::{TopicConfig, broker_configs};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const DESCRIBE_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// One line for each kind of finding.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Findings {
+    pub(super) problems: Vec<String>,
+    pub(super) warnings: Vec<String>,
+}
+
+/// In the order in which they are printed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Finding {
+    NoCompleteReplica,
+    AbsentDisk,
+    LeaderFailed,
+    Stalled,
+    UnderMinIsr,
+    Corrupt,
+    Diverged,
+    UnderReplicated,
+    UnhealthyFollower,
+}
+
+impl Finding {
+    /// The word that starts the line, and what follows the number of partitions.
+    fn text(self) -> (&'static str, &'static str) {
+        match self {
+            Finding::NoCompleteReplica => (
+                "no complete replica",
+                "need all their replicas online, or an unclean election if that elects none",
+            ),
+            Finding::AbsentDisk => (
+                "disk missing",
+                "wait for the disk that held their last complete replica, or for an unclean election",
+            ),
+            Finding::LeaderFailed => ("offline", "whose leader's log has failed"),
+            Finding::Stalled => ("stalled", "whose leader's disk is full or does not respond"),
+            Finding::UnderMinIsr => ("under min ISR", "reject acks=all"),
+            Finding::Corrupt => ("corrupt", "whose leader has corrupt batches"),
+            Finding::Diverged => (
+                "diverged",
+                "whose leader lacks committed records that a follower holds",
+            ),
+            Finding::UnderReplicated => ("under-replicated", "with replicas outside the ISR"),
+            Finding::UnhealthyFollower => (
+                "unhealthy follower",
+                "with a failed, stalled or corrupt follower",
+            ),
+        }
+    }
+
+    fn is_warning(self) -> bool {
+        matches!(self, Finding::UnderReplicated | Finding::UnhealthyFollower)
+    }
+}
+
+pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findings {
+    if image.feature_level < Level::REPLICA_REPORTS {
+        let mut findings = findings(image, &[]);
+        if !image.cluster_id.is_empty() {
+            let (level, needed) = (image.feature_level, Level::REPLICA_REPORTS);
+            findings.warnings.push(format!(
+                "feature level {level}: incomplete, stalled and corrupt replicas are handled from level {needed} on; run `features --raise {needed}`"
+            ));
+        }
+        return findings;
+    }
+    let request = Request::DescribeReplicaHealth(None);
+    match client.call(request, DESCRIBE_TIME_MAX).await {
+        Ok(Response::ReplicaHealth(reported)) => findings(image, &reported),
+        Ok(_) | Err(_) => {
+            let mut findings = findings(image, &[]);
+            let text =
+                "unknown: the active controller did not say which replicas are stalled or corrupt";
+            findings.warnings.push(text.to_owned());
+            findings
+        }
+    }
+}
+
+fn findings(image: &MetadataImage, reported: &[PartitionHealth]) -> Findings {
+    let reported: BTreeMap<(TopicId, u32), _> =
+        (reported.iter().map(|it| ((it.topic, it.partition), it))).collect();
+    let mut names: BTreeMap<Finding, Vec<String>> = BTreeMap::new();
+    for topic in image.topics.values() {
+        let mut wanted = BTreeMap::new();
+        for (number, record) in (0..).zip(&topic.partitions) {
+            let wanted = wanted.entry(record.leader);
+            let wanted = *wanted.or_insert_with(|| min_isr(image, topic, record.leader));
+            let health = reported.get(&(topic.id, number)).copied();
+            for (finding, broker) in of_partition(record, wanted, health) {
+                let on = broker.map_or_else(String::new, |id| format!(" (broker {id})"));
+                let name = format!("{}-{number}{on}", topic.name);
+                names.entry(finding).or_default().push(name);
+            }
+        }
+    }
+    let mut findings = Findings::default();
+    for (finding, names) in names {
+        let (word, text) = finding.text();
+        let line = format!(
+            "{word}: {} partitions {text}: {}",
+            names.len(),
+            some(&names)
+        );
+        match finding.is_warning() {
+            true => findings.warnings.push(line),
+            false => findings.problems.push(line),
+        }
+    }
+    findings
+}
+
+fn min_isr(image: &MetadataImage, topic: &TopicRecord, leader: Option<BrokerId>) -> usize {
+    let of = |broker| image.broker_configs.get(&broker);
+    let configs = broker_configs(of(leader), of(None));
+    TopicConfig::resolve(&topic.configs, &configs).min_insync_replicas as usize
+}
+
+/// Each finding, with the broker that it is about. `health.rs` names the partitions that have no leader.
+fn of_partition(
+    record: &PartitionRecord,
+    min_isr: usize,
+    health: Option<&PartitionHealth>,
+) -> BTreeMap<Finding, Option<BrokerId>> {
+    let mut found = BTreeMap::new();
+    let (in_sync, replicas) = (record.in_sync.len(), record.replicas.len());
+    let Some(leader) = record.leader else {
+        match health.and_then(|it| it.absent_disks.first()) {
+            Some(broker) => found.insert(Finding::AbsentDisk, Some(*broker)),
+            None if in_sync == 0 => found.insert(Finding::NoCompleteReplica, None),
+            None => None,
+        };
+        return found;
+    };
+    if in_sync < min_isr.min(replicas) {
+        found.insert(Finding::UnderMinIsr, None);
+    } else if in_sync < replicas {
+        found.insert(Finding::UnderReplicated, None);
+    }
+    let mut note = |broker: BrokerId, of_leader: Finding| {
+        let finding = match broker == leader || of_leader == Finding::Diverged {
+            true => of_leader,
+            false => Finding::UnhealthyFollower,
+        };
+        found.insert(finding, Some(broker));
+    };
+    for broker in health.iter().flat_map(|it| &it.failed) {
+        note(*broker, Finding::LeaderFailed);
+    }
+    for (broker, condition) in health.iter().flat_map(|it| &it.conditions) {
+        let kinds = [
+            (condition.stalled, Finding::Stalled),
+            (condition.corrupt, Finding::Corrupt),
+            (condition.diverged, Finding::Diverged),
+        ];
+        for (_, finding) in kinds.into_iter().filter(|(holds, _)| *holds) {
+            note(*broker, finding);
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use control_api::ids::{LeaderEpoch, PartitionEpoch};
+    use control_api::replica_health::ReplicaCondition;
+
+    const TOPIC: TopicId = TopicId([1; 16]);
+
+    /// A topic with `min.insync.replicas=2` on brokers 1 to 3, and a partition for each ISR. Its first member leads.
+    fn image(isrs: &[&[i32]]) -> MetadataImage {
+        let partition = |isr: &&[i32]| PartitionRecord {
+            replicas: [1, 2, 3].map(BrokerId).to_vec(),
+            in_sync: isr.iter().copied().map(BrokerId).collect(),
+            leader: isr.first().copied().map(BrokerId),
+            leader_epoch: LeaderEpoch(1),
+            partition_epoch: PartitionEpoch(1),
+        };
+        let mut image = MetadataImage::default();
+        let topic = TopicRecord {
+            id: TOPIC,
+            name: "t".into(),
+            partitions: isrs.iter().map(partition).collect(),
+            configs: [("min.insync.replicas".into(), "2".into())].into(),
+        };
+        image.topics.insert(TOPIC, topic);
+        image
+    }
+
+    #[test]
+    fn too_small_an_isr_is_a_problem_and_an_incomplete_one_a_warning() {
+        assert_eq!(findings(&image(&[&[1, 2, 3]]), &[]), Findings::default());
+        let found = findings(&image(&[&[1, 2], &[1]]), &[]);
+        assert_eq!(
+            found.problems,
+            ["under min ISR: 1 partitions reject acks=all: t-1"]
+        );
+        assert_eq!(
+            found.warnings,
+            ["under-replicated: 1 partitions with replicas outside the ISR: t-0"]
+        );
+    }
+
+    #[test]
+    fn a_stalled_leader_is_a_problem_and_a_stalled_follower_a_warning() {
+        let stalled = ReplicaCondition {
+            stalled: true,
+            ..ReplicaCondition::default()
+        };
+        let on_broker_1 = |partition| PartitionHealth {
+            topic: TOPIC,
+            partition,
+            unclean_epoch: None,
+            failed: Vec::new(),
+            conditions: vec![(BrokerId(1), stalled)],
+            absent_disks: Vec::new(),
+        };
+        let found = findings(&image(&[&[1, 2, 3], &[2, 1, 3]]), &[0, 1].map(on_broker_1));
+        let ([problem], [warning]) = (&found.problems[..], &found.warnings[..]) else {
+            panic!("{found:?}");
+        };
+        assert!(problem.starts_with("stalled:") && problem.ends_with("t-0 (broker 1)"));
+        assert!(warning.starts_with("unhealthy follower:") && warning.ends_with("t-1 (broker 1)"));
+    }
+}
