@@ -51,7 +51,7 @@ pub fn open_disk(
         })?,
         None => {
             let drawn = DiskId(draw()?);
-            replace(data, DISK_FILE, &format_disk(drawn))?;
+            replace(data, DISK_FILE, format_disk(drawn))?;
             drawn
         }
     };
@@ -96,10 +96,10 @@ fn read(data: &Path, name: &str) -> io::Result<Option<String>> {
 }
 
 /// As one step, which lasts.
-fn replace(data: &Path, name: &str, text: &str) -> io::Result<()> {
+pub(super) fn replace(data: &Path, name: &str, bytes: impl AsRef<[u8]>) -> io::Result<()> {
     let temporary = data.join(format!("{name}.tmp"));
     let mut file = File::create(&temporary)?;
-    file.write_all(text.as_bytes())?;
+    file.write_all(bytes.as_ref())?;
     file.sync_all()?;
     fs::rename(&temporary, data.join(name))?;
     File::open(data)?.sync_all()

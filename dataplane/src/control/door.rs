@@ -41,6 +41,11 @@ pub trait Door: 'static {
     /// From now on there may be something unflushed on the disk, and what may have been lost before is known; or nothing is unflushed.
     fn mark_disk(&self, unflushed: bool) -> impl Future<Output = io::Result<()>>;
 
+    /// The bytes of the replica checkpoint, if there is one.
+    fn load_checkpoint(&self) -> impl Future<Output = io::Result<Option<Vec<u8>>>>;
+    /// Replaces the replica checkpoint atomically.
+    fn store_checkpoint(&self, bytes: Vec<u8>) -> impl Future<Output = io::Result<()>>;
+
     /// Replaces the stored metadata as one step. Never called while it is at it.
     fn store(&self, image: Arc<MetadataImage>) -> impl Future<Output = io::Result<()>>;
 }

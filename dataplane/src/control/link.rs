@@ -2,12 +2,14 @@
 //!
 //! It runs on a thread of its own with tokio, or in the simulator: what differs between them is behind the [`Door`].
 
+use super::checkpointer::Checkpointer;
 use super::door::Door;
 use super::machine::{Beaten, Effect, Event, Failure, Machine, TURN_MS};
 use super::metrics::LinkMetrics;
 use crate::io::Io;
 use crate::limits::INBOX_FULL_PAUSE_MS;
 use crate::partition::lease::Lease;
+use crate::partition::routes::ShardId;
 use crate::shard::mesh::{Receiver, Sender};
 use crate::shard::message::{ControlMessage, Message};
 use crate::shard::question::Reply;
@@ -21,6 +23,9 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+/// How long a broker that stops waits for the controllers to take its last disk generation.
+const LAST_REPORT_MS_MAX: u64 = 300;
 
 /// What a broker's link is started with.
 pub struct LinkParts<I: Io> {
@@ -39,6 +44,7 @@ pub struct Link<D: Door> {
     door: D,
     registration: BrokerRegistration,
     machine: RefCell<Machine>,
+    checkpointer: Checkpointer,
     shards: Vec<Sender<Message<D::Io>>>,
     lease: Lease,
     in_service: Arc<AtomicBool>,
@@ -58,6 +64,7 @@ pub struct Link<D: Door> {
 impl<D: Door> Link<D> {
     /// Serves until the process was told to end and every shard has closed its partitions, or until it must end: then says why.
     pub async fn run(door: D, parts: LinkParts<D::Io>) -> Result<(), String> {
+        let checkpointer = Checkpointer::load(&door, parts.shards.len()).await;
         let machine = Machine::new(
             parts.registration.id,
             parts.registration.incarnation,
@@ -70,6 +77,7 @@ impl<D: Door> Link<D> {
             door,
             registration: parts.registration,
             machine: RefCell::new(machine),
+            checkpointer,
             shards: parts.shards,
             lease: parts.lease,
             in_service: parts.in_service,
@@ -81,6 +89,12 @@ impl<D: Door> Link<D> {
             ended: RefCell::default(),
             changed: Signal::default(),
         });
+        for (index, shard) in link.shards.iter().enumerate() {
+            let stored = link.checkpointer.watermarks(ShardId(index));
+            link.send(shard, Message::Watermarks(stored)).await;
+        }
+        let own = link.clone();
+        (link.door).spawn(async move { own.checkpointer.run(&own.door).await });
         link.door.spawn(link.clone().take_turns());
         link.door.spawn(link.clone().publish());
         link.door.spawn(link.clone().serve_inbox(parts.inbox));
@@ -91,6 +105,9 @@ impl<D: Door> Link<D> {
             {
                 let image = link.machine.borrow().image().clone();
                 link.store(image).await;
+                link.checkpointer.store(&link.door).await;
+                let patience = link.door.sleep_ms(LAST_REPORT_MS_MAX);
+                select::first(link.checkpointer.report(&link.door), patience).await;
                 if link.closed_clean.get() {
                     link.mark_disk(false).await;
                 }
@@ -149,6 +166,13 @@ impl<D: Door> Link<D> {
         self.door.speak_at(level);
         let request = Request::RegisterBroker(self.registration.clone());
         let answer = match self.door.call(request).await {
+            Ok(Response::Registered { epoch, .. }) if level >= Level::REPLICA_REPORTS => {
+                let id = self.registration.id;
+                let checked = self
+                    .checkpointer
+                    .check(&self.door, RegisteredBroker { id, epoch });
+                checked.await.map(|()| epoch)
+            }
             Ok(Response::Registered { epoch, .. }) => Ok(epoch),
             other => Err(failure(other)),
         };
@@ -293,6 +317,9 @@ impl<D: Door> Link<D> {
                 ControlMessage::Failed(partition) => self.step(Event::Failed(partition)),
                 ControlMessage::Reached(shard, reached) => {
                     self.step(Event::Reached(shard, reached));
+                }
+                ControlMessage::Watermarks(shard, watermarks) => {
+                    self.checkpointer.set_watermarks(shard, watermarks);
                 }
                 ControlMessage::Pulse(shard) => self.step(Event::Pulse(shard)),
                 ControlMessage::ShutDown => self.step(Event::WantsShutdown),

@@ -286,6 +286,9 @@ impl Machine {
                 .registered_at
                 .is_some_and(|registered| self.copy.is_followed() && index >= registered.0),
             registered: self.is_registered(),
+            registration: (self.image().brokers.get(&self.broker))
+                .filter(|own| own.incarnation == self.incarnation)
+                .map(|own| own.epoch),
         }
     }
 

@@ -1,6 +1,7 @@
 //! The broker's side of the control plane: one thread that registers, sends heartbeats, follows the metadata and carries the
 //! shards' requests to the controllers. To a shard it is one more inbox.
 
+mod checkpointer;
 mod controllers_file;
 pub mod disk_file;
 pub mod door;
@@ -13,6 +14,7 @@ mod metrics;
 mod tokio_door;
 mod watchdog;
 
+pub use checkpointer::CHECKPOINT_FILE;
 pub use image_file::{ImageError, decode_image, encode_image, load_image};
 pub use link::{Link, LinkParts};
 pub use metrics::LinkMetrics;

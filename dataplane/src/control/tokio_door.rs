@@ -1,7 +1,8 @@
 //! The control link's door to real controllers: its clients, its files, and tokio, which nothing else of the link knows.
 
+use super::checkpointer::CHECKPOINT_FILE;
 use super::controllers_file::{load_controllers, store_controllers};
-use super::disk_file::{mark_boot, mark_clean};
+use super::disk_file::{mark_boot, mark_clean, replace};
 use super::door::Door;
 use super::image_file::store_image;
 use super::machine::Failure;
@@ -138,6 +139,19 @@ impl Door for TokioDoor {
             false => mark_clean(&data, &boot),
         })
         .await
+    }
+
+    /// Nothing else runs on this thread yet.
+    async fn load_checkpoint(&self) -> io::Result<Option<Vec<u8>>> {
+        match std::fs::read(self.data.join(CHECKPOINT_FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => read.map(Some),
+        }
+    }
+
+    async fn store_checkpoint(&self, bytes: Vec<u8>) -> io::Result<()> {
+        let data = self.data.clone();
+        aside(move || replace(&data, CHECKPOINT_FILE, bytes)).await
     }
 
     async fn store(&self, image: Arc<MetadataImage>) -> io::Result<()> {

@@ -128,7 +128,9 @@ impl Checkpoint {
             segment: Offset(decoder.i64()?),
             position: decoder.u64()?,
         };
-        if log_start.0 < 0 || recovery.segment > recovery.offset || log_start > recovery.offset {
+        // The log start may lie inside the segment from whose beginning on everything is to be checked.
+        let starts_behind = log_start > recovery.offset && recovery.position > 0;
+        if log_start.0 < 0 || recovery.segment > recovery.offset || starts_behind {
             return Err(CodecError::Malformed);
         }
         let checkpoint = Checkpoint {

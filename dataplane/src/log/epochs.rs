@@ -5,8 +5,10 @@
 
 use control_api::ids::LeaderEpoch;
 
+use super::Log;
 use super::limits::EPOCHS_MAX;
 use super::types::Offset;
+use crate::io::Io;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochStart {
@@ -87,6 +89,33 @@ impl Epochs {
         let higher = self.0.iter().find(|entry| entry.epoch > epoch)?;
         let floor = self.0.iter().rev().find(|entry| entry.epoch <= epoch);
         Some((floor.map_or(epoch, |entry| entry.epoch), higher.start))
+    }
+}
+
+impl<I: Io> Log<I> {
+    /// The newest leader epoch that began in this log.
+    pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
+        self.0.epochs.borrow().latest()
+    }
+
+    /// Every leader epoch that it knows, oldest first.
+    pub fn epochs(&self) -> Vec<EpochStart> {
+        self.0.epochs.borrow().entries().to_vec()
+    }
+
+    /// A leader takes over: `epoch` begins at the log's end, unless it or a later one has begun.
+    pub fn begin_epoch(&self, epoch: LeaderEpoch) {
+        self.0.epochs.borrow_mut().begin(epoch, self.log_end());
+    }
+
+    /// The largest known epoch up to `epoch` and its end, for OffsetForLeaderEpoch (KIP-101, KIP-279).
+    pub fn offset_for_leader_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
+        self.0.epochs.borrow().end_of(epoch, self.log_end())
+    }
+
+    /// The leader epoch of the record at `offset`, or that it will get.
+    pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        self.0.epochs.borrow().at(offset)
     }
 }
 

@@ -25,6 +25,20 @@ impl<I: Io> Log<I> {
         self.flush_until(self.log_end()).await
     }
 
+    /// Whether `flush.messages` records are unflushed up to `end`, so that its producer must wait for a flush. Starts that flush.
+    pub fn flush_if_due(&self, end: Offset) -> bool {
+        let config = self.0.config.get();
+        let unflushed = u64::try_from(end.0 - self.flushed().0).unwrap_or(0);
+        let is_due = unflushed >= config.flush_messages.max(1);
+        // Without write caching every write is a flush.
+        if is_due && config.write_caching {
+            let log = self.clone();
+            // The producer's own wait sees a failure.
+            (self.0.io).spawn(async move { drop(log.flush_until(end).await) });
+        }
+        is_due
+    }
+
     /// Stores what recovery would otherwise have to read; worth calling every few seconds. Does nothing if nothing changed.
     pub async fn checkpoint(&self) -> Result<(), LogError> {
         if self.0.checkpointed.get() == (self.log_start(), self.log_end()) {

@@ -105,6 +105,29 @@ impl Index {
         }
     }
 
+    /// An index of batches before `position`, from which a walk to `position` restores the largest timestamp and its offset.
+    pub(super) fn prefix(&self, position: u64) -> Index {
+        let entries = &self.entries;
+        let mut end = entries.partition_point(|entry| u64::from(entry.position) <= position);
+        let offset_of = |entry: &Entry| Offset(self.base.0 + i64::from(entry.relative_offset));
+        if let Some(last) = entries[..end].last()
+            && self.max_timestamp_offset >= offset_of(last)
+        {
+            end = entries.partition_point(|it| it.max_timestamp_before < last.max_timestamp_before);
+        }
+        let Some((next, kept)) = entries[..end].split_last().filter(|_| end > 1) else {
+            return Index::new(self.base);
+        };
+        Index {
+            base: self.base,
+            entries: kept.to_vec(),
+            covered_bytes: u64::from(next.position),
+            next_offset: offset_of(next),
+            max_timestamp: next.max_timestamp_before,
+            max_timestamp_offset: self.max_timestamp_offset.min(offset_of(next)),
+        }
+    }
+
     /// Where a batch stands that is not after the one with `offset`.
     pub(super) fn boundary_of(&self, offset: Offset) -> Boundary {
         let relative = offset.0.saturating_sub(self.base.0);

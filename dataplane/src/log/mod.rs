@@ -35,6 +35,7 @@ mod keeping;
 pub mod limits;
 mod load;
 mod lookup;
+mod loss;
 pub mod notes;
 mod producers;
 mod progress;
@@ -44,6 +45,7 @@ mod recovery;
 mod recycling;
 pub mod replay;
 mod retention;
+mod rewind;
 mod scan;
 mod segment;
 mod shared;
@@ -92,6 +94,7 @@ use crate::task::pace::give_way;
 pub use self::corruption::{RepairError, ScrubCursor};
 pub use self::epochs::EpochStart;
 pub use self::lookup::FoundRecord;
+pub use self::loss::Loss;
 pub use self::producers::ActiveProducer;
 pub use self::progress::{LogOffsets, LogOwner, Supply};
 pub use self::read::Read;
@@ -118,6 +121,7 @@ struct Inner<I: Io> {
     directory: PathBuf,
     config: Cell<LogConfig>,
     opened_clean: bool,
+    loss: Cell<Option<Loss>>,
     owner: Rc<dyn LogOwner>,
     progress: Progress,
     /// By base offset, without gaps; the last one is active. Never empty.
@@ -186,6 +190,7 @@ impl<I: Io> Log<I> {
             directory: directory.to_path_buf(),
             config: Cell::new(config),
             opened_clean: recovered.clean,
+            loss: Cell::new(recovered.loss),
             owner,
             progress,
             segments: RefCell::new(recovered.segments),
@@ -407,6 +412,7 @@ impl<I: Io> Log<I> {
             Level::Kept => self.kept(),
             Level::Flushed => self.flushed(),
             Level::Visible => self.high_watermark(),
+            Level::FlushedAndVisible => self.high_watermark().min(self.flushed()),
         }
     }
 
@@ -471,31 +477,6 @@ impl<I: Io> Log<I> {
     /// Whether the log ends where an orderly close wrote down that it does. A log that is quickly read is closed without that.
     pub fn opened_clean(&self) -> bool {
         self.0.opened_clean
-    }
-
-    /// The newest leader epoch that began in this log.
-    pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
-        self.0.epochs.borrow().latest()
-    }
-
-    /// Every leader epoch that it knows, oldest first.
-    pub fn epochs(&self) -> Vec<EpochStart> {
-        self.0.epochs.borrow().entries().to_vec()
-    }
-
-    /// A leader takes over: `epoch` begins at the log's end, unless it or a later one has begun.
-    pub fn begin_epoch(&self, epoch: LeaderEpoch) {
-        self.0.epochs.borrow_mut().begin(epoch, self.log_end());
-    }
-
-    /// The largest known epoch up to `epoch` and its end, for OffsetForLeaderEpoch (KIP-101, KIP-279).
-    pub fn offset_for_leader_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
-        self.0.epochs.borrow().end_of(epoch, self.log_end())
-    }
-
-    /// The leader epoch of the record at `offset`, or that it will get.
-    pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
-        self.0.epochs.borrow().at(offset)
     }
 
     pub fn config(&self) -> LogConfig {

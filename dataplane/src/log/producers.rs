@@ -8,7 +8,7 @@
 //! the unbroken row that they end. A client may send such a one, when the answer was lost while later ones came from another leader. Told
 //! that it is out of order, Java's sends it for ever, and nothing behind it (KAFKA-14359 has the other half of that).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::limits::{PRODUCER_BATCHES, PRODUCERS_MAX};
 use super::types::{AppendError, Offset};
@@ -30,8 +30,8 @@ impl ProducerBatch {
         let goes_on =
             |last: &&ProducerBatch| next_sequence(last.last_sequence) == self.first_sequence;
         let before = last.filter(goes_on).map_or(0, |_| i64::from(in_row));
-        let records = i64::from(self.last_sequence) - i64::from(self.first_sequence);
-        (before + records.rem_euclid(SEQUENCES) + 1).min(ROW_MAX) as u32
+        let records = self.last_offset.0.saturating_sub(self.base_offset.0);
+        (before + records.clamp(-1, ROW_MAX) + 1).min(ROW_MAX) as u32
     }
 }
 
@@ -90,6 +90,37 @@ impl Producer {
         row.1
     }
 
+    /// Returns whether the producer has records before `offset`.
+    fn rewind(&mut self, offset: Offset, first_removed: Option<&Sequenced>) -> bool {
+        let kept = self.batches.partition_point(|it| it.base_offset < offset);
+        let (Some(removed), Some(last)) = (self.batches.get(kept), self.batches.back()) else {
+            return true;
+        };
+        let (epoch, next) = first_removed.map_or((self.epoch, removed.first_sequence), |it| {
+            (it.epoch, it.first_sequence)
+        });
+        let records =
+            (i64::from(next_sequence(last.last_sequence)) - i64::from(next)).rem_euclid(SEQUENCES);
+        let in_row = match epoch == self.epoch {
+            true => (i64::from(self.in_row) - records).max(0),
+            false => i64::from(next).min(ROW_MAX),
+        };
+        self.batches.truncate(kept);
+        self.epoch = epoch;
+        self.in_row = (in_row as u32).max(Producer::row_of(&self.batches));
+        if kept == 0 && in_row > 0 {
+            // The offsets of its earlier batches are unknown. An empty batch says which sequence comes next, and that they end before it.
+            self.batches.push_back(ProducerBatch {
+                first_sequence: next,
+                last_sequence: (i64::from(next) - 1).rem_euclid(SEQUENCES) as i32,
+                base_offset: offset,
+                last_offset: Offset(offset.0 - 1),
+                log_append_time_ms: -1,
+            });
+        }
+        !self.batches.is_empty()
+    }
+
     /// The oldest batch that is remembered, if this one was appended before it.
     fn forgot(&self, batch: &Sequenced) -> Option<ProducerBatch> {
         let (oldest, last) = (self.batches.front()?, self.batches.back()?);
@@ -100,7 +131,10 @@ impl Producer {
         let (before_oldest, before_last) =
             (behind(oldest.first_sequence), behind(last.last_sequence));
         let is_older = (1..=before_oldest).contains(&batch.records());
-        let is_in_row = before_oldest.max(before_last) < i64::from(self.in_row);
+        // An empty batch, which a truncation leaves, starts one behind the row.
+        let is_empty = oldest.last_offset < oldest.base_offset;
+        let is_in_row =
+            (before_oldest - i64::from(is_empty)).max(before_last) < i64::from(self.in_row);
         (is_older && is_in_row).then_some(*oldest)
     }
 }
@@ -194,6 +228,18 @@ impl Producers {
         };
         producer.in_row = new.row_after(last.as_ref(), producer.in_row);
         producer.batches.push_back(new);
+    }
+
+    /// The producers whose remembered batches all start at or behind `offset`.
+    pub(super) fn only_from(&self, offset: Offset) -> BTreeSet<i64> {
+        let is_behind = |it: &Producer| it.batches.iter().all(|it| it.base_offset >= offset);
+        let behind = self.iter().filter(|(_, producer)| is_behind(producer));
+        behind.map(|(id, _)| id).collect()
+    }
+
+    /// Forgets the batches from `offset` on. `first_removed` has the first of them for the producers of [`Producers::only_from`].
+    pub(super) fn rewind(&mut self, offset: Offset, first_removed: &BTreeMap<i64, Sequenced>) {
+        (self.states).retain(|id, producer| producer.rewind(offset, first_removed.get(id)));
     }
 
     pub(super) fn expire(&mut self, now_ms: i64, expiration_ms: i64) {

@@ -7,6 +7,9 @@
 //! batches: to make them anew for a thousand logs keeps the disk busy for a second. Without a usable checkpoint everything is checked
 //! from the first segment on, so no good batch is lost.
 //!
+//! A log that ends below its checkpoint, lacks a segment, or has a valid batch behind an invalid one has lost records. That is marked
+//! before any file is changed (`loss.rs`), and the bytes that are cut off are saved.
+//!
 //! The checkpoint also says where the log starts. Files of what ends below may still be there, any of them, because a disk forgets
 //! names in whatever order it likes: they are removed before anything is concluded from a gap.
 
@@ -24,6 +27,7 @@ use super::epochs::Epochs;
 use super::flush::CHECKPOINT_FILE;
 use super::index::Index;
 use super::limits::{CHECKPOINT_BYTES_MAX, KEPT_ZEROS_MAX, TERMINATOR_BYTES};
+use super::loss::{self, Loss};
 use super::producers::Producers;
 use super::scan::Scanner;
 use super::segment::{Segment, base_of, ignore_missing, segment_path};
@@ -34,6 +38,8 @@ use crate::io::{Io, OpenMode};
 
 pub(super) struct Recovered<I: Io> {
     pub(super) clean: bool,
+    /// Found now, or by an earlier recovery.
+    pub(super) loss: Option<Loss>,
     pub(super) log_start: Offset,
     pub(super) log_end: Offset,
     /// What consumers could see at least.
@@ -73,16 +79,22 @@ pub(super) async fn recover<I: Io>(
         .as_ref()
         .map_or(Offset(0), |known| known.log_start);
     remove_leftovers(io, directory, &names).await?;
+    let attempt = |from| Recovery {
+        loss: Loss::marked(&names),
+        flushed: checkpoint
+            .as_ref()
+            .map_or(log_start, |it| it.recovery.offset),
+        ..Recovery::new(io, directory, config, log_start, from)
+    };
     if let Some(checkpoint) = &checkpoint {
-        let recovery = Recovery::new(io, directory, config, log_start, Some(checkpoint));
+        let recovery = attempt(Some(checkpoint));
         if let Some(recovered) = recovery.run(&bases).await? {
             return Ok(recovered);
         }
         let directory = directory.display();
         tracing::warn!(%directory, "the segments do not reach the checkpoint: checking all of them");
     }
-    let recovery = Recovery::new(io, directory, config, log_start, None);
-    let recovered = recovery.run(&bases).await?;
+    let recovered = attempt(None).run(&bases).await?;
     let mut recovered = recovered.expect("only a checkpoint can be contradicted");
     recovered.high_watermark = checkpoint
         .map_or(recovered.log_start, |known| known.high_watermark)
@@ -143,6 +155,11 @@ struct Recovery<'a, I: Io> {
     config: LogConfig,
     /// What is known of it: everything before was deleted.
     log_start: Offset,
+    /// The log was once flushed up to here.
+    flushed: Offset,
+    loss: Option<Loss>,
+    /// A valid batch lies behind the point where the log ends.
+    has_stranded_batch: bool,
     checkpoint: Option<&'a Checkpoint>,
     segments: VecDeque<Rc<Segment<I>>>,
     epochs: Epochs,
@@ -178,6 +195,9 @@ impl<'a, I: Io> Recovery<'a, I> {
             directory,
             config,
             log_start,
+            flushed: log_start,
+            loss: None,
+            has_stranded_batch: false,
             checkpoint,
             segments: VecDeque::new(),
             epochs: checkpoint
@@ -220,10 +240,38 @@ impl<'a, I: Io> Recovery<'a, I> {
         {
             return Ok(None);
         }
+        self.note_loss(taken < bases.len()).await?;
         self.set_aside(&bases[taken..]).await?;
         self.remove_deleted().await?;
         self.cut().await?;
         self.finish().await.map(Some)
+    }
+
+    /// Marks what is missing, and saves the bytes that are about to be cut off.
+    async fn note_loss(&mut self, has_stranded_segment: bool) -> io::Result<()> {
+        let (first, last) = (self.segments.front(), self.segments.back());
+        let log_end = last.map_or(self.log_start, |last| last.next.get());
+        let lacks_suffix =
+            has_stranded_segment || self.has_stranded_batch || log_end < self.flushed;
+        let lacks_prefix =
+            !self.config.has_gaps && first.is_some_and(|it| it.base > self.log_start);
+        let found = match (lacks_prefix, lacks_suffix) {
+            (true, _) => Loss::Prefix,
+            (false, true) => Loss::Suffix,
+            (false, false) => return Ok(()),
+        };
+        self.loss = self.loss.max(Some(found));
+        found.mark(self.io, self.directory).await?;
+        match self
+            .cuts
+            .last()
+            .filter(|cut| lacks_suffix && cut.zeros == 0)
+        {
+            Some(cut) => {
+                loss::quarantine_rest(self.io, cut.segment.path(), cut.segment.bytes.get()).await
+            }
+            None => Ok(()),
+        }
     }
 
     /// Whether a segment is the next one behind those that were found. Where there may be gaps, the checkpoint says which one is.
@@ -305,7 +353,12 @@ impl<'a, I: Io> Recovery<'a, I> {
                 break;
             };
             if position >= checked_from {
-                if !self.is_ours(&header) || !scanner.is_whole(position, &header).await? {
+                if !self.is_ours(&header)
+                    || !scanner.is_whole(position, &header).await?
+                    || self
+                        .has_corrupt_epoch(&mut scanner, position, &header)
+                        .await?
+                {
                     break;
                 }
                 self.note(&header);
@@ -326,6 +379,7 @@ impl<'a, I: Io> Recovery<'a, I> {
         if checked_from < u64::MAX && end < checked_from {
             return Ok(false);
         }
+        self.has_stranded_batch |= scanner.has_batch_behind(end, index.next_offset()).await?;
         scanner.stop_reading_ahead();
         self.partial = scanner
             .bytes(block_floor(end), (end - block_floor(end)) as usize)
@@ -363,6 +417,32 @@ impl<'a, I: Io> Recovery<'a, I> {
     fn is_ours(&self, header: &BatchHeader) -> bool {
         let epoch = LeaderEpoch(header.partition_leader_epoch);
         self.epochs.latest().is_none_or(|latest| epoch >= latest)
+    }
+
+    /// No CRC covers a leader epoch. A batch that raises it is corrupt if the next one carries on with an earlier epoch.
+    async fn has_corrupt_epoch(
+        &self,
+        scanner: &mut Scanner<I>,
+        position: u64,
+        header: &BatchHeader,
+    ) -> io::Result<bool> {
+        let epoch = header.partition_leader_epoch;
+        let (Ok(bytes), false) = (
+            header.batch_bytes(),
+            self.epochs.latest() == Some(LeaderEpoch(epoch)),
+        ) else {
+            return Ok(false);
+        };
+        let (position, due) = (position + bytes as u64, Offset(header.last_offset() + 1));
+        match scanner
+            .header(position, self.config.offsets_due(due))
+            .await?
+        {
+            Some(next) if next.partition_leader_epoch < epoch && self.is_ours(&next) => {
+                scanner.is_whole(position, &next).await
+            }
+            Some(_) | None => Ok(false),
+        }
     }
 
     fn note(&mut self, header: &BatchHeader) {
@@ -489,6 +569,7 @@ impl<'a, I: Io> Recovery<'a, I> {
             .is_some_and(|known| known.clean && known.recovery.offset == log_end);
         Ok(Recovered {
             clean: clean && as_left,
+            loss: self.loss,
             log_start,
             log_end,
             high_watermark: self

@@ -106,6 +106,14 @@ impl<I: Io> Log<I> {
         None
     }
 
+    /// Before a truncation, after which the offsets in the waiting files may come again. Recovery removes the files.
+    pub(super) async fn forget_recycled(&self) {
+        while self.0.recycling.clearing.get() > 0 {
+            self.pause_for_shortage().await;
+        }
+        self.0.recycling.ready.take();
+    }
+
     /// Removes the files that wait, once the log has slowed down or the disk is getting full.
     pub(super) async fn give_back_unwanted(&self) {
         if self.0.recycling.files() == 0 || self.may_keep_files().await {

@@ -19,13 +19,20 @@ impl<I: Io> Log<I> {
             .producers
             .borrow_mut()
             .expire(now_ms, config.producer_expiration_ms);
-        if self.0.closed.get() {
+        // A truncation replaces the segments, and may begin at any await.
+        let must_wait = || self.0.closed.get() || self.is_being_cut();
+        if must_wait() {
             return Ok(0);
         }
         self.give_back_unwanted().await;
         self.learn_ages().await;
-        if let Some(rolled) = self.roll_if_all_is_due(now_ms) {
+        if !must_wait()
+            && let Some(rolled) = self.roll_if_all_is_due(now_ms)
+        {
             self.sealed_soon(&rolled).await;
+        }
+        if must_wait() {
+            return Ok(0);
         }
         let closed = self.segments() - 1;
         let due = self.count_due(now_ms, closed).min(self.count_sealed());
@@ -38,7 +45,9 @@ impl<I: Io> Log<I> {
 
     /// Gives up what lies before `to`, for good once this returns. Files that hold nothing else go when retention comes by.
     pub async fn delete_before(&self, to: Offset) -> Result<(), LogError> {
+        self.cut_has_ended().await;
         self.poisoned()?;
+        let to = to.min(self.high_watermark());
         if to > self.log_start() {
             self.0.progress.advance_log_start(to);
             self.0.epochs.borrow_mut().forget_before(to);
@@ -82,6 +91,10 @@ impl<I: Io> Log<I> {
             let _pass = self.0.replacing.enter().await;
             if self.0.deleted.get() {
                 return Ok(());
+            }
+            // After a truncation its file is gone, and its name may belong to a new segment.
+            if !(self.0.doomed.borrow().front()).is_some_and(|it| Rc::ptr_eq(it, &segment)) {
+                continue;
             }
             self.free(&segment).await?;
             if !self.start_is_stored(&segment) {

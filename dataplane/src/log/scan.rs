@@ -86,6 +86,29 @@ impl<I: Io> Scanner<I> {
         Ok(Batch::first(&Records::from_slice(&bytes)).is_ok_and(|batch| batch.check_crc().is_ok()))
     }
 
+    /// Whether the invalid batch at `position`, where `offset` was due, is followed by a valid one. A torn write rarely leaves that;
+    /// corruption does.
+    pub(super) async fn has_batch_behind(
+        &mut self,
+        position: u64,
+        offset: Offset,
+    ) -> io::Result<bool> {
+        let bytes = self
+            .bytes(position, BATCH_HEADER_BYTES)
+            .await?
+            .unwrap_or_default();
+        let invalid = bytes.first_chunk().map(BatchHeader::parse);
+        let Some(length) = invalid.and_then(|header| header.batch_bytes().ok()) else {
+            return Ok(false);
+        };
+        let next = position + length as u64;
+        let later = Offset(offset.0.saturating_add(1))..=Offset(offset.0.saturating_add(1 << 31));
+        match self.header(next, later).await? {
+            Some(header) => self.is_whole(next, &header).await,
+            None => Ok(false),
+        }
+    }
+
     /// Bytes of the file, or `None` if it ends before them.
     pub(super) async fn bytes(&mut self, position: u64, bytes: usize) -> io::Result<Option<Slice>> {
         assert!(

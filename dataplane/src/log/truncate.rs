@@ -2,9 +2,9 @@
 //!
 //! ```text
 //! wait until nothing is on its way to the files
-//! checkpoint beyond the cut?  one that says the log start alone takes its place: what follows is checked anew
+//! store the checkpoint that the log will have after the cut (rewind.rs)
 //! files from the newest on:   index, segment, each gone for good before the next
-//! the segment that is cut:    index gone for good, then the file cut and flushed
+//! the segment that is cut:    index replaced, then the file cut and flushed
 //! open again what is left:    segments, tail, producers, epochs, as after a crash
 //! ```
 //! A step that is refused for want of room, memory or descriptors is done again until it goes well. After a crash at any step the log is
@@ -14,11 +14,13 @@ use std::future::Future;
 use std::io;
 use std::rc::Rc;
 
-use super::checkpoint::Checkpoint;
+use super::checkpoint::{Checkpoint, RecoveryPoint};
 use super::flush::CHECKPOINT_FILE;
+use super::gate::Pass;
+use super::limits::READ_AT_OPEN_BYTES_MAX;
 use super::recovery::{self, Recovered};
 use super::segment::{Segment, ignore_missing};
-use super::shortage::never_passes;
+use super::shortage::{is_shortage, never_passes};
 use super::tail::Tail;
 use super::types::Offset;
 use super::{Log, LogError, ReadError};
@@ -37,11 +39,14 @@ impl<I: Io> Log<I> {
         self.alone(self.truncate_quiet(to)).await
     }
 
-    /// Removes every batch, and begins anew at `at`, behind the log's end: what lies between is deleted where it came from. After a crash
-    /// at any step the log is what it was up to some batch, or empty, there or here.
+    /// Removes every batch, and starts the log at `at`, which may lie before its present start or behind its end. After a crash at any
+    /// step the log is what it was up to some batch, or empty, there or here.
     pub async fn begin_at(&self, at: Offset) -> Result<Offset, LogError> {
-        self.truncate(self.log_start()).await?;
-        self.alone(self.begin_quiet(at)).await
+        self.alone(async {
+            let _guard = self.exclude_writers().await?;
+            self.restart_at(at).await
+        })
+        .await
     }
 
     /// Whether batches are being removed from its end.
@@ -78,47 +83,103 @@ impl<I: Io> Log<I> {
         changed
     }
 
-    /// What is left is one segment without batches, which recovery removes because it ends before the log starts.
-    async fn begin_quiet(&self, at: Offset) -> Result<Offset, LogError> {
+    /// Waits until nothing is on its way to the files, and keeps checkpoints and retention out.
+    async fn exclude_writers(&self) -> Result<Pass, LogError> {
+        self.flush().await?;
         self.quiet().await;
-        let _pass = self.0.replacing.enter().await;
+        let guard = self.0.replacing.enter().await;
         self.poisoned()?;
+        Ok(guard)
+    }
+
+    /// All segments are gone before the new start is stored: recovery would take one behind it for a part of the log.
+    async fn restart_at(&self, at: Offset) -> Result<Offset, LogError> {
+        let forget = async || self.forget_all_but_the_start().await;
+        self.despite_shortage(forget).await?;
+        let remove = async || self.remove_behind(None).await;
+        self.despite_shortage(remove).await?;
         let start = Checkpoint::of_start(at, at);
         let store = async || self.replace_checkpoint(&start).await;
         self.despite_shortage(store).await?;
-        let remove = async || self.remove_behind(None).await;
-        self.despite_shortage(remove).await?;
         self.despite_shortage(async || self.open_again().await)
             .await?;
         Ok(self.log_end())
     }
 
     async fn truncate_quiet(&self, to: Offset) -> Result<Offset, LogError> {
-        self.flush().await?;
-        self.quiet().await;
-        let _pass = self.0.replacing.enter().await;
-        self.poisoned()?;
-        let to = to.max(self.log_start());
-        let locate = async || self.locate(to).await.map_err(unreadable);
-        let place = self.despite_shortage(locate).await?;
-        let (segment, position) = (place.segment, place.position);
-        if self.0.checkpointed.get().1 > to {
-            let forget = async || self.forget_all_but_the_start().await;
-            self.despite_shortage(forget).await?;
+        let _guard = self.exclude_writers().await?;
+        if to <= self.log_start() {
+            return self.restart_at(self.log_start()).await;
         }
+        let locate = async || self.first_removed_batch(to).await.map_err(unreadable);
+        let (segment, point) = self.despite_shortage(locate).await?;
+        if point.offset <= self.log_start() {
+            return self.restart_at(self.log_start()).await;
+        }
+        let index = segment
+            .index
+            .borrow()
+            .as_ref()
+            .map(|it| it.prefix(point.position));
+        let rewind = async || self.rewind_checkpoint(point).await;
+        self.despite_shortage(rewind).await?;
         let remove = async || self.remove_behind(Some(&segment)).await;
         self.despite_shortage(remove).await?;
-        let cut = async || self.cut_segment(&segment, position).await;
+        let cut = async || self.cut_segment(&segment, point.position).await;
         self.despite_shortage(cut).await?;
+        if let Some(index) = index.filter(|it| it.covered_bytes() > READ_AT_OPEN_BYTES_MAX) {
+            // Without it recovery walks the whole segment, and finds the same.
+            let _ = (self
+                .0
+                .io
+                .replace_file(&segment.index_path(), index.encode()))
+            .await;
+        }
         self.despite_shortage(async || self.open_again().await)
             .await?;
         Ok(self.log_end())
     }
 
-    /// A checkpoint of what comes after the cut would be believed once the log is that long again.
+    /// The place of the batch that holds `to`, with that segment's index loaded.
+    async fn first_removed_batch(
+        &self,
+        to: Offset,
+    ) -> Result<(Rc<Segment<I>>, RecoveryPoint), ReadError> {
+        let place = self.locate(to).await?;
+        let (segment, position) = (place.segment, place.position);
+        let point = RecoveryPoint {
+            offset: place.offset,
+            segment: segment.base,
+            position,
+        };
+        self.load_index(&segment).await?;
+        Ok((segment, point))
+    }
+
+    /// A checkpoint behind the cut must go: it would be believed once the log is that long again. One before it is replaced only to
+    /// spare recovery work, so a full disk does not hold up that truncation.
+    async fn rewind_checkpoint(&self, point: RecoveryPoint) -> io::Result<()> {
+        let must_go = self.0.checkpointed.get().1 > point.offset;
+        if self.config().has_gaps {
+            // The offset at which the log will end is unknown.
+            return self.forget_all_but_the_start().await;
+        }
+        if !must_go && !self.wants_checkpoint() {
+            return Ok(());
+        }
+        let checkpoint = self.checkpoint_at(point).await?;
+        match self.replace_checkpoint(&checkpoint).await {
+            Err(error) if !must_go && is_shortage(&error) => Ok(()),
+            stored => stored,
+        }
+    }
+
+    /// Stores a checkpoint that says only where the log starts.
     async fn forget_all_but_the_start(&self) -> io::Result<()> {
-        let first = self.0.segments.borrow().front().map(|first| first.base);
-        let start = Checkpoint::of_start(self.log_start(), first.unwrap_or_default());
+        let log_start = self.log_start();
+        let bases: Vec<Offset> = self.0.segments.borrow().iter().map(|it| it.base).collect();
+        let first = bases.into_iter().rfind(|base| *base <= log_start);
+        let start = Checkpoint::of_start(log_start, first.unwrap_or(log_start));
         self.replace_checkpoint(&start).await
     }
 
@@ -131,7 +192,8 @@ impl<I: Io> Log<I> {
         let io = &self.0.io;
         self.0.active().file.replace(None);
         let segments = self.0.segments.borrow().clone();
-        let behind = segments.iter().rev();
+        let deleted = self.0.doomed.borrow().clone();
+        let behind = deleted.iter().chain(&segments).rev();
         let is_kept = |segment: &Rc<Segment<I>>| kept.is_some_and(|kept| Rc::ptr_eq(segment, kept));
         for segment in behind.take_while(|segment| !is_kept(segment)) {
             ignore_missing(io.remove_file(&segment.index_path()).await)?;
@@ -156,10 +218,12 @@ impl<I: Io> Log<I> {
 
     async fn open_again(&self) -> io::Result<()> {
         let log = &*self.0;
+        self.forget_recycled().await;
         let recovered = recovery::recover(&log.io, &log.directory, log.config.get()).await?;
         let Recovered {
             log_start,
             log_end,
+            loss,
             segments,
             active,
             epochs,
@@ -179,6 +243,8 @@ impl<I: Io> Log<I> {
         log.read_ends.take();
         log.warm.take();
         log.unsealed.take();
+        log.doomed.take();
+        log.loss.set(loss);
         log.dirty.take();
         log.checkpointed.set(checkpointed);
         log.bytes_since_checkpoint.set(bytes_since_checkpoint);

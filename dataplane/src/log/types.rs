@@ -86,6 +86,14 @@ pub enum Level {
     Flushed,
     /// The log's owner lets consumers see it: it is as safe as the owner asks, on other brokers too.
     Visible,
+    /// Visible, and flushed on this broker (`flush.messages`).
+    FlushedAndVisible,
+}
+
+impl Level {
+    pub fn needs_followers(self) -> bool {
+        matches!(self, Level::Visible | Level::FlushedAndVisible)
+    }
 }
 
 /// How far a reader may see.

@@ -2,6 +2,7 @@
 //!
 //! Names follow what Kafka dashboards already query where such a name exists; our own start with `millrace_`.
 
+pub mod health;
 pub mod partitions;
 pub mod replicas;
 

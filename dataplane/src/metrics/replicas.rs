@@ -2,6 +2,7 @@
 //!
 //! A gauge is the sum of what each shard has, so a shard adds what has changed of its part.
 
+use super::health::HealthFamilies;
 use prometheus::{GaugeVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 use std::cell::Cell;
 
@@ -43,6 +44,7 @@ pub struct ReplicaFamilies {
     pub in_sync_shrinks: IntCounter,
     pub in_sync_expands: IntCounter,
     pub cuts_below_watermark: IntCounter,
+    pub health: HealthFamilies,
     pub lag_bytes: IntGaugeVec,
     pub lag_seconds: GaugeVec,
     pub connection_failures: IntCounterVec,
@@ -96,6 +98,7 @@ impl ReplicaFamilies {
                 "Times that the in-sync set of a partition led here got another replica.",
             )?,
             cuts_below_watermark,
+            health: HealthFamilies::new(registry)?,
             lag_bytes,
             lag_seconds,
             connection_failures,

@@ -109,7 +109,7 @@ pub(crate) enum AppendState<I: Io> {
 
 impl<I: Io> AppendState<I> {
     pub(crate) fn of(partition: Rc<Partition<I>>, appended: Appended, acks: i16) -> Self {
-        match partition.level_for(acks) {
+        match partition.level_for(acks, &appended) {
             Some(level) => AppendState::Waiting {
                 partition,
                 appended,

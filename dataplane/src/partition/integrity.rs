@@ -14,6 +14,11 @@ impl<I: Io> Partition<I> {
         self.corrupt_ranges().into_iter().next()
     }
 
+    /// Has the stream from the leader look at this partition, and so ask again for what needs repair.
+    pub fn request_repair(&self) {
+        self.leadership.tell_streams();
+    }
+
     /// The offsets that need repair, in order. Each range starts and ends at a batch boundary; it may start below the log start.
     pub fn corrupt_ranges(&self) -> Vec<Range<Offset>> {
         self.log.corrupt_ranges()

@@ -32,8 +32,18 @@ pub struct Leadership {
     streams: RefCell<Vec<Rc<Subscription>>>,
     /// A follower has deleted records, or there are others, or another leader.
     pub(super) deletions: Event,
+    pub(super) hand_over: Cell<HandOver>,
     /// Of the shard, which looks after logs that have failed.
     hindered: RefCell<Option<Rc<Event>>>,
+}
+
+/// A leader's hand-over in its current leader epoch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum HandOver {
+    #[default]
+    Possible,
+    To(BrokerId),
+    Refused,
 }
 
 /// What a replica is to the others.
@@ -94,6 +104,7 @@ impl Default for Leadership {
             among: RefCell::new(Among::Unknown),
             streams: RefCell::default(),
             deletions: Event::default(),
+            hand_over: Cell::default(),
             hindered: RefCell::default(),
         }
     }
@@ -116,9 +127,15 @@ impl Leadership {
         }
         self.epoch.set(epoch);
         if self.leads.replace(leads) != leads || epoch != current {
+            self.hand_over.take();
             self.wake_all();
         }
         true
+    }
+
+    /// The epoch that the log was opened with was corrupt.
+    pub(super) fn reset_epoch(&self, epoch: LeaderEpoch) {
+        self.epoch.set(epoch);
     }
 
     /// Consumers see no more than before until somebody says who the replicas are.
@@ -289,6 +306,13 @@ impl Leadership {
         *self.hindered.borrow_mut() = Some(event.clone());
     }
 
+    /// Has the shard review its replicas.
+    pub(super) fn tell_shard(&self) {
+        if let Some(event) = &*self.hindered.borrow() {
+            event.notify();
+        }
+    }
+
     /// Who waits looks again.
     fn wake_all(&self) {
         let answers = std::mem::take(&mut *self.answers.borrow_mut());
@@ -314,6 +338,7 @@ impl LogOwner for Leadership {
             Level::Kept => *end <= offsets.kept,
             Level::Flushed => *end <= offsets.flushed,
             Level::Visible => *end <= high_watermark,
+            Level::FlushedAndVisible => *end <= high_watermark.min(offsets.flushed),
         }) {
             waker.wake();
         }
@@ -329,9 +354,7 @@ impl LogOwner for Leadership {
 
     fn hindered(&self) {
         self.wake_all();
-        if let Some(event) = &*self.hindered.borrow() {
-            event.notify();
-        }
+        self.tell_shard();
     }
 }
 

@@ -5,8 +5,10 @@
 pub mod answer_memory;
 pub mod append;
 pub mod batch_checks;
+mod completeness;
 mod deletion;
 mod errors;
+mod follower_log;
 pub mod foreign_appends;
 pub mod inspection;
 mod integrity;
@@ -19,12 +21,14 @@ pub mod partitions;
 pub mod read;
 pub(crate) mod recompression;
 pub mod routes;
+mod truncation_guard;
 pub mod watermark;
 
 pub use crate::log::ActiveProducer;
 
 pub use self::leadership::{FetchWaiter, Followers, Leadership};
 pub use self::offsets::{EpochEnd, EpochQuery, ListedOffset, OffsetQuery};
+pub use self::truncation_guard::Permission;
 
 use crate::io::{Instant, Io};
 use crate::log::limits::{CHECKPOINT_BYTES_MIN, SHORTAGE_RETRY_MS};
@@ -36,6 +40,7 @@ use crate::metrics::partitions::{PartitionFamilies, PartitionMetrics, PartitionO
 use crate::partition::interruption::Interruption;
 use crate::partition::lease::Lease;
 use crate::partition::news::Subscription;
+use crate::partition::truncation_guard::TruncationGuard;
 use crate::partition::watermark::{Follower, Stored, Watermark};
 use crate::task::event::Event;
 use crate::task::lasting::lasting;
@@ -72,6 +77,9 @@ pub struct Partition<I: Io> {
     /// It takes nothing more; what it has taken is still answered.
     closing: Cell<bool>,
     interruption: Interruption,
+    guard: TruncationGuard,
+    /// The log has not been compared with a leader's since this process opened it.
+    is_unverified: Cell<bool>,
     metrics: Arc<PartitionMetrics>,
 }
 
@@ -100,6 +108,8 @@ impl<I: Io> Partition<I> {
             leadership,
             closing: Cell::new(false),
             interruption: Interruption::default(),
+            guard: TruncationGuard::default(),
+            is_unverified: Cell::new(true),
             metrics,
         }))
     }
@@ -211,6 +221,16 @@ impl<I: Io> Partition<I> {
             .is_some_and(|follower| follower.in_sync || follower.proposed)
     }
 
+    /// As a leader: whether the follower's removal from the ISR was proposed.
+    pub fn is_lagging(&self, broker: BrokerId) -> bool {
+        self.follower(broker).is_some_and(|it| it.lagging)
+    }
+
+    /// As a leader: the followers in the ISR that are not among these are proposed for removal.
+    pub fn keep_only(&self, members: &[BrokerId]) {
+        self.leadership.with_watermark(|it| it.keep_only(members));
+    }
+
     /// Whether it is known what a follower has stored.
     pub fn has_heard(&self, broker: BrokerId) -> bool {
         let follower = self.follower(broker);
@@ -263,6 +283,7 @@ impl<I: Io> Partition<I> {
     /// The control plane has refused what was proposed in this leader epoch.
     pub fn refused(&self, epoch: LeaderEpoch) {
         if epoch == self.leadership.epoch() {
+            self.end_hand_over();
             self.leadership.with_watermark(Watermark::refused);
             self.log.tell_owner();
         }
@@ -426,10 +447,13 @@ impl<I: Io> Partition<I> {
     }
 
     /// How safe a batch must be before it is acknowledged; `None` when `acks` asks for no answer.
-    pub fn level_for(&self, acks: i16) -> Option<Level> {
+    pub fn level_for(&self, acks: i16, batch: &Appended) -> Option<Level> {
+        let must_flush = acks != 0 && self.log.flush_if_due(batch.next_offset);
         match acks {
             0 => None,
+            -1 if !self.leadership.is_alone() && must_flush => Some(Level::FlushedAndVisible),
             -1 if !self.leadership.is_alone() => Some(Level::Visible),
+            _ if must_flush => Some(Level::Flushed),
             -1 if !self.log.config().write_caching => Some(Level::Flushed),
             _ => Some(Level::Kept),
         }
@@ -443,7 +467,7 @@ impl<I: Io> Partition<I> {
         level: Level,
         deadline: Instant,
     ) -> Result<(), WaitError> {
-        if level == Level::Visible {
+        if level.needs_followers() {
             // Whether other brokers store it, and when, is not for this one to say.
             let waited = select::until(&self.io, deadline, self.wait(batch, level));
             return waited.await.unwrap_or(Err(WaitError::Stalled));
@@ -489,14 +513,15 @@ impl<I: Io> Partition<I> {
 
     /// Whether as many replicas are in sync as the topic wants, if that is asked for.
     fn is_enough(&self, level: Level) -> bool {
-        level != Level::Visible || self.leadership.has_enough_in_sync()
+        !level.needs_followers() || self.leadership.has_enough_in_sync()
     }
 
     /// Whether this broker leads a log that has the batch. Of an offset of another epoch nobody knows whose batch is there.
     fn leads_with(&self, batch: &Appended) -> bool {
         let in_log = |epoch| self.log.epoch_at(batch.base_offset) == Some(epoch);
         let epoch = batch.leader_epoch;
-        self.leadership.leads() && (epoch == self.leadership.epoch() || in_log(epoch))
+        let is_deleted = batch.duplicate && batch.base_offset < self.log_start();
+        self.leadership.leads() && (epoch == self.leadership.epoch() || in_log(epoch) || is_deleted)
     }
 
     /// Whole batches from `from` on, up to `bound`.
@@ -614,6 +639,13 @@ impl<I: Io> Partition<I> {
     pub async fn close(&self) -> Result<(), LogError> {
         self.closing.set(true);
         self.log.close().await
+    }
+
+    /// The partition leaves this broker. Followers store nothing more, so producers that wait for them get an error at once.
+    pub fn stop_leading(&self) {
+        if !self.leadership.is_alone() {
+            self.leadership.set(false, self.epoch());
+        }
     }
 
     /// Removes the partition's files.

@@ -34,6 +34,8 @@ pub struct Follower {
     pub in_sync: bool,
     /// Its addition to the in-sync set is proposed, and may be committed.
     pub proposed: bool,
+    /// Its removal from the ISR is proposed, because it has not caught up in time.
+    pub lagging: bool,
     /// `None` until it has agreed with the leader of this epoch on where their logs depart.
     pub stored: Option<Stored>,
     /// It has nothing from before this any more, as far as it has said.
@@ -64,6 +66,7 @@ impl Watermark {
                 broker,
                 in_sync: false,
                 proposed: false,
+                lagging: false,
                 stored: None,
                 log_start: Offset(0),
             })
@@ -90,6 +93,14 @@ impl Watermark {
         for follower in &mut self.followers {
             follower.in_sync = in_sync.contains(&follower.broker);
             follower.proposed = false;
+            follower.lagging = false;
+        }
+    }
+
+    /// The members of the ISR that are not among these are proposed for removal.
+    pub fn keep_only(&mut self, members: &[BrokerId]) {
+        for follower in &mut self.followers {
+            follower.lagging = follower.in_sync && !members.contains(&follower.broker);
         }
     }
 

@@ -36,6 +36,13 @@ impl History<'_> {
 /// The largest offset up to which the follower's log is the leader's. What it has from there on, it has to remove.
 pub fn common_end(leader: History<'_>, follower: History<'_>) -> Offset {
     for (place, entry) in follower.epochs.iter().enumerate().rev() {
+        // An epoch has one start. A follower in whose log it starts earlier has a batch with a corrupt epoch.
+        let shared = leader
+            .epochs
+            .binary_search_by_key(&entry.epoch, |it| it.epoch);
+        if shared.is_ok_and(|at| leader.epochs[at].start > entry.start.max(leader.log_start)) {
+            continue;
+        }
         if let Some(leader_end) = leader.end_of(entry.epoch) {
             return leader_end.min(follower.end_at(place));
         }
@@ -50,6 +57,33 @@ pub fn common_end(leader: History<'_>, follower: History<'_>) -> Offset {
         true => follower.log_end.min(leader.log_start),
         false => follower.log_start,
     }
+}
+
+/// Where a follower can truncate its log and continue with the leader's. `None` if it must start again at the leader's log start: the
+/// leader has deleted what it lacks, or its own log starts on a history that an unclean election gave up.
+pub fn resume_point(leader: History<'_>, follower: History<'_>, in_sync: bool) -> Option<Offset> {
+    let end = common_end(leader, follower);
+    let mut epochs = follower.epochs.iter();
+    let shares_epoch = epochs.any(|entry| leader.end_of(entry.epoch).is_some());
+    let is_empty_at_start =
+        (follower.log_start, follower.log_end) == (leader.log_start, leader.log_start);
+    let is_in_both = (leader.log_start.max(follower.log_start)..=leader.log_end).contains(&end);
+    (is_in_both && (shares_epoch || in_sync || is_empty_at_start)).then_some(end)
+}
+
+/// Whether the follower has every record that the leader had at its election, and more from before that election.
+pub fn extends(leader: History<'_>, follower: History<'_>, elected: EpochStart) -> bool {
+    let last_before = |history: History<'_>, end: Offset| {
+        let mut epochs = history.epochs.iter();
+        epochs
+            .rfind(|entry| entry.start < end)
+            .map(|entry| entry.epoch)
+    };
+    let theirs = last_before(follower, follower.log_end);
+    follower.log_end > elected.start
+        && common_end(leader, follower) >= elected.start
+        && theirs >= last_before(leader, elected.start)
+        && theirs.is_some_and(|epoch| epoch < elected.epoch)
 }
 
 #[cfg(test)]

@@ -148,7 +148,7 @@ impl Feed {
     pub fn refused(&mut self, refusal: Refusal, now: Instant) {
         let pause_ms = match refusal {
             Refusal::NotYet | Refusal::Superseded => REFUSED_PAUSE_MS,
-            Refusal::Failed => FAILED_PAUSE_MS,
+            Refusal::Failed | Refusal::Committed => FAILED_PAUSE_MS,
         };
         let until = now.after_ms(pause_ms);
         self.state = State::Paused { until };

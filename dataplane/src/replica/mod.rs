@@ -20,6 +20,7 @@ pub mod leader;
 pub mod link;
 pub mod protocol;
 pub mod receiver;
+mod repair;
 pub mod sender;
 pub mod streams;
 pub mod throttle;

@@ -12,6 +12,8 @@
 //!    |<-------------- Stored: of many slots at a time -|
 //!    | Delete: where the log starts now -------------->|      from feature level 5 on
 //!    |<-------------------------------------- Deleted -|
+//!    |<------------- Resend: a corrupt batch's offset -|      from feature level 8 on
+//!    | Repair: the batches from there on ------------->|
 //!    |<---- Refused: the slot is over, the leader may open another
 //! ```
 //! Frames are decoded where they lie, and every length is bounded by what is left of the frame.
@@ -43,7 +45,7 @@ pub enum ToFollower<'a> {
     },
     /// Remove what ends behind this.
     Cut { slot: Slot, to: Offset },
-    /// Remove everything, and begin here: the leader has deleted what lies between.
+    /// Remove everything, and begin here, at the leader's log start.
     Begin { slot: Slot, at: Offset },
     /// Whole batches that follow those sent before.
     Append {
@@ -55,6 +57,8 @@ pub enum ToFollower<'a> {
     Progress { slot: Slot, high_watermark: Offset },
     /// The leader has deleted what lies before this.
     Delete { slot: Slot, before: Offset },
+    /// Whole batches that the follower asked for, to replace its corrupt ones.
+    Repair { slot: Slot, records: Records<'a> },
     /// Nothing more comes for this slot.
     Close { slot: Slot },
 }
@@ -79,6 +83,11 @@ pub enum ToLeader {
         slot: Slot,
         log_start: Offset,
     },
+    /// The follower's batches from this offset on are corrupt.
+    Resend {
+        slot: Slot,
+        from: Offset,
+    },
     Refused {
         slot: Slot,
         refusal: Refusal,
@@ -94,6 +103,8 @@ pub enum Refusal {
     Superseded = 2,
     /// Its log has failed, or what came does not fit it.
     Failed = 3,
+    /// It holds committed records that the leader lacks. From feature level 8 on.
+    Committed = 4,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -113,11 +124,13 @@ const PROGRESS: u8 = 4;
 const CLOSE: u8 = 5;
 const BEGIN: u8 = 6;
 const DELETE: u8 = 7;
+const REPAIR: u8 = 8;
 const OPENED: u8 = 65;
 const READY: u8 = 66;
 const STORED: u8 = 67;
 const REFUSED: u8 = 68;
 const DELETED: u8 = 69;
+const RESEND: u8 = 70;
 
 /// Writes one frame behind what is there; `spliced` bytes of it follow from elsewhere.
 struct FrameWriter<'b> {
@@ -199,6 +212,11 @@ impl ToFollower<'_> {
                 let frame = FrameWriter::new(bytes, DELETE, 0);
                 frame.u32(slot.0).offset(*before).end();
             }
+            ToFollower::Repair { slot, records } => {
+                FrameWriter::new(bytes, REPAIR, records.len())
+                    .u32(slot.0)
+                    .end();
+            }
             ToFollower::Close { slot } => FrameWriter::new(bytes, CLOSE, 0).u32(slot.0).end(),
         }
     }
@@ -213,6 +231,7 @@ impl<'a> ToFollower<'a> {
             | ToFollower::Append { slot, .. }
             | ToFollower::Progress { slot, .. }
             | ToFollower::Delete { slot, .. }
+            | ToFollower::Repair { slot, .. }
             | ToFollower::Close { slot } => *slot,
         }
     }
@@ -248,6 +267,10 @@ impl<'a> ToFollower<'a> {
             DELETE => ToFollower::Delete {
                 slot,
                 before: offset(reader)?,
+            },
+            REPAIR => ToFollower::Repair {
+                slot,
+                records: reader.read_records(reader.remaining())?,
             },
             CLOSE => ToFollower::Close { slot },
             other => return Err(ProtocolError::Kind(other)),
@@ -291,6 +314,10 @@ impl ToLeader {
             ToLeader::Deleted { slot, log_start } => {
                 let frame = FrameWriter::new(bytes, DELETED, 0);
                 frame.u32(slot.0).offset(*log_start).end();
+            }
+            ToLeader::Resend { slot, from } => {
+                let frame = FrameWriter::new(bytes, RESEND, 0);
+                frame.u32(slot.0).offset(*from).end();
             }
             ToLeader::Refused { slot, refusal } => {
                 let frame = FrameWriter::new(bytes, REFUSED, 0);
@@ -336,12 +363,17 @@ impl ToLeader {
                 slot: slot(reader)?,
                 log_start: offset(reader)?,
             },
+            RESEND => ToLeader::Resend {
+                slot: slot(reader)?,
+                from: offset(reader)?,
+            },
             REFUSED => ToLeader::Refused {
                 slot: slot(reader)?,
                 refusal: match reader.read_i32()? {
                     1 => Refusal::NotYet,
                     2 => Refusal::Superseded,
                     3 => Refusal::Failed,
+                    4 => Refusal::Committed,
                     _ => return Err(ProtocolError::Value),
                 },
             },

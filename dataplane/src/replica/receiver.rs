@@ -11,20 +11,22 @@ use std::rc::Rc;
 use control_api::ids::LeaderEpoch;
 use control_api::level::Level;
 use smallvec::SmallVec;
-use wire::{Reader, Records, Scratch};
+use wire::{Batch, Reader, Records, Scratch};
 
 use super::follower::{Following, Standing};
 use super::link::Link;
 use super::protocol::{ProtocolError, Refusal, STORED_MAX, Slot, ToFollower, ToLeader};
+use super::repair::Repair;
 use crate::connection::frame::FrameError;
 use crate::io::{Gather, GatherPart, Io};
 use crate::log::{AppendError, LogError, Offset};
-use crate::metrics::replicas::ReplicaFamilies;
-use crate::partition::Partition;
+use crate::metrics::health::ReplicaEvent;
 use crate::partition::news::{News, Subscription};
 use crate::partition::routes::PartitionKey;
 use crate::partition::watermark::Stored;
+use crate::partition::{Partition, Permission};
 use crate::shard::Shard;
+use crate::task::log_limit::LogLimit;
 use crate::task::select;
 
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +53,7 @@ struct Receiver<I: Io> {
     answers: RefCell<Vec<u8>>,
     /// Of which partitions it was said that they keep what their leader lacks.
     kept: RefCell<BTreeSet<PartitionKey>>,
+    repair_lines: LogLimit,
 }
 
 /// A partition that the leader has opened a slot for.
@@ -58,6 +61,9 @@ struct Followed<I: Io> {
     key: PartitionKey,
     partition: Rc<Partition<I>>,
     following: Cell<Following>,
+    /// The leader is not told what is stored.
+    is_silent: Cell<bool>,
+    repair: Repair,
     subscription: Rc<Subscription>,
 }
 
@@ -73,6 +79,7 @@ pub(super) async fn run<I: Io>(
         news: Rc::default(),
         answers: RefCell::default(),
         kept: RefCell::default(),
+        repair_lines: LogLimit::default(),
     };
     let telling = async { Ok(receiver.tell(link).await?) };
     let ended = select::either(receiver.take_frames(link, observe), telling).await;
@@ -124,17 +131,8 @@ impl<I: Io> Receiver<I> {
             return Ok(());
         };
         match frame {
-            ToFollower::Cut { to, .. } if self.keeps(&followed, to) => Err(Refusal::Failed),
-            ToFollower::Cut { to, .. } => {
-                let end = followed
-                    .cut(to, &self.shard.metrics.families.replicas)
-                    .await?;
-                self.agree(slot, &followed, end)
-            }
-            ToFollower::Begin { at, .. } => {
-                let end = followed.begin(at).await?;
-                self.agree(slot, &followed, end)
-            }
+            ToFollower::Cut { to, .. } => self.reconcile(slot, &followed, to, false).await,
+            ToFollower::Begin { at, .. } => self.reconcile(slot, &followed, at, true).await,
             ToFollower::Append {
                 high_watermark,
                 records,
@@ -152,6 +150,17 @@ impl<I: Io> Receiver<I> {
             ToFollower::Delete { before, .. } => {
                 let log_start = followed.delete(before).await?;
                 self.answer(&ToLeader::Deleted { slot, log_start });
+                Ok(())
+            }
+            ToFollower::Repair { records, .. } => {
+                followed.check_append()?;
+                let partition = &followed.partition;
+                if let Err(error) = followed.repair.apply(partition, &records).await {
+                    (self.shard.metrics.families.replicas.health).count(ReplicaEvent::RepairFailed);
+                    if let Some(suppressed) = self.repair_lines.allow(self.shard.io.now()) {
+                        tracing::warn!(partition = %partition.identity(), %error, suppressed, "cannot repair corrupt batches; retrying");
+                    }
+                }
                 Ok(())
             }
             ToFollower::Close { .. } => {
@@ -180,27 +189,71 @@ impl<I: Io> Receiver<I> {
             key,
             partition,
             following: Cell::new(following),
+            is_silent: Cell::new(false),
+            repair: Repair::default(),
             subscription,
         };
         self.slots.borrow_mut().insert(slot, Rc::new(followed));
         Ok(())
     }
 
-    /// Whether the leader lacks what was acknowledged and may not: the last replica in sync has come back without its disk, and this may be
-    /// the only copy. Only below feature level 4: from there on the control plane knows of disks, and whoever it has elected counts.
-    fn keeps(&self, followed: &Followed<I>, to: Offset) -> bool {
+    /// Removes what the log has from `to` on, or with `restart` all of it, and tells the leader where to continue.
+    async fn reconcile(
+        &self,
+        slot: Slot,
+        followed: &Followed<I>,
+        to: Offset,
+        restart: bool,
+    ) -> Result<(), Refusal> {
+        followed.check()?;
+        let partition = &followed.partition;
+        let (identity, high_watermark) = (partition.identity(), partition.high_watermark());
+        if partition.holds_committed_from(to) {
+            self.may_lose_committed(followed, to)?;
+            tracing::warn!(partition = %identity, %to, %high_watermark, "truncating committed records that the leader lacks");
+            (self.shard.metrics.families.replicas.cuts_below_watermark).inc();
+        }
+        // Below this level the replica may still be in the ISR, where it must not be empty.
+        if self.shard.image().feature_level >= Level::REPLICA_REPORTS
+            && followed.done(partition.discard_if_prefix_is_lost().await)?
+        {
+            return Err(Refusal::NotYet);
+        }
+        let end = if restart || to < partition.log_start() {
+            tracing::info!(partition = %identity, %to, "the log does not connect to the leader's; starting it again");
+            partition.begin_at(to).await
+        } else {
+            partition.truncate(to).await
+        };
+        let end = followed.done(end)?;
+        followed.done(partition.clear_loss().await)?;
+        self.agree(slot, followed, end)
+    }
+
+    /// Whether the follower may remove committed records that the leader lacks. They may be the only copy.
+    fn may_lose_committed(&self, followed: &Followed<I>, to: Offset) -> Result<(), Refusal> {
         let partition = &followed.partition;
         let topic = self.shard.partitions.topic_with_id(followed.key.topic);
-        let is_unclean = topic.is_some_and(|topic| topic.config.unclean_leader_election_enable);
-        let seen = partition.high_watermark().min(partition.log_end());
-        let knows_disks = self.shard.image().feature_level >= Level::DISKS;
-        if to >= seen || knows_disks || is_unclean || partition.write_caching() {
-            return false;
+        let level = self.shard.image().feature_level;
+        if topic.is_some_and(|topic| topic.config.unclean_leader_election_enable) {
+            return Ok(());
+        }
+        if level >= Level::REPLICA_REPORTS {
+            return match partition.may_lose_committed() {
+                Permission::Granted => Ok(()),
+                Permission::Pending => Err(Refusal::NotYet),
+                Permission::Denied => Err(Refusal::Committed),
+            };
+        }
+        // At levels 4 to 7 the controllers run unclean elections without recording them, so whoever they elected counts.
+        if level >= Level::DISKS || partition.write_caching() {
+            return Ok(());
         }
         if self.kept.borrow_mut().insert(followed.key) {
+            let seen = partition.high_watermark();
             tracing::error!(partition = %partition.identity(), %to, %seen, "the leader's log lacks records that were acknowledged: they are kept here, and this replica does not follow until `unclean.leader.election.enable=true` on the topic gives them up");
         }
-        true
+        Err(Refusal::Failed)
     }
 
     /// The logs are the same up to `log_end`.
@@ -209,6 +262,7 @@ impl<I: Io> Receiver<I> {
         following.check(Some(standing(&followed.partition)))?;
         let stored = followed.partition.stored();
         following.agree(stored);
+        followed.partition.agreed_with_leader();
         followed.following.set(following);
         self.answer(&ToLeader::Ready {
             slot,
@@ -216,6 +270,12 @@ impl<I: Io> Receiver<I> {
             stored,
         });
         Ok(())
+    }
+
+    fn repair_request(&self, followed: &Followed<I>) -> Option<Offset> {
+        let from = (followed.repair).request(&followed.partition, &self.shard.io)?;
+        let is_understood = self.shard.image().feature_level >= Level::REPLICA_REPORTS;
+        (is_understood && followed.check_append().is_ok()).then_some(from)
     }
 
     fn close(&self, slot: Slot) {
@@ -249,6 +309,9 @@ impl<I: Io> Receiver<I> {
                     ToLeader::Refused { slot, refusal }.write(&mut message.inline);
                 } else {
                     stored.extend(followed.report().map(|news| (slot, news)));
+                    if let Some(from) = self.repair_request(&followed) {
+                        ToLeader::Resend { slot, from }.write(&mut message.inline);
+                    }
                 }
             }
             if !stored.is_empty() {
@@ -286,35 +349,19 @@ impl<I: Io> Followed<I> {
         following.check_append(Some(standing(&self.partition)))
     }
 
-    async fn cut(&self, to: Offset, metrics: &ReplicaFamilies) -> Result<Offset, Refusal> {
-        self.check()?;
-        let (seen, identity) = (self.partition.high_watermark(), self.partition.identity());
-        if to < seen.min(self.partition.log_end()) {
-            tracing::warn!(partition = %identity, %to, %seen, "the leader's log lacks records that consumers may have read: they are removed here too");
-            metrics.cuts_below_watermark.inc();
-        }
-        self.done(self.partition.truncate(to).await)
-    }
-
-    async fn begin(&self, at: Offset) -> Result<Offset, Refusal> {
-        self.check()?;
-        tracing::info!(partition = %self.partition.identity(), %at, "the leader has deleted what is missing here: the log begins anew");
-        self.done(self.partition.begin_at(at).await)
-    }
-
     /// What the leader has deleted, no consumer finds here either, should this replica lead.
     async fn delete(&self, before: Offset) -> Result<Offset, Refusal> {
         self.check_append()?;
-        let partition = &self.partition;
-        partition.hear_high_watermark(before);
-        let deleted = partition.delete_before(before.min(partition.log_end()));
-        self.done(deleted.await)
+        self.done(self.partition.follow_deletion(before).await)
     }
 
-    fn done(&self, end: Result<Offset, LogError>) -> Result<Offset, Refusal> {
+    fn done<T>(&self, end: Result<T, LogError>) -> Result<T, Refusal> {
         end.map_err(|error| {
             if matches!(error, LogError::Closed) {
                 return Refusal::NotYet;
+            }
+            if matches!(error, LogError::Stalled) {
+                return Refusal::Failed;
             }
             tracing::error!(partition = %self.partition.identity(), %error, "cannot cut the log to the leader's");
             Refusal::Failed
@@ -326,27 +373,56 @@ impl<I: Io> Followed<I> {
         for batch in records.batches() {
             let batch = batch.map_err(|_| Refusal::Failed)?;
             batch.check_crc().map_err(|_| Refusal::Failed)?;
-            loop {
-                self.check_append()?;
-                // An earlier stream's frames may have been taken after this one was opened.
-                if self.partition.has(&batch) {
-                    break;
-                }
-                match self.partition.append_as_follower(&batch) {
-                    Ok(_) => break,
-                    Err(AppendError::Busy) => self.partition.room(batch.bytes.len()).await,
-                    Err(error) => {
-                        tracing::warn!(partition = %self.partition.identity(), %error, "a leader's batch was not appended");
-                        return Err(Refusal::Failed);
-                    }
-                }
+            let (log_start, header) = (self.partition.log_start(), &batch.header);
+            let holds_start =
+                (header.base_offset < log_start.0) && log_start.0 <= header.last_offset();
+            match holds_start && self.partition.log_end() == log_start {
+                true => self.append_first(&batch, log_start).await?,
+                false => self.append_batch(&batch).await?,
             }
         }
         Ok(())
     }
 
+    /// DeleteRecords can leave the log start inside a batch. An empty log takes that batch whole, and then deletes its first records.
+    async fn append_first(&self, batch: &Batch<'_>, log_start: Offset) -> Result<(), Refusal> {
+        self.check_append()?;
+        // The replica must not join the ISR while it would show the deleted records.
+        self.is_silent.set(true);
+        let base = Offset(batch.header.base_offset);
+        self.done(self.partition.begin_at(base).await)?;
+        self.append_batch(batch).await?;
+        self.done(self.partition.follow_deletion(log_start).await)?;
+        self.is_silent.set(false);
+        self.subscription.tell();
+        Ok(())
+    }
+
+    async fn append_batch(&self, batch: &Batch<'_>) -> Result<(), Refusal> {
+        loop {
+            self.check_append()?;
+            // An earlier stream's frames may have been taken after this one was opened.
+            if self.partition.has(batch) {
+                return Ok(());
+            }
+            match self.partition.append_as_follower(batch) {
+                Ok(_) => return Ok(()),
+                Err(AppendError::Busy) => self.partition.room(batch.bytes.len()).await,
+                // The log has said so once, and the shard reports it.
+                Err(AppendError::Stalled) => return Err(Refusal::Failed),
+                Err(error) => {
+                    tracing::warn!(partition = %self.partition.identity(), %error, "a leader's batch was not appended");
+                    return Err(Refusal::Failed);
+                }
+            }
+        }
+    }
+
     /// What the leader does not know yet of this log.
     fn report(&self) -> Option<Stored> {
+        if self.is_silent.get() {
+            return None;
+        }
         let mut following = self.following.get();
         let news = following.report(Some(standing(&self.partition)), self.partition.stored());
         self.following.set(following);

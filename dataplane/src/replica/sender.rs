@@ -21,15 +21,20 @@ use super::receiver::StreamError;
 use super::throttle::{self, Limits, Throttle};
 use crate::io::{Gather, GatherPart, Instant, Io};
 use crate::limits::{REPLICA_BYTES_PER_TURN_MAX, SEND_BYTES_MAX};
-use crate::log::{Bound, ReadError};
+use crate::log::{Bound, EpochStart, Offset, ReadError};
+use crate::metrics::health::ReplicaEvent;
 use crate::partition::Partition;
 use crate::partition::news::{News, Subscription};
 use crate::partition::routes::PartitionKey;
 use crate::shard::Shard;
+use crate::task::log_limit::LogLimit;
 use crate::task::select;
 
 /// A limit may have been changed or lifted by then.
 const LIMITS_REVIEW_MS: u64 = 1_000;
+
+/// A follower that is not ready for this long is logged.
+const REFUSALS_MS_MAX: u64 = 10_000;
 
 /// The partitions of this shard that have their follower on one shard of another broker.
 pub struct Sender<I: Io> {
@@ -49,6 +54,7 @@ pub struct Sender<I: Io> {
     orders: RefCell<Vec<u8>>,
     /// When is who to be looked at again, by number.
     paused: RefCell<BTreeSet<(Instant, u32)>>,
+    failure_lines: LogLimit,
 }
 
 /// A partition in one leader epoch.
@@ -60,6 +66,11 @@ pub struct Fed<I: Io> {
     slot: Cell<Slot>,
     subscription: Rc<Subscription>,
     paused_until: Cell<Option<Instant>>,
+    refused_since: Cell<Option<Instant>>,
+    /// The follower wants the batches from this offset on again.
+    resend_from: Cell<Option<Offset>>,
+    /// The follower's log extends what this leader had at its election.
+    is_extended: Cell<bool>,
 }
 
 impl<I: Io> Fed<I> {
@@ -95,6 +106,7 @@ impl<I: Io> Sender<I> {
             next_number: Cell::new(0),
             orders: RefCell::default(),
             paused: RefCell::default(),
+            failure_lines: LogLimit::default(),
         })
     }
 
@@ -123,6 +135,9 @@ impl<I: Io> Sender<I> {
             slot: Cell::new(Slot(number)),
             subscription,
             paused_until: Cell::new(None),
+            refused_since: Cell::new(None),
+            resend_from: Cell::new(None),
+            is_extended: Cell::new(false),
         };
         fed.insert(number, Rc::new(new));
         self.numbers.borrow_mut().insert(key, number);
@@ -277,6 +292,9 @@ impl<I: Io> Sender<I> {
         }
         fed.subscription
             .set_awaited(partition.counts_on(self.follower));
+        if let Some(from) = fed.resend_from.take() {
+            return self.resend(fed, from, message).await;
+        }
         let high_watermark = partition.high_watermark();
         let log_start = partition.log_start();
         if fed.feed.get().lacks_start(log_start)
@@ -360,6 +378,27 @@ impl<I: Io> Sender<I> {
         0
     }
 
+    /// Adds the batches that a follower needs for a repair; returns how many bytes that is.
+    async fn resend(&self, fed: &Fed<I>, from: Offset, message: &mut Gather) -> usize {
+        let (partition, slot) = (&fed.partition, fed.slot.get());
+        let from = from.max(partition.log_start());
+        let read = partition.read(from, REPLICA_BYTES_PER_TURN_MAX, true, Bound::LogEnd);
+        let read = read.await;
+        fed.subscription.tell();
+        match read {
+            Ok(read) if fed.is_current(self.follower) => {
+                let records = Records::external(read.bytes);
+                add(&ToFollower::Repair { slot, records }, message);
+                let slices = read.slices.into_iter();
+                message.parts.extend(slices.map(GatherPart::Shared));
+                return read.bytes;
+            }
+            Ok(_) => {}
+            Err(error) => self.note_failure(fed, error),
+        }
+        0
+    }
+
     /// Each partition has one pause at most.
     fn pause(&self, until: Instant, fed: &Fed<I>) {
         let number = fed.subscription.number;
@@ -414,13 +453,14 @@ impl<I: Io> Sender<I> {
 
     /// What the follower needs was deleted, or cannot be read: it is asked anew where its log ends.
     fn pause_after(&self, fed: &Fed<I>, error: &ReadError) {
-        if !matches!(
-            error,
-            ReadError::OffsetOutOfRange { .. } | ReadError::NotKnownYet
-        ) {
-            tracing::error!(partition = %fed.partition.identity(), %error, "cannot read what a follower needs");
-        }
-        fed.change(|feed| feed.refused(Refusal::Failed, self.io.now()));
+        let refusal = match error {
+            ReadError::OffsetOutOfRange { .. } | ReadError::NotKnownYet => Refusal::NotYet,
+            _ => {
+                self.note_failure(fed, error);
+                Refusal::Failed
+            }
+        };
+        fed.change(|feed| feed.refused(refusal, self.io.now()));
         fed.subscription.tell();
     }
 
@@ -459,9 +499,7 @@ impl<I: Io> Sender<I> {
                     && fed.is_current(self.follower)
                     && fed.change(Feed::cutting)
                 {
-                    let order = departure(slot, &fed.partition, theirs);
-                    order.write(&mut self.orders.borrow_mut());
-                    self.news.changed.notify();
+                    self.reconcile(&fed, theirs);
                 }
             }
             ToLeader::Ready {
@@ -472,6 +510,7 @@ impl<I: Io> Sender<I> {
                 if let Some(fed) = self.with_slot(slot)
                     && fed.change(|feed| feed.ready(log_end))
                 {
+                    fed.refused_since.set(None);
                     fed.partition.acknowledged(fed.epoch, self.follower, stored);
                     fed.subscription.tell();
                 }
@@ -481,11 +520,21 @@ impl<I: Io> Sender<I> {
                     fed.partition.deleted(fed.epoch, self.follower, log_start);
                 }
             }
+            ToLeader::Resend { slot, from } => {
+                if let Some(fed) = self.with_slot(slot) {
+                    fed.resend_from.set(Some(from));
+                    fed.subscription.tell();
+                }
+            }
             ToLeader::Refused { slot, refusal } => {
                 if let Some(fed) = self.with_slot(slot) {
-                    if refusal == Refusal::Failed {
+                    if matches!(refusal, Refusal::Failed | Refusal::Committed) {
                         fed.partition.unheard(fed.epoch, self.follower);
                     }
+                    if refusal == Refusal::Committed && fed.is_extended.get() {
+                        self.begin_hand_over(&fed);
+                    }
+                    self.note_refusal(&fed, refusal);
                     fed.change(|feed| feed.refused(refusal, self.io.now()));
                     fed.subscription.tell();
                 }
@@ -493,32 +542,81 @@ impl<I: Io> Sender<I> {
         }
     }
 
+    /// Tells the follower where to truncate, unless the partition is to be handed to it.
+    fn reconcile(&self, fed: &Fed<I>, theirs: History<'_>) {
+        let (partition, slot) = (&fed.partition, fed.slot.get());
+        let epochs = partition.epochs();
+        let ours = History {
+            log_start: partition.log_start(),
+            log_end: partition.log_end(),
+            epochs: &epochs,
+        };
+        let epoch = fed.epoch;
+        let is_extended =
+            |(start, _)| divergence::extends(ours, theirs, EpochStart { epoch, start });
+        let may_hand_over = self.shard.image().feature_level >= Level::REPLICA_REPORTS;
+        (fed.is_extended).set(may_hand_over && partition.led_since().is_some_and(is_extended));
+        if fed.is_extended.get() && partition.may_lack_records() {
+            self.begin_hand_over(fed);
+        }
+        let in_sync = partition.counts_on(self.follower) && !fed.is_extended.get();
+        let order = match divergence::resume_point(ours, theirs, in_sync) {
+            // No follower is truncated or admitted to the ISR by a leader that is about to step down.
+            _ if partition.successor().is_some() => {
+                fed.change(|feed| feed.refused(Refusal::NotYet, self.io.now()));
+                fed.subscription.tell();
+                ToFollower::Close { slot }
+            }
+            Some(to) => ToFollower::Cut { slot, to },
+            None => ToFollower::Begin {
+                slot,
+                at: ours.log_start,
+            },
+        };
+        order.write(&mut self.orders.borrow_mut());
+        self.news.changed.notify();
+    }
+
+    fn begin_hand_over(&self, fed: &Fed<I>) {
+        if !fed.is_current(self.follower) || !fed.partition.begin_hand_over(self.follower) {
+            return;
+        }
+        (self.shard.metrics.families.replicas.health).count(ReplicaEvent::HandOver);
+        if let Some(suppressed) = self.failure_lines.allow(self.io.now()) {
+            let (partition, follower) = (fed.partition.identity(), self.follower);
+            tracing::warn!(%partition, %follower, suppressed, "the follower has a longer log than this new leader; asking the controller to let it lead");
+        }
+    }
+
+    /// A follower's metadata is often a moment behind or ahead, so those refusals count only when they last.
+    fn note_refusal(&self, fed: &Fed<I>, refusal: Refusal) {
+        let now = self.io.now();
+        let since = fed.refused_since.get().unwrap_or(now);
+        let is_lasting = now >= since.after_ms(REFUSALS_MS_MAX);
+        let cause = match refusal {
+            Refusal::NotYet if is_lasting => {
+                "the follower's log is not open, or its metadata is behind"
+            }
+            Refusal::Superseded if is_lasting => "the follower knows a newer leader epoch",
+            Refusal::NotYet | Refusal::Superseded => return fed.refused_since.set(Some(since)),
+            Refusal::Failed => "the follower cannot store the records; see its log",
+            Refusal::Committed => "the follower holds committed records that this leader lacks",
+        };
+        fed.refused_since.set(None);
+        self.note_failure(fed, cause);
+    }
+
+    fn note_failure(&self, fed: &Fed<I>, cause: impl std::fmt::Display) {
+        (self.shard.metrics.families.replicas.health).count(ReplicaEvent::ReplicationFailed);
+        if let Some(suppressed) = self.failure_lines.allow(self.io.now()) {
+            let (partition, follower) = (fed.partition.identity(), self.follower);
+            tracing::warn!(%partition, %follower, %cause, suppressed, "cannot replicate the partition; retrying");
+        }
+    }
+
     fn with_slot(&self, slot: Slot) -> Option<Rc<Fed<I>>> {
         let number = *self.slots.borrow().get(&slot)?;
         self.fed.borrow().get(&number).cloned()
-    }
-}
-
-/// Where the follower's log has to be cut, or to begin anew.
-fn departure<I: Io>(
-    slot: Slot,
-    partition: &Partition<I>,
-    theirs: History<'_>,
-) -> ToFollower<'static> {
-    let epochs = partition.epochs();
-    let log_start = partition.log_start();
-    let ours = History {
-        log_start,
-        log_end: partition.log_end(),
-        epochs: &epochs,
-    };
-    let to = divergence::common_end(ours, theirs);
-    match to < log_start {
-        true => ToFollower::Begin {
-            slot,
-            at: log_start,
-        },
-        false => ToFollower::Cut { slot, to },
     }
 }
 

@@ -241,15 +241,19 @@ impl<I: Io> Streams<I> {
         };
         for ((topic, partition, epoch), result) in asked.into_iter().zip(results) {
             let Err(refusal) = result else { continue };
-            tracing::info!(%topic, partition, %refusal, "the in-sync set stays as it is");
+            tracing::debug!(%topic, partition, %refusal, "the controller refused an ISR change");
             let key = PartitionKey {
                 topic,
                 partition: partition as i32,
             };
-            if let InSyncRefusal::Ineligible(member) = refusal
-                && let Some(led) = self.led.borrow_mut().get_mut(&key)
-            {
+            let mut led = self.led.borrow_mut();
+            let Some(led) = led.get_mut(&key) else {
+                continue;
+            };
+            if let InSyncRefusal::Ineligible(member) = refusal {
                 led.lags.ineligible(member, self.shard.io.now());
+            }
+            if let InSyncRefusal::Ineligible(_) | InSyncRefusal::WithoutLeader = refusal {
                 led.partition.refused(epoch);
             }
         }
@@ -273,6 +277,16 @@ impl<I: Io> Streams<I> {
             let Some((epoch_start, partition_epoch)) = partition.led_since() else {
                 continue;
             };
+            if let Some(successor) = partition.successor() {
+                changes.push(InSyncChange {
+                    topic: key.topic,
+                    partition: key.partition as u32,
+                    leader_epoch: led.epoch,
+                    partition_epoch,
+                    in_sync: vec![self.connected_process(successor, &image)],
+                });
+                continue;
+            }
             let standing = Standing {
                 log_end: partition.log_end(),
                 high_watermark: partition.high_watermark(),
@@ -301,6 +315,7 @@ impl<I: Io> Streams<I> {
             let joining = wanted.joining.iter().copied();
             let joining: Vec<_> = joining.filter(may_join).collect();
             let stays = |id: &BrokerId| !wanted.joining.contains(id) || joining.contains(id);
+            partition.keep_only(&wanted.in_sync);
             let members = wanted.in_sync.into_iter().filter(stays);
             let members = members.filter_map(|id| {
                 let epoch = image.brokers.get(&id)?.epoch;
@@ -329,6 +344,15 @@ impl<I: Io> Streams<I> {
         }
         self.show_lags(led.values(), now);
         (!changes.is_empty()).then_some((ours, changes))
+    }
+
+    /// The registration of the process that this shard replicates to. The controllers refuse the default epoch.
+    fn connected_process(&self, id: BrokerId, image: &MetadataImage) -> RegisteredBroker {
+        let connected = (self.brokers.borrow().get(&id)).and_then(|it| it.incarnation.get());
+        let record = image.brokers.get(&id);
+        let record = record.filter(|it| Some(it.incarnation) == connected);
+        let epoch = record.map(|it| it.epoch).unwrap_or_default();
+        RegisteredBroker { id, epoch }
     }
 
     fn note_who_catches_up<'a>(

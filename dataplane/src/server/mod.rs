@@ -22,7 +22,7 @@ use crate::replica::inbound::Inbound;
 use crate::replica::streams;
 use crate::shard::mesh::Receiver;
 use crate::shard::message::{ControlMessage, Message};
-use crate::shard::{Shard, ShardParts, reconcile, report, serve};
+use crate::shard::{Shard, ShardParts, health, reconcile, report, serve, watermarks};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -68,6 +68,7 @@ impl<I: Io> Server<I> {
             .io
             .spawn(streams::run(shard.clone(), replication_failures.clone()));
         shard.io.spawn(report::run(shard.clone()));
+        shard.io.spawn(health::run(shard.clone()));
         shard.io.spawn(coordinator.clone().run());
         shard.io.spawn(log_ends::report(shard.clone()));
         shard.io.spawn(claims::follow_metadata(coordinator.clone()));
@@ -75,6 +76,7 @@ impl<I: Io> Server<I> {
         loop {
             match inbox.receive().await {
                 Message::Metadata(metadata) => reconcile::take(shard, &metadata),
+                Message::Watermarks(stored) => watermarks::load(shard, stored),
                 Message::Connection { handoff, address } => {
                     connection::start(clients, shard.io.take_over(handoff), address);
                 }
@@ -96,6 +98,7 @@ impl<I: Io> Server<I> {
         }
         shard.stopping.set(true);
         let clean = closing::close_partitions(shard).await;
+        watermarks::publish(shard).await;
         shard.metrics.flush();
         let stopped = ControlMessage::Stopped { clean };
         shard.peers.tell_control(stopped).await;

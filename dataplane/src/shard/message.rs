@@ -5,9 +5,10 @@ use crate::partition::routes::{PartitionKey, ShardId};
 use crate::shard::calls::CallId;
 use crate::shard::group_question::GroupQuestion;
 use crate::shard::question::{ControlAnswer, Question, Reply};
-use control_api::ids::TopicId;
+use control_api::ids::{BrokerEpoch, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage};
 use control_api::message::Request;
+use control_api::replica_health::StoredWatermark;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,6 +17,8 @@ use std::sync::Arc;
 pub enum Message<I: Io> {
     /// The cluster's metadata changed; from the control link.
     Metadata(Arc<Metadata>),
+    /// The high watermarks that the previous process stored; from the control link, before any metadata.
+    Watermarks(Vec<StoredWatermark>),
     /// A client's socket, from the shard that accepts.
     Connection {
         handoff: I::Handoff,
@@ -52,6 +55,8 @@ pub struct Metadata {
     pub complete: bool,
     /// Whether the image shows this very process in service; if not, it is an earlier process that leads.
     pub registered: bool,
+    /// The broker epoch of this process, once the image has it.
+    pub registration: Option<BrokerEpoch>,
 }
 
 /// Where an image may differ from the one in the message before.
@@ -112,6 +117,8 @@ pub enum ControlMessage {
         clean: bool,
     },
     Reached(ShardId, Reached),
+    /// The high watermarks of all replicas of a shard.
+    Watermarks(ShardId, Vec<StoredWatermark>),
     /// The shard runs.
     Pulse(ShardId),
     /// The log of a partition has failed, or could not be opened.

@@ -6,6 +6,8 @@
 pub mod calls;
 pub mod consumer_question;
 pub mod group_question;
+pub(crate) mod health;
+mod health_state;
 mod held;
 pub mod log_sizes;
 pub mod mesh;
@@ -19,7 +21,9 @@ pub mod report;
 pub mod serve;
 pub(crate) mod standing;
 pub mod strays;
+pub(crate) mod watermarks;
 
+use self::health_state::{Health, Watermarks};
 use self::held::Held;
 use self::mesh::Sender;
 use self::message::{ControlMessage, Message};
@@ -104,6 +108,8 @@ pub struct Shard<I: Io> {
     held: RefCell<BTreeMap<PartitionKey, Held<I>>>,
     opening: Arc<AtomicUsize>,
     openings: Openings,
+    health: Health,
+    watermarks: Watermarks,
     opening_turns: OpeningTurns,
     pub(crate) stopping: Cell<bool>,
     reached: Arc<[AtomicU64]>,
@@ -137,6 +143,8 @@ impl<I: Io> Shard<I> {
             held: RefCell::default(),
             opening: parts.opening,
             openings: Openings::default(),
+            health: Health::default(),
+            watermarks: Watermarks::default(),
             opening_turns: OpeningTurns::new(),
             stopping: Cell::new(false),
             reached: parts.reached,

@@ -10,7 +10,7 @@ use crate::partition::{Followers, Partition, PartitionIdentity};
 use crate::shard::Shard;
 use crate::shard::held::{Fate, Held};
 use crate::shard::message::{Changed, Metadata};
-use crate::shard::{standing, strays};
+use crate::shard::{health, standing, strays};
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
 use control_api::partitions::in_sync_needed;
@@ -27,6 +27,10 @@ use std::sync::atomic::Ordering;
 /// Brings the shard to the metadata. Costs what has changed, however many topics there are.
 pub fn take<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
     *shard.image.borrow_mut() = metadata.image.clone();
+    if shard.health.registration.replace(metadata.registration) != metadata.registration {
+        // Reports may have been waiting for it.
+        shard.hindered.notify();
+    }
     apply(shard, metadata);
     pace_openings(shard);
     shard.reached[shard.id.0].store(metadata.image.index, Ordering::Release);
@@ -302,6 +306,7 @@ async fn open<I: Io>(
     let held = match open_in_time(&shard, &directory, &identity, config, let_go).await {
         Ok(partition) => {
             partition.tell_when_hindered(&shard.hindered);
+            health::verify(&shard, key, &partition).await;
             Held::Open(partition)
         }
         Err(error) => {
@@ -434,6 +439,9 @@ async fn leave<I: Io>(
     directory: PathBuf,
     fate: Fate,
 ) {
+    if let Some(Held::Open(partition)) = &held {
+        partition.stop_leading();
+    }
     let left = match (held, fate) {
         (Some(Held::Open(partition)), Fate::Delete) => delete(&shard, &partition).await,
         (Some(Held::Open(partition)), Fate::SetAside) => {
@@ -514,7 +522,8 @@ fn log_config(config: &TopicConfig) -> LogConfig {
         retention_ms: limit(config.retention_ms),
         retention_bytes: limit(config.retention_bytes),
         index_interval_bytes: config.index_interval_bytes,
-        write_caching: config.write_caching,
+        // Every replica then flushes each batch before it is acknowledged.
+        write_caching: config.write_caching && config.flush_messages > 1,
         flush_ms: config.flush_ms,
         flush_messages: config.flush_messages,
         max_message_bytes: config.max_message_bytes as usize,

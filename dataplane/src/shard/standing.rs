@@ -1,10 +1,12 @@
 //! How the replicas of a shard stand, for the metrics.
 
 use crate::io::Io;
+use crate::metrics::health::IsrRemoval;
 use crate::metrics::replicas::ReplicaCounts;
-use crate::partition::routes::{TopicRoute, in_sync_min, shard_of};
+use crate::partition::routes::{PartitionKey, TopicRoute, in_sync_min, shard_of};
 use crate::shard::Shard;
 use crate::shard::held::Held;
+use control_api::ids::BrokerId;
 use control_api::image::{PartitionRecord, TopicRecord};
 
 /// Shows how many there are now, and what they lack.
@@ -41,18 +43,66 @@ impl ReplicaCounts {
     }
 }
 
-/// Counts how the in-sync sets of partitions changed that this shard leads now, whoever led them before.
+/// Logs and counts the ISR changes of partitions that this shard leads now, whoever led them before.
 pub(super) fn count_changes<I: Io>(shard: &Shard<I>, before: &TopicRecord, now: &TopicRecord) {
     let families = &shard.metrics.families.replicas;
-    let (topic, shards) = (now.id, shard.peers.count());
+    let (topic, shards) = (now, shard.peers.count());
     for (number, (before, now)) in (0..).zip(before.partitions.iter().zip(&now.partitions)) {
         let leads = now.leader == Some(shard.broker);
-        let is_ours = || shard_of(topic, number, shards) == shard.id;
-        if before.in_sync != now.in_sync && leads && is_ours() {
-            let lost = before.in_sync.iter().any(|id| !now.in_sync.contains(id));
-            let gained = now.in_sync.iter().any(|id| !before.in_sync.contains(id));
-            families.in_sync_shrinks.inc_by(lost.into());
-            families.in_sync_expands.inc_by(gained.into());
+        let is_ours = || shard_of(topic.id, number, shards) == shard.id;
+        if before.in_sync == now.in_sync || !leads || !is_ours() {
+            continue;
         }
+        let key = PartitionKey {
+            topic: topic.id,
+            partition: number as i32,
+        };
+        let removed = before.in_sync.iter().filter(|id| !now.in_sync.contains(id));
+        let removed: Vec<_> = removed
+            .map(|id| (id, cause(shard, key, now, *id)))
+            .collect();
+        let gained = now.in_sync.iter().any(|id| !before.in_sync.contains(id));
+        families
+            .in_sync_shrinks
+            .inc_by((!removed.is_empty()).into());
+        families.in_sync_expands.inc_by(gained.into());
+        for (_, cause) in &removed {
+            families.health.count_removal(*cause);
+        }
+        let Some(suppressed) = shard.health.isr_lines.allow(shard.io.now()) else {
+            continue;
+        };
+        let partition = format!("{}-{number}", topic.name);
+        let isr: Vec<i32> = now.in_sync.iter().map(|id| id.0).collect();
+        for (broker, cause) in removed {
+            let (replica, cause) = (broker.0, cause.label());
+            tracing::warn!(%partition, ?isr, replica, %cause, suppressed, "ISR shrank");
+        }
+        if gained {
+            tracing::info!(%partition, ?isr, suppressed, "ISR expanded: a replica caught up");
+        }
+    }
+}
+
+/// Why a replica has left the ISR.
+fn cause<I: Io>(
+    shard: &Shard<I>,
+    key: PartitionKey,
+    record: &PartitionRecord,
+    replica: BrokerId,
+) -> IsrRemoval {
+    let image = shard.image();
+    let broker = image.brokers.get(&replica);
+    let partition = shard.open_partition(key);
+    if !record.replicas.contains(&replica) {
+        IsrRemoval::Reassigned
+    } else if broker.is_some_and(|broker| broker.shutting_down) {
+        IsrRemoval::Shutdown
+    } else if broker.is_none_or(|broker| broker.fenced) {
+        IsrRemoval::Fenced
+    } else if partition.is_some_and(|partition| partition.is_lagging(replica)) {
+        IsrRemoval::Lagging
+    } else {
+        IsrRemoval::Unhealthy
     }
 }

@@ -5,6 +5,7 @@ pub mod bounded;
 pub mod event;
 pub mod lasting;
 pub mod line;
+pub(crate) mod log_limit;
 pub mod owner;
 pub mod pace;
 pub mod select;

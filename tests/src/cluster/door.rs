@@ -21,7 +21,7 @@ use dataplane::control::disk_file::{
 };
 use dataplane::control::door::Door;
 use dataplane::control::machine::Failure;
-use dataplane::control::{decode_image, encode_image};
+use dataplane::control::{CHECKPOINT_FILE, decode_image, encode_image};
 use dataplane::io::{Instant, Io};
 use dataplane::task::select;
 
@@ -142,7 +142,12 @@ impl SimDoor {
             self.arrive_late(request.clone());
             return None;
         }
-        let of_shard = !matches!(request, Request::RegisterBroker(_) | Request::Heartbeat(_));
+        let of_shard = !matches!(
+            request,
+            Request::RegisterBroker(_)
+                | Request::Heartbeat(_)
+                | Request::ReportDiskGeneration { .. }
+        );
         let wait_ms = self.control.borrow().answers_after_ms;
         if of_shard && wait_ms > 0 {
             self.sleep_ms(wait_ms).await;
@@ -296,6 +301,15 @@ impl Door for SimDoor {
                 self.io.sync_directory(Path::new(DATA)).await
             }
         }
+    }
+
+    async fn load_checkpoint(&self) -> io::Result<Option<Vec<u8>>> {
+        Ok(read(&self.io, &Path::new(DATA).join(CHECKPOINT_FILE)).await)
+    }
+
+    async fn store_checkpoint(&self, bytes: Vec<u8>) -> io::Result<()> {
+        let path = Path::new(DATA).join(CHECKPOINT_FILE);
+        self.io.replace_file(&path, bytes).await
     }
 
     async fn store(&self, image: Arc<MetadataImage>) -> io::Result<()> {

@@ -1,0 +1,110 @@
+//! Whether a replica still has all the committed records that it once had, and what it tells the controllers about its log.
+//!
+//! The broker's replica checkpoint detects most losses at the start. It can be a few seconds old, so there is a second check: a leader
+//! that has just restarted, and finds a follower whose log extends its own, hands the partition over instead of truncating that follower.
+
+use control_api::ids::BrokerId;
+use control_api::replica_health::{LogPosition, LogSummary, SUMMARY_EPOCHS_MAX};
+
+use super::Partition;
+use super::leadership::HandOver;
+use crate::io::Io;
+use crate::log::{Bound, EpochStart, LogError, Loss, Offset};
+
+impl<I: Io> Partition<I> {
+    /// The high watermark as far as it is flushed here, with the epoch of the record before it.
+    pub fn committed(&self) -> LogPosition {
+        let offset = self.high_watermark().min(self.log.flushed()).0;
+        let epoch = self.log.epoch_at(Offset(offset - 1));
+        let epoch = epoch.unwrap_or(LogPosition::NO_EPOCH);
+        LogPosition { epoch, offset }
+    }
+
+    /// Restores the high watermark that an earlier process stored. False if the log no longer has those records.
+    pub fn restore_committed(&self, committed: LogPosition) -> bool {
+        let offset = Offset(committed.offset);
+        if offset <= self.log_start() {
+            return true;
+        }
+        let last_epoch = self.log.epoch_at(Offset(offset.0 - 1));
+        let has_them = offset <= self.log_end() && last_epoch == Some(committed.epoch);
+        if has_them {
+            self.log.raise_high_watermark(offset);
+        }
+        has_them
+    }
+
+    /// The log's newest leader epoch is one that the controllers never issued. If only the last batch has it, that field is corrupt,
+    /// which recovery cannot see: the batch is removed. Returns whether it was.
+    pub async fn remove_batch_of_unknown_epoch(&self) -> bool {
+        let Some(EpochStart { start, .. }) = self.epochs().pop() else {
+            return false;
+        };
+        let first = self.log.read(start, 1, true, Bound::LogEnd).await;
+        let is_last = first.is_ok_and(|first| first.next_offset == self.log_end());
+        let is_removed = is_last && self.log.truncate(start).await.is_ok();
+        (self.leadership).reset_epoch(self.log.latest_epoch().unwrap_or_default());
+        is_removed
+    }
+
+    /// Whether recovery found records missing, and the replica has neither followed nor led since.
+    pub fn has_lost_records(&self) -> bool {
+        self.log.loss().is_some()
+    }
+
+    pub async fn clear_loss(&self) -> Result<(), LogError> {
+        self.log.clear_loss().await
+    }
+
+    pub fn summary(&self) -> LogSummary {
+        let mut epochs = self.epochs();
+        epochs.retain(|it| it.start < self.log_end());
+        let newest = &epochs[epochs.len().saturating_sub(SUMMARY_EPOCHS_MAX)..];
+        let position = |it: &EpochStart| LogPosition {
+            epoch: it.epoch,
+            offset: it.start.0,
+        };
+        LogSummary {
+            epochs: newest.iter().map(position).collect(),
+            log_end: self.log_end().0,
+            lacks_prefix: self.log.loss() == Some(Loss::Prefix),
+        }
+    }
+
+    /// Whether this leader has compared its log with no other since its process started, and has appended nothing.
+    pub fn may_lack_records(&self) -> bool {
+        let is_untouched = |(epoch_start, _)| epoch_start == self.log_end();
+        self.is_unverified.get() && self.led_since().is_some_and(is_untouched)
+    }
+
+    /// Begins to hand the partition to a follower whose log extends this one, unless something was committed in this leader epoch. The
+    /// high watermark stands still from here on, because it waits for that follower. Returns whether it began.
+    pub fn begin_hand_over(&self, follower: BrokerId) -> bool {
+        if self.leadership.hand_over.get() != HandOver::Possible {
+            return false;
+        }
+        self.leadership.hand_over.set(HandOver::To(follower));
+        self.successor().is_some()
+    }
+
+    /// The follower that the partition is being handed to. The caller must propose that to the controllers.
+    pub fn successor(&self) -> Option<BrokerId> {
+        let HandOver::To(follower) = self.leadership.hand_over.get() else {
+            return None;
+        };
+        let (epoch_start, _) = self.led_since()?;
+        if self.high_watermark() > epoch_start || !self.has_follower(follower) {
+            self.leadership.hand_over.set(HandOver::Refused);
+            return None;
+        }
+        self.propose(&[follower]);
+        Some(follower)
+    }
+
+    /// The controllers have refused the hand-over, if there was one.
+    pub(super) fn end_hand_over(&self) {
+        if let HandOver::To(_) = self.leadership.hand_over.get() {
+            self.leadership.hand_over.set(HandOver::Refused);
+        }
+    }
+}

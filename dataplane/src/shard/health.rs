@@ -1,0 +1,335 @@
+//! Watches a shard's replicas and reports to the controllers those that are incomplete, stalled, corrupt or diverged, and the log ends
+//! of partitions that have no ISR. `meta/reports.rs` in the control plane says what comes of each report.
+
+use crate::io::{Instant, Io};
+use crate::metrics::health::ReplicaEvent as Counted;
+use crate::partition::Partition;
+use crate::partition::routes::PartitionKey;
+use crate::shard::held::Held;
+use crate::shard::{Shard, watermarks};
+use crate::task::select;
+use control_api::ids::{BrokerEpoch, LeaderEpoch, RegisteredBroker};
+use control_api::level::Level;
+use control_api::message::{Request, Response};
+use control_api::replica_health::{
+    REPORTS_MAX, ReplicaCondition, ReplicaEvent, ReplicaReport, ReplicaReports,
+};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// The replicas are reviewed this often, and sooner when a log has a problem.
+const REVIEW_MS: u64 = 500;
+const REVIEW_PAUSE_MS_MIN: u64 = 20;
+/// A log that takes this long to open on a broker in service is stalled.
+const OPENING_MS_MAX: u64 = 5_000;
+
+/// Checks a log that was just opened against what the previous process stored. If records are missing, this returns only once the
+/// metadata shows that the controllers know, so the replica never leads on the strength of what it had.
+pub(super) async fn verify<I: Io>(shard: &Shard<I>, key: PartitionKey, partition: &Partition<I>) {
+    let health = &shard.health;
+    let is_issued = || {
+        let image = shard.image();
+        let topic = image.topics.get(&key.topic);
+        let record = topic.and_then(|topic| topic.partitions.get(key.partition as usize));
+        record.is_none_or(|record| partition.epoch() <= record.leader_epoch)
+    };
+    // The stored metadata can be older than the log.
+    let is_decided = || is_issued() || shard.complete.get();
+    shard.wait_until(Instant(u64::MAX), is_decided).await;
+    let is_shortened = !is_issued() && partition.remove_batch_of_unknown_epoch().await;
+    let stored = shard.watermarks.stored(key);
+    let missing = stored.filter(|committed| !partition.restore_committed(*committed));
+    if missing.is_some() || is_shortened || partition.has_lost_records() {
+        let committed = missing.unwrap_or_else(|| partition.committed());
+        (shard.metrics.families.replicas.health).count(Counted::Incomplete);
+        if let Some(suppressed) = health.lines.allow(shard.io.now()) {
+            tracing::error!(
+                partition = %partition.identity(),
+                log_start = %partition.log_start(),
+                log_end = %partition.log_end(),
+                last_high_watermark = committed.offset,
+                suppressed,
+                "the log has lost records; they are copied back if another replica has them"
+            );
+        }
+        health.incomplete.borrow_mut().insert(key, committed);
+        shard.hindered.notify();
+        let is_known = || {
+            !health.incomplete.borrow().contains_key(&key)
+                && shard.image().index >= health.reported_at.get()
+        };
+        shard.wait_until(Instant(u64::MAX), is_known).await;
+    }
+    shard.watermarks.checked(key);
+}
+
+/// Runs until the shard stops.
+pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
+    let io = &shard.io;
+    io.spawn(publish_watermarks(shard.clone()));
+    let mut reporter = Reporter::default();
+    while !shard.stopping.get() {
+        let seen = shard.hindered.generation();
+        reporter.review(&shard).await;
+        let now = io.now();
+        io.sleep_until(now.after_ms(REVIEW_PAUSE_MS_MIN)).await;
+        let due = io.sleep_until(now.after_ms(REVIEW_MS));
+        select::first(shard.hindered.changed_since(seen), due).await;
+    }
+}
+
+async fn publish_watermarks<I: Io>(shard: Rc<Shard<I>>) {
+    let io = &shard.io;
+    loop {
+        io.sleep_until(io.now().after_ms(2 * REVIEW_MS)).await;
+        if shard.stopping.get() {
+            return;
+        }
+        watermarks::publish(&shard).await;
+        // A replica that was elected counts as it is.
+        for partition in shard.open_partitions() {
+            if partition.has_lost_records() && partition.leads() {
+                let partition = partition.clone();
+                // It is tried again, and the marker only makes the next start careful.
+                io.spawn(async move { drop(partition.clear_loss().await) });
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+struct Reporter {
+    /// The registration that the controllers' knowledge below belongs to.
+    registration: Option<BrokerEpoch>,
+    sequence: u64,
+    /// The replicas that have a problem.
+    conditions: BTreeMap<PartitionKey, ReplicaCondition>,
+    /// What the controllers have that is not the default. `None` after a request whose fate is unknown.
+    reported: BTreeMap<PartitionKey, Option<ReplicaCondition>>,
+    /// The leader epoch in which a log end was reported.
+    log_ends: BTreeMap<PartitionKey, LeaderEpoch>,
+    opening_since: BTreeMap<PartitionKey, Instant>,
+}
+
+impl Reporter {
+    async fn review<I: Io>(&mut self, shard: &Shard<I>) {
+        self.observe(shard);
+        let Some(epoch) = shard.health.registration.get() else {
+            return;
+        };
+        if shard.image().feature_level < Level::REPLICA_REPORTS {
+            if !shard.health.incomplete.take().is_empty() {
+                tracing::warn!(
+                    "cannot report incomplete replicas below feature level 8; raise it with `millrace-controller features --raise 8`"
+                );
+                shard.changed.notify();
+            }
+            return;
+        }
+        if self.registration.replace(epoch) != Some(epoch) {
+            self.reported.clear();
+            self.log_ends.clear();
+        }
+        let id = shard.broker;
+        for events in self.news(shard).chunks(REPORTS_MAX) {
+            if !self
+                .send(shard, RegisteredBroker { id, epoch }, events)
+                .await
+            {
+                return;
+            }
+        }
+        ask_for_unclean_epochs(shard).await;
+    }
+
+    /// Finds the conditions of all replicas; logs and counts those that are new.
+    fn observe<I: Io>(&mut self, shard: &Shard<I>) {
+        let now = shard.io.now();
+        let opening_since = std::mem::take(&mut self.opening_since);
+        let before = std::mem::take(&mut self.conditions);
+        for (key, held) in shard.held.borrow().iter() {
+            let mut condition = ReplicaCondition::default();
+            match held {
+                Held::Open(partition) => {
+                    condition = condition_of(partition, now);
+                    if condition.corrupt && !partition.leads() {
+                        partition.request_repair();
+                    }
+                }
+                Held::Opening(_) if shard.is_registered() => {
+                    let since = opening_since.get(key).copied().unwrap_or(now);
+                    self.opening_since.insert(*key, since);
+                    condition.stalled = now >= since.after_ms(OPENING_MS_MAX);
+                }
+                Held::Opening(_) | Held::Failed | Held::Leaving(_) => {}
+            }
+            let known = before.get(key).copied().unwrap_or_default();
+            if condition != known {
+                log_change(shard, *key, known, condition);
+            }
+            if condition != ReplicaCondition::default() {
+                self.conditions.insert(*key, condition);
+            }
+        }
+    }
+
+    /// What the controllers do not have yet.
+    fn news<I: Io>(&mut self, shard: &Shard<I>) -> Vec<(PartitionKey, ReplicaEvent)> {
+        let mut news = Vec::new();
+        for (key, committed) in shard.health.incomplete.borrow().clone() {
+            news.push((key, ReplicaEvent::Incomplete { committed }));
+        }
+        let mut conditions = self.conditions.clone();
+        for key in self.reported.keys() {
+            conditions.entry(*key).or_default();
+        }
+        for (key, condition) in conditions {
+            if self.reported.get(&key) != Some(&Some(condition)) {
+                news.push((key, ReplicaEvent::Condition(condition)));
+            }
+        }
+        let (image, reported) = (shard.image(), std::mem::take(&mut self.log_ends));
+        for (key, held) in shard.held.borrow().iter() {
+            let Held::Open(partition) = held else {
+                continue;
+            };
+            if partition.leads() || partition.is_being_cut() || partition.is_poisoned() {
+                continue;
+            }
+            let topic = image.topics.get(&key.topic);
+            let record = topic.and_then(|topic| topic.partitions.get(key.partition as usize));
+            let Some(record) = record.filter(|it| it.leader.is_none() && it.in_sync.is_empty())
+            else {
+                continue;
+            };
+            let leader_epoch = record.leader_epoch;
+            if reported.get(key) == Some(&leader_epoch) {
+                self.log_ends.insert(*key, leader_epoch);
+            } else {
+                let log = partition.summary();
+                news.push((*key, ReplicaEvent::LogEnd { leader_epoch, log }));
+            }
+        }
+        news
+    }
+
+    /// Returns whether the controllers answered.
+    async fn send<I: Io>(
+        &mut self,
+        shard: &Shard<I>,
+        broker: RegisteredBroker,
+        events: &[(PartitionKey, ReplicaEvent)],
+    ) -> bool {
+        self.sequence += 1;
+        let reports = events.iter().map(|(key, event)| ReplicaReport {
+            topic: key.topic,
+            partition: key.partition as u32,
+            event: event.clone(),
+        });
+        let request = Request::ReportReplicas(ReplicaReports {
+            broker,
+            shard: shard.id.0 as u32,
+            sequence: self.sequence,
+            reports: reports.collect(),
+        });
+        let Ok(Response::MetadataIndex(index)) = shard.peers.ask_control(request).await else {
+            for (key, event) in events {
+                if let ReplicaEvent::Condition(_) = event {
+                    self.reported.insert(*key, None);
+                }
+            }
+            return false;
+        };
+        shard.health.reported_at.set(index);
+        for (key, event) in events {
+            match event {
+                ReplicaEvent::Incomplete { .. } => {
+                    shard.health.incomplete.borrow_mut().remove(key);
+                }
+                ReplicaEvent::Condition(condition) if *condition == Default::default() => {
+                    self.reported.remove(key);
+                }
+                ReplicaEvent::Condition(condition) => {
+                    self.reported.insert(*key, Some(*condition));
+                }
+                ReplicaEvent::LogEnd { leader_epoch, .. } => {
+                    self.log_ends.insert(*key, *leader_epoch);
+                }
+            }
+        }
+        shard.changed.notify();
+        true
+    }
+}
+
+fn condition_of<I: Io>(partition: &Partition<I>, now: Instant) -> ReplicaCondition {
+    ReplicaCondition {
+        stalled: partition.is_io_hung(now) || partition.is_stalled(),
+        corrupt: !partition.corrupt_ranges().is_empty(),
+        diverged: partition.is_diverged(),
+    }
+}
+
+fn log_change<I: Io>(
+    shard: &Shard<I>,
+    key: PartitionKey,
+    before: ReplicaCondition,
+    now: ReplicaCondition,
+) {
+    let problems = [
+        (
+            now.stalled && !before.stalled,
+            Counted::Stalled,
+            "the replica is stalled: its disk is full or does not respond; an in-sync replica takes over if there is one",
+        ),
+        (
+            now.corrupt && !before.corrupt,
+            Counted::Corrupt,
+            "the replica has corrupt batches; it is repaired from an in-sync replica if there is one",
+        ),
+        (
+            now.diverged && !before.diverged,
+            Counted::Diverged,
+            "the leader lacks committed records that this replica holds; the replica keeps them and stays out of the ISR. Stop the \
+             leader and run an unclean election to keep them, or run one with the leader up to discard them",
+        ),
+    ];
+    let topic = shard.partitions.topic_with_id(key.topic);
+    let topic = topic.as_ref().map_or("", |topic| topic.name());
+    let partition = format!("{topic}-{}", key.partition);
+    let may_log = || shard.health.lines.allow(shard.io.now());
+    for (_, event, text) in problems.into_iter().filter(|(is_new, ..)| *is_new) {
+        shard.metrics.families.replicas.health.count(event);
+        if let Some(suppressed) = may_log() {
+            tracing::error!(%partition, suppressed, "{text}");
+        }
+    }
+    if now == ReplicaCondition::default()
+        && let Some(suppressed) = may_log()
+    {
+        tracing::info!(%partition, suppressed, "the replica is healthy again");
+    }
+}
+
+/// Answers the truncation guards that wait (`partition/follower_log.rs`).
+async fn ask_for_unclean_epochs<I: Io>(shard: &Shard<I>) {
+    let mut waiting = Vec::new();
+    for (key, held) in shard.held.borrow().iter() {
+        if let Held::Open(partition) = held
+            && partition.wants_unclean_epoch()
+        {
+            let place = (key.topic, key.partition as u32);
+            waiting.push((place, partition.clone(), partition.epoch()));
+        }
+    }
+    for waiting in waiting.chunks(REPORTS_MAX) {
+        let places = waiting.iter().map(|(place, ..)| *place).collect();
+        let request = Request::DescribeReplicaHealth(Some(places));
+        let Ok(Response::ReplicaHealth(described)) = shard.peers.ask_control(request).await else {
+            return;
+        };
+        for ((_, partition, asked_in), health) in waiting.iter().zip(described) {
+            partition.learn_unclean_epoch(*asked_in, health.unclean_epoch);
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! What the tasks of a shard share about the health of its replicas. `health.rs` and `watermarks.rs` act on it.
+
+use crate::partition::routes::PartitionKey;
+use crate::task::log_limit::LogLimit;
+use control_api::ids::BrokerEpoch;
+use control_api::replica_health::{LogPosition, StoredWatermark};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+
+/// What the tasks that open logs share with the reporter.
+#[derive(Default)]
+pub(super) struct Health {
+    /// This process's registration, once the metadata shows it.
+    pub(super) registration: Cell<Option<BrokerEpoch>>,
+    /// Incomplete replicas that the controllers do not know of yet, with their last high watermarks.
+    pub(super) incomplete: RefCell<BTreeMap<PartitionKey, LogPosition>>,
+    /// The metadata of this index shows the effects of all reports so far.
+    pub(super) reported_at: Cell<u64>,
+    pub(super) lines: LogLimit,
+    pub(super) isr_lines: LogLimit,
+}
+
+#[derive(Default)]
+pub(super) struct Watermarks {
+    /// What the previous process stored, for replicas that have not been checked against it yet.
+    pub(super) unchecked: RefCell<BTreeMap<PartitionKey, LogPosition>>,
+    /// What the control link has.
+    pub(super) sent: RefCell<Vec<StoredWatermark>>,
+}
+
+impl Watermarks {
+    pub(super) fn stored(&self, key: PartitionKey) -> Option<LogPosition> {
+        self.unchecked.borrow().get(&key).copied()
+    }
+
+    /// The replica has what was stored, or the controllers know that it has not.
+    pub(super) fn checked(&self, key: PartitionKey) {
+        self.unchecked.borrow_mut().remove(&key);
+    }
+}

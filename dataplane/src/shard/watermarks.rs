@@ -1,0 +1,47 @@
+//! A shard's part of the broker's replica checkpoint: the high watermark of each replica (`control/checkpointer.rs` stores it).
+
+use crate::io::Io;
+use crate::partition::routes::PartitionKey;
+use crate::shard::Shard;
+use crate::shard::held::Held;
+use crate::shard::message::ControlMessage;
+use control_api::replica_health::{LogPosition, StoredWatermark};
+
+/// Takes what the previous process stored. It arrives before any metadata.
+pub(crate) fn load<I: Io>(shard: &Shard<I>, stored: Vec<StoredWatermark>) {
+    let entries = stored.iter().map(|it| {
+        let (topic, partition) = (it.topic, it.partition as i32);
+        (PartitionKey { topic, partition }, it.committed)
+    });
+    shard.watermarks.unchecked.replace(entries.collect());
+    shard.watermarks.sent.replace(stored);
+}
+
+/// Gives the control link the current watermarks, if they have changed.
+pub(crate) async fn publish<I: Io>(shard: &Shard<I>) {
+    let current = collect(shard);
+    if current != *shard.watermarks.sent.borrow() {
+        shard.watermarks.sent.replace(current.clone());
+        let message = ControlMessage::Watermarks(shard.id, current);
+        shard.peers.tell_control(message).await;
+    }
+}
+
+fn collect<I: Io>(shard: &Shard<I>) -> Vec<StoredWatermark> {
+    let held = shard.held.borrow();
+    let mut unchecked = shard.watermarks.unchecked.borrow_mut();
+    if shard.complete.get() {
+        unchecked.retain(|key, _| held.contains_key(key));
+    }
+    let open = held.iter().filter_map(|(key, held)| match held {
+        Held::Open(partition) => Some((*key, partition.committed())),
+        Held::Opening(_) | Held::Failed | Held::Leaving(_) => None,
+    });
+    let all = open.chain(unchecked.iter().map(|(key, it)| (*key, *it)));
+    let stored = |(key, committed): (PartitionKey, LogPosition)| StoredWatermark {
+        topic: key.topic,
+        partition: key.partition as u32,
+        committed,
+    };
+    all.filter(|(_, it)| it.offset > 0).map(stored).collect()
+}
