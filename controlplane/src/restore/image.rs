@@ -14,8 +14,6 @@ const INDEX_MARGIN: u64 = 1 << 40;
 const TERM_MARGIN: u64 = 1 << 16;
 const EPOCH_MARGIN: i32 = 10_000;
 const PRODUCER_ID_MARGIN: i64 = 1 << 32;
-/// From this feature level on, a partition without an ISR elects a leader by itself.
-const LONGEST_LOG_LEVEL: Level = Level(8);
 
 const _: () = assert!(
     TERM_MARGIN < TERM_STEP_MAX,
@@ -98,7 +96,7 @@ fn raise_partition(partition: &mut PartitionRecord, level: Level) -> Option<()> 
     partition.leader_epoch.0 = partition.leader_epoch.0.checked_add(EPOCH_MARGIN)?;
     partition.partition_epoch.0 = partition.partition_epoch.0.checked_add(EPOCH_MARGIN)?;
     // The image's ISR may be out of date. Without one, the controllers wait for all replicas and elect the longest log.
-    if level >= LONGEST_LOG_LEVEL && partition.replicas.len() > 1 {
+    if level >= Level::REPLICA_REPORTS && partition.replicas.len() > 1 {
         partition.in_sync.clear();
     }
     Some(())
@@ -174,7 +172,7 @@ mod tests {
     #[test]
     fn replicated_partitions_lose_their_isr_once_the_longest_log_can_be_elected() {
         let image = MetadataImage {
-            feature_level: LONGEST_LOG_LEVEL,
+            feature_level: Level::REPLICA_REPORTS,
             ..image(9, 3)
         };
         let restored = with_margins(&image).unwrap();

@@ -83,7 +83,12 @@ async fn health(State(pages): State<Pages>) -> (StatusCode, &'static str) {
 
 async fn ready(State(pages): State<Pages>) -> (StatusCode, String) {
     let opening = pages.opening.load(Ordering::Relaxed);
-    if !pages.in_service.load(Ordering::Acquire) {
+    if pages.link.is_ahead() {
+        (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "halted: this broker's metadata is ahead of the controllers'\n".to_owned(),
+        )
+    } else if !pages.in_service.load(Ordering::Acquire) {
         (
             StatusCode::SERVICE_UNAVAILABLE,
             "not in service: the control plane has not admitted this broker\n".to_owned(),

@@ -7,7 +7,6 @@ use crate::io::Instant;
 use crate::shard::message::Changed;
 use control_api::ids::{Position, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage};
-use control_api::message::MetadataUpdate;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -32,17 +31,6 @@ pub(super) struct ImageCopy {
     divergences: u64,
 }
 
-/// What an update came to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Taken {
-    /// The image is at another place than before.
-    New,
-    /// All of it was here already.
-    Known,
-    /// It comes from a controller that knows less than this broker.
-    Older,
-}
-
 impl ImageCopy {
     /// `stored` is what was on disk at the start.
     pub(super) fn new(stored: MetadataImage, now: Instant) -> ImageCopy {
@@ -60,6 +48,10 @@ impl ImageCopy {
 
     pub(super) fn image(&self) -> &Arc<MetadataImage> {
         &self.image
+    }
+
+    pub(super) fn digest(&self) -> u64 {
+        self.digest
     }
 
     pub(super) fn is_followed(&self) -> bool {
@@ -85,29 +77,15 @@ impl ImageCopy {
         }
     }
 
-    pub(super) fn take(&mut self, update: MetadataUpdate) -> Taken {
-        let before = self.image.index;
-        match update {
-            MetadataUpdate::Snapshot(snapshot) if snapshot.index < before => return Taken::Older,
-            MetadataUpdate::Snapshot(snapshot) => self.replace(snapshot),
-            MetadataUpdate::Replacement(snapshot) => {
-                self.diverged("it is of another log than the controllers'");
-                self.replace(snapshot);
-            }
-            // What is here already may come again after a change of controllers.
-            MetadataUpdate::Delta { at, .. } | MetadataUpdate::KeepAlive { at, .. }
-                if at.index <= before =>
-            {
-                return Taken::Known;
-            }
-            MetadataUpdate::Delta { at, events } => {
-                self.deleted.extend(events.iter().filter_map(deleted_topic));
-                self.apply(at, &events);
-            }
-            MetadataUpdate::KeepAlive { at, .. } => self.apply(at, &[]),
+    /// Applies the events of one log entry. Returns false if the image has that entry, which may come again from another controller.
+    pub(super) fn advance(&mut self, at: Position, events: &[MetadataEvent]) -> bool {
+        if at.index <= self.image.index {
+            return false;
         }
+        self.deleted.extend(events.iter().filter_map(deleted_topic));
+        self.apply(at, events);
         self.is_followed = true;
-        Taken::New
+        true
     }
 
     /// Whether what led to this place led to another image here, for which another stream is wanted now.
@@ -128,11 +106,12 @@ impl ImageCopy {
         self.digest = self.digest.wrapping_add(growth);
     }
 
-    fn replace(&mut self, snapshot: MetadataImage) {
+    pub(super) fn replace(&mut self, snapshot: MetadataImage) {
         self.digest = snapshot.digest();
         self.image = Arc::new(snapshot);
         self.changed = Changed::Everything;
         self.is_doubted = false;
+        self.is_followed = true;
     }
 
     fn diverged(&mut self, how: &str) {

@@ -178,7 +178,7 @@ impl<D: Door> Link<D> {
         };
         let has_said_all = answer.is_ok() && level >= Level::DISKS;
         self.step(Event::Registered(answer));
-        if has_said_all {
+        if has_said_all && !self.metrics.is_ahead() {
             self.mark_disk(true).await;
         }
     }
@@ -301,7 +301,11 @@ impl<D: Door> Link<D> {
                 } => {
                     let link = self.clone();
                     self.door.spawn(async move {
-                        let answer = link.door.call(request).await;
+                        // Controllers that are behind would respond from metadata and offsets that are out of date.
+                        let answer = match link.metrics.is_ahead() {
+                            true => Err(Failure::Unreachable),
+                            false => link.door.call(request).await,
+                        };
                         let answer = answer.map_err(|failure| match failure {
                             Failure::Refused(refusal) => refusal,
                             Failure::Unreachable => ControlError::Unavailable,

@@ -11,10 +11,11 @@
 //! does not run. So every turn of this machine extends the lease by half a session from now, and a machine that finds that it has not
 //! run for that long extends nothing until a heartbeat which it sent afterwards was answered, and the shards have the metadata that
 //! the leader had at that answer. Heartbeats that nobody answers end nothing: without a majority nobody can take a partition over.
-//! While a shard is stuck (`watchdog.rs`) there are no heartbeats and no lease, as if the whole process were.
+//! While a shard is stuck (`watchdog.rs`) there are no heartbeats and no lease, as if the whole process were. The same holds while
+//! the broker is ahead of the controllers (`rollback.rs`).
 
 use super::failures::Failures;
-use super::image_copy::{ImageCopy, Taken};
+use super::rollback::{GuardedImage, WATCH_PAUSE_MS};
 use super::watchdog::Watchdog;
 use crate::io::Instant;
 use crate::partition::routes::{PartitionKey, ShardId};
@@ -31,7 +32,6 @@ const HEARTBEAT_PAUSE_MS: u64 = BROKER_HEARTBEAT.as_millis() as u64;
 /// Until the first heartbeat's answer says how long a lease is.
 const LEASE_MS_UNTOLD: u64 = 500;
 const REGISTER_PAUSE_MS: u64 = 200;
-const WATCH_PAUSE_MS: u64 = 100;
 /// Metadata that is older than the leader's for longer than this comes from a controller that is cut off.
 const BEHIND_MS_MAX: u64 = 3_000;
 /// The image on disk may be this much older than the one in memory; what is missing comes again from the control plane.
@@ -153,13 +153,15 @@ pub struct View {
     /// How often the image was found not to be the controllers'.
     pub divergences: u64,
     pub shards_stuck: usize,
+    /// Halted because the controllers have lost metadata that this broker has.
+    pub ahead: bool,
 }
 
 #[derive(Clone)]
 pub struct Machine {
     broker: BrokerId,
     incarnation: Incarnation,
-    copy: ImageCopy,
+    copy: GuardedImage,
     standing: Standing,
     confirmation: Confirmation,
     lease_ms: u64,
@@ -210,7 +212,7 @@ impl Machine {
             broker,
             incarnation,
             stored: stored.index,
-            copy: ImageCopy::new(stored, now),
+            copy: GuardedImage::new(stored, now),
             standing: Standing::Joining,
             confirmation: Confirmation::Wanted { since: now },
             lease_ms: LEASE_MS_UNTOLD,
@@ -254,6 +256,7 @@ impl Machine {
             metadata_lag: self.leader_index.saturating_sub(self.applied()),
             divergences: self.copy.divergences(),
             shards_stuck: self.watchdog.stuck(),
+            ahead: self.copy.is_halted(),
         }
     }
 
@@ -298,10 +301,12 @@ impl Machine {
             return Vec::new();
         }
         self.look_at_clock(now);
+        let was_halted = self.copy.is_halted();
         match event {
             Event::Turn => {}
             Event::Registered(answer) => self.registered(now, answer),
             Event::Beat { goodbye: true, .. } => self.end(),
+            Event::Beat { .. } if was_halted => {}
             Event::Beat { sent, answer, .. } => self.beaten(now, sent, answer),
             Event::Update(update) => self.take(now, update),
             Event::StreamEnded => self.watch_at = Some(now.after_ms(WATCH_PAUSE_MS)),
@@ -324,6 +329,10 @@ impl Machine {
             Event::WantsShutdown => self.want_shutdown(now),
             Event::ShardStopped => self.shard_stopped(),
         }
+        if self.copy.is_halted() != was_halted {
+            self.halt_or_resume(now);
+        }
+        self.copy.report(now);
         self.extend_lease(now);
         self.do_what_is_due(now);
         std::mem::take(&mut self.effects)
@@ -378,6 +387,7 @@ impl Machine {
             self.effects.push(Effect::Register);
         }
         if self.watchdog.stuck() == 0
+            && !self.copy.is_halted()
             && is_due(&mut self.beat_at)
             && let Some(beat) = self.heartbeat(false)
         {
@@ -389,7 +399,7 @@ impl Machine {
             self.watch_at = Some(now);
         }
         if is_due(&mut self.watch_at) {
-            self.effects.push(Effect::Watch(self.copy.watched_from()));
+            self.effects.push(Effect::Watch(self.copy.begin_stream()));
         }
         if self.image().index != self.stored && is_due(&mut self.store_at) {
             self.effects.push(Effect::Store(self.image().clone()));
@@ -472,6 +482,7 @@ impl Machine {
         tracing::info!(epoch = epoch.0, "registered with the control plane");
         self.reachable = true;
         self.refused_since = None;
+        self.copy.registered(now, epoch);
         self.standing = Standing::Joined(epoch);
         self.registered_at_level = Some(self.registers_at_level);
         self.failures.tell_all(now);
@@ -479,6 +490,7 @@ impl Machine {
         // From then on it is sure that these controllers are of this broker's cluster: another one's metadata would lack every topic.
         if self.registered_at.replace(epoch).is_none() {
             self.watch_at = Some(now);
+            self.effects.push(Effect::Publish);
         }
     }
 
@@ -488,7 +500,7 @@ impl Machine {
         }
         match answer {
             Ok(beaten) => self.confirm(now, sent, beaten),
-            Err(Failure::Refused(ControlError::StaleBrokerEpoch)) => self.superseded(now),
+            Err(Failure::Refused(ControlError::StaleBrokerEpoch)) => self.stale(now),
             Err(Failure::Refused(ControlError::UnknownBroker)) => self.join_again(now),
             Err(Failure::Refused(_) | Failure::Unreachable) => {
                 if std::mem::replace(&mut self.reachable, false) {
@@ -504,6 +516,7 @@ impl Machine {
         if !std::mem::replace(&mut self.reachable, true) {
             tracing::info!("the control plane answers again");
         }
+        self.refused_since = None;
         self.lease_ms = u64::from(beaten.lease_ms);
         self.leader_index = beaten.metadata_index;
         self.leader_asked = Some(sent);
@@ -527,7 +540,7 @@ impl Machine {
 
     fn join_again(&mut self, now: Instant) {
         if let Standing::Joined(_) = self.standing {
-            tracing::warn!("the control plane does not know this broker; registering again");
+            tracing::warn!("the control plane may not know this broker; registering again");
             self.standing = Standing::Joining;
             self.want_confirmation(now);
             self.beat_at = None;
@@ -536,32 +549,42 @@ impl Machine {
     }
 
     fn take(&mut self, now: Instant, update: MetadataUpdate) {
-        let told = if let MetadataUpdate::KeepAlive { at, digest } = &update {
-            Some((*at, *digest))
-        } else {
-            None
-        };
-        let taken = self.copy.take(update);
-        if told.is_some_and(|(at, digest)| self.copy.comes_to_differ(now, at, digest)) {
-            self.watch_at = Some(now);
+        // A halted broker's epoch may be of another log, and cannot be compared with those in the image.
+        let ours = self.standing_epoch().filter(|_| !self.copy.is_halted());
+        let outcome = self.copy.take(now, update);
+        if let Some(ms) = outcome.watch_after_ms {
+            self.watch_at = Some(now.after_ms(ms));
         }
-        match taken {
-            Taken::New => {}
-            Taken::Known => return,
-            Taken::Older => {
-                tracing::debug!("the controller knows less than this broker");
-                self.watch_at = Some(now.after_ms(WATCH_PAUSE_MS));
-                return;
-            }
+        if !outcome.changed {
+            return;
         }
         let here = self.image().index;
         self.behind = self.behind.take_if(|(index, _)| here < *index);
         self.effects.push(Effect::Publish);
         let own = self.image().brokers.get(&self.broker);
-        let ours = self.standing_epoch();
         if own.is_some_and(|own| {
             own.incarnation != self.incarnation && ours.is_some_and(|ours| own.epoch > ours)
         }) {
+            self.superseded(now);
+        }
+    }
+
+    /// A registration with the controllers that were behind does not count, so a broker that resumes registers again.
+    fn halt_or_resume(&mut self, now: Instant) {
+        self.want_confirmation(now);
+        self.behind = None;
+        self.effects.push(Effect::Publish);
+        if !self.copy.is_halted() {
+            self.registered_at = None;
+            self.join_again(now);
+        }
+    }
+
+    /// The controllers have a later process of this broker, or an earlier one if they were restored. The metadata shows which.
+    fn stale(&mut self, now: Instant) {
+        self.want_confirmation(now);
+        let since = *self.refused_since.get_or_insert(now);
+        if now >= since.after_ms(REFUSED_MS_MAX) {
             self.superseded(now);
         }
     }
@@ -570,6 +593,7 @@ impl Machine {
     fn is_registered(&self) -> bool {
         let own = self.image().brokers.get(&self.broker);
         own.is_some_and(|own| own.incarnation == self.incarnation && !own.fenced)
+            && !self.copy.is_halted()
     }
 
     fn superseded(&mut self, now: Instant) {
@@ -591,7 +615,7 @@ impl Machine {
         self.wants_shutdown = true;
         self.shutdown_at = Some(now.after_ms(SHUTDOWN_MS_MAX));
         self.beat_at = self.beat_at.map(|_| now);
-        if self.standing == Standing::Joining {
+        if self.standing == Standing::Joining || self.copy.is_halted() {
             self.stop();
         }
     }

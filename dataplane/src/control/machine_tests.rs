@@ -8,6 +8,9 @@ use control_api::ids::{LeaderEpoch, PartitionEpoch, TopicId};
 use control_api::image::{BrokerRecord, MetadataEvent, PartitionRecord, TopicRecord};
 use std::collections::BTreeMap;
 
+#[path = "rollback_tests.rs"]
+mod rollback;
+
 const BROKER: BrokerId = BrokerId(1);
 const OURS: Incarnation = Incarnation([1; 16]);
 const TOPIC: TopicId = TopicId([7; 16]);
@@ -205,6 +208,14 @@ fn keep_alive(index: u64, digest: u64) -> Event {
     Event::Update(MetadataUpdate::KeepAlive { at, digest })
 }
 
+fn stale() -> Event {
+    Event::Beat {
+        sent: Instant(0),
+        goodbye: false,
+        answer: Err(Failure::Refused(ControlError::StaleBrokerEpoch)),
+    }
+}
+
 fn image_at(index: u64) -> MetadataImage {
     MetadataImage {
         index,
@@ -218,6 +229,7 @@ fn metadata_is_complete_once_it_has_reached_the_registration() {
     let mut link = Link::new(image_at(3));
     assert!(!link.machine.publication().complete);
     link.tell(Event::Registered(Ok(BrokerEpoch(10))));
+    link.tell(keep_alive(3, image_at(3).digest()));
     // Changes that were made before the process was registered arrive one by one.
     for index in 4..10 {
         link.tell(delta(index, vec![MetadataEvent::NextProducerId(1)]));
@@ -271,7 +283,9 @@ fn a_change_names_the_topics_that_it_is_about() {
     link.tell(delta(16, vec![of_brokers]));
     link.tell(delta(17, vec![topic_configs]));
     assert_eq!(link.machine.publication().changed, Changed::Everything);
-    link.tell(Event::Update(MetadataUpdate::Snapshot(image_at(20))));
+    let mut snapshot = image_at(20);
+    snapshot.next_producer_id = 7;
+    link.tell(Event::Update(MetadataUpdate::Snapshot(snapshot)));
     assert_eq!(link.machine.publication().changed, Changed::Everything);
 }
 
@@ -295,6 +309,7 @@ fn a_stored_image_of_an_earlier_process_does_not_make_this_one_registered() {
     let mut link = Link::new(stored);
     assert!(!link.machine.publication().registered);
     link.tell(Event::Registered(Ok(BrokerEpoch(10))));
+    link.tell(keep_alive(3, link.machine.image().digest()));
     assert!(!link.machine.publication().registered);
     link.tell(delta(
         12,
@@ -375,18 +390,16 @@ fn a_process_that_was_stopped_appends_only_after_a_new_answer() {
 
 #[test]
 fn a_process_that_is_superseded_stops_and_says_why() {
-    let by_answer = Event::Beat {
-        sent: Instant(0),
-        goodbye: false,
-        answer: Err(Failure::Refused(ControlError::StaleBrokerEpoch)),
-    };
     let other = record(Incarnation([2; 16]), 20);
     let by_metadata = delta(20, vec![MetadataEvent::BrokerChanged(other)]);
-    for event in [by_answer, by_metadata] {
+    for event in [stale(), by_metadata] {
         let mut link = Link::in_service();
         assert!(link.may_append());
         link.tell(event);
         assert!(!link.may_append());
+        // A refusal alone may also come from restored controllers, so it must last.
+        link.pass(REFUSED_MS_MAX);
+        link.tell(stale());
         assert!(link.asked_for(|effect| matches!(effect, Effect::StopShards)));
         // Whatever still arrives does not bring it back.
         link.beaten(12);
@@ -556,26 +569,6 @@ fn snapshots_that_mend_nothing_are_not_taken_all_the_time() {
 }
 
 #[test]
-fn an_image_of_another_log_is_replaced_whatever_its_index_and_completes_nothing() {
-    let mut stored = image_at(1_000);
-    stored.topic_ids.insert("lost".into(), TOPIC);
-    stored.topics.insert(TOPIC, topic());
-    let mut link = Link::new(stored);
-    link.tell(Event::Registered(Ok(BrokerEpoch(58))));
-    assert!(
-        !link.machine.publication().complete,
-        "an index of another log says nothing"
-    );
-    link.tell(Event::Update(MetadataUpdate::Replacement(image_at(55))));
-    let publication = link.machine.publication();
-    assert!(publication.image.topics.is_empty() && publication.deleted.is_empty());
-    assert!(!publication.complete, "not up to its registration yet");
-    assert_eq!(link.machine.view().divergences, 1);
-    link.tell(delta(58, Vec::new()));
-    assert!(link.machine.publication().complete);
-}
-
-#[test]
 fn how_it_stands_can_be_seen() {
     let link = Link::new(MetadataImage::default());
     let joining = link.machine.view();
@@ -589,6 +582,7 @@ fn how_it_stands_can_be_seen() {
         metadata_lag: 0,
         divergences: 0,
         shards_stuck: 0,
+        ahead: false,
     };
     assert_eq!(link.machine.view(), serving);
     link.beaten(20);

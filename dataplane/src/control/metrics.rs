@@ -24,6 +24,7 @@ pub struct LinkMetrics {
     metadata_lag: IntGauge,
     divergences: IntCounter,
     shards_stuck: IntGauge,
+    ahead: IntGauge,
 }
 
 impl LinkMetrics {
@@ -76,6 +77,10 @@ impl LinkMetrics {
                 "millrace_shards_stuck",
                 "Shards that have not run for ten seconds. While there is one, this broker leaves its partitions to others.",
             )?,
+            ahead: gauge(
+                "millrace_metadata_ahead_of_controllers",
+                "1 while this broker is halted because the controllers have lost metadata that it has.",
+            )?,
             divergences,
             lease_seconds,
             beat_seconds,
@@ -90,6 +95,7 @@ impl LinkMetrics {
         self.metadata_index.set(count(view.metadata_index));
         self.metadata_lag.set(count(view.metadata_lag));
         self.shards_stuck.set(count(view.shards_stuck as u64));
+        self.ahead.set(view.ahead.into());
         let known = self.divergences.get();
         self.divergences
             .inc_by(view.divergences.saturating_sub(known));
@@ -101,6 +107,10 @@ impl LinkMetrics {
 
     pub(crate) fn has_stuck_shards(&self) -> bool {
         self.shards_stuck.get() > 0
+    }
+
+    pub(crate) fn is_ahead(&self) -> bool {
+        self.ahead.get() > 0
     }
 
     pub(crate) fn show_lease(&self, lease: &Lease, now: Instant) {

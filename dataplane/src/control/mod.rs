@@ -11,6 +11,8 @@ mod image_file;
 mod link;
 pub mod machine;
 mod metrics;
+mod regression;
+mod rollback;
 mod tokio_door;
 mod watchdog;
 

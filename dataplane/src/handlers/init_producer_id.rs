@@ -19,6 +19,9 @@ use wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResp
 /// How often a producer that finds the block used up again by others waits for the next.
 const ATTEMPTS_MAX: usize = 4;
 
+/// How long a request waits for the metadata of a broker that has just started.
+const METADATA_WAIT_MS_MAX: u64 = 1_000;
+
 /// What a request of version 3 or later holds when the producer has no id yet.
 const NO_PRODUCER_ID: i64 = -1;
 const NO_PRODUCER_EPOCH: i16 = -1;
@@ -58,7 +61,8 @@ pub(crate) async fn handle<I: Io>(
     answer: &mut Gather,
 ) -> Result<Handled, RequestError> {
     let at_once = match check(request) {
-        Ok(()) => ids.borrow_mut().take().map(Ok),
+        Ok(()) if shard.complete.get() => ids.borrow_mut().take().map(Ok),
+        Ok(()) => None,
         Err(error) => Some(Err(error)),
     };
     if let Some(id) = at_once {
@@ -119,7 +123,13 @@ async fn producer_id<I: Io>(
     shard: &Shard<I>,
     ids: &RefCell<ProducerIdBlock>,
 ) -> Result<i64, ErrorCode> {
+    // Until the metadata is complete, the controllers may be behind this broker and allocate ids that are in use.
+    let deadline = shard.io.now().after_ms(METADATA_WAIT_MS_MAX);
+    shard.wait_until(deadline, || shard.complete.get()).await;
     for _ in 0..ATTEMPTS_MAX {
+        if !shard.complete.get() {
+            break;
+        }
         if let Some(id) = ids.borrow_mut().take() {
             return Ok(id);
         }
@@ -149,6 +159,7 @@ impl<'a> Allocation<'a> {
 
     async fn run<I: Io>(self, shard: &Shard<I>) -> Result<(), ErrorCode> {
         let broker = shard.broker;
+        let unused_from = shard.image().next_producer_id;
         let epoch = shard
             .image()
             .brokers
@@ -162,6 +173,15 @@ impl<'a> Allocation<'a> {
             None => return Err(ErrorCode::CoordinatorLoadInProgress),
         };
         match answer.await {
+            // Restored controllers can respond before the metadata stream has shown that they are behind.
+            Ok(Response::ProducerIds { first, .. }) if first < unused_from => {
+                tracing::warn!(
+                    first,
+                    unused_from,
+                    "the controllers allocated producer ids that are in use"
+                );
+                Err(ErrorCode::CoordinatorLoadInProgress)
+            }
             Ok(Response::ProducerIds { first, count }) => {
                 self.block.borrow_mut().fill(first, count);
                 Ok(())

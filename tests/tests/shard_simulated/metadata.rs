@@ -56,38 +56,6 @@ fn a_change_that_was_lost_on_the_way_is_noticed_and_made_good() {
     assert!(differed.get(), "something was lost that mattered");
 }
 
-/// Controllers that were put back to a backup, and made other changes since: their log is another one from there.
-#[test]
-fn a_broker_that_followed_a_log_which_is_lost_follows_what_the_controllers_have() {
-    for_each_seed(12, |seed| {
-        let world = World::new(seed, 2);
-        let clients = world.simulation.boot("clients");
-        let (_broker, process) = world.boot_process("broker", PORT);
-        create(&world, &clients, "kept", 1);
-        let backup = world.control.borrow().save();
-        create(&world, &clients, "lost", 2);
-        world.pass(&clients, 500);
-        world.control.borrow_mut().restore(backup);
-        if seed % 3 == 0 {
-            // It has come further than before when the broker hears from it.
-            let mut control = world.control.borrow_mut();
-            (0..20).for_each(|number| control::add_topic(&mut control, &format!("{number}-other")));
-        }
-        // The digest would mend a mixture of both logs soon, but shards act by it until then.
-        for _ in 0..500 {
-            world.pass(&clients, 1);
-            let image = process.shards.borrow()[0].shard.image();
-            assert!(image.topic("lost-0").is_none() || image.topic("19-other").is_none());
-        }
-        create(&world, &clients, "new", 3);
-        world.pass(&clients, 1_000);
-        assert!(is_up_to_date(&world, &process));
-        let mut client = Client::new(clients.clone());
-        let answer = world.run(&clients, client.try_produce("new-0", 0, b"value"));
-        assert_eq!(answer.map(|(error, _)| error), Some(ErrorCode::None));
-    });
-}
-
 /// All shards set partitions of one topic aside at once, and take them back.
 #[test]
 fn a_topic_that_was_lost_and_found_again_has_its_records() {

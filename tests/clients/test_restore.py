@@ -1,0 +1,206 @@
+"""Controllers restored from an older copy: brokers halt, and the procedure in docs/backup-and-restore.md brings the cluster back."""
+
+import os
+import re
+import shutil
+import signal
+import subprocess
+
+import pytest
+
+import wire
+from cluster import ROOT, running_cluster, wait_until
+from test_moves import create, metric, operate
+from wire import NONE, Connection, batch
+
+AHEAD = "millrace_metadata_ahead_of_controllers"
+BROKERS = (1, 2, 3)
+GROUP = "readers"
+
+
+def controllers(cluster):
+    return range(1, cluster.controllers + 1)
+
+
+def stop(cluster, kind, numbers):
+    for number in numbers:
+        os.kill(cluster.pid(kind, number), signal.SIGTERM)
+    wait_until(lambda: not any(cluster.is_running(kind, number) for number in numbers), f"every {kind} to exit")
+
+
+def start(cluster, kind, numbers):
+    """Does not wait for readiness, which a halted broker or a lone voter never reaches."""
+    launch = 'source "$0"; DATA=$1; load_cluster; start_process "$2" "$3"'
+    for number in numbers:
+        subprocess.run(["bash", "-c", launch, ROOT / "scripts" / "lib.sh", cluster.data, kind, str(number)], check=True)
+    wait_until(lambda: all(cluster.http(kind, number, "/healthz") for number in numbers), f"every {kind} to listen")
+
+
+def back_up(cluster, directory):
+    for number in controllers(cluster):
+        stop(cluster, "controller", [number])
+        shutil.copytree(cluster.data / f"controller-{number}", directory / f"controller-{number}")
+        cluster.start("controller", number)
+
+
+def put_back(cluster, directory):
+    for number in controllers(cluster):
+        shutil.rmtree(cluster.data / f"controller-{number}")
+        shutil.copytree(directory / f"controller-{number}", cluster.data / f"controller-{number}")
+
+
+def copy_images(cluster, directory):
+    (directory / "images").mkdir(exist_ok=True)
+    for number in range(1, cluster.brokers + 1):
+        shutil.copy(cluster.data / f"broker-{number}" / "metadata.image", directory / "images" / f"broker-{number}.image")
+
+
+def restore(cluster, directory, number):
+    """Runs the command as the documentation prints it."""
+    (command,) = re.findall(r"^ +(millrace-controller restore .*)$", (ROOT / "docs" / "backup-and-restore.md").read_text(), re.MULTILINE)
+    path = f"{cluster.binary('millrace-controller').parent}:{os.environ['PATH']}"
+    environment = {**os.environ, "PATH": path, "CONTROLLER_DATA": str(cluster.data / f"controller-{number}")}
+    return subprocess.run(["sh", "-c", command], cwd=directory, env=environment, capture_output=True, text=True, timeout=60, check=False)
+
+
+def on_some_broker(cluster, request, what):
+    """The rest of the first response whose error code is NONE."""
+
+    def attempt():
+        for broker in range(1, cluster.brokers + 1):
+            with Connection(cluster, broker=broker) as connection:
+                error, *rest = request(connection)
+            if error == NONE:
+                return rest
+        return None
+
+    return wait_until(attempt, what)
+
+
+def write(cluster, topic, value, **producer):
+    return on_some_broker(cluster, lambda connection: connection.produce(topic, batch([value], **producer)), f"a write to {topic}")[0]
+
+
+def assert_stored(cluster, topic, values):
+    def has_all():
+        _, records = on_some_broker(cluster, lambda connection: connection.fetch(topic), f"a read of {topic}")
+        return all(value in records for value in values)
+
+    wait_until(has_all, f"{values} in {topic}")
+
+
+def init_producer(connection):
+    response = connection.exchange(wire.init_producer_id_request())
+    response.take("i")
+    return response.take("h"), response.take("q")
+
+
+def first_partition(response):
+    response.take("i"), response.string(), response.take("i"), response.take("i")
+    return response
+
+
+def commit(cluster, topic, offset):
+    request = wire.commit_request(GROUP, topic, offset)
+    on_some_broker(cluster, lambda connection: (first_partition(connection.exchange(request)).take("h"), offset), "a commit")
+
+
+def committed(cluster, topic):
+    def fetch(connection):
+        response = connection.exchange(wire.fetch_offset_request(GROUP, topic))
+        if response.take("i") == 0:
+            return response.take("h"), None
+        response.string(), response.take("i"), response.take("i")
+        offset, _ = response.take("q"), response.string()
+        return response.take("h") or response.take("h"), offset
+
+    return on_some_broker(cluster, fetch, "the committed offset")[0]
+
+
+@pytest.mark.parametrize(("voters", "brokers_keep_running"), [(1, False), (3, True)])
+def test_brokers_halt_until_the_controllers_are_restored(tmp_path, voters, brokers_keep_running):
+    with running_cluster(controllers=voters, brokers=len(BROKERS)) as cluster:
+        create(cluster, "moved", [[1]])
+        create(cluster, "replicated", [[1, 2, 3]])
+        write(cluster, "moved", b"before")
+        commit(cluster, "moved", 1)
+        back_up(cluster, tmp_path)
+
+        operate(cluster, "topics", "reassign", "moved", "--brokers", "2")
+        create(cluster, "newer", [[3]])
+        cluster.restart("broker", 1)
+        (used_id,) = on_some_broker(cluster, init_producer, "a producer id")
+        topics = ("moved", "replicated", "newer")
+        for topic in topics:
+            write(cluster, topic, b"after", producer_id=used_id, producer_epoch=0, base_sequence=0)
+
+        if not brokers_keep_running:
+            stop(cluster, "broker", BROKERS)
+        stop(cluster, "controller", controllers(cluster))
+        put_back(cluster, tmp_path)
+        start(cluster, "controller", controllers(cluster))
+        if not brokers_keep_running:
+            start(cluster, "broker", BROKERS)
+        for broker in BROKERS:
+            wait_until(lambda broker=broker: metric(cluster, broker, AHEAD) == 1, f"broker {broker} to halt")
+            assert cluster.http("broker", broker, "/readyz") is None
+            with Connection(cluster, broker=broker) as connection:
+                assert init_producer(connection)[0] != NONE
+                assert connection.produce("moved", batch([b"refused"]))[0] != NONE
+            assert "millrace-controller restore" in (cluster.data / "logs" / f"broker-{broker}.log").read_text()
+        assert not list(cluster.data.glob("broker-[23]/stray"))
+
+        if brokers_keep_running:
+            wait_until(lambda: b"newer" in (cluster.data / "broker-3" / "metadata.image").read_bytes(), "the image to be stored")
+        copy_images(cluster, tmp_path)
+        assert "in use" in restore(cluster, tmp_path, 1).stderr
+        stop(cluster, "controller", controllers(cluster))
+        for number in [1, *controllers(cluster)]:
+            done = restore(cluster, tmp_path, number)
+            assert done.returncode == 0, done.stderr
+        start(cluster, "controller", controllers(cluster))
+
+        for broker in BROKERS:
+            cluster.wait_ready("broker", broker)
+            assert metric(cluster, broker, AHEAD) == 0
+            with Connection(cluster, broker=broker) as connection:
+                error, new_id = init_producer(connection)
+            assert error == NONE and new_id > used_id
+        for topic in topics:
+            write(cluster, topic, b"resumed", producer_id=new_id, producer_epoch=0, base_sequence=0)
+            assert_stored(cluster, topic, [b"after", b"resumed"])
+        assert_stored(cluster, "moved", [b"before"])
+        assert committed(cluster, "moved") == 1
+        commit(cluster, "moved", 2)
+
+        stop(cluster, "controller", [1])
+        assert "restored already" in restore(cluster, tmp_path, 1).stderr
+        cluster.start("controller", 1)
+
+
+def test_controllers_without_a_backup_are_rebuilt_from_a_broker(tmp_path):
+    with running_cluster(controllers=1, brokers=1) as cluster:
+        create(cluster, "kept", [[1]])
+        write(cluster, "kept", b"before")
+        stop(cluster, "broker", [1])
+        stop(cluster, "controller", [1])
+        shutil.rmtree(cluster.data / "controller-1")
+        copy_images(cluster, tmp_path)
+        assert "not a controller's data directory" in restore(cluster, tmp_path, 1).stderr
+        cluster.start("controller")
+        stop(cluster, "controller", [1])
+
+        (tmp_path / "images" / "other.image").write_bytes(b"not an image")
+        assert "other.image: it is corrupt" in restore(cluster, tmp_path, 1).stderr
+        (tmp_path / "images" / "other.image").unlink()
+
+        # An interrupted command leaves this file.
+        (cluster.data / "controller-1" / "restoring").touch()
+        with pytest.raises(AssertionError, match="was interrupted"):
+            cluster.start("controller")
+
+        assert restore(cluster, tmp_path, 1).returncode == 0
+        cluster.start("controller")
+        cluster.start("broker")
+        assert write(cluster, "kept", b"after") == 1
+        assert_stored(cluster, "kept", [b"before", b"after"])
