@@ -46,8 +46,8 @@ pub struct FrameMemory {
     line_of_parked: Line,
     line_of_requests: Line,
     line_of_hops: Line,
-    /// For [`FrameMemory::moved`].
-    pub(crate) line_of_moved: Line,
+    /// For [`FrameMemory::recompressed`].
+    pub(crate) line_of_recompressed: Line,
     /// Buffers that stay mapped.
     large_buffers: Option<Pool>,
     moved_buffers: Option<Pool>,
@@ -96,7 +96,7 @@ impl FrameMemory {
             line_of_parked: Line::default(),
             line_of_requests: Line::default(),
             line_of_hops: Line::default(),
-            line_of_moved: Line::default(),
+            line_of_recompressed: Line::default(),
             large_buffers: Pool::new(LARGE_FRAME_BUFFER_BYTES, LARGE_FRAME_BUFFERS).ok(),
             moved_buffers: Pool::new(MOVED_FRAME_BUFFER_BYTES, MOVED_FRAME_BUFFERS).ok(),
         }
@@ -284,7 +284,7 @@ impl FrameMemory {
     }
 
     /// A buffer for a recompressed batch, if there is room.
-    pub(crate) fn moved(&self, bytes: usize) -> Option<LargeBuffer> {
+    pub(crate) fn recompressed(&self, bytes: usize) -> Option<LargeBuffer> {
         self.buffer_in(&self.recompressed, bytes)
     }
 
@@ -397,7 +397,7 @@ mod tests {
         let _hops: Vec<_> = std::iter::from_fn(|| memory.hop(bytes)).collect();
         assert!(
             memory
-                .moved(control_api::topic_config::BATCH_BYTES_MAX)
+                .recompressed(control_api::topic_config::BATCH_BYTES_MAX)
                 .is_some()
         );
     }
@@ -426,7 +426,7 @@ mod tests {
     #[test]
     fn buffers_stay_mapped_whoever_lets_go_of_them() {
         let memory = Rc::new(FrameMemory::default());
-        let moved = |memory: &Rc<FrameMemory>| memory.moved(MOVED_FRAME_BUFFER_BYTES / 2);
+        let moved = |memory: &Rc<FrameMemory>| memory.recompressed(MOVED_FRAME_BUFFER_BYTES / 2);
         let large = |memory: &Rc<FrameMemory>| memory.large(LARGE_FRAME_BUFFER_BYTES / 2);
         for (take, buffers) in [
             (moved as fn(&Rc<FrameMemory>) -> _, MOVED_FRAME_BUFFERS),

@@ -91,9 +91,8 @@ impl<I: Io> Blocked<I> {
             Blocked::Tail(partition, bytes) => partition.room(bytes).await,
             Blocked::Calls(other) => shard.peers.wait_to_append_on(other).await,
             Blocked::FrameMemory(bytes) => {
-                let memory = &shard.frame_memory;
-                let room = || memory.may_hop(bytes).then_some(());
-                memory.line_of_moved.until(&shard.io, room).await;
+                shard.frame_memory.wait_to_hop(&shard.io, bytes).await;
+                pace::give_way().await;
             }
             Blocked::Inspection(batch) => {
                 let (header, records) = &*batch;

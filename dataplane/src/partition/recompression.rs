@@ -63,8 +63,8 @@ impl Recompression {
         memory: &Rc<FrameMemory>,
     ) -> Result<Recompressed, ErrorCode> {
         let batch = self.batch().await?;
-        let room = || memory.moved(batch.len());
-        let mut kept = memory.line_of_moved.until(io, room).await;
+        let room = || memory.recompressed(batch.len());
+        let mut kept = memory.line_of_recompressed.until(io, room).await;
         let lent = kept.lend();
         let buffer = kept.buffer.as_mut().ok_or(ErrorCode::KafkaStorageError)?;
         let start = buffer.len();

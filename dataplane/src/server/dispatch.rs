@@ -120,10 +120,7 @@ async fn begin_produce<I: Io>(
                 // It may take long, and others have use for the receive buffers.
                 frame.settle(&shard.frame_memory);
                 frames.release_buffers();
-                if let Blocked::FrameMemory(bytes) = blocked {
-                    shard.frame_memory.wait_to_hop(&shard.io, bytes).await;
-                    pace::give_way().await;
-                } else if let Some(produce) = &mut produce {
+                if let Some(produce) = &mut produce {
                     blocked.passed(shard, produce).await;
                 }
             }
