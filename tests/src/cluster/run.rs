@@ -32,7 +32,9 @@ const TIGHT_ONE_IN: u64 = 5;
 const TIGHT_BUFFERS_MIN: usize = 5;
 
 /// Between two pairs of batches of a single producer: about a segment a second.
-const RECYCLING_PAUSE_MS_MAX: u64 = 250;
+const RECYCLING_PAUSE_MS_MAX: u64 = 200;
+/// A process recycles only the segments that it wrote itself, so faults wait until recycling is under way.
+const RECYCLING_WARM_UP_MS: u64 = 6_000;
 
 /// Whoever is dead is missed by then.
 const MISSED_MS: u64 = 3_000;
@@ -101,6 +103,9 @@ pub fn run(seed: u64, length: Length, factor: i16, allowed: Kinds) -> Outcome {
     }
     (0..producers).for_each(|_| work.start(cluster.customer(), workload::produce));
     (0..CONSUMERS).for_each(|_| work.start(cluster.customer(), workload::consume));
+    if kinds.has(Kind::Recycling) {
+        cluster.pass(RECYCLING_WARM_UP_MS);
+    }
     let mut troubles = Troubles::default();
     let begun = cluster.clients.now();
     for step in 0.. {

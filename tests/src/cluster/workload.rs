@@ -179,7 +179,7 @@ fn draw_configs(
     let one_of = |values: [&'static str; 3]| values[customer.draw(3) as usize];
     let kinds = habits.kinds;
     if kinds.has(Kind::Recycling) {
-        configs.extend([("segment.bytes", "1048576"), ("retention.bytes", "2000000")]);
+        configs.extend([("segment.bytes", "1048576"), ("retention.bytes", "1500000")]);
         return configs;
     }
     if kinds != Kinds::NONE && customer.draw(4) > 0 {
