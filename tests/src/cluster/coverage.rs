@@ -25,10 +25,12 @@ pub enum Effect {
     FlipInBatchHeader,
     FlipInIndex,
     FlipInCheckpoint,
+    FlipInBrokerCheckpoint,
     FlipWhileRunning,
     SegmentRemoved,
     IndexRemoved,
     CheckpointRemoved,
+    BrokerCheckpointRemoved,
     DirectoryRemoved,
     /// A replica that had lost records holds them again.
     ReplicaRepaired,

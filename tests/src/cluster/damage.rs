@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use control_api::ids::{BrokerId, Incarnation};
+use dataplane::control::CHECKPOINT_FILE;
 
+use super::broker::DATA;
 use super::by_id::Place;
 use super::coverage::Effect;
 use super::kinds::Kind;
@@ -81,11 +83,13 @@ impl Damage {
         broker: BrokerId,
         place: &Place,
     ) {
-        let places = match kind {
-            Kind::Restore => cluster.places_on(broker),
-            _ => vec![place.clone()],
-        };
         let is_alive = cluster.is_alive(broker);
+        // Without its checkpoint, a broker cannot vouch for any of its replicas.
+        let hits_checkpoint = !is_alive && cluster.draw(6) == 0;
+        let places = match kind == Kind::Restore || hits_checkpoint {
+            true => cluster.places_on(broker),
+            false => vec![place.clone()],
+        };
         let ended = (!is_alive).then(|| cluster.processes.borrow()[&broker].incarnation);
         let mut damaged = Vec::new();
         for place in places {
@@ -102,6 +106,14 @@ impl Damage {
         }
         let is_done = match kind {
             Kind::Restore => self.restore(cluster, broker, &damaged),
+            _ if hits_checkpoint => {
+                let path = Path::new(DATA).join(CHECKPOINT_FILE);
+                let effects = [
+                    Effect::FlipInBrokerCheckpoint,
+                    Effect::BrokerCheckpointRemoved,
+                ];
+                damage_file(cluster, kind, broker, &path, effects)
+            }
             Kind::BitFlip => flip_in_segment(cluster, work, &damaged[0]),
             _ => remove_records(cluster, broker, place),
         };
@@ -175,17 +187,27 @@ pub(super) fn damage_metadata(
             (path, Effect::FlipInCheckpoint, Effect::CheckpointRemoved)
         }
     };
-    let (simulation, host) = (&cluster.simulation, host(broker));
-    let bytes = simulation.file_bytes(&host, &path).unwrap_or_default();
-    if bytes.is_empty() {
-        return;
+    damage_file(cluster, kind, broker, &path, [flipped, removed]);
+}
+
+/// Flips any bit of a file or removes it, and counts the matching effect. False if there is no such file.
+fn damage_file(
+    cluster: &Cluster,
+    kind: Kind,
+    broker: BrokerId,
+    path: &Path,
+    [flipped, removed]: [Effect; 2],
+) -> bool {
+    if kind != Kind::BitFlip {
+        return remove(cluster, broker, path, removed);
     }
-    if kind == Kind::BitFlip {
-        flip(cluster, broker, &path, cluster.draw(bytes.len() as u64));
-        cluster.coverage.count(flipped);
-    } else {
-        remove(cluster, broker, &path, removed);
-    }
+    let bytes = cluster.simulation.file_bytes(&host(broker), path);
+    let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) else {
+        return false;
+    };
+    flip(cluster, broker, path, cluster.draw(bytes.len() as u64));
+    cluster.coverage.count(flipped);
+    true
 }
 
 /// The offset below which records may have been acknowledged: an acknowledgement may still be on its way to the client.

@@ -1,10 +1,10 @@
 //! Only a replica that has everything is elected, except where the topic allows another, or an operator wants one: then what clients know
-//! of the partition is given up.
+//! of the partition is given up. If no replica is known to be complete, the controllers may elect the longest log; that gives up nothing.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use control_api::ids::{BrokerId, TopicId};
+use control_api::ids::{BrokerId, LeaderEpoch, TopicId};
 use controlplane::command::MetaCommand;
 use controlplane::meta::MetaState;
 
@@ -13,8 +13,8 @@ use crate::cluster::workload::Work;
 
 pub struct Elections {
     work: Rc<Work>,
-    /// Who led each partition, and who had everything, after the last command.
-    known: BTreeMap<(TopicId, u32), (Option<BrokerId>, Vec<BrokerId>)>,
+    /// Each partition's leader epoch, and who had everything, after the last command.
+    known: BTreeMap<(TopicId, u32), (LeaderEpoch, Vec<BrokerId>)>,
 }
 
 impl Elections {
@@ -28,27 +28,36 @@ impl Elections {
     /// Sees a command that was applied, and the state after it.
     pub fn saw(&mut self, command: &MetaCommand, state: &MetaState) {
         let is_wanted = matches!(command, MetaCommand::ElectLeaders { unclean: true, .. });
-        // Who leads may have joined the set with the same command.
-        let joins = matches!(command, MetaCommand::AlterPartitions { .. });
+        // The same command may add the new leader to the ISR, or report that the last complete replica is not complete.
+        let changes_complete = matches!(
+            command,
+            MetaCommand::AlterPartitions { .. } | MetaCommand::ReportReplicas(_)
+        );
         let mut now = BTreeMap::new();
         for topic in state.image().topics.values() {
             for (number, record) in (0..).zip(&topic.partitions) {
                 let place = (topic.id, number);
                 if let Some((before, had_all)) = self.known.get(&place)
                     && let Some(leader) = record.leader
-                    && record.leader != *before
-                    && !had_all.contains(&leader)
-                    && !joins
+                    && record.leader_epoch != *before
                 {
-                    let epoch = record.leader_epoch.0;
-                    let is_allowed = self.work.records.give_up(topic.id, number, epoch);
+                    let health = state.replica_health(Some(&[place]));
+                    let is_allowed = if health[0].unclean_epoch == Some(record.leader_epoch) {
+                        let epoch = record.leader_epoch.0;
+                        self.work.records.give_up(topic.id, number, epoch) || is_wanted
+                    } else {
+                        had_all.contains(&leader) || had_all.is_empty() || changes_complete
+                    };
                     assert!(
-                        is_allowed || is_wanted,
+                        is_allowed,
                         "{}-{number} is led by {leader}, and {had_all:?} had everything",
                         topic.name
                     );
                 }
-                now.insert(place, (record.leader, complete(state, topic.id, number)));
+                now.insert(
+                    place,
+                    (record.leader_epoch, complete(state, topic.id, number)),
+                );
             }
         }
         self.known = now;
