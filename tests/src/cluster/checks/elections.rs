@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use control_api::ids::{BrokerId, LeaderEpoch, TopicId};
+use control_api::ids::{BrokerId, TopicId};
+use control_api::image::PartitionRecord;
 use controlplane::command::MetaCommand;
 use controlplane::meta::MetaState;
 
@@ -13,8 +14,8 @@ use crate::cluster::workload::Work;
 
 pub struct Elections {
     work: Rc<Work>,
-    /// Each partition's leader epoch, and who had everything, after the last command.
-    known: BTreeMap<(TopicId, u32), (LeaderEpoch, Vec<BrokerId>)>,
+    /// Each partition's state, and who had everything, after the last command.
+    known: BTreeMap<(TopicId, u32), (PartitionRecord, Vec<BrokerId>)>,
 }
 
 impl Elections {
@@ -39,8 +40,14 @@ impl Elections {
                 let place = (topic.id, number);
                 if let Some((before, had_all)) = self.known.get(&place)
                     && let Some(leader) = record.leader
-                    && record.leader_epoch != *before
+                    && record.leader_epoch != before.leader_epoch
                 {
+                    if !before.in_sync.contains(&leader) {
+                        let epoch = record.leader_epoch.0;
+                        self.work
+                            .records
+                            .elected_outside_isr(topic.id, number, epoch);
+                    }
                     let health = state.replica_health(Some(&[place]));
                     let is_allowed = if health[0].unclean_epoch == Some(record.leader_epoch) {
                         let epoch = record.leader_epoch.0;
@@ -54,10 +61,7 @@ impl Elections {
                         topic.name
                     );
                 }
-                now.insert(
-                    place,
-                    (record.leader_epoch, complete(state, topic.id, number)),
-                );
+                now.insert(place, (record.clone(), complete(state, topic.id, number)));
             }
         }
         self.known = now;

@@ -23,6 +23,8 @@ pub struct LogStart {
     /// The highest offset of a request without a response. It may arrive at any time.
     unanswered: i64,
     acknowledged: Deletion,
+    /// The last leader epoch whose leader was elected from outside the ISR.
+    outsider_epoch: i32,
     /// A replica's stored log start was damaged or restored from a copy.
     may_regress: bool,
 }
@@ -77,7 +79,9 @@ impl LogStart {
 
     pub fn note_response(&mut self, earlier: i64, deletion: Deletion) {
         self.unanswered = earlier;
-        if deletion.before > self.acknowledged.before {
+        if deletion.before > self.acknowledged.before
+            && deletion.leader_epoch >= self.outsider_epoch
+        {
             self.acknowledged = deletion;
         }
     }
@@ -92,6 +96,12 @@ impl LogStart {
 
     pub fn allow_regress(&mut self) {
         self.may_regress = true;
+    }
+
+    /// DeleteRecords waits for the ISR alone, so an eligible leader replica may have missed it.
+    pub fn note_leader_outside_isr(&mut self, leader_epoch: i32) {
+        self.outsider_epoch = leader_epoch;
+        self.acknowledged = Deletion::default();
     }
 
     /// After an unclean election the offsets are used again, and the new leader may have missed any deletion.

@@ -204,6 +204,13 @@ impl Records {
         });
     }
 
+    pub fn elected_outside_isr(&self, topic: TopicId, partition: u32, leader_epoch: i32) {
+        if let Some(topic) = self.topics.borrow_mut().get_mut(&topic) {
+            let log_start = &mut topic.partitions[partition as usize].log_start;
+            log_start.note_leader_outside_isr(leader_epoch);
+        }
+    }
+
     /// A replica was elected in this epoch that may lack anything. True if the topic allows that.
     pub fn give_up(&self, topic: TopicId, partition: u32, leader_epoch: i32) -> bool {
         let mut topics = self.topics.borrow_mut();
