@@ -4,10 +4,22 @@
 
 #![allow(clippy::unwrap_used, reason = "a test's helpers fail with the test")]
 
+#[path = "cluster_simulated/bad_disk.rs"]
+mod bad_disk;
+#[path = "cluster_simulated/bit_rot.rs"]
+mod bit_rot;
+#[path = "cluster_simulated/log_start.rs"]
+mod log_start;
 #[path = "cluster_simulated/retention.rs"]
 mod retention;
 #[path = "cluster_simulated/returning.rs"]
 mod returning;
+#[path = "cluster_simulated/rig.rs"]
+mod rig;
+#[path = "cluster_simulated/short_replica.rs"]
+mod short_replica;
+#[path = "cluster_simulated/silent_connection.rs"]
+mod silent_connection;
 
 use std::cell::Cell;
 use std::rc::Rc;
