@@ -26,7 +26,7 @@ use std::rc::Rc;
 
 use control_api::ids::BrokerId;
 use control_api::image::PartitionRecord;
-use control_api::message::NewTopic;
+use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, NewTopic};
 use control_api::partitions::Reassignment;
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
@@ -623,6 +623,17 @@ fn a_follower_far_behind_is_fed_unbuffered_and_the_tail_stays_in_memory() {
     for_each_seed(2, |seed| {
         let partitions = [1, 20][seed as usize % 2];
         let mut cluster = Cluster::new(SimOptions::seeded(seed), BROKERS, 1);
+        // The scrub would add its own reads to the count.
+        let off = ConfigOperation::Set("log.scrub.bytes.per.second".to_owned(), "0".to_owned());
+        let alter = MetaCommand::AlterConfigs {
+            changes: vec![ConfigChange {
+                resource: ConfigResource::Broker(None),
+                operations: vec![off],
+                replace_all: false,
+            }],
+            list_defaults: Default::default(),
+        };
+        cluster.control.borrow_mut().propose(&alter);
         let mut customer = cluster.customer();
         cluster.pass(1_000);
         let first = create(

@@ -4,6 +4,8 @@
 
 #[path = "log_simulated/ages.rs"]
 mod ages;
+#[path = "log_simulated/corruption.rs"]
+mod corruption;
 #[path = "log_simulated/crashes.rs"]
 mod crashes;
 #[path = "log_simulated/files.rs"]

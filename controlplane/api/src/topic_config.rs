@@ -19,6 +19,9 @@ pub const RACK_AWARE_SELECTOR: &str = "org.apache.kafka.common.replica.RackAware
 /// The broker's key behind the topic's `write.caching`: Redpanda's `write_caching_default`.
 pub const WRITE_CACHING_DEFAULT: &str = "write.caching.default";
 
+/// The broker's key for the rate of the background scrub. Kafka has no such key.
+pub const LOG_SCRUB_BYTES_PER_SECOND: &str = "log.scrub.bytes.per.second";
+
 const WEEK_MS: &str = "604800000";
 const FOREVER: &str = "9223372036854775807";
 const COMPACTION: &str = "For compacted topics only: accepted and without effect.";
@@ -196,6 +199,8 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
     long("log.roll.ms", WEEK_MS, 1, None)
         .instead_of("log.roll.hours", "168")
         .documented("Default of the topic key segment.ms."),
+    long(LOG_SCRUB_BYTES_PER_SECOND, "8388608", 0, None)
+        .documented("How fast a broker reads its stored data in the background to find corruption; 0 switches the scrub off."),
     int("log.segment.bytes", "1073741824", 1 << 20, None)
         .documented("Default of the topic key segment.bytes."),
     int("max.connections", "2147483647", 0, None)

@@ -2,10 +2,12 @@
 //!
 //! Names follow what Kafka dashboards already query where such a name exists; our own start with `millrace_`.
 
+pub mod corruption;
 pub mod health;
 pub mod partitions;
 pub mod replicas;
 
+use self::corruption::CorruptionFamilies;
 use self::partitions::PartitionFamilies;
 use self::replicas::{ReplicaFamilies, ReplicaShare};
 use control_api::process::ProcessCollector;
@@ -64,6 +66,7 @@ pub struct Metrics {
     topic_messages_in: IntCounterVec,
     pub partitions: PartitionFamilies,
     pub replicas: ReplicaFamilies,
+    pub corruption: CorruptionFamilies,
     pub connections: IntGaugeVec,
     pub shard_busy: GaugeVec,
     pub ring_enters: IntCounterVec,
@@ -157,6 +160,7 @@ impl Metrics {
             )?,
             partitions,
             replicas: ReplicaFamilies::new(&registry)?,
+            corruption: CorruptionFamilies::new(&registry)?,
             connections: gauges(
                 "millrace_connections_open",
                 "Open client connections.",

@@ -21,6 +21,7 @@ pub mod partitions;
 pub mod read;
 pub(crate) mod recompression;
 pub mod routes;
+pub mod scrub;
 mod truncation_guard;
 pub mod watermark;
 

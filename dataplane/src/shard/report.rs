@@ -5,9 +5,13 @@
 
 use crate::io::Io;
 use crate::limits::SHARD_PULSE_MS;
+use crate::partition::Partition;
 use crate::partition::routes::PartitionKey;
+use crate::partition::scrub::{self, ScrubHost};
 use crate::shard::Shard;
 use crate::shard::message::{ControlMessage, Reached};
+use crate::shard::reconcile::configs_of_broker;
+use control_api::topic_config::{LOG_SCRUB_BYTES_PER_SECOND, broker_value};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -37,6 +41,12 @@ impl Openings {
 pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
     shard.io.spawn(pulse(shard.clone()));
     shard.io.spawn(tell_failures(shard.clone()));
+    let metrics = shard
+        .metrics
+        .families
+        .corruption
+        .of_shard(&shard.id.0.to_string());
+    scrub::start(&shard.io, shard.clone(), metrics);
     let mut told = Reached::default();
     while !shard.stopping.get() {
         let seen = shard.changed.generation();
@@ -48,6 +58,24 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
         told = reached;
         let message = ControlMessage::Reached(shard.id, reached);
         shard.peers.tell_control(message).await;
+    }
+}
+
+impl<I: Io> ScrubHost<I> for Shard<I> {
+    fn partitions(&self) -> Vec<Rc<Partition<I>>> {
+        self.open_partitions()
+    }
+
+    fn bytes_per_second(&self) -> u64 {
+        let configs = configs_of_broker(&self.image(), self.broker);
+        let of_broker = broker_value(&configs, LOG_SCRUB_BYTES_PER_SECOND).parse::<u64>();
+        of_broker
+            .unwrap_or_default()
+            .div_ceil(self.reached.len() as u64)
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.stopping.get()
     }
 }
 
