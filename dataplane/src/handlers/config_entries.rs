@@ -6,7 +6,9 @@ use control_api::group_config::{behind, group_keys};
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::kafka_settings::{Change, kafka_settings};
-use control_api::topic_config::{BROKER_KEYS, PROCESS_KEYS, TOPIC_KEYS, broker_key};
+use control_api::topic_config::{
+    BROKER_KEYS, LOG_SCRUB_BYTES_PER_SECOND, PROCESS_KEYS, TOPIC_KEYS, broker_key,
+};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -130,6 +132,10 @@ pub(super) fn of_broker<'a>(
         (entry, change)
     });
     let shown = |(entry, change): &(ConfigEntry<'_>, Change)| {
+        // Kafka has no scrub, so the key is listed only where it is set.
+        if entry.key.name == LOG_SCRUB_BYTES_PER_SECOND {
+            return entry.in_force().1 != ConfigSource::Default;
+        }
         *change != Change::Hidden || !entry.synonyms.is_empty()
     };
     let entries = entries.filter(shown).map(|(entry, _)| entry);
