@@ -107,9 +107,12 @@ impl<I: Io> Scrub<I> {
         let mut partitions = self.host.partitions();
         partitions.retain(|partition| partition.log_bytes() > 0);
         let total: u64 = partitions.iter().map(|it| it.log_bytes()).sum();
+        if total == 0 {
+            return Vec::new();
+        }
         let part = |it: &Rc<Partition<I>>| (Rc::downgrade(it), it.log_start()..it.log.flushed());
         let mut parts: Vec<Part<I>> = partitions.iter().map(part).collect();
-        let mut skipped = self.io.random_u64() % total.max(1);
+        let mut skipped = self.io.random_u64() % total;
         for (index, partition) in partitions.iter().enumerate() {
             let bytes = partition.log_bytes();
             if skipped >= bytes {

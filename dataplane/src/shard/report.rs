@@ -10,8 +10,7 @@ use crate::partition::routes::PartitionKey;
 use crate::partition::scrub::{self, ScrubHost};
 use crate::shard::Shard;
 use crate::shard::message::{ControlMessage, Reached};
-use crate::shard::reconcile::configs_of_broker;
-use control_api::topic_config::{LOG_SCRUB_BYTES_PER_SECOND, broker_value};
+use control_api::topic_config::{LOG_SCRUB_BYTES_PER_SECOND, broker_configs, broker_value};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -67,7 +66,8 @@ impl<I: Io> ScrubHost<I> for Shard<I> {
     }
 
     fn bytes_per_second(&self) -> u64 {
-        let configs = configs_of_broker(&self.image(), self.broker);
+        let set = &self.image().broker_configs;
+        let configs = broker_configs(set.get(&Some(self.broker)), set.get(&None));
         let of_broker = broker_value(&configs, LOG_SCRUB_BYTES_PER_SECOND).parse::<u64>();
         of_broker
             .unwrap_or_default()
