@@ -51,7 +51,7 @@ const LENGTH: Length = Length::Steps(20);
 fn sweep(seeds: u64, factor: i16) {
     let acknowledged = Cell::new(0);
     for_new_seeds(seeds, |seed| {
-        let outcome = run(seed, LENGTH, factor, Kinds::DEFAULT);
+        let outcome = run(seed, LENGTH, factor, Kinds::ALL);
         acknowledged.set(acknowledged.get() + outcome.acknowledged);
     });
     assert!(acknowledged.get() > 0, "somebody was served");
@@ -69,14 +69,8 @@ fn nothing_acknowledged_or_seen_is_lost_whichever_replica_leads() {
 
 #[test]
 fn one_seed_is_one_run() {
-    assert_eq!(
-        run(3, LENGTH, 1, Kinds::DEFAULT),
-        run(3, LENGTH, 1, Kinds::DEFAULT)
-    );
-    assert_eq!(
-        run(4, LENGTH, 3, Kinds::DEFAULT),
-        run(4, LENGTH, 3, Kinds::DEFAULT)
-    );
+    assert_eq!(run(3, LENGTH, 1, Kinds::ALL), run(3, LENGTH, 1, Kinds::ALL));
+    assert_eq!(run(4, LENGTH, 3, Kinds::ALL), run(4, LENGTH, 3, Kinds::ALL));
 }
 
 const TOPIC: &str = "t";

@@ -3,13 +3,17 @@
 //! The broker's replica checkpoint detects most losses at the start. It can be a few seconds old, so there is a second check: a leader
 //! that has just restarted, and finds a follower whose log extends its own, hands the partition over instead of truncating that follower.
 
-use control_api::ids::BrokerId;
+use control_api::ids::{BrokerId, LeaderEpoch};
 use control_api::replica_health::{LogPosition, LogSummary, SUMMARY_EPOCHS_MAX};
 
 use super::Partition;
 use super::leadership::HandOver;
+use super::watermark::Watermark;
 use crate::io::Io;
 use crate::log::{Bound, EpochStart, LogError, Loss, Offset};
+
+/// How long a restarted leader waits for its followers before it tells consumers where the log ends.
+const FOLLOWERS_MS_MAX: u64 = 2_000;
 
 impl<I: Io> Partition<I> {
     /// The high watermark as far as it is flushed here, with the epoch of the record before it.
@@ -75,6 +79,19 @@ impl<I: Io> Partition<I> {
     pub fn may_lack_records(&self) -> bool {
         let is_untouched = |(epoch_start, _)| epoch_start == self.log_end();
         self.is_unverified.get() && self.led_since().is_some_and(is_untouched)
+    }
+
+    /// Whether a follower may yet turn out to have a longer log. Consumers must not be told to go back meanwhile.
+    pub(super) fn may_be_replaced(&self) -> bool {
+        if let HandOver::To(_) = self.leadership.hand_over.get() {
+            return true;
+        }
+        let has_unheard = |it: &Watermark| it.followers().iter().any(|it| it.stored.is_none());
+        self.is_unverified.get()
+            && self.epoch() > LeaderEpoch(0)
+            && (self.led_since()).is_some_and(|(start, _)| self.high_watermark() <= start)
+            && self.with_followers(has_unheard) == Some(true)
+            && self.io.now() < self.elected_at.get().after_ms(FOLLOWERS_MS_MAX)
     }
 
     /// Begins to hand the partition to a follower whose log extends this one, unless something was committed in this leader epoch. The

@@ -81,6 +81,7 @@ pub struct Partition<I: Io> {
     guard: TruncationGuard,
     /// The log has not been compared with a leader's since this process opened it.
     is_unverified: Cell<bool>,
+    elected_at: Cell<Instant>,
     metrics: Arc<PartitionMetrics>,
 }
 
@@ -111,6 +112,7 @@ impl<I: Io> Partition<I> {
             interruption: Interruption::default(),
             guard: TruncationGuard::default(),
             is_unverified: Cell::new(true),
+            elected_at: Cell::default(),
             metrics,
         }))
     }
@@ -170,6 +172,7 @@ impl<I: Io> Partition<I> {
     /// Batches that others had refused may be under way again.
     fn take_over(&self, starts: bool) {
         if starts && self.leadership.epoch() > LeaderEpoch(0) {
+            self.elected_at.set(self.io.now());
             let refused = ErrorCode::NotLeaderOrFollower;
             self.interruption.over(refused, self.io.now());
         }
@@ -419,7 +422,7 @@ impl<I: Io> Partition<I> {
     /// Whether what its log does not have is nowhere. A replica that follows, or did when this process began, may be behind; one that is being
     /// cut has more than there is.
     pub fn knows_its_end(&self) -> bool {
-        self.leadership.leads() && !self.is_being_cut()
+        self.leadership.leads() && !self.is_being_cut() && !self.may_be_replaced()
     }
 
     /// Whether an earlier leader's order to cut the log is still being carried out. Whoever was elected meanwhile does not know yet what it has.
@@ -540,7 +543,7 @@ impl<I: Io> Partition<I> {
         read.map_err(|error| match error {
             // Only a leader knows that there is no such offset: this log may lack what others have.
             ReadError::OffsetOutOfRange { from, log_end, .. }
-                if from > log_end && !self.leadership.leads() =>
+                if from > log_end && !self.knows_its_end() =>
             {
                 ReadError::NotKnownYet
             }

@@ -75,7 +75,7 @@ impl<I: Io> Partition<I> {
                 // Earlier leaders may have shown consumers more than this one knows of yet, as has the process before one that only reads.
                 let epoch_start = self.leadership.led_since().map(|(start, _)| start);
                 let is_behind = epoch_start.is_some_and(|start| self.high_watermark() < start);
-                if is_behind || !self.leadership.leads() {
+                if is_behind || !self.knows_its_end() {
                     return Err(ReadError::NotKnownYet);
                 }
                 return Ok(end(self.high_watermark()));

@@ -44,7 +44,7 @@ impl Options {
             history: History {
                 length: Length::Steps(20),
                 factor: 3,
-                kinds: Kinds::DEFAULT,
+                kinds: Kinds::ALL,
             },
             twice: false,
             keep_going: false,

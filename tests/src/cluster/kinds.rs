@@ -47,8 +47,6 @@ pub struct Kinds(u16);
 impl Kinds {
     pub const NONE: Kinds = Kinds(0);
     pub const ALL: Kinds = Kinds((1 << NAMES.len()) - 1);
-    /// What a sweep draws from unless it is told otherwise.
-    pub const DEFAULT: Kinds = Kinds::NONE;
 
     pub fn of(kinds: &[Kind]) -> Kinds {
         Kinds(kinds.iter().fold(0, |bits, kind| bits | 1 << *kind as u16))
