@@ -26,6 +26,8 @@ mod shortages;
 mod spares;
 #[path = "log_simulated/sweep.rs"]
 mod sweep;
+#[path = "log_simulated/truncation.rs"]
+mod truncation;
 #[path = "log_simulated/volume.rs"]
 mod volume;
 

@@ -7,12 +7,15 @@ use std::rc::Rc;
 
 use control_api::ids::BrokerId;
 use dataplane::partition::Partition;
-use wire::Records;
+use wire::{Batch, Records};
 
 use super::broker::DATA;
 use super::by_id::Place;
 use super::{Cluster, host};
 use crate::sim::SimIo;
+
+/// No simulated producer sends a larger batch.
+const BATCH_BYTES_MAX: usize = 1 << 20;
 
 pub struct StoredBatch {
     pub offsets: Range<i64>,
@@ -21,7 +24,7 @@ pub struct StoredBatch {
     pub bytes: Vec<u8>,
 }
 
-/// The batches with a valid CRC in a replica's files, by base offset. Each file is read up to its first invalid batch.
+/// The batches with a valid CRC in a replica's files, by base offset.
 pub struct StoredLog(BTreeMap<i64, StoredBatch>);
 
 impl StoredLog {
@@ -31,11 +34,8 @@ impl StoredLog {
             let content = cluster.simulation.file_bytes(&host(broker), &file).unwrap();
             let base = file.file_stem().unwrap().to_string_lossy().parse();
             let (mut next, mut position): (i64, u64) = (base.unwrap(), 0);
-            for batch in Records::from_slice(&content).batches() {
-                let Ok(batch) = batch else { break };
-                if batch.header.base_offset != next || batch.check_crc().is_err() {
-                    break;
-                }
+            while let Some((found, batch)) = next_batch(&content, position as usize, next) {
+                (next, position) = (batch.header.base_offset, found as u64);
                 let stored = StoredBatch {
                     offsets: next..batch.header.last_offset() + 1,
                     file: file.clone(),
@@ -74,6 +74,26 @@ impl StoredLog {
             copy.is_some_and(|copy| copy.bytes == batch.bytes)
         })
     }
+}
+
+/// The batch at `position` if it is valid and starts at `offset`; otherwise the first valid one behind it with a later offset. A corrupt
+/// batch that is deleted before anything reads it is never repaired.
+fn next_batch(content: &[u8], position: usize, offset: i64) -> Option<(usize, Batch<'_>)> {
+    const MAGIC_AT: usize = 16;
+    let has_magic = |at: &usize| content[at + MAGIC_AT] == 2;
+    let end = content.len().saturating_sub(MAGIC_AT);
+    (position..end.min(position + BATCH_BYTES_MAX))
+        .filter(has_magic)
+        .find_map(|at| {
+            let batch = Batch::first(&Records::from_slice(&content[at..])).ok()?;
+            let base = batch.header.base_offset;
+            let is_due = if at == position {
+                base == offset
+            } else {
+                base > offset
+            };
+            (is_due && batch.check_crc().is_ok()).then_some((at, batch))
+        })
 }
 
 pub fn directory(place: &Place) -> PathBuf {

@@ -1,0 +1,136 @@
+"""Three brokers whose replicas are stopped, restored or deleted: what clients and `status` see."""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+
+import pytest
+from confluent_kafka import TopicPartition
+from confluent_kafka.admin import AdminClient
+from kafka import KafkaAdminClient
+from kafka import TopicPartition as Partition
+
+import wire
+from cluster import wait_until
+from test_moves import create, metric, partitions
+from test_replicas import cluster  # noqa: F401 (the fixture)
+from test_restore import assert_stored, first_partition, init_producer, on_some_broker, stop, write
+from wire import NONE, Connection, batch
+
+NOT_LEADER_OR_FOLLOWER = 6
+BROKERS = [1, 2, 3]
+
+
+@pytest.fixture
+def brokers(cluster, topic):  # noqa: F811
+    """The cluster, with a topic of one partition that broker 1 leads. Brokers that a test stops are started again."""
+    create(cluster, topic, [BROKERS])
+    write(cluster, topic, b"first")
+    yield cluster
+    start(cluster, BROKERS)
+
+
+def start(brokers, numbers):
+    for number in numbers:
+        if not brokers.is_running("broker", number):
+            brokers.start("broker", number)
+
+
+def stop_in_order(brokers, numbers):
+    for number in numbers:
+        stop(brokers, "broker", [number])
+
+
+def wait_for_isr(brokers, topic, isr):
+    wait_until(lambda: sorted(partitions(brokers, topic)[0].isrs) == isr, f"the ISR {isr}")
+
+
+def status(brokers):
+    connect = ["--controllers", f"127.0.0.1:{brokers.port + 3000}", "--secret-file", brokers.data / "secret"]
+    command = [brokers.binary("millrace-controller"), "status", "--json", *connect]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    return done.returncode, json.loads(done.stdout)
+
+
+def test_a_broker_restored_from_an_older_copy_does_not_truncate_the_others(brokers, topic, tmp_path):
+    data = brokers.data / "broker-1"
+    stop_in_order(brokers, [1])
+    shutil.copytree(data, tmp_path / "copy")
+    start(brokers, [1])
+    wait_for_isr(brokers, topic, BROKERS)
+    write(brokers, topic, b"after the copy")
+    stop_in_order(brokers, [3, 2, 1])
+    shutil.rmtree(data)
+    shutil.copytree(tmp_path / "copy", data)
+    start(brokers, BROKERS)
+    wait_for_isr(brokers, topic, BROKERS)
+    _, records = on_some_broker(brokers, lambda connection: connection.fetch(topic), "a read")
+    assert b"after the copy" in records
+    assert "older copy" in (brokers.data / "logs" / "broker-1.log").read_text()
+
+
+def test_the_last_live_replica_shows_committed_records_after_a_restart(brokers, topic):
+    stop_in_order(brokers, [3, 2, 1])
+    start(brokers, [1])
+    high_watermark, records = on_broker(brokers, 1, lambda connection: connection.fetch(topic))
+    assert high_watermark == 1
+    assert b"first" in records
+
+
+def on_broker(brokers, number, request):
+    def attempt():
+        with Connection(brokers, broker=number) as connection:
+            error, *rest = request(connection)
+        return error == NONE and rest
+
+    return wait_until(attempt, f"a response from broker {number}")
+
+
+def test_a_retry_of_a_deleted_batch_is_acknowledged(brokers, topic):
+    stop_in_order(brokers, [1])
+    (producer_id,) = on_broker(brokers, 2, init_producer)
+    retried = batch([b"retried"], producer_id=producer_id, producer_epoch=0, base_sequence=0)
+    (offset,) = on_broker(brokers, 2, lambda connection: connection.produce(topic, retried))
+    admin = AdminClient({"bootstrap.servers": brokers.bootstrap})
+    for deleted in admin.delete_records([TopicPartition(topic, 0, offset + 1)]).values():
+        deleted.result(30)
+    with Connection(brokers, broker=2) as connection:
+        assert connection.produce(topic, retried) == (NONE, offset)
+
+
+def test_a_produce_request_ends_when_its_topic_is_deleted(brokers, topic):
+    with Connection(brokers) as producer, Connection(brokers) as operator:
+        os.kill(brokers.pid("broker", 3), signal.SIGSTOP)
+        try:
+            producer.send(wire.frame(wire.produce_request(topic, batch([b"waits"]))))
+            assert operator.delete_topic(topic) == NONE
+            error = first_partition(producer.answer()).take("h")
+        finally:
+            os.kill(brokers.pid("broker", 3), signal.SIGCONT)
+    # It is acknowledged if the follower was fenced before the deletion. It must not run into its timeout.
+    assert error in (NOT_LEADER_OR_FOLLOWER, NONE)
+
+
+def test_fewer_replicas_wait_for_the_one_that_is_down(brokers, topic):
+    stop_in_order(brokers, [3])
+    admin = KafkaAdminClient(bootstrap_servers=brokers.bootstrap)
+    admin.alter_partition_reassignments({Partition(topic, 0): [1, 3]})
+    assert admin.list_partition_reassignments()
+    admin.close()
+    start(brokers, [3])
+    wait_for_isr(brokers, topic, [1, 3])
+    assert_stored(brokers, topic, [b"first"])
+
+
+def test_status_and_the_log_show_an_isr_that_shrinks(brokers, topic):
+    stop_in_order(brokers, [3])
+    _, report = status(brokers)
+    assert any(line.startswith("under-replicated") for line in report["warnings"])
+    stop_in_order(brokers, [2])
+    code, report = status(brokers)
+    assert code == 1
+    assert any(line.startswith("under min ISR") for line in report["problems"])
+    assert metric(brokers, 1, "millrace_isr_removals_total") >= 2
+    assert "cause=shutdown" in (brokers.data / "logs" / "broker-1.log").read_text()
