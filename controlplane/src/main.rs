@@ -67,6 +67,9 @@ enum Command {
         /// The metadata.image file of every broker. Give each controller the same files.
         #[arg(long, value_name = "FILE", num_args = 1.., required = true)]
         metadata: Vec<PathBuf>,
+        /// A copy of one controller's directory, whose committed offsets every controller gets. Required for several voters.
+        #[arg(long, value_name = "DIR")]
+        offsets_from: Option<PathBuf>,
     },
 }
 
@@ -458,10 +461,14 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
             operator::dump(&args.path, form, &mut std::io::stdout().lock())?;
             return Ok(ExitCode::SUCCESS);
         }
-        Command::Restore { data, metadata } => {
+        Command::Restore {
+            data,
+            metadata,
+            offsets_from,
+        } => {
             println!(
                 "{}",
-                controlplane::restore::restore(&data, &metadata).await?
+                controlplane::restore::restore(&data, &metadata, offsets_from.as_deref()).await?
             );
             return Ok(ExitCode::SUCCESS);
         }

@@ -1,21 +1,28 @@
 //! `millrace-controller restore`: installs the brokers' newest metadata as the `meta` state of a stopped controller.
 //!
 //! The result depends on the image files alone, so every controller that is given the same files gets the same state at the same
-//! log position. The members of the quorum and the `offsets` group stay as the data directory has them.
+//! log position. Backups of several controllers are from different times, and Raft cannot reconcile voters that have forgotten
+//! different entries, so the `offsets` state comes from one backup for all. The members of the quorum stay as they are.
 
 mod image;
 
 use crate::data::DataDirectory;
 use crate::meta::MetaState;
+use crate::offsets::OffsetsState;
 use crate::raft::offline::StoppedGroup;
 use anyhow::{Context, bail, ensure};
 use control_api::codec;
+use control_api::ids::Position;
 use control_api::image::MetadataImage;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Restores the controller in `data` from brokers' `metadata.image` files. Returns a summary for the operator.
-pub async fn restore(data: &Path, files: &[PathBuf]) -> anyhow::Result<String> {
+pub async fn restore(
+    data: &Path,
+    files: &[PathBuf],
+    offsets_from: Option<&Path>,
+) -> anyhow::Result<String> {
     let images = files.iter().map(|file| {
         let image = read_image(file).with_context(|| format!("cannot read {}", file.display()))?;
         Ok((file.as_path(), image))
@@ -47,7 +54,31 @@ pub async fn restore(data: &Path, files: &[PathBuf]) -> anyhow::Result<String> {
         );
     }
 
+    let offsets = match offsets_from {
+        Some(backup) => {
+            let own = StoppedGroup::open(&directory.group("offsets")).await;
+            let own: StoppedGroup<OffsetsState> =
+                own.with_context(|| format!("cannot read the offsets group in {shown}"))?;
+            let (at, state) = read_offsets(backup, data).await?;
+            let last = own.last();
+            ensure!(
+                last.index <= at.index && last.term <= at.term,
+                "{shown} was restored already and is ahead of {}: use a current backup",
+                backup.display()
+            );
+            Some((own, at, state))
+        }
+        None if meta.voters() > 1 => bail!(
+            "the quorum has several voters: name the same backup for each with --offsets-from"
+        ),
+        None => None,
+    };
+
     directory.begin_restore()?;
+    if let Some((own, at, state)) = offsets {
+        let installed = own.install(at, state).await;
+        installed.with_context(|| format!("cannot write in {shown}"))?;
+    }
     meta.install(at, MetaState::of(restored))
         .await
         .with_context(|| format!("cannot write in {shown}"))?;
@@ -62,6 +93,19 @@ pub async fn restore(data: &Path, files: &[PathBuf]) -> anyhow::Result<String> {
         at.term,
         at.index
     ))
+}
+
+/// The `offsets` state of a backup, and a position that is ahead of every voter's log.
+async fn read_offsets(backup: &Path, data: &Path) -> anyhow::Result<(Position, OffsetsState)> {
+    let shown = backup.display();
+    ensure!(
+        fs::canonicalize(backup).ok() != fs::canonicalize(data).ok(),
+        "--offsets-from must name a copy, not the directory that is being restored"
+    );
+    let directory = DataDirectory::open_for_restore(backup)?;
+    let group = StoppedGroup::<OffsetsState>::open(&directory.group("offsets")).await;
+    let group = group.with_context(|| format!("cannot read the offsets group in {shown}"))?;
+    Ok((image::position_after(group.last()), group.into_state()))
 }
 
 /// A broker stores the CRC-32C of the encoded image, then the image.

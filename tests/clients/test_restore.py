@@ -1,5 +1,6 @@
 """Controllers restored from an older copy: brokers halt, and the procedure in docs/backup-and-restore.md brings the cluster back."""
 
+import contextlib
 import os
 import re
 import shutil
@@ -36,11 +37,21 @@ def start(cluster, kind, numbers):
     wait_until(lambda: all(cluster.http(kind, number, "/healthz") for number in numbers), f"every {kind} to listen")
 
 
+def is_well(cluster):
+    with contextlib.suppress(AssertionError):
+        return operate(cluster, "status")
+    return None
+
+
 def back_up(cluster, directory):
     for number in controllers(cluster):
+        wait_until(lambda: is_well(cluster), "every controller to catch up")
         stop(cluster, "controller", [number])
         shutil.copytree(cluster.data / f"controller-{number}", directory / f"controller-{number}")
         cluster.start("controller", number)
+        # Each backup then has other offsets.
+        commit(cluster, "replicated", number)
+    shutil.copytree(directory / f"controller-{cluster.controllers}", directory / "newest-backup")
 
 
 def put_back(cluster, directory):
@@ -158,7 +169,10 @@ def test_brokers_halt_until_the_controllers_are_restored(tmp_path, voters, broke
         for number in [1, *controllers(cluster)]:
             done = restore(cluster, tmp_path, number)
             assert done.returncode == 0, done.stderr
-        start(cluster, "controller", controllers(cluster))
+        # The controllers with the older backups form a majority first.
+        start(cluster, "controller", controllers(cluster)[:2])
+        cluster.raft_leader("offsets")
+        start(cluster, "controller", controllers(cluster)[2:])
 
         for broker in BROKERS:
             cluster.wait_ready("broker", broker)
@@ -172,6 +186,7 @@ def test_brokers_halt_until_the_controllers_are_restored(tmp_path, voters, broke
         assert_stored(cluster, "moved", [b"before"])
         assert committed(cluster, "moved") == 1
         commit(cluster, "moved", 2)
+        assert voters == 1 or committed(cluster, "replicated") == voters - 1
 
         stop(cluster, "controller", [1])
         assert "restored already" in restore(cluster, tmp_path, 1).stderr
@@ -189,6 +204,7 @@ def test_controllers_without_a_backup_are_rebuilt_from_a_broker(tmp_path):
         assert "not a controller's data directory" in restore(cluster, tmp_path, 1).stderr
         cluster.start("controller")
         stop(cluster, "controller", [1])
+        shutil.copytree(cluster.data / "controller-1", tmp_path / "newest-backup")
 
         (tmp_path / "images" / "other.image").write_bytes(b"not an image")
         assert "other.image: it is corrupt" in restore(cluster, tmp_path, 1).stderr

@@ -62,6 +62,14 @@ impl<M: Machine> StoppedGroup<M> {
         &self.state
     }
 
+    pub(crate) fn into_state(self) -> M {
+        self.state
+    }
+
+    pub(crate) fn voters(&self) -> usize {
+        self.membership.voter_ids().count()
+    }
+
     /// The position of the last entry.
     pub(crate) fn last(&self) -> Position {
         self.last

@@ -5,6 +5,7 @@
 
 use crate::limits::{INDEX_MAX, TERM_STEP_MAX};
 use anyhow::{Context, bail, ensure};
+use control_api::ids::Position;
 use control_api::image::{MetadataImage, PartitionRecord};
 use control_api::level::Level;
 use std::path::Path;
@@ -71,6 +72,14 @@ fn continues(newer: &MetadataImage, older: &MetadataImage) -> bool {
 pub(super) fn with_margins(image: &MetadataImage) -> anyhow::Result<MetadataImage> {
     let raised = raise(image.clone()).filter(|image| image.index < INDEX_MAX);
     raised.context("an index, epoch or producer id of the image is too large to be raised")
+}
+
+/// Where a restored Raft log continues that ended at `last`.
+pub(super) fn position_after(last: Position) -> Position {
+    Position {
+        term: last.term.saturating_add(TERM_MARGIN),
+        index: last.index.saturating_add(INDEX_MARGIN),
+    }
 }
 
 fn raise(mut image: MetadataImage) -> Option<MetadataImage> {

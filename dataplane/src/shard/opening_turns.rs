@@ -10,11 +10,17 @@ use crate::task::turns::{Turn, Turns};
 use control_api::ids::BrokerId;
 use std::cell::Cell;
 
+/// How long a broker that starts waits for current metadata before it opens its logs at full speed. Its stored metadata shows it in
+/// every ISR, so that cannot say whether anybody needs it.
+const METADATA_MS_MAX: u64 = 250;
+const METADATA_LOOK_MS: u64 = 5;
+
 pub(super) struct OpeningTurns {
     turns: Turns,
     /// Between the beginnings of two; 0 while somebody may wait.
     apart_nanos: Cell<u64>,
     next: Cell<Instant>,
+    paused_until: Cell<Instant>,
 }
 
 impl OpeningTurns {
@@ -23,11 +29,15 @@ impl OpeningTurns {
             turns: Turns::new(LOGS_OPENED_AT_ONCE_MAX),
             apart_nanos: Cell::new(0),
             next: Cell::default(),
+            paused_until: Cell::default(),
         }
     }
 
     pub(super) async fn take<I: Io>(&self, io: &I) -> Turn<'_> {
         let turn = self.turns.take(io).await;
+        while io.now() < self.paused_until.get() {
+            io.sleep_until(io.now().after_ms(METADATA_LOOK_MS)).await;
+        }
         let apart = self.apart_nanos.get();
         if apart > 0 {
             let begin = self.next.get().max(io.now());
@@ -37,12 +47,22 @@ impl OpeningTurns {
         turn
     }
 
+    /// Pauses briefly until the next metadata, unless this broker has the only replica of a partition.
+    pub(super) fn await_metadata<I: Io>(&self, routes: &Routes<I>, broker: BrokerId, now: Instant) {
+        let mut records = routes.iter().flat_map(|route| &route.record.partitions);
+        if !records.any(|record| record.replicas == [broker]) {
+            self.paused_until.set(now.after_ms(METADATA_MS_MAX));
+        }
+    }
+
     pub(super) fn hurry(&self) {
+        self.paused_until.take();
         self.apart_nanos.set(0);
     }
 
     /// Sets the pace for a broker that is not in service yet; `logs` are those of this shard.
     pub(super) fn pace<I: Io>(&self, routes: &Routes<I>, broker: BrokerId, logs: usize) {
+        self.paused_until.take();
         let of_topics = routes.iter().map(|route| spared_replicas(route, broker));
         let spared: Option<u64> = of_topics.sum();
         // Each shard spreads its own logs over the time that all of the broker's are given.
