@@ -16,6 +16,7 @@ from wire import NONE, Connection, batch
 
 AHEAD = "millrace_metadata_ahead_of_controllers"
 BROKERS = (1, 2, 3)
+DELETE_RECORDS = 21
 GROUP = "readers"
 
 
@@ -106,6 +107,11 @@ def init_producer(connection):
     return response.take("h"), response.take("q")
 
 
+def delete_records_request(topic, before):
+    partitions = wire.array(wire.i32(0) + wire.i64(before))
+    return wire.header(DELETE_RECORDS, 1) + wire.array(wire.string(topic) + partitions) + wire.i32(1_000)
+
+
 def first_partition(response):
     response.take("i"), response.string(), response.take("i"), response.take("i")
     return response
@@ -158,6 +164,7 @@ def test_brokers_halt_until_the_controllers_are_restored(tmp_path, voters, broke
             with Connection(cluster, broker=broker) as connection:
                 assert init_producer(connection)[0] != NONE
                 assert connection.produce("moved", batch([b"refused"]))[0] != NONE
+                connection.exchange(delete_records_request("moved", 1))
             assert "millrace-controller restore" in (cluster.data / "logs" / f"broker-{broker}.log").read_text()
         assert not list(cluster.data.glob("broker-[23]/stray"))
 

@@ -12,7 +12,7 @@ impl<I: Io> Partition<I> {
     /// Deletes the records before an offset, -1 standing for the high watermark; returns where the log starts then, once no replica in sync
     /// has them any more.
     pub async fn delete_records(&self, before: i64) -> Result<Offset, ErrorCode> {
-        if self.is_being_cut() {
+        if self.is_being_cut() || !self.leads() {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
         let high_watermark = self.high_watermark();

@@ -99,6 +99,9 @@ impl<I: Io> Partitions<I> {
     /// Answers one partition of DeleteRecords: where its log starts then.
     pub async fn delete_records(&self, key: PartitionKey, before: i64) -> Result<i64, ErrorCode> {
         let partition = self.held_here(key)?;
+        if !self.lease.holds(self.io.now()) {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
         let log_start = partition.delete_records(before).await?;
         Ok(log_start.0)
     }

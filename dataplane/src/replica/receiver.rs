@@ -408,6 +408,8 @@ impl<I: Io> Followed<I> {
             match self.partition.append_as_follower(batch) {
                 Ok(_) => return Ok(()),
                 Err(AppendError::Busy) => self.partition.room(batch.bytes.len()).await,
+                // The broker is stopping, or the replica is leaving it.
+                Err(AppendError::Closed) => return Err(Refusal::NotYet),
                 // The log has said so once, and the shard reports it.
                 Err(AppendError::Stalled) => return Err(Refusal::Failed),
                 Err(error) => {
