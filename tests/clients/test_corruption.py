@@ -41,7 +41,7 @@ def test_a_flipped_bit_is_reported_and_never_served():
         cluster.stop()
         segment = sorted(Path(cluster.data, "broker-1").rglob("0*.log"))[1]
         intact = segment.read_bytes()
-        segment.write_bytes(intact.replace(f"record-{CORRUPT}-".encode(), f"secord-{CORRUPT}-".encode()))
+        segment.write_bytes(intact.replace(f"record-{CORRUPT}-".encode(), f"decord-{CORRUPT}-".encode()))
         cluster.run()
 
         assert consume(cluster, CORRUPT + 1) == ([value(offset) for offset in range(CORRUPT + 1, RECORDS)], KafkaError._PARTITION_EOF)

@@ -133,8 +133,7 @@ fn partition(cluster: &Cluster) -> PartitionRecord {
         .topic(TOPIC)
         .unwrap()
         .partitions
-        .iter()
-        .next()
+        .first()
         .unwrap()
         .clone()
 }
