@@ -49,7 +49,8 @@ pub const LARGE_FRAME_STEP_BYTES_MIN: usize = 8 * 1024;
 pub const LARGE_FRAME_HEADROOM_PART: usize = 5;
 
 /// The sender of a large frame is checked after each such time spent waiting for its bytes. While other frames wait for memory, it is
-/// disconnected if it has sent less than the minimum in so many checks in a row, or has kept them waiting for so many checks in all.
+/// disconnected if it has sent less than the minimum in so many checks in a row, or has kept them waiting at under 1 MB/s for so many
+/// checks in all.
 pub const LARGE_FRAME_CHECK_MS: u64 = 500;
 pub const LARGE_FRAME_CHECK_BYTES_MIN: u64 = 32 * 1024;
 pub const LARGE_FRAME_SLOW_CHECKS_MAX: u32 = 4;

@@ -71,6 +71,25 @@ def test_a_broker_restored_from_an_older_copy_does_not_truncate_the_others(broke
     assert "older copy" in (brokers.data / "logs" / "broker-1.log").read_text()
 
 
+def test_a_copy_taken_just_before_a_kill_does_not_lead_alone(brokers, topic, tmp_path):
+    data = brokers.data / "broker-1"
+    with Connection(brokers) as connection:
+        assert connection.set_config(topic, "min.insync.replicas", "1") == NONE
+    os.kill(brokers.pid("broker", 1), signal.SIGSTOP)
+    subprocess.run(["cp", "-a", data, tmp_path / "copy"], check=True)
+    os.kill(brokers.pid("broker", 1), signal.SIGCONT)
+    write(brokers, topic, b"after the copy")
+    for number in (3, 2, 1):
+        brokers.kill("broker", number)
+    shutil.rmtree(data)
+    subprocess.run(["cp", "-a", tmp_path / "copy", data], check=True)
+    start(brokers, [1])
+    with Connection(brokers) as connection:
+        assert connection.produce(topic, batch([b"too early"]))[0] != NONE
+    start(brokers, BROKERS)
+    assert_stored(brokers, topic, [b"first", b"after the copy"])
+
+
 def test_the_last_live_replica_shows_committed_records_after_a_restart(brokers, topic):
     stop_in_order(brokers, [3, 2, 1])
     start(brokers, [1])

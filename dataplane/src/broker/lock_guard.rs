@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::Duration;
 
 const GUARD_FILE: &str = "tails.guard";
 const LOGS_DIRECTORY: &str = "topics";
@@ -15,11 +16,32 @@ const LOGS_DIRECTORY: &str = "topics";
 /// A killed process may finish a write just after `kill -9; rm lock` has returned.
 const EXIT_SECONDS_MAX: i64 = 1;
 
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+
 /// Links the guard to the lock file.
 pub(super) fn create(data: &Path, lock: &Path) {
     remove(data);
     if let Err(error) = fs::hard_link(lock, data.join(GUARD_FILE)) {
         tracing::warn!(%error, "cannot make a hard link to the lock file: do not remove that file after a kill");
+        return;
+    }
+    let (guard, lock) = (data.join(GUARD_FILE), lock.to_owned());
+    let watcher = std::thread::Builder::new().name("lock-guard".to_owned());
+    if let Err(error) = watcher.spawn(move || watch(&guard, &lock)) {
+        tracing::warn!(%error, "cannot watch the lock file: do not remove it while the broker runs");
+    }
+}
+
+/// Puts the lock file back at once if it is removed under the running broker, whose later writes would look like another version's.
+fn watch(guard: &Path, lock: &Path) {
+    loop {
+        std::thread::sleep(WATCH_INTERVAL);
+        let Ok(found) = fs::metadata(guard) else {
+            return;
+        };
+        if found.nlink() == 1 && fs::hard_link(guard, lock).is_ok() {
+            tracing::warn!(file = %lock.display(), "the lock file was removed while the broker runs; restored it");
+        }
     }
 }
 

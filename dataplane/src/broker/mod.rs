@@ -46,6 +46,8 @@ use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+const BLOCKING_THREAD_KEPT: Duration = Duration::from_secs(100 * 365 * 86_400);
+
 const LISTEN_BACKLOG: u32 = 4096;
 
 /// Runs a broker until SIGTERM or SIGINT; everything is flushed when it returns.
@@ -90,8 +92,11 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
     end_on_signal(termination, control)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
+        // tokio panics if it has no blocking thread and cannot start one, so the first one stays.
+        .thread_keep_alive(BLOCKING_THREAD_KEPT)
         .build()
         .context("cannot start the control link")?;
+    runtime.spawn_blocking(|| ());
     if let Some(address) = config.metrics {
         let pages = Pages {
             registry: metrics.registry.clone(),

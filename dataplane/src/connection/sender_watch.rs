@@ -9,6 +9,9 @@ use crate::io::Io;
 use crate::limits::*;
 use crate::task::select;
 
+/// A sender at 1 MB/s or more is never disconnected.
+const STEADY_BYTES_PER_CHECK_MIN: u64 = 1_000 * LARGE_FRAME_CHECK_MS;
+
 /// The state of one frame's sender.
 #[derive(Default)]
 pub(super) struct SenderWatch {
@@ -55,9 +58,27 @@ impl SenderWatch {
         } else {
             0
         };
-        self.contended_checks += u32::from(is_contended);
+        // Under contention only one frame receives. Evicting a sender that will finish would discard the only progress there is.
+        let will_finish = (before.zip(moved_bytes))
+            .is_some_and(|(before, now)| now >= before + STEADY_BYTES_PER_CHECK_MIN);
+        self.contended_checks += u32::from(is_contended && !will_finish);
         is_contended
             && (self.slow_checks >= LARGE_FRAME_SLOW_CHECKS_MAX
                 || self.contended_checks >= LARGE_FRAME_CONTENDED_CHECKS_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_steady_sender_finishes_and_a_trickling_one_is_disconnected() {
+        let is_disconnected = |bytes_per_check: u64| {
+            let mut watch = SenderWatch::default();
+            (0..200).any(|check| watch.is_too_slow(Some(check * bytes_per_check), true))
+        };
+        assert!(!is_disconnected(1 << 20));
+        assert!(is_disconnected(100 << 10));
     }
 }

@@ -54,9 +54,8 @@ impl<I: Io> Log<I> {
 
     fn may_go_without_checkpoint(&self, read_at_open: u64) -> bool {
         let start = self.log_start();
-        let is_first = |first: &Rc<Segment<I>>| first.base == start;
-        let start_is_known = self.0.checkpointed.get().0 == start
-            || self.0.segments.borrow().front().is_some_and(is_first);
+        // Recovery takes a first segment that starts later than it expects for a loss.
+        let start_is_known = self.0.checkpointed.get().0.max(Offset(0)) == start;
         read_at_open <= READ_AT_OPEN_BYTES_MAX && start_is_known
     }
 

@@ -123,6 +123,21 @@ pub(super) struct Unwritten {
 
 /// What a buffer's notes say is unwritten. Nothing if they are not whole.
 pub(super) fn unwritten(notes: &[Note], buffer_bytes: usize) -> Vec<Unwritten> {
+    runs(notes, buffer_bytes, |written, bytes| written < bytes)
+}
+
+/// The runs that the file has in full.
+pub(super) fn fully_written(notes: &[Note], buffer_bytes: usize) -> Vec<Unwritten> {
+    runs(notes, buffer_bytes, |written, bytes| {
+        written == bytes && bytes > 0
+    })
+}
+
+fn runs(
+    notes: &[Note],
+    buffer_bytes: usize,
+    is_wanted: fn(usize, usize) -> bool,
+) -> Vec<Unwritten> {
     let word = |place: usize| notes[place].load(Ordering::Relaxed);
     if word(0) != mark(notes) {
         return Vec::new();
@@ -133,7 +148,7 @@ pub(super) fn unwritten(notes: &[Note], buffer_bytes: usize) -> Vec<Unwritten> {
     let runs = (0..buffer_bytes).step_by(BLOCK_BYTES).filter_map(|start| {
         let (position, lengths) = (word(place(start)), word(place(start) + 1));
         let (bytes, written) = (lengths as u32 as usize, (lengths >> 32) as usize);
-        let fits = written < bytes && bytes <= buffer_bytes - start;
+        let fits = is_wanted(written, bytes) && bytes <= buffer_bytes - start;
         let is_block = position.is_multiple_of(BLOCK_BYTES as u64);
         (fits && is_block).then(|| Unwritten {
             directory: directory.clone(),

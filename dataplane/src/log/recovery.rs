@@ -81,6 +81,7 @@ pub(super) async fn recover<I: Io>(
     remove_leftovers(io, directory, &names).await?;
     let attempt = |from| Recovery {
         loss: Loss::marked(&names),
+        names: &names,
         flushed: checkpoint
             .as_ref()
             .map_or(log_start, |it| it.recovery.offset),
@@ -102,10 +103,10 @@ pub(super) async fn recover<I: Io>(
     Ok(recovered)
 }
 
-/// Small files that were being replaced, those that waited to be recycled, and indexes whose segments are gone.
+/// Small files that were being replaced, those that waited to be recycled, and indexes and start markers whose segments are gone.
 async fn remove_leftovers<I: Io>(io: &I, directory: &Path, names: &[String]) -> io::Result<()> {
     let is_leftover = |name: &&String| {
-        let index = name.strip_suffix(".index");
+        let index = name.strip_suffix(".index").or(name.strip_suffix(".start"));
         let segment = index.map(|base| format!("{base}.log"));
         name.ends_with(".tmp") || segment.is_some_and(|segment| !names.contains(&segment))
     };
@@ -131,7 +132,10 @@ async fn make_directory_last<I: Io>(io: &I, directory: &Path) -> io::Result<()> 
     Ok(())
 }
 
-async fn read_checkpoint<I: Io>(io: &I, directory: &Path) -> io::Result<Option<Checkpoint>> {
+pub(super) async fn read_checkpoint<I: Io>(
+    io: &I,
+    directory: &Path,
+) -> io::Result<Option<Checkpoint>> {
     let path = directory.join(CHECKPOINT_FILE);
     let bytes = match io.read_file(&path, CHECKPOINT_BYTES_MAX).await {
         Ok(bytes) => bytes,
@@ -158,6 +162,8 @@ struct Recovery<'a, I: Io> {
     /// The log was once flushed up to here.
     flushed: Offset,
     loss: Option<Loss>,
+    /// The files of the directory.
+    names: &'a [String],
     /// A valid batch lies behind the point where the log ends.
     has_stranded_batch: bool,
     checkpoint: Option<&'a Checkpoint>,
@@ -197,6 +203,7 @@ impl<'a, I: Io> Recovery<'a, I> {
             log_start,
             flushed: log_start,
             loss: None,
+            names: &[],
             has_stranded_batch: false,
             checkpoint,
             segments: VecDeque::new(),
@@ -253,8 +260,10 @@ impl<'a, I: Io> Recovery<'a, I> {
         let log_end = last.map_or(self.log_start, |last| last.next.get());
         let lacks_suffix =
             has_stranded_segment || self.has_stranded_batch || log_end < self.flushed;
-        let lacks_prefix =
-            !self.config.has_gaps && first.is_some_and(|it| it.base > self.log_start);
+        let lacks_prefix = !self.config.has_gaps
+            && first.is_some_and(|it| {
+                it.base > self.log_start && !self.names.contains(&loss::start_marker(it.base))
+            });
         let found = match (lacks_prefix, lacks_suffix) {
             (true, _) => Loss::Prefix,
             (false, true) => Loss::Suffix,

@@ -2,16 +2,25 @@
 //!
 //! The bytes go where that process would have put them, so recovery then finds the log as if they had always been there, and checks them like
 //! any others. To do it twice does no harm.
+//!
+//! The memory also shows what each log's files held at the very end. A log that lacks that has lost records since the kill, or was
+//! restored from a copy that is too recent for the broker's replica checkpoint to notice.
 
 use std::io;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 
 use super::limits::TERMINATOR_BYTES;
-use super::notes::{Unwritten, unwritten, words_of};
-use super::segment::segment_path;
-use super::types::{block_ceil, block_floor};
+use super::loss::Loss;
+use super::notes::{Unwritten, fully_written, unwritten, words_of};
+use super::recovery::read_checkpoint;
+use super::scan::Scanner;
+use super::segment::{base_of, segment_path};
+use super::types::{Offset, block_ceil, block_floor};
 use crate::io::{Buffer, FilePosition, Io, OpenMode, WriteDurability};
+
+/// So much of a log's last written bytes is compared with its file.
+const COMPARED_BYTES_MAX: usize = 16 << 10;
 
 const WORD_BYTES: usize = size_of::<AtomicU64>();
 
@@ -27,6 +36,13 @@ impl<R: Fn(u64, &mut [u8]) -> io::Result<()>> Remains<R> {
     /// What each buffer has that may be missing in its file, and where the buffer begins. In the order in which it is to be written: a run
     /// that begins in the block that another ends in has a newer copy of it.
     pub(super) fn unwritten(&self) -> io::Result<Vec<(Unwritten, u64)>> {
+        self.runs(unwritten)
+    }
+
+    fn runs(
+        &self,
+        select: fn(&[AtomicU64], usize) -> Vec<Unwritten>,
+    ) -> io::Result<Vec<(Unwritten, u64)>> {
         let mut found = Vec::new();
         let words = words_of(self.buffer_bytes);
         let mut bytes = vec![0; words * WORD_BYTES];
@@ -37,7 +53,7 @@ impl<R: Fn(u64, &mut [u8]) -> io::Result<()>> Remains<R> {
             let notes: Vec<AtomicU64> = words
                 .map(|word| AtomicU64::new(u64::from_ne_bytes(*word)))
                 .collect();
-            let runs = unwritten(&notes, self.buffer_bytes).into_iter();
+            let runs = select(&notes, self.buffer_bytes).into_iter();
             found.extend(runs.map(|run| (run, (buffer * self.buffer_bytes) as u64)));
         }
         found.sort_unstable();
@@ -95,5 +111,49 @@ pub async fn replay<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
         io.sync(&file).await?;
         io.sync_directory(&directory).await?;
     }
+    mark_incomplete_logs(io, data, remains).await?;
     Ok(bytes)
+}
+
+async fn mark_incomplete_logs<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
+    io: &I,
+    data: &Path,
+    remains: &Remains<R>,
+) -> io::Result<()> {
+    let written = remains.runs(fully_written)?;
+    for runs in written.chunk_by(|(one, _), (other, _)| one.directory == other.directory) {
+        let (run, buffer) = &runs[runs.len() - 1];
+        let skipped = run.bytes.saturating_sub(COMPARED_BYTES_MAX);
+        let mut expected = vec![0; run.bytes - skipped];
+        (remains.read)(buffer + (run.start + skipped) as u64, &mut expected)?;
+        let directory = data.join(&run.directory);
+        let position = run.position + skipped as u64;
+        // A log that cannot be read fails when it is opened, and one without a directory has left this broker or is reported anyway.
+        if let Ok(true) = lacks(io, &directory, run.segment, position, &expected).await {
+            Loss::Suffix.mark(io, &directory).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether a log neither has these bytes nor has deleted their segment.
+async fn lacks<I: Io>(
+    io: &I,
+    directory: &Path,
+    segment: Offset,
+    position: u64,
+    expected: &[u8],
+) -> io::Result<bool> {
+    let mut scanner = match Scanner::open(io, &segment_path(directory, segment)).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let names = io.list(directory).await?;
+            let checkpoint = read_checkpoint(io, directory).await?;
+            let starts_later = checkpoint.is_some_and(|it| it.log_start > segment);
+            return Ok(!starts_later && names.iter().all(|name| base_of(name) < Some(segment)));
+        }
+        scanner => scanner?,
+    };
+    scanner.stop_reading_ahead();
+    let found = scanner.bytes(position, expected.len()).await?;
+    Ok(found.is_none_or(|found| *found != *expected))
 }

@@ -3,9 +3,10 @@
 
 use std::rc::Rc;
 
+use super::loss::start_marker;
 use super::segment::Segment;
 use super::{Log, LogError, Offset};
-use crate::io::Io;
+use crate::io::{Io, OpenMode};
 use crate::task::select::until;
 
 const SEAL_WAIT_MS: u64 = 1000;
@@ -96,7 +97,20 @@ impl<I: Io> Log<I> {
             if !(self.0.doomed.borrow().front()).is_some_and(|it| Rc::ptr_eq(it, &segment)) {
                 continue;
             }
+            // An empty file needs no block. If even that cannot be made before the segment is freed, it can afterwards.
+            let marker = self.0.directory.join(start_marker(segment.next.get()));
+            let mark = async || {
+                self.0
+                    .io
+                    .open(&marker, OpenMode::DirectCreate)
+                    .await
+                    .is_ok()
+            };
+            let is_recorded = self.start_is_stored(&segment) || mark().await;
             self.free(&segment).await?;
+            if !is_recorded {
+                mark().await;
+            }
             if !self.start_is_stored(&segment) {
                 self.0.io.sync_directory(&self.0.directory).await?;
             }

@@ -89,6 +89,8 @@ impl<I: Io> Log<I> {
         self.quiet().await;
         let guard = self.0.replacing.enter().await;
         self.poisoned()?;
+        // Everything is written. After a kill, bytes that the truncation removes must not count as lost.
+        self.0.tail.borrow().forget();
         Ok(guard)
     }
 

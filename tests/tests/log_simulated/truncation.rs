@@ -1,5 +1,6 @@
-//! What a truncation costs, and what may go on beside it.
+//! What a truncation costs, and what may go on beside it, and which missing segments count as a loss.
 
+use dataplane::log::Loss;
 use millrace_tests::sweep::for_each_seed;
 
 use super::replicas::{follow, numbered, small_segments, stored};
@@ -95,4 +96,30 @@ fn a_log_can_start_again_before_its_start() {
         assert!(stored(&open(&io, small_segments()).await).await == all);
     };
     io.run(restarting).unwrap();
+}
+
+#[test]
+fn segments_that_retention_frees_on_a_full_disk_are_no_loss_and_a_removed_one_is() {
+    let simulation = simulation(1);
+    let io = simulation.boot(HOST);
+    let expiring = async {
+        let log = open(&io, small_segments()).await;
+        append_numbered(&log, 0..60).await;
+        log.checkpoint().await.unwrap();
+        log.set_config(LogConfig {
+            retention_bytes: 150_000,
+            ..small_segments()
+        });
+        simulation.set_disk_bytes(HOST, 0);
+        assert!(log.enforce_retention(0).await.unwrap() > 0);
+        simulation.set_disk_bytes(HOST, u64::MAX);
+        log.close().await.unwrap();
+        let log = open(&io, small_segments()).await;
+        assert_eq!(log.loss(), None);
+        let first = format!("{DIRECTORY}/{:020}.log", log.log_start().0);
+        log.close().await.unwrap();
+        assert!(simulation.remove_path(HOST, first));
+        assert_eq!(open(&io, small_segments()).await.loss(), Some(Loss::Prefix));
+    };
+    io.run(expiring).unwrap();
 }
