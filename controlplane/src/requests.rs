@@ -230,7 +230,7 @@ fn warn_of_another_disk(node: &Node, id: BrokerId) {
     match lost {
         0 => warn!(
             broker = id.0,
-            "the broker has come back with another disk: its replicas begin anew"
+            "the broker has come back with another disk: its replicas catch up, unless this disk held the last complete ones"
         ),
         lost => error!(
             broker = id.0,

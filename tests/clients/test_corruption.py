@@ -53,7 +53,7 @@ def test_a_flipped_bit_is_reported_and_never_served():
 
         assert consume(cluster, 0) == ([value(offset) for offset in range(CORRUPT)], KafkaError.INVALID_MSG)
         logs = "".join(path.read_text() for path in Path(cluster.data, "logs").glob("broker-1*"))
-        (line,) = [line for line in logs.splitlines() if "corrupt" in line]
+        (line,) = [line for line in logs.splitlines() if "corrupt" in line and segment.name in line]
         assert all(part in line for part in ("ERROR", "t-0", segment.name, f"offsets {CORRUPT} to {CORRUPT}"))
 
         restored = segment.with_name("restored")

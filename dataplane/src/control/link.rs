@@ -53,6 +53,7 @@ pub struct Link<D: Door> {
     stream: Signal,
     to_publish: Signal,
     storing: Cell<bool>,
+    store_fails: Cell<bool>,
     /// Whether every log that was closed is flushed.
     closed_clean: Cell<bool>,
     /// What the process ends with, once it does.
@@ -85,6 +86,7 @@ impl<D: Door> Link<D> {
             stream: Signal::default(),
             to_publish: Signal::default(),
             storing: Cell::new(false),
+            store_fails: Cell::new(false),
             closed_clean: Cell::new(true),
             ended: RefCell::default(),
             changed: Signal::default(),
@@ -285,8 +287,9 @@ impl<D: Door> Link<D> {
     /// Whether it went well.
     async fn store(&self, image: Arc<MetadataImage>) -> bool {
         let stored = self.door.store(image).await;
-        if let Err(error) = &stored {
-            tracing::error!(%error, "cannot store the metadata");
+        let was_failing = self.store_fails.replace(stored.is_err());
+        if let (Err(error), false) = (&stored, was_failing) {
+            tracing::error!(%error, "cannot store the metadata; retrying");
         }
         stored.is_ok()
     }

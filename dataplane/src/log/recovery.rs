@@ -363,7 +363,8 @@ impl<'a, I: Io> Recovery<'a, I> {
             };
             if position >= checked_from {
                 if !self.is_ours(&header)
-                    || !scanner.is_whole(position, &header).await?
+                    || !(scanner.is_whole(position, &header).await?
+                        || self.is_rotten(&mut scanner, position, &header).await?)
                     || self
                         .has_corrupt_epoch(&mut scanner, position, &header)
                         .await?
@@ -426,6 +427,25 @@ impl<'a, I: Io> Recovery<'a, I> {
     fn is_ours(&self, header: &BatchHeader) -> bool {
         let epoch = LeaderEpoch(header.partition_leader_epoch);
         self.epochs.latest().is_none_or(|latest| epoch >= latest)
+    }
+
+    /// Whether a batch that fails its CRC check was once flushed, and the log goes on behind it. It then stays, so that the intact
+    /// batches behind it do too; reads report it as corrupt, and it is repaired in place.
+    async fn is_rotten(
+        &self,
+        scanner: &mut Scanner<I>,
+        position: u64,
+        header: &BatchHeader,
+    ) -> io::Result<bool> {
+        let next = Offset(header.last_offset() + 1);
+        let (Ok(bytes), true) = (header.batch_bytes(), next <= self.config.flushed_before) else {
+            return Ok(false);
+        };
+        let end = position + bytes as u64;
+        if end == scanner.file_bytes() {
+            return Ok(self.names.iter().any(|name| base_of(name) == Some(next)));
+        }
+        Ok(scanner.header(end, next..=next).await?.is_some())
     }
 
     /// No CRC covers a leader epoch. A batch that raises it is corrupt if the next one carries on with an earlier epoch.

@@ -221,7 +221,9 @@ impl<I: Io> Log<I> {
     async fn open_again(&self) -> io::Result<()> {
         let log = &*self.0;
         self.forget_recycled().await;
-        let recovered = recovery::recover(&log.io, &log.directory, log.config.get()).await?;
+        let mut config = log.config.get();
+        config.flushed_before = Offset(0);
+        let recovered = recovery::recover(&log.io, &log.directory, config).await?;
         let Recovered {
             log_start,
             log_end,

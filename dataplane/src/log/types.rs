@@ -42,6 +42,8 @@ pub struct LogConfig {
     /// Batches may be missing between others, as compaction leaves them. No topic is compacted yet. Elsewhere a batch that does not begin
     /// where the one before ends is damaged: no CRC covers its offset.
     pub has_gaps: bool,
+    /// For opening only: an earlier process had flushed everything before this offset, so a bad batch there is corrupt, not torn.
+    pub flushed_before: Offset,
 }
 
 impl LogConfig {
@@ -73,6 +75,7 @@ impl Default for LogConfig {
             log_append_time: false,
             producer_expiration_ms: 24 * 3_600_000,
             has_gaps: false,
+            flushed_before: Offset(0),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::io::Io;
 use crate::log::limits::SHORTAGE_RETRY_MS;
-use crate::log::{LogConfig, LogError, is_shortage};
+use crate::log::{LogConfig, LogError, Offset, is_shortage};
 use crate::partition::routes::{
     PartitionKey, PartitionSlot, Place, TopicRoute, in_sync_min, shard_of,
 };
@@ -307,6 +307,10 @@ async fn open<I: Io>(
         partition: key.partition,
     };
     let let_go = || shard.openings.end(wanted_at, key);
+    let config = LogConfig {
+        flushed_before: Offset(shard.watermarks.stored(key).map_or(0, |it| it.offset)),
+        ..config
+    };
     let held = match open_in_time(&shard, &directory, &identity, config, let_go).await {
         Ok(partition) => {
             partition.tell_when_hindered(&shard.hindered);

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use control_api::ids::{BrokerId, Incarnation};
 use dataplane::control::CHECKPOINT_FILE;
+use dataplane::control::disk_file::DISK_FILE;
 
 use super::broker::DATA;
 use super::by_id::Place;
@@ -44,6 +45,11 @@ struct Unrepaired {
 impl Damage {
     /// Takes a backup of a broker's disk.
     pub(super) fn copy_disk(&mut self, cluster: &Cluster, broker: BrokerId) {
+        // A copy from before the disk had its id is another disk, which `losses.rs` draws.
+        let id = Path::new(DATA).join(DISK_FILE);
+        if cluster.simulation.file_bytes(&host(broker), id).is_none() {
+            return;
+        }
         let snapshot = cluster.simulation.snapshot_disk(&host(broker));
         self.copies
             .insert(broker, (snapshot, cluster.is_alive(broker)));
