@@ -34,7 +34,8 @@ def brokers(cluster, topic):  # noqa: F811
 
 def start(brokers, numbers):
     for number in numbers:
-        if not brokers.is_running("broker", number):
+        was_killed = not (brokers.data / "pids" / f"broker-{number}").exists()
+        if was_killed or not brokers.is_running("broker", number):
             brokers.start("broker", number)
 
 
