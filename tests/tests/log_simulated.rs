@@ -12,6 +12,8 @@ mod crashes;
 mod files;
 #[path = "log_simulated/gaps.rs"]
 mod gaps;
+#[path = "log_simulated/losses.rs"]
+mod losses;
 #[path = "log_simulated/recycling.rs"]
 mod recycling;
 #[path = "log_simulated/replicas.rs"]

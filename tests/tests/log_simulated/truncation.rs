@@ -1,13 +1,11 @@
-//! What a truncation costs, and what may go on beside it, and which missing segments count as a loss.
+//! What a truncation costs, and what may go on beside it.
 
-use dataplane::log::Loss;
-use millrace_tests::sim::CrashKind;
 use millrace_tests::sweep::for_each_seed;
 
 use super::replicas::{follow, numbered, small_segments, stored};
 use super::*;
 
-async fn append_numbered(log: &Log<SimIo>, numbers: std::ops::Range<usize>) {
+pub(super) async fn append_numbered(log: &Log<SimIo>, numbers: std::ops::Range<usize>) {
     for number in numbers {
         append(log, &numbered(number, 1)).await;
     }
@@ -97,57 +95,4 @@ fn a_log_can_start_again_before_its_start() {
         assert!(stored(&open(&io, small_segments()).await).await == all);
     };
     io.run(restarting).unwrap();
-}
-
-#[test]
-fn segments_that_retention_frees_on_a_full_disk_are_no_loss_and_a_removed_one_is() {
-    let simulation = simulation(1);
-    let io = simulation.boot(HOST);
-    let expiring = async {
-        let log = open(&io, small_segments()).await;
-        append_numbered(&log, 0..60).await;
-        log.checkpoint().await.unwrap();
-        log.set_config(LogConfig {
-            retention_bytes: 150_000,
-            ..small_segments()
-        });
-        simulation.set_disk_bytes(HOST, 0);
-        assert!(log.enforce_retention(0).await.unwrap() > 0);
-        simulation.set_disk_bytes(HOST, u64::MAX);
-        log.close().await.unwrap();
-        let log = open(&io, small_segments()).await;
-        assert_eq!(log.loss(), None);
-        let first = format!("{DIRECTORY}/{:020}.log", log.log_start().0);
-        log.close().await.unwrap();
-        assert!(simulation.remove_path(HOST, first));
-        assert_eq!(open(&io, small_segments()).await.loss(), Some(Loss::Prefix));
-    };
-    io.run(expiring).unwrap();
-}
-
-#[test]
-fn recovery_keeps_what_follows_a_corrupt_batch_that_was_flushed() {
-    for (flushed_before, end) in [(0, 0), (5, 30)] {
-        let simulation = simulation(1);
-        let io = simulation.boot(HOST);
-        let appending = async { append_numbered(&open(&io, small_segments()).await, 0..30).await };
-        io.run(appending).unwrap();
-        simulation.crash(HOST, CrashKind::ProcessKilled);
-        assert!(simulation.flip_bit(HOST, FIRST_SEGMENT, 100, 0));
-        let io = simulation.boot(HOST);
-        let config = LogConfig {
-            flushed_before: Offset(flushed_before),
-            ..small_segments()
-        };
-        let reopening = async {
-            let log = open(&io, config).await;
-            assert_eq!(
-                (log.log_end(), log.loss().is_some()),
-                (Offset(end), end == 0)
-            );
-            let first = log.read(Offset(0), 1, true, Bound::LogEnd).await;
-            assert_eq!(first.is_err(), end > 0);
-        };
-        io.run(reopening).unwrap();
-    }
 }

@@ -1,0 +1,90 @@
+//! Which missing records recovery reports as a loss, and which records it keeps.
+
+use dataplane::log::Loss;
+use millrace_tests::sim::CrashKind;
+
+use super::replicas::small_segments;
+use super::truncation::append_numbered;
+use super::*;
+
+#[test]
+fn segments_that_retention_frees_on_a_full_disk_are_no_loss_and_a_removed_one_is() {
+    let simulation = simulation(1);
+    let io = simulation.boot(HOST);
+    let expiring = async {
+        let log = open(&io, small_segments()).await;
+        append_numbered(&log, 0..60).await;
+        log.checkpoint().await.unwrap();
+        log.set_config(LogConfig {
+            retention_bytes: 150_000,
+            ..small_segments()
+        });
+        simulation.set_disk_bytes(HOST, 0);
+        assert!(log.enforce_retention(0).await.unwrap() > 0);
+        simulation.set_disk_bytes(HOST, u64::MAX);
+        log.close().await.unwrap();
+        let log = open(&io, small_segments()).await;
+        assert_eq!(log.loss(), None);
+        let first = format!("{DIRECTORY}/{:020}.log", log.log_start().0);
+        log.close().await.unwrap();
+        assert!(simulation.remove_path(HOST, first));
+        assert_eq!(open(&io, small_segments()).await.loss(), Some(Loss::Prefix));
+    };
+    io.run(expiring).unwrap();
+}
+
+#[test]
+fn recovery_keeps_what_follows_a_corrupt_batch_that_was_flushed() {
+    for (flushed_before, end) in [(0, 0), (5, 30)] {
+        let simulation = simulation(1);
+        let io = simulation.boot(HOST);
+        let appending = async { append_numbered(&open(&io, small_segments()).await, 0..30).await };
+        io.run(appending).unwrap();
+        simulation.crash(HOST, CrashKind::ProcessKilled);
+        assert!(simulation.flip_bit(HOST, FIRST_SEGMENT, 100, 0));
+        let io = simulation.boot(HOST);
+        let config = LogConfig {
+            flushed_before: Offset(flushed_before),
+            ..small_segments()
+        };
+        let reopening = async {
+            let log = open(&io, config).await;
+            assert_eq!(
+                (log.log_end(), log.loss().is_some()),
+                (Offset(end), end == 0)
+            );
+            let first = log.read(Offset(0), 1, true, Bound::LogEnd).await;
+            assert_eq!(first.is_err(), end > 0);
+        };
+        io.run(reopening).unwrap();
+    }
+}
+
+#[test]
+fn shared_memory_shows_after_a_kill_whether_a_log_has_lost_its_newest_records() {
+    for is_restored in [false, true] {
+        let simulation = Simulation::new(SimOptions {
+            keeps_memory: true,
+            ..SimOptions::seeded(1)
+        });
+        let io = simulation.boot(HOST);
+        let appending = async {
+            let log = open(&io, LogConfig::default()).await;
+            append_numbered(&log, 0..30).await;
+            // What a truncation removes is no loss.
+            log.truncate(Offset(10)).await.unwrap();
+            let copy = simulation.file_bytes(HOST, FIRST_SEGMENT).unwrap();
+            append_numbered(&log, 10..20).await;
+            (log, copy)
+        };
+        let (_log, copy) = io.run(appending).unwrap();
+        simulation.crash(HOST, CrashKind::ProcessKilled);
+        if is_restored {
+            assert!(simulation.remove_path(HOST, FIRST_SEGMENT));
+            simulation.plant_file(HOST, FIRST_SEGMENT, &copy);
+        }
+        let io = simulation.boot(HOST);
+        let log = io.run(open(&io, LogConfig::default())).unwrap();
+        assert_eq!(log.loss(), is_restored.then_some(Loss::Suffix));
+    }
+}
