@@ -27,6 +27,7 @@ impl<I: Io> Partition<I> {
         deleted.map_err(|error| {
             errors::read_error_code(&ReadError::Io(std::io::Error::other(error)))
         })?;
+        self.deleted_before.set(self.deleted_before.get().max(to));
         self.leadership.tell_streams();
         loop {
             let seen = self.leadership.deletions.generation();
@@ -38,6 +39,12 @@ impl<I: Io> Partition<I> {
             }
             self.leadership.deletions.changed_since(seen).await;
         }
+    }
+
+    /// As a leader: whether a follower has deleted everything that DeleteRecords was acknowledged for. It must not join the ISR before.
+    pub fn has_followed_deletions(&self, follower: BrokerId) -> bool {
+        let deleted = self.deleted_before.get().min(self.log_start());
+        (self.follower(follower)).is_some_and(|it| it.log_start >= deleted)
     }
 
     /// Gives up what lies before an offset in this replica's log; returns where that starts then.

@@ -82,6 +82,8 @@ pub struct Partition<I: Io> {
     /// The log has not been compared with a leader's since this process opened it.
     is_unverified: Cell<bool>,
     elected_at: Cell<Instant>,
+    /// As a leader: DeleteRecords may have been acknowledged up to here.
+    deleted_before: Cell<Offset>,
     metrics: Arc<PartitionMetrics>,
 }
 
@@ -113,6 +115,7 @@ impl<I: Io> Partition<I> {
             guard: TruncationGuard::default(),
             is_unverified: Cell::new(true),
             elected_at: Cell::default(),
+            deleted_before: Cell::default(),
             metrics,
         }))
     }
@@ -173,6 +176,7 @@ impl<I: Io> Partition<I> {
     fn take_over(&self, starts: bool) {
         if starts && self.leadership.epoch() > LeaderEpoch(0) {
             self.elected_at.set(self.io.now());
+            self.deleted_before.set(self.log_start());
             let refused = ErrorCode::NotLeaderOrFollower;
             self.interruption.over(refused, self.io.now());
         }

@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use control_api::ids::{BrokerId, Incarnation, LeaderEpoch, RegisteredBroker};
 use control_api::image::MetadataImage;
+use control_api::level::Level;
 use control_api::message::{Request, Response};
 use control_api::partitions::{InSyncChange, InSyncRefusal};
 use control_api::topic_config::broker_value;
@@ -310,6 +311,8 @@ impl<I: Io> Streams<I> {
                 !broker.fenced
                     && !broker.shutting_down
                     && known.incarnation.get() == Some(broker.incarnation)
+                    && (image.feature_level < Level::GROUPS
+                        || partition.has_followed_deletions(*id))
                     && (is_pressing || known.has_caught_up(now))
             };
             let joining = wanted.joining.iter().copied();
