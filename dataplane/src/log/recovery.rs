@@ -62,13 +62,18 @@ pub(super) async fn recover<I: Io>(
     directory: &Path,
     config: LogConfig,
 ) -> io::Result<Recovered<I>> {
+    let mut is_missing = false;
     let names = match io.list(directory).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             io.create_directories(directory).await?;
+            is_missing = config.existed_before;
             Vec::new()
         }
         names => names?,
     };
+    if is_missing {
+        Loss::Suffix.mark(io, directory).await?;
+    }
     if names.is_empty() {
         make_directory_last(io, directory).await?;
     }
@@ -80,7 +85,7 @@ pub(super) async fn recover<I: Io>(
         .map_or(Offset(0), |known| known.log_start);
     remove_leftovers(io, directory, &names).await?;
     let attempt = |from| Recovery {
-        loss: Loss::marked(&names),
+        loss: Loss::marked(&names).or(is_missing.then_some(Loss::Suffix)),
         names: &names,
         flushed: checkpoint
             .as_ref()

@@ -87,15 +87,22 @@ pub async fn replay<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
         let first = &runs[0].0;
         let directory = data.join(&first.directory);
         let path = segment_path(&directory, first.segment);
+        let written = first.position + first.written as u64;
         let file = match io.open(&path, OpenMode::Direct).await {
             // Its first write never began, or its log is gone.
-            Err(error) if error.kind() == io::ErrorKind::NotFound && first.position == 0 => {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && written == 0 => {
                 match io.open(&path, OpenMode::DirectCreate).await {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                     file => file?,
                 }
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                let end = first.position + first.bytes as u64;
+                if let Ok(true) = is_segment_lost(io, &directory, first.segment, end).await {
+                    Loss::Suffix.mark(io, &directory).await?;
+                }
+                continue;
+            }
             file => file?,
         };
         for (run, buffer) in runs {
@@ -146,14 +153,27 @@ async fn lacks<I: Io>(
 ) -> io::Result<bool> {
     let mut scanner = match Scanner::open(io, &segment_path(directory, segment)).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let names = io.list(directory).await?;
-            let checkpoint = read_checkpoint(io, directory).await?;
-            let starts_later = checkpoint.is_some_and(|it| it.log_start > segment);
-            return Ok(!starts_later && names.iter().all(|name| base_of(name) < Some(segment)));
+            let end = position + expected.len() as u64;
+            return is_segment_lost(io, directory, segment, end).await;
         }
         scanner => scanner?,
     };
     scanner.stop_reading_ahead();
     let found = scanner.bytes(position, expected.len()).await?;
     Ok(found.is_none_or(|found| *found != *expected))
+}
+
+/// Whether a missing segment, which held bytes up to `end`, was the log's last and was not deleted by the log itself.
+async fn is_segment_lost<I: Io>(
+    io: &I,
+    directory: &Path,
+    segment: Offset,
+    end: u64,
+) -> io::Result<bool> {
+    let names = io.list(directory).await?;
+    // The log start can lie inside the segment, so the checkpoint must also cover the bytes.
+    let is_deleted = read_checkpoint(io, directory).await?.is_some_and(|it| {
+        it.log_start > segment && (it.recovery.segment, it.recovery.position) >= (segment, end)
+    });
+    Ok(!is_deleted && names.iter().all(|name| base_of(name) < Some(segment)))
 }

@@ -44,6 +44,8 @@ pub struct LogConfig {
     pub has_gaps: bool,
     /// For opening only: an earlier process had flushed everything before this offset, so a bad batch there is corrupt, not torn.
     pub flushed_before: Offset,
+    /// For opening only: an earlier process had this log, so a missing directory means lost records.
+    pub existed_before: bool,
 }
 
 impl LogConfig {
@@ -76,6 +78,7 @@ impl Default for LogConfig {
             producer_expiration_ms: 24 * 3_600_000,
             has_gaps: false,
             flushed_before: Offset(0),
+            existed_before: false,
         }
     }
 }

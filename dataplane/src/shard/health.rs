@@ -39,6 +39,9 @@ pub(super) async fn verify<I: Io>(shard: &Shard<I>, key: PartitionKey, partition
     let is_shortened = !is_issued() && partition.remove_batch_of_unknown_epoch().await;
     let stored = shard.watermarks.stored(key);
     let missing = stored.filter(|committed| !partition.restore_committed(*committed));
+    if stored.is_none() && partition.has_lost_records() && has_left(shard, key).await {
+        return shard.watermarks.checked(key);
+    }
     if missing.is_some() || is_shortened || partition.has_lost_records() {
         let committed = missing.unwrap_or_else(|| partition.committed());
         (shard.metrics.families.replicas.health).count(Counted::Incomplete);
@@ -61,6 +64,13 @@ pub(super) async fn verify<I: Io>(shard: &Shard<I>, key: PartitionKey, partition
         shard.wait_until(Instant(u64::MAX), is_known).await;
     }
     shard.watermarks.checked(key);
+}
+
+/// Whether a replica that the stored metadata lists has been deleted or reassigned since, which explains a missing directory.
+async fn has_left<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
+    let is_current = || shard.complete.get();
+    shard.wait_until(Instant(u64::MAX), is_current).await;
+    matches!(shard.held.borrow().get(&key), Some(Held::Opening(Some(_))))
 }
 
 /// Runs until the shard stops.

@@ -202,6 +202,12 @@ fn begin_opening<I: Io>(
 ) {
     shard.opening.fetch_add(1, Ordering::Release);
     shard.openings.begin(wanted_at, key);
+    // The first metadata is what the previous process stored.
+    let is_first = shard.reached[shard.id.0].load(Ordering::Acquire) == 0;
+    let config = LogConfig {
+        existed_before: is_first && !shard.complete.get(),
+        ..config
+    };
     let opening = open(shard.clone(), key, name.to_owned(), config, wanted_at);
     shard.io.spawn(opening);
 }

@@ -69,6 +69,16 @@ fn a_removed_partition_directory_loses_nothing() {
 }
 
 #[test]
+fn a_partition_directory_removed_before_a_watermark_was_stored_loses_nothing() {
+    survives(|rig| {
+        write_and_stop_followers(rig);
+        rig.kill(1);
+        let directory = stored::directory(&rig.place);
+        assert!(rig.cluster.simulation.remove_path(&host(LEADER), directory));
+    });
+}
+
+#[test]
 fn a_removed_segment_loses_nothing() {
     for which in [0, 1, 4] {
         survives(|rig| {

@@ -88,3 +88,31 @@ fn shared_memory_shows_after_a_kill_whether_a_log_has_lost_its_newest_records() 
         assert_eq!(log.loss(), is_restored.then_some(Loss::Suffix));
     }
 }
+
+#[test]
+fn a_log_start_inside_a_removed_segment_does_not_hide_the_loss() {
+    for is_removed in [false, true] {
+        let simulation = Simulation::new(SimOptions {
+            keeps_memory: true,
+            ..SimOptions::seeded(1)
+        });
+        let io = simulation.boot(HOST);
+        let appending = async {
+            let log = open(&io, LogConfig::default()).await;
+            append_numbered(&log, 0..10).await;
+            log.raise_high_watermark(Offset(10));
+            log.delete_before(Offset(10)).await.unwrap();
+            assert_eq!(log.log_start(), Offset(10));
+            append_numbered(&log, 10..20).await;
+            log
+        };
+        let _log = io.run(appending).unwrap();
+        simulation.crash(HOST, CrashKind::ProcessKilled);
+        if is_removed {
+            assert!(simulation.remove_path(HOST, FIRST_SEGMENT));
+        }
+        let io = simulation.boot(HOST);
+        let log = io.run(open(&io, LogConfig::default())).unwrap();
+        assert_eq!(log.loss(), is_removed.then_some(Loss::Suffix));
+    }
+}
