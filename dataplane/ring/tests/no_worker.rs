@@ -14,10 +14,8 @@ fn limit_threads(threads: Option<libc::rlim_t>) {
         rlim_max: 0,
     };
     // SAFETY: the kernel writes one limit, which outlives the call.
-    assert_eq!(
-        unsafe { libc::getrlimit(libc::RLIMIT_NPROC, &mut limit) },
-        0
-    );
+    let result = unsafe { libc::getrlimit(libc::RLIMIT_NPROC, &mut limit) };
+    assert_eq!(result, 0);
     limit.rlim_cur = threads.unwrap_or(limit.rlim_max);
     // SAFETY: the kernel reads one limit, which outlives the call.
     assert_eq!(unsafe { libc::setrlimit(libc::RLIMIT_NPROC, &limit) }, 0);

@@ -204,8 +204,13 @@ fn begin_opening<I: Io>(
     shard.openings.begin(wanted_at, key);
     // The first metadata is what the previous process stored.
     let is_first = shard.reached[shard.id.0].load(Ordering::Acquire) == 0;
+    // A crash can also come before a directory is made. A sole replica would then record an unclean election for nothing.
+    let image = shard.image();
+    let topic = image.topics.get(&key.topic);
+    let record = topic.and_then(|topic| topic.partitions.get(key.partition as usize));
+    let is_replicated = record.is_some_and(|record| record.replicas.len() > 1);
     let config = LogConfig {
-        existed_before: is_first && !shard.complete.get(),
+        existed_before: is_first && is_replicated && !shard.complete.get(),
         ..config
     };
     let opening = open(shard.clone(), key, name.to_owned(), config, wanted_at);
