@@ -51,12 +51,9 @@ impl Elections {
                     let health = state.replica_health(Some(&[place]));
                     let is_allowed = if health[0].unclean_epoch == Some(record.leader_epoch) {
                         let epoch = record.leader_epoch.0;
-                        // A topic can be created on a broker whose disk is already lost. The controllers cannot know that it is empty.
-                        let loses_nothing = record.replicas == [leader]
-                            && self.work.records.is_unused(topic.id, number);
-                        self.work.records.give_up(topic.id, number, epoch)
-                            || is_wanted
-                            || loses_nothing
+                        // A sole replica must be elected even if it cannot prove that it is complete. The record checks still accept no loss.
+                        let is_sole = record.replicas == [leader];
+                        self.work.records.give_up(topic.id, number, epoch) || is_wanted || is_sole
                     } else {
                         had_all.contains(&leader) || had_all.is_empty() || changes_complete
                     };

@@ -211,14 +211,6 @@ impl Records {
         }
     }
 
-    /// Whether no record of the partition was ever acknowledged or consumed.
-    pub fn is_unused(&self, topic: TopicId, partition: u32) -> bool {
-        let topics = self.topics.borrow();
-        let topic = topics.get(&topic);
-        let partition = topic.and_then(|topic| topic.partitions.get(partition as usize));
-        partition.is_none_or(|partition| partition.end == 0 && partition.known.is_empty())
-    }
-
     /// A replica was elected in this epoch that may lack anything. True if the topic allows that.
     pub fn give_up(&self, topic: TopicId, partition: u32, leader_epoch: i32) -> bool {
         let mut topics = self.topics.borrow_mut();
