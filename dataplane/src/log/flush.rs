@@ -13,7 +13,7 @@ use super::limits::{
 };
 use super::segment::{Segment, ignore_missing};
 use super::types::Offset;
-use super::{Log, LogError};
+use super::{Log, LogError, start_marker};
 use crate::io::{Io, WriteDurability};
 
 /// The checkpoint's name in the partition's directory.
@@ -250,6 +250,14 @@ impl<I: Io> Log<I> {
             self.0.io.replace_file(&active.index_path(), bytes).await?;
             active.index_stored_bytes.set(covered);
         }
+        let stored_start = self.0.checkpointed.get().0;
+        start_marker::advance(
+            &self.0.io,
+            &self.0.directory,
+            stored_start,
+            checkpoint.log_start,
+        )
+        .await?;
         self.0
             .io
             .replace_file(&self.0.directory.join(CHECKPOINT_FILE), checkpoint.encode())

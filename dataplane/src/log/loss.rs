@@ -46,11 +46,6 @@ impl Loss {
     }
 }
 
-/// The name of an empty file which says that retention deleted everything before `base` while no checkpoint could be stored.
-pub(super) fn start_marker(base: Offset) -> String {
-    format!("{:020}.start", base.0)
-}
-
 /// Copies what a segment holds from `position` on to files beside it, for an operator to salvage.
 pub(super) async fn quarantine_rest<I: Io>(
     io: &I,

@@ -54,11 +54,13 @@ mod space;
 pub mod spare;
 mod split_headers;
 mod stamp;
+mod start_marker;
 mod tail;
 mod truncate;
 mod types;
 mod walk;
 mod window;
+mod witness;
 mod writer;
 
 use std::cell::{Cell, RefCell};

@@ -33,7 +33,9 @@ use super::scan::Scanner;
 use super::segment::{Segment, base_of, ignore_missing, segment_path};
 use super::sequenced_header;
 use super::shortage::is_shortage;
+use super::start_marker;
 use super::types::{LogConfig, Offset, block_floor};
+use super::witness::{self, Witness};
 use crate::io::{Io, OpenMode};
 
 pub(super) struct Recovered<I: Io> {
@@ -77,24 +79,49 @@ pub(super) async fn recover<I: Io>(
     if names.is_empty() {
         make_directory_last(io, directory).await?;
     }
+    let checkpoint = read_checkpoint(io, directory).await?;
+    remove_leftovers(io, directory, &names).await?;
+    let checkpoint = checkpoint.as_ref();
+    let witness = Witness::stored(&names).max();
+    let witness = witness.filter(|it| !it.is_covered_by(checkpoint));
+    let is_short = match witness {
+        Some(witness) => witness.is_lost(io, directory, &names, checkpoint).await?,
+        None => false,
+    };
+    if is_short {
+        Loss::Suffix.mark(io, directory).await?;
+    }
+    let loss = Loss::marked(&names).or((is_missing || is_short).then_some(Loss::Suffix));
+    let recovered = recover_segments(io, directory, config, &names, checkpoint, loss).await?;
+    // The witnessed bytes can end inside a batch that was never complete, and that is cut off now.
+    let (segment, end) = (recovered.active.segment.base, recovered.active.bytes());
+    let witness = witness.filter(|it| !is_short && it.ends_by(segment, end));
+    witness::remove_except(io, directory, &names, witness).await?;
+    start_marker::reset(io, directory, &names, recovered.log_start).await?;
+    Ok(recovered)
+}
+
+async fn recover_segments<I: Io>(
+    io: &I,
+    directory: &Path,
+    config: LogConfig,
+    names: &[String],
+    checkpoint: Option<&Checkpoint>,
+    loss: Option<Loss>,
+) -> io::Result<Recovered<I>> {
     let mut bases: Vec<Offset> = names.iter().filter_map(|name| base_of(name)).collect();
     bases.sort_unstable();
-    let checkpoint = read_checkpoint(io, directory).await?;
-    let log_start = checkpoint
-        .as_ref()
-        .map_or(Offset(0), |known| known.log_start);
-    remove_leftovers(io, directory, &names).await?;
+    let log_start = checkpoint.map(|known| known.log_start);
+    let log_start = log_start.or_else(|| start_marker::offsets(names).max());
+    let log_start = log_start.unwrap_or_default();
     let attempt = |from| Recovery {
-        loss: Loss::marked(&names).or(is_missing.then_some(Loss::Suffix)),
-        names: &names,
-        flushed: checkpoint
-            .as_ref()
-            .map_or(log_start, |it| it.recovery.offset),
+        loss,
+        names,
+        flushed: checkpoint.map_or(log_start, |it| it.recovery.offset),
         ..Recovery::new(io, directory, config, log_start, from)
     };
-    if let Some(checkpoint) = &checkpoint {
-        let recovery = attempt(Some(checkpoint));
-        if let Some(recovered) = recovery.run(&bases).await? {
+    if checkpoint.is_some() {
+        if let Some(recovered) = attempt(checkpoint).run(&bases).await? {
             return Ok(recovered);
         }
         let directory = directory.display();
@@ -108,10 +135,10 @@ pub(super) async fn recover<I: Io>(
     Ok(recovered)
 }
 
-/// Small files that were being replaced, those that waited to be recycled, and indexes and start markers whose segments are gone.
+/// Small files that were being replaced, those that waited to be recycled, and indexes whose segments are gone.
 async fn remove_leftovers<I: Io>(io: &I, directory: &Path, names: &[String]) -> io::Result<()> {
     let is_leftover = |name: &&String| {
-        let index = name.strip_suffix(".index").or(name.strip_suffix(".start"));
+        let index = name.strip_suffix(".index");
         let segment = index.map(|base| format!("{base}.log"));
         name.ends_with(".tmp") || segment.is_some_and(|segment| !names.contains(&segment))
     };
@@ -267,7 +294,7 @@ impl<'a, I: Io> Recovery<'a, I> {
             has_stranded_segment || self.has_stranded_batch || log_end < self.flushed;
         let lacks_prefix = !self.config.has_gaps
             && first.is_some_and(|it| {
-                it.base > self.log_start && !self.names.contains(&loss::start_marker(it.base))
+                it.base > self.log_start && !self.names.contains(&start_marker::name(it.base))
             });
         let found = match (lacks_prefix, lacks_suffix) {
             (true, _) => Loss::Prefix,

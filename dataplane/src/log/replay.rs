@@ -3,8 +3,7 @@
 //! The bytes go where that process would have put them, so recovery then finds the log as if they had always been there, and checks them like
 //! any others. To do it twice does no harm.
 //!
-//! The memory also shows what each log's files held at the very end. A log that lacks that has lost records since the kill, or was
-//! restored from a copy that is too recent for the broker's replica checkpoint to notice.
+//! The memory also shows what each log's files held at the very end, which `witness.rs` keeps for recovery.
 
 use std::io;
 use std::path::Path;
@@ -14,13 +13,10 @@ use super::limits::TERMINATOR_BYTES;
 use super::loss::Loss;
 use super::notes::{Unwritten, fully_written, unwritten, words_of};
 use super::recovery::read_checkpoint;
-use super::scan::Scanner;
-use super::segment::{base_of, segment_path};
-use super::types::{Offset, block_ceil, block_floor};
+use super::segment::segment_path;
+use super::types::{block_ceil, block_floor};
+use super::witness::{self, Witness, is_segment_lost};
 use crate::io::{Buffer, FilePosition, Io, OpenMode, WriteDurability};
-
-/// So much of a log's last written bytes is compared with its file.
-const COMPARED_BYTES_MAX: usize = 16 << 10;
 
 const WORD_BYTES: usize = size_of::<AtomicU64>();
 
@@ -98,7 +94,10 @@ pub async fn replay<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let end = first.position + first.bytes as u64;
-                if let Ok(true) = is_segment_lost(io, &directory, first.segment, end).await {
+                if let Ok(names) = io.list(&directory).await
+                    && let Ok(checkpoint) = read_checkpoint(io, &directory).await
+                    && is_segment_lost(first.segment, end, &names, checkpoint.as_ref())
+                {
                     Loss::Suffix.mark(io, &directory).await?;
                 }
                 continue;
@@ -118,11 +117,11 @@ pub async fn replay<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
         io.sync(&file).await?;
         io.sync_directory(&directory).await?;
     }
-    mark_incomplete_logs(io, data, remains).await?;
+    store_witnesses(io, data, remains).await?;
     Ok(bytes)
 }
 
-async fn mark_incomplete_logs<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
+async fn store_witnesses<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
     io: &I,
     data: &Path,
     remains: &Remains<R>,
@@ -130,50 +129,21 @@ async fn mark_incomplete_logs<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
     let written = remains.runs(fully_written)?;
     for runs in written.chunk_by(|(one, _), (other, _)| one.directory == other.directory) {
         let (run, buffer) = &runs[runs.len() - 1];
-        let skipped = run.bytes.saturating_sub(COMPARED_BYTES_MAX);
+        let skipped = run.bytes.saturating_sub(witness::BYTES_MAX);
         let mut expected = vec![0; run.bytes - skipped];
         (remains.read)(buffer + (run.start + skipped) as u64, &mut expected)?;
         let directory = data.join(&run.directory);
-        let position = run.position + skipped as u64;
-        // A log that cannot be read fails when it is opened, and one without a directory has left this broker or is reported anyway.
-        if let Ok(true) = lacks(io, &directory, run.segment, position, &expected).await {
+        let witness = Witness::of(run.segment, run.position + run.bytes as u64, &expected);
+        // A log without a directory has left this broker or is reported anyway, and one that cannot be read fails when it is opened.
+        if witness.store(io, &directory).await.is_err()
+            && let Ok(names) = io.list(&directory).await
+            && let Ok(checkpoint) = read_checkpoint(io, &directory).await
+            && let Ok(true) = witness
+                .is_lost(io, &directory, &names, checkpoint.as_ref())
+                .await
+        {
             Loss::Suffix.mark(io, &directory).await?;
         }
     }
     Ok(())
-}
-
-/// Whether a log neither has these bytes nor has deleted their segment.
-async fn lacks<I: Io>(
-    io: &I,
-    directory: &Path,
-    segment: Offset,
-    position: u64,
-    expected: &[u8],
-) -> io::Result<bool> {
-    let mut scanner = match Scanner::open(io, &segment_path(directory, segment)).await {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let end = position + expected.len() as u64;
-            return is_segment_lost(io, directory, segment, end).await;
-        }
-        scanner => scanner?,
-    };
-    scanner.stop_reading_ahead();
-    let found = scanner.bytes(position, expected.len()).await?;
-    Ok(found.is_none_or(|found| *found != *expected))
-}
-
-/// Whether a missing segment, which held bytes up to `end`, was the log's last and was not deleted by the log itself.
-async fn is_segment_lost<I: Io>(
-    io: &I,
-    directory: &Path,
-    segment: Offset,
-    end: u64,
-) -> io::Result<bool> {
-    let names = io.list(directory).await?;
-    // The log start can lie inside the segment, so the checkpoint must also cover the bytes.
-    let is_deleted = read_checkpoint(io, directory).await?.is_some_and(|it| {
-        it.log_start > segment && (it.recovery.segment, it.recovery.position) >= (segment, end)
-    });
-    Ok(!is_deleted && names.iter().all(|name| base_of(name) < Some(segment)))
 }

@@ -3,10 +3,9 @@
 
 use std::rc::Rc;
 
-use super::loss::start_marker;
 use super::segment::Segment;
-use super::{Log, LogError, Offset};
-use crate::io::{Io, OpenMode};
+use super::{Log, LogError, Offset, start_marker};
+use crate::io::Io;
 use crate::task::select::until;
 
 const SEAL_WAIT_MS: u64 = 1000;
@@ -98,13 +97,10 @@ impl<I: Io> Log<I> {
                 continue;
             }
             // An empty file needs no block. If even that cannot be made before the segment is freed, it can afterwards.
-            let marker = self.0.directory.join(start_marker(segment.next.get()));
+            let (io, directory) = (&self.0.io, &self.0.directory);
             let mark = async || {
-                self.0
-                    .io
-                    .open(&marker, OpenMode::DirectCreate)
-                    .await
-                    .is_ok()
+                let created = start_marker::create(io, directory, segment.next.get());
+                created.await.is_ok()
             };
             let is_recorded = self.start_is_stored(&segment) || mark().await;
             self.free(&segment).await?;

@@ -23,7 +23,7 @@ use super::segment::{Segment, ignore_missing};
 use super::shortage::{is_shortage, never_passes};
 use super::tail::Tail;
 use super::types::Offset;
-use super::{Log, LogError, ReadError};
+use super::{Log, LogError, ReadError, witness};
 use crate::io::{Io, OpenMode};
 
 impl<I: Io> Log<I> {
@@ -91,6 +91,12 @@ impl<I: Io> Log<I> {
         self.poisoned()?;
         // Everything is written. After a kill, bytes that the truncation removes must not count as lost.
         self.0.tail.borrow().forget();
+        let (io, directory) = (&self.0.io, &self.0.directory);
+        let forget = async || {
+            let names = io.list(directory).await?;
+            witness::remove_except(io, directory, &names, None).await
+        };
+        self.despite_shortage(forget).await?;
         Ok(guard)
     }
 

@@ -116,3 +116,50 @@ fn a_log_start_inside_a_removed_segment_does_not_hide_the_loss() {
         assert_eq!(log.loss(), is_removed.then_some(Loss::Suffix));
     }
 }
+
+#[test]
+fn a_loss_after_the_second_of_two_kills_is_noticed() {
+    for is_opened in [false, true] {
+        let simulation = Simulation::new(SimOptions {
+            keeps_memory: true,
+            ..SimOptions::seeded(1)
+        });
+        let io = simulation.boot(HOST);
+        let log = io.run(open(&io, LogConfig::default())).unwrap();
+        io.run(append_numbered(&log, 0..10)).unwrap();
+        simulation.crash(HOST, CrashKind::ProcessKilled);
+        let io = simulation.boot(HOST);
+        if is_opened {
+            let log = io.run(open(&io, LogConfig::default())).unwrap();
+            assert_eq!(log.loss(), None);
+        } else {
+            io.run(io.replay(Path::new(DATA))).unwrap();
+        }
+        simulation.crash(HOST, CrashKind::ProcessKilled);
+        assert!(simulation.remove_path(HOST, FIRST_SEGMENT));
+        let io = simulation.boot(HOST);
+        let log = io.run(open(&io, LogConfig::default())).unwrap();
+        assert_eq!(log.loss(), Some(Loss::Suffix));
+    }
+}
+
+#[test]
+fn a_log_keeps_its_start_and_its_next_offset_without_its_checkpoint() {
+    for start in [30, 60] {
+        let simulation = simulation(1);
+        let io = simulation.boot(HOST);
+        let deleting = async {
+            let log = open(&io, small_segments()).await;
+            append_numbered(&log, 0..60).await;
+            log.raise_high_watermark(Offset(60));
+            log.delete_before(Offset(start)).await.unwrap();
+            assert!(log.enforce_retention(0).await.unwrap() > 0);
+            log.close().await.unwrap();
+            assert!(simulation.remove_path(HOST, format!("{DIRECTORY}/checkpoint")));
+            let log = open(&io, small_segments()).await;
+            let found = (log.log_start(), log.log_end(), log.loss());
+            assert_eq!(found, (Offset(start), Offset(60), None));
+        };
+        io.run(deleting).unwrap();
+    }
+}
