@@ -56,6 +56,11 @@ impl<I: Io> Partition<I> {
         self.log.loss().is_some()
     }
 
+    /// Whether the records that are missing are its first ones. Its log start then must not reach other replicas.
+    pub fn lacks_prefix(&self) -> bool {
+        self.log.loss() == Some(Loss::Prefix)
+    }
+
     pub async fn clear_loss(&self) -> Result<(), LogError> {
         self.log.clear_loss().await
     }
@@ -71,7 +76,7 @@ impl<I: Io> Partition<I> {
         LogSummary {
             epochs: newest.iter().map(position).collect(),
             log_end: self.log_end().0,
-            lacks_prefix: self.log.loss() == Some(Loss::Prefix),
+            lacks_prefix: self.lacks_prefix(),
         }
     }
 

@@ -10,7 +10,7 @@ use control_api::ids::LeaderEpoch;
 use super::Partition;
 use super::truncation_guard::{GuardState, Permission};
 use crate::io::Io;
-use crate::log::{Level, LogError, Loss, Offset};
+use crate::log::{Level, LogError, Offset};
 
 /// A refusal counts as divergence after this long. Until then the leader may hand the partition over.
 const DIVERGED_AFTER_MS: u64 = 2_000;
@@ -86,7 +86,7 @@ impl<I: Io> Partition<I> {
 
     /// Empties a log that has lost its first records, so that the leader sends them again. Returns whether it did.
     pub async fn discard_if_prefix_is_lost(self: &Rc<Self>) -> Result<bool, LogError> {
-        if self.log.loss() != Some(Loss::Prefix) {
+        if !self.lacks_prefix() {
             return Ok(false);
         }
         self.begin_at(Offset(0)).await?;

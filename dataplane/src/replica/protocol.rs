@@ -70,6 +70,8 @@ pub enum ToLeader {
         log_start: Offset,
         log_end: Offset,
         epochs: Vec<EpochStart>,
+        /// The log has lost its first records. From feature level 8 on.
+        lacks_prefix: bool,
     },
     Ready {
         slot: Slot,
@@ -131,6 +133,7 @@ const STORED: u8 = 67;
 const REFUSED: u8 = 68;
 const DELETED: u8 = 69;
 const RESEND: u8 = 70;
+const OPENED_WITHOUT_PREFIX: u8 = 71;
 
 /// Writes one frame behind what is there; `spliced` bytes of it follow from elsewhere.
 struct FrameWriter<'b> {
@@ -288,8 +291,14 @@ impl ToLeader {
                 log_start,
                 log_end,
                 epochs,
+                lacks_prefix,
             } => {
-                let frame = FrameWriter::new(bytes, OPENED, 0).u32(slot.0);
+                let kind = if *lacks_prefix {
+                    OPENED_WITHOUT_PREFIX
+                } else {
+                    OPENED
+                };
+                let frame = FrameWriter::new(bytes, kind, 0).u32(slot.0);
                 let frame = frame.offset(*log_start).offset(*log_end);
                 let frame = epochs.iter().fold(frame, |frame, entry| {
                     frame.u32(entry.epoch.0 as u32).offset(entry.start)
@@ -329,7 +338,7 @@ impl ToLeader {
     /// Reads what follows the length.
     pub fn read(reader: &mut Reader<'_>) -> Result<ToLeader, ProtocolError> {
         let frame = match reader.read_u8()? {
-            OPENED => {
+            kind @ (OPENED | OPENED_WITHOUT_PREFIX) => {
                 let slot = slot(reader)?;
                 let (log_start, log_end) = (offset(reader)?, offset(reader)?);
                 let epochs = many(reader, 12, EPOCHS_MAX, |reader| {
@@ -349,6 +358,7 @@ impl ToLeader {
                     log_start,
                     log_end,
                     epochs,
+                    lacks_prefix: kind == OPENED_WITHOUT_PREFIX,
                 }
             }
             READY => ToLeader::Ready {
@@ -486,6 +496,14 @@ mod tests {
                 log_start: Offset(1),
                 log_end: Offset(99),
                 epochs: vec![entry(0, 1), entry(4, 50)],
+                lacks_prefix: false,
+            },
+            ToLeader::Opened {
+                slot: SLOT,
+                log_start: Offset(50),
+                log_end: Offset(99),
+                epochs: vec![entry(4, 50)],
+                lacks_prefix: true,
             },
             ToLeader::Ready {
                 slot: SLOT,

@@ -184,6 +184,8 @@ impl<I: Io> Receiver<I> {
             log_start: partition.log_start(),
             log_end: partition.log_end(),
             epochs: partition.epochs(),
+            lacks_prefix: partition.lacks_prefix()
+                && self.shard.image().feature_level >= Level::REPLICA_REPORTS,
         });
         let followed = Followed {
             key,

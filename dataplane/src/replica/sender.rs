@@ -489,6 +489,7 @@ impl<I: Io> Sender<I> {
                 log_start,
                 log_end,
                 epochs,
+                lacks_prefix,
             } => {
                 let theirs = History {
                     log_start,
@@ -499,7 +500,7 @@ impl<I: Io> Sender<I> {
                     && fed.is_current(self.follower)
                     && fed.change(Feed::cutting)
                 {
-                    self.reconcile(&fed, theirs);
+                    self.reconcile(&fed, theirs, lacks_prefix);
                 }
             }
             ToLeader::Ready {
@@ -543,7 +544,7 @@ impl<I: Io> Sender<I> {
     }
 
     /// Tells the follower where to truncate, unless the partition is to be handed to it.
-    fn reconcile(&self, fed: &Fed<I>, theirs: History<'_>) {
+    fn reconcile(&self, fed: &Fed<I>, theirs: History<'_>, lacks_prefix: bool) {
         let (partition, slot) = (&fed.partition, fed.slot.get());
         let epochs = partition.epochs();
         let ours = History {
@@ -554,7 +555,8 @@ impl<I: Io> Sender<I> {
         let epoch = fed.epoch;
         let is_extended =
             |(start, _)| divergence::extends(ours, theirs, EpochStart { epoch, start });
-        let may_hand_over = self.shard.image().feature_level >= Level::REPLICA_REPORTS;
+        let may_hand_over =
+            !lacks_prefix && self.shard.image().feature_level >= Level::REPLICA_REPORTS;
         (fed.is_extended).set(may_hand_over && partition.led_since().is_some_and(is_extended));
         if fed.is_extended.get() && partition.may_lack_records() {
             self.begin_hand_over(fed);

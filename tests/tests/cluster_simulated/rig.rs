@@ -95,6 +95,23 @@ impl Rig {
         }
     }
 
+    /// Produces a batch that the leader stores and cannot acknowledge, because a member of the ISR is killed just before.
+    pub(crate) fn write_while_killing(&mut self, broker: i32) {
+        let timestamp = SimOptions::seeded(0).wall_clock_ms + self.batches;
+        let mut batch = BatchBuilder::new(timestamp);
+        batch.record(timestamp, None, Some(b"unacknowledged"), &[]);
+        let (batch, place) = (batch.build(), &self.place);
+        self.cluster.crash(BrokerId(broker), CrashKind::PowerLost);
+        let producing = (self.customer).ask_leader(place, async |client, _| {
+            client.produce_to(place, &batch).await
+        });
+        let io = &self.cluster.clients;
+        self.cluster
+            .run(until(io, io.now().after_ms(200), producing));
+        self.customer = self.cluster.customer();
+        self.kill(broker);
+    }
+
     pub(crate) fn delete_records(&mut self, before: i64) {
         self.retry("DeleteRecords", async |customer, place| {
             let answer = customer.ask_leader(place, async |client, _| {

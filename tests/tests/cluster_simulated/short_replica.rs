@@ -91,6 +91,24 @@ fn a_removed_segment_loses_nothing() {
 }
 
 #[test]
+fn a_longer_log_that_lacks_its_first_segment_does_not_take_over() {
+    for_each_seed(4, |seed| {
+        let mut rig = Rig::new(seed, "2");
+        rig.write(15);
+        rig.stop(3);
+        rig.write_while_killing(2);
+        rig.stop(1);
+        assert!(rig.stored(1).covers(150..151) && !rig.stored(2).covers(150..151));
+        let segment = &rig.segments(1)[0];
+        assert!(rig.cluster.simulation.remove_path(&host(LEADER), segment));
+        [1, 2].into_iter().for_each(|broker| rig.start(broker));
+        rig.wait_for_isr(&[1, 2]);
+        rig.start(3);
+        rig.assert_recovers();
+    });
+}
+
+#[test]
 fn a_bit_that_flips_after_a_kill_loses_nothing() {
     for offset in [10, 240] {
         survives(|rig| {
