@@ -154,3 +154,14 @@ def test_status_and_the_log_show_an_isr_that_shrinks(brokers, topic):
     assert any(line.startswith("under min ISR") for line in report["problems"])
     assert metric(brokers, 1, "millrace_isr_removals_total") >= 2
     assert "cause=shutdown" in (brokers.data / "logs" / "broker-1.log").read_text()
+
+
+def test_stored_metadata_lists_no_replica_whose_directory_is_still_to_be_made(cluster, topic):  # noqa: F811
+    """After a stop or a kill, such a replica would count as lost."""
+    data, count = cluster.data / "broker-1", 900
+    with Connection(cluster) as connection:
+        connection.send(wire.frame(wire.create_topic_request(topic, count)))
+        wait_until(lambda: topic.encode() in (data / "metadata.image").read_bytes(), "the stored metadata", every=0.005)
+        assert len(list(data.glob(f"topics/{topic}-*/*"))) == count // len(BROKERS)
+        connection.answer()
+        assert connection.delete_topic(topic) == NONE

@@ -26,6 +26,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// How long a broker that stops waits for the controllers to take its last disk generation.
 const LAST_REPORT_MS_MAX: u64 = 300;
+/// A log that does not open delays the storing of metadata this long at most.
+const OPENING_WAIT_MS_MAX: u64 = 30_000;
 
 /// What a broker's link is started with.
 pub struct LinkParts<I: Io> {
@@ -106,7 +108,9 @@ impl<D: Door> Link<D> {
                 && let Some(result) = link.ended.take()
             {
                 let image = link.machine.borrow().image().clone();
-                link.store(image).await;
+                if link.machine.borrow().served() == link.machine.borrow().applied() {
+                    link.store(image).await;
+                }
                 link.checkpointer.store(&link.door).await;
                 let patience = link.door.sleep_ms(LAST_REPORT_MS_MAX);
                 select::first(link.checkpointer.report(&link.door), patience).await;
@@ -278,10 +282,23 @@ impl<D: Door> Link<D> {
 
     async fn store_in_turn(self: Rc<Self>, image: Arc<MetadataImage>) {
         let index = image.index;
-        let stored = self.store(image).await;
+        let stored = self.await_directories(index).await && self.store(image).await;
         self.storing.set(false);
         self.changed.notify();
         self.step(Event::Stored(stored.then_some(index)));
+    }
+
+    /// The next process takes a replica that is in the stored image and has no directory for lost, so an image is stored only after its
+    /// logs were opened. False if the process ends first.
+    async fn await_directories(&self, index: u64) -> bool {
+        let deadline = self.door.now().after_ms(OPENING_WAIT_MS_MAX);
+        while self.machine.borrow().served() < index && self.door.now() < deadline {
+            if self.ended.borrow().is_some() {
+                return false;
+            }
+            self.door.sleep_ms(TURN_MS).await;
+        }
+        true
     }
 
     /// Whether it went well.

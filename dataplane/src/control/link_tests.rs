@@ -239,7 +239,14 @@ fn heartbeats_do_not_wait_for_the_disk() {
             .unwrap()
             .success()
     );
-    let _link = start_link(controller.start(), data.clone());
+    let (to_link, _from_link) = start_link(controller.start(), data.clone());
+    let (applied, served) = (7, 7);
+    let reached = crate::shard::message::Reached { applied, served };
+    assert!(
+        to_link
+            .try_send(ControlMessage::Reached(ShardId(0), reached))
+            .is_ok()
+    );
     controller.wait_for_beats();
     controller.wait_for_beats();
     // It has been waiting there.

@@ -266,13 +266,13 @@ impl Machine {
     }
 
     /// What every shard acts by.
-    fn applied(&self) -> u64 {
+    pub(super) fn applied(&self) -> u64 {
         let applied = self.reached.iter().map(|shard| shard.applied);
         applied.min().unwrap_or_default()
     }
 
     /// What every shard has all logs open for.
-    fn served(&self) -> u64 {
+    pub(super) fn served(&self) -> u64 {
         let served = self.reached.iter().map(|shard| shard.served);
         served.min().unwrap_or_default()
     }

@@ -95,7 +95,9 @@ pub(super) async fn recover<I: Io>(
     let recovered = recover_segments(io, directory, config, &names, checkpoint, loss).await?;
     // The witnessed bytes can end inside a batch that was never complete, and that is cut off now.
     let (segment, end) = (recovered.active.segment.base, recovered.active.bytes());
-    let witness = witness.filter(|it| !is_short && it.ends_by(segment, end));
+    let first = recovered.segments.front().map_or(segment, |it| it.base);
+    let is_in_log = |it: &Witness| it.ends_by(segment, end) && !it.ends_by(first, 0);
+    let witness = witness.filter(|it| !is_short && is_in_log(it));
     witness::remove_except(io, directory, &names, witness).await?;
     start_marker::reset(io, directory, &names, recovered.log_start).await?;
     Ok(recovered)
