@@ -109,6 +109,13 @@ impl<I: Io> Partition<I> {
         self.successor().is_some()
     }
 
+    /// Allows another hand-over after a refusal. For a follower that holds committed records, it is the only way to keep them.
+    pub fn retry_hand_over(&self) {
+        if self.leadership.hand_over.get() == HandOver::Refused {
+            self.leadership.hand_over.set(HandOver::Possible);
+        }
+    }
+
     /// The follower that the partition is being handed to. The caller must propose that to the controllers.
     pub fn successor(&self) -> Option<BrokerId> {
         let HandOver::To(follower) = self.leadership.hand_over.get() else {

@@ -533,6 +533,7 @@ impl<I: Io> Sender<I> {
                         fed.partition.unheard(fed.epoch, self.follower);
                     }
                     if refusal == Refusal::Committed && fed.is_extended.get() {
+                        fed.partition.retry_hand_over();
                         self.begin_hand_over(&fed);
                     }
                     self.note_refusal(&fed, refusal);

@@ -109,6 +109,33 @@ fn a_longer_log_that_lacks_its_first_segment_does_not_take_over() {
 }
 
 #[test]
+fn a_short_leader_hands_over_to_another_follower_if_the_first_one_dies() {
+    // Without shared memory, a copy this recent is not noticed at the start.
+    let mut rig = Rig::new(0, "2");
+    rig.write(10);
+    let copy = rig.cluster.simulation.snapshot_disk(&host(LEADER));
+    write_and_stop_followers(&mut rig);
+    rig.kill(1);
+    rig.cluster.simulation.restore_disk(&host(LEADER), &copy);
+    rig.start(1);
+    assert_eq!(rig.record().leader, Some(LEADER));
+    rig.cluster.boot(BrokerId(2));
+    let leader = stored::replica(&rig.cluster, LEADER, &rig.place).unwrap();
+    let is_chosen = (0..10_000).any(|_| {
+        rig.cluster.pass(1);
+        leader.successor().is_some()
+    });
+    assert!(is_chosen);
+    rig.kill(2);
+    rig.cluster.pass(2_000);
+    assert_eq!(rig.record().leader, Some(LEADER));
+    rig.start(3);
+    rig.wait_for_isr(&[1, 3]);
+    rig.start(2);
+    rig.assert_recovers();
+}
+
+#[test]
 fn a_bit_that_flips_after_a_kill_loses_nothing() {
     for offset in [10, 240] {
         survives(|rig| {
