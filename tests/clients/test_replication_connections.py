@@ -139,10 +139,10 @@ def test_a_local_client_without_a_certificate_opens_no_stream(site):
     wait_until(lambda: counted in site.page(2, "metrics"), "both attempts to be counted")
 
 
-@pytest.mark.parametrize("stranger", [1, 2])
-def test_a_broker_of_an_unknown_ca_is_refused_and_logged_until_the_ca_file_is_renewed(site, stranger):
+@pytest.mark.parametrize("foreign", [1, 2])
+def test_a_broker_of_an_unknown_ca_is_refused_and_logged_until_the_ca_file_is_renewed(site, foreign):
     site.start_controller(*site.certify("c", "subjectAltName=IP:127.0.0.1"))
-    flags = {number: site.certify(f"b{number}", ca="other" if number == stranger else "ca") for number in (1, 2)}
+    flags = {number: site.certify(f"b{number}", ca="other" if number == foreign else "ca") for number in (1, 2)}
     site.trust("c", "ca", "other")
     for number in (1, 2):
         site.start_broker(number, *flags[number])
@@ -152,9 +152,9 @@ def test_a_broker_of_an_unknown_ca_is_refused_and_logged_until_the_ca_file_is_re
         return [line for line in site.log(name).splitlines() if "WARN" in line and "authentication" in line]
 
     wait_until(lambda: warnings("b1") and warnings("b2"), "both brokers to log the cause")
-    assert "not of this cluster's CA" in warnings(f"b{3 - stranger}")[0]
-    assert "does not know the CA" in warnings(f"b{stranger}")[0]
-    site.trust(f"b{3 - stranger}", "ca", "other")
+    assert "not of this cluster's CA" in warnings(f"b{3 - foreign}")[0]
+    assert "does not know the CA" in warnings(f"b{foreign}")[0]
+    site.trust(f"b{3 - foreign}", "ca", "other")
     site.assert_replicates()
     wait_until(lambda: all("has recovered" in site.log(name) for name in ("b1", "b2")), "both brokers to log the recovery")
 

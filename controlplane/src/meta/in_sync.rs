@@ -66,8 +66,8 @@ fn alter_one(
     }
 }
 
-/// The leader has found a follower whose log extends its own, and has committed nothing since its election: that follower has everything
-/// that the leader has, and perhaps committed records that the leader has lost. Returns what the leader is told.
+/// The leader has found a follower whose log extends its own, or an eligible one with newer records, and has committed nothing since
+/// its election: that follower may have committed records that the leader lacks. Returns what the leader is told.
 fn hand_over(
     change: &mut Change,
     place: (TopicId, u32),

@@ -45,6 +45,8 @@ pub struct Shape {
     pub write_caching: Option<bool>,
     /// Authenticates replication streams.
     pub secret: SecretSource,
+    /// The previous process on this data directory did not stop cleanly.
+    pub is_unclean_restart: bool,
 }
 
 /// A broker of which nothing runs yet.
@@ -200,6 +202,7 @@ impl<I: Io> ShardSeat<I> {
             log_shared,
             tail_buffers: shape.buffers - chunks,
             secret: shape.secret.clone(),
+            is_unclean_restart: shape.is_unclean_restart,
         };
         let server = Server::new(ServerParts {
             shard,

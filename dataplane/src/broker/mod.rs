@@ -19,7 +19,7 @@ use self::http::Pages;
 use crate::broker::config::BrokerConfig;
 use crate::broker::data_directory::DataDirectory;
 use crate::broker::kept_tails::{KeptTails, ListedTail};
-use crate::control::disk_file::{boot_of_host, open_disk};
+use crate::control::disk_file::{BOOT_FILE, boot_of_host, open_disk};
 use crate::control::{Controllers, Link, LinkMetrics, TokioDoor, load_image};
 use crate::io::Io;
 use crate::io::ring::RingIo;
@@ -61,6 +61,7 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
     let unusable = || format!("cannot use the data directory {}", config.data.display());
     let file_system = probe_directory(&config.data).with_context(unusable)?;
     KeptTails::recover(&config.data, &boot, file_system.unbuffered)?;
+    let is_unclean_restart = config.data.join(BOOT_FILE).exists();
     let disk = open_disk(&config.data, &boot, draw_id).with_context(unusable)?;
     if disk.lost_power {
         tracing::warn!(
@@ -81,7 +82,7 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
         data: config.data.clone(),
         boot: boot.clone(),
     };
-    let shape = shape(&config, connections_max(open_files));
+    let shape = shape(&config, connections_max(open_files), is_unclean_restart);
     let registration = registration(&config, &stored, disk)?;
     let Assembly {
         shards,
@@ -147,7 +148,7 @@ fn keep_tails(config: &BrokerConfig, disk: DiskId, boot: &str) -> Option<KeptTai
     begun.inspect_err(refused).ok()
 }
 
-fn shape(config: &BrokerConfig, connections_max: usize) -> Shape {
+fn shape(config: &BrokerConfig, connections_max: usize, is_unclean_restart: bool) -> Shape {
     Shape {
         broker: BrokerId(config.id),
         data: config.data.clone(),
@@ -159,6 +160,7 @@ fn shape(config: &BrokerConfig, connections_max: usize) -> Shape {
         connections_idle_ms_max: config.connections_idle_ms_max,
         write_caching: config.write_caching,
         secret: config.credentials.secret().clone(),
+        is_unclean_restart,
     }
 }
 

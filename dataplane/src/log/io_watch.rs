@@ -1,6 +1,6 @@
 //! Detects a hung disk: file operations of a log that are pending and make no progress.
 //!
-//! An operation only changes two counters. The clock is read by whoever polls [`Log::is_io_hung`], and only time between polls that follow
+//! An operation only changes two counters. The clock is read by the caller of [`Log::is_io_hung`], and only time between polls that follow
 //! each other closely is counted, so a process that was paused does not blame its disk.
 
 use std::cell::Cell;

@@ -8,6 +8,7 @@ use control_api::replica_health::{LogPosition, LogSummary, SUMMARY_EPOCHS_MAX};
 
 use super::Partition;
 use super::leadership::HandOver;
+use super::roll_call::ROLL_CALL_MS_MAX;
 use super::watermark::Watermark;
 use crate::io::Io;
 use crate::log::{Bound, EpochStart, LogError, Loss, Offset};
@@ -83,7 +84,30 @@ impl<I: Io> Partition<I> {
     /// Whether this leader has compared its log with no other since its process started, and has appended nothing.
     pub fn may_lack_records(&self) -> bool {
         let is_untouched = |(epoch_start, _)| epoch_start == self.log_end();
-        self.is_unverified.get() && self.led_since().is_some_and(is_untouched)
+        self.is_in_doubt() && self.led_since().is_some_and(is_untouched)
+    }
+
+    fn is_in_doubt(&self) -> bool {
+        self.is_unverified.get() || self.roll_call.is_due()
+    }
+
+    /// The previous process did not stop cleanly, so the log may be an older copy that nothing has given away.
+    pub fn note_unclean_restart(&self) {
+        self.roll_call.set_due(true);
+    }
+
+    /// This process is in an ISR of at least `min.insync.replicas`, so its log has been compared with enough others.
+    pub fn note_full_isr(&self) {
+        self.roll_call.set_due(false);
+    }
+
+    /// Notes that a follower has described its log. Returns whether this leader still waits for others before it acts on any.
+    pub fn awaits_other_followers(&self, follower: BrokerId) -> bool {
+        self.roll_call.is_due()
+            && self.io.now() < self.elected_at.get().after_ms(ROLL_CALL_MS_MAX)
+            && !self
+                .roll_call
+                .answer(self.epoch(), follower, &self.followers())
     }
 
     /// Whether a follower may yet turn out to have a longer log. Consumers must not be told to go back meanwhile.
@@ -92,11 +116,17 @@ impl<I: Io> Partition<I> {
             return true;
         }
         let has_unheard = |it: &Watermark| it.followers().iter().any(|it| it.stored.is_none());
-        self.is_unverified.get()
+        let wait_ms = FOLLOWERS_MS_MAX
+            + if self.roll_call.is_due() {
+                ROLL_CALL_MS_MAX
+            } else {
+                0
+            };
+        self.is_in_doubt()
             && self.epoch() > LeaderEpoch(0)
             && (self.led_since()).is_some_and(|(start, _)| self.high_watermark() <= start)
             && self.with_followers(has_unheard) == Some(true)
-            && self.io.now() < self.elected_at.get().after_ms(FOLLOWERS_MS_MAX)
+            && self.io.now() < self.elected_at.get().after_ms(wait_ms)
     }
 
     /// Begins to hand the partition to a follower whose log extends this one, unless something was committed in this leader epoch. The

@@ -20,6 +20,7 @@ mod offsets;
 pub mod partitions;
 pub mod read;
 pub(crate) mod recompression;
+mod roll_call;
 pub mod routes;
 pub mod scrub;
 mod truncation_guard;
@@ -41,6 +42,7 @@ use crate::metrics::partitions::{PartitionFamilies, PartitionMetrics, PartitionO
 use crate::partition::interruption::Interruption;
 use crate::partition::lease::Lease;
 use crate::partition::news::Subscription;
+use crate::partition::roll_call::RollCall;
 use crate::partition::truncation_guard::TruncationGuard;
 use crate::partition::watermark::{Follower, Stored, Watermark};
 use crate::task::event::Event;
@@ -81,6 +83,7 @@ pub struct Partition<I: Io> {
     guard: TruncationGuard,
     /// The log has not been compared with a leader's since this process opened it.
     is_unverified: Cell<bool>,
+    roll_call: RollCall,
     elected_at: Cell<Instant>,
     /// As a leader: DeleteRecords may have been acknowledged up to here.
     deleted_before: Cell<Offset>,
@@ -114,6 +117,7 @@ impl<I: Io> Partition<I> {
             interruption: Interruption::default(),
             guard: TruncationGuard::default(),
             is_unverified: Cell::new(true),
+            roll_call: RollCall::default(),
             elected_at: Cell::default(),
             deleted_before: Cell::default(),
             metrics,

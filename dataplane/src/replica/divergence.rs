@@ -73,17 +73,20 @@ pub fn resume_point(leader: History<'_>, follower: History<'_>, in_sync: bool) -
 
 /// Whether the follower has every record that the leader had at its election, and more from before that election.
 pub fn extends(leader: History<'_>, follower: History<'_>, elected: EpochStart) -> bool {
-    let last_before = |history: History<'_>, end: Offset| {
-        let mut epochs = history.epochs.iter();
-        epochs
-            .rfind(|entry| entry.start < end)
-            .map(|entry| entry.epoch)
-    };
-    let theirs = last_before(follower, follower.log_end);
     follower.log_end > elected.start
         && common_end(leader, follower) >= elected.start
-        && theirs >= last_before(leader, elected.start)
-        && theirs.is_some_and(|epoch| epoch < elected.epoch)
+        && has_newer_records(leader, follower, elected)
+}
+
+/// Whether the follower's last record was written after the last one that the leader had at its election, and before that election.
+/// The two logs may have diverged.
+pub fn has_newer_records(leader: History<'_>, follower: History<'_>, elected: EpochStart) -> bool {
+    let last_before = |history: History<'_>, end: Offset| {
+        let mut epochs = history.epochs.iter();
+        (epochs.rfind(|it| it.start < end).map(|it| it.epoch), end)
+    };
+    let theirs = last_before(follower, follower.log_end);
+    theirs > last_before(leader, elected.start) && theirs.0.is_some_and(|it| it < elected.epoch)
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@
 
 pub mod dial;
 pub mod divergence;
+mod eligibility;
 pub mod failures;
 pub mod follower;
 pub mod handshake;

@@ -247,7 +247,7 @@ impl<I: Io> Receiver<I> {
                 Permission::Denied => Err(Refusal::Committed),
             };
         }
-        // At levels 4 to 7 the controllers run unclean elections without recording them, so whoever they elected counts.
+        // At levels 4 to 7 the controllers run unclean elections without recording them, so any leader they elected counts.
         if level >= Level::DISKS || partition.write_caching() {
             return Ok(());
         }

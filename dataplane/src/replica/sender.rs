@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use wire::{Reader, Records, Scratch};
 
 use super::divergence::{self, History};
+use super::eligibility::Eligibility;
 use super::leader::{Feed, REFUSED_PAUSE_MS, Step};
 use super::link::Link;
 use super::protocol::{Refusal, Slot, ToFollower, ToLeader};
@@ -71,6 +72,7 @@ pub struct Fed<I: Io> {
     resend_from: Cell<Option<Offset>>,
     /// The follower's log extends what this leader had at its election.
     is_extended: Cell<bool>,
+    eligibility: Eligibility,
 }
 
 impl<I: Io> Fed<I> {
@@ -138,6 +140,7 @@ impl<I: Io> Sender<I> {
             refused_since: Cell::new(None),
             resend_from: Cell::new(None),
             is_extended: Cell::new(false),
+            eligibility: Eligibility::default(),
         };
         fed.insert(number, Rc::new(new));
         self.numbers.borrow_mut().insert(key, number);
@@ -554,18 +557,38 @@ impl<I: Io> Sender<I> {
             epochs: &epochs,
         };
         let epoch = fed.epoch;
-        let is_extended =
-            |(start, _)| divergence::extends(ours, theirs, EpochStart { epoch, start });
-        let may_hand_over =
-            !lacks_prefix && self.shard.image().feature_level >= Level::REPLICA_REPORTS;
-        (fed.is_extended).set(may_hand_over && partition.led_since().is_some_and(is_extended));
-        if fed.is_extended.get() && partition.may_lack_records() {
+        let may_hand_over = self.shard.image().feature_level >= Level::REPLICA_REPORTS;
+        let elected = partition
+            .led_since()
+            .filter(|_| may_hand_over && !lacks_prefix);
+        let elected = elected.map(|(start, _)| EpochStart { epoch, start });
+        (fed.is_extended).set(elected.is_some_and(|it| divergence::extends(ours, theirs, it)));
+        // A leader that got the partition by a hand-over is not known to be complete, and an eligible replica is.
+        let is_newer = |it: EpochStart| {
+            it.start == ours.log_end
+                && divergence::has_newer_records(ours, theirs, it)
+                && !partition.holds_committed_from(divergence::common_end(ours, theirs))
+        };
+        let should_lead = match fed.is_extended.get() && partition.may_lack_records() {
+            _ if may_hand_over && partition.awaits_other_followers(self.follower) => {
+                if let Some(suppressed) = self.failure_lines.allow(self.io.now()) {
+                    let partition = partition.identity();
+                    tracing::info!(%partition, suppressed, "after an unclean restart, this leader waits up to 10 s for all replicas");
+                }
+                None
+            }
+            false if elected.is_some_and(is_newer) => {
+                fed.eligibility.get(&self.shard, fed.key, self.follower)
+            }
+            should_lead => Some(should_lead),
+        };
+        if should_lead == Some(true) {
             self.begin_hand_over(fed);
         }
         let in_sync = partition.counts_on(self.follower) && !fed.is_extended.get();
         let order = match divergence::resume_point(ours, theirs, in_sync) {
             // No follower is truncated or admitted to the ISR by a leader that is about to step down.
-            _ if partition.successor().is_some() => {
+            _ if should_lead.is_none() || partition.successor().is_some() => {
                 fed.change(|feed| feed.refused(Refusal::NotYet, self.io.now()));
                 fed.subscription.tell();
                 ToFollower::Close { slot }
@@ -587,7 +610,7 @@ impl<I: Io> Sender<I> {
         (self.shard.metrics.families.replicas.health).count(ReplicaEvent::HandOver);
         if let Some(suppressed) = self.failure_lines.allow(self.io.now()) {
             let (partition, follower) = (fed.partition.identity(), self.follower);
-            tracing::warn!(%partition, %follower, suppressed, "the follower has a longer log than this new leader; asking the controller to let it lead");
+            tracing::warn!(%partition, %follower, suppressed, "the follower has records that this new leader lacks; asking the controller to let it lead");
         }
     }
 

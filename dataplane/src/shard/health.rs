@@ -8,9 +8,11 @@ use crate::partition::routes::PartitionKey;
 use crate::shard::held::Held;
 use crate::shard::{Shard, watermarks};
 use crate::task::select;
-use control_api::ids::{BrokerEpoch, LeaderEpoch, RegisteredBroker};
+use control_api::ids::{BrokerEpoch, LeaderEpoch, RegisteredBroker, TopicId};
+use control_api::image::PartitionRecord;
 use control_api::level::Level;
 use control_api::message::{Request, Response};
+use control_api::partitions::in_sync_needed;
 use control_api::replica_health::{
     REPORTS_MAX, ReplicaCondition, ReplicaEvent, ReplicaReport, ReplicaReports,
 };
@@ -71,6 +73,19 @@ async fn has_left<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
     let is_current = || shard.complete.get();
     shard.wait_until(Instant(u64::MAX), is_current).await;
     matches!(shard.held.borrow().get(&key), Some(Held::Opening(Some(_))))
+}
+
+/// Whether the metadata shows this process in an ISR of at least `min.insync.replicas`.
+pub(super) fn is_in_full_isr<I: Io>(
+    shard: &Shard<I>,
+    topic: TopicId,
+    record: &PartitionRecord,
+) -> bool {
+    let image = shard.image();
+    let needed = |topic| in_sync_needed(&image, topic, record.replicas.len());
+    shard.is_registered()
+        && record.in_sync.contains(&shard.broker)
+        && record.in_sync.len() >= image.topics.get(&topic).map_or(0, needed)
 }
 
 /// Runs until the shard stops.

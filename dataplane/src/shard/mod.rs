@@ -75,6 +75,8 @@ pub struct ShardParts<I: Io> {
     pub tail_buffers: usize,
     /// Authenticates replication streams.
     pub secret: SecretSource,
+    /// The previous process on this data directory did not stop cleanly.
+    pub is_unclean_restart: bool,
 }
 
 pub struct Shard<I: Io> {
@@ -104,6 +106,7 @@ pub struct Shard<I: Io> {
     /// Partitions with followers that this shard has begun to lead, or whose replicas have changed since somebody looked.
     pub(crate) newly_led: RefCell<Vec<(PartitionKey, Rc<Partition<I>>)>>,
     pub(crate) secret: SecretSource,
+    is_unclean_restart: bool,
     /// In an order, so that what goes through all of them does so in the same one in every run.
     held: RefCell<BTreeMap<PartitionKey, Held<I>>>,
     opening: Arc<AtomicUsize>,
@@ -140,6 +143,7 @@ impl<I: Io> Shard<I> {
             hindered: Rc::default(),
             newly_led: RefCell::default(),
             secret: parts.secret,
+            is_unclean_restart: parts.is_unclean_restart,
             held: RefCell::default(),
             opening: parts.opening,
             openings: Openings::default(),

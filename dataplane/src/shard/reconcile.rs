@@ -240,6 +240,11 @@ fn slot<I: Io>(
         partition: number as i32,
     };
     let held = shard.held.borrow();
+    if let Some(Held::Open(partition)) = held.get(&key)
+        && health::is_in_full_isr(shard, topic, record)
+    {
+        partition.note_full_isr();
+    }
     match (held.get(&key), leads) {
         (Some(Held::Open(partition)), true) if shard.registered.get() => {
             lead(shard, key, partition, record, config);
@@ -325,6 +330,9 @@ async fn open<I: Io>(
     let held = match open_in_time(&shard, &directory, &identity, config, let_go).await {
         Ok(partition) => {
             partition.tell_when_hindered(&shard.hindered);
+            if shard.is_unclean_restart {
+                partition.note_unclean_restart();
+            }
             health::verify(&shard, key, &partition).await;
             Held::Open(partition)
         }

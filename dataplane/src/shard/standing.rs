@@ -43,7 +43,7 @@ impl ReplicaCounts {
     }
 }
 
-/// Logs and counts the ISR changes of partitions that this shard leads now, whoever led them before.
+/// Logs and counts the ISR changes of partitions that this shard leads now, also across a change of leader.
 pub(super) fn count_changes<I: Io>(shard: &Shard<I>, before: &TopicRecord, now: &TopicRecord) {
     let families = &shard.metrics.families.replicas;
     let (topic, shards) = (now, shard.peers.count());

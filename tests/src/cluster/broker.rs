@@ -148,7 +148,7 @@ async fn run(
     while io.create_directories(&data).await.is_err() {}
     while io.sync_directory(Path::new("/")).await.is_err() {}
     io.replay(&data).await;
-    let disk = open_disk(&io).await;
+    let (disk, is_unclean_restart) = open_disk(&io).await;
     let stored = load_image(&io).await;
     let registration = BrokerRegistration {
         id: options.id,
@@ -172,6 +172,7 @@ async fn run(
         connections_idle_ms_max: Some(CONNECTIONS_IDLE_MS_MAX),
         write_caching: None,
         secret: SecretSource::None,
+        is_unclean_restart,
     };
     let metrics = Metrics::new().unwrap();
     let link_metrics = LinkMetrics::new(&metrics.registry).unwrap();

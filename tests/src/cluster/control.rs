@@ -122,6 +122,12 @@ impl ControlPlane {
         complete(&self.meta, topic, partition)
     }
 
+    /// Whether a disk that held a complete replica is absent.
+    pub fn awaits_disk(&self, topic: TopicId, partition: u32) -> bool {
+        let health = self.meta.replica_health(Some(&[(topic, partition)]));
+        !health[0].absent_disks.is_empty()
+    }
+
     /// What a broker is sent next that is at a place.
     pub fn next_after(&self, from: Position) -> MetadataUpdate {
         match self.history.after(from) {
@@ -301,6 +307,12 @@ impl ControlPlane {
             Request::DescribeReplicaHealth(places) => {
                 let described = self.meta.replica_health(places.as_deref());
                 return Ok(Response::ReplicaHealth(described));
+            }
+            Request::FindEligibleReplicas(places) => {
+                let places = places.iter();
+                let eligible = places.map(|(topic, number)| self.meta.eligible(*topic, *number));
+                let eligible = eligible.map(<[BrokerId]>::to_vec).collect();
+                return Ok(Response::EligibleReplicas(eligible));
             }
             Request::ListReassignments => {
                 return Ok(Response::Reassignments(self.meta.reassignments()));

@@ -68,8 +68,9 @@ pub async fn load_image(io: &SimIo) -> MetadataImage {
     image.unwrap_or_default()
 }
 
-/// As the process does it: what the directory says of itself, which is given an id if it has none.
-pub async fn open_disk(io: &SimIo) -> BrokerDisk {
+/// As the process does it: what the directory says of itself, which is given an id if it has none, and whether the last
+/// process stopped uncleanly.
+pub async fn open_disk(io: &SimIo) -> (BrokerDisk, bool) {
     let data = Path::new(DATA);
     let id = match read_text(io, &data.join(DISK_FILE)).await {
         Some(text) => parse_disk(&text).expect("it is replaced as one step"),
@@ -85,7 +86,7 @@ pub async fn open_disk(io: &SimIo) -> BrokerDisk {
         write(io, &data.join(BOOT_FILE), &io.boot()).await;
     }
     let lost_power = has_lost_power(marked.as_deref(), &io.boot());
-    BrokerDisk { id, lost_power }
+    (BrokerDisk { id, lost_power }, marked.is_some())
 }
 
 /// `None` where there is no such file.

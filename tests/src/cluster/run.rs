@@ -9,6 +9,7 @@ use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 
 use super::broker::{OLD_BUFFERS, TAIL_BUFFERS};
+use super::by_id::Place;
 use super::checks::deleted::Deleted;
 use super::checks::elections::Elections;
 use super::checks::replicas;
@@ -300,14 +301,14 @@ fn all_but_one_in_sync(cluster: &Cluster, away: BrokerId) -> bool {
 
 /// A topic that was made on a broker alone whose disk had just gone, before anybody missed it, has no replica that may have everything. As
 /// nothing in it was acknowledged, an operator gives up nothing, which the checks show.
-/// Partitions with records must find their leader without an operator.
+/// Partitions with records must find their leader without an operator, unless the controllers wait for a complete disk that is gone.
 fn elect_where_nobody_may_lead(cluster: &Cluster, work: &Work) {
     let places = cluster.places();
     let mut control = cluster.control.borrow_mut();
-    let empty = places
-        .into_iter()
-        .filter(|place| work.records.end(place) == 0);
-    let left: Vec<_> = empty
+    let needs_operator = |place: &Place| {
+        work.records.end(place) == 0 || control.awaits_disk(place.id, place.partition as u32)
+    };
+    let left: Vec<_> = (places.into_iter().filter(needs_operator))
         .map(|place| (place.id, place.partition as u32))
         .filter(|(topic, partition)| control.complete(*topic, *partition).is_empty())
         .collect();

@@ -95,13 +95,12 @@ impl Rig {
         }
     }
 
-    /// Produces a batch that the leader stores and cannot acknowledge, because a member of the ISR is killed just before.
-    pub(crate) fn write_while_killing(&mut self, broker: i32) {
+    /// Produces a batch that the leader stores and cannot acknowledge, because the caller has made a member of the ISR unreachable.
+    pub(crate) fn write_unacknowledged(&mut self) {
         let timestamp = SimOptions::seeded(0).wall_clock_ms + self.batches;
         let mut batch = BatchBuilder::new(timestamp);
         batch.record(timestamp, None, Some(b"unacknowledged"), &[]);
         let (batch, place) = (batch.build(), &self.place);
-        self.cluster.crash(BrokerId(broker), CrashKind::PowerLost);
         let producing = (self.customer).ask_leader(place, async |client, _| {
             client.produce_to(place, &batch).await
         });
@@ -109,7 +108,13 @@ impl Rig {
         self.cluster
             .run(until(io, io.now().after_ms(200), producing));
         self.customer = self.cluster.customer();
-        self.kill(broker);
+    }
+
+    pub(crate) fn set_cut(&self, from: i32, to: &[i32], is_cut: bool) {
+        for to in to {
+            let (from, to) = (host(BrokerId(from)), host(BrokerId(*to)));
+            self.cluster.simulation.set_cut(&from, &to, is_cut);
+        }
     }
 
     pub(crate) fn delete_records(&mut self, before: i64) {

@@ -2,6 +2,7 @@
 
 use control_api::ids::BrokerId;
 use millrace_tests::cluster::{host, stored};
+use millrace_tests::sim::CrashKind;
 use millrace_tests::sweep::for_each_seed;
 
 use super::rig::Rig;
@@ -72,9 +73,14 @@ fn a_removed_partition_directory_loses_nothing() {
 fn a_partition_directory_removed_before_a_watermark_was_stored_loses_nothing() {
     survives(|rig| {
         write_and_stop_followers(rig);
+        // The metadata is stored within this time, and no watermark yet.
+        rig.cluster.pass(600);
         rig.kill(1);
         let directory = stored::directory(&rig.place);
         assert!(rig.cluster.simulation.remove_path(&host(LEADER), directory));
+        rig.start(1);
+        assert_eq!(rig.record().leader, None);
+        rig.stop(1);
     });
 }
 
@@ -96,7 +102,9 @@ fn a_longer_log_that_lacks_its_first_segment_does_not_take_over() {
         let mut rig = Rig::new(seed, "2");
         rig.write(15);
         rig.stop(3);
-        rig.write_while_killing(2);
+        rig.cluster.crash(BrokerId(2), CrashKind::PowerLost);
+        rig.write_unacknowledged();
+        rig.kill(2);
         rig.stop(1);
         assert!(rig.stored(1).covers(150..151) && !rig.stored(2).covers(150..151));
         let segment = &rig.segments(1)[0];
@@ -121,7 +129,7 @@ fn a_short_leader_hands_over_to_another_follower_if_the_first_one_dies() {
     assert_eq!(rig.record().leader, Some(LEADER));
     rig.cluster.boot(BrokerId(2));
     let leader = stored::replica(&rig.cluster, LEADER, &rig.place).unwrap();
-    let is_chosen = (0..10_000).any(|_| {
+    let is_chosen = (0..20_000).any(|_| {
         rig.cluster.pass(1);
         leader.successor().is_some()
     });
@@ -132,6 +140,51 @@ fn a_short_leader_hands_over_to_another_follower_if_the_first_one_dies() {
     rig.start(3);
     rig.wait_for_isr(&[1, 3]);
     rig.start(2);
+    rig.assert_recovers();
+}
+
+#[test]
+fn a_stale_replica_that_took_over_from_a_short_leader_yields_to_a_complete_one() {
+    // Without shared memory, a copy this recent is not noticed at the start.
+    let mut rig = Rig::new(0, "2");
+    let copy = rig.cluster.simulation.snapshot_disk(&host(BrokerId(2)));
+    rig.write(5);
+    // Broker 1 alone gets one more batch. Brokers 2 and 3 then commit others at its offset.
+    rig.set_cut(1, &[2, 3], true);
+    rig.write_unacknowledged();
+    rig.kill(1);
+    rig.set_cut(1, &[2, 3], false);
+    rig.write(5);
+    rig.kill(3);
+    rig.kill(2);
+    rig.cluster
+        .simulation
+        .restore_disk(&host(BrokerId(2)), &copy);
+    rig.start(2);
+    rig.start(1);
+    rig.wait_until("broker 1 leads", |rig| rig.record().leader == Some(LEADER));
+    rig.kill(2);
+    rig.start(3);
+    rig.wait_for_isr(&[1, 3]);
+    rig.start(2);
+    rig.assert_recovers();
+}
+
+#[test]
+fn a_short_leader_commits_nothing_with_a_stale_follower_before_the_complete_one_returns() {
+    // Without shared memory, a copy this recent is not noticed at the start.
+    let mut rig = Rig::new(0, "2");
+    rig.write(5);
+    let copy = rig.cluster.simulation.snapshot_disk(&host(LEADER));
+    rig.kill(2);
+    rig.write(5);
+    rig.kill(3);
+    rig.kill(1);
+    rig.cluster.simulation.restore_disk(&host(LEADER), &copy);
+    [1, 2].into_iter().for_each(|broker| rig.start(broker));
+    rig.cluster.pass(5_000);
+    assert_eq!(rig.record().in_sync, [LEADER]);
+    rig.start(3);
     rig.assert_recovers();
 }
 

@@ -118,6 +118,7 @@ fn replies_that_find_an_inbox_full_arrive_once_there_is_room() {
         early: Default::default(),
         metrics: Metrics::new().unwrap(),
         opening: Arc::default(),
+        is_unclean_restart: false,
         log_shared: LogShared::new(
             Vec::new(),
             SpareSegments::new(DATA.into(), 0, 64 * 1024),

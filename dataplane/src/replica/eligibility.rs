@@ -1,0 +1,61 @@
+//! Whether a follower is an eligible leader replica (KIP-966). Only the controllers know, so a leader asks when it matters.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use control_api::ids::BrokerId;
+use control_api::message::{Request, Response};
+use control_api::partitions::in_sync_needed;
+
+use crate::io::Io;
+use crate::partition::routes::PartitionKey;
+use crate::shard::Shard;
+
+#[derive(Clone, Copy, Default)]
+enum State {
+    #[default]
+    Unknown,
+    Asking,
+    Known(bool),
+}
+
+/// The answer for one follower in one leader epoch.
+#[derive(Default)]
+pub(super) struct Eligibility(Rc<Cell<State>>);
+
+impl Eligibility {
+    /// `None` until the controllers have answered; the caller comes back later.
+    pub(super) fn get<I: Io>(
+        &self,
+        shard: &Rc<Shard<I>>,
+        key: PartitionKey,
+        follower: BrokerId,
+    ) -> Option<bool> {
+        match self.0.get() {
+            _ if !is_under_min_isr(shard, key) => return Some(false),
+            State::Known(is_eligible) => return Some(is_eligible),
+            State::Asking => return None,
+            State::Unknown => self.0.set(State::Asking),
+        }
+        let (state, peers) = (self.0.clone(), shard.peers.clone());
+        let request = Request::FindEligibleReplicas(vec![(key.topic, key.partition as u32)]);
+        shard.io.spawn(async move {
+            state.set(match peers.ask_control(request).await {
+                Ok(Response::EligibleReplicas(all)) => {
+                    State::Known(all.concat().contains(&follower))
+                }
+                Ok(_) | Err(_) => State::Unknown,
+            });
+        });
+        None
+    }
+}
+
+/// Otherwise the partition has no eligible replicas outside its ISR.
+fn is_under_min_isr<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
+    let image = shard.image();
+    image.topics.get(&key.topic).is_some_and(|topic| {
+        let record = topic.partitions.get(key.partition as usize);
+        record.is_some_and(|it| it.in_sync.len() < in_sync_needed(&image, topic, it.replicas.len()))
+    })
+}
