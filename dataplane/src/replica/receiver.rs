@@ -237,7 +237,9 @@ impl<I: Io> Receiver<I> {
         let partition = &followed.partition;
         let topic = self.shard.partitions.topic_with_id(followed.key.topic);
         let level = self.shard.image().feature_level;
-        if topic.is_some_and(|topic| topic.config.unclean_leader_election_enable) {
+        // Where hand-overs exist, the leader gets its chance to make one first.
+        let has_waited = level < Level::REPLICA_REPORTS || partition.is_diverged();
+        if has_waited && topic.is_some_and(|topic| topic.config.unclean_leader_election_enable) {
             return Ok(());
         }
         if level >= Level::REPLICA_REPORTS {
