@@ -101,13 +101,18 @@ impl<I: Io> Partition<I> {
         self.roll_call.set_due(false);
     }
 
-    /// Notes that a follower has described its log. Returns whether this leader still waits for others before it acts on any.
-    pub fn awaits_other_followers(&self, follower: BrokerId) -> bool {
+    /// A follower has described its log to this leader.
+    pub fn note_follower_log(&self, follower: BrokerId) {
+        if self.roll_call.is_due() {
+            self.roll_call.answer(self.epoch(), follower);
+        }
+    }
+
+    /// Whether this leader still waits for some followers before it truncates or admits any.
+    pub fn awaits_followers(&self) -> bool {
         self.roll_call.is_due()
             && self.io.now() < self.elected_at.get().after_ms(ROLL_CALL_MS_MAX)
-            && !self
-                .roll_call
-                .answer(self.epoch(), follower, &self.followers())
+            && !self.roll_call.has_all(self.epoch(), &self.followers())
     }
 
     /// Whether a follower may yet turn out to have a longer log. Consumers must not be told to go back meanwhile.
@@ -162,8 +167,13 @@ impl<I: Io> Partition<I> {
 
     /// The controllers have refused the hand-over, if there was one.
     pub(super) fn end_hand_over(&self) {
-        if let HandOver::To(_) = self.leadership.hand_over.get() {
-            self.leadership.hand_over.set(HandOver::Refused);
+        if let HandOver::To(follower) = self.leadership.hand_over.get() {
+            self.leadership
+                .hand_over
+                .set(match self.roll_call.recall(follower) {
+                    true => HandOver::Possible,
+                    false => HandOver::Refused,
+                });
         }
     }
 }

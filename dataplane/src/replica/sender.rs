@@ -569,8 +569,9 @@ impl<I: Io> Sender<I> {
                 && divergence::has_newer_records(ours, theirs, it)
                 && !partition.holds_committed_from(divergence::common_end(ours, theirs))
         };
+        partition.note_follower_log(self.follower);
         let should_lead = match fed.is_extended.get() && partition.may_lack_records() {
-            _ if may_hand_over && partition.awaits_other_followers(self.follower) => {
+            _ if may_hand_over && partition.awaits_followers() => {
                 if let Some(suppressed) = self.failure_lines.allow(self.io.now()) {
                     let partition = partition.identity();
                     tracing::info!(%partition, suppressed, "after an unclean restart, this leader waits up to 10 s for all replicas");

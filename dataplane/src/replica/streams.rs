@@ -288,6 +288,9 @@ impl<I: Io> Streams<I> {
                 });
                 continue;
             }
+            if image.feature_level >= Level::REPLICA_REPORTS && partition.awaits_followers() {
+                continue;
+            }
             let standing = Standing {
                 log_end: partition.log_end(),
                 high_watermark: partition.high_watermark(),
