@@ -94,13 +94,15 @@ const OF_LEVEL_8: Rules = Rules {
     ..OF_LEVEL_7
 };
 
+const OF_LEVEL_9: Rules = Rules { ..OF_LEVEL_8 };
+
 /// More copies than anybody keeps, and few enough that all of them fit the metadata.
 const REPLICAS_MAX: i16 = 16;
 
 /// Other ones than before, so that a program which goes by its own and not by the level's can be told.
 const OF_TRIAL: Rules = Rules {
     producer_ids_per_block: 2_000,
-    ..OF_LEVEL_8
+    ..OF_LEVEL_9
 };
 
 impl Rules {
@@ -114,6 +116,7 @@ impl Rules {
             Level(6) => &OF_LEVEL_6,
             Level(7) => &OF_LEVEL_7,
             Level(8) => &OF_LEVEL_8,
+            Level(9) => &OF_LEVEL_9,
             _ => &OF_LEVEL_1,
         }
     }
