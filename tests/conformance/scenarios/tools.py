@@ -3,6 +3,7 @@
 import re
 
 from broker import scenario
+from scenarios.offsets_of_groups import committed
 from tools import SHELL, said
 
 
@@ -106,6 +107,8 @@ def groups(broker):
     run(f"kafka-consumer-groups {at} --describe --group tool-group --state")
     run(f"kafka-consumer-groups {at} --describe --group tool-group --members")
     run(f"kafka-consumer-groups {at} --describe --group no-such")
+    # Both brokers periodically remove groups that have neither members nor offsets. This offset keeps the group until it is deleted.
+    broker.plain("OffsetCommit", 8, {"group_id": "tool-group", "topics": committed(broker.topic("other"), None, (0, 0))})
     run(f"kafka-consumer-groups {at} --delete-offsets --group tool-group --topic {topic}")
     run(f"kafka-consumer-groups {at} --delete --group tool-group")
     run(f"kafka-consumer-groups {at} --delete --group tool-group")
