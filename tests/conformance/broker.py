@@ -154,6 +154,10 @@ class Broker:
             self.open.close()
         self.open = None
 
+    def finish(self):
+        """Called when the scenario has ended."""
+        self.close()
+
     def until(self, what, condition):
         """Brokers learn of changes a moment after they were made."""
         deadline = time.monotonic() + SECONDS_MAX

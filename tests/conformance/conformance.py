@@ -1,36 +1,41 @@
 """Asks a broker everything that the scenarios have, and keeps Kafka's answers or holds Millrace's against them. `scripts/conformance` runs it.
 
-BOOTSTRAP in the environment names a broker that runs already; otherwise one is started.
+BOOTSTRAP in the environment names a broker that runs already; otherwise one is started. Scenarios for three brokers stop and start
+them, so they always get a cluster of their own.
 """
 
+import argparse
 import contextlib
 import importlib
 import json
+import math
 import os
-import re
 import sys
 from pathlib import Path
 
 HERE = Path(__file__).parent
 GOLDEN = HERE / "golden"
-WANTED = HERE / "wanted.txt"
 sys.path[:0] = [str(HERE), str(HERE.parent / "clients")]
 
 import clients  # noqa: E402
 import definitions  # noqa: E402
 import differential  # noqa: E402
+import known_differences  # noqa: E402
 import normal  # noqa: E402
 import real  # noqa: E402
 from broker import SCENARIOS, Broker  # noqa: E402
 from cluster import free_port, running_cluster  # noqa: E402
+from three_brokers import CLUSTER_SCENARIOS, Millrace, ThreeBrokers, rebalance_at_once  # noqa: E402
 
 for module in sorted((HERE / "scenarios").glob("*.py")):
     importlib.import_module(f"scenarios.{module.stem}")
 
 
-def play(bootstrap, name, strict=True):
-    """What came of a scenario, by what was asked. Where an answer leaves no way to go on, that is the last that came of it."""
-    broker = Broker(bootstrap, name.partition(".")[2])
+def play(target, name, strict=True):
+    """What came of a scenario, by what was asked. Where an answer leaves no way to go on, that is the last that came of it.
+
+    `target` is a bootstrap address, or the `Servers` of a scenario for three brokers."""
+    broker = (ThreeBrokers if name in CLUSTER_SCENARIOS else Broker)(target, name.partition(".")[2])
     try:
         SCENARIOS[name](broker)
     except Exception as fault:
@@ -38,7 +43,7 @@ def play(bootstrap, name, strict=True):
             raise
         broker.note("ended by", repr(fault))
     finally:
-        broker.close()
+        broker.finish()
     return json.loads(json.dumps(broker.transcript))
 
 
@@ -50,11 +55,11 @@ def golden(name):
     return json.loads(golden_file(name).read_text())[name.partition(".")[2]]
 
 
-def record(bootstrap, names):
+def record(target, names):
     for name in names:
         path, (_, _, own) = golden_file(name), name.partition(".")
         kept = json.loads(path.read_text()) if path.exists() else {}
-        kept[own] = play(bootstrap, name)
+        kept[own] = play(target, name)
         path.write_text(written(kept))
         print(f"{name}: {len(kept[own])} answers", flush=True)
 
@@ -66,24 +71,14 @@ def written(scenarios):
     return "{\n" + ",\n".join(f"{json.dumps(name)}: {{\n{lines(answers)}\n}}" for name, answers in sorted(scenarios.items())) + "\n}\n"
 
 
-def wanted():
-    """Differences that are meant: patterns of lines, with their reasons."""
-    lines = (line for line in WANTED.read_text().splitlines() if line and not line.startswith("#"))
-    return {re.compile(pattern): reason for pattern, reason in (line.split("  -- ") for line in lines)}
-
-
-def replay(bootstrap, name, met=None):
-    """A line for each field that is not as Kafka has it, and is not meant to be. `met` collects the patterns that were met."""
-    expected, found = golden(name), play(bootstrap, name, strict=False)
-    patterns = list(wanted())
+def replay(target, name):
+    """A line for each difference from Kafka that `wanted.txt` does not cover, and for each rule of this scenario that covered none."""
+    expected, found = golden(name), play(target, name, strict=False)
+    differences, used = [], set()
     for title in {**expected, **found}:
-        for difference in normal.differences(expected.get(title, normal.ABSENT), found.get(title, normal.ABSENT)):
-            line = f"{name} / {title} / {difference}"
-            meant = next((pattern for pattern in patterns if pattern.search(line)), None)
-            if meant is None:
-                yield line
-            elif met is not None:
-                met.add(meant)
+        differences += known_differences.unexpected(name, title, expected.get(title, normal.ABSENT), found.get(title, normal.ABSENT), used)
+    unused = [rule for rule in known_differences.rules() if rule.scenario == name and rule not in used]
+    return [*map(str, differences), *(f"unused rule in wanted.txt: {known_differences.SEPARATOR.join(rule)}" for rule in unused)]
 
 
 def running(start):
@@ -93,37 +88,70 @@ def running(start):
     return contextlib.nullcontext(Given) if Given.bootstrap else start()
 
 
-def differ(count, _, seed):
+def differ(count, seed, minutes):
     """Random requests to both."""
-    patterns = list(wanted())
     # With Kafka, consumers see a record as soon as it is answered, whatever is on the disk.
     os.environ["MILLRACE_WRITE_CACHING"] = "true"
-    with real.Kafka(free_port(1, 1)) as kafka, running(running_cluster) as cluster:
-        return differential.run(kafka.bootstrap, cluster.bootstrap, int(count), int(seed), lambda line: any(pattern.search(line) for pattern in patterns))
+    with real.Kafka(free_port(1, 1), settings=real.ASSIGN_AT_ONCE) as kafka, running(running_cluster) as cluster:
+        rebalance_at_once(cluster.bootstrap)
+        return differential.run(kafka.bootstrap, cluster.bootstrap, count, seed, minutes * 60)
 
 
-def main(*arguments):
-    if arguments[:1] == ("--random",):
-        return differ(*arguments[1:]) > 0
-    if arguments == ("--clients",):
+def record_all(single, clustered):
+    definitions.main(next(real.jars().glob("kafka-clients-*.jar")))
+    if single:
+        with running(lambda: real.Kafka(free_port(1, 1))) as kafka:
+            record(kafka.bootstrap, single)
+    if clustered:
+        with real.KafkaCluster(free_port(1, 4)) as kafka:
+            record(kafka, clustered)
+
+
+def replay_all(single, clustered):
+    if single:
+        with running(running_cluster) as cluster:
+            for name in single:
+                yield from replay(cluster.bootstrap, name)
+    if clustered:
+        with running_cluster(controllers=1, brokers=3) as cluster:
+            servers = Millrace(cluster)
+            for name in clustered:
+                yield from replay(servers, name)
+
+
+def parse_arguments():
+    parser = argparse.ArgumentParser(prog="scripts/conformance", description="Compares Millrace's responses with those of Apache Kafka.")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--record", action="store_true", help="record Kafka's responses again")
+    mode.add_argument("--random", type=int, nargs="?", const=sys.maxsize, metavar="N", help="send the random requests of N seeds to both")
+    mode.add_argument("--clients", action="store_true", help="run programs that use Go and JavaScript client libraries")
+    parser.add_argument("--seed", type=int, default=1, help="the first seed of --random")
+    parser.add_argument("--minutes", type=float, default=math.inf, help="end --random after this time")
+    parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help="a prefix of scenario names; all scenarios by default")
+    arguments = parser.parse_args()
+    if arguments.random == sys.maxsize and arguments.minutes == math.inf:
+        parser.error("--random needs a count or --minutes")
+    return arguments
+
+
+def main():
+    arguments = parse_arguments()
+    if arguments.random is not None:
+        return differ(arguments.random, arguments.seed, arguments.minutes) > 0
+    if arguments.clients:
         with running(running_cluster) as cluster:
             return clients.run(cluster.bootstrap) > 0
-    recording = arguments[:1] == ("--record",)
-    asked = arguments[recording:]
-    names = [name for name in SCENARIOS if not asked or any(name.startswith(start) for start in asked)]
-    if recording:
-        definitions.main(next(real.jars().glob("kafka-clients-*.jar")))
-        with running(lambda: real.Kafka(free_port(1, 1))) as kafka:
-            return record(kafka.bootstrap, names)
+    names = [name for name in SCENARIOS if name.startswith(tuple(arguments.scenarios) or "")]
+    single, clustered = [name for name in names if name not in CLUSTER_SCENARIOS], [name for name in names if name in CLUSTER_SCENARIOS]
+    if arguments.record:
+        return record_all(single, clustered)
     differing = 0
-    with running(running_cluster) as cluster:
-        for name in names:
-            for line in replay(cluster.bootstrap, name):
-                differing += 1
-                print(line, flush=True)
+    for difference in replay_all(single, clustered):
+        differing += 1
+        print(difference, flush=True)
     print(f"{len(names)} scenarios, {differing} differences")
     return differing > 0
 
 
 if __name__ == "__main__":
-    sys.exit(main(*sys.argv[1:]))
+    sys.exit(main())

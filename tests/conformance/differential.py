@@ -5,20 +5,26 @@ worlds are at work at once, so that neither broker waits for the other or for th
 that it takes.
 """
 
+import itertools
 import multiprocessing
 import os
 import time
 import uuid
+from concurrent import futures
 
-import normal
 import protocol
 import records
 from broker import Broker, Closed, Connection
+from group_differential import GroupPair, signature
+from group_steps import group_steps
+from known_differences import unexpected
 from scenarios.offsets_of_groups import ready
 from steps import GROUPS, SEQUENCE_STEPS, TOPICS, Ref, steps
 
 WORLD_SEQUENCES = 100
 WORLDS_AT_ONCE = 4
+# A group sequence takes several times as long as a log sequence.
+SEEDS_PER_GROUP_SEQUENCE = 2
 
 
 def placeholder(topic):
@@ -84,18 +90,18 @@ class World:
 
 
 class Pair:
-    """Kafka and Millrace; `meant` says which differences are no fault."""
+    """Kafka and Millrace; no sequence starts after `deadline`."""
 
-    def __init__(self, kafka, millrace, meant):
-        self.bootstraps, self.meant, self.worlds_made = (kafka, millrace), meant, 0
+    def __init__(self, kafka, millrace, deadline):
+        self.bootstraps, self.deadline, self.worlds_made = (kafka, millrace), deadline, 0
+        self.reported = set()
 
     def worlds(self):
         self.worlds_made += 1
         return [World(bootstrap, f"random-{os.getpid()}-{self.worlds_made}") for bootstrap in self.bootstraps]
 
     def differences(self, kafka, millrace, title):
-        lines = (f"random / {title} / {line}" for line in normal.differences(kafka, millrace))
-        return [line for line in lines if not self.meant(line)]
+        return unexpected("random.logs", title, kafka, millrace)
 
     def run(self, sequence, worlds):
         """The first step that is answered differently, and how."""
@@ -149,11 +155,25 @@ class Pair:
         worlds, history, found = self.worlds(), [], None
         for seed in seeds:
             history += steps(seed)
-            if found := self.run(history[-SEQUENCE_STEPS:], worlds):
+            if (found := self.run(history[-SEQUENCE_STEPS:], worlds)) or time.monotonic() > self.deadline:
                 break
         found = found or self.log_differences(worlds, 0)
         self.end(worlds)
-        return seed + 1 - seeds.start, list(self.report(history, found, seed)) if found else []
+        return seed + 1 - seeds.start, list(map(str, self.report(history, found, seed))) if found else []
+
+    def explore_groups(self, seeds):
+        """Plays the group sequences of these seeds. Returns how many were played, and a report for each new kind of difference."""
+        worlds, played, reports = self.worlds(), 0, []
+        groups = GroupPair([world.broker for world in worlds], worlds[0].names)
+        for seed in itertools.takewhile(lambda _: time.monotonic() < self.deadline, seeds):
+            played += 1
+            sequence, found = groups.check(group_steps(seed))
+            if found and signature(found) not in self.reported:
+                self.reported.add(signature(found))
+                sequence, found = groups.shrink(sequence, found)
+                reports.append([f"seed {seed}:", *(f"  {step}" for step in sequence), *found[:5]])
+        self.end(worlds)
+        return played, [[str(line) for line in lines] for lines in reports]
 
     def report(self, history, found, seed):
         yield f"seed {seed}:"
@@ -182,18 +202,29 @@ def begin(*of_pair):
 
 
 def explore(seeds):
-    return pair.explore(seeds)
+    """How many log and group sequences were played, and a report for each difference."""
+    played, lines = pair.explore(seeds)
+    played_groups, reports = pair.explore_groups([seed for seed in seeds if seed % SEEDS_PER_GROUP_SEQUENCE == 0])
+    return played, played_groups, [lines, *reports] if lines else reports
 
 
-def run(kafka, millrace, count, seed, meant):
-    """`count` sequences from `seed` on. Prints each difference with the fewest steps that show it; returns how many there were."""
+def run(kafka, millrace, count, seed, seconds):
+    """Plays `count` seeds from `seed` on, for at most `seconds`. Prints each difference with the fewest steps that show it, and returns how
+    many there were."""
     for bootstrap in (kafka, millrace):
         ready(Broker(bootstrap, "random"))
-    ranges = [range(first, min(first + WORLD_SEQUENCES, seed + count)) for first in range(seed, seed + count, WORLD_SEQUENCES)]
-    played, faults, started = 0, 0, time.monotonic()
-    with multiprocessing.get_context("fork").Pool(WORLDS_AT_ONCE, begin, (kafka, millrace, meant)) as pool:
-        for number, lines in pool.imap_unordered(explore, ranges):
-            played, faults = played + number, faults + bool(lines)
-            print(*lines, sep="\n  ", end="\n" if lines else "")
-            print(f"{played} sequences, {faults} differences, {played / (time.monotonic() - started):.1f} a second", flush=True)
-    return faults
+    deadline = time.monotonic() + seconds
+    ranges = (range(first, min(first + WORLD_SEQUENCES, seed + count)) for first in range(seed, seed + count, WORLD_SEQUENCES))
+    played, played_groups, faults, running = 0, 0, 0, set()
+    with futures.ProcessPoolExecutor(WORLDS_AT_ONCE, multiprocessing.get_context("fork"), begin, (kafka, millrace, deadline)) as pool:
+        while True:
+            if time.monotonic() < deadline:
+                running |= {pool.submit(explore, seeds) for seeds in itertools.islice(ranges, WORLDS_AT_ONCE - len(running))}
+            if not running:
+                return faults
+            done, running = futures.wait(running, return_when=futures.FIRST_COMPLETED)
+            for logs, groups, reports in (future.result() for future in done):
+                played, played_groups, faults = played + logs, played_groups + groups, faults + len(reports)
+                for lines in reports:
+                    print(*lines, sep="\n  ")
+            print(f"{played} log sequences, {played_groups} group sequences, {faults} differences", flush=True)

@@ -31,6 +31,8 @@ class Normal:
 
     def __init__(self, port):
         self.port = port
+        # Broker n listens on `port + n - 1`.
+        self.brokers = 1
         self.standing_for = {}
         self.first_generation = None
 
@@ -74,8 +76,8 @@ class Normal:
         if field in COUNTED and value > 0:
             self.first_generation = self.first_generation or value
             return value - self.first_generation + 1
-        if field == "port" and value == self.port:
-            return "port"
+        if field == "port" and 0 <= value - self.port < self.brokers:
+            return "port" if value == self.port else f"port + {value - self.port}"
         if field == "finalized_features_epoch" and value >= 0:
             return "epoch"
         days, rest = divmod(value - time.time() * 1000 + RECENT_MS, DAY_MS)
@@ -101,7 +103,7 @@ class Normal:
 
 
 def differences(expected, found, path=""):
-    """One line for each field that differs, named by its path."""
+    """The path and both values of each field that differs."""
     if isinstance(expected, dict) and isinstance(found, dict):
         for name in {**expected, **found}:
             yield from differences(expected.get(name, ABSENT), found.get(name, ABSENT), f"{path}.{name}" if path else name)
@@ -110,7 +112,7 @@ def differences(expected, found, path=""):
         for key in {**expected, **found}:
             yield from differences(expected.get(key, ABSENT), found.get(key, ABSENT), f"{path}[{key}]")
     elif expected != found or type(expected) is not type(found):
-        yield f"{path}: Kafka {said(expected)}, here {said(found)}"
+        yield path, expected, found
 
 
 class Absent:

@@ -1,5 +1,6 @@
-"""A real Apache Kafka out of Maven's artifacts: one node, broker and controller, on loopback."""
+"""A real Apache Kafka out of Maven's artifacts: one node or three, on loopback."""
 
+import contextlib
 import shutil
 import socket
 import subprocess
@@ -35,6 +36,22 @@ share.coordinator.state.topic.replication.factor=1
 share.coordinator.state.topic.min.isr=1
 group.initial.rebalance.delay.ms=0
 """
+# Kafka computes assignments in the background and at most once a second. With these it does so in the heartbeat, like Millrace.
+ASSIGN_AT_ONCE = """group.consumer.assignment.interval.ms=0
+group.consumer.assignor.offload.enable=false
+"""
+# The first two are what `scripts/run` sets for three brokers.
+CLUSTER_SETTINGS = ASSIGN_AT_ONCE + """default.replication.factor=3
+min.insync.replicas=2
+offsets.topic.replication.factor=3
+transaction.state.log.num.partitions=1
+share.coordinator.state.topic.num.partitions=1
+auto.leader.rebalance.enable=false
+log.cleaner.dedupe.buffer.size=2097152
+"""
+BROKER_ONLY_SETTINGS = """process.roles=broker
+listeners=PLAINTEXT://127.0.0.1:{port}
+"""
 
 
 def jars(version=VERSION):
@@ -50,9 +67,13 @@ def java(program, *arguments, heap="512m", version=VERSION, options=QUICK):
 
 
 class Kafka:
-    def __init__(self, port, options=QUICK):
-        self.port, self.options = port, options
+    """One node. `settings` are added to `SETTINGS` and override it."""
+
+    def __init__(self, port, options=QUICK, settings="", controller=None, heap="1g"):
+        self.port, self.options, self.heap = port, options, heap
         self.data = Path(tempfile.mkdtemp(prefix="kafka-"))
+        self.properties = self.data / "server.properties"
+        self.properties.write_text((SETTINGS + settings).format(port=port, controller=controller or port + 1, data=self.data))
         self.process = None
 
     @property
@@ -60,23 +81,60 @@ class Kafka:
         return f"127.0.0.1:{self.port}"
 
     def __enter__(self):
-        settings = self.data / "server.properties"
-        settings.write_text(SETTINGS.format(port=self.port, controller=self.port + 1, data=self.data))
-        formatted = subprocess.run(java("kafka.tools.StorageTool", "format", "-t", "MkU3OEVBNTcwNTJENDM2Qg", "-c", settings), capture_output=True, text=True)
-        assert formatted.returncode == 0, formatted.stdout + formatted.stderr
-        with (self.data / "server.log").open("w") as log:
-            self.process = subprocess.Popen(java("kafka.Kafka", settings, heap="1g", options=self.options), stdout=log, stderr=log, start_new_session=True)
+        try:
+            command = java("kafka.tools.StorageTool", "format", "-t", "MkU3OEVBNTcwNTJENDM2Qg", "-c", self.properties)
+            formatted = subprocess.run(command, capture_output=True, text=True)
+            assert formatted.returncode == 0, formatted.stdout + formatted.stderr
+            self.start()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_):
+        if self.process:
+            self.process.kill()
+            self.process.wait(60)
+        shutil.rmtree(self.data, ignore_errors=True)
+
+    def start(self):
+        with (self.data / "server.log").open("a") as log:
+            command = java("kafka.Kafka", self.properties, heap=self.heap, options=self.options)
+            self.process = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
         deadline = time.monotonic() + START_SECONDS_MAX
         while not answers(self.port):
             if self.process.poll() is not None or time.monotonic() > deadline:
                 raise AssertionError((self.data / "server.log").read_text()[-3000:])
             time.sleep(0.2)
+
+    def stop(self):
+        self.process.terminate()
+        self.process.wait(60)
+
+
+class KafkaCluster:
+    """Brokers 1 to 3 on consecutive ports. Node 1 is also the controller, on the port after theirs."""
+
+    def __init__(self, port):
+        self.port, self.nodes, self.stack = port, {}, contextlib.ExitStack()
+
+    def __enter__(self):
+        with contextlib.ExitStack() as stack:
+            for number in (1, 2, 3):
+                settings = CLUSTER_SETTINGS + (BROKER_ONLY_SETTINGS + f"node.id={number}\n" if number > 1 else "")
+                node = Kafka(self.port + number - 1, (*QUICK, "-XX:+UseSerialGC"), settings, controller=self.port + 3, heap="400m")
+                self.nodes[number] = stack.enter_context(node)
+            self.stack = stack.pop_all()
         return self
 
     def __exit__(self, *_):
-        self.process.terminate()
-        self.process.wait(60)
-        shutil.rmtree(self.data, ignore_errors=True)
+        self.stack.close()
+
+    def stop_broker(self, number):
+        self.nodes[number].stop()
+
+    def start_broker(self, number):
+        self.nodes[number].start()
 
 
 def answers(port):

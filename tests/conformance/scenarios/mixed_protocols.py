@@ -1,0 +1,63 @@
+"""Groups with members of both protocols, and conversions between the protocols. `x` and `y` are classic members, and `p` is not."""
+
+from group_client import Group
+from three_brokers import ThreeBrokers, cluster_scenario
+
+RANGE = {"server_assignor": "range"}
+
+
+def classic_group(cluster: ThreeBrokers, user_data: bytes | None = None) -> Group:
+    group = cluster.group(cluster.group_topics())
+    group.enter("x")
+    group.sync("x", user_data=user_data)
+    return group
+
+
+@cluster_scenario
+def upgrade_and_downgrade(cluster: ThreeBrokers) -> None:
+    group = classic_group(cluster)
+    group.commit("x")
+    group.subscribe("p", **RANGE)
+    group.describe()
+    group.heartbeat("x")
+    group.commit("x", version=8)
+    group.join("x")
+    group.sync("x")
+    group.acknowledge("p", "p")
+    group.heartbeat("x")
+    group.commit("x", "future")
+    group.describe()
+    group.beat("p", epoch=-1)
+    group.heartbeat("x")
+    group.join("x")
+    group.sync("x")
+    group.describe()
+    group.offsets()
+
+
+@cluster_scenario
+def cooperative_member(cluster: ThreeBrokers) -> None:
+    """A classic member that keeps its partitions while it joins needs a second round to release one."""
+    group = classic_group(cluster)
+    group.subscribe("p", **RANGE)
+    for _ in range(2):
+        group.heartbeat("x")
+        group.join("x", owned="assigned")
+        group.sync("x")
+        group.acknowledge("p")
+    group.heartbeat("x")
+    group.describe()
+    group.leave("x")
+    group.acknowledge("p")
+    group.describe()
+
+
+@cluster_scenario
+def other_protocol_type(cluster: ThreeBrokers) -> None:
+    group = cluster.group(cluster.group_topics())
+    group.enter("x", protocol_type="connect")
+    group.sync("x", protocol_type="connect")
+    group.subscribe("p")
+    group.heartbeat("x")
+    group.delete_offsets()
+    group.describe()
