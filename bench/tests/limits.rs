@@ -66,6 +66,26 @@ fn every_figure_is_positive_and_nothing_is_left_behind() {
     ] {
         assert!(names.contains(name), "{name}");
     }
+    check_names_of_releases(&report, &names);
+}
+
+/// `tests/clients/test_release_names.py` checks the recorded names of all other commands.
+fn check_names_of_releases(report: &serde_json::Value, figures: &HashSet<&str>) {
+    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/releases");
+    let files = fs::read_dir(releases).unwrap().map(|it| it.unwrap().path());
+    let lists = files.filter(|path| path.extension().is_some_and(|it| it == "txt"));
+    let recorded: String = lists
+        .map(|path| fs::read_to_string(path).unwrap())
+        .collect();
+    assert!(recorded.contains("limits figure ") && recorded.contains("limits field "));
+    for line in recorded.lines() {
+        if let Some(name) = line.strip_prefix("limits figure ") {
+            assert!(figures.contains(name), "{line}");
+        } else if let Some(field) = line.strip_prefix("limits field ") {
+            let pointer = field.replace("[]", "/0").replace('.', "/");
+            assert!(report.pointer(&pointer).is_some(), "{line}");
+        }
+    }
 }
 
 #[test]

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_millrace-bench");
 
+const RUNTIMES: [&str; 3] = ["ring", "monoio", "glommio"];
 const SENT_BYTES_MAX: usize = 4 << 20;
 
 struct Sink {
@@ -85,8 +86,9 @@ fn frame(payload: &[u8]) -> Vec<u8> {
 
 #[test]
 fn every_frame_of_every_size_is_answered_in_every_mode() {
-    for mode in ["plain", "dsync", "memory"] {
-        let sink = Sink::start(mode);
+    let modes = |runtime| ["plain", "dsync", "memory"].map(|mode| (runtime, mode));
+    for (runtime, mode) in RUNTIMES.into_iter().flat_map(modes) {
+        let sink = Sink::start_with(mode, &["--runtime", runtime]);
         for (frame_bytes, bytes) in [
             ("200", "1m"),
             ("5000", "8m"),
@@ -95,7 +97,10 @@ fn every_frame_of_every_size_is_answered_in_every_mode() {
         ] {
             let output = sink.load(&["--frame-bytes", frame_bytes, "--bytes", bytes]);
             let stderr = String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success(), "{mode} {frame_bytes}: {stderr}");
+            assert!(
+                output.status.success(),
+                "{runtime} {mode} {frame_bytes}: {stderr}"
+            );
         }
     }
 }
@@ -188,15 +193,18 @@ fn frames_of_mixed_sizes_lie_in_the_file_as_they_were_sent() {
         .enumerate()
         .flat_map(|(number, bytes)| frame(&vec![number as u8 + 1; *bytes]))
         .collect();
-    let sink = Sink::start("plain");
-    let mut stream = sink.connect();
-    stream.write_all(&sent).unwrap();
-    let mut answer = [0; 8];
-    while u64::from_le_bytes(answer) < 9 {
-        stream.read_exact(&mut answer).unwrap();
+    for runtime in RUNTIMES {
+        let sink = Sink::start_with("plain", &["--runtime", runtime]);
+        let mut stream = sink.connect();
+        stream.write_all(&sent).unwrap();
+        let mut answer = [0; 8];
+        while u64::from_le_bytes(answer) < 9 {
+            stream.read_exact(&mut answer).unwrap();
+        }
+        let file = std::fs::read(&sink.file).unwrap();
+        let found = file.chunks(4 << 20).any(|log| log.starts_with(&sent));
+        assert!(found, "{runtime}");
     }
-    let file = std::fs::read(&sink.file).unwrap();
-    assert!(file.chunks(4 << 20).any(|log| log.starts_with(&sent)));
 }
 
 #[test]
@@ -206,13 +214,15 @@ fn what_is_no_frame_ends_its_connection_alone() {
     // One that is received into a buffer of its own.
     let mut large = frame(&[1; 1_000_000]);
     *large.last_mut().unwrap() ^= 1;
-    let sink = Sink::start("memory");
-    for bytes in [&damaged, &large, &vec![0xff; 8]] {
-        let mut stream = sink.connect();
-        stream.write_all(bytes).unwrap();
-        assert_eq!(stream.read(&mut [0; 8]).unwrap_or(0), 0);
+    for runtime in RUNTIMES {
+        let sink = Sink::start_with("memory", &["--runtime", runtime]);
+        for bytes in [&damaged, &large, &vec![0xff; 8]] {
+            let mut stream = sink.connect();
+            stream.write_all(bytes).unwrap();
+            assert_eq!(stream.read(&mut [0; 8]).unwrap_or(0), 0);
+        }
+        assert!(sink.load(&["--bytes", "1m"]).status.success());
     }
-    assert!(sink.load(&["--bytes", "1m"]).status.success());
 }
 
 /// What a sink sends from memory, every time from its start.

@@ -73,9 +73,18 @@ def sample_files():
     }
     files["offsets"] = a_run("offsets", 0.5, 8.0)
     files["hostile"] = a_run("e2e", 640, settings={HOSTILE: HOSTILE}, error=HOSTILE)
+    files["against-other"] = {
+        "command": "compare", "a": "127.0.0.1:9092", "b": "127.0.0.1:9192", "arguments": ["produce", "--batch-bytes", "64k"],
+        "rounds": [{"a": a_run(rate=800 + 20 * n, slow=1.2), "b": a_run(rate=700 - 10 * n, slow=1.7)} for n in range(3)],
+        "ratios": {"megabytes_per_second": {"median": 1.188, "min": 1.143, "max": 1.235}}, "error": None,
+    }
     files["ramp"] = {
         "command": "ramp", "steps": [a_run(rate=rate, slow=rate / 200) for rate in (200, 300, 450)],
         "knee_records_per_second": 292_500, "broken_by": "p99 was 31.20 ms, above 20 ms", "error": None,
+    }
+    files["failover"] = {
+        "command": "failover", "settings": {}, "process_gone_ms": 9.6, "produce_ms": 212.0, "offset_commit_ms": 214.8,
+        "records_acknowledged": 1362, "records_found": 1362, "commits_acknowledged": 339, "gaps": [], "error": None,
     }
     files["limits"] = {
         "command": "limits",
@@ -190,7 +199,7 @@ def test_every_plot_has_shapes_in_it(page):
 
 
 def test_results_and_rounds_are_there(page):
-    for text in ["targets: 1 met, 1 missed", "a broker of that day", "✓ met", "✗ missed", "0.917", "≤ 1.15", "AMD EPYC 7B13", "6.12.8", "292,500", "above 20 ms"]:
+    for text in ["targets: 1 met, 1 missed", "a broker of that day", "✓ met", "✗ missed", "0.917", "≤ 1.15", "AMD EPYC 7B13", "6.12.8", "1.188", "1,362", "292,500", "above 20 ms"]:
         assert text in page.text, text
     # Three rounds are one bar.
     assert page.text.count(">\nproduce-64k-acks1\n<") == 4

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use super::figure::Figures;
 use super::timing::Timing;
 
+const RING: &str = "ring";
 /// Enough small frames in flight that the client does not wait for each answer.
 const SIZES: [Size; 3] = [
     size("200 B", "200", "256", "4m"),
@@ -49,26 +50,32 @@ struct Load {
 }
 
 pub(super) fn measure(timing: &Timing, file: &Path, figures: &mut Figures) -> Result<()> {
-    let modes = [
-        ("plain", 4),
-        ("dsync", 4),
-        ("dsync", 1),
-        ("memory", 4),
-        ("send", 4),
-    ];
-    for (mode, logs) in modes {
-        one(timing, file, figures, mode, logs)?;
+    for (mode, logs) in [("plain", 4), ("dsync", 4), ("dsync", 1), ("memory", 4)] {
+        one(timing, file, figures, [RING, mode], logs)?;
+        if logs > 1 {
+            one(timing, file, figures, ["monoio", mode], logs)?;
+            one(timing, file, figures, ["glommio", mode], logs)?;
+        }
     }
-    Ok(())
+    one(timing, file, figures, [RING, "send"], 4)
 }
 
-fn one(timing: &Timing, file: &Path, figures: &mut Figures, mode: &str, logs: u32) -> Result<()> {
-    let name = match logs {
-        1 => format!("sink, {mode}, one log"),
-        _ => format!("sink, {mode}"),
+fn one(
+    timing: &Timing,
+    file: &Path,
+    figures: &mut Figures,
+    [runtime, mode]: [&str; 2],
+    logs: u32,
+) -> Result<()> {
+    let variant = match logs {
+        1 => format!("{mode}, one log"),
+        _ => mode.to_owned(),
     };
+    let name = format!("sink, {runtime}, {variant}");
+    // Releases have published the ring's figures both with and without the runtime in the name.
+    let short_name = (runtime == RING).then(|| format!("sink, {variant}"));
     figures.begin(&name);
-    let sink = Sink::start(timing, file, mode, logs).context(name.clone())?;
+    let sink = Sink::start(timing, file, [runtime, mode], logs).context(name.clone())?;
     for size in SIZES {
         let load = sink
             .load(timing, &size, mode == "send")
@@ -77,15 +84,17 @@ fn one(timing: &Timing, file: &Path, figures: &mut Figures, mode: &str, logs: u3
             "{:.0} requests/s, {} in flight on each of 4 connections",
             load.requests_per_second, size.in_flight
         );
-        let name = format!("{name}, {}", size.name);
-        figures.add(&name, load.megabytes_per_second, "MB/s", &note);
-        for (end, cpu_seconds) in [
-            ("server", load.server_cpu_seconds_per_gigabyte),
-            ("client", load.client_cpu_seconds_per_gigabyte),
-        ] {
-            // A short run may take less than the kernel counts.
-            if let Some(cpu_seconds) = cpu_seconds.filter(|seconds| *seconds > 0.0) {
-                figures.add(&format!("{name}, {end}"), cpu_seconds, "CPU s/GB", "");
+        for name in short_name.iter().chain([&name]) {
+            let name = format!("{name}, {}", size.name);
+            figures.add(&name, load.megabytes_per_second, "MB/s", &note);
+            for (end, cpu_seconds) in [
+                ("server", load.server_cpu_seconds_per_gigabyte),
+                ("client", load.client_cpu_seconds_per_gigabyte),
+            ] {
+                // A short run may take less than the kernel counts.
+                if let Some(cpu_seconds) = cpu_seconds.filter(|seconds| *seconds > 0.0) {
+                    figures.add(&format!("{name}, {end}"), cpu_seconds, "CPU s/GB", "");
+                }
             }
         }
     }
@@ -99,9 +108,9 @@ struct Sink {
 }
 
 impl Sink {
-    fn start(timing: &Timing, file: &Path, mode: &str, logs: u32) -> Result<Self> {
+    fn start(timing: &Timing, file: &Path, [runtime, mode]: [&str; 2], logs: u32) -> Result<Self> {
         let process = own_program()?
-            .args(["sink", "--port", "0", "--mode", mode])
+            .args(["sink", "--port", "0", "--runtime", runtime, "--mode", mode])
             .args(["--logs", &logs.to_string()])
             .args(["--file-bytes", &timing.file_bytes.to_string()])
             .arg("--data")

@@ -5,6 +5,8 @@
 //! server       arguments and what both modes share       load       the client: sends frames
 //!   store      from sockets to the disk                  receive    the client of `send`
 //!     incoming   log   followers
+//!   monoio   glommio     `store` on other runtimes
+//!     frames   batches
 //!   send       from memory to sockets
 //! ```
 //!
@@ -18,10 +20,14 @@
 //! ```
 
 mod answers;
+mod batches;
 mod followers;
+mod frames;
+mod glommio;
 mod incoming;
 pub mod load;
 mod log;
+mod monoio;
 mod receive;
 mod send;
 pub mod server;

@@ -12,7 +12,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use super::followers::FOLLOWERS_MAX;
 use super::signal::Signal;
-use super::{HEADER_BYTES, PAYLOAD_BYTES_MAX, send, store};
+use super::{HEADER_BYTES, PAYLOAD_BYTES_MAX, glommio, monoio, send, store};
 use crate::units;
 
 pub(super) const BUFFER_BYTES: usize = 2 << 20;
@@ -37,6 +37,15 @@ pub enum Mode {
     Send,
 }
 
+/// The async runtime of the server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Runtime {
+    /// The broker's own
+    Ring,
+    Monoio,
+    Glommio,
+}
+
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Port on 127.0.0.1
@@ -47,6 +56,8 @@ pub struct Arguments {
     data: Option<PathBuf>,
     #[arg(long, value_enum, default_value = "plain")]
     mode: Mode,
+    #[arg(long, value_enum, default_value = "ring")]
+    runtime: Runtime,
     /// Parts of the file that are written at the same time
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=64))]
     logs: u64,
@@ -73,10 +84,20 @@ pub(super) struct Plan {
 }
 
 pub fn run(arguments: Arguments) -> Result<()> {
+    let needs_ring = arguments.mode == Mode::Send || !arguments.followers.is_empty();
+    ensure!(
+        !needs_ring || arguments.runtime == Runtime::Ring,
+        "--mode send and --followers need --runtime ring"
+    );
     if arguments.mode == Mode::Send {
         return send::run(arguments.port);
     }
-    store::run(&plan(&arguments)?)
+    let plan = plan(&arguments)?;
+    match arguments.runtime {
+        Runtime::Ring => store::run(&plan),
+        Runtime::Monoio => monoio::run(plan),
+        Runtime::Glommio => glommio::run(plan),
+    }
 }
 
 fn plan(arguments: &Arguments) -> Result<Plan> {
