@@ -1,7 +1,6 @@
 //! What one controller is told at its start.
 
 use crate::member::NODE_MAX;
-use control_api::message::BROKER_HEARTBEAT;
 use control_api::secured::Credentials;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -59,6 +58,18 @@ impl Times {
     /// So many may be lost or late.
     const BEATS_MIN: u32 = 3;
 
+    /// Fills in what is not given: the defaults, scaled down if the session is too short for them.
+    pub fn derive(session_ms: u64, election_ms: Option<u64>, heartbeat_ms: Option<u64>) -> Times {
+        let (default, session) = (Times::default(), Duration::from_millis(session_ms));
+        let election = default.election.min(session / Self::BEATS_MIN);
+        let heartbeat = default.heartbeat.min(election / (Self::BEATS_MIN + 1));
+        Times {
+            heartbeat: heartbeat_ms.map_or(heartbeat, Duration::from_millis),
+            election: election_ms.map_or(election, Duration::from_millis),
+            session,
+        }
+    }
+
     /// An error is one clear line for the operator.
     pub fn check(self) -> anyhow::Result<()> {
         let Times {
@@ -72,13 +83,6 @@ impl Times {
             election.as_millis(),
             Self::BEATS_MIN,
             heartbeat.as_millis()
-        );
-        anyhow::ensure!(
-            session >= BROKER_HEARTBEAT * Self::BEATS_MIN,
-            "--session-ms {} is too short: a broker sends a heartbeat each {} ms, and {} must fit",
-            session.as_millis(),
-            BROKER_HEARTBEAT.as_millis(),
-            Self::BEATS_MIN
         );
         anyhow::ensure!(
             session >= election * Self::BEATS_MIN,
@@ -178,14 +182,17 @@ mod tests {
             let error = check(heartbeat, election, session).unwrap_err();
             assert!(error.contains(flag), "{error}");
         }
-        // Two beats are not enough, and nor is all but three.
-        check(10, 30, 450).unwrap();
-        for session in [300, 449] {
-            let line = format!(
-                "--session-ms {session} is too short: a broker sends a heartbeat each 150 ms, and 3 must fit"
-            );
-            assert_eq!(check(10, 30, session), Err(line));
+    }
+
+    #[test]
+    fn every_session_gets_election_times_that_fit() {
+        for session_ms in 100..=1_000 {
+            Times::derive(session_ms, None, None).check().unwrap();
         }
+        let ms = |times: Times| (times.election.as_millis(), times.heartbeat.as_millis());
+        assert_eq!(ms(Times::derive(300, None, None)), (100, 25));
+        assert_eq!(ms(Times::derive(60_000, None, None)), (200, 50));
+        assert_eq!(ms(Times::derive(300, Some(90), Some(10))), (90, 10));
     }
 
     #[test]

@@ -322,12 +322,12 @@ struct ServeArgs {
     /// A broker that is silent for so many milliseconds is fenced.
     #[arg(long, env = "MILLRACE_CONTROLLER_SESSION_MS", default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(100..=600_000))]
     session_ms: u64,
-    /// A controller that has heard of no leader for this up to twice as many milliseconds asks for votes.
-    #[arg(long, env = "MILLRACE_CONTROLLER_ELECTION_MS", default_value_t = 200, value_parser = clap::value_parser!(u64).range(10..=60_000))]
-    election_ms: u64,
-    /// How often a leader tells the other controllers that it lives, in milliseconds.
-    #[arg(long, env = "MILLRACE_CONTROLLER_RAFT_HEARTBEAT_MS", default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=20_000))]
-    raft_heartbeat_ms: u64,
+    /// A controller that has heard of no leader for this up to twice as many milliseconds asks for votes [default: 200, or a third of the session if that is less]
+    #[arg(long, env = "MILLRACE_CONTROLLER_ELECTION_MS", value_parser = clap::value_parser!(u64).range(10..=60_000))]
+    election_ms: Option<u64>,
+    /// How often a leader tells the other controllers that it lives, in milliseconds [default: 50, or a twelfth of the session if that is less]
+    #[arg(long, env = "MILLRACE_CONTROLLER_RAFT_HEARTBEAT_MS", value_parser = clap::value_parser!(u64).range(1..=20_000))]
+    raft_heartbeat_ms: Option<u64>,
     /// For how many minutes a committed offset is kept after its last commit, as Kafka's offsets.retention.minutes.
     #[arg(long, env = "MILLRACE_CONTROLLER_OFFSETS_RETENTION_MINUTES", default_value_t = 10_080, value_parser = clap::value_parser!(u32).range(1..=i64::from(i32::MAX)))]
     offsets_retention_minutes: u32,
@@ -676,11 +676,7 @@ async fn serve(args: ServeArgs) -> anyhow::Result<()> {
         advertise,
         metrics: args.metrics,
         data: args.data,
-        times: Times {
-            heartbeat: Duration::from_millis(args.raft_heartbeat_ms),
-            election: Duration::from_millis(args.election_ms),
-            session: Duration::from_millis(args.session_ms),
-        },
+        times: Times::derive(args.session_ms, args.election_ms, args.raft_heartbeat_ms),
         snapshot_log_bytes: args.snapshot_log_bytes,
         log_entries_kept: args.log_entries_kept,
         offsets_retention: Duration::from_secs(60 * u64::from(args.offsets_retention_minutes)),

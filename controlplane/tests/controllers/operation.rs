@@ -91,7 +91,7 @@ async fn settings_may_stand_in_a_file() {
     fs::write(&file, &settings).unwrap();
     fails_with_one_line(&serve(&[]), "in use by another controller");
     fails_with_one_line(&serve(&["--id", "2"]), "not among the peers");
-    settings.push_str("session_ms = 200\noffsets_retention_minutes = 5\n");
+    settings.push_str("session_ms = 200\nelection_ms = 200\noffsets_retention_minutes = 5\n");
     fs::write(&file, &settings).unwrap();
     fails_with_one_line(&serve(&[]), "--session-ms 200 is too short");
     fails_with_one_line(
@@ -143,7 +143,7 @@ fn bad_flags_are_refused() {
             .collect::<Vec<_>>()
     };
     fails_with_one_line(
-        &with(&["--session-ms", "100"]),
+        &with(&["--session-ms", "100", "--election-ms", "200"]),
         "--session-ms 100 is too short",
     );
     fails_with_one_line(
