@@ -6,12 +6,15 @@
 //! DIR/restoring        present while `restore` changes the meta group
 //! DIR/meta/log         Raft log and vote        DIR/offsets/log
 //! DIR/meta/snapshot    the latest snapshot      DIR/offsets/snapshot
+//! DIR/*.475ee4b        the groups' files before `migration.rs` converted them; never read
 //! ```
 //!
 //! A directory is formatted once: the identity is written as `identity.new`, both logs are begun with the new disk's id in them,
 //! and the identity gets its name. A crash before the last step leaves `identity.new`, and formatting begins anew with another
 //! disk, since nobody has heard of this one. From then on a log without that id in it has lost its files, and with them its
 //! promises, so the node does not start with it.
+
+mod migration;
 
 use crate::config::Peers;
 use crate::member::{disk_text, parse_disk, random_disk};
@@ -48,6 +51,7 @@ impl DataDirectory {
                 "the restore of data directory {shown} was interrupted: run `millrace-controller restore` again"
             );
         }
+        migration::run(path, Some(id))?;
         let disk = match read_disk(path, Some(id))? {
             Some(disk) => disk,
             None => format(path, id, peers)
@@ -62,13 +66,16 @@ impl DataDirectory {
 
     /// Opens the directory of any node. Formats nothing, and accepts an interrupted restore.
     pub(crate) fn open_for_restore(path: &Path) -> anyhow::Result<Self> {
-        let Some(disk) = read_disk(path, None)? else {
+        let is_formatted = path.join(IDENTITY_FILE).exists();
+        let lock = is_formatted.then(|| lock(path)).transpose()?;
+        migration::run(path, None)?;
+        let (Some(disk), Some(lock)) = (read_disk(path, None)?, lock) else {
             bail!("{} is not a controller's data directory", path.display());
         };
         Ok(DataDirectory {
             path: path.to_owned(),
             disk,
-            _lock: lock(path)?,
+            _lock: lock,
         })
     }
 
@@ -126,11 +133,8 @@ fn read_disk(path: &Path, id: Option<u64>) -> anyhow::Result<Option<u64>> {
     let mut field = |name: &str| Some(lines.next()?.strip_prefix(name)?.to_owned());
     let format = field("millrace-controller ");
     match format.as_deref() {
-        Some("1") => bail!(
-            "data directory {shown} was made by a version that kept no disk id: empty it, one controller at a time"
-        ),
         Some("2") => bail!(
-            "data directory {shown} was made by a version whose log says nothing of its form: empty it, and those of the other controllers"
+            "data directory {shown} has format 2, which no release wrote: run the development build that made it"
         ),
         Some(newer) if newer.parse::<u32>().is_ok_and(|newer| newer > 3) => bail!(
             "data directory {shown} was made by a newer version: it has format {newer}, and this program reads format 3"
@@ -155,27 +159,30 @@ fn read_disk(path: &Path, id: Option<u64>) -> anyhow::Result<Option<u64>> {
 
 fn format(path: &Path, id: u64, peers: &Peers) -> io::Result<u64> {
     let disk = random_disk();
-    let text = disk_text(disk);
-    let new = path.join(NEW_IDENTITY_FILE);
-    let mut file = File::create(&new)?;
-    file.write_all(
-        format!("{IDENTITY_FORMAT}\nnode {id}\ndisk {text}\npeers {peers}\n").as_bytes(),
-    )?;
-    file.sync_all()?;
-    sync(path)?;
+    write_new_identity(path, id, disk, &peers.to_string())?;
     for group in GROUPS {
         let directory = path.join(group);
         match fs::remove_dir_all(&directory) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        LogStore::format(&directory.join("log"), &text)?;
+        LogStore::format(&directory.join("log"), &disk_text(disk))?;
         sync(&directory)?;
     }
     sync(path)?;
-    fs::rename(&new, path.join(IDENTITY_FILE))?;
+    fs::rename(path.join(NEW_IDENTITY_FILE), path.join(IDENTITY_FILE))?;
     sync(path)?;
     Ok(disk)
+}
+
+fn write_new_identity(path: &Path, id: u64, disk: u64, peers: &str) -> io::Result<()> {
+    let disk = disk_text(disk);
+    let mut file = File::create(path.join(NEW_IDENTITY_FILE))?;
+    file.write_all(
+        format!("{IDENTITY_FORMAT}\nnode {id}\ndisk {disk}\npeers {peers}\n").as_bytes(),
+    )?;
+    file.sync_all()?;
+    sync(path)
 }
 
 fn sync(directory: &Path) -> io::Result<()> {
@@ -247,10 +254,10 @@ mod tests {
     fn a_directory_of_another_version_is_said_so() {
         let directory = TestDirectory::new();
         for (identity, said) in [
-            ("1\nnode 1\npeers 1=a:1\n", "no disk id"),
+            ("1\nnode 2\npeers 2=a:1\n", "belongs to node 2"),
             (
                 "2\nnode 1\ndisk 00000000002a\npeers 1=a:1\n",
-                "nothing of its form",
+                "no release wrote",
             ),
             ("4\nwho knows\n", "newer version: it has format 4"),
         ] {

@@ -126,7 +126,7 @@ fn every_version_of_everything_is_still_read() {
     known.extend(quorum_changes().into_iter().map(|(file, _)| file));
     // Those of a partition's log are the data plane's.
     let strange: Vec<_> = names
-        .filter(|name| !known.contains(name) && !name.starts_with("log-"))
+        .filter(|name| !known.contains(name) && !name.starts_with("log-") && name != "releases")
         .collect();
     assert!(strange.is_empty(), "nothing reads {strange:?}");
 }

@@ -18,6 +18,7 @@ pub mod history;
 mod http;
 mod identity;
 mod lags;
+mod legacy;
 mod levels;
 pub mod limits;
 pub mod member;

@@ -11,9 +11,9 @@ use crate::meta::MetaState;
 use crate::offsets::OffsetsState;
 use crate::raft::offline::StoppedGroup;
 use anyhow::{Context, bail, ensure};
-use control_api::codec;
 use control_api::ids::Position;
 use control_api::image::MetadataImage;
+use control_api::legacy::decode_any_image;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -114,7 +114,7 @@ fn read_image(file: &Path) -> anyhow::Result<MetadataImage> {
     let encoded = bytes.split_first_chunk::<4>();
     let encoded = encoded.filter(|(crc, encoded)| crc32c::crc32c(encoded).to_le_bytes() == **crc);
     let (_, encoded) = encoded.context("it is corrupt, or not a broker's metadata.image")?;
-    let image: MetadataImage = codec::decode(encoded)?;
+    let image = decode_any_image(encoded)?;
     image.check_level()?;
     ensure!(
         !image.cluster_id.is_empty(),

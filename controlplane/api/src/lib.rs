@@ -16,6 +16,7 @@ pub mod ids;
 pub mod image;
 pub mod image_without_groups;
 pub mod kafka_settings;
+pub mod legacy;
 pub mod level;
 pub mod map;
 pub mod message;

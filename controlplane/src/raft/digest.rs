@@ -22,6 +22,14 @@ pub(crate) struct Digests {
 }
 
 impl Digests {
+    /// Starts the chain again, from the state alone. Migrated controllers have their snapshots at different indexes, so the chain
+    /// cannot include the entries of release 475ee4b.
+    pub(crate) fn restarted(at: Position, state: u64) -> Self {
+        let mut digests = Digests::default();
+        digests.push(at, &[], (Level::FIRST, &Response::Done(Vec::new())), state);
+        digests
+    }
+
     /// `level`: the one after the command, which decides what the answer looks like. `state`: a digest of the state after it.
     pub(crate) fn push(
         &mut self,

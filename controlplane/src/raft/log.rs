@@ -55,7 +55,7 @@ impl LogStore {
         std::fs::create_dir_all(directory)?;
         let mut config = config(directory);
         config.wal.chunk_max_size = Some(file_bytes);
-        repair::mend(&config.wal)?;
+        repair::mend::<LogTypes>(&config.wal)?;
         // It would also cut what no loss of power explains.
         config.wal.truncate_incomplete_record = Some(false);
         let log = raft_log::RaftLog::open(Arc::new(config))?;
@@ -85,11 +85,29 @@ impl LogStore {
 
     /// Begins the log of a new disk, which is on stable storage when this returns. The directory must be empty or absent.
     pub(crate) fn format(directory: &Path, disk: &str) -> io::Result<()> {
+        LogStore::create(directory, disk, None, None, Vec::new())
+    }
+
+    /// Like [`Self::format`], for a log that starts with a vote and with the entries after `purged`.
+    pub(super) fn create(
+        directory: &Path,
+        disk: &str,
+        vote: Option<Vote>,
+        purged: Option<LogId>,
+        entries: Vec<Entry>,
+    ) -> io::Result<()> {
         let log = LogStore::open(directory)?;
         let (sender, receiver) = oneshot::channel();
         {
             let mut log = log.log();
             log.save_user_data(Some(disk.to_owned()))?;
+            if let Some(vote) = vote {
+                log.save_vote(store_vote(&vote)?)?;
+            }
+            if let Some(purged) = purged {
+                log.purge(store_id(&purged))?;
+            }
+            log.append(entries.into_iter().map(record))?;
             log.flush(true, Some(Flushed(Awaiter::Waiting(sender), None)))?;
         }
         futures::executor::block_on(receiver).map_err(io::Error::other)?

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use control_api::codec::CodecError;
 use control_api::ids::Position;
 use control_api::image::MetadataEvent;
+use control_api::legacy::is_legacy;
 use control_api::level::{ClusterLevel, Level};
 use control_api::message::Response;
 use futures::{Stream, TryStreamExt};
@@ -179,8 +180,10 @@ impl<M: Machine> Shared<M> {
             }
         }
         let (level, digest) = (state.machine.feature_level(), state.machine.digest());
-        let answer = (level, &response);
-        state.digests.push(at, applied, answer, digest);
+        match is_legacy(applied) {
+            true => state.digests = Digests::restarted(at, digest),
+            false => state.digests.push(at, applied, (level, &response), digest),
+        }
         state.last = Some(entry.log_id);
         self.level.raise(level);
         self.history().push(at, level, events, digest);

@@ -2,11 +2,13 @@
 
 use super::machine::Machine;
 use crate::command::{MetaCommand, OffsetsCommand};
+use crate::legacy::Replay;
 use crate::meta::{Elections, MetaState};
 use crate::offsets::OffsetsState;
 use control_api::codec::{self, CodecError};
 use control_api::ids::Position;
 use control_api::image::MetadataEvent;
+use control_api::legacy::is_legacy;
 use control_api::level::Level;
 use control_api::message::Response;
 
@@ -16,6 +18,13 @@ impl Machine for MetaState {
         at: Position,
         command: &[u8],
     ) -> Result<(Response, Vec<MetadataEvent>), CodecError> {
+        // Such entries precede all others, so the state has nothing but an image yet.
+        if is_legacy(command) && self.feature_level() <= Level::FIRST {
+            let mut image = self.image().clone();
+            let events = image.replay(at, command)?;
+            *self = MetaState::of(image);
+            return Ok((Response::Done(Vec::new()), events));
+        }
         let command: MetaCommand = codec::decode(command)?;
         let applied = self.apply(at, &command);
         codec::check_level(self.feature_level())?;
@@ -52,9 +61,12 @@ impl Machine for MetaState {
 impl Machine for OffsetsState {
     fn apply_entry(
         &mut self,
-        _at: Position,
+        at: Position,
         command: &[u8],
     ) -> Result<(Response, Vec<MetadataEvent>), CodecError> {
+        if is_legacy(command) && self.feature_level() <= Level::FIRST {
+            return Ok((Response::Done(Vec::new()), self.replay(at, command)?));
+        }
         let command: OffsetsCommand = codec::decode(command)?;
         let response = self.apply(&command);
         codec::check_level(self.feature_level())?;

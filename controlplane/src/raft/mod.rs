@@ -6,6 +6,7 @@ pub(crate) mod log;
 pub(crate) mod machine;
 mod machines;
 pub(crate) mod memory;
+pub(crate) mod migration;
 pub(crate) mod network;
 pub(crate) mod offline;
 mod repair;

@@ -12,10 +12,10 @@
 //!
 //! Whatever else is wrong no loss of power leaves. It is an error, of one line, and nothing is touched: it might be what was answered for.
 
-use super::log::{LogTypes, StoredId};
+use super::log::StoredId;
 use codeq::Decode;
 use raft_log::chunked_wal::Config;
-use raft_log::{ChunkId, RaftLogAction, RaftLogRecord};
+use raft_log::{ChunkId, RaftLogAction, RaftLogRecord, Types};
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::ops::Range;
@@ -38,10 +38,10 @@ impl LogFile {
 }
 
 /// To be called while nobody else has the log open.
-pub(super) fn mend(config: &Config) -> io::Result<()> {
+pub(super) fn mend<T: Types<LogId = StoredId>>(config: &Config) -> io::Result<()> {
     let mut files = files(config)?;
     while let Some(last) = files.last_mut() {
-        let whole = whole_records(last)?;
+        let whole = whole_records::<T>(last)?;
         if whole > 0 {
             if whole < last.bytes {
                 tracing::warn!(file = %last.path.display(), from = last.bytes, to = whole, "what was written last was not flushed and is not whole: the log ends before it");
@@ -55,7 +55,7 @@ pub(super) fn mend(config: &Config) -> io::Result<()> {
     let apart = |pair: &[LogFile]| pair[0].end() != pair[1].start;
     if let Some(before) = files.windows(2).rposition(apart) {
         let behind = files.split_off(before + 1);
-        if !covers_all_before(&behind)? {
+        if !covers_all_before::<T>(&behind)? {
             return Err(damaged(format!(
                 "the log has nothing between {} and {}, and what was there was not purged",
                 files[before].path.display(),
@@ -92,12 +92,12 @@ fn files(config: &Config) -> io::Result<Vec<LogFile>> {
 }
 
 /// How many bytes at the beginning of the log's last file are whole records, if a loss of power explains the rest.
-fn whole_records(file: &LogFile) -> io::Result<u64> {
+fn whole_records<T: Types>(file: &LogFile) -> io::Result<u64> {
     let bytes = fs::read(&file.path)?;
     let mut rest = &bytes[..];
     while !rest.is_empty() {
         let start = bytes.len() - rest.len();
-        match RaftLogRecord::<LogTypes>::decode(&mut rest) {
+        match RaftLogRecord::<T>::decode(&mut rest) {
             Ok(_) => {}
             Err(error) => {
                 let record = start..bytes.len() - rest.len();
@@ -130,7 +130,7 @@ fn has_lost_sector(bytes: &[u8], record: Range<usize>) -> bool {
 }
 
 /// Whether everything that ever stood before these files was purged, as they say themselves. It is by this that files are removed.
-fn covers_all_before(files: &[LogFile]) -> io::Result<bool> {
+fn covers_all_before<T: Types<LogId = StoredId>>(files: &[LogFile]) -> io::Result<bool> {
     // The last entry before the first of the files.
     let mut last_before: Option<Option<StoredId>> = None;
     let mut purged: Option<StoredId> = None;
@@ -138,7 +138,7 @@ fn covers_all_before(files: &[LogFile]) -> io::Result<bool> {
         let bytes = fs::read(&file.path)?;
         let mut rest = &bytes[..];
         while !rest.is_empty() {
-            match RaftLogRecord::<LogTypes>::decode(&mut rest)? {
+            match RaftLogRecord::<T>::decode(&mut rest)? {
                 RaftLogRecord::Checkpoint(state) => {
                     last_before.get_or_insert(state.last().copied());
                     purged = purged.max(state.purged().copied());

@@ -71,7 +71,8 @@ impl ImageCopy {
 
     /// The place to go on from; the very beginning asks for a snapshot.
     pub(super) fn watched_from(&self) -> Position {
-        match self.is_doubted {
+        // An image of release 475ee4b has no term, so no controller can confirm its position.
+        match self.is_doubted || self.image.term == 0 {
             true => Position::default(),
             false => self.image.position(),
         }

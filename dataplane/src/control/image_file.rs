@@ -1,7 +1,8 @@
 //! The last metadata image, kept on disk so that a broker can start and serve while the quorum is away.
 
-use control_api::codec::{self, CodecError, Format};
+use control_api::codec::{CodecError, Format};
 use control_api::image::MetadataImage;
+use control_api::legacy::decode_any_image;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
@@ -40,7 +41,7 @@ pub fn decode_image(bytes: &[u8]) -> Result<MetadataImage, ImageError> {
     if crc32c::crc32c(archive) != u32::from_le_bytes(*crc) {
         return Err(ImageError::WrongChecksum);
     }
-    let image: MetadataImage = codec::decode(archive)?;
+    let image = decode_any_image(archive)?;
     image.check_level()?;
     Ok(image)
 }
@@ -86,7 +87,7 @@ mod tests {
         let mut bytes = encode_image(&MetadataImage::default());
         for (kind, version, said) in [
             (120, 9, "a metadata image MetadataImage of version 9"),
-            (1, 1, "a program that wrote no kinds"),
+            (0, 1, "a program that wrote no kinds"),
             (225, 1, "a snapshot"),
         ] {
             bytes[4..6].copy_from_slice(&[kind, version]);

@@ -60,6 +60,7 @@ const FLOORS: [Floors; 2] = [
             "data",
             "operator",
             "raft",
+            "legacy",
             "proposal",
             "sessions",
             "meta",
