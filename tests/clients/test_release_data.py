@@ -1,0 +1,141 @@
+"""Data that a release wrote opens, also when the migration is interrupted. `release_data.record` describes the archives."""
+
+import itertools
+import json
+import shutil
+import signal
+import socket
+import subprocess
+
+import pytest
+
+from cluster import wait_until
+from release_cluster import BROKERS, CONTROLLERS, RECORDINGS, RELEASES, ReleaseCluster, current_programs
+from release_data import contents, produce
+from wire import Connection
+
+# The one release whose controller directories are rewritten.
+MIGRATED = "475ee4b"
+# System calls, in the syntax of strace.
+STEPS = ["/^mkdir", "/^rename", "fsync", "fdatasync"]
+
+
+def unpack(release, directory):
+    subprocess.run(["tar", "-xzf", RECORDINGS / f"{release}.tar.gz", "-C", directory], check=True)
+    return json.loads((directory / "expected.json").read_text())
+
+
+def wait_healthy(cluster):
+    """`status` also compares the controllers' digests, so it fails if they have migrated to different states."""
+    wait_until(lambda: cluster.run("controller", "status").returncode == 0, "a healthy status", every=0.2)
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_data_of_a_release_opens_and_survives_raising_the_level(release, tmp_path):
+    expected = unpack(release, tmp_path)
+    with ReleaseCluster(current_programs(), tmp_path) as cluster:
+        cluster.start_all()
+        wait_healthy(cluster)
+        assert contents(cluster) == expected
+        with Connection(cluster) as connection:
+            error, producer_id = connection.init_producer_id()
+        assert error == 0 and producer_id >= 2000, "the archive's brokers have used the first blocks"
+
+        produce(cluster.bootstrap, "segments", 2, 1)
+        grown = contents(cluster)
+        first, last = expected["segments/0"]["offsets"]
+        assert grown["segments/0"]["offsets"] == [first, last + 1]
+        newest = cluster.ask("features")[0]["supports"].split()[-1]
+        cluster.ask("features", "--raise", newest)
+        for member in list(cluster.processes):
+            cluster.stop(*member, signal.SIGKILL)
+        cluster.start_all()
+        wait_healthy(cluster)
+        assert contents(cluster) == grown
+    for number in range(1, BROKERS + 1):
+        assert "ahead of the controllers" not in (tmp_path / f"broker-{number}.log").read_text()
+
+
+@pytest.mark.parametrize("late", range(1, CONTROLLERS + 1))
+def test_any_majority_may_migrate_first(late, tmp_path):
+    """The entry that only the old leader has is truncated if that controller comes late."""
+    expected = unpack(MIGRATED, tmp_path)
+    with ReleaseCluster(current_programs(), tmp_path) as cluster:
+        for number in {*range(1, CONTROLLERS + 1)} - {late}:
+            cluster.start("controller", number)
+        cluster.start("broker", 1)
+        wait_until(lambda: cluster.is_ready("broker", 1), "broker 1")
+        cluster.start_all()
+        wait_healthy(cluster)
+        assert contents(cluster) == expected
+
+
+def test_a_retired_broker_can_be_removed_after_the_migration(tmp_path):
+    unpack(MIGRATED, tmp_path)
+    with ReleaseCluster(current_programs(), tmp_path) as cluster:
+        for member in [("controller", 1), ("controller", 2), ("controller", 3), ("broker", 1)]:
+            cluster.start(*member)
+        wait_until(lambda: all(cluster.is_ready(*member) for member in cluster.processes), "the cluster without broker 2")
+        assert "broker 2 supports" in cluster.run("controller", "features", "--raise", 3).stderr
+        for command in [("features", "--raise", 2), ("brokers", "remove", 2), ("features", "--raise", 3)]:
+            done = cluster.run("controller", *command)
+            assert done.returncode == 0, done
+
+
+@pytest.fixture
+def migration(tmp_path):
+    """Runs controller 2 on a port that is taken, so that it migrates its directory and exits."""
+    unpack(MIGRATED, tmp_path)
+    cluster = ReleaseCluster(current_programs(), tmp_path)
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        cluster.controllers[1] = f"127.0.0.1:{taken.getsockname()[1]}"
+
+        def run(*wrapper):
+            return subprocess.run([*wrapper, *cluster.command("controller", 2)], capture_output=True, text=True, timeout=60)
+
+        yield run, tmp_path / "controller-2"
+
+
+def files(directory):
+    return {path.relative_to(directory): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+
+
+# `write` also wakes threads, where it cannot fail, so it gets no error.
+@pytest.mark.parametrize(("fault", "steps"), [("signal=KILL", [*STEPS, "write"]), ("error=EIO", STEPS)], ids=["kill", "error"])
+def test_a_migration_that_is_interrupted_at_any_step_has_the_same_result(migration, fault, steps, tmp_path):
+    migrate, directory = migration
+    pristine = shutil.copytree(directory, tmp_path / "pristine")
+    original = files(pristine)
+    assert "cannot listen" in migrate().stderr
+    expected = files(directory)
+    assert expected != original
+    assert files(directory / "meta.475ee4b") == files(pristine / "meta")
+
+    trace = tmp_path / "trace"
+    for calls in steps:
+        for step in itertools.count(1):
+            shutil.rmtree(directory)
+            shutil.copytree(pristine, directory)
+            strace = ["strace", "-f", "-o", trace, "-e", f"trace={calls}", "-e", f"inject={calls}:{fault}:when={step}"]
+            migrate(*strace)
+            if "INJECTED" not in trace.read_text() and "killed by SIGKILL" not in trace.read_text():
+                assert step > 1, f"the migration makes no call of {calls}"
+                break
+            if (directory / "identity").read_text().startswith("millrace-controller 1"):
+                assert original.items() <= files(directory).items(), "the old release can still start"
+            # The second attempt is interrupted too.
+            migrate(*strace)
+            assert "cannot listen" in migrate().stderr, (calls, step)
+            assert files(directory) == expected, (calls, step)
+
+
+@pytest.mark.parametrize("name", ["meta/snapshot", "offsets/log/r-00_000_000_000_000_000_000.wal"])
+def test_corrupt_data_is_not_migrated_and_not_changed(migration, name):
+    migrate, directory = migration
+    content = bytearray((directory / name).read_bytes())
+    content[60] ^= 1
+    (directory / name).write_bytes(content)
+    before = files(directory)
+    error = migrate().stderr.splitlines()[-1]
+    assert "cannot migrate" in error and "empty" not in error, error
+    assert before.items() <= files(directory).items()
