@@ -15,7 +15,7 @@ use crate::raft::{Record, read_records, read_snapshot};
 use crate::testing::TestDirectory;
 use control_api::codec::{self, CodecError, Format};
 use control_api::level::Level;
-use control_api::message::Request;
+use control_api::message::{Request, Response};
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::fs;
@@ -81,14 +81,21 @@ where
 #[test]
 fn every_version_of_everything_is_still_read() {
     let mut known = BTreeSet::new();
+    let settings = [("offsets.retention.minutes".to_owned(), "60".to_owned())];
+    let settings = Response::Settings(settings.into());
     check(
         "request",
-        [requests(), replica_health::requests()].concat(),
+        [
+            requests(),
+            replica_health::requests(),
+            vec![Request::DescribeSettings],
+        ]
+        .concat(),
         &mut known,
     );
     check(
         "response",
-        [responses(), replica_health::responses()].concat(),
+        [responses(), replica_health::responses(), vec![settings]].concat(),
         &mut known,
     );
     let all_events = events().into_iter().chain([group_event()]);
@@ -148,6 +155,21 @@ fn every_change_of_a_quorum_is_still_read() {
 fn the_state_below_level_8_is_written_as_before() {
     let stored = golden("state-MetaState.4", Vec::new);
     assert_eq!(codec::encode_at(Level(7), &meta_state()), stored);
+}
+
+#[test]
+fn the_image_and_the_snapshots_below_level_9_are_written_as_before() {
+    fn check_old<T: Format + PartialEq + Debug>(file: &str, sample: T) {
+        let stored = golden(file, Vec::new);
+        assert_eq!(codec::encode_at(Level(8), &sample), stored, "{file}");
+        assert_eq!(codec::decode::<T>(&stored), Ok(sample));
+    }
+    check_old("image-MetadataImage.2", image_with_groups());
+    check_old("state-MetaState.5", replica_health::state());
+    check_old("state-OffsetsImage.2", offsets_image());
+    let mut all = responses().into_iter();
+    let status = all.find(|it| matches!(it, Response::Status(_))).unwrap();
+    check_old("response-Status.2", status);
 }
 
 const GROUP_CONFIGS: &str = "request-AlterConfigs-Group.1";

@@ -38,6 +38,7 @@ pub mod rules;
 pub mod running;
 mod server;
 pub mod sessions;
+mod settings;
 mod supervise;
 #[cfg(test)]
 mod testing;

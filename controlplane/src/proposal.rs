@@ -12,8 +12,8 @@ use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError, NewTopic};
 use control_api::topic_config::{
-    WRITE_CACHING_DEFAULT, broker_configs, broker_key, broker_value, check_broker_config,
-    check_topic_config, topic_key,
+    CLUSTER_WIDE_KEYS, WRITE_CACHING_DEFAULT, broker_configs, broker_key, broker_value,
+    check_broker_config, check_topic_config, topic_key,
 };
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -37,6 +37,7 @@ pub fn config_changes(
         let table = Table::of(&change.resource);
         for operation in &change.operations {
             check_level(image.feature_level, operation)?;
+            check_scope(&change.resource, operation)?;
             table.check_operation(operation, &mut list_defaults)?;
         }
         Ok(change)
@@ -53,6 +54,20 @@ fn check_level(level: Level, operation: &ConfigOperation) -> Result<(), ControlE
             let needed = Level::GROUP_CONFIGS;
             let text = format!("{name} needs feature level {needed}");
             Err(ControlError::InvalidConfig(text))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The controllers read these keys too, and go by the value for all brokers.
+fn check_scope(resource: &ConfigResource, operation: &ConfigOperation) -> Result<(), ControlError> {
+    match (resource, operation) {
+        (ConfigResource::Broker(Some(_)), ConfigOperation::Set(name, _))
+            if CLUSTER_WIDE_KEYS.contains(&name.as_str()) =>
+        {
+            Err(ControlError::InvalidConfig(format!(
+                "{name} cannot be set for one broker; set it for all brokers (--entity-default)"
+            )))
         }
         _ => Ok(()),
     }

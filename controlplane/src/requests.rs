@@ -89,6 +89,8 @@ pub(crate) async fn answer(node: &Node, request: Request) -> Response {
         Request::ListGroups { after } => list_groups(node, after.as_deref()).await,
         Request::FindGroups { groups } => find_groups(node, &groups).await,
         Request::SummarizeGroups { groups } => summarize_groups(node, &groups).await,
+        Request::DescribeSettings => (node.meta.require_leader())
+            .map(|_| Response::Settings(crate::settings::kafka_settings(&node.config))),
         Request::Status => Ok(Response::Status(Box::new(status(node)))),
         Request::RaiseFeatureLevel {
             level,
@@ -137,7 +139,9 @@ pub(crate) async fn answer(node: &Node, request: Request) -> Response {
         }
         Request::MetadataIndex => {
             let read = node.meta.read_barrier().await;
-            read.map(|()| Response::MetadataIndex(*node.meta.shared.applied().borrow()))
+            read.map(|()| {
+                Response::MetadataIndex(node.meta.shared.read(|state| state.image().index))
+            })
         }
         Request::Barrier { group } => {
             let read = match group {

@@ -30,6 +30,10 @@ const EXPIRY_LOOK_MAX: Duration = Duration::from_secs(60);
 /// After a failed proposal; the next look would only fail again.
 const FAILURE_PAUSE: Duration = Duration::from_millis(200);
 
+pub(crate) fn expiry_interval(retention: Duration) -> Duration {
+    (retention / EXPIRY_LOOKS_PER_RETENTION).clamp(EXPIRY_LOOK_MIN, EXPIRY_LOOK_MAX)
+}
+
 /// Once the cluster has an id, no other cluster's processes are spoken to.
 pub(crate) async fn learn_cluster_id(node: Arc<Node>) {
     let mut applied = node.meta.shared.applied();
@@ -194,7 +198,7 @@ pub(crate) async fn forget_deleted_topics(node: Arc<Node>) {
 /// While this node leads `offsets`: removes what was committed long ago, and groups that have nothing left.
 pub(crate) async fn expire_offsets(node: Arc<Node>) {
     let retention = node.config.offsets_retention;
-    let pause = (retention / EXPIRY_LOOKS_PER_RETENTION).clamp(EXPIRY_LOOK_MIN, EXPIRY_LOOK_MAX);
+    let pause = expiry_interval(retention);
     loop {
         sleep(pause).await;
         if node.offsets.led_term().is_none() {

@@ -131,6 +131,9 @@ pub const SHARD_SILENT_MS_MAX: u64 = 10_000;
 /// Who is in sync is looked at so often.
 pub const REPLICA_REVIEW_MS: u64 = 500;
 
+/// Retention visits every partition this often.
+pub const RETENTION_CHECK_MS: u64 = 10_000;
+
 /// A connection is looked at so often, at least, before it is closed for being idle.
 pub const IDLE_LOOKS_MIN: u64 = 10;
 

@@ -74,6 +74,8 @@ pub enum CodecError {
         Levels::supported()
     )]
     UnsupportedLevel(Level),
+    #[error("it has section {number} in version {version}, which this program does not know")]
+    UnknownSection { number: u16, version: u8 },
     #[error("damaged archive: {0}")]
     Damaged(String),
 }

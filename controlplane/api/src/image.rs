@@ -7,7 +7,6 @@ use crate::codec::{CodecError, check_level};
 use crate::ids::{
     BrokerEpoch, BrokerId, Incarnation, LeaderEpoch, PartitionEpoch, Position, TopicId,
 };
-use crate::image_without_groups::ImageWithoutGroups;
 use crate::level::{Level, Levels};
 use crate::map::Map;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -22,8 +21,8 @@ pub fn coordinator_shard(group: &str) -> u32 {
     crc32c::crc32c(group.as_bytes()) % COORDINATOR_SHARDS
 }
 
-/// All metadata at one index of the `meta` Raft log.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+/// All metadata at one index of the `meta` Raft log. `stored_image.rs` has its stored forms.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MetadataImage {
     /// The log index of the last event applied.
     pub index: u64,
@@ -88,8 +87,6 @@ pub struct CoordinatorRecord {
     /// Raised each time the owner changes.
     pub epoch: i32,
 }
-
-crate::formats! { struct MetadataImage: 120 was [1 below 6: ImageWithoutGroups] }
 
 /// One change of the metadata. Events carry the whole new record, so applying one twice changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,4 @@
-//! The settings of Kafka's brokers that nothing reads here.
-//!
-//! Tools and monitoring ask for them, so they are shown with Kafka's defaults. Some may be changed, and are kept and shown then: how many
-//! threads there are, how logs are compacted, what is tiered. What would promise something, a limit or a key for TLS, may not.
+//! The broker settings of Kafka that are not in `topic_config.rs`. Tools ask for them, so all are shown; `docs/configuration.md` lists them.
 
 use crate::config_key::{ConfigKey, ConfigType, of_type};
 use std::sync::LazyLock;
@@ -14,8 +11,12 @@ static SETTINGS: LazyLock<Vec<KafkaSetting>> =
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A broker of Kafka is restarted for it.
+    /// Read-only and without effect.
     Fixed,
+    /// Read-only, and the value shown is in force.
+    Constant,
+    /// Read-only; the value in force is a setting of the controllers.
+    Controller,
     /// Kafka takes it while it runs, and it would mean something.
     Refused,
     /// Accepted, and nothing comes of it.
@@ -68,12 +69,21 @@ fn setting(line: &'static str) -> Option<KafkaSetting> {
     };
     let change = match parts.next()? {
         "fixed" => Change::Fixed,
+        "constant" => Change::Constant,
+        "controller" => Change::Controller,
         "refused" => Change::Refused,
         "kept" => Change::Kept,
         "hidden" => Change::Hidden,
         _ => return None,
     };
-    let key = of_type(name, kind, parts.next());
+    let documentation = match change {
+        Change::Constant => "Built into Millrace.",
+        Change::Controller => "A setting of the controllers.",
+        Change::Refused => "Not supported by Millrace.",
+        Change::Fixed | Change::Kept => "Has no effect in Millrace.",
+        Change::Hidden => "",
+    };
+    let key = of_type(name, kind, parts.next()).documented(documentation);
     Some(KafkaSetting { key, change })
 }
 
@@ -88,6 +98,39 @@ mod tests {
         for KafkaSetting { key, .. } in kafka_settings() {
             let sound = key.shown_unset || key.read(key.default).is_ok();
             assert!(sound, "{}", key.name);
+        }
+    }
+
+    #[test]
+    fn the_manual_lists_every_key_under_its_heading() {
+        let manual = include_str!("../../../docs/configuration.md");
+        let section = |heading: &str| {
+            let mut sections = manual.split("\n## ");
+            sections.find(|text| text.starts_with(heading)).unwrap()
+        };
+        let of_kafka = kafka_settings().iter().map(|setting| {
+            let heading = match setting.change {
+                Change::Fixed => "Read-only, without effect",
+                Change::Constant => "Built in",
+                Change::Controller => "Set on the controllers",
+                Change::Refused => "Rejected",
+                Change::Hidden if setting.key.name.contains("throttled") => "Honoured",
+                Change::Kept | Change::Hidden => "Accepted, without effect",
+            };
+            (setting.key.name, heading)
+        });
+        let own = crate::topic_config::BROKER_KEYS
+            .iter()
+            .chain(crate::topic_config::TOPIC_KEYS);
+        let own = own.map(|key| match key.acts {
+            true => (key.name, "Honoured"),
+            false => (key.name, "Accepted, without effect"),
+        });
+        for (name, heading) in of_kafka.chain(own) {
+            assert!(
+                section(heading).contains(&format!("`{name}`")),
+                "{name} is not under {heading}"
+            );
         }
     }
 

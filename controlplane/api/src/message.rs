@@ -10,7 +10,6 @@ use crate::groups::{
 };
 use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, Position, RegisteredBroker, TopicId};
 use crate::image::{MetadataEvent, MetadataImage, TopicRecord};
-use crate::image_without_groups::StatusWithoutGroups;
 use crate::level::{Level, Levels};
 use crate::partitions::{
     ElectionRefusal, InSyncChange, InSyncRefusal, OngoingReassignment, Reassignment,
@@ -19,6 +18,8 @@ use crate::partitions::{
 use crate::registration::RegistrationWithoutDisk;
 pub use crate::registration::{BrokerDisk, BrokerRegistration};
 use crate::replica_health::{DiskGeneration, PartitionHealth, ReplicaReports};
+use crate::stored_image::{ImageV1, ImageV2};
+use crate::stored_status::{AsSections, OldStatus};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,6 +31,8 @@ pub const BROKER_HEARTBEAT: Duration = Duration::from_millis(150);
 pub enum Request {
     /// Answered by `Response::Registered`.
     RegisterBroker(BrokerRegistration),
+    /// The settings of the `meta` leader, under Kafka's names. Answered by `Response::Settings`, from feature level 9 on.
+    DescribeSettings,
     /// Soft state on the `meta` leader. Answered by `Response::Heartbeat`.
     Heartbeat(BrokerHeartbeat),
     /// Starts the metadata stream: everything after `from`, or a snapshot first where that is gone, or where this log never had it.
@@ -167,6 +170,7 @@ crate::formats! {
         36 UnregisterBroker { broker: BrokerId },
         37 AlterPartitions { broker: RegisteredBroker, changes: Vec<InSyncChange> },
         38 ElectLeaders { partitions: Option<Vec<(TopicId, u32)>>, unclean: bool },
+        15 DescribeSettings,
         39 ReassignPartitions { partitions: Vec<Reassignment> },
         40 ListReassignments,
         41 PartitionsFailed { broker: RegisteredBroker, partitions: Vec<(TopicId, u32)> },
@@ -209,6 +213,7 @@ impl Request {
             | Request::AlterConfigs { .. }
             | Request::AllocateProducerIds { .. }
             | Request::Status
+            | Request::DescribeSettings
             | Request::MetadataIndex
             | Request::RaiseFeatureLevel { .. }
             | Request::UnregisterBroker { .. }
@@ -248,6 +253,7 @@ pub enum Response {
     },
     Offsets(Vec<CommittedOffset>),
     Status(Box<NodeStatus>),
+    Settings(BTreeMap<String, String>),
     MetadataIndex(u64),
     Groups(GroupSummaries),
     Quorum(QuorumStatus),
@@ -330,7 +336,8 @@ crate::formats! {
         52 Done(Vec<Result<(), ControlError>>),
         53 ProducerIds { first: i64, count: i32 },
         54 Offsets(Vec<CommittedOffset>),
-        55 Status(Box<NodeStatus>) was [1 below 6: Box<StatusWithoutGroups>],
+        55 Status(Box<NodeStatus>) was [1 below 6: Box<OldStatus<ImageV1>>, 2 below 9: Box<OldStatus<ImageV2>>],
+        78 Settings(BTreeMap<String, String>),
         56 MetadataIndex(u64),
         57 Groups(GroupSummaries) was [1 below 5: GroupsWithoutMembers],
         58 Quorum(QuorumStatus),
@@ -546,6 +553,7 @@ pub struct NodeStatus {
     /// Of the controller's program.
     pub version: String,
     pub groups: Vec<RaftGroupStatus>,
+    #[rkyv(with = AsSections)]
     pub image: MetadataImage,
     /// Which commands may be in the log.
     pub feature_level: Level,

@@ -22,6 +22,15 @@ pub const WRITE_CACHING_DEFAULT: &str = "write.caching.default";
 /// The broker's key for the rate of the background scrub. Kafka has no such key.
 pub const LOG_SCRUB_BYTES_PER_SECOND: &str = "log.scrub.bytes.per.second";
 
+/// Broker keys that cannot be set for a single broker.
+pub const CLUSTER_WIDE_KEYS: [&str; 3] = [
+    "default.replication.factor",
+    MIN_ISR,
+    "unclean.leader.election.enable",
+];
+
+const MIN_ISR: &str = "min.insync.replicas";
+const PRODUCER_EXPIRATION_MS: &str = "producer.id.expiration.ms";
 const WEEK_MS: &str = "604800000";
 const FOREVER: &str = "9223372036854775807";
 const COMPACTION: &str = "For compacted topics only: accepted and without effect.";
@@ -77,8 +86,7 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
         .documented(COMPACTION)
         .without_effect(),
     int("max.decompressed.message.bytes", "2147483639", 1, Some("max.decompressed.message.bytes"))
-        .documented("A batch may come to 64 MiB, and to 32 bytes for each of its own, when it is decompressed: accepted and without effect.")
-        .without_effect(),
+        .documented("The largest record accepted in a compressed batch, after decompression."),
     int("max.message.bytes", "1048588", 0, Some("message.max.bytes"))
         .at_most(BATCH_BYTES_MAX as i64)
         .documented("The largest record batch accepted, after compression."),
@@ -205,6 +213,9 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("Default of the topic key segment.bytes."),
     int("max.connections", "2147483647", 0, None)
         .documented("How many clients may be connected to a broker; the next is closed. The limit of open files may allow fewer."),
+    int("max.decompressed.message.bytes", "2147483639", 1, None)
+        .at_most(2_147_483_639)
+        .documented("Default of the topic key of the same name."),
     int("message.max.bytes", "1048588", 0, None)
         .at_most(BATCH_BYTES_MAX as i64)
         .documented("Default of the topic key max.message.bytes."),
@@ -212,6 +223,8 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("Default of the topic key of the same name."),
     int("num.partitions", "1", 1, None)
         .documented("How many partitions a topic gets that is created without a number."),
+    int(PRODUCER_EXPIRATION_MS, "86400000", 1, None)
+        .documented("How long a partition remembers an idempotent producer after its last batch."),
     long("replica.lag.time.max.ms", "30000", 1, None)
         .documented("A follower that was not caught up for so long leaves the in-sync set."),
     string("replica.selector.class", "", &["", RACK_AWARE_SELECTOR], None)
@@ -307,11 +320,13 @@ pub struct TopicConfig {
     pub flush_messages: u64,
     pub flush_ms: u64,
     pub index_interval_bytes: u32,
+    pub max_decompressed_message_bytes: u32,
     pub max_message_bytes: u32,
     pub message_timestamp_after_max_ms: u64,
     pub message_timestamp_before_max_ms: u64,
     pub message_timestamp_type: TimestampType,
     pub min_insync_replicas: u32,
+    pub producer_expiration_ms: u32,
     /// `None`: no limit.
     pub retention_bytes: Option<u64>,
     /// `None`: no limit.
@@ -353,6 +368,7 @@ impl TopicConfig {
             flush_messages: values.number("flush.messages"),
             flush_ms: values.number("flush.ms"),
             index_interval_bytes: values.number("index.interval.bytes"),
+            max_decompressed_message_bytes: values.number("max.decompressed.message.bytes"),
             max_message_bytes: values.number("max.message.bytes"),
             message_timestamp_after_max_ms: values.number("message.timestamp.after.max.ms"),
             message_timestamp_before_max_ms: values.number("message.timestamp.before.max.ms"),
@@ -361,6 +377,9 @@ impl TopicConfig {
                 _ => TimestampType::CreateTime,
             },
             min_insync_replicas: values.number("min.insync.replicas"),
+            producer_expiration_ms: broker_value(broker_defaults, PRODUCER_EXPIRATION_MS)
+                .parse()
+                .expect("it passed its check, so it fits its field"),
             retention_bytes: values.limit("retention.bytes").filter(|_| deletes),
             retention_ms: values.limit("retention.ms").filter(|_| deletes),
             segment_bytes: values.number("segment.bytes"),
@@ -377,9 +396,25 @@ pub fn broker_configs(
     own: Option<&BTreeMap<String, String>>,
     of_all: Option<&BTreeMap<String, String>>,
 ) -> BTreeMap<String, String> {
-    let both = of_all.into_iter().chain(own).flatten();
+    let own = own.into_iter().flatten();
+    let own = own.filter(|(name, value)| counts_for_one_broker(name, value, of_all));
+    let both = of_all.into_iter().flatten().chain(own);
     both.map(|(name, value)| (name.clone(), value.clone()))
         .collect()
+}
+
+/// Whether a broker's own value is in force. Earlier releases stored [`CLUSTER_WIDE_KEYS`] for single brokers; of those, only a stricter
+/// `min.insync.replicas` still counts.
+pub fn counts_for_one_broker(
+    name: &str,
+    value: &str,
+    of_all: Option<&BTreeMap<String, String>>,
+) -> bool {
+    let number = |text: &str| text.trim().parse::<u32>().ok();
+    match name {
+        MIN_ISR => number(value) >= of_all.and_then(|configs| number(configs.get(MIN_ISR)?)),
+        _ => !CLUSTER_WIDE_KEYS.contains(&name),
+    }
 }
 
 /// The value in force for a broker's key, or the table's default. The key must be in [`BROKER_KEYS`].

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 /// How many disks are remembered for each broker.
 const DISKS_MAX: usize = 8;
 
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
-pub struct Integrity {
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Integrity {
     /// The newest generation of each broker's recent disks, the one reported last at the end.
     pub(super) generations: BTreeMap<BrokerId, Vec<(DiskId, DiskGeneration)>>,
     /// The last report applied, by broker and shard.

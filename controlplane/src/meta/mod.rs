@@ -15,6 +15,7 @@ mod placement;
 mod reassignment;
 mod replicas;
 mod reports;
+mod stored;
 mod topics;
 mod unpublished;
 
@@ -25,132 +26,28 @@ pub use topics::check_name as check_topic_name;
 
 use crate::command::MetaCommand;
 use crate::rules::Rules;
-use control_api::formats;
 use control_api::ids::{BrokerId, DiskId, Position, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage, PartitionRecord};
-use control_api::image_without_groups::ImageWithoutGroups;
 use control_api::level::Level;
 use control_api::message::{ControlError, Response};
 use control_api::partitions::OngoingReassignment;
 use control_api::replica_health::PartitionHealth;
 use integrity::Integrity;
-use reassignment::Moves;
-use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeSet;
 use unpublished::{Partition, Unpublished};
 
-/// All that the `meta` log has come to.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default)]
+/// All that the `meta` log has come to. `stored.rs` has its stored forms.
+#[derive(Clone, Debug, Default)]
 pub struct MetaState {
     image: MetadataImage,
     /// The image's, kept up to date. Not stored, so that it cannot be taken for that of something that was read differently.
-    #[rkyv(with = rkyv::with::Skip)]
     digest: u64,
     /// Of all topics together. Kept up to date and not stored either.
-    #[rkyv(with = rkyv::with::Skip)]
     partition_count: usize,
     /// That this process has applied.
-    #[rkyv(with = rkyv::with::Skip)]
     elections: Elections,
     unpublished: Unpublished,
     integrity: Integrity,
-}
-
-/// Below level 8 brokers send no replica reports.
-#[derive(Archive, Serialize, Deserialize)]
-struct WithoutIntegrity {
-    image: MetadataImage,
-    unpublished: Unpublished,
-}
-
-impl From<&MetaState> for WithoutIntegrity {
-    fn from(state: &MetaState) -> Self {
-        WithoutIntegrity {
-            image: state.image.clone(),
-            unpublished: state.unpublished.clone(),
-        }
-    }
-}
-
-impl From<WithoutIntegrity> for MetaState {
-    fn from(stored: WithoutIntegrity) -> Self {
-        MetaState {
-            unpublished: stored.unpublished,
-            ..MetaState::of(stored.image)
-        }
-    }
-}
-
-/// Below level 3 no replica moves.
-#[derive(Archive, Serialize, Deserialize)]
-struct WithoutMoves {
-    image: ImageWithoutGroups,
-}
-
-/// Below level 4 nothing else is known beside the metadata.
-#[derive(Archive, Serialize, Deserialize)]
-struct WithMoves {
-    image: ImageWithoutGroups,
-    moves: Moves,
-}
-
-/// Below level 6 no group has settings.
-#[derive(Archive, Serialize, Deserialize)]
-struct WithoutGroups {
-    image: ImageWithoutGroups,
-    unpublished: Unpublished,
-}
-
-impl From<&MetaState> for WithoutMoves {
-    fn from(state: &MetaState) -> Self {
-        let image = ImageWithoutGroups::from(&state.image);
-        WithoutMoves { image }
-    }
-}
-
-impl From<WithoutMoves> for MetaState {
-    fn from(stored: WithoutMoves) -> Self {
-        MetaState::of(stored.image.into())
-    }
-}
-
-impl From<&MetaState> for WithoutGroups {
-    fn from(state: &MetaState) -> Self {
-        WithoutGroups {
-            image: ImageWithoutGroups::from(&state.image),
-            unpublished: state.unpublished.clone(),
-        }
-    }
-}
-
-impl From<WithoutGroups> for MetaState {
-    fn from(stored: WithoutGroups) -> Self {
-        MetaState {
-            unpublished: stored.unpublished,
-            ..MetaState::of(stored.image.into())
-        }
-    }
-}
-
-impl From<&MetaState> for WithMoves {
-    fn from(state: &MetaState) -> Self {
-        WithMoves {
-            image: ImageWithoutGroups::from(&state.image),
-            moves: state.unpublished.moves.clone(),
-        }
-    }
-}
-
-impl From<WithMoves> for MetaState {
-    fn from(stored: WithMoves) -> Self {
-        let mut state = MetaState::of(stored.image.into());
-        state.unpublished.moves = stored.moves;
-        state
-    }
-}
-
-formats! {
-    struct MetaState: 225 was [1 below 3: WithoutMoves, 2 below 4: WithMoves, 3 below 6: WithoutGroups, 4 below 8: WithoutIntegrity]
 }
 
 /// The other fields follow from these.
@@ -172,15 +69,6 @@ impl MetaState {
             unpublished: Unpublished::default(),
             integrity: Integrity::default(),
             image,
-        }
-    }
-
-    /// After it was read: what is not stored.
-    pub(crate) fn completed(self) -> Self {
-        MetaState {
-            unpublished: self.unpublished,
-            integrity: self.integrity,
-            ..MetaState::of(self.image)
         }
     }
 

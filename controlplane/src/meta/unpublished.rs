@@ -9,8 +9,8 @@ use control_api::partitions::in_sync_needed;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
-pub struct Unpublished {
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Unpublished {
     /// The replicas that are on their way.
     pub(super) moves: Moves,
     /// Of partitions where there is anything to say.

@@ -1,15 +1,23 @@
-//! What a snapshot holds, and how it did so below feature level 5.
+//! How the `offsets` state is stored in a snapshot: as sections from feature level 9 on, and as one archive below that.
+//!
+//! The stored types, and the entry types that they hold, never change. New state goes into a new section.
 
-use super::{Committed, ConsumerGroup, OffsetsState};
-use control_api::formats;
+use super::{Committed, Completed, ConsumerGroup, OffsetsState};
+use control_api::codec::{CodecError, check_level};
 use control_api::groups::Authority;
 use control_api::ids::TopicId;
 use control_api::level::Level;
+use control_api::sections::{SectionId, Sectioned, Sections};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
+const FEATURE_LEVEL: SectionId = SectionId::new(1, 1);
+const GROUPS: SectionId = SectionId::new(2, 1);
+const REMOVED: SectionId = SectionId::new(3, 1);
+const CLAIMED: SectionId = SectionId::new(4, 1);
+
+#[derive(Clone, Debug, PartialEq)]
 pub struct OffsetsImage {
     /// Which commands may be in the log.
     feature_level: Level,
@@ -19,11 +27,92 @@ pub struct OffsetsImage {
     claimed: BTreeMap<u32, i32>,
 }
 
-formats! { struct OffsetsImage: 226 was [1 below 5: ImageWithoutMembers] }
+control_api::sectioned! { OffsetsImage: 226 was [1 below 5: ImageWithoutMembers, 2 below 9: ImageV2] }
+
+impl Sectioned for OffsetsImage {
+    fn put_sections(&self, sections: &mut Sections) {
+        sections.put(FEATURE_LEVEL, &self.feature_level);
+        sections.put(GROUPS, &self.groups);
+        sections.put(REMOVED, &self.removed);
+        sections.put(CLAIMED, &self.claimed);
+    }
+
+    fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
+        let feature_level = sections.take(FEATURE_LEVEL)?;
+        check_level(feature_level)?;
+        Ok(OffsetsImage {
+            feature_level,
+            groups: sections.take(GROUPS)?,
+            removed: sections.take(REMOVED)?,
+            claimed: sections.take(CLAIMED)?,
+        })
+    }
+}
 
 /// One group as a snapshot holds it.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
-pub struct GroupImage(ConsumerGroup);
+struct GroupImage {
+    coordinator_epoch: i32,
+    generation: i32,
+    offsets: BTreeMap<(TopicId, u32), Committed>,
+    completed: Option<Completed>,
+    offsets_deleted: Authority,
+}
+
+impl From<&ConsumerGroup> for GroupImage {
+    fn from(group: &ConsumerGroup) -> Self {
+        GroupImage {
+            coordinator_epoch: group.coordinator_epoch,
+            generation: group.generation,
+            offsets: group.offsets.clone(),
+            completed: group.completed.clone(),
+            offsets_deleted: group.offsets_deleted,
+        }
+    }
+}
+
+impl From<GroupImage> for ConsumerGroup {
+    fn from(stored: GroupImage) -> Self {
+        ConsumerGroup {
+            coordinator_epoch: stored.coordinator_epoch,
+            generation: stored.generation,
+            offsets: stored.offsets,
+            completed: stored.completed,
+            offsets_deleted: stored.offsets_deleted,
+        }
+    }
+}
+
+/// Feature levels 5 to 8.
+#[derive(Archive, Serialize, Deserialize)]
+struct ImageV2 {
+    feature_level: Level,
+    groups: Vec<(String, GroupImage)>,
+    removed: BTreeMap<u32, Authority>,
+    claimed: BTreeMap<u32, i32>,
+}
+
+impl From<&OffsetsImage> for ImageV2 {
+    fn from(image: &OffsetsImage) -> Self {
+        ImageV2 {
+            feature_level: image.feature_level,
+            groups: image.groups.clone(),
+            removed: image.removed.clone(),
+            claimed: image.claimed.clone(),
+        }
+    }
+}
+
+impl From<ImageV2> for OffsetsImage {
+    fn from(stored: ImageV2) -> Self {
+        OffsetsImage {
+            feature_level: stored.feature_level,
+            groups: stored.groups,
+            removed: stored.removed,
+            claimed: stored.claimed,
+        }
+    }
+}
 
 /// Before coordinators claimed groups and had generations kept.
 #[derive(Archive, Serialize, Deserialize)]
@@ -54,7 +143,7 @@ impl OffsetsState {
         let groups = self.groups.iter();
         OffsetsImage {
             groups: groups
-                .map(|(name, group)| (name.to_string(), GroupImage(ConsumerGroup::clone(group))))
+                .map(|(name, group)| (name.to_string(), GroupImage::from(&**group)))
                 .collect(),
             removed: self.removed.clone(),
             claimed: self.claimed.clone(),
@@ -69,7 +158,8 @@ impl OffsetsState {
             feature_level: image.feature_level,
             ..OffsetsState::default()
         };
-        for (name, GroupImage(group)) in image.groups {
+        for (name, group) in image.groups {
+            let group = ConsumerGroup::from(group);
             for (key, committed) in &group.offsets {
                 state.size.add(committed.size());
                 *state.topics.entry(key.0).or_default() += 1;
@@ -85,7 +175,7 @@ impl From<&OffsetsImage> for ImageWithoutMembers {
     fn from(new: &OffsetsImage) -> Self {
         let removed = new.removed.iter();
         let groups = new.groups.iter();
-        let groups = groups.map(|(name, GroupImage(group))| (name.clone(), group.into()));
+        let groups = groups.map(|(name, group)| (name.clone(), group.into()));
         ImageWithoutMembers {
             feature_level: new.feature_level,
             groups: groups.collect(),
@@ -101,17 +191,15 @@ impl From<ImageWithoutMembers> for OffsetsImage {
         let groups = old.groups.into_iter();
         OffsetsImage {
             feature_level: old.feature_level,
-            groups: groups
-                .map(|(name, group)| (name, GroupImage(group.into())))
-                .collect(),
+            groups: groups.map(|(name, group)| (name, group.into())).collect(),
             removed: removed.collect(),
             claimed: BTreeMap::new(),
         }
     }
 }
 
-impl From<&ConsumerGroup> for GroupWithoutMembers {
-    fn from(new: &ConsumerGroup) -> Self {
+impl From<&GroupImage> for GroupWithoutMembers {
+    fn from(new: &GroupImage) -> Self {
         let offsets = new.offsets.iter().map(|(key, committed)| {
             let plain = PlainOffset {
                 offset: committed.offset,
@@ -130,7 +218,7 @@ impl From<&ConsumerGroup> for GroupWithoutMembers {
     }
 }
 
-impl From<GroupWithoutMembers> for ConsumerGroup {
+impl From<GroupWithoutMembers> for GroupImage {
     fn from(old: GroupWithoutMembers) -> Self {
         let offsets = old.offsets.into_iter().map(|(key, plain)| {
             let committed = Committed {
@@ -143,11 +231,12 @@ impl From<GroupWithoutMembers> for ConsumerGroup {
             };
             (key, committed)
         });
-        ConsumerGroup {
+        GroupImage {
             coordinator_epoch: old.coordinator_epoch,
             generation: old.generation,
             offsets: offsets.collect(),
-            ..ConsumerGroup::default()
+            completed: None,
+            offsets_deleted: Authority::default(),
         }
     }
 }

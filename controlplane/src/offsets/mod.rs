@@ -47,7 +47,7 @@ struct Size {
     generation_bytes: usize,
 }
 
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 struct ConsumerGroup {
     /// Under which somebody committed last, below feature level 5.
     coordinator_epoch: i32,

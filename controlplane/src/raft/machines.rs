@@ -38,7 +38,7 @@ impl Machine for MetaState {
     fn from_bytes(bytes: &[u8]) -> Result<Self, CodecError> {
         let state = codec::decode::<MetaState>(bytes)?;
         state.image().check_level()?;
-        Ok(state.completed())
+        Ok(state)
     }
 
     fn feature_level(&self) -> Level {

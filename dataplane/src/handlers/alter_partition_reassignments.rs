@@ -4,6 +4,7 @@
 use super::admin::{self, Refusal, outcome};
 use super::list_partition_reassignments::ongoing;
 use super::partitions;
+use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::context::{RequestContext, Versions};
@@ -95,6 +96,7 @@ async fn begin<I: Io>(
     named: &[Named<'_>],
     factor_may_change: bool,
 ) -> Result<Vec<Result<(), Refusal>>, Refusal> {
+    Staleness::of(shard).check_admin()?;
     if named.len() > ADMIN_ITEMS_MAX {
         return Err(Refusal::too_many_items());
     }

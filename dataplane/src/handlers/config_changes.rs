@@ -3,6 +3,7 @@
 use super::admin::{self, Refusal};
 use super::config_resources;
 use super::new_topics::is_topic_name;
+use super::staleness::Staleness;
 use crate::io::Io;
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::shard::Shard;
@@ -53,9 +54,11 @@ pub(super) async fn alter<I: Io>(
     let topics: Vec<&str> = topics.map(|wanted| wanted.resource_name).collect();
     admin::wait_for_topics(shard, &topics).await;
 
+    let stale = Staleness::of(shard);
     let image = shard.image();
     let repeated = repeated_resources(wanted);
     let planned = wanted.iter().map(|wanted| {
+        stale.check_admin()?;
         if repeated.contains(&(wanted.resource_type, wanted.resource_name)) {
             let text = "Each resource must appear at most once.";
             return Err(Refusal::invalid_request(text));

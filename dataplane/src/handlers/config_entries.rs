@@ -8,6 +8,7 @@ use control_api::image::MetadataImage;
 use control_api::kafka_settings::{Change, kafka_settings};
 use control_api::topic_config::{
     BROKER_KEYS, LOG_SCRUB_BYTES_PER_SECOND, PROCESS_KEYS, TOPIC_KEYS, broker_key,
+    counts_for_one_broker,
 };
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -111,6 +112,8 @@ pub(super) fn of_group<'a>(
 pub(super) struct ProcessSettings {
     pub(super) connections_idle_ms: String,
     pub(super) log_directory: String,
+    /// By the names of Kafka's read-only settings.
+    pub(super) in_force: BTreeMap<String, String>,
 }
 
 /// Every key of the broker that is asked.
@@ -125,8 +128,16 @@ pub(super) fn of_broker<'a>(
     let entries = own.chain(others).map(|(key, change)| {
         let entry = ConfigEntry {
             key,
-            synonyms: with_default(image, broker, key),
-            read_only: change == Change::Fixed,
+            synonyms: match process.in_force.get(key.name) {
+                Some(value) => static_value(key, value),
+                // Unknown is better than a default that may not hold.
+                None if change == Change::Controller => Vec::new(),
+                None => with_default(image, broker, key),
+            },
+            read_only: matches!(
+                change,
+                Change::Fixed | Change::Constant | Change::Controller
+            ),
             otherwise: None,
         };
         (entry, change)
@@ -140,6 +151,16 @@ pub(super) fn of_broker<'a>(
     };
     let entries = entries.filter(shown).map(|(entry, _)| entry);
     entries.chain(of_process(image, broker, process)).collect()
+}
+
+fn static_value<'a>(key: &'static ConfigKey, value: &'a str) -> Vec<ConfigSynonym<'a>> {
+    let set = (value != key.default).then(|| ConfigSynonym {
+        name: key.name,
+        value: value.into(),
+        source: ConfigSource::StaticBroker,
+    });
+    let default = default_of(key.name, key.default);
+    set.into_iter().chain([default]).collect()
 }
 
 fn of_process<'a>(
@@ -221,12 +242,12 @@ fn of_brokers<'a>(
     key: &'static ConfigKey,
 ) -> impl Iterator<Item = ConfigSynonym<'a>> {
     let own = broker.and_then(|broker| image.broker_configs.get(&Some(broker)));
+    let of_all = image.broker_configs.get(&None);
+    let counts = |value: &String| counts_for_one_broker(key.name, value, of_all);
+    let own = own.filter(|own| own.get(key.name).is_some_and(counts));
     let layers = [
         (own, ConfigSource::DynamicBroker),
-        (
-            image.broker_configs.get(&None),
-            ConfigSource::DynamicDefaultBroker,
-        ),
+        (of_all, ConfigSource::DynamicDefaultBroker),
     ];
     layers.into_iter().filter_map(|(configs, source)| {
         let value = sound_value(key, configs)?.into();
@@ -268,6 +289,7 @@ mod tests {
         ProcessSettings {
             connections_idle_ms: connections_idle_ms.to_owned(),
             log_directory: "/logs".to_owned(),
+            in_force: BTreeMap::new(),
         }
     }
 

@@ -1,6 +1,7 @@
 //! CreatePartitions: adds partitions to topics.
 
 use super::admin::{self, Refusal, outcome};
+use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::context::{RequestContext, Versions};
@@ -30,9 +31,11 @@ pub(crate) async fn handle<I: Io>(
     admin::wait_for_service(shard).await;
     admin::wait_for_topics(shard, &names).await;
 
+    let stale = Staleness::of(shard);
     let image = shard.image();
     let (names, planned): (Vec<&str>, Vec<_>) = plan(&image, request).into_iter().unzip();
-    let (topics, verdicts) = admin::split(planned);
+    let (topics, verdicts) =
+        admin::split(planned.into_iter().map(|it| stale.check_admin().and(it)));
     let asked = topics.len();
     let question = Request::CreatePartitions {
         topics,

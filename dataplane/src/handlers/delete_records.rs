@@ -1,5 +1,6 @@
 //! DeleteRecords: moves the start of partitions forward, so that consumers find nothing of what lies before (KIP-107).
 
+use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::partition::routes::{PartitionKey, Place, TopicRoute};
 use crate::request::context::{RequestContext, Versions};
@@ -33,6 +34,7 @@ pub(crate) async fn handle<I: Io>(
     let mut pace = Pace::default();
     let mut deleted = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
+        let stale = Staleness::of(shard);
         let route = shard.partitions.topic_named(topic.name);
         // Of one that is named twice the last offset counts, as in Kafka.
         let wanted = topic.partitions.iter();
@@ -48,7 +50,7 @@ pub(crate) async fn handle<I: Io>(
             partitions.push(DeleteRecordsPartitionResult {
                 partition_index,
                 low_watermark: result.unwrap_or(NO_LOW_WATERMARK),
-                error_code: result.err().unwrap_or(ErrorCode::None) as i16,
+                error_code: stale.of_partition(result.err().unwrap_or(ErrorCode::None)) as i16,
             });
         }
         if !partitions.is_empty() {

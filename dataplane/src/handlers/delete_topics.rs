@@ -1,6 +1,7 @@
 //! DeleteTopics: by name, or from version 6 on by id.
 
 use super::admin::{self, Refusal, outcome};
+use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::context::{RequestContext, Versions};
@@ -35,9 +36,14 @@ pub(crate) async fn handle<I: Io>(
         admin::wait_for_topics(shard, &names).await;
     }
 
+    let stale = Staleness::of(shard);
     let image = shard.image();
     let twice = named_twice(&image, &topics);
-    let (ids, verdicts) = admin::split(plan(&image, &topics));
+    let (ids, verdicts) = admin::split(
+        plan(&image, &topics)
+            .into_iter()
+            .map(|it| stale.check_admin().and(it)),
+    );
     let asked = ids.len();
     let answers = admin::ask_topics(shard, Request::DeleteTopics { topics: ids }, asked).await;
     let results = admin::merge(verdicts, answers);

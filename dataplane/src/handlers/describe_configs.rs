@@ -2,6 +2,8 @@
 
 use super::admin::{Refusal, outcome};
 use super::config_entries::{self, ConfigEntry, ProcessSettings};
+use super::settings_in_force;
+use super::staleness::Staleness;
 use super::{config_resources, new_topics};
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
@@ -37,13 +39,22 @@ pub(crate) async fn handle<I: Io>(
     request: &DescribeConfigsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
+    let is_broker = |it: DescribeConfigsResource<'_>| {
+        it.resource_type == config_resources::BROKER && !it.resource_name.is_empty()
+    };
+    let in_force = match request.resources.iter().any(is_broker) {
+        true => settings_in_force::collect(shard).await,
+        false => BTreeMap::new(),
+    };
     let image = shard.image();
     let log_directory = std::path::absolute(&shard.data).unwrap_or_else(|_| shard.data.clone());
     let process = ProcessSettings {
         connections_idle_ms: connections_idle_ms_max
             .map_or_else(|| "-1".to_owned(), |ms| ms.to_string()),
         log_directory: log_directory.to_string_lossy().into_owned(),
+        in_force,
     };
+    let stale = Staleness::of(shard);
     let too_many = request.resources.len() > ADMIN_ITEMS_MAX;
     let mut pace = Pace::default();
     let mut described: Vec<Described<'_>> = Vec::with_capacity(request.resources.len());
@@ -51,7 +62,9 @@ pub(crate) async fn handle<I: Io>(
         pace.steps(STEPS_PER_RESOURCE).await;
         described.push(match too_many {
             true => Err(Refusal::too_many_items()),
-            false => describe(&image, shard.broker, &process, &resource),
+            false => {
+                describe(&image, shard.broker, &process, &resource).map_err(|it| stale.refusal(it))
+            }
         });
     }
     let mut synonyms: Vec<Vec<Vec<DescribeConfigsSynonym<'_>>>> =

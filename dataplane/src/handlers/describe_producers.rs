@@ -1,5 +1,6 @@
 //! DescribeProducers: which idempotent producers the leader of a partition remembers, and how far they have come (KIP-664).
 
+use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::partition::ActiveProducer;
 use crate::partition::routes::{PartitionKey, Place, TopicRoute};
@@ -27,12 +28,18 @@ pub(crate) async fn handle<I: Io>(
     let mut pace = Pace::default();
     let mut described = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
+        let stale = Staleness::of(shard);
         let route = shard.partitions.topic_named(topic.name);
         let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
         for partition in topic.partition_indexes {
             let producers = producers(shard, route.as_deref(), partition).await;
             pace.steps(1 + producers.as_ref().map_or(0, Vec::len)).await;
-            partitions.push((partition, producers.map(|all| states(&all))));
+            partitions.push((
+                partition,
+                producers
+                    .map(|all| states(&all))
+                    .map_err(|it| stale.of_partition(it)),
+            ));
         }
         described.push((topic.name, partitions));
     }

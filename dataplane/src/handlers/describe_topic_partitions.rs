@@ -3,6 +3,7 @@
 
 use super::metadata::{PartitionAnswer, partition_answer};
 use super::partitions::PartitionId;
+use super::staleness::Staleness;
 use super::{authorized_operations, new_topics};
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
@@ -50,6 +51,7 @@ pub(crate) async fn handle<I: Io>(
     request: &DescribeTopicPartitionsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
+    let stale = Staleness::of(shard);
     let image = shard.image();
     let mut pace = Pace::default();
     let page = page(&image, request, &mut pace).await;
@@ -65,7 +67,7 @@ pub(crate) async fn handle<I: Io>(
     }
     let topics = page.topics.iter().zip(&partitions);
     let topics = topics.map(|(topic, partitions)| DescribeTopicPartitionsResponseTopic {
-        error_code: topic.error as i16,
+        error_code: stale.of_topic(topic.error) as i16,
         name: Some(topic.name),
         topic_id: Uuid(topic.id.0),
         is_internal: false,

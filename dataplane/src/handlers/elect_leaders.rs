@@ -2,6 +2,7 @@
 
 use super::admin::{self, Refusal, outcome};
 use super::partitions::{self, PartitionId};
+use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::context::{RequestContext, Versions};
@@ -40,7 +41,12 @@ pub(crate) async fn handle<I: Io>(
     admin::wait_for_topics(shard, &topics.collect::<Vec<_>>()).await;
 
     let image = shard.image();
-    let elected = match (&named, is_unclean(request.election_type)) {
+    let elected = match (
+        &named,
+        Staleness::of(shard)
+            .check_admin()
+            .and(is_unclean(request.election_type)),
+    ) {
         (_, Err(refusal)) => Err(refusal),
         (Some(named), Ok(unclean)) => elect(shard, &image, named, unclean).await,
         (None, Ok(unclean)) => elect_everywhere(shard, &image, unclean).await,

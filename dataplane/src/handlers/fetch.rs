@@ -10,6 +10,7 @@ mod nearer;
 pub(crate) mod sessions;
 
 use super::leader_hints::LeaderHints;
+use super::staleness::Staleness;
 use crate::handlers::fetch::sessions::{
     FetchSessions, FetchTarget, FetchTargets, FetchTopicName, SessionRequest, SessionUse,
 };
@@ -231,6 +232,7 @@ async fn read_targets<I: Io>(
         let (key, place) = match locate(shard, target, readable) {
             Ok(located) => located,
             Err(error) => {
+                let error = Staleness::of(shard).of_partition(error);
                 outcomes.push(Some(ReadOutcome::refused(error)));
                 continue;
             }

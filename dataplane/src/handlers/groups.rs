@@ -1,6 +1,7 @@
 //! What the handlers of requests about groups share: questions to the shards that coordinate them and to the control plane, and what a
 //! client is told.
 
+use super::staleness::Staleness;
 use crate::groups::ownership::{check_coordinator, home_of};
 use crate::io::Io;
 use crate::partition::routes::ShardId;
@@ -33,6 +34,7 @@ pub(super) async fn ask_coordinator<I: Io, A: Answer>(
     group: &str,
     question: impl FnOnce(CallId<A>, String) -> GroupQuestion,
 ) -> Result<A, ErrorCode> {
+    Staleness::of(shard).check_coordinator()?;
     check_coordinator(&shard.image(), shard.broker, group)?;
     let home = home_of(group, shard.peers.count());
     let question = |call| question(call, group.to_owned());
@@ -102,6 +104,9 @@ async fn ask_coordinators<I: Io, A: Answer, T>(
     question: impl Fn(CallId<A>, Vec<String>) -> GroupQuestion,
     of: impl Fn(A) -> Vec<Result<T, ErrorCode>>,
 ) -> Vec<Result<T, ErrorCode>> {
+    if let Err(error) = Staleness::of(shard).check_coordinator() {
+        return names.iter().map(|_| Err(error)).collect();
+    }
     let shards = shard.peers.count();
     let unknown = names
         .iter()

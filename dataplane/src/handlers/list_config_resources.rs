@@ -1,6 +1,7 @@
 //! ListConfigResources: the names of what has a configuration, by type (KIP-1142).
 
 use super::config_resources::{BROKER, GROUP, TOPIC};
+use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -27,7 +28,8 @@ pub(crate) async fn handle<I: Io>(
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let image = shard.image();
-    let wanted = wanted(request, context.version());
+    let is_current = Staleness::of(shard).check_admin().map_err(|it| it.code);
+    let wanted = is_current.and(wanted(request, context.version()));
     let names = match &wanted {
         Ok(types) => named(&image, types, &mut Pace::default()).await,
         Err(_) => Vec::new(),

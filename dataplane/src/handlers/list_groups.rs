@@ -2,6 +2,7 @@
 //! anything, of which the control plane does.
 
 use super::groups::{CLASSIC, EMPTY, error_code};
+use super::staleness::Staleness;
 use crate::groups::ownership::check_coordinator;
 use crate::groups::subscription::CONSUMER;
 use crate::io::{Gather, Io};
@@ -67,6 +68,7 @@ async fn coordinated<I: Io>(
     shard: &Shard<I>,
     image: &MetadataImage,
 ) -> Result<BTreeMap<String, LiveGroup>, ErrorCode> {
+    Staleness::of(shard).check_coordinator()?;
     let mut groups = BTreeMap::new();
     let mut after = None;
     loop {

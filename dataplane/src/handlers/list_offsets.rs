@@ -1,5 +1,6 @@
 //! ListOffsets: the first and last offsets of partitions, and offsets by timestamp.
 
+use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::partition::routes::{PartitionKey, Place, TopicRoute};
 use crate::partition::{ListedOffset, OffsetQuery};
@@ -39,6 +40,7 @@ pub(crate) async fn handle<I: Io>(
     for topic in &request.topics {
         // Looked up once: the name may be as long as all of its partitions together.
         let topic_number = repeated.topics[topic.name];
+        let stale = Staleness::of(shard);
         let route = shard.partitions.topic_named(topic.name);
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for partition in &topic.partitions {
@@ -54,7 +56,11 @@ pub(crate) async fn handle<I: Io>(
             } else {
                 list(shard, route.as_deref(), &partition, context.version()).await
             };
-            partitions.push(partition_response(number, result, context.version()));
+            partitions.push(partition_response(
+                number,
+                result.map_err(|it| stale.of_partition(it)),
+                context.version(),
+            ));
         }
         if !partitions.is_empty() {
             listed.push((topic.name, partitions));

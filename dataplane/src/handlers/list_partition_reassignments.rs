@@ -1,6 +1,7 @@
 //! ListPartitionReassignments: the partitions whose replicas are on their way to other brokers (KIP-455).
 
 use super::admin::{Refusal, outcome};
+use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -31,6 +32,7 @@ pub(crate) async fn handle<I: Io>(
 ) -> Result<(), RequestError> {
     let wanted = wanted(request).await;
     let ongoing = ongoing(shard).await.map_err(Refusal::from);
+    let ongoing = Staleness::of(shard).check_admin().and(ongoing);
     let (error_code, error_message) = outcome(&ongoing);
     let image = shard.image();
     let partitions = ongoing.iter().flatten().filter_map(|one| {

@@ -2,6 +2,7 @@
 
 use super::auto_create::{self, UnderWay};
 use super::describe_cluster::{advertised_controller, wait_for_a_broker};
+use super::staleness::Staleness;
 use super::{authorized_operations, new_topics};
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
@@ -93,6 +94,7 @@ pub(crate) async fn handle<I: Io>(
             HashMap::new()
         }
     };
+    let stale = Staleness::of(shard);
     let image = shard.image();
     let mut topics = topic_answers(&image, &wanted, &errors, context.version(), &mut pace).await;
     let led = |topic: &&TopicAnswer<'_>| topic.is_led_by(shard.broker);
@@ -112,7 +114,7 @@ pub(crate) async fn handle<I: Io>(
     for (topic, partitions) in topics.iter().zip(&partitions) {
         pace.step().await;
         answers.push(MetadataResponseTopic {
-            error_code: topic.error as i16,
+            error_code: stale.of_topic(topic.error) as i16,
             name: topic.name,
             topic_id: Uuid(topic.id.0),
             is_internal: false,

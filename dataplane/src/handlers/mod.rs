@@ -37,6 +37,8 @@ pub(crate) mod offset_fetch;
 pub(crate) mod offset_for_leader_epoch;
 pub mod produce;
 pub(crate) mod remove_raft_voter;
+mod settings_in_force;
+pub(crate) mod staleness;
 pub(crate) mod sync_group;
 pub(crate) mod unregister_broker;
 pub(crate) mod update_features;

@@ -3,6 +3,7 @@
 //! The group's coordinator has that done, if the sender may commit now. A commit is answered once the control plane's Raft log has it.
 
 use super::groups::{change, sender};
+use super::staleness::Staleness;
 use crate::groups::changes::bytes_of_offset;
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
@@ -32,9 +33,6 @@ const TOPIC_ID_VERSION: i16 = 10;
 /// Where a commit's result goes: the positions of its topic and its partition in the request.
 type ResultSlot = (usize, usize);
 
-/// How long commits wait for the metadata of a broker that has just been started.
-const METADATA_WAIT_MS: u64 = 5000;
-
 /// The versions that are served.
 pub(crate) const VERSIONS: Versions = 2..=10;
 
@@ -44,9 +42,7 @@ pub(crate) async fn handle<I: Io>(
     request: &OffsetCommitRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    // A broker that has just been started may lack newer topics, and consumers take an unknown one for final.
-    let deadline = shard.io.now().after_ms(METADATA_WAIT_MS);
-    shard.wait_until(deadline, || shard.complete.get()).await;
+    let stale = Staleness::of(shard);
     let image = shard.image();
     let now_ms = shard.io.wall_clock_ms();
     let mut commits: Vec<(ResultSlot, PartitionOffset)> = Vec::new();
@@ -68,7 +64,7 @@ pub(crate) async fn handle<I: Io>(
         pace.step().await;
         for (place, partition) in topic.partitions.iter().enumerate() {
             pace.step().await;
-            let commit = commit(known, &partition);
+            let commit = stale.check_coordinator().and(commit(known, &partition));
             let error = match commit {
                 Ok(commit) => {
                     let commit = PartitionOffset {

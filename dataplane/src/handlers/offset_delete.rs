@@ -1,6 +1,7 @@
 //! OffsetDelete: removes what a group has committed for some partitions (KIP-496).
 
 use super::groups;
+use super::staleness::Staleness;
 use crate::groups::consumer::pattern;
 use crate::groups::subscription::{self, CONSUMER};
 use crate::io::{Gather, Io};
@@ -27,13 +28,14 @@ pub(crate) async fn handle<I: Io>(
     request: &OffsetDeleteRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
+    let stale = Staleness::of(shard);
     let image = shard.image();
     let topics = request.topics.iter();
     let mut topics: Vec<_> = topics.map(|topic| checked(&image, &topic)).collect();
     topics.retain(|topic| !topic.partitions.is_empty());
     let error = match !topics.is_empty() && topics.iter().all(|topic| topic.known.is_empty()) {
         // As in Kafka, the group is not looked for when nothing is left to delete.
-        true => Ok(()),
+        true => stale.check_coordinator(),
         false => delete(shard, request.group_id, &mut topics).await,
     };
     let named: Vec<OffsetDeleteResponseTopic<'_>> = topics

@@ -1,6 +1,7 @@
 //! OffsetFetch: the offsets that groups have committed. Version 8 and later ask for several groups at once.
 
 use super::groups::{ask_coordinator, error_code, sender};
+use super::staleness::Staleness;
 use crate::groups::ownership::check_coordinator;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
@@ -13,6 +14,7 @@ use crate::shard::group_question::{GroupQuestion, Sender};
 use crate::task::pace::Pace;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
+use control_api::level::Level;
 use control_api::message::{CommittedOffset, OffsetSelection, Request, Response};
 use std::collections::{BTreeMap, HashMap};
 use wire::messages::offset_fetch::{
@@ -28,6 +30,9 @@ const BATCHED_VERSION: i16 = 8;
 const TOPIC_ID_VERSION: i16 = 10;
 /// The first version with an error code for the whole group.
 const GROUP_ERROR_VERSION: i16 = 2;
+
+/// How long a request that names an unknown topic waits for the metadata to catch up.
+const METADATA_WAIT_MS: u64 = 2_000;
 
 /// A topic as the request names it: by its id from version 10 on, and by its name before.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -77,7 +82,6 @@ pub(crate) async fn handle<I: Io>(
     request: &OffsetFetchRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let image = shard.image();
     let mut pace = Pace::default();
     let too_many = request.groups.len() > ADMIN_ITEMS_MAX;
     // Of a name that it does not know, a group has no offset either; an id may be that of a topic that this broker has yet to hear of.
@@ -86,13 +90,22 @@ pub(crate) async fn handle<I: Io>(
         _ => ErrorCode::None,
     };
     let mut groups = Vec::with_capacity(request.groups.len().max(1));
-    for wanted in wanted(request, context.version(), &mut pace).await {
+    let all = wanted(request, context.version(), &mut pace).await;
+    let is_current = confirm_unknown_topics(shard, &all, &mut pace).await;
+    let image = shard.image();
+    for wanted in all {
         let group = wanted.group;
         pace.step().await;
-        let committed = match too_many {
-            true => Err(ErrorCode::InvalidRequest),
-            false => fetch(shard, &image, &wanted, &mut pace).await,
+        let committed = match is_current {
+            _ if too_many => Err(ErrorCode::InvalidRequest),
+            Ok(()) => fetch(shard, &image, &wanted, &mut pace).await,
+            Err(error) => Err(error),
         };
+        // librdkafka does not retry this request after COORDINATOR_NOT_AVAILABLE.
+        let committed = committed.map_err(|error| match error {
+            ErrorCode::CoordinatorNotAvailable => ErrorCode::CoordinatorLoadInProgress,
+            error => error,
+        });
         groups.push(match committed {
             Ok(committed) => GroupAnswer {
                 group,
@@ -107,6 +120,39 @@ pub(crate) async fn handle<I: Io>(
     } else {
         encode_group(context.to, &groups[0], answer, &mut pace).await
     }
+}
+
+/// "No offset" for a topic that this broker does not know is right only if its metadata is current. A broker that was paused or cut off
+/// may be behind without knowing it, so it asks the controllers.
+async fn confirm_unknown_topics<I: Io>(
+    shard: &Shard<I>,
+    all: &[Wanted<'_>],
+    pace: &mut Pace,
+) -> Result<(), ErrorCode> {
+    Staleness::of(shard).check_coordinator()?;
+    let image = shard.image();
+    // Older controllers name an index that the metadata may never reach.
+    if image.feature_level < Level::SECTIONS {
+        return Ok(());
+    }
+    for (topic, _) in all.iter().flat_map(|wanted| wanted.topics.iter().flatten()) {
+        pace.step().await;
+        if topic.find(&image).is_some() {
+            continue;
+        }
+        let Ok(Response::MetadataIndex(index)) =
+            shard.peers.ask_control(Request::MetadataIndex).await
+        else {
+            return Err(ErrorCode::CoordinatorLoadInProgress);
+        };
+        let is_current = shard
+            .wait_for_image(METADATA_WAIT_MS, |it| it.index >= index)
+            .await;
+        return is_current
+            .then_some(())
+            .ok_or(ErrorCode::CoordinatorLoadInProgress);
+    }
+    Ok(())
 }
 
 /// The groups asked for: exactly one before [`BATCHED_VERSION`].

@@ -1,6 +1,7 @@
 //! OffsetForLeaderEpoch: where a leader epoch ends in this broker's log, so that a reader finds out whether what it has read
 //! was cut off since (KIP-320).
 
+use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::partition::routes::{PartitionKey, Place, TopicRoute};
 use crate::partition::{EpochEnd, EpochQuery};
@@ -29,13 +30,17 @@ pub(crate) async fn handle<I: Io>(
     let mut pace = Pace::default();
     for topic in &request.topics {
         // Looked up once: the name may be as long as all of its partitions together.
+        let stale = Staleness::of(shard);
         let route = shard.partitions.topic_named(topic.topic);
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         pace.step().await;
         for partition in &topic.partitions {
             pace.step().await;
             let result = epoch_end(shard, route.as_deref(), &partition).await;
-            partitions.push(partition_response(partition.partition, result));
+            partitions.push(partition_response(
+                partition.partition,
+                result.map_err(|it| stale.of_partition(it)),
+            ));
         }
         found.push((topic.topic, partitions));
     }

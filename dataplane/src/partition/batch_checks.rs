@@ -64,6 +64,7 @@ pub(crate) fn check(
         return Err(ErrorCode::TransactionalIdAuthorizationFailed.into());
     }
     let refusal = match size_refusal {
+        None if is_record_too_large(config, batch, &known) => Some(ErrorCode::InvalidRecord),
         None => check_times(now_ms, config, batch, &known).err(),
         refusal => refusal,
     };
@@ -84,6 +85,15 @@ fn check_size(config: &TopicConfig, batch: &Batch<'_>) -> Result<(), ErrorCode> 
         return Err(ErrorCode::RecordListTooLarge);
     }
     Ok(())
+}
+
+/// `max.decompressed.message.bytes`, which applies to each record of a compressed batch.
+fn is_record_too_large(config: &TopicConfig, batch: &Batch<'_>, records: &RecordTimes) -> bool {
+    records.largest_body() > config.max_decompressed_message_bytes
+        && !matches!(
+            batch.header.attributes.compression(),
+            Ok(wire::Compression::None)
+        )
 }
 
 fn look(

@@ -294,6 +294,7 @@ async fn handle<I: Io>(
         deadline: Instant(u64::MAX),
         to: answer_to(api, &header, &versions)?,
     };
+    handlers::staleness::wait_for_current_metadata(shard, api).await;
     /// Decodes the request, waits for the memory that it may come to, awaits its handler and encodes the response. What a request
     /// means without naming it is counted too.
     macro_rules! answer {

@@ -1,6 +1,7 @@
 //! What a shard does by the clock: metrics, idle connections, checkpoints and retention.
 
 use crate::io::Io;
+use crate::limits::RETENTION_CHECK_MS;
 use crate::partition::PartitionIdentity;
 use crate::server::clients::Clients;
 use crate::shard::{Shard, standing};
@@ -11,7 +12,7 @@ const TICK_MS: u64 = 1000;
 /// once a minute, because every checkpoint costs the disk several flushes.
 const GROWN_TICKS: u64 = 5;
 const CHECKPOINT_TICKS: u64 = 60;
-const RETENTION_TICKS: u64 = 10;
+const RETENTION_TICKS: u64 = RETENTION_CHECK_MS / TICK_MS;
 
 /// Runs until the shard stops.
 pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {

@@ -99,6 +99,7 @@ pub struct Shard<I: Io> {
     pub(crate) selects_replicas: Cell<bool>,
     /// Whether the metadata has once known every topic that this broker had a part of.
     pub(crate) complete: Cell<bool>,
+    pub(crate) started_at: Instant,
     /// The metadata, or which partitions are open.
     pub(crate) changed: Event,
     /// The log of one of them may have failed.
@@ -139,6 +140,7 @@ impl<I: Io> Shard<I> {
             registered: Cell::new(false),
             selects_replicas: Cell::new(false),
             complete: Cell::new(false),
+            started_at: parts.io.now(),
             changed: Event::default(),
             hindered: Rc::default(),
             newly_led: RefCell::default(),

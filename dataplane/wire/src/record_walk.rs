@@ -17,18 +17,25 @@ pub const NO_TIMESTAMP: i64 = -1;
 const VARINT_BYTES: u32 = 5;
 const VARLONG_BYTES: u32 = 10;
 
-/// The times of a batch's records, those without a time left out.
+/// The times of a batch's records, those without a time left out, and the size of the largest record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordTimes {
     oldest: i64,
     newest: i64,
+    largest_body: u32,
 }
 
 impl RecordTimes {
     const NONE: RecordTimes = RecordTimes {
         oldest: i64::MAX,
         newest: i64::MIN,
+        largest_body: 0,
     };
+
+    /// In bytes, without the record's length field.
+    pub fn largest_body(&self) -> u32 {
+        self.largest_body
+    }
 
     /// What belongs into the header as the batch's max timestamp: -1 if no record has a time.
     pub fn max_timestamp(&self) -> i64 {
@@ -155,6 +162,7 @@ impl RecordWalk {
                 self.base_timestamp
                     .wrapping_add(signed(record.timestamp_delta)),
             );
+            self.times.largest_body = self.times.largest_body.max(record.body_bytes as u32);
             self.passed += 1;
             bytes = rest;
         }
@@ -215,6 +223,7 @@ impl RecordWalk {
                     });
                 }
                 self.body = length(value)?;
+                self.times.largest_body = self.times.largest_body.max(self.body as u32);
                 // No attribute of a record is in use.
                 self.skip(1)?;
                 self.field = Field::TimestampDelta;
@@ -310,6 +319,7 @@ impl RecordWalk {
 
 /// What matters of a record that lies in one piece, still in zigzag encoding.
 struct WholeRecord {
+    body_bytes: usize,
     timestamp_delta: u64,
     offset_delta: u64,
 }
@@ -333,6 +343,7 @@ impl WholeRecord {
             skip_small(body, &mut at, true)?;
         }
         let record = WholeRecord {
+            body_bytes,
             timestamp_delta,
             offset_delta,
         };

@@ -314,6 +314,7 @@ impl ControlPlane {
                 let eligible = eligible.map(<[BrokerId]>::to_vec).collect();
                 return Ok(Response::EligibleReplicas(eligible));
             }
+            Request::MetadataIndex => return Ok(Response::MetadataIndex(self.image().index)),
             Request::ListReassignments => {
                 return Ok(Response::Reassignments(self.meta.reassignments()));
             }

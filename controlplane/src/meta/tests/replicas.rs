@@ -387,7 +387,7 @@ fn what_moves_goes_with_its_topic_and_stays_in_a_snapshot() {
     cluster.run(MetaCommand::ReassignPartitions(vec![wanted]));
     let stored = control_api::codec::encode_at(Level::NEWEST, &cluster.state);
     let read = control_api::codec::decode::<MetaState>(&stored).unwrap();
-    assert_eq!(read.completed(), cluster.state);
+    assert_eq!(read, cluster.state);
     assert_eq!(cluster.state.reassignments().len(), 1);
     cluster.run(MetaCommand::DeleteTopics(vec![topic]));
     assert_eq!(cluster.state.reassignments(), []);

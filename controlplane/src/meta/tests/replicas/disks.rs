@@ -320,7 +320,7 @@ fn a_cluster_that_is_raised_to_level_4_learns_of_disks_while_they_serve() {
     let stored = control_api::codec::encode_at(Level(3), &cluster.state);
     assert_eq!(stored[1], 2, "the version that level 3 has");
     let read = control_api::codec::decode::<MetaState>(&stored).unwrap();
-    assert_eq!(read.completed(), cluster.state);
+    assert_eq!(read, cluster.state);
     cluster.run(MetaCommand::RaiseFeatureLevel(Level(4)));
     (1..=2).for_each(|id| cluster.register_with(id, 1, after_loss_of_power(id)));
     assert_eq!(cluster.standing(), (vec![1, 2], vec![], Some(1)));

@@ -1,0 +1,329 @@
+//! How the metadata image is stored and sent: as sections from feature level 9 on, and as one archive below that.
+//!
+//! The types here never change, so the ones in `image.rs` can. A new field there goes into a new section.
+
+use crate::codec::{CodecError, check_level};
+use crate::ids::{BrokerEpoch, BrokerId, Incarnation, LeaderEpoch, PartitionEpoch, TopicId};
+use crate::image::{BrokerRecord, CoordinatorRecord, MetadataImage, PartitionRecord, TopicRecord};
+use crate::level::{Level, Levels};
+use crate::sections::{SectionId, Sectioned, Sections};
+use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+// The `meta` snapshot holds these too, and numbers its own from 100.
+const HEADER: SectionId = SectionId::new(1, 1);
+const BROKERS: SectionId = SectionId::new(2, 1);
+const TOPICS: SectionId = SectionId::new(3, 1);
+const TOPIC_NAMES: SectionId = SectionId::new(4, 1);
+const BROKER_CONFIGS: SectionId = SectionId::new(5, 1);
+const GROUP_CONFIGS: SectionId = SectionId::new(6, 1);
+const COORDINATORS: SectionId = SectionId::new(7, 1);
+const NEXT_PRODUCER_ID: SectionId = SectionId::new(8, 1);
+
+crate::sectioned! { MetadataImage: 120 was [1 below 6: ImageV1, 2 below 9: ImageV2] }
+
+impl Sectioned for MetadataImage {
+    fn put_sections(&self, sections: &mut Sections) {
+        let parts = ImageV2::from(self);
+        let header = (
+            parts.feature_level,
+            parts.term,
+            parts.index,
+            parts.cluster_id,
+        );
+        sections.put(HEADER, &header);
+        sections.put(BROKERS, &parts.brokers);
+        sections.put(TOPICS, &parts.topics);
+        sections.put(TOPIC_NAMES, &parts.topic_ids);
+        sections.put(BROKER_CONFIGS, &parts.broker_configs);
+        sections.put(GROUP_CONFIGS, &parts.group_configs);
+        sections.put(COORDINATORS, &parts.coordinators);
+        sections.put(NEXT_PRODUCER_ID, &parts.next_producer_id);
+    }
+
+    fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
+        let (feature_level, term, index, cluster_id) =
+            sections.take::<(Level, u64, u64, String)>(HEADER)?;
+        // A newer level explains an unknown section better than its number does.
+        check_level(feature_level)?;
+        let parts = ImageV2 {
+            index,
+            term,
+            cluster_id,
+            brokers: sections.take(BROKERS)?,
+            topics: sections.take(TOPICS)?,
+            topic_ids: sections.take(TOPIC_NAMES)?,
+            broker_configs: sections.take(BROKER_CONFIGS)?,
+            group_configs: sections.take(GROUP_CONFIGS)?,
+            coordinators: sections.take(COORDINATORS)?,
+            next_producer_id: sections.take(NEXT_PRODUCER_ID)?,
+            feature_level,
+        };
+        Ok(parts.into())
+    }
+}
+
+type Configs = BTreeMap<String, String>;
+
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq)]
+struct BrokerV1 {
+    id: BrokerId,
+    epoch: BrokerEpoch,
+    incarnation: Incarnation,
+    host: String,
+    port: u16,
+    rack: Option<String>,
+    version: String,
+    fenced: bool,
+    shutting_down: bool,
+    levels: Levels,
+}
+
+impl From<&BrokerRecord> for BrokerV1 {
+    fn from(live: &BrokerRecord) -> Self {
+        BrokerV1 {
+            id: live.id,
+            epoch: live.epoch,
+            incarnation: live.incarnation,
+            host: live.host.clone(),
+            port: live.port,
+            rack: live.rack.clone(),
+            version: live.version.clone(),
+            fenced: live.fenced,
+            shutting_down: live.shutting_down,
+            levels: live.levels,
+        }
+    }
+}
+
+impl From<BrokerV1> for BrokerRecord {
+    fn from(stored: BrokerV1) -> Self {
+        BrokerRecord {
+            id: stored.id,
+            epoch: stored.epoch,
+            incarnation: stored.incarnation,
+            host: stored.host,
+            port: stored.port,
+            rack: stored.rack,
+            version: stored.version,
+            fenced: stored.fenced,
+            shutting_down: stored.shutting_down,
+            levels: stored.levels,
+        }
+    }
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq)]
+struct PartitionV1 {
+    replicas: Vec<BrokerId>,
+    in_sync: Vec<BrokerId>,
+    leader: Option<BrokerId>,
+    leader_epoch: LeaderEpoch,
+    partition_epoch: PartitionEpoch,
+}
+
+impl From<&PartitionRecord> for PartitionV1 {
+    fn from(live: &PartitionRecord) -> Self {
+        PartitionV1 {
+            replicas: live.replicas.clone(),
+            in_sync: live.in_sync.clone(),
+            leader: live.leader,
+            leader_epoch: live.leader_epoch,
+            partition_epoch: live.partition_epoch,
+        }
+    }
+}
+
+impl From<PartitionV1> for PartitionRecord {
+    fn from(stored: PartitionV1) -> Self {
+        PartitionRecord {
+            replicas: stored.replicas,
+            in_sync: stored.in_sync,
+            leader: stored.leader,
+            leader_epoch: stored.leader_epoch,
+            partition_epoch: stored.partition_epoch,
+        }
+    }
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq)]
+struct TopicV1 {
+    id: TopicId,
+    name: String,
+    partitions: Vec<PartitionV1>,
+    configs: Configs,
+}
+
+impl From<&TopicRecord> for TopicV1 {
+    fn from(live: &TopicRecord) -> Self {
+        TopicV1 {
+            id: live.id,
+            name: live.name.clone(),
+            partitions: live.partitions.iter().map(Into::into).collect(),
+            configs: live.configs.clone(),
+        }
+    }
+}
+
+impl From<TopicV1> for TopicRecord {
+    fn from(stored: TopicV1) -> Self {
+        TopicRecord {
+            id: stored.id,
+            name: stored.name,
+            partitions: stored.partitions.into_iter().map(Into::into).collect(),
+            configs: stored.configs,
+        }
+    }
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq)]
+struct CoordinatorV1 {
+    owner: Option<BrokerId>,
+    epoch: i32,
+}
+
+impl From<&CoordinatorRecord> for CoordinatorV1 {
+    fn from(live: &CoordinatorRecord) -> Self {
+        CoordinatorV1 {
+            owner: live.owner,
+            epoch: live.epoch,
+        }
+    }
+}
+
+impl From<CoordinatorV1> for CoordinatorRecord {
+    fn from(stored: CoordinatorV1) -> Self {
+        CoordinatorRecord {
+            owner: stored.owner,
+            epoch: stored.epoch,
+        }
+    }
+}
+
+/// Feature levels 6 to 8.
+#[derive(Archive, Serialize, Deserialize)]
+pub struct ImageV2 {
+    index: u64,
+    term: u64,
+    cluster_id: String,
+    brokers: BTreeMap<BrokerId, BrokerV1>,
+    topics: BTreeMap<TopicId, TopicV1>,
+    topic_ids: BTreeMap<String, TopicId>,
+    broker_configs: BTreeMap<Option<BrokerId>, Configs>,
+    group_configs: BTreeMap<String, Configs>,
+    coordinators: Vec<CoordinatorV1>,
+    next_producer_id: i64,
+    feature_level: Level,
+}
+
+impl From<&MetadataImage> for ImageV2 {
+    fn from(live: &MetadataImage) -> Self {
+        ImageV2 {
+            index: live.index,
+            term: live.term,
+            cluster_id: live.cluster_id.clone(),
+            brokers: live
+                .brokers
+                .iter()
+                .map(|(id, it)| (*id, it.into()))
+                .collect(),
+            topics: live
+                .topics
+                .iter()
+                .map(|(id, it)| (*id, it.into()))
+                .collect(),
+            topic_ids: live
+                .topic_ids
+                .iter()
+                .map(|(name, it)| (name.clone(), it.to_owned()))
+                .collect(),
+            broker_configs: live.broker_configs.clone(),
+            group_configs: live
+                .group_configs
+                .iter()
+                .map(|(name, it)| (name.clone(), it.to_owned()))
+                .collect(),
+            coordinators: live.coordinators.iter().map(Into::into).collect(),
+            next_producer_id: live.next_producer_id,
+            feature_level: live.feature_level,
+        }
+    }
+}
+
+impl From<ImageV2> for MetadataImage {
+    fn from(stored: ImageV2) -> Self {
+        MetadataImage {
+            index: stored.index,
+            term: stored.term,
+            cluster_id: stored.cluster_id,
+            brokers: stored
+                .brokers
+                .into_iter()
+                .map(|(id, it)| (id, it.into()))
+                .collect(),
+            topics: stored
+                .topics
+                .into_iter()
+                .map(|(id, it)| (id, it.into()))
+                .collect(),
+            topic_ids: stored.topic_ids.into_iter().collect(),
+            broker_configs: stored.broker_configs,
+            group_configs: stored.group_configs.into_iter().collect(),
+            coordinators: stored.coordinators.into_iter().map(Into::into).collect(),
+            next_producer_id: stored.next_producer_id,
+            feature_level: stored.feature_level,
+        }
+    }
+}
+
+/// Below feature level 6: groups have no settings.
+#[derive(Archive, Serialize, Deserialize)]
+pub struct ImageV1 {
+    index: u64,
+    term: u64,
+    cluster_id: String,
+    brokers: BTreeMap<BrokerId, BrokerV1>,
+    topics: BTreeMap<TopicId, TopicV1>,
+    topic_ids: BTreeMap<String, TopicId>,
+    broker_configs: BTreeMap<Option<BrokerId>, Configs>,
+    coordinators: Vec<CoordinatorV1>,
+    next_producer_id: i64,
+    feature_level: Level,
+}
+
+impl From<&MetadataImage> for ImageV1 {
+    fn from(live: &MetadataImage) -> Self {
+        let newer = ImageV2::from(live);
+        ImageV1 {
+            index: newer.index,
+            term: newer.term,
+            cluster_id: newer.cluster_id,
+            brokers: newer.brokers,
+            topics: newer.topics,
+            topic_ids: newer.topic_ids,
+            broker_configs: newer.broker_configs,
+            coordinators: newer.coordinators,
+            next_producer_id: newer.next_producer_id,
+            feature_level: newer.feature_level,
+        }
+    }
+}
+
+impl From<ImageV1> for MetadataImage {
+    fn from(stored: ImageV1) -> Self {
+        let newer = ImageV2 {
+            index: stored.index,
+            term: stored.term,
+            cluster_id: stored.cluster_id,
+            brokers: stored.brokers,
+            topics: stored.topics,
+            topic_ids: stored.topic_ids,
+            broker_configs: stored.broker_configs,
+            coordinators: stored.coordinators,
+            next_producer_id: stored.next_producer_id,
+            feature_level: stored.feature_level,
+            group_configs: BTreeMap::new(),
+        };
+        newer.into()
+    }
+}

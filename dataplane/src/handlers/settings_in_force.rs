@@ -1,0 +1,59 @@
+//! The values in force of read-only Kafka settings, where they need not be Kafka's defaults.
+
+use crate::io::Io;
+use crate::limits::{
+    FETCH_BYTES_MAX, FETCH_SESSIONS_MAX, FRAME_BYTES_MAX, REPLICA_HEARTBEAT_MS,
+    REPLICA_SILENT_TICKS_MAX, RETENTION_CHECK_MS,
+};
+use crate::shard::Shard;
+use crate::task::select;
+use control_api::image::COORDINATOR_SHARDS;
+use control_api::level::Level;
+use control_api::message::{BROKER_HEARTBEAT, Request, Response};
+use std::collections::BTreeMap;
+
+const CONTROLLER_WAIT_MS: u64 = 2_000;
+
+/// The controllers' settings are missing below feature level 9 and while no controller answers.
+pub(super) async fn collect<I: Io>(shard: &Shard<I>) -> BTreeMap<String, String> {
+    let built_in = [
+        (
+            "broker.heartbeat.interval.ms",
+            BROKER_HEARTBEAT.as_millis().to_string(),
+        ),
+        ("fetch.max.bytes", FETCH_BYTES_MAX.to_string()),
+        (
+            "group.coordinator.rebalance.protocols",
+            "classic,consumer".to_owned(),
+        ),
+        ("log.cleaner.enable", false.to_string()),
+        (
+            "log.retention.check.interval.ms",
+            RETENTION_CHECK_MS.to_string(),
+        ),
+        (
+            "max.incremental.fetch.session.cache.slots",
+            FETCH_SESSIONS_MAX.to_string(),
+        ),
+        (
+            "offsets.topic.num.partitions",
+            COORDINATOR_SHARDS.to_string(),
+        ),
+        (
+            "replica.socket.timeout.ms",
+            (REPLICA_HEARTBEAT_MS * REPLICA_SILENT_TICKS_MAX).to_string(),
+        ),
+        ("socket.request.max.bytes", FRAME_BYTES_MAX.to_string()),
+    ];
+    let mut values = BTreeMap::from(built_in.map(|(name, value)| (name.to_owned(), value)));
+    if shard.image().feature_level >= Level::SECTIONS {
+        let deadline = shard.io.now().after_ms(CONTROLLER_WAIT_MS);
+        let asking = shard.peers.ask_control(Request::DescribeSettings);
+        if let Some(Ok(Response::Settings(settings))) =
+            select::until(&shard.io, deadline, asking).await
+        {
+            values.extend(settings);
+        }
+    }
+    values
+}

@@ -1,0 +1,83 @@
+//! What a broker answers until its metadata is current.
+//!
+//! It starts from the metadata that it stored, which may lack topics and name it as a coordinator that it no longer is. Clients take
+//! "unknown" and "none" for final, so a request first waits for current metadata, and otherwise gets a retriable error in their place.
+
+use super::admin::Refusal;
+use crate::io::Io;
+use crate::shard::Shard;
+use wire::{ApiKey, ErrorCode};
+
+/// Requests wait until this long after the start. If the controllers are away for longer, stored partitions are served without delay.
+const WAIT_MS_MAX: u64 = 5_000;
+
+/// Reads do not wait: what they find in the stored metadata is committed.
+pub(crate) async fn wait_for_current_metadata<I: Io>(shard: &Shard<I>, api: ApiKey) {
+    let is_read = matches!(
+        api,
+        ApiKey::ApiVersions | ApiKey::Fetch | ApiKey::ListOffsets | ApiKey::OffsetForLeaderEpoch
+    );
+    if !is_read && !shard.complete.get() {
+        let deadline = shard.started_at.after_ms(WAIT_MS_MAX);
+        shard.wait_until(deadline, || shard.complete.get()).await;
+    }
+}
+
+/// Whether the metadata was stale when a handler looked at it. Take it before or with the metadata, never after an await.
+#[derive(Clone, Copy)]
+pub(super) struct Staleness(bool);
+
+impl Staleness {
+    pub(super) fn of<I: Io>(shard: &Shard<I>) -> Staleness {
+        Staleness(!shard.complete.get())
+    }
+
+    fn replace(self, error: ErrorCode, retriable: ErrorCode) -> ErrorCode {
+        match error {
+            ErrorCode::UnknownTopicOrPartition
+            | ErrorCode::UnknownTopicId
+            | ErrorCode::BrokerIdNotRegistered
+                if self.0 =>
+            {
+                retriable
+            }
+            error => error,
+        }
+    }
+
+    /// For requests to a partition's leader.
+    pub(super) fn of_partition(self, error: ErrorCode) -> ErrorCode {
+        self.replace(error, ErrorCode::NotLeaderOrFollower)
+    }
+
+    /// For descriptions of topics.
+    pub(super) fn of_topic(self, error: ErrorCode) -> ErrorCode {
+        self.replace(error, ErrorCode::LeaderNotAvailable)
+    }
+
+    /// For one item of an administrative request.
+    pub(super) fn refusal(self, refusal: Refusal) -> Refusal {
+        match self.replace(refusal.code, ErrorCode::RequestTimedOut) == refusal.code {
+            true => refusal,
+            false => not_current(),
+        }
+    }
+
+    /// For a whole administrative request.
+    pub(super) fn check_admin(self) -> Result<(), Refusal> {
+        if self.0 { Err(not_current()) } else { Ok(()) }
+    }
+
+    /// For requests to a group's coordinator.
+    pub(super) fn check_coordinator(self) -> Result<(), ErrorCode> {
+        match self.0 {
+            true => Err(ErrorCode::CoordinatorLoadInProgress),
+            false => Ok(()),
+        }
+    }
+}
+
+fn not_current() -> Refusal {
+    let text = "The broker has not received current metadata from the controllers yet.";
+    Refusal::new(ErrorCode::RequestTimedOut, text)
+}

@@ -1,0 +1,79 @@
+"""A broker that starts from stored metadata must not call a newer topic unknown, or say that a group has no offset for it."""
+
+import time
+
+import pytest
+from confluent_kafka import Consumer, TopicPartition
+
+import wire
+from cluster import running_cluster, wait_until
+from wire import NONE, Connection, array, batch, header, i32, string
+
+UNKNOWN_TOPIC, LEADER_NOT_AVAILABLE, NOT_LEADER_OR_FOLLOWER, REQUEST_TIMED_OUT, COORDINATOR_LOAD_IN_PROGRESS = 3, 5, 6, 7, 14
+OFFSET_FETCH = 9
+
+
+def offset_fetch_error(connection, group, topic):
+    """Version 2 ends with the error of the whole group."""
+    connection.send(wire.frame(header(OFFSET_FETCH, 2) + string(group) + array(string(topic) + array(i32(0)))))
+    return int.from_bytes(connection.answer().content[-2:])
+
+
+def metadata_error(connection, topic):
+    connection.send(wire.frame(wire.metadata_request(topic)))
+    content = connection.answer().content
+    name = content.rindex(string(topic))
+    return int.from_bytes(content[name - 2 : name])
+
+
+@pytest.fixture(scope="module")
+def stale():
+    """A broker whose stored metadata lacks the topic `new`, while the only controller is down."""
+    with running_cluster(controllers=1) as cluster:
+        image = cluster.data / "broker-1" / "metadata.image"
+        with Connection(cluster) as connection:
+            assert connection.create_topic("old") == NONE
+            wait_until(lambda: b"old" in image.read_bytes(), "the stored metadata")
+            older = image.read_bytes()
+            assert connection.create_topic("new") == NONE
+            assert connection.produce("new", batch([b"0", b"1", b"2"]))[0] == NONE
+            wait_until(lambda: connection.commit("group", "new", 2) == NONE, "a commit")
+        cluster.kill("controller")
+        cluster.kill("broker")
+        image.write_bytes(older)
+        cluster.start("broker")
+        yield cluster
+
+
+def test_every_unknown_is_a_retriable_error(stale):
+    with Connection(stale) as connection:
+        assert metadata_error(connection, "new") == LEADER_NOT_AVAILABLE
+        assert metadata_error(connection, "old") == NONE
+        assert connection.fetch("new")[0] == NOT_LEADER_OR_FOLLOWER
+        assert connection.list_offsets("new")[0] == NOT_LEADER_OR_FOLLOWER
+        assert connection.produce("new", batch([b"x"]))[0] == NOT_LEADER_OR_FOLLOWER
+        assert connection.commit("group", "new", 3) == COORDINATOR_LOAD_IN_PROGRESS
+        assert offset_fetch_error(connection, "group", "new") == COORDINATOR_LOAD_IN_PROGRESS
+        assert connection.set_config("new", "retention.ms", "1") == REQUEST_TIMED_OUT
+        assert connection.delete_topic("new") == REQUEST_TIMED_OUT
+
+
+def test_a_consumer_that_starts_during_the_outage_continues_at_its_offset(stale):
+    consumer = Consumer({"bootstrap.servers": stale.bootstrap, "group.id": "group", "auto.offset.reset": "latest"})
+    consumer.assign([TopicPartition("new", 0)])
+    until = time.monotonic() + 2
+    while time.monotonic() < until:
+        consumer.poll(0.1)
+    stale.start("controller")
+    record = wait_until(lambda: (polled := consumer.poll(0.1)) is not None and not polled.error() and [polled], "a record")[0]
+    consumer.close()
+    assert record.offset() == 2
+    with Connection(stale) as connection:
+        assert connection.delete_topic("none") == UNKNOWN_TOPIC
+        assert offset_fetch_error(connection, "group", "none") == NONE
+
+
+def test_offset_fetch_without_controllers_gets_the_code_that_librdkafka_retries(stale):
+    stale.kill("controller")
+    with Connection(stale) as connection:
+        assert offset_fetch_error(connection, "group", "new") == COORDINATOR_LOAD_IN_PROGRESS
