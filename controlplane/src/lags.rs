@@ -4,11 +4,13 @@
 //! the brokers that lead them say every few seconds.
 
 use crate::offsets::OffsetsState;
+use crate::operator::lag_of;
 use control_api::groups::LogEnd;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write;
+use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
 /// Partitions of groups that are shown one by one. With more of them only the sums are.
@@ -16,7 +18,7 @@ const PARTITIONS_MAX: usize = 50_000;
 
 /// As brokers have said last. Nothing of it is kept for the next leader, who is told within seconds.
 #[derive(Default)]
-pub struct LogEnds(Mutex<HashMap<(TopicId, u32), i64>>);
+pub struct LogEnds(Mutex<HashMap<(TopicId, u32), Range<i64>>>);
 
 #[derive(Default)]
 struct Sum {
@@ -25,12 +27,17 @@ struct Sum {
 }
 
 impl LogEnds {
+    /// A partition that is listed twice in a row has its log start first. Brokers of earlier releases list only the end.
     pub fn hear(&self, ends: &[LogEnd]) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.extend(
-            ends.iter()
-                .map(|one| ((one.topic, one.partition), one.offset)),
-        );
+        let place = |entry: &LogEnd| (entry.topic, entry.partition);
+        for entries in ends.chunk_by(|one, other| place(one) == place(other)) {
+            match entries {
+                [end] => known.insert(place(end), 0..end.offset),
+                [start, .., end] => known.insert(place(end), start.offset..end.offset),
+                [] => None,
+            };
+        }
     }
 
     /// Appends the text that Prometheus reads. A partition whose end is not known yet has an offset and no lag.
@@ -53,9 +60,12 @@ impl LogEnds {
                 let Some(name) = image.topics.get(&topic).map(|record| &record.name) else {
                     continue;
                 };
-                let lag = ends
-                    .get(&(topic, partition))
-                    .map(|end| (end - offset).max(0));
+                // Clients commit -1 to say that they have no position.
+                if offset < 0 {
+                    continue;
+                }
+                let log = ends.get(&(topic, partition));
+                let lag = log.map(|log| lag_of(offset, log.clone()));
                 let sum = sums.entry(name).or_default();
                 sum.offset = sum.offset.saturating_add(offset);
                 sum.lag = sum.lag.saturating_add(lag.unwrap_or(0));
@@ -132,7 +142,12 @@ mod tests {
                 epoch: 1,
                 number: 1,
             },
-            action: GroupAction::Commit(vec![offset(0, 5), offset(1, 7), offset(2, 1)]),
+            action: GroupAction::Commit(vec![
+                offset(0, 5),
+                offset(1, 7),
+                offset(2, 1),
+                offset(3, -1),
+            ]),
         };
         for command in [
             OffsetsCommand::RaiseFeatureLevel(Level::GROUPS),
@@ -148,7 +163,7 @@ mod tests {
             offset,
         };
         // What was committed may be ahead of what was heard.
-        ends.hear(&[end(0, 9), end(1, 6)]);
+        ends.hear(&[end(0, 9), end(1, 6), end(3, 9)]);
         let mut text = String::new();
         ends.render(&mut text, &image, &offsets);
         let expected = r#"# TYPE kafka_consumergroup_current_offset gauge
@@ -164,5 +179,11 @@ kafka_consumergroup_lag{consumergroup="a\"b",partition="1",topic="t"} 0
 kafka_consumergroup_lag_sum{consumergroup="a\"b",topic="t"} 4
 "#;
         assert_eq!(text, expected);
+
+        ends.hear(&[end(0, 8), end(0, 9)]);
+        text.clear();
+        ends.render(&mut text, &image, &offsets);
+        let after_deletion = r#"kafka_consumergroup_lag_sum{consumergroup="a\"b",topic="t"} 1"#;
+        assert_eq!(text.lines().last(), Some(after_deletion));
     }
 }

@@ -5,9 +5,6 @@ use control_api::frame::{FRAME_BYTES_MAX, REQUEST_BYTES_MAX};
 use control_api::level::Level;
 use std::time::Duration;
 
-/// Values are numbers, words, and the names of Kafka's classes.
-pub const CONFIG_VALUE_BYTES_MAX: usize = 64;
-
 /// Groups that one answer lists.
 pub const GROUPS_PER_ANSWER_MAX: usize = 10_000;
 /// Changes of in-sync sets that one command makes.

@@ -9,19 +9,18 @@ use control_api::handshake::{Party, Role};
 use control_api::ids::BrokerId;
 use control_api::level::{Level, try_later_level};
 use control_api::message::QuorumChange;
+use control_api::printable::{Printable, printable_lines};
 use control_api::secured::Credentials;
 use control_api::tls::TlsFiles;
 use controlplane::config::{NodeConfig, Peers, Times, is_address, parse_node};
 use controlplane::member::NODE_MAX;
-use controlplane::operator::{self, Answer, Form, Move, Question, Target};
+use controlplane::operator::{self, Answer, Form, Move, Question, TargetArgs};
 use controlplane::running::RunningNode;
 use serde_json::json;
-use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 
 #[derive(Parser)]
 #[command(
@@ -89,7 +88,19 @@ enum BrokersCommand {
         #[command(flatten)]
         ask: AskArgs,
     },
-    /// Moves all that a broker has to the others, and waits until it is there, so that the broker can be stopped for good.
+    /// Stops new replicas from being placed on a broker. It keeps the replicas that it has.
+    Cordon {
+        id: i32,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+    /// Lets new replicas be placed on a cordoned or drained broker again.
+    Uncordon {
+        id: i32,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+    /// Cordons a broker, moves all its replicas to other brokers and waits until that is done, so that it can be removed.
     Drain {
         id: i32,
         #[command(flatten)]
@@ -115,7 +126,7 @@ enum TopicsCommand {
         #[command(flatten)]
         ask: AskArgs,
     },
-    /// Moves a topic's replicas to these brokers, no more of them than has to be, and waits until they are there.
+    /// Moves a topic's replicas to these brokers, no more of them than has to be, and waits until all are in sync.
     Reassign {
         name: String,
         /// ID,ID,...
@@ -167,39 +178,6 @@ enum GroupsCommand {
         #[command(flatten)]
         ask: AskArgs,
     },
-}
-
-#[derive(Args)]
-#[group(required = true, multiple = false)]
-struct TargetArgs {
-    #[arg(long)]
-    to_earliest: bool,
-    #[arg(long)]
-    to_latest: bool,
-    #[arg(long, value_name = "OFFSET")]
-    to_offset: Option<i64>,
-    /// The first record that is not older, in milliseconds since 1970, as `date +%s%3N` prints them.
-    #[arg(long, value_name = "MS")]
-    to_time: Option<i64>,
-    /// So many records further, or back if it is below 0.
-    #[arg(long, value_name = "RECORDS", allow_hyphen_values = true)]
-    shift_by: Option<i64>,
-}
-
-impl TargetArgs {
-    fn target(&self) -> Target {
-        let of_number = [
-            self.to_offset.map(Target::Offset),
-            self.to_time.map(Target::Time),
-            self.shift_by.map(Target::Shift),
-        ];
-        let plain = match self.to_earliest {
-            true => Target::Earliest,
-            // One of them is given.
-            false => Target::Latest,
-        };
-        of_number.into_iter().flatten().next().unwrap_or(plain)
-    }
 }
 
 #[derive(Args)]
@@ -417,16 +395,7 @@ fn main() -> ExitCode {
         Err(error) if !error.use_stderr() => error.exit(),
         Err(error) => return fail(&error.to_string().lines().take(1).collect::<String>()),
     };
-    let filter = EnvFilter::try_from_env("MILLRACE_LOG");
-    tracing_subscriber::fmt()
-        .with_writer(std::io::stderr)
-        // A line that cannot be written, on a full disk, is lost; it would be said on the same disk, by a panic.
-        .log_internal_errors(false)
-        .with_ansi(std::io::stderr().is_terminal())
-        .with_env_filter(
-            filter.unwrap_or_else(|_| EnvFilter::new("warn,controlplane=info,openraft=error")),
-        )
-        .init();
+    control_api::logging::init("warn,controlplane=info,openraft=error");
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();
@@ -442,7 +411,7 @@ fn main() -> ExitCode {
 /// One line for the operator, whatever the causes' own texts look like.
 fn fail(text: &str) -> ExitCode {
     let text = text.trim_start_matches("error: ").replace('\n', " ");
-    eprintln!("millrace-controller: {text}");
+    eprintln!("millrace-controller: {}", Printable(&text));
     ExitCode::FAILURE
 }
 
@@ -480,6 +449,8 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
                 print!("{done}");
                 return Ok(ExitCode::SUCCESS);
             }
+            Some(BrokersCommand::Cordon { id, ask }) => return cordon(id, true, ask).await,
+            Some(BrokersCommand::Uncordon { id, ask }) => return cordon(id, false, ask).await,
             Some(BrokersCommand::Drain { id, wait, ask }) => {
                 let wanted = Move::Drain(BrokerId(id));
                 let json = ask.json;
@@ -517,11 +488,16 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 /// Its exit status says whether all is well.
 fn show(answer: Answer) -> ExitCode {
-    print!("{}", answer.text);
+    print!("{}", printable_lines(&answer.text));
     match answer.healthy {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
     }
+}
+
+async fn cordon(id: i32, cordoned: bool, ask: AskArgs) -> anyhow::Result<ExitCode> {
+    operator::set_cordoned(&client(ask)?, BrokerId(id), cordoned).await?;
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn topics(command: TopicsCommand) -> anyhow::Result<ExitCode> {
@@ -542,7 +518,8 @@ async fn topics(command: TopicsCommand) -> anyhow::Result<ExitCode> {
             let form = form(ask.json);
             let client = client(ask)?;
             move_replicas(&client, &wanted, &wait).await?;
-            return Ok(show(operator::describe_topic(&client, &name, form).await?));
+            show(operator::describe_topic(&client, &name, form).await?);
+            return Ok(ExitCode::SUCCESS);
         }
     };
     let form = form(ask.json);

@@ -3,6 +3,7 @@
 mod answers;
 mod brokers;
 mod configs;
+mod cordon;
 mod dump;
 mod features;
 mod groups;
@@ -12,16 +13,20 @@ mod moves;
 mod partition_health;
 mod placement;
 mod quorum;
+mod reset_target;
 mod table;
 mod topics;
 
 pub use answers::{Answer, Form};
 pub use brokers::remove_broker;
 pub use configs::{configs, set_configs};
+pub use cordon::set_cordoned;
 pub use dump::dump;
+pub(crate) use groups::lag_of;
 pub use groups::{Target, delete_groups, describe_group, reset_group};
 pub use moves::{Move, move_replicas};
 pub use quorum::{change_quorum, quorum};
+pub use reset_target::TargetArgs;
 pub use topics::describe_topic;
 
 use answers::{Answers, TIME_MAX, newest, print};

@@ -4,16 +4,20 @@
 //! written into the command: what the tables of configs allow, and the defaults that are in them. What is refused here is not
 //! proposed; its place in the answer stays.
 
-use crate::limits::CONFIG_VALUE_BYTES_MAX;
+mod config_size;
+
+use self::config_size::ConfigBudget;
 use crate::meta::{check_topic_name, config_items as items, find_configs};
+use crate::rules::Rules;
 use control_api::config_key::{ConfigKey, ConfigType};
+use control_api::cordon::{ALL_LOG_DIRS, CORDONED_LOG_DIRS, log_dirs};
 use control_api::group_config::{check_group_config, group_key};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError, NewTopic};
 use control_api::topic_config::{
-    CLUSTER_WIDE_KEYS, WRITE_CACHING_DEFAULT, broker_configs, broker_key, broker_value,
-    check_broker_config, check_topic_config, topic_key,
+CLUSTER_WIDE_KEYS,    WRITE_CACHING_DEFAULT, broker_configs, broker_key, broker_value, check_broker_config,
+    check_not_reserved, check_topic_config, topic_key,
 };
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -23,7 +27,11 @@ type Refused = BTreeMap<usize, ControlError>;
 
 /// The topics that may be proposed, with no default left open.
 pub fn topics(image: &MetadataImage, new: Vec<NewTopic>) -> (Vec<NewTopic>, Refused) {
-    sort(new.into_iter().map(|new| settle_topic(image, new)))
+    let mut budget = ConfigBudget::new(image);
+    sort(
+        new.into_iter()
+            .map(|new| settle_topic(image, &mut budget, new)),
+    )
 }
 
 /// The changes that may be proposed, and what the lists hold by default that they append to or subtract from.
@@ -32,12 +40,15 @@ pub fn config_changes(
     changes: Vec<ConfigChange>,
 ) -> (Vec<ConfigChange>, BTreeMap<String, String>, Refused) {
     let mut list_defaults = BTreeMap::new();
+    let mut budget = ConfigBudget::new(image);
     let (changes, refused) = sort(changes.into_iter().map(|change| {
-        find_configs(image, &change.resource)?;
+        let current = find_configs(image, &change.resource)?;
         let table = Table::of(&change.resource);
         for operation in &change.operations {
             check_level(image.feature_level, operation)?;
             check_scope(&change.resource, operation)?;
+            check_cordon(image.feature_level, &change.resource, operation)?;
+            budget.admit_operation(&current, operation)?;
             table.check_operation(operation, &mut list_defaults)?;
         }
         Ok(change)
@@ -73,6 +84,33 @@ fn check_scope(resource: &ConfigResource, operation: &ConfigOperation) -> Result
     }
 }
 
+/// The broker that received the request has checked the paths: controllers do not know its log directory.
+fn check_cordon(
+    level: Level,
+    resource: &ConfigResource,
+    operation: &ConfigOperation,
+) -> Result<(), ControlError> {
+    let (ConfigOperation::Set(name, value) | ConfigOperation::Append(name, value)) = operation
+    else {
+        return Ok(());
+    };
+    let ConfigResource::Broker(broker) = resource else {
+        return Ok(());
+    };
+    let text = if name != CORDONED_LOG_DIRS {
+        return Ok(());
+    } else if broker.is_none() {
+        format!("{name} cannot be a cluster-wide default: name a broker")
+    } else if !Rules::of(level).cordons {
+        format!("{name} needs feature level {}", Level::SECTIONS)
+    } else if log_dirs(value).count() > 1 && log_dirs(value).any(|it| it == ALL_LOG_DIRS) {
+        format!("When {name} is set to {ALL_LOG_DIRS}, it must not contain other values")
+    } else {
+        return Ok(());
+    };
+    Err(ControlError::InvalidConfig(text))
+}
+
 /// The answers to what was proposed, with what was refused in between.
 pub fn weave<T>(
     answers: Vec<Result<T, ControlError>>,
@@ -100,14 +138,21 @@ fn sort<T>(settled: impl Iterator<Item = Result<T, ControlError>>) -> (Vec<T>, R
     (accepted, refused)
 }
 
-fn settle_topic(image: &MetadataImage, mut new: NewTopic) -> Result<NewTopic, ControlError> {
+fn settle_topic(
+    image: &MetadataImage,
+    budget: &mut ConfigBudget<'_>,
+    mut new: NewTopic,
+) -> Result<NewTopic, ControlError> {
     // Repeated, it is answered with what is there.
     if image.topics.contains_key(&new.id) {
         return Ok(new);
     }
+    check_not_reserved(&new.name)?;
     check_topic_name(image, &new.name)?;
-    let mut overrides = new.configs.iter();
-    overrides.try_for_each(|(name, value)| Table::Topic.check(name, value))?;
+    for (name, value) in &new.configs {
+        budget.admit(0, value.len())?;
+        Table::Topic.check(name, value)?;
+    }
     if new.partitions == -1 {
         new.partitions = cluster_default(image, "num.partitions");
     }
@@ -153,9 +198,6 @@ impl Table {
 
     fn check(self, name: &str, value: &str) -> Result<(), ControlError> {
         let checked = match self {
-            _ if value.len() > CONFIG_VALUE_BYTES_MAX => {
-                Err(format!("The value for configuration {name} is too long."))
-            }
             Table::Topic => check_topic_config(name, value),
             Table::Broker => check_broker_config(name, value),
             Table::Group => check_group_config(name, value),

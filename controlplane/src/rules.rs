@@ -38,6 +38,14 @@ pub struct Rules {
     pub tracks_integrity: bool,
     /// Whether a reassignment to fewer replicas waits until all of them are in the ISR.
     pub shrinking_waits: bool,
+    /// Whether a broker with `cordoned.log.dirs` gets no new replicas.
+    pub cordons: bool,
+    /// Whether a broker that shuts down, or has done so, gets new replicas when there are too few other brokers.
+    pub places_on_stopped_brokers: bool,
+    /// Whether added partitions must have the topic's replication factor.
+    pub keeps_replication_factor: bool,
+    /// Whether the last item may be subtracted from a list config that is empty by default.
+    pub empties_lists: bool,
 }
 
 const OF_LEVEL_1: Rules = Rules {
@@ -60,6 +68,10 @@ const OF_LEVEL_1: Rules = Rules {
     removal_begins_epoch: false,
     tracks_integrity: false,
     shrinking_waits: false,
+    cordons: false,
+    places_on_stopped_brokers: false,
+    keeps_replication_factor: false,
+    empties_lists: false,
 };
 
 /// Partitions have replicas from here on.
@@ -94,7 +106,13 @@ const OF_LEVEL_8: Rules = Rules {
     ..OF_LEVEL_7
 };
 
-const OF_LEVEL_9: Rules = Rules { ..OF_LEVEL_8 };
+const OF_LEVEL_9: Rules = Rules {
+    cordons: true,
+    places_on_stopped_brokers: true,
+    keeps_replication_factor: true,
+    empties_lists: true,
+    ..OF_LEVEL_8
+};
 
 /// More copies than anybody keeps, and few enough that all of them fit the metadata.
 const REPLICAS_MAX: i16 = 16;
@@ -149,6 +167,10 @@ mod tests {
             removal_begins_epoch: false,
             tracks_integrity: false,
             shrinking_waits: false,
+            cordons: false,
+            places_on_stopped_brokers: false,
+            keeps_replication_factor: false,
+            empties_lists: false,
         };
         assert_eq!(*Rules::of(Level(1)), rules);
         assert_eq!(*Rules::of(Level(2)), rules);
@@ -183,5 +205,13 @@ mod tests {
             ..rules
         };
         assert_eq!(*Rules::of(Level(8)), rules);
+        let rules = Rules {
+            cordons: true,
+            places_on_stopped_brokers: true,
+            keeps_replication_factor: true,
+            empties_lists: true,
+            ..rules
+        };
+        assert_eq!(*Rules::of(Level(9)), rules);
     }
 }

@@ -1,10 +1,9 @@
 //! The broker's executable: settings, logging, and one clear line when it cannot go on.
 
 use clap::Parser;
+use control_api::printable::Printable;
 use dataplane::broker::config::{Command, CommandLine};
-use std::io::IsTerminal;
 use std::process::ExitCode;
-use tracing_subscriber::EnvFilter;
 
 #[global_allocator]
 static ALLOCATOR: ring::allocations::Counting = ring::allocations::Counting;
@@ -16,14 +15,7 @@ fn main() -> ExitCode {
         Err(error) if !error.use_stderr() => error.exit(),
         Err(error) => return fail(error.to_string().lines().next().unwrap_or("bad flags")),
     };
-    let filter = EnvFilter::try_from_env("MILLRACE_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_ansi(std::io::stderr().is_terminal())
-        .with_writer(std::io::stderr)
-        // A line that cannot be written, on a full disk, is lost; it would be said on the same disk, by a panic.
-        .log_internal_errors(false)
-        .init();
+    control_api::logging::init("info");
     abort_on_panic();
     // Supports a feature level more, in a form that no other program reads: so an upgrade can be tried.
     if std::env::var_os("MILLRACE_TRY_LATER_LEVEL").is_some() {
@@ -43,7 +35,7 @@ fn main() -> ExitCode {
 }
 
 fn fail(why: &str) -> ExitCode {
-    eprintln!("millrace-broker: {why}");
+    eprintln!("millrace-broker: {}", Printable(why));
     ExitCode::FAILURE
 }
 

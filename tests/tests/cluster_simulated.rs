@@ -20,6 +20,8 @@ mod rig;
 mod short_replica;
 #[path = "cluster_simulated/silent_connection.rs"]
 mod silent_connection;
+#[path = "cluster_simulated/throttles.rs"]
+mod throttles;
 
 use std::cell::Cell;
 use std::rc::Rc;

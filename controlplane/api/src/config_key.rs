@@ -305,6 +305,11 @@ pub(crate) const fn never(name: &'static str, why: &'static str) -> ConfigKey {
     key(name, ConfigType::Boolean, "false", Check::False(why), None)
 }
 
+/// A list of any strings, empty by default.
+pub(crate) const fn list(name: &'static str) -> ConfigKey {
+    key(name, ConfigType::List, "", Check::Anything, None)
+}
+
 /// Replicas whose catching up is to be slowed down.
 pub(crate) const fn replicas(name: &'static str) -> ConfigKey {
     key(name, ConfigType::List, "", Check::Replicas, None)

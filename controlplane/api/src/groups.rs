@@ -126,7 +126,7 @@ pub struct ConsumersChange {
     pub timestamp_ms: i64,
 }
 
-/// Where the log of a partition ends for consumers, as its leader says.
+/// Where the log of a partition ends for consumers, as its leader says. In a report, an entry with the log start may come right before it.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogEnd {
     pub topic: TopicId,

@@ -87,6 +87,8 @@ struct Shared {
 struct Current {
     configs: Configs,
     stamps: Stamps,
+    /// The files were rejected. They are read again at each check: a wrong mode or owner is fixed without changing the stamps.
+    is_rejected: bool,
     /// `None` while somebody looks.
     look_at: Option<Instant>,
 }
@@ -109,6 +111,7 @@ impl Tls {
         let current = Current {
             configs: Material::read(&files)?.configs()?,
             stamps,
+            is_rejected: false,
             look_at: Some(Instant::now() + LOOK_PAUSE),
         };
         let shared = Shared {
@@ -165,18 +168,20 @@ impl Tls {
         let files = &self.shared.files;
         // Taken before the files are read: what changes meanwhile is seen the next time.
         let stamps = stamps(files);
-        let read = match stamps == self.current().stamps {
-            true => None,
-            false => Some(Material::read(files).and_then(Material::configs)),
-        };
+        let has_changed = stamps != self.current().stamps;
+        let is_due = has_changed || self.current().is_rejected;
+        let read = is_due.then(|| Material::read(files).and_then(Material::configs));
         let mut current = self.current();
+        current.is_rejected = matches!(read, Some(Err(_)));
         match read {
             Some(Ok(configs)) => {
                 info!(cert = %files.cert.display(), "read the TLS files again");
                 current.configs = configs;
             }
-            Some(Err(error)) => warn!(error, "the TLS files have changed and cannot be used"),
-            None => {}
+            Some(Err(error)) if has_changed => {
+                warn!(error, "the TLS files have changed and cannot be used");
+            }
+            Some(Err(_)) | None => {}
         }
         current.stamps = stamps;
         current.look_at = Some(Instant::now() + LOOK_PAUSE);

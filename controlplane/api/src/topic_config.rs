@@ -7,8 +7,13 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use crate::config_key::{ConfigKey, boolean, double, int, level, long, never, replicas, string};
+use crate::config_key::{
+    ConfigKey, boolean, double, int, level, list, long, never, replicas, string,
+};
+use crate::cordon::CORDONED_LOG_DIRS;
 use crate::kafka_settings;
+use crate::message::ControlError;
+use crate::throttled_replicas::ThrottledReplicas;
 
 /// The largest record batch that a log takes, so that no topic can promise more.
 pub const BATCH_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -152,6 +157,8 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("Whether a topic that a client asks for by name is created."),
     string("compression.type", "producer", CODECS, None)
         .documented("Default of the topic key of the same name."),
+    list(CORDONED_LOG_DIRS)
+        .documented("For one broker only: * or its log directory stops new replicas from being placed on it."),
     int("default.replication.factor", "1", 1, None)
         .documented("The replication factor of topics that are created without one."),
     int("group.consumer.heartbeat.interval.ms", "5000", 100, None)
@@ -268,6 +275,25 @@ pub const CONNECTIONS_MAX_IDLE_MS: ConfigKey =
         "How long nothing may move on a connection before it is closed; below 0: for ever.",
     );
 
+/// Whether Kafka uses this name for an internal topic. Clients can neither create such a topic nor produce to it.
+#[inline]
+pub fn is_reserved_topic(name: &str) -> bool {
+    matches!(
+        name,
+        "__consumer_offsets" | "__transaction_state" | "__share_group_state" | "__cluster_metadata"
+    )
+}
+
+/// Rejects a reserved name for a new topic, with Kafka's error for `__cluster_metadata`.
+pub fn check_not_reserved(name: &str) -> Result<(), ControlError> {
+    match is_reserved_topic(name) {
+        true => Err(ControlError::InvalidRequest(format!(
+            "Creation of internal topic {name} is prohibited."
+        ))),
+        false => Ok(()),
+    }
+}
+
 /// The table's entry for a topic's key.
 pub fn topic_key(name: &str) -> Option<&'static ConfigKey> {
     TOPIC_KEYS.iter().find(|key| key.name == name)
@@ -319,7 +345,9 @@ pub struct TopicConfig {
     pub compression: CompressionType,
     pub flush_messages: u64,
     pub flush_ms: u64,
+    pub follower_throttled_replicas: ThrottledReplicas,
     pub index_interval_bytes: u32,
+    pub leader_throttled_replicas: ThrottledReplicas,
     pub max_decompressed_message_bytes: u32,
     pub max_message_bytes: u32,
     pub message_timestamp_after_max_ms: u64,
@@ -355,6 +383,7 @@ impl TopicConfig {
             overrides,
             broker_defaults,
         };
+        let replicas = |name| ThrottledReplicas::parse(values.text(name));
         let deletes = !values.text("cleanup.policy").is_empty();
         TopicConfig {
             compression: match values.text("compression.type") {
@@ -367,7 +396,9 @@ impl TopicConfig {
             },
             flush_messages: values.number("flush.messages"),
             flush_ms: values.number("flush.ms"),
+            follower_throttled_replicas: replicas("follower.replication.throttled.replicas"),
             index_interval_bytes: values.number("index.interval.bytes"),
+            leader_throttled_replicas: replicas("leader.replication.throttled.replicas"),
             max_decompressed_message_bytes: values.number("max.decompressed.message.bytes"),
             max_message_bytes: values.number("max.message.bytes"),
             message_timestamp_after_max_ms: values.number("message.timestamp.after.max.ms"),

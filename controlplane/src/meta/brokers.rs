@@ -2,7 +2,8 @@
 
 use super::{Change, coordinators, election, replicas};
 use crate::command::RegisteredBroker;
-use control_api::ids::BrokerEpoch;
+use control_api::cordon::CORDONED_LOG_DIRS;
+use control_api::ids::{BrokerEpoch, BrokerId};
 use control_api::image::{BrokerRecord, MetadataEvent};
 use control_api::level::Level;
 use control_api::message::{BrokerRegistration, ControlError, Response};
@@ -107,11 +108,25 @@ pub(super) fn unregister(
         )));
     }
     change.push(MetadataEvent::BrokerRemoved(broker.id));
+    if change.rules.cordons {
+        uncordon(change, broker.id);
+    }
     change.unpublished.forget_disks(change.image);
     change.integrity.forget_process(broker.id);
     let disks = &change.unpublished.disks;
     (change.integrity.generations).retain(|id, _| disks.contains_key(id));
     Ok(())
+}
+
+/// A new broker that reuses the id of a drained one must not inherit its cordon.
+fn uncordon(change: &mut Change, id: BrokerId) {
+    let broker = Some(id);
+    let configs = change.image.broker_configs.get(&broker).cloned();
+    if let Some(mut configs) = configs
+        && configs.remove(CORDONED_LOG_DIRS).is_some()
+    {
+        change.push(MetadataEvent::BrokerConfigsChanged { broker, configs });
+    }
 }
 
 pub(super) fn allocate_producer_ids(

@@ -3,10 +3,11 @@
 //! Which keys there are, and what they may hold, was settled before a change was proposed: versions of the program differ in it.
 
 use super::{Change, election};
+use crate::rules::Rules;
 use control_api::image::{MetadataEvent, MetadataImage, TopicRecord};
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const UNCLEAN: &str = "unclean.leader.election.enable";
 pub(super) const WRITE_CACHING_DEFAULT: &str = "write.caching.default";
@@ -23,7 +24,7 @@ pub(super) fn alter(
         false => current.clone(),
     };
     for operation in &wanted.operations {
-        run(&mut configs, operation, list_defaults)?;
+        run(change.rules, &mut configs, operation, list_defaults)?;
     }
     if configs == current {
         return Ok(());
@@ -121,6 +122,7 @@ fn is_true(value: &str) -> bool {
 }
 
 fn run(
+    rules: &Rules,
     configs: &mut BTreeMap<String, String>,
     operation: &ConfigOperation,
     list_defaults: &BTreeMap<String, String>,
@@ -138,14 +140,17 @@ fn run(
         }
         ConfigOperation::Append(name, value) => {
             let mut list = list(name);
-            let new: Vec<_> = items(value).filter(|item| !list.contains(item)).collect();
+            let known: BTreeSet<&String> = list.iter().collect();
+            let new: Vec<_> = items(value).filter(|item| !known.contains(item)).collect();
             list.extend(new);
             configs.insert(name.clone(), list.join(","));
         }
         ConfigOperation::Subtract(name, value) => {
             let mut list = list(name);
-            list.retain(|item| !items(value).any(|other| other == *item));
-            if list.is_empty() {
+            let removed: BTreeSet<String> = items(value).collect();
+            list.retain(|item| !removed.contains(item));
+            let empty_by_default = list_defaults.get(name).is_some_and(String::is_empty);
+            if list.is_empty() && !(rules.empties_lists && empty_by_default) {
                 return Err(ControlError::InvalidConfig(format!(
                     "Invalid value  for configuration {name}: nothing would be left of the list"
                 )));

@@ -1,6 +1,7 @@
 //! Where the replicas of new partitions go.
 
 use super::{Change, election};
+use control_api::cordon;
 use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch};
 use control_api::image::{MetadataImage, PartitionRecord};
 use control_api::message::ControlError;
@@ -14,10 +15,13 @@ pub(super) fn place(
     replication_factor: i16,
 ) -> Result<Vec<PartitionRecord>, ControlError> {
     check_replication_factor(change, replication_factor)?;
-    let brokers = Brokers::of(change.image);
+    let brokers = Brokers::of(change);
     let replicas = replication_factor as usize;
     if brokers.ring.is_empty() || brokers.ring.len() + brokers.fenced.len() < replicas {
         let text = match brokers.ring.is_empty() {
+            true if has_cordoned(change) => {
+                "All brokers are currently fenced, or have all their log directories cordoned."
+            }
             true => "All brokers are currently fenced.",
             false => "Too many brokers are shutting down.",
         };
@@ -47,10 +51,13 @@ struct Brokers<'a> {
 }
 
 impl Brokers<'_> {
-    fn of(image: &MetadataImage) -> Brokers<'_> {
-        let staying = image.brokers.values().filter(|one| !one.shutting_down);
-        let (fenced, ring) = staying
+    fn of<'a>(change: &'a Change<'_>) -> Brokers<'a> {
+        let image = &*change.image;
+        // A broker keeps its `shutting_down` flag until its next process registers.
+        let (fenced, ring) = (image.brokers.values())
+            .filter(|one| change.rules.places_on_stopped_brokers || !one.shutting_down)
             .map(|broker| broker.id)
+            .filter(|id| !is_cordoned(change, *id))
             .partition(|id| !election::is_available(image, *id));
         Brokers {
             image,
@@ -114,10 +121,20 @@ impl Brokers<'_> {
     }
 }
 
-/// The partitions of an explicit assignment.
+pub(super) fn is_cordoned(change: &Change, broker: BrokerId) -> bool {
+    change.rules.cordons && cordon::is_cordoned(change.image, broker)
+}
+
+fn has_cordoned(change: &Change) -> bool {
+    let mut brokers = change.image.brokers.keys();
+    brokers.any(|id| is_cordoned(change, *id))
+}
+
+/// The partitions of an explicit assignment. Each must have `factor` replicas, or without one as many as the first.
 pub(super) fn assigned(
     change: &Change,
     assignment: &[Vec<BrokerId>],
+    factor: Option<usize>,
 ) -> Result<Vec<PartitionRecord>, ControlError> {
     let invalid = |text: String| Err(ControlError::InvalidAssignment(text));
     for replicas in assignment {
@@ -139,16 +156,18 @@ pub(super) fn assigned(
                 "The manual partition assignment includes broker {unknown}, but no such broker is registered."
             ));
         }
-        if replicas.len() != assignment[0].len() {
+        if let Some(cordoned) = replicas.iter().find(|id| is_cordoned(change, **id)) {
+            return invalid(cordon::assignment_error(*cordoned));
+        }
+        let factor = factor.unwrap_or(assignment[0].len());
+        if replicas.len() != factor {
             return invalid(format!(
                 "The manual partition assignment includes a partition with {} replica(s), but this is not consistent with previous \
-                 partitions, which have {} replica(s).",
-                replicas.len(),
-                assignment[0].len()
+                 partitions, which have {factor} replica(s).",
+                replicas.len()
             ));
         }
-        let factor = i16::try_from(replicas.len()).unwrap_or(i16::MAX);
-        check_replication_factor(change, factor)?;
+        check_replication_factor(change, i16::try_from(factor).unwrap_or(i16::MAX))?;
     }
     let records = assignment
         .iter()
@@ -158,7 +177,8 @@ pub(super) fn assigned(
 
 fn check_replication_factor(change: &Change, factor: i16) -> Result<(), ControlError> {
     let invalid = |text: String| Err(ControlError::InvalidReplicationFactor(text));
-    let brokers = change.image.brokers.len();
+    let brokers = change.image.brokers.keys();
+    let brokers = brokers.filter(|id| !is_cordoned(change, **id)).count();
     let most = change.rules.replicas_max;
     match factor {
         ..1 => invalid(

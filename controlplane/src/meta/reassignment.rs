@@ -8,7 +8,7 @@
 //! back is to want what there was.
 
 use super::unpublished::Partition;
-use super::{Change, election, partition};
+use super::{Change, election, partition, placement};
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataImage;
 use control_api::partitions::{OngoingReassignment, Reassignment, ReassignmentRefusal};
@@ -53,6 +53,10 @@ pub(super) fn begin(change: &mut Change, wanted: &Reassignment) -> Result<(), Re
     }
     if replicas == record.replicas && begun == under_way.unwrap_or_default() {
         return Ok(());
+    }
+    let is_cordoned = |id: &BrokerId| placement::is_cordoned(change, *id);
+    if wanted.replicas.is_some() && target.iter().any(is_cordoned) {
+        return Err(ReassignmentRefusal::InvalidReplicas);
     }
     change.unpublished.moves.insert(place, begun);
     known.record.replicas = replicas;

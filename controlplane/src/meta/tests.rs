@@ -1,5 +1,6 @@
 //! The `meta` state machine, command by command.
 
+mod placement;
 mod replicas;
 
 use super::*;

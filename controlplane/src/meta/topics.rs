@@ -43,7 +43,7 @@ pub(super) fn create(change: &mut Change, new: &NewTopic) -> Result<TopicRecord,
         false => {
             let count = i32::try_from(new.assignment.len()).unwrap_or(i32::MAX);
             check_count(change, 0, count)?;
-            placement::assigned(change, &new.assignment)?
+            placement::assigned(change, &new.assignment, None)?
         }
     };
     let record = TopicRecord {
@@ -90,9 +90,13 @@ pub(super) fn extend(
         };
     }
     let added = check_count(change, existing, new.count)?;
+    let factor = replication_factor(change, topic);
     let records: Vec<PartitionRecord> = match new.assignment.is_empty() {
-        true => placement::place(change, added, replication_factor(topic))?,
-        false if new.assignment.len() == added => placement::assigned(change, &new.assignment)?,
+        true => placement::place(change, added, i16::try_from(factor).unwrap_or(i16::MAX))?,
+        false if new.assignment.len() == added => {
+            let required = change.rules.keeps_replication_factor.then_some(factor);
+            placement::assigned(change, &new.assignment, required)?
+        }
         false => {
             return Err(ControlError::InvalidAssignment(format!(
                 "Attempted to add {added} additional partition(s), but only {} assignment(s) were specified.",
@@ -110,12 +114,16 @@ pub(super) fn extend(
     extended.ok_or(ControlError::UnknownTopic)
 }
 
-fn replication_factor(topic: &TopicRecord) -> i16 {
-    let replicas = topic
-        .partitions
-        .first()
-        .map_or(1, |first| first.replicas.len());
-    i16::try_from(replicas).unwrap_or(i16::MAX)
+/// That of the first partition. During a reassignment it is the target's: the partition then lists old and new replicas together.
+fn replication_factor(change: &Change, topic: &TopicRecord) -> usize {
+    let first = topic.partitions.first();
+    let replicas = first.map_or(1, |first| first.replicas.len());
+    match change.unpublished.moves.get(&(topic.id, 0)) {
+        Some(ongoing) if change.rules.keeps_replication_factor => {
+            replicas.saturating_sub(ongoing.removing.len())
+        }
+        Some(_) | None => replicas,
+    }
 }
 
 /// How many partitions are to be added to `existing` for a total of `count`.

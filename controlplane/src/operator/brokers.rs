@@ -3,6 +3,7 @@
 use super::table::Table;
 use anyhow::{Context, bail};
 use control_api::client::ControlClient;
+use control_api::cordon::is_cordoned;
 use control_api::ids::BrokerId;
 use control_api::image::{BrokerRecord, MetadataImage, PartitionRecord};
 use control_api::message::{Request, Response};
@@ -25,6 +26,7 @@ pub(super) fn table(image: &MetadataImage, last_beats: &BTreeMap<i32, u64>) -> T
         "last_beat_ms",
         "leads",
         "replicas",
+        "cordoned",
     ]);
     for broker in image.brokers.values() {
         let led = partitions(image).filter(|one| one.leader == Some(broker.id));
@@ -39,6 +41,7 @@ pub(super) fn table(image: &MetadataImage, last_beats: &BTreeMap<i32, u64>) -> T
             json!(last_beats.get(&broker.id.0)),
             json!(led.count()),
             json!(held.count()),
+            json!(is_cordoned(image, broker.id)),
         ]);
     }
     table

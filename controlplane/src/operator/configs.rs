@@ -5,6 +5,7 @@ use super::moves;
 use super::table::Table;
 use anyhow::{Context, bail};
 use control_api::client::ControlClient;
+use control_api::cordon::CORDONED_LOG_DIRS;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, Request, Response};
 use control_api::topic_config::BROKER_KEYS;
 use serde_json::json;
@@ -18,7 +19,7 @@ pub async fn configs(client: &ControlClient, form: Form) -> anyhow::Result<Answe
     let image = moves::metadata(client).await?;
     let set = image.broker_configs.get(&None);
     let mut table = Table::new(&["name", "value", "set", "documentation"]);
-    for key in BROKER_KEYS {
+    for key in BROKER_KEYS.iter().filter(|it| it.name != CORDONED_LOG_DIRS) {
         let value = set.and_then(|set| set.get(key.name));
         let shown = value.map_or(key.default, String::as_str);
         table.row([

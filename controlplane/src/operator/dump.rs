@@ -11,6 +11,7 @@ use crate::raft::{Record, read_records, read_snapshot, read_state};
 use anyhow::{Context, bail};
 use control_api::codec::{self, Format};
 use control_api::message::OffsetSelection;
+use control_api::printable::Printable;
 use serde_json::json;
 use std::fmt::Debug;
 use std::fs::File;
@@ -83,13 +84,14 @@ impl<W: Write> Lines<'_, W> {
         if self.form == Form::Json {
             let line =
                 json!({"group": group, "what": what, "term": term, "index": index, "text": text});
-            return writeln!(self.out, "{line}");
+            return writeln!(self.out, "{}", Printable(&line.to_string()));
         }
         let place = place.map(|(term, index)| format!("term {term} index {index} "));
         writeln!(
             self.out,
-            "{group} {what} {}{text}",
-            place.unwrap_or_default()
+            "{group} {what} {}{}",
+            place.unwrap_or_default(),
+            Printable(text)
         )
     }
 

@@ -12,8 +12,10 @@ use control_api::groups::{GroupSummaries, GroupSummary, StoredConsumers, StoredM
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, coordinator_shard};
 use control_api::message::{OffsetSelection, Request, Response};
+use control_api::printable::Printable;
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// By topic and number.
 type Partition = (String, i32);
@@ -21,6 +23,11 @@ type Partition = (String, i32);
 /// As ListOffsets has them.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
+
+/// How many records a group has yet to read. Records below the log start are deleted and do not count.
+pub(crate) fn lag_of(committed: i64, log: Range<i64>) -> i64 {
+    log.end.saturating_sub(committed.max(log.start)).max(0)
+}
 
 /// Where a group is to go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +89,7 @@ pub async fn describe_group(
         let own = member.assignment.iter().cloned();
         readers.extend(own.map(|partition| (partition, Some(member))));
     }
+    let starts = offsets_at(&image, readers.keys(), EARLIEST).await?;
     let ends = offsets_at(&image, readers.keys(), LATEST).await?;
     let mut table = Table::new(&[
         "topic",
@@ -93,8 +101,10 @@ pub async fn describe_group(
         "host",
     ]);
     for (partition, reader) in &readers {
-        let (committed, end) = (committed.get(partition), ends.get(partition));
-        let lag = end.zip(committed).map(|(end, at)| (end - at).max(0));
+        let committed = committed.get(partition).copied().flatten();
+        let (start, end) = (starts.get(partition), ends.get(partition));
+        let lag = start.zip(end).zip(committed);
+        let lag = lag.map(|((start, end), committed)| lag_of(committed, *start..*end));
         table.row([
             json!(partition.0),
             json!(partition.1),
@@ -120,7 +130,8 @@ pub async fn describe_group(
         }
         Form::Table => {
             let rows = print(&table, form).text;
-            format!("{name}: {state}, {members} members {protocol}\n\n{rows}")
+            let title = format!("{name}: {state}, {members} members {protocol}");
+            format!("{}\n\n{rows}", Printable(&title))
         }
     };
     let healthy = true;
@@ -162,7 +173,7 @@ pub async fn reset_group(
         let (first, end) = known.with_context(|| {
             format!("nobody leads partition {} of {}", partition.1, partition.0)
         })?;
-        let now = committed.get(&partition).copied();
+        let now = committed.get(&partition).copied().flatten();
         let new = match target {
             Target::Earliest => *first,
             Target::Latest => *end,
@@ -335,11 +346,12 @@ fn assignment(bytes: &[u8]) -> anyhow::Result<Vec<Partition>> {
     Ok(partitions.collect())
 }
 
+/// `None` where the group committed a negative offset, which means that it has no position.
 async fn committed(
     client: &ControlClient,
     image: &MetadataImage,
     name: &str,
-) -> anyhow::Result<BTreeMap<Partition, i64>> {
+) -> anyhow::Result<BTreeMap<Partition, Option<i64>>> {
     let (group, which) = (name.to_owned(), OffsetSelection::All);
     let answer = client
         .call(Request::FetchOffsets { group, which }, 3 * TIME_MAX)
@@ -350,7 +362,8 @@ async fn committed(
     let name_of = |topic: &TopicId| Some(image.topics.get(topic)?.name.clone());
     let committed = committed.iter().filter_map(|one| {
         let number = i32::try_from(one.partition).ok()?;
-        Some(((name_of(&one.topic)?, number), one.offset))
+        let offset = (one.offset >= 0).then_some(one.offset);
+        Some(((name_of(&one.topic)?, number), offset))
     });
     Ok(committed.collect())
 }

@@ -1,13 +1,18 @@
 //! Moves replicas to other brokers, some partitions at a time, and says how far that has come.
 
+use super::cordon::set_cordoned;
+use super::health::some;
 use super::placement::Placement;
+use crate::rules::Rules;
 use anyhow::{Context, bail, ensure};
 use control_api::client::ControlClient;
+use control_api::cordon::is_cordoned;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord};
+use control_api::level::Level;
 use control_api::message::{Request, Response};
 use control_api::partitions::{OngoingReassignment, Reassignment, ReassignmentRefusal};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -31,7 +36,7 @@ pub enum Move {
 }
 
 /// By partition, the replicas that are to come and to go.
-type UnderWay = BTreeMap<(TopicId, u32), OngoingReassignment>;
+pub(super) type UnderWay = BTreeMap<(TopicId, u32), OngoingReassignment>;
 
 /// Carries it out to its end, and returns how many partitions had to be moved. What was begun goes on if the time is over before.
 pub async fn move_replicas(
@@ -42,6 +47,7 @@ pub async fn move_replicas(
 ) -> anyhow::Result<usize> {
     let begun = Instant::now();
     let (mut total, mut told) = (0, usize::MAX);
+    update_cordons(client, wanted, &progress).await?;
     loop {
         // In this order: what has ended in between is not begun again.
         let under_way = under_way(client).await?;
@@ -54,6 +60,10 @@ pub async fn move_replicas(
         let left = next.len() + moving;
         total = total.max(left);
         if left == 0 {
+            if let Move::Topic { name, .. } = wanted {
+                let time_left = time.saturating_sub(begun.elapsed());
+                wait_for_isr(client, name, time_left, &progress).await?;
+            }
             return Ok(total);
         }
         if left != told {
@@ -67,6 +77,83 @@ pub async fn move_replicas(
         }
         let room = PARTITIONS_AT_ONCE.saturating_sub(moving);
         begin(client, next.into_iter().take(room).collect()).await?;
+        sleep(LOOK_PAUSE).await;
+    }
+}
+
+/// Cordons a broker that is to be drained, and uncordons a drained one that is named as a target. Changes nothing if the move is impossible.
+async fn update_cordons(
+    client: &ControlClient,
+    wanted: &Move,
+    progress: &impl Fn(&str),
+) -> anyhow::Result<()> {
+    let under_way = under_way(client).await?;
+    let image = metadata(client).await?;
+    let next = wanted.next(&image, &under_way)?;
+    match wanted {
+        Move::Drain(broker) if !Rules::of(image.feature_level).cordons => progress(&format!(
+            "warning: broker {broker} can get new partitions; cordoning needs feature level {}",
+            Level::SECTIONS
+        )),
+        Move::Drain(broker) => {
+            set_cordoned(client, *broker, true).await?;
+            progress(&format!(
+                "broker {broker} is cordoned; `brokers uncordon {broker}` undoes that"
+            ));
+        }
+        Move::Topic { .. } => {
+            let targets = next.iter().flat_map(|it| it.replicas.iter().flatten());
+            let cordoned: BTreeSet<_> = targets.filter(|id| is_cordoned(&image, **id)).collect();
+            let has_replicas =
+                |id: &BrokerId| partitions(&image).any(|(_, record)| record.replicas.contains(id));
+            if let Some(id) = cordoned.iter().find(|id| has_replicas(id)) {
+                bail!("broker {id} is cordoned: leave it out, or run `brokers uncordon {id}`");
+            }
+            for id in cordoned {
+                set_cordoned(client, *id, false).await?;
+                progress(&format!("broker {id} was drained and is uncordoned now"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Waits until every partition of the topic has a leader and all its replicas in the ISR.
+async fn wait_for_isr(
+    client: &ControlClient,
+    name: &str,
+    time: Duration,
+    progress: &impl Fn(&str),
+) -> anyhow::Result<()> {
+    let begun = Instant::now();
+    let mut reported = 0;
+    loop {
+        let image = metadata(client).await?;
+        let topic = image.topic(name);
+        let topic = topic.with_context(|| format!("no topic is called {name}"))?;
+        let mut behind = Vec::new();
+        for (number, record) in topic.partitions.iter().enumerate() {
+            let is_behind =
+                |id: &&BrokerId| record.leader.is_none() || !record.in_sync.contains(id);
+            behind.extend(record.replicas.iter().filter(is_behind).map(|id| {
+                let is_live = image.brokers.get(id).is_some_and(|it| !it.fenced);
+                let state = if is_live { "" } else { ", offline" };
+                format!("{name}-{number} (broker {id}{state})")
+            }));
+        }
+        if behind.is_empty() {
+            return Ok(());
+        }
+        let (count, names) = (behind.len(), some(&behind));
+        ensure!(
+            begun.elapsed() < time,
+            "nothing is left to move, but {count} replicas are not in sync yet: {names}"
+        );
+        if std::mem::replace(&mut reported, count) != count {
+            progress(&format!(
+                "waiting for {count} replicas to catch up: {names}"
+            ));
+        }
         sleep(LOOK_PAUSE).await;
     }
 }
@@ -107,16 +194,18 @@ impl Move {
                     "no broker is registered as {broker}"
                 );
                 let staying = image.live_brokers().filter(|one| !one.shutting_down);
-                let others = staying.map(|one| one.id).filter(|id| id != broker);
+                // The controllers reject a target that includes any cordoned broker.
+                let is_usable = |id: BrokerId| id != *broker && !is_cordoned(image, id);
+                let others = staying.map(|one| one.id).filter(|id| is_usable(*id));
                 let mut placement = Placement::new(image, others);
                 for (id, record) in partitions(image) {
                     let now = target(id, record);
                     if now.contains(broker) {
-                        let placed = placement.place(&now, now.len(), |id| id != *broker);
+                        let placed = placement.place(&now, now.len(), is_usable);
                         let placed = placed.with_context(|| {
                             let name = image.topics.get(&id.0).map_or("", |topic| &topic.name);
                             format!(
-                                "{name} has {} replicas, and there are too few other brokers: add one, or give the topic fewer replicas",
+                                "{name} has {} replicas, and there are too few other brokers: add or uncordon one, or give the topic fewer replicas",
                                 now.len()
                             )
                         });

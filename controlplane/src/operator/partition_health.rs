@@ -1,6 +1,7 @@
 //! What `status` says about partitions: problems, which fail it, and warnings, which do not.
 
 use super::health::some;
+use super::moves::{self, UnderWay};
 use control_api::client::ControlClient;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
@@ -10,6 +11,7 @@ use control_api::replica_health::PartitionHealth;
 use control_api::topic_config::{TopicConfig, broker_configs};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tokio::time::timeout;
 
 const DESCRIBE_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -68,6 +70,15 @@ impl Finding {
 }
 
 pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findings {
+    let mut records = image.topics.values().flat_map(|topic| &topic.partitions);
+    let mut ongoing = UnderWay::new();
+    // Without a response, replicas that are being added count as missing.
+    if records.any(|record| record.in_sync.len() < record.replicas.len())
+        && let Ok(Ok(listed)) = timeout(DESCRIBE_TIME_MAX, moves::under_way(client)).await
+    {
+        ongoing = listed;
+    }
+    let findings = |image, reported: &[PartitionHealth]| findings(image, &ongoing, reported);
     if image.feature_level < Level::REPLICA_REPORTS {
         let mut findings = findings(image, &[]);
         if !image.cluster_id.is_empty() {
@@ -91,7 +102,7 @@ pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findi
     }
 }
 
-fn findings(image: &MetadataImage, reported: &[PartitionHealth]) -> Findings {
+fn findings(image: &MetadataImage, ongoing: &UnderWay, reported: &[PartitionHealth]) -> Findings {
     let reported: BTreeMap<(TopicId, u32), _> =
         (reported.iter().map(|it| ((it.topic, it.partition), it))).collect();
     let mut names: BTreeMap<Finding, Vec<String>> = BTreeMap::new();
@@ -101,7 +112,9 @@ fn findings(image: &MetadataImage, reported: &[PartitionHealth]) -> Findings {
             let wanted = wanted.entry(record.leader);
             let wanted = *wanted.or_insert_with(|| min_isr(image, topic, record.leader));
             let health = reported.get(&(topic.id, number)).copied();
-            for (finding, broker) in of_partition(record, wanted, health) {
+            let adding = ongoing.get(&(topic.id, number));
+            let adding = adding.map_or(0, |it| it.adding.len());
+            for (finding, broker) in of_partition(record, adding, wanted, health) {
                 let on = broker.map_or_else(String::new, |id| format!(" (broker {id})"));
                 let name = format!("{}-{number}{on}", topic.name);
                 names.entry(finding).or_default().push(name);
@@ -133,6 +146,7 @@ fn min_isr(image: &MetadataImage, topic: &TopicRecord, leader: Option<BrokerId>)
 /// Each finding, with the broker that it is about. `health.rs` names the partitions that have no leader.
 fn of_partition(
     record: &PartitionRecord,
+    adding: usize,
     min_isr: usize,
     health: Option<&PartitionHealth>,
 ) -> BTreeMap<Finding, Option<BrokerId>> {
@@ -148,7 +162,7 @@ fn of_partition(
     };
     if in_sync < min_isr.min(replicas) {
         found.insert(Finding::UnderMinIsr, None);
-    } else if in_sync < replicas {
+    } else if in_sync + adding < replicas {
         found.insert(Finding::UnderReplicated, None);
     }
     let mut note = |broker: BrokerId, of_leader: Finding| {
@@ -204,8 +218,11 @@ mod tests {
 
     #[test]
     fn too_small_an_isr_is_a_problem_and_an_incomplete_one_a_warning() {
-        assert_eq!(findings(&image(&[&[1, 2, 3]]), &[]), Findings::default());
-        let found = findings(&image(&[&[1, 2], &[1]]), &[]);
+        assert_eq!(
+            findings(&image(&[&[1, 2, 3]]), &UnderWay::new(), &[]),
+            Findings::default()
+        );
+        let found = findings(&image(&[&[1, 2], &[1]]), &UnderWay::new(), &[]);
         assert_eq!(
             found.problems,
             ["under min ISR: 1 partitions reject acks=all: t-1"]
@@ -230,7 +247,11 @@ mod tests {
             conditions: vec![(BrokerId(1), stalled)],
             absent_disks: Vec::new(),
         };
-        let found = findings(&image(&[&[1, 2, 3], &[2, 1, 3]]), &[0, 1].map(on_broker_1));
+        let found = findings(
+            &image(&[&[1, 2, 3], &[2, 1, 3]]),
+            &UnderWay::new(),
+            &[0, 1].map(on_broker_1),
+        );
         let ([problem], [warning]) = (&found.problems[..], &found.warnings[..]) else {
             panic!("{found:?}");
         };

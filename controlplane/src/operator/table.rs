@@ -1,5 +1,6 @@
 //! What an operator reads: rows of cells, each column as wide as its widest; or the same as JSON.
 
+use control_api::printable::Printable;
 use serde_json::{Map, Value};
 use std::fmt::Write;
 
@@ -56,11 +57,12 @@ impl Table {
 fn shown(cell: &Value) -> String {
     match cell {
         Value::Null => "-".to_owned(),
-        Value::String(text) => text.clone(),
+        Value::String(text) => Printable(text).to_string(),
         Value::Array(items) => items.iter().map(shown).collect::<Vec<_>>().join(","),
         Value::Object(entries) => {
             let entries = entries.iter();
-            let entries = entries.map(|(name, value)| format!("{name}={}", shown(value)));
+            let entries =
+                entries.map(|(name, value)| format!("{}={}", Printable(name), shown(value)));
             entries.collect::<Vec<_>>().join(",")
         }
         Value::Bool(_) | Value::Number(_) => cell.to_string(),

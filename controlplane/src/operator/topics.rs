@@ -7,6 +7,7 @@ use anyhow::Context;
 use control_api::client::ControlClient;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
+use control_api::printable::Printable;
 use serde_json::json;
 
 /// A row for each partition.
@@ -87,7 +88,7 @@ pub async fn describe_topic(
         }
         Form::Table => {
             let configs = topic.configs.iter();
-            let configs = configs.map(|(name, value)| format!("  {name}={value}\n"));
+            let configs = configs.map(|(name, value)| format!("  {name}={}\n", Printable(value)));
             let configs: String = configs.collect();
             let rows = print(&table, form).text;
             format!("{} {}\n{configs}\n{rows}", topic.name, topic.id)

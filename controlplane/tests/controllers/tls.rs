@@ -341,6 +341,33 @@ async fn a_renewed_certificate_is_shown_without_a_restart() {
     assert!(cluster.status(1).await.is_some());
 }
 
+#[tokio::test]
+async fn a_renewed_key_that_was_rejected_for_its_mode_is_read_after_chmod() {
+    let authority = Authority::new();
+    let files = authority.issue("controller");
+    let cluster = Cluster::start_tls(1, files.clone(), false).await;
+    let own = authority.issue("own");
+    let shown = async || {
+        let stream = connect_as(Some(&own), &cluster.addresses[&1]).await;
+        stream.get_ref().1.peer_certificates().unwrap()[0].clone()
+    };
+    let chmod = |mode| fs::set_permissions(&files.key, Permissions::from_mode(mode)).unwrap();
+    // The controller checks its files only when a client connects, so it does not see the new key with mode 600.
+    authority.issue("controller");
+    chmod(0o644);
+    eventually("the warning", async || {
+        let _ = shown().await;
+        cluster.log(1).contains("chmod 600").then_some(())
+    })
+    .await;
+    chmod(0o600);
+    let renewed = certificate(&files.cert);
+    eventually("the renewed certificate", async || {
+        (shown().await == renewed).then_some(())
+    })
+    .await;
+}
+
 /// TLS holds back what the socket did not take, until it is told to send it.
 #[tokio::test]
 async fn what_a_socket_does_not_take_at_once_is_sent_all_the_same() {

@@ -12,6 +12,7 @@ use crate::partition::interruption::EarlyBatches;
 use crate::partition::lease::Lease;
 use crate::partition::routes::ShardId;
 use crate::replica::failures::FailureHistory;
+use crate::replica::throttle::Throttles;
 use crate::server::{Server, ServerParts, write_caching};
 use crate::shard::mesh::{Receiver, Sender, inbox};
 use crate::shard::message::{ControlMessage, Message};
@@ -76,6 +77,7 @@ struct Common<I: Io> {
     lease: Lease,
     early: EarlyBatches,
     replication_failures: FailureHistory,
+    throttles: Throttles,
     metrics: Metrics,
     thread_shortages: IntCounter,
     opening: Arc<AtomicUsize>,
@@ -92,6 +94,7 @@ impl<I: Io> Clone for Common<I> {
             lease: self.lease.clone(),
             early: self.early.clone(),
             replication_failures: self.replication_failures.clone(),
+            throttles: self.throttles.clone(),
             metrics: self.metrics.clone(),
             thread_shortages: self.thread_shortages.clone(),
             opening: self.opening.clone(),
@@ -127,6 +130,7 @@ impl<I: Io> Assembly<I> {
             lease: lease.clone(),
             early: EarlyBatches::default(),
             replication_failures: FailureHistory::default(),
+            throttles: Throttles::default(),
             thread_shortages: thread_shortages(&metrics),
             metrics,
             opening: opening.clone(),
@@ -208,6 +212,7 @@ impl<I: Io> ShardSeat<I> {
             shard,
             loads: common.loads,
             replication_failures: common.replication_failures,
+            throttles: common.throttles,
             connections_idle_ms_max: shape.connections_idle_ms_max,
         });
         if let Some(listener) = listener {

@@ -1,6 +1,8 @@
 //! Tells the control plane where logs end: it knows what consumer groups have committed, and shows how far that is behind.
 
 use crate::io::Io;
+use crate::log::Offset;
+use crate::partition::routes::PartitionKey;
 use crate::shard::{Shard, log_sizes};
 use control_api::groups::LogEnd;
 use control_api::level::Level;
@@ -8,7 +10,7 @@ use control_api::message::Request;
 use std::rc::Rc;
 
 const PAUSE_MS: u64 = 5_000;
-const ENDS_PER_REPORT: usize = 10_000;
+const PARTITIONS_PER_REPORT: usize = 10_000;
 
 /// Runs for as long as the shard does.
 pub(crate) async fn report<I: Io>(shard: Rc<Shard<I>>) {
@@ -20,19 +22,28 @@ pub(crate) async fn report<I: Io>(shard: Rc<Shard<I>>) {
         if shard.image().feature_level < Level::GROUPS {
             continue;
         }
-        let ends = log_sizes::ends_led_here(&shard).into_iter();
-        let ends = ends.filter_map(|(key, end)| {
-            Some(LogEnd {
-                topic: key.topic,
-                partition: u32::try_from(key.partition).ok()?,
-                offset: end.0,
-            })
-        });
-        let ends: Vec<LogEnd> = ends.collect();
-        for ends in ends.chunks(ENDS_PER_REPORT) {
-            let request = Request::ReportLogEnds(ends.to_vec());
+        for ends in log_sizes::ends_led_here(&shard).chunks(PARTITIONS_PER_REPORT) {
+            let entries = ends
+                .iter()
+                .flat_map(|(key, end)| entries(&shard, *key, *end));
+            let request = Request::ReportLogEnds(entries.collect());
             // What is missing comes with the next one.
             let _ = shard.peers.ask_control(request).await;
         }
     }
+}
+
+/// The log start if it is above 0, then the end. Controllers of earlier releases keep only the last entry of a partition.
+fn entries<I: Io>(
+    shard: &Shard<I>,
+    key: PartitionKey,
+    end: Offset,
+) -> impl Iterator<Item = LogEnd> {
+    let start = shard.open_partition(key).map(|it| it.log_start());
+    let offsets = start.filter(|start| start.0 > 0).into_iter().chain([end]);
+    offsets.map(move |offset| LogEnd {
+        topic: key.topic,
+        partition: key.partition as u32,
+        offset: offset.0,
+    })
 }

@@ -11,6 +11,7 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
+use control_api::cordon;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::message::{ControlError, Request, Response};
@@ -225,9 +226,11 @@ fn why_invalid(image: &MetadataImage, replicas: &[BrokerId]) -> String {
         _ if replicas.is_empty() => format!("{ASSIGNMENT} an empty replica list."),
         (Some(id), _) => format!("{ASSIGNMENT} broker {id}, but no such broker is registered."),
         (None, Some(id)) => format!("{ASSIGNMENT} the broker {id} more than once."),
-        (None, None) => {
-            "Too many replicas: those that are to go count until the others are in sync.".to_owned()
-        }
+        (None, None) => match replicas.iter().find(|id| cordon::is_cordoned(image, **id)) {
+            Some(id) => cordon::assignment_error(*id),
+            None => "Too many replicas: those that are to go count until the others are in sync."
+                .to_owned(),
+        },
     }
 }
 

@@ -8,7 +8,7 @@ use crate::task::lasting::lasting;
 use crate::task::pace::Pace;
 use crate::task::select;
 use control_api::message::{ControlError, NewTopic, Request};
-use control_api::topic_config::broker_value;
+use control_api::topic_config::{broker_value, is_reserved_topic};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::rc::Rc;
@@ -48,7 +48,7 @@ pub(super) async fn create<'a, I: Io>(
     let mut errors: HashMap<&str, ErrorCode> = HashMap::with_capacity(names.len());
     for name in names.iter().copied() {
         pace.step().await;
-        if !new_topics::is_topic_name(name) {
+        if !new_topics::is_topic_name(name) || is_reserved_topic(name) {
             errors.insert(name, ErrorCode::InvalidTopicException);
             continue;
         }

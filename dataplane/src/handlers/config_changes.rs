@@ -2,6 +2,7 @@
 
 use super::admin::{self, Refusal};
 use super::config_resources;
+use super::cordoned_log_dirs::check_cordoned_log_dirs;
 use super::new_topics::is_topic_name;
 use super::staleness::Staleness;
 use crate::io::Io;
@@ -68,6 +69,9 @@ pub(super) async fn alter<I: Io>(
         let resource = config_resources::resource(&image, shard.broker, kind, name);
         if resource.is_err() && kind == config_resources::TOPIC {
             check_unknown(name, &operations)?;
+        }
+        if matches!(resource, Ok(ConfigResource::Broker(Some(_)))) {
+            check_cordoned_log_dirs(&shard.data, &operations)?;
         }
         if kind == config_resources::GROUP && image.feature_level < Level::GROUP_CONFIGS {
             let text = "Groups have settings once every broker and controller knows of them, and the feature level was raised.";

@@ -14,6 +14,7 @@ use crate::shard::Shard;
 use control_api::ids::BrokerId;
 use control_api::image::{MetadataImage, TopicRecord};
 use control_api::message::{NewTopic, Request};
+use control_api::topic_config::check_not_reserved;
 use std::collections::{BTreeMap, HashSet};
 use wire::messages::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfigs, CreatableTopicResult,
@@ -94,6 +95,7 @@ fn plan<'a, I: Io>(
 
 /// Everything that the request says of a topic, whose id is still to be drawn.
 fn new_topic(topic: &CreatableTopic<'_>) -> Result<NewTopic, Refusal> {
+    check_not_reserved(topic.name)?;
     let mut configs = BTreeMap::new();
     for config in &topic.configs {
         let Some(value) = config.value else {

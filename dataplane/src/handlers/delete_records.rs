@@ -1,7 +1,7 @@
 //! DeleteRecords: moves the start of partitions forward, so that consumers find nothing of what lies before (KIP-107).
 
 use super::staleness::Staleness;
-use crate::io::{Gather, Io};
+use crate::io::{Gather, Instant, Io};
 use crate::partition::routes::{PartitionKey, Place, TopicRoute};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -9,7 +9,6 @@ use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::shard::question::Question;
 use crate::task::pace::Pace;
-use crate::task::select;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use std::collections::BTreeMap;
@@ -44,9 +43,8 @@ pub(crate) async fn handle<I: Io>(
         let mut partitions = Vec::with_capacity(wanted.len());
         for (partition_index, before) in wanted {
             pace.step().await;
-            let deletion = delete(shard, route.as_deref(), partition_index, before);
-            let result = select::until(&shard.io, context.deadline, deletion).await;
-            let result = result.unwrap_or(Err(ErrorCode::RequestTimedOut));
+            let (route, deadline) = (route.as_deref(), context.deadline);
+            let result = delete(shard, route, partition_index, before, deadline).await;
             partitions.push(DeleteRecordsPartitionResult {
                 partition_index,
                 low_watermark: result.unwrap_or(NO_LOW_WATERMARK),
@@ -80,6 +78,7 @@ async fn delete<I: Io>(
     route: Option<&TopicRoute<I>>,
     partition: i32,
     before: i64,
+    deadline: Instant,
 ) -> Result<i64, ErrorCode> {
     let route = route.ok_or(ErrorCode::UnknownTopicOrPartition)?;
     let key = PartitionKey {
@@ -92,9 +91,9 @@ async fn delete<I: Io>(
         return Err(ErrorCode::PolicyViolation);
     }
     let deleted = match place {
-        Place::Here(_) => shard.partitions.delete_records(key, before).await,
+        Place::Here(_) => shard.partitions.delete_records(key, before, deadline).await,
         Place::There(other) => {
-            let ask = |call| Question::DeleteRecords(call, key, before);
+            let ask = |call| Question::DeleteRecords(call, key, before, deadline);
             shard.peers.ask(other, ask).await.flatten()
         }
     };

@@ -9,6 +9,7 @@ use crate::shard::Shard;
 use crate::shard::log_sizes;
 use crate::shard::question::LogSize;
 use crate::task::pace::Pace;
+use control_api::cordon::is_cordoned;
 use control_api::image::MetadataImage;
 use std::collections::{BTreeMap, HashSet};
 use wire::messages::describe_log_dirs::{
@@ -49,7 +50,7 @@ pub(crate) async fn handle<I: Io>(
         topics: Array::from(&topics),
         total_bytes: bytes(|volume| volume.total),
         usable_bytes: bytes(|volume| volume.usable),
-        is_cordoned: false,
+        is_cordoned: is_cordoned(&image, shard.broker),
     }];
     let response = DescribeLogDirsResponse {
         results: Array::from(&results),

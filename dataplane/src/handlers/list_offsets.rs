@@ -20,6 +20,9 @@ use wire::{Array, ErrorCode};
 /// The first version whose responses carry a leader epoch.
 const LEADER_EPOCH_VERSION: i16 = 4;
 
+/// The first version that knows OFFSET_NOT_AVAILABLE (KIP-207).
+const OFFSET_NOT_AVAILABLE_VERSION: i16 = 5;
+
 /// The versions that are served.
 pub(crate) const VERSIONS: Versions = 1..=11;
 
@@ -111,6 +114,9 @@ async fn list<I: Io>(
     listed.map_err(|error| match error {
         // A topic that was deleted meanwhile, which the client knows by name only.
         ErrorCode::UnknownTopicId => ErrorCode::UnknownTopicOrPartition,
+        ErrorCode::OffsetNotAvailable if version < OFFSET_NOT_AVAILABLE_VERSION => {
+            ErrorCode::LeaderNotAvailable
+        }
         error => error,
     })
 }

@@ -49,6 +49,7 @@ mod auto_create;
 mod config_changes;
 mod config_entries;
 mod config_resources;
+mod cordoned_log_dirs;
 mod groups;
 mod leader_hints;
 mod new_topics;

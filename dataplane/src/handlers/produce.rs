@@ -29,6 +29,7 @@ use crate::shard::calls::Call;
 use crate::shard::question::Question;
 use crate::task::pace;
 use control_api::ids::TopicId;
+use control_api::topic_config::is_reserved_topic;
 use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -290,6 +291,10 @@ fn begin_partition<I: Io>(
         deadline,
         prepared,
     } = begun;
+    // Earlier releases let clients create these topics. They stay readable.
+    if is_reserved_topic(route.name()) {
+        return refused(ErrorCode::InvalidTopicException);
+    }
     let place = match route.leader(data.index) {
         Ok(place) => place,
         Err(error) => {

@@ -75,6 +75,12 @@ impl<I: Io> Log<I> {
     /// The first record with the largest timestamp of the log, as far as consumers see it (KIP-734). As in Kafka, one that DeleteRecords
     /// has put before the log's start is named as long as its segment is kept: what the log has left would have to be read for another.
     pub async fn max_timestamp(&self) -> Result<Option<FoundRecord>, ReadError> {
+        let found = self.max_timestamp_to_log_end().await?;
+        Ok(found.filter(|found| found.offset < self.high_watermark()))
+    }
+
+    /// As [`Log::max_timestamp`], but the record may be at or above the high watermark.
+    pub async fn max_timestamp_to_log_end(&self) -> Result<Option<FoundRecord>, ReadError> {
         let newest = self
             .0
             .segments
@@ -88,10 +94,8 @@ impl<I: Io> Log<I> {
             return Ok(None);
         };
         let place = self.locate(offset).await?;
-        let found = self
-            .first_in(&place.segment, place.boundary(), timestamp, Offset(0))
-            .await?;
-        Ok(found.filter(|found| found.offset < self.high_watermark()))
+        self.first_in(&place.segment, place.boundary(), timestamp, Offset(0))
+            .await
     }
 
     /// Fails if the record may lie in a corrupt range.

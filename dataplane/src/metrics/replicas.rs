@@ -25,7 +25,7 @@ const COUNTS: [(&str, &str); GAUGES] = [
     ("offlinereplicacount", "Replicas whose logs cannot be used."),
     (
         "underreplicatedpartitions",
-        "Partitions led here that have replicas which are not in sync, those on their way included.",
+        "Partitions led here whose ISR is smaller than their replication factor. Replicas that a reassignment is adding do not count.",
     ),
     (
         "underminisrpartitioncount",

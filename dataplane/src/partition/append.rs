@@ -5,6 +5,7 @@ use crate::log::{AppendError, Appended, Level, WaitError};
 use crate::partition::Partition;
 use crate::partition::batch_checks::Verdict;
 use crate::partition::errors;
+use crate::partition::interruption::Gap;
 use crate::partition::partitions::Partitions;
 use crate::partition::routes::TopicRoute;
 use std::rc::Rc;
@@ -67,7 +68,6 @@ pub(crate) fn append<I: Io>(
     verdict: Verdict,
     partitions: &Partitions<I>,
 ) -> Result<Appended, Refused> {
-    let lease = &partitions.lease;
     if let Some(refusal) = verdict.refusal {
         let known = partition.appended_before(batch);
         return known.ok_or(Refused::Code(refusal));
@@ -81,13 +81,19 @@ pub(crate) fn append<I: Io>(
     }
     let appended = partition.append(batch).map_err(|error| match error {
         AppendError::Busy => Refused::Busy,
-        AppendError::OutOfOrderSequence { .. } => {
-            let refusal = partition.interrupted(batch, lease);
+        AppendError::OutOfOrderSequence { expected, found } => {
+            let gap = Gap {
+                producer: batch.header.producer_id,
+                expected,
+                found,
+            };
+            let refusal = partitions.doubts_gap(route, partition, gap);
             Refused::Code(refusal.unwrap_or(ErrorCode::OutOfOrderSequenceNumber))
         }
         other => Refused::Code(errors::append_error_code(&other)),
     })?;
     if !appended.duplicate {
+        (partition.interruption).appended(batch.header.producer_id, || partitions.io.now());
         route.metrics.bytes_in.inc_by(batch.bytes.len() as u64);
         route
             .metrics

@@ -4,14 +4,19 @@ use control_api::ids::{BrokerId, LeaderEpoch};
 use wire::ErrorCode;
 
 use super::{Partition, errors};
-use crate::io::Io;
+use crate::io::{Instant, Io};
 use crate::log::{LogError, Offset, ReadError};
 use crate::partition::watermark::Watermark;
+use crate::task::select;
 
 impl<I: Io> Partition<I> {
     /// Deletes the records before an offset, -1 standing for the high watermark; returns where the log starts then, once no replica in sync
-    /// has them any more.
-    pub async fn delete_records(&self, before: i64) -> Result<Offset, ErrorCode> {
+    /// has them any more. As in Kafka, the deadline applies only to the wait for followers.
+    pub async fn delete_records(
+        &self,
+        before: i64,
+        deadline: Instant,
+    ) -> Result<Offset, ErrorCode> {
         if self.is_being_cut() || !self.leads() {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
@@ -29,6 +34,11 @@ impl<I: Io> Partition<I> {
         })?;
         self.deleted_before.set(self.deleted_before.get().max(to));
         self.leadership.tell_streams();
+        let followed = select::until(&self.io, deadline, self.wait_for_followers_to_delete(to));
+        followed.await.unwrap_or(Err(ErrorCode::RequestTimedOut))
+    }
+
+    async fn wait_for_followers_to_delete(&self, to: Offset) -> Result<Offset, ErrorCode> {
         loop {
             let seen = self.leadership.deletions.generation();
             if !self.leads() {

@@ -1,12 +1,14 @@
-//! Why a partition took no batches until a moment ago.
+//! How a partition treats a sequence gap after it has rejected batches for a transient reason: an interruption.
 //!
-//! Producers have several batches under way. The first may be refused while the partition gets another leader or enough replicas, or the
-//! broker its lease; the next comes when that is over, and is out of order. Its producer knows that, and sends all of them again; but told
-//! OUT_OF_ORDER_SEQUENCE_NUMBER, librdkafka also begins a new epoch, in which it sends what is under way to other partitions a second time
-//! (its issue 4953). So whatever follows a refused batch is refused for the same reason.
+//! A producer has several batches in flight. The first may be rejected during an election, while the ISR is too small or while the broker
+//! has no lease. The next arrives when that is over, and leaves a gap. Two things must not happen then:
 //!
-//! Of a producer that the partition does not know, nothing says that a batch is out of order: it may have been forgotten, and begin anywhere.
-//! But producers send again from their oldest batch on. So once batches were refused, however long ago, it begins with one that comes twice.
+//! - It must not get OUT_OF_ORDER_SEQUENCE_NUMBER. librdkafka would start a new epoch and duplicate its in-flight batches for other
+//!   partitions (its issue 4953).
+//! - It must not be appended as the first batch of an unknown producer, which may start at any sequence. The rejected batch would be lost.
+//!
+//! So it gets a retriable error. Producers retry from their oldest batch on, so the hold ends once the same batch arrives again without an
+//! earlier batch or another interruption in between.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -19,91 +21,139 @@ use wire::ErrorCode;
 use super::lease::Lease;
 use crate::io::Instant;
 
-/// By then a producer has sent what was refused again. If it has not, what came before is lost, and it has to hear of that.
+/// An interruption counts as recent for this long. By then a producer has retried what was rejected.
 const RETRIED_MS: u64 = 10_000;
+
+/// After a recent interruption, a batch counts as retried only this long after it first arrived. Copies that were queued on abandoned
+/// connections arrive together, and say nothing about what the producer sends next.
+const RETRY_MS_MIN: u64 = 250;
 
 /// By then a producer has given a batch up: librdkafka's `message.timeout.ms`.
 const GIVEN_UP_MS: u64 = 300_000;
 
-/// More than so many at a time begin where they like, as in Kafka.
-const STRANGERS_MAX: usize = 256;
+/// How many unknown producers, and how many resumed ones, a partition tracks. Further unknown ones are rejected while the interruption is
+/// recent, and later start at any sequence, as in Kafka.
+const PRODUCERS_MAX: usize = 256;
 
-/// More than so many producers at a time are told to come again, whether something is missing or not.
-const GAPS_MAX: usize = 256;
+/// How many gaps a partition tracks. Further ones get a retriable error until an entry expires.
+const GAPS_MAX: usize = 1024;
+
+/// A batch of a known producer that does not follow its last one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Gap {
+    pub(super) producer: i64,
+    pub(super) expected: i32,
+    pub(super) found: i32,
+}
 
 #[derive(Default)]
 pub(super) struct Interruption {
-    /// The last one of a partition, and when it was over.
+    /// The error of the partition's last interruption, and when that ended.
     last: Cell<Option<(ErrorCode, Instant)>>,
-    /// By the id of a producer that is not known: the lowest sequence that it was refused, and when.
+    /// Whether `resumed` is being filled.
+    tracks_appends: Cell<bool>,
+    /// When each producer last appended during the time in which `last` is recent.
+    resumed: RefCell<BTreeMap<i64, Instant>>,
+    /// By the id of an unknown producer: the lowest sequence that was rejected, and when it first arrived.
     strangers: RefCell<BTreeMap<i64, (i32, Instant)>>,
-    /// By the id of a producer: the sequence of a batch that did not follow its last one here, and when it came first.
-    gaps: RefCell<BTreeMap<i64, (i32, Instant)>>,
+    /// When each gap was first seen.
+    gaps: RefCell<BTreeMap<Gap, Instant>>,
 }
+
+/// The most recent interruption of any kind: its error, and when it ended.
+pub(super) type Latest = Option<(ErrorCode, Instant)>;
 
 impl Interruption {
     /// Until now batches were refused with `code`.
     pub(super) fn over(&self, code: ErrorCode, now: Instant) {
         self.last.set(Some((code, now)));
+        self.tracks_appends.set(true);
     }
 
-    /// What to tell producers whose earlier batches may have been refused.
-    pub(super) fn refusal(&self, lease: &Lease, now: Instant) -> Option<ErrorCode> {
-        let recent = self.all(lease).find(|(_, over)| is_recent(*over, now));
-        recent.map(|(code, _)| code)
+    /// `early`: see [`EarlyBatches`].
+    pub(super) fn latest(&self, lease: &Lease, early: Option<Instant>) -> Latest {
+        let others = [lease.missed_at(), early].into_iter().flatten();
+        let others = others.map(|at| (ErrorCode::NotLeaderOrFollower, at));
+        let all = self.last.get().into_iter().chain(others);
+        all.max_by_key(|(_, ended)| *ended)
     }
 
-    /// Whether what is missing before a batch may be with another leader. It is not if this one still led after the batch came first.
-    #[cold]
-    pub(super) fn doubts(
-        &self,
-        (producer, sequence): (i64, i32),
-        lease: &Lease,
-        now: Instant,
-    ) -> bool {
-        let mut gaps = self.gaps.borrow_mut();
-        gaps.retain(|_, (_, came)| is_recent(*came, now));
-        // It is remembered once another is forgotten.
-        if gaps.len() == GAPS_MAX && !gaps.contains_key(&producer) {
-            return true;
+    /// A producer has appended a batch, so it has retried whatever was rejected before.
+    #[inline]
+    pub(super) fn appended(&self, producer: i64, now: impl FnOnce() -> Instant) {
+        if self.tracks_appends.get() && producer >= 0 {
+            self.note_resumed(producer, now());
         }
-        let (first, came) = *gaps.entry(producer).or_insert((sequence, now));
-        sequence != first || lease.confirmed_at() <= came
     }
 
-    /// What to tell a producer that is not known and begins behind sequence 0. `early`: see [`EarlyBatches`].
+    fn note_resumed(&self, producer: i64, now: Instant) {
+        let mut resumed = self.resumed.borrow_mut();
+        if !self.last.get().is_some_and(|(_, at)| is_recent(at, now)) {
+            self.tracks_appends.set(false);
+            resumed.clear();
+        } else if resumed.len() < PRODUCERS_MAX || resumed.contains_key(&producer) {
+            resumed.insert(producer, now);
+        }
+    }
+
+    /// The retriable error for a gap, or `None` once the gap is known to be real.
+    ///
+    /// `confirmed_at` is given for a replicated partition: the last time at which this broker is known to have led it. The missing batches
+    /// may be with a newer leader unless that is after the gap was first seen.
+    #[cold]
+    pub(super) fn refusal_of_gap(
+        &self,
+        gap: Gap,
+        latest: Latest,
+        confirmed_at: Option<Instant>,
+        now: Instant,
+    ) -> Option<ErrorCode> {
+        let resumed_at = self.resumed.borrow().get(&gap.producer).copied();
+        let pending =
+            latest.filter(|(_, ended)| is_recent(*ended, now) && resumed_at <= Some(*ended));
+        if pending.is_none() && confirmed_at.is_none() {
+            return None;
+        }
+        let mut gaps = self.gaps.borrow_mut();
+        gaps.retain(|_, seen| is_recent(*seen, now) && latest.is_none_or(|(_, at)| *seen > at));
+        let seen = match gaps.len() < GAPS_MAX {
+            true => *gaps.entry(gap).or_insert(now),
+            false => gaps.get(&gap).copied().unwrap_or(now),
+        };
+        match pending {
+            Some((code, _)) if now < seen.after_ms(RETRY_MS_MIN) => Some(code),
+            _ if confirmed_at.is_some_and(|at| at <= seen) => Some(ErrorCode::NotLeaderOrFollower),
+            _ => None,
+        }
+    }
+
+    /// The retriable error for an unknown producer that starts above sequence 0, or `None` if it may start there.
     #[cold]
     pub(super) fn refusal_of_stranger(
         &self,
         (producer, sequence): (i64, i32),
-        lease: &Lease,
-        early: Option<Instant>,
+        latest: Latest,
+        is_known: impl Fn(i64) -> bool,
         now: Instant,
     ) -> Option<ErrorCode> {
-        let again = ErrorCode::NotLeaderOrFollower;
-        let all = self.all(lease).chain(early.map(|at| (again, at)));
-        let (code, over) = all.max_by_key(|(_, over)| *over)?;
-        if is_recent(over, now) {
-            return Some(code);
-        }
+        let (code, ended) = latest?;
+        let recent = is_recent(ended, now).then_some(code);
+        let refusal = recent.or(Some(ErrorCode::NotLeaderOrFollower));
         let mut strangers = self.strangers.borrow_mut();
-        strangers.retain(|_, (_, at)| *at > over && now < at.after_ms(GIVEN_UP_MS));
+        strangers.retain(|id, (_, seen)| {
+            *seen > ended && now < seen.after_ms(GIVEN_UP_MS) && !is_known(*id)
+        });
         match strangers.get(&producer) {
-            Some((lowest, _)) if sequence == *lowest => None,
-            Some((lowest, _)) if sequence > *lowest => Some(again),
-            None if strangers.len() == STRANGERS_MAX => None,
+            Some((lowest, seen)) if sequence == *lowest => {
+                recent.filter(|_| now < seen.after_ms(RETRY_MS_MIN))
+            }
+            Some((lowest, _)) if sequence > *lowest => refusal,
+            None if strangers.len() == PRODUCERS_MAX => recent,
             Some(_) | None => {
                 strangers.insert(producer, (sequence, now));
-                Some(again)
+                refusal
             }
         }
-    }
-
-    fn all(&self, lease: &Lease) -> impl Iterator<Item = (ErrorCode, Instant)> {
-        let without_lease = lease
-            .missed_at()
-            .map(|missed| (ErrorCode::NotLeaderOrFollower, missed));
-        self.last.get().into_iter().chain(without_lease)
     }
 }
 
@@ -132,7 +182,8 @@ impl EarlyBatches {
     #[cold]
     pub(crate) fn refused(&self, topic: impl Hash, partition: i32, now: Instant) {
         let (place, mark) = self.place(topic, partition);
-        place.store(mark | (now.0 / 1_000_000), Ordering::Relaxed);
+        // Rounded up, so that a batch which arrived before this one never counts as later.
+        place.store(mark | now.0.div_ceil(1_000_000), Ordering::Relaxed);
     }
 
     #[cold]
@@ -160,15 +211,54 @@ mod tests {
         Instant::default().after_ms(ms)
     }
 
+    const AGAIN: Option<ErrorCode> = Some(ErrorCode::NotLeaderOrFollower);
+    const TOO_FEW: Option<ErrorCode> = Some(ErrorCode::NotEnoughReplicas);
+
+    fn gap(producer: i64, found: i32) -> Gap {
+        Gap {
+            producer,
+            expected: 3,
+            found,
+        }
+    }
+
+    fn interrupted_until(ms: u64) -> Interruption {
+        let interruption = Interruption::default();
+        interruption.over(ErrorCode::NotEnoughReplicas, at(ms));
+        interruption
+    }
+
+    /// At a sole replica.
+    fn refusal(interruption: &Interruption, gap: Gap, ms: u64) -> Option<ErrorCode> {
+        let latest = interruption.latest(&Lease::default(), None);
+        interruption.refusal_of_gap(gap, latest, None, at(ms))
+    }
+
     #[test]
-    fn it_is_forgotten_once_producers_have_come_again() {
-        let (interruption, lease) = (Interruption::default(), Lease::default());
-        assert_eq!(interruption.refusal(&lease, at(0)), None);
-        interruption.over(ErrorCode::NotEnoughReplicas, at(1_000));
-        let refusal = Some(ErrorCode::NotEnoughReplicas);
-        assert_eq!(interruption.refusal(&lease, at(1_000)), refusal);
-        assert_eq!(interruption.refusal(&lease, at(10_999)), refusal);
-        assert_eq!(interruption.refusal(&lease, at(11_000)), None);
+    fn a_gap_is_real_once_it_is_retried_without_the_missing_batch() {
+        let interruption = interrupted_until(1_000);
+        let arrivals = [1_001, 1_002, 1_001 + RETRY_MS_MIN];
+        let refusals = arrivals.map(|ms| refusal(&interruption, gap(1, 5), ms));
+        assert_eq!(refusals, [TOO_FEW, TOO_FEW, None]);
+        assert_eq!(refusal(&interruption, gap(1, 6), 10_999), TOO_FEW);
+        assert_eq!(refusal(&interruption, gap(1, 7), 11_000), None);
+    }
+
+    #[test]
+    fn another_interruption_may_have_rejected_the_missing_batch_again() {
+        let interruption = interrupted_until(1_000);
+        assert_eq!(refusal(&interruption, gap(1, 5), 1_001), TOO_FEW);
+        interruption.appended(1, || at(1_500));
+        interruption.over(ErrorCode::NotLeaderOrFollower, at(2_000));
+        assert_eq!(refusal(&interruption, gap(1, 5), 3_000), AGAIN);
+    }
+
+    #[test]
+    fn a_gap_of_a_producer_that_has_resumed_is_real_at_once() {
+        let interruption = interrupted_until(1_000);
+        interruption.appended(1, || at(1_001));
+        assert_eq!(refusal(&interruption, gap(1, 5), 1_002), None);
+        assert_eq!(refusal(&interruption, gap(2, 5), 1_002), TOO_FEW);
     }
 
     #[test]
@@ -176,60 +266,69 @@ mod tests {
         let (interruption, lease) = (Interruption::default(), Lease::default());
         lease.set_end(at(2_000));
         assert!(lease.holds(at(1_000)));
-        assert_eq!(interruption.refusal(&lease, at(1_000)), None);
+        assert_eq!(interruption.latest(&lease, None), None);
         assert!(!lease.holds(at(3_000)));
-        lease.set_end(at(60_000));
-        let refusal = Some(ErrorCode::NotLeaderOrFollower);
-        assert_eq!(interruption.refusal(&lease, at(4_000)), refusal);
-        assert_eq!(interruption.refusal(&lease, at(13_000)), None);
+        assert_eq!(
+            interruption.latest(&lease, None),
+            AGAIN.zip(Some(at(3_000)))
+        );
     }
 
     #[test]
     fn a_gap_is_doubted_until_the_controllers_have_answered_since() {
-        let (interruption, lease) = (Interruption::default(), Lease::default());
-        let doubts = |sequence, ms| interruption.doubts((1, sequence), &lease, at(ms));
-        lease.confirm(at(1_000));
-        assert!(doubts(5, 1_000) && doubts(5, 1_100));
-        lease.confirm(at(1_150));
-        assert!(doubts(6, 1_200), "that one came later");
-        assert!(!doubts(5, 1_200));
+        let interruption = Interruption::default();
+        let doubts = |found, confirmed_ms, ms| {
+            interruption.refusal_of_gap(gap(1, found), None, Some(at(confirmed_ms)), at(ms))
+                == AGAIN
+        };
+        assert!(doubts(5, 1_000, 1_000) && doubts(5, 1_000, 1_100));
+        assert!(doubts(6, 1_150, 1_200), "that one came later");
+        assert!(!doubts(5, 1_150, 1_200));
+        assert!(!doubts(6, 1_300, 1_350));
     }
 
     #[test]
     fn a_gap_that_is_not_remembered_is_doubted_until_it_is() {
-        let (interruption, lease) = (Interruption::default(), Lease::default());
-        let doubts = |id, ms| interruption.doubts((id, 1), &lease, at(ms));
-        assert!((0..1_000).all(|id| doubts(id, 0)));
-        lease.confirm(at(1));
-        assert_eq!((0..1_000).filter(|id| !doubts(*id, 2)).count(), GAPS_MAX);
-        assert!(doubts(999, RETRIED_MS));
-        lease.confirm(at(RETRIED_MS + 1));
-        assert!(!doubts(999, RETRIED_MS + 2));
+        let interruption = Interruption::default();
+        let doubts = |id, ms| {
+            interruption.refusal_of_gap(gap(id, 5), None, Some(at(ms - 1)), at(ms)) == AGAIN
+        };
+        assert!((0..2_000).all(|id| doubts(id, 1)));
+        assert_eq!((0..2_000).filter(|id| !doubts(*id, 3)).count(), GAPS_MAX);
+        assert!(doubts(1_999, RETRIED_MS + 1));
+        assert!(!doubts(1_999, RETRIED_MS + 3));
     }
 
     #[test]
     fn a_stranger_begins_with_its_lowest_batch_when_that_comes_again() {
         let (interruption, lease) = (Interruption::default(), Lease::default());
         let begins = |sequence, early_ms: Option<u64>, ms| {
-            let (batch, early) = ((1, sequence), early_ms.map(at));
-            let refusal = interruption.refusal_of_stranger(batch, &lease, early, at(ms));
+            let latest = interruption.latest(&lease, early_ms.map(at));
+            let refusal =
+                interruption.refusal_of_stranger((1, sequence), latest, |_| false, at(ms));
             refusal.is_none()
         };
         assert!(begins(8, None, 0), "nothing was ever refused");
-        assert!(!begins(8, Some(0), 9_998) && !begins(8, Some(0), 9_999));
-        let later = [8, 7, 8, 7].map(|sequence| begins(sequence, Some(0), 10_000));
+        assert!(!begins(8, Some(0), 1) && !begins(8, Some(0), 2));
+        assert!(begins(8, Some(0), 1 + RETRY_MS_MIN));
+        let later = [8, 7, 8, 7].map(|sequence| begins(sequence, Some(1_000), 11_000));
         assert_eq!(later, [false, false, false, true]);
-        assert!(!begins(7, Some(11_000), 30_000), "more was refused since");
+        assert!(!begins(7, Some(12_000), 30_000), "more was refused since");
         let given_up = [8, 8].map(|sequence| begins(sequence, Some(0), 30_000 + GIVEN_UP_MS));
         assert_eq!(given_up, [false, true]);
     }
 
     #[test]
     fn only_so_many_strangers_are_remembered() {
-        let (interruption, lease) = (Interruption::default(), Lease::default());
-        let refusal =
-            |id| interruption.refusal_of_stranger((id, 1), &lease, Some(at(0)), at(RETRIED_MS));
-        assert_eq!((0..1_000).filter_map(refusal).count(), STRANGERS_MAX);
+        let interruption = Interruption::default();
+        let refused = |ms| {
+            let latest = AGAIN.zip(Some(at(0)));
+            let refusal = |id| interruption.refusal_of_stranger((id, 1), latest, |_| false, at(ms));
+            (0..1_000).filter_map(refusal).count()
+        };
+        assert_eq!(refused(1), 1_000);
+        assert_eq!(refused(1 + RETRY_MS_MIN), 1_000 - PRODUCERS_MAX);
+        assert_eq!(refused(RETRIED_MS), 0);
     }
 
     #[test]

@@ -33,6 +33,9 @@ pub struct Leadership {
     /// A follower has deleted records, or there are others, or another leader.
     pub(super) deletions: Event,
     pub(super) hand_over: Cell<HandOver>,
+    /// The followers that a reassignment is adding, and the partition epoch for which the controllers have confirmed that.
+    pub(super) adding: RefCell<Vec<BrokerId>>,
+    pub(super) adding_confirmed: Cell<Option<PartitionEpoch>>,
     /// Of the shard, which looks after logs that have failed.
     hindered: RefCell<Option<Rc<Event>>>,
 }
@@ -105,6 +108,8 @@ impl Default for Leadership {
             streams: RefCell::default(),
             deletions: Event::default(),
             hand_over: Cell::default(),
+            adding: RefCell::default(),
+            adding_confirmed: Cell::default(),
             hindered: RefCell::default(),
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! Handlers append to it and read from it; `reconcile.rs` tells it of leaders and settings. It never answers a client itself.
 
+mod adding_replicas;
 pub mod answer_memory;
 pub mod append;
 pub mod batch_checks;
@@ -40,7 +41,6 @@ use crate::log::{
 };
 use crate::metrics::partitions::{PartitionFamilies, PartitionMetrics, PartitionOffsets};
 use crate::partition::interruption::Interruption;
-use crate::partition::lease::Lease;
 use crate::partition::news::Subscription;
 use crate::partition::roll_call::RollCall;
 use crate::partition::truncation_guard::TruncationGuard;
@@ -159,6 +159,7 @@ impl<I: Io> Partition<I> {
     pub fn lead_others(&self, epoch: LeaderEpoch, followers: &Followers) {
         let starts = self.starts(epoch);
         let had_enough = self.leadership.has_enough_in_sync();
+        self.estimate_adding_replicas(followers);
         if self.leadership.set(true, epoch) {
             self.take_over(starts);
             self.log.begin_epoch(epoch);
@@ -219,12 +220,6 @@ impl<I: Io> Partition<I> {
     /// Whether this broker leads a replica of that one.
     pub fn has_follower(&self, broker: BrokerId) -> bool {
         self.follower(broker).is_some()
-    }
-
-    /// As a leader: whether the other broker's replica is in sync.
-    pub fn has_in_sync(&self, broker: BrokerId) -> bool {
-        self.follower(broker)
-            .is_some_and(|follower| follower.in_sync)
     }
 
     /// As a leader: whether the other broker's replica is in sync, or may be at any moment, so that producers wait for it.
@@ -363,16 +358,6 @@ impl<I: Io> Partition<I> {
             self.leadership.tell_streams();
         }
         appended
-    }
-
-    /// What the producer of a batch is told that does not follow the one before, while that may have been refused, or be with another leader.
-    pub(crate) fn interrupted(&self, batch: &Batch<'_>, lease: &Lease) -> Option<ErrorCode> {
-        let (interruption, now) = (&self.interruption, self.io.now());
-        let batch = (batch.header.producer_id, batch.header.base_sequence);
-        interruption.refusal(lease, now).or_else(|| {
-            let doubts = !self.leadership.is_alone() && interruption.doubts(batch, lease, now);
-            doubts.then_some(ErrorCode::NotLeaderOrFollower)
-        })
     }
 
     pub(crate) fn knows_producer(&self, id: i64) -> bool {

@@ -1,11 +1,14 @@
 //! What clients ask of a partition's offsets: where it begins and ends, where a time is, where a leader epoch ends.
 
+use std::rc::Rc;
+
 use control_api::ids::LeaderEpoch;
 
 use super::Partition;
 use crate::io::Io;
 use crate::limits::SHOWN_MS_MAX;
-use crate::log::{FoundRecord, Level, Offset, ReadError};
+use crate::log::{FoundRecord, Offset, ReadError, Supply};
+use crate::task::event::Event;
 use crate::task::select;
 
 /// What ListOffsets asks of one partition.
@@ -72,21 +75,72 @@ impl<I: Io> Partition<I> {
             OffsetQuery::EARLIEST | OffsetQuery::EARLIEST_LOCAL => return Ok(self.earliest()),
             OffsetQuery::LATEST => {
                 self.show_what_was_answered().await;
-                // Earlier leaders may have shown consumers more than this one knows of yet, as has the process before one that only reads.
-                let epoch_start = self.leadership.led_since().map(|(start, _)| start);
-                let is_behind = epoch_start.is_some_and(|start| self.high_watermark() < start);
-                if is_behind || !self.knows_its_end() {
-                    return Err(ReadError::NotKnownYet);
-                }
+                self.check_high_watermark()?;
                 return Ok(end(self.high_watermark()));
             }
             OffsetQuery::LATEST_TIERED | OffsetQuery::EARLIEST_PENDING_UPLOAD => {
                 return Ok(ListedOffset::NONE);
             }
-            OffsetQuery::MAX_TIMESTAMP => self.log.max_timestamp().await?,
-            timestamp => self.log.offset_for_timestamp(timestamp).await?,
+            OffsetQuery::MAX_TIMESTAMP => self.visible_max_timestamp().await?,
+            timestamp => self.first_visible_since(timestamp).await?,
         };
+        if found.is_none() {
+            self.check_high_watermark()?;
+        }
         Ok(found.map_or(ListedOffset::NONE, listed))
+    }
+
+    /// Fails while an earlier leader, or an earlier process of this broker, may have shown consumers more than this one does (KIP-207).
+    fn check_high_watermark(&self) -> Result<(), ReadError> {
+        let epoch_start = self.leadership.led_since().map(|(start, _)| start);
+        let is_behind = epoch_start.is_some_and(|start| self.high_watermark() < start);
+        match is_behind || !self.knows_its_end() {
+            true => Err(ReadError::NotKnownYet),
+            false => Ok(()),
+        }
+    }
+
+    async fn first_visible_since(&self, timestamp: i64) -> Result<Option<FoundRecord>, ReadError> {
+        let may_be_hidden = self.leadership.is_alone() && self.high_watermark() < self.log.kept();
+        let found = self.log.offset_for_timestamp(timestamp).await?;
+        if found.is_some() || !may_be_hidden {
+            return Ok(found);
+        }
+        self.show_what_was_answered().await;
+        self.log.offset_for_timestamp(timestamp).await
+    }
+
+    /// The record with the largest timestamp is usually the newest one, so this waits briefly for the high watermark to pass it.
+    async fn visible_max_timestamp(&self) -> Result<Option<FoundRecord>, ReadError> {
+        let epoch = self.epoch();
+        let Some(found) = self.log.max_timestamp_to_log_end().await? else {
+            return Ok(None);
+        };
+        if found.offset >= self.high_watermark() && self.leadership.has_enough_in_sync() {
+            self.check_high_watermark()?;
+            self.wait_until_visible(Offset(found.offset.0 + 1)).await;
+        }
+        // Another leader may have replaced the record meanwhile.
+        if self.epoch() != epoch {
+            return Err(ReadError::NotKnownYet);
+        }
+        Ok((found.offset < self.high_watermark()).then_some(found))
+    }
+
+    /// Gives up after [`SHOWN_MS_MAX`], and when the log has stalled or this broker no longer leads.
+    async fn wait_until_visible(&self, end: Offset) {
+        let deadline = self.io.now().after_ms(SHOWN_MS_MAX);
+        let changed = Rc::new(Event::default());
+        let _waiter = self.watch(Offset(end.0 - 1), &changed);
+        while self.high_watermark() < end
+            && self.leads()
+            && self.log.may_be_reached(Supply::Stalled).is_ok()
+        {
+            let next = changed.changed_since(changed.generation());
+            if select::until(&self.io, deadline, next).await.is_none() {
+                return;
+            }
+        }
     }
 
     /// Where no other broker has the partition, who was answered finds the record at the end of the log, as with Kafka. Consumers see it once
@@ -94,9 +148,7 @@ impl<I: Io> Partition<I> {
     async fn show_what_was_answered(&self) {
         let kept = self.log.kept();
         if self.leadership.is_alone() && self.high_watermark() < kept {
-            let deadline = self.io.now().after_ms(SHOWN_MS_MAX);
-            let shown = self.log.wait(kept, Level::Visible);
-            let _ = select::until(&self.io, deadline, shown).await;
+            self.wait_until_visible(kept).await;
         }
     }
 

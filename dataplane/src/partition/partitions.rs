@@ -1,10 +1,10 @@
 //! The partitions of one shard, and what all requests to them share, whichever shard their clients are on.
 
-use crate::io::Io;
+use crate::io::{Instant, Io};
 use crate::partition::answer_memory::AnswerMemory;
 use crate::partition::errors;
 use crate::partition::inspection::Inspector;
-use crate::partition::interruption::EarlyBatches;
+use crate::partition::interruption::{EarlyBatches, Gap, Latest};
 use crate::partition::lease::Lease;
 use crate::partition::routes::{PartitionKey, Place, Readable, Routes, TopicRoute};
 use crate::partition::{EpochEnd, EpochQuery, ListedOffset, OffsetQuery, Partition};
@@ -50,11 +50,30 @@ impl<I: Io> Partitions<I> {
         partition: &Partition<I>,
         batch: &Batch<'_>,
     ) -> Option<ErrorCode> {
-        let (number, now) = (partition.identity().partition, self.io.now());
+        let latest = self.latest_interruption(route, partition);
+        let begins = (batch.header.producer_id, batch.header.base_sequence);
+        let is_known = |producer| partition.knows_producer(producer);
+        (partition.interruption).refusal_of_stranger(begins, latest, is_known, self.io.now())
+    }
+
+    /// The retriable error for a sequence gap, while the missing batches may have been rejected or be with another leader.
+    pub(super) fn doubts_gap(
+        &self,
+        route: &TopicRoute<I>,
+        partition: &Partition<I>,
+        gap: Gap,
+    ) -> Option<ErrorCode> {
+        let latest = self.latest_interruption(route, partition);
+        let is_replicated = !partition.leadership.is_alone();
+        let confirmed_at = is_replicated.then(|| self.lease.confirmed_at());
+        (partition.interruption).refusal_of_gap(gap, latest, confirmed_at, self.io.now())
+    }
+
+    fn latest_interruption(&self, route: &TopicRoute<I>, partition: &Partition<I>) -> Latest {
+        let number = partition.identity().partition;
         let by_id = self.early.refused_at(route.id, number);
         let early = by_id.max(self.early.refused_at(route.name(), number));
-        let begins = (batch.header.producer_id, batch.header.base_sequence);
-        (partition.interruption).refusal_of_stranger(begins, &self.lease, early, now)
+        partition.interruption.latest(&self.lease, early)
     }
 
     /// Where the partition is on this broker.
@@ -97,12 +116,17 @@ impl<I: Io> Partitions<I> {
     }
 
     /// Answers one partition of DeleteRecords: where its log starts then.
-    pub async fn delete_records(&self, key: PartitionKey, before: i64) -> Result<i64, ErrorCode> {
+    pub async fn delete_records(
+        &self,
+        key: PartitionKey,
+        before: i64,
+        deadline: Instant,
+    ) -> Result<i64, ErrorCode> {
         let partition = self.held_here(key)?;
         if !self.lease.holds(self.io.now()) {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
-        let log_start = partition.delete_records(before).await?;
+        let log_start = partition.delete_records(before, deadline).await?;
         Ok(log_start.0)
     }
 

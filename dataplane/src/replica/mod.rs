@@ -10,6 +10,7 @@
 //! followers, `sender.rs` and `receiver.rs` are its two ends, and `handshake.rs` is how it begins. `throttle.rs` holds up who catches up.
 //! `dial.rs` connects, `inbound.rs` accepts, `link.rs` detects silence, and `failures.rs` reports connections that fail.
 
+mod adding;
 pub mod dial;
 pub mod divergence;
 mod eligibility;

@@ -19,7 +19,7 @@ use super::leader::{Feed, REFUSED_PAUSE_MS, Step};
 use super::link::Link;
 use super::protocol::{Refusal, Slot, ToFollower, ToLeader};
 use super::receiver::StreamError;
-use super::throttle::{self, Limits, Throttle};
+use super::throttle::{Rates, Throttle};
 use crate::io::{Gather, GatherPart, Instant, Io};
 use crate::limits::{REPLICA_BYTES_PER_TURN_MAX, SEND_BYTES_MAX};
 use crate::log::{Bound, EpochStart, Offset, ReadError};
@@ -42,8 +42,7 @@ pub struct Sender<I: Io> {
     io: I,
     shard: Rc<Shard<I>>,
     follower: BrokerId,
-    /// Of what this shard sends to replicas that catch up, and of what this follower gets of it.
-    throttles: [Rc<Throttle>; 2],
+    throttle: Rc<Throttle>,
     fed: RefCell<BTreeMap<u32, Rc<Fed<I>>>>,
     /// The newest number of each partition.
     numbers: RefCell<BTreeMap<PartitionKey, u32>>,
@@ -91,16 +90,12 @@ impl<I: Io> Fed<I> {
 }
 
 impl<I: Io> Sender<I> {
-    pub fn new(
-        shard: Rc<Shard<I>>,
-        follower: BrokerId,
-        throttles: [Rc<Throttle>; 2],
-    ) -> Rc<Sender<I>> {
+    pub fn new(shard: Rc<Shard<I>>, follower: BrokerId, throttle: Rc<Throttle>) -> Rc<Sender<I>> {
         Rc::new(Sender {
             io: shard.io.clone(),
             shard,
             follower,
-            throttles,
+            throttle,
             fed: RefCell::default(),
             numbers: RefCell::default(),
             slots: RefCell::default(),
@@ -334,13 +329,13 @@ impl<I: Io> Sender<I> {
                 add(&progress, message);
             }
             Step::Append { from } => {
-                let limits = self.limits(fed);
-                if let Some(until) = self.held_up(limits) {
+                let rates = self.rates(fed);
+                if let Some(until) = self.throttled_until(rates) {
                     self.pause(until, fed);
                     return 0;
                 }
                 let slot = fed.slot.get();
-                let read = partition.read(from, REPLICA_BYTES_PER_TURN_MAX, true, Bound::LogEnd);
+                let read = partition.read(from, rates.read_bytes_max(), true, Bound::LogEnd);
                 let read = read.await;
                 if !fed.is_current(self.follower) {
                     self.leave(number, fed, message);
@@ -365,7 +360,9 @@ impl<I: Io> Sender<I> {
                         message.parts.extend(slices.map(GatherPart::Shared));
                         // There may be more, for which others need not wait.
                         fed.subscription.tell();
-                        self.count(limits, read.bytes);
+                        if rates != Rates::default() {
+                            self.throttle.record(rates, read.bytes, self.io.now());
+                        }
                         read.bytes
                     }
                     Ok(_) => 0,
@@ -412,32 +409,19 @@ impl<I: Io> Sender<I> {
         paused.insert((until, number));
     }
 
-    /// What holds for a partition on this shard now: nothing once the follower is in sync.
-    fn limits(&self, fed: &Fed<I>) -> Limits {
-        if fed.partition.has_in_sync(self.follower) {
-            return Limits::default();
+    /// A follower that producers may wait for is not throttled.
+    fn rates(&self, fed: &Fed<I>) -> Rates {
+        match fed.partition.counts_on(self.follower) {
+            true => Rates::default(),
+            false => self.throttle.rates(&self.shard, fed.key),
         }
-        let image = self.shard.image();
-        let limits = throttle::limits(&image, fed.key, self.shard.broker, self.follower);
-        let shards = self.shard.peers.count() as u64;
-        limits.map(|limit| Some(limit? / shards))
     }
 
-    /// Until when, if at all; or until the limits are to be looked at again.
-    fn held_up(&self, limits: Limits) -> Option<Instant> {
+    /// When to check the throttle again, if nothing may be sent now.
+    fn throttled_until(&self, rates: Rates) -> Option<Instant> {
         let now = self.io.now();
-        let limited = limits.iter().zip(&self.throttles);
-        let free_at = limited.filter_map(|(limit, throttle)| Some(throttle.free_at((*limit)?)));
-        let free_at = free_at.max().filter(|free_at| *free_at > now);
-        free_at.map(|free_at| free_at.min(now.after_ms(LIMITS_REVIEW_MS)))
-    }
-
-    fn count(&self, limits: Limits, bytes: usize) {
-        for (limit, throttle) in limits.iter().zip(&self.throttles) {
-            if let Some(rate) = limit {
-                throttle.sent(bytes, *rate, self.io.now());
-            }
-        }
+        let free_at = self.throttle.free_at(rates, now);
+        (free_at > now).then(|| free_at.min(now.after_ms(LIMITS_REVIEW_MS)))
     }
 
     fn leave(&self, number: u32, fed: &Fed<I>, message: &mut Gather) {

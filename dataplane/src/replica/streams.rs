@@ -14,6 +14,7 @@ use control_api::message::{Request, Response};
 use control_api::partitions::{InSyncChange, InSyncRefusal};
 use control_api::topic_config::broker_value;
 
+use super::adding::AddingLookup;
 use super::dial::AddressCache;
 use super::failures::{Cause, FailureHistory, FailureLog};
 use super::handshake::{self, Admission, HandshakeError, Hello, Welcome};
@@ -21,7 +22,7 @@ use super::leader::{Lags, Standing};
 use super::link::{Link, Role, STABLE_MS};
 use super::receiver::StreamError;
 use super::sender::Sender;
-use super::throttle::Throttle;
+use super::throttle::{Throttle, Throttles};
 use crate::io::{Instant, Io};
 use crate::limits::{REPLICA_REVIEW_MS, return_ms};
 use crate::partition::Partition;
@@ -51,8 +52,7 @@ struct Streams<I: Io> {
     led: RefCell<BTreeMap<PartitionKey, Led<I>>>,
     /// There is another one.
     leads_more: Event,
-    /// Of what replicas that catch up get from here.
-    throttle: Rc<Throttle>,
+    throttles: Throttles,
     failures: FailureLog,
 }
 
@@ -78,13 +78,13 @@ struct Led<I: Io> {
 }
 
 /// Feeds followers for as long as the shard runs.
-pub async fn run<I: Io>(shard: Rc<Shard<I>>, history: FailureHistory) {
+pub async fn run<I: Io>(shard: Rc<Shard<I>>, history: FailureHistory, throttles: Throttles) {
     let streams = Rc::new(Streams {
         shard: shard.clone(),
         brokers: RefCell::default(),
         led: RefCell::default(),
         leads_more: Event::default(),
-        throttle: Rc::default(),
+        throttles,
         failures: FailureLog::new(
             Role::Leader,
             shard.metrics.families.replicas.connection_failures.clone(),
@@ -137,7 +137,7 @@ impl<I: Io> Streams<I> {
                 shards: Cell::new(1),
                 senders: RefCell::default(),
                 catching_up: Cell::default(),
-                throttle: Rc::default(),
+                throttle: Rc::new(self.throttles.for_follower(id)),
             })
         };
         brokers.entry(id).or_insert_with(new).clone()
@@ -148,8 +148,7 @@ impl<I: Io> Streams<I> {
         let shard = shard_of(key.topic, key.partition as u32, shards).0;
         let mut senders = broker.senders.borrow_mut();
         while senders.len() <= shard {
-            let throttles = [self.throttle.clone(), broker.throttle.clone()];
-            let sender = Sender::new(self.shard.clone(), broker.id, throttles);
+            let sender = Sender::new(self.shard.clone(), broker.id, broker.throttle.clone());
             let stream = keep(self.clone(), broker.clone(), sender.clone(), senders.len());
             self.shard.io.spawn(stream);
             senders.push(sender);
@@ -439,6 +438,7 @@ fn lag_ms_max(image: &MetadataImage, broker: BrokerId) -> u64 {
 /// A shard that leads no followers has nothing to look at, and sleeps.
 async fn review<I: Io>(streams: Rc<Streams<I>>) {
     let io = streams.shard.io.clone();
+    let adding = AddingLookup::default();
     loop {
         let seen = streams.leads_more.generation();
         if streams.led.borrow().is_empty() {
@@ -446,6 +446,9 @@ async fn review<I: Io>(streams: Rc<Streams<I>>) {
         }
         io.sleep_until(io.now().after_ms(REPLICA_REVIEW_MS)).await;
         streams.propose().await;
+        let led = streams.led.borrow();
+        let partitions = led.iter().map(|(key, led)| (*key, &led.partition));
+        adding.refresh(&streams.shard, partitions);
     }
 }
 

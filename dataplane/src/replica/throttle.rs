@@ -1,169 +1,237 @@
-//! How fast a replica catches up where an operator has set a limit, as `kafka-reassign-partitions --throttle` does (KIP-73).
+//! Replication throttles (KIP-73), as `kafka-reassign-partitions --throttle` sets them.
 //!
 //! ```text
-//! broker   leader.replication.throttled.rate       bytes a second that a broker sends to such replicas
-//!          follower.replication.throttled.rate     bytes a second that it takes of each of their leaders
-//! topic    leader.replication.throttled.replicas   which ones: PARTITION:BROKER, of the leader that sends; or *
-//!          follower.replication.throttled.replicas which ones, of the follower that takes
+//! broker   leader.replication.throttled.rate       bytes per second that the broker sends to throttled replicas, in total
+//!          follower.replication.throttled.rate     bytes per second that its throttled replicas receive, in total
+//! topic    leader.replication.throttled.replicas   PARTITION:BROKER of the leader, or *
+//!          follower.replication.throttled.replicas PARTITION:BROKER of the follower, or *
 //! ```
-//! A replica that is in sync is never held up, and what a producer sends never waits for a limit. Each shard has an equal part of a rate.
+//! Leaders push, so they enforce both rates. All shards of a leader draw from the same token buckets. A follower's rate is divided equally
+//! among the brokers that lead its throttled replicas outside the ISR, which each of them reads from the metadata. Replicas in the ISR are
+//! never throttled.
 
-use std::cell::Cell;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
-use control_api::ids::BrokerId;
+use control_api::ids::{BrokerId, Position};
 use control_api::image::MetadataImage;
 
-use crate::io::Instant;
+use crate::io::{Instant, Io};
+use crate::limits::REPLICA_BYTES_PER_TURN_MAX;
 use crate::partition::routes::PartitionKey;
+use crate::shard::Shard;
 
-const SIDES: [&str; 2] = ["leader", "follower"];
+/// A bucket saves up at most this much unused time. It makes up for late timers and for the time that a read takes.
+const BURST_NANOS: u64 = 100_000_000;
 
-/// Bytes a second: what a leader's broker may send, and what a follower's may take.
-pub type Limits = [Option<u64>; 2];
+/// At a low rate, one read takes only this fraction of a second's bytes.
+const READS_PER_SECOND_MIN: u64 = 8;
 
-/// What limits there are for a replica that is not in sync.
-pub fn limits(
-    image: &MetadataImage,
-    key: PartitionKey,
-    leader: BrokerId,
-    follower: BrokerId,
-) -> Limits {
-    let configs = image.topics.get(&key.topic).map(|topic| &topic.configs);
-    let mut brokers = [leader, follower].into_iter();
-    SIDES.map(|side| {
-        let broker = brokers.next()?;
-        let listed = configs?.get(&format!("{side}.replication.throttled.replicas"))?;
-        let is_listed = names(listed, key.partition, broker);
-        is_listed.then(|| rate(image, broker, side)).flatten()
-    })
+/// The token buckets of one broker. Clones share them.
+#[derive(Clone, Default)]
+pub struct Throttles {
+    leader: Arc<Bucket>,
+    /// Locked once for each pair of shard and follower, when the shard first replicates to that broker.
+    followers: Arc<Mutex<BTreeMap<BrokerId, Arc<Bucket>>>>,
 }
 
-fn names(listed: &str, partition: i32, broker: BrokerId) -> bool {
-    let is_it = |one: &str| {
-        one == "*"
-            || one.split_once(':').is_some_and(|(of, on)| {
-                of.trim().parse() == Ok(partition) && on.trim().parse() == Ok(broker.0)
-            })
-    };
-    listed.split(',').any(|one| is_it(one.trim()))
+impl Throttles {
+    pub(super) fn for_follower(&self, follower: BrokerId) -> Throttle {
+        let followers = self.followers.lock();
+        let mut followers = followers.unwrap_or_else(PoisonError::into_inner);
+        let of_follower = followers.entry(follower).or_default();
+        Throttle {
+            follower,
+            buckets: [self.leader.clone(), of_follower.clone()],
+            rates: RefCell::default(),
+        }
+    }
 }
 
-fn rate(image: &MetadataImage, broker: BrokerId, side: &str) -> Option<u64> {
-    let name = format!("{side}.replication.throttled.rate");
-    let set = [Some(broker), None].into_iter();
-    let mut set = set.filter_map(|of| image.broker_configs.get(&of)?.get(&name));
-    set.next()?.parse().ok()
+/// Bytes per second on the leader's side and on the follower's side.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Rates([Option<u64>; 2]);
+
+impl Rates {
+    /// How much to read from the log at a time.
+    pub(super) fn read_bytes_max(self) -> usize {
+        let lowest = self.0.into_iter().flatten().min().unwrap_or(u64::MAX);
+        let bytes = lowest.div_ceil(READS_PER_SECOND_MIN);
+        bytes.min(REPLICA_BYTES_PER_TURN_MAX as u64) as usize
+    }
 }
 
-/// Spreads what is sent over time.
-#[derive(Default)]
+/// Throttles what one shard sends to one follower.
 pub struct Throttle {
-    free_at: Cell<Instant>,
-    /// At which that was counted.
-    rate: Cell<u64>,
+    follower: BrokerId,
+    buckets: [Arc<Bucket>; 2],
+    /// Cached for one version of the metadata.
+    rates: RefCell<Option<(Position, Rates)>>,
 }
 
 impl Throttle {
-    /// When the next bytes may be sent. What was sent at another rate is forgotten.
-    pub fn free_at(&self, bytes_per_second: u64) -> Instant {
-        match self.rate.get() == bytes_per_second {
-            true => self.free_at.get(),
-            false => Instant::default(),
+    /// The rates that apply to the follower's replica of a partition while it is outside the ISR.
+    pub(super) fn rates<I: Io>(&self, shard: &Shard<I>, key: PartitionKey) -> Rates {
+        let Some(topic) = shard.partitions.topic_with_id(key.topic) else {
+            return Rates::default();
+        };
+        let (config, number) = (&topic.config, key.partition);
+        let by_leader = (config.leader_throttled_replicas).contains(number, shard.broker);
+        let by_follower = (config.follower_throttled_replicas).contains(number, self.follower);
+        if !by_leader && !by_follower {
+            return Rates::default();
+        }
+        let Rates([leader, follower]) = self.broker_rates(shard);
+        Rates([
+            leader.filter(|_| by_leader),
+            follower.filter(|_| by_follower),
+        ])
+    }
+
+    /// When the next bytes may be sent.
+    pub(super) fn free_at(&self, rates: Rates, now: Instant) -> Instant {
+        let times = self.limited(rates);
+        let times = times.map(|(bucket, rate)| bucket.free_at(rate, now));
+        times.max().unwrap_or(now)
+    }
+
+    pub(super) fn record(&self, rates: Rates, bytes: usize, now: Instant) {
+        for (bucket, rate) in self.limited(rates) {
+            bucket.record(bytes, rate, now);
         }
     }
 
-    /// The next ones wait for as long as these take at the rate.
-    pub fn sent(&self, bytes: usize, bytes_per_second: u64, now: Instant) {
-        let nanos = bytes as u128 * 1_000_000_000 / u128::from(bytes_per_second.max(1));
-        let nanos = u64::try_from(nanos).unwrap_or(u64::MAX);
-        let from = self.free_at(bytes_per_second).max(now);
-        self.rate.set(bytes_per_second);
-        self.free_at.set(from.after_nanos(nanos));
+    fn limited(&self, rates: Rates) -> impl Iterator<Item = (&Arc<Bucket>, u64)> {
+        let sides = self.buckets.iter().zip(rates.0);
+        sides.filter_map(|(bucket, rate)| Some((bucket, rate?)))
     }
+
+    fn broker_rates<I: Io>(&self, shard: &Shard<I>) -> Rates {
+        let image = shard.image();
+        if let Some((position, rates)) = *self.rates.borrow()
+            && position == image.position()
+        {
+            return rates;
+        }
+        let leader = configured_rate(&image, shard.broker, "leader.replication.throttled.rate");
+        let total = configured_rate(&image, self.follower, "follower.replication.throttled.rate");
+        let share = total.map(|total| total.div_ceil(self.leader_count(shard)));
+        let rates = Rates([leader, share]);
+        self.rates.replace(Some((image.position(), rates)));
+        rates
+    }
+
+    /// How many brokers, this one included, lead a throttled replica of the follower that is outside the ISR.
+    fn leader_count<I: Io>(&self, shard: &Shard<I>) -> u64 {
+        let mut leaders = BTreeSet::from([shard.broker]);
+        for topic in shard.partitions.routes.borrow().iter() {
+            let throttled = &topic.config.follower_throttled_replicas;
+            if throttled.is_empty() {
+                continue;
+            }
+            for (number, record) in (0..).zip(&topic.record.partitions) {
+                if record.replicas.contains(&self.follower)
+                    && !record.in_sync.contains(&self.follower)
+                    && throttled.contains(number, self.follower)
+                {
+                    leaders.extend(record.leader);
+                }
+            }
+        }
+        leaders.len() as u64
+    }
+}
+
+/// At least 1.
+fn configured_rate(image: &MetadataImage, broker: BrokerId, name: &str) -> Option<u64> {
+    let layers = [Some(broker), None].into_iter();
+    let mut values = layers.filter_map(|of| image.broker_configs.get(&of)?.get(name));
+    let rate: u64 = values.next()?.trim().parse().ok()?;
+    Some(rate.max(1))
+}
+
+/// A token bucket, stored as the time at which the bytes sent so far are paid for. Shards that check it at once may each send one read
+/// too early; the wait that follows is longer by as much.
+#[derive(Default)]
+struct Bucket {
+    paid_at: AtomicU64,
+    /// The rate at which `paid_at` was computed.
+    rate: AtomicU64,
+}
+
+impl Bucket {
+    fn free_at(&self, rate: u64, now: Instant) -> Instant {
+        let old_rate = self.rate.swap(rate, Ordering::Relaxed);
+        if old_rate != rate {
+            self.update(|paid_at| match paid_at.nanos_since(now) {
+                0 => paid_at,
+                owed => now.after_nanos(scaled(owed, old_rate, rate)),
+            });
+        }
+        Instant(self.paid_at.load(Ordering::Relaxed))
+    }
+
+    fn record(&self, bytes: usize, rate: u64, now: Instant) {
+        let earliest = Instant(now.0.saturating_sub(BURST_NANOS));
+        let nanos = scaled(bytes as u64, 1_000_000_000, rate);
+        self.update(|paid_at| paid_at.max(earliest).after_nanos(nanos));
+    }
+
+    fn update(&self, change: impl Fn(Instant) -> Instant) {
+        let change = |paid_at| Some(change(Instant(paid_at)).0);
+        // The closure always returns a value, so the update cannot fail.
+        let _ = (self.paid_at).fetch_update(Ordering::Relaxed, Ordering::Relaxed, change);
+    }
+}
+
+fn scaled(value: u64, numerator: u64, denominator: u64) -> u64 {
+    let scaled = u128::from(value) * u128::from(numerator) / u128::from(denominator);
+    u64::try_from(scaled).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use control_api::ids::TopicId;
-    use control_api::image::TopicRecord;
-    use std::collections::BTreeMap;
 
-    const TOPIC: TopicId = TopicId([3; 16]);
-
-    fn image(of_topic: &[(&str, &str)], of_brokers: &[(Option<i32>, &str, &str)]) -> MetadataImage {
-        let set = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-        let topic = TopicRecord {
-            id: TOPIC,
-            name: "t".to_owned(),
-            partitions: Vec::new(),
-            configs: of_topic.iter().map(set).collect(),
-        };
-        let mut image = MetadataImage::default();
-        image.topics.insert(TOPIC, topic);
-        for (broker, name, value) in of_brokers {
-            let configs: &mut BTreeMap<_, _> = image
-                .broker_configs
-                .entry(broker.map(BrokerId))
-                .or_default();
-            configs.insert((*name).to_owned(), (*value).to_owned());
-        }
-        image
-    }
-
-    fn of(image: &MetadataImage, partition: i32, leader: i32, follower: i32) -> Limits {
-        let key = PartitionKey {
-            topic: TOPIC,
-            partition,
-        };
-        limits(image, key, BrokerId(leader), BrokerId(follower))
+    fn at(ms: u64) -> Instant {
+        Instant::default().after_ms(ms)
     }
 
     #[test]
-    fn a_limit_holds_for_the_replicas_that_are_named_on_the_side_that_names_them() {
-        let image = image(
-            &[
-                ("leader.replication.throttled.replicas", "0:1, 1:1"),
-                ("follower.replication.throttled.replicas", "0:3"),
-            ],
-            &[
-                (None, "leader.replication.throttled.rate", "500"),
-                (Some(1), "leader.replication.throttled.rate", "1000"),
-                (Some(3), "follower.replication.throttled.rate", "70"),
-            ],
-        );
-        assert_eq!(of(&image, 0, 1, 3), [Some(1000), Some(70)]);
-        assert_eq!(of(&image, 0, 1, 2), [Some(1000), None]);
-        assert_eq!(of(&image, 1, 1, 3), [Some(1000), None]);
-        assert_eq!(of(&image, 0, 2, 3), [None, Some(70)]);
-        assert_eq!(of(&image, 2, 1, 3), [None, None]);
-    }
-
-    #[test]
-    fn a_star_names_all_and_without_a_rate_there_is_no_limit() {
-        let all = ("leader.replication.throttled.replicas", "*");
-        let rate = (None, "leader.replication.throttled.rate", "500");
-        assert_eq!(of(&image(&[all], &[rate]), 7, 1, 2), [Some(500), None]);
-        assert_eq!(of(&image(&[all], &[]), 7, 1, 2), [None, None]);
-        assert_eq!(of(&image(&[], &[rate]), 7, 1, 2), [None, None]);
-    }
-
-    #[test]
-    fn bytes_are_spread_over_the_time_that_they_take() {
+    fn late_wake_ups_do_not_lower_the_rate() {
         const RATE: u64 = 1_000_000;
-        let throttle = Throttle::default();
-        let mut now = Instant::default().after_ms(5_000);
+        let bucket = Bucket::default();
         let mut sent = 0;
-        while now < Instant::default().after_ms(15_000) {
-            if throttle.free_at(RATE) <= now {
-                throttle.sent(100_000, RATE, now);
+        for now in (5_000..15_000).step_by(30).map(at) {
+            if bucket.free_at(RATE, now) <= now {
+                bucket.record(100_000, RATE, now);
                 sent += 100_000;
             }
-            now = now.after_ms(1);
         }
-        assert_eq!(sent, 10_000_000);
-        throttle.sent(100_000, 1, now);
-        assert!(throttle.free_at(1) > now.after_ms(3_600_000));
-        assert!(throttle.free_at(RATE) <= now, "a new rate counts anew");
+        assert_eq!(sent, 10 * RATE + 100_000);
+    }
+
+    #[test]
+    fn bytes_that_are_still_owed_are_paid_at_the_new_rate() {
+        let (bucket, now) = (Bucket::default(), at(0));
+        assert_eq!(bucket.free_at(1, now), now);
+        bucket.record(1_000, 1, now);
+        assert_eq!(bucket.free_at(1, now), at(1_000_000));
+        assert_eq!(bucket.free_at(500, now), at(2_000));
+        assert_eq!(bucket.free_at(250, at(1_000)), at(3_000));
+    }
+
+    #[test]
+    fn a_brokers_own_rate_overrides_the_default() {
+        let mut image = MetadataImage::default();
+        let rate = |image: &MetadataImage, id| configured_rate(image, BrokerId(id), "rate");
+        assert_eq!(rate(&image, 1), None);
+        for (broker, value) in [(None, "500"), (Some(BrokerId(1)), " 0")] {
+            let configs = [("rate".to_owned(), value.to_owned())].into();
+            image.broker_configs.insert(broker, configs);
+        }
+        assert_eq!((rate(&image, 1), rate(&image, 2)), (Some(1), Some(500)));
     }
 }

@@ -20,6 +20,7 @@ use crate::io::Io;
 use crate::replica::failures::FailureHistory;
 use crate::replica::inbound::Inbound;
 use crate::replica::streams;
+use crate::replica::throttle::Throttles;
 use crate::shard::mesh::Receiver;
 use crate::shard::message::{ControlMessage, Message};
 use crate::shard::{Shard, ShardParts, health, reconcile, report, serve, watermarks};
@@ -35,6 +36,7 @@ pub struct ServerParts<I: Io> {
     /// How long nothing may move on a connection; `None` for as long as it likes.
     pub connections_idle_ms_max: Option<u64>,
     pub replication_failures: FailureHistory,
+    pub throttles: Throttles,
 }
 
 pub struct Server<I: Io> {
@@ -42,6 +44,7 @@ pub struct Server<I: Io> {
     pub clients: Rc<Clients<I>>,
     coordinator: Rc<Coordinator<I>>,
     replication_failures: FailureHistory,
+    throttles: Throttles,
 }
 
 impl<I: Io> Server<I> {
@@ -50,6 +53,7 @@ impl<I: Io> Server<I> {
         Rc::new(Server {
             clients: Clients::new(shard.clone(), parts.loads, parts.connections_idle_ms_max),
             replication_failures: parts.replication_failures,
+            throttles: parts.throttles,
             coordinator: Coordinator::new(shard.clone()),
             shard,
         })
@@ -62,11 +66,14 @@ impl<I: Io> Server<I> {
             clients,
             coordinator,
             replication_failures,
+            throttles,
         } = self;
         shard.io.spawn(upkeep::run(clients.clone()));
-        shard
-            .io
-            .spawn(streams::run(shard.clone(), replication_failures.clone()));
+        shard.io.spawn(streams::run(
+            shard.clone(),
+            replication_failures.clone(),
+            throttles.clone(),
+        ));
         shard.io.spawn(report::run(shard.clone()));
         shard.io.spawn(health::run(shard.clone()));
         shard.io.spawn(coordinator.clone().run());

@@ -1,5 +1,6 @@
 //! What shards ask each other, and the answers: one hop there, one back, each answer in the type that its question wants.
 
+use crate::io::Instant;
 use crate::log::Offset;
 use crate::partition::append::ProduceOutcome;
 use crate::partition::foreign_appends::ForeignBatch;
@@ -37,8 +38,8 @@ pub enum Question {
     },
     ListOffset(CallId<ListOffsetAnswer>, PartitionKey, OffsetQuery),
     EpochEnd(CallId<EpochEndAnswer>, PartitionKey, EpochQuery),
-    /// To delete the records before an offset.
-    DeleteRecords(CallId<LogStartAnswer>, PartitionKey, i64),
+    /// To delete the records before an offset, and to wait for the followers until a deadline.
+    DeleteRecords(CallId<LogStartAnswer>, PartitionKey, i64, Instant),
     Producers(CallId<ProducersAnswer>, PartitionKey),
     LogSizes(CallId<LogSizes>),
     /// Answers once the shard's metadata has come to `index` and it serves what it is to lead of the topics, or at the deadline.

@@ -38,9 +38,9 @@ pub(crate) fn serve<I: Io>(shard: &Rc<Shard<I>>, from: ShardId, question: Questi
         Question::EpochEnd(call, key, query) => answer(shard, from, call, async move |shard| {
             shard.partitions.epoch_end(key, query)
         }),
-        Question::DeleteRecords(call, key, before) => {
+        Question::DeleteRecords(call, key, before, deadline) => {
             answer(shard, from, call, async move |shard| {
-                shard.partitions.delete_records(key, before).await
+                shard.partitions.delete_records(key, before, deadline).await
             });
         }
         Question::Producers(call, key) => answer(shard, from, call, async move |shard| {

@@ -26,7 +26,12 @@ pub(crate) fn publish<I: Io>(shard: &Shard<I>) {
         if let Some(route) = &route
             && let Some(record) = route.record.partitions.get(key.partition as usize)
         {
-            counts.add_led(route, record);
+            let partition = shard.open_partition(*key);
+            counts.add_led(
+                route,
+                record,
+                partition.map_or(0, |it| it.adding_replica_count()),
+            );
         }
     }
     let families = &shard.metrics.families.replicas;
@@ -34,10 +39,10 @@ pub(crate) fn publish<I: Io>(shard: &Shard<I>) {
 }
 
 impl ReplicaCounts {
-    fn add_led<I: Io>(&mut self, route: &TopicRoute<I>, record: &PartitionRecord) {
+    fn add_led<I: Io>(&mut self, route: &TopicRoute<I>, record: &PartitionRecord, adding: usize) {
         let (in_sync, wanted) = (record.in_sync.len(), in_sync_min(&route.config, record));
         self.led += 1;
-        self.under_replicated += i64::from(in_sync < record.replicas.len());
+        self.under_replicated += i64::from(in_sync + adding < record.replicas.len());
         self.under_min_in_sync += i64::from(in_sync < wanted);
         self.at_min_in_sync += i64::from(in_sync == wanted);
     }

@@ -132,6 +132,7 @@ fn replies_that_find_an_inbox_full_arrive_once_there_is_room() {
         loads: (0..2).map(|_| AtomicUsize::new(0)).collect(),
         connections_idle_ms_max: None,
         replication_failures: Default::default(),
+        throttles: Default::default(),
     });
     io.spawn(async move { server.run(requests).await });
     while asker.try_send(Message::Stop).is_ok() {}

@@ -1,0 +1,43 @@
+//! Cordons and uncordons a broker by changing its `cordoned.log.dirs` (KIP-1066).
+
+use anyhow::{Context, bail};
+use control_api::client::ControlClient;
+use control_api::cordon::{ALL_LOG_DIRS, CORDONED_LOG_DIRS};
+use control_api::ids::BrokerId;
+use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, Request, Response};
+use std::time::Duration;
+
+/// Long enough for an election among the controllers.
+const TIME_MAX: Duration = Duration::from_secs(5);
+
+pub async fn set_cordoned(
+    client: &ControlClient,
+    broker: BrokerId,
+    cordoned: bool,
+) -> anyhow::Result<()> {
+    let name = CORDONED_LOG_DIRS.to_owned();
+    let (verb, operation) = match cordoned {
+        true => (
+            "cordon",
+            ConfigOperation::Set(name, ALL_LOG_DIRS.to_owned()),
+        ),
+        false => ("uncordon", ConfigOperation::Delete(name)),
+    };
+    let change = ConfigChange {
+        resource: ConfigResource::Broker(Some(broker)),
+        operations: vec![operation],
+        replace_all: false,
+    };
+    let request = Request::AlterConfigs {
+        changes: vec![change],
+        validate_only: false,
+    };
+    let failed = || format!("cannot {verb} broker {broker}");
+    match client.call(request, TIME_MAX).await.with_context(failed)? {
+        Response::Done(results) => {
+            let result: Result<(), _> = results.into_iter().collect();
+            result.with_context(failed)
+        }
+        other => bail!("a controller answered {other:?}"),
+    }
+}

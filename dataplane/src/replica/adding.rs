@@ -1,0 +1,57 @@
+//! Asks the controllers which replicas a reassignment is adding, for partitions whose ISR is incomplete. The metadata does not say.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use control_api::message::{Request, Response};
+
+use crate::io::Io;
+use crate::partition::Partition;
+use crate::partition::routes::PartitionKey;
+use crate::shard::Shard;
+
+/// A shard has at most one request in flight.
+#[derive(Default)]
+pub(super) struct AddingLookup {
+    in_flight: Rc<Cell<bool>>,
+}
+
+impl AddingLookup {
+    /// Starts a request if any of these partitions has changed since the last response.
+    pub(super) fn refresh<'a, I: Io>(
+        &self,
+        shard: &Rc<Shard<I>>,
+        led: impl Iterator<Item = (PartitionKey, &'a Rc<Partition<I>>)>,
+    ) {
+        if self.in_flight.get() {
+            return;
+        }
+        let stale = led.filter_map(|(key, partition)| {
+            let epoch = partition.epoch_with_unknown_adding_replicas()?;
+            Some((key, partition.clone(), epoch))
+        });
+        let stale: Vec<_> = stale.collect();
+        if stale.is_empty() {
+            return;
+        }
+        self.in_flight.set(true);
+        let (peers, in_flight) = (shard.peers.clone(), self.in_flight.clone());
+        shard.io.spawn(async move {
+            let response = peers.ask_control(Request::ListReassignments).await;
+            in_flight.set(false);
+            // The control link reports unreachable controllers, and the next review asks again.
+            let Ok(Response::Reassignments(ongoing)) = response else {
+                return;
+            };
+            let ongoing = ongoing.into_iter();
+            let mut adding: BTreeMap<_, _> = ongoing
+                .map(|it| ((it.topic, it.partition), it.adding))
+                .collect();
+            for (key, partition, epoch) in stale {
+                let brokers = adding.remove(&(key.topic, key.partition as u32));
+                partition.set_adding_replicas(epoch, brokers.unwrap_or_default());
+            }
+        });
+    }
+}
