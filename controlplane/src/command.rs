@@ -5,7 +5,8 @@
 
 use control_api::codec::{self, Format};
 use control_api::formats;
-use control_api::groups::{CoordinatorClaim, GroupChange};
+use control_api::frame::REQUEST_BYTES_MAX;
+use control_api::groups::{Authority, CoordinatorClaim, GroupChange};
 pub use control_api::ids::RegisteredBroker;
 use control_api::ids::TopicId;
 use control_api::level::Level;
@@ -18,13 +19,21 @@ use control_api::replica_health::{DiskGeneration, ReplicaReports};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The longest command that is proposed, so that a batch of them fits one frame between controllers.
-pub const COMMAND_BYTES_MAX: usize = 1 << 20;
+/// The longest command of any kind: one member of a consumer group with all its topic names and partitions.
+pub const COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX;
+
+/// The longest command of every other kind, and of all kinds below feature level 9.
+pub const PLAIN_COMMAND_BYTES_MAX: usize = 1 << 20;
 
 /// What may be proposed to a group.
 pub trait Command: Format {
     /// The feature level from which on every program reads it.
     fn level(&self) -> Level;
+
+    /// How long it may be in the log of a group at this level.
+    fn bytes_max(&self, _level: Level) -> usize {
+        PLAIN_COMMAND_BYTES_MAX
+    }
 }
 
 /// A command as it stands in the log of a group at this level, unless it does not belong there.
@@ -34,9 +43,10 @@ pub fn proposed<C: Command>(command: &C, level: Level) -> Result<Vec<u8>, Contro
         return Err(ControlError::UnsupportedVersion);
     }
     let bytes = codec::encode_at(level, command);
-    if bytes.len() > COMMAND_BYTES_MAX {
+    let bytes_max = command.bytes_max(level);
+    if bytes.len() > bytes_max {
         let text = format!(
-            "the request takes {} bytes, more than {COMMAND_BYTES_MAX}",
+            "the request takes {} bytes, more than {bytes_max}",
             bytes.len()
         );
         return Err(ControlError::InvalidRequest(text));
@@ -172,6 +182,7 @@ pub enum OffsetsCommand {
     RaiseFeatureLevel(Level),
     ClaimCoordinators(Vec<CoordinatorClaim>),
     ChangeGroups(Vec<GroupChange>),
+    ExpireUnsubscribed(UnsubscribedOffsets),
 }
 
 formats! {
@@ -188,6 +199,7 @@ formats! {
         165 RaiseFeatureLevel(Level),
         166 ClaimCoordinators(Vec<CoordinatorClaim>),
         167 ChangeGroups(Vec<GroupChange>),
+        168 ExpireUnsubscribed(UnsubscribedOffsets),
     }
 }
 
@@ -200,7 +212,19 @@ impl Command for OffsetsCommand {
             | OffsetsCommand::DeleteGroups(_)
             | OffsetsCommand::ExpireOffsets { .. }
             | OffsetsCommand::RaiseFeatureLevel(_) => Level(1),
-            OffsetsCommand::ClaimCoordinators(_) | OffsetsCommand::ChangeGroups(_) => Level::GROUPS,
+            OffsetsCommand::ClaimCoordinators(_) => Level::GROUPS,
+            OffsetsCommand::ChangeGroups(changes) => {
+                let levels = changes.iter().map(|change| change.action.level());
+                levels.fold(Level::GROUPS, Level::max)
+            }
+            OffsetsCommand::ExpireUnsubscribed(_) => Level::SECTIONS,
+        }
+    }
+
+    fn bytes_max(&self, level: Level) -> usize {
+        match matches!(self, OffsetsCommand::ChangeGroups(_)) && level >= Level::SECTIONS {
+            true => COMMAND_BYTES_MAX,
+            false => PLAIN_COMMAND_BYTES_MAX,
         }
     }
 }
@@ -223,6 +247,16 @@ pub struct Expiry {
 pub struct ExpiredGroup {
     pub group: String,
     /// In order; none for a group that has no offsets.
+    pub partitions: Vec<(TopicId, u32)>,
+}
+
+/// Old offsets of topics to which no member of a group subscribes.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct UnsubscribedOffsets {
+    pub expiry: Expiry,
+    pub group: String,
+    /// The decision that stored the members whose subscriptions were read. Nothing expires if they have changed since.
+    pub members_by: Authority,
     pub partitions: Vec<(TopicId, u32)>,
 }
 

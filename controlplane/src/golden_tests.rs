@@ -130,6 +130,7 @@ fn every_version_of_everything_is_still_read() {
     let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
     let others = ["snapshot.1", "log.1", "metadata.image.1", GROUP_CONFIGS];
     known.extend(others.map(str::to_owned));
+    known.insert(GROUP_PARTS.to_owned());
     known.extend(quorum_changes().into_iter().map(|(file, _)| file));
     // Those of a partition's log are the data plane's.
     let strange: Vec<_> = names
@@ -182,6 +183,18 @@ fn a_change_of_a_groups_settings_is_still_read() {
     let stored = golden(GROUP_CONFIGS, || bytes.clone());
     assert_eq!(stored, bytes);
     assert_eq!(codec::decode::<Request>(&stored), Ok(request));
+}
+
+const GROUP_PARTS: &str = "offsets-command-ChangeGroups-Parts.1";
+
+/// These actions were added to an existing kind.
+#[test]
+fn the_parts_of_a_large_group_are_still_read() {
+    let command = values::changes_in_parts();
+    let bytes = codec::encode_at(Level::NEWEST, &command);
+    let stored = golden(GROUP_PARTS, || bytes.clone());
+    assert_eq!(stored, bytes);
+    assert_eq!(codec::decode(&stored), Ok(command));
 }
 
 /// Which brokers keep; they have a test of their own that reads it.

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 /// Groups that one answer lists.
 pub const GROUPS_PER_ANSWER_MAX: usize = 10_000;
+/// A page of stored group members ends once it is longer than this.
+pub const GROUP_PAGE_BYTES: usize = 1 << 20;
 /// Changes of in-sync sets that one command makes.
 pub const IN_SYNC_CHANGES_PER_COMMAND: usize = 1_000;
 /// Partitions that get their first replicas back as leaders by one command.
@@ -33,13 +35,13 @@ pub const TERM_STEP_MAX: u64 = 1 << 24;
 pub const INDEX_MAX: u64 = u64::MAX / 4;
 /// A frame between controllers: a batch of log entries, or a part of a snapshot.
 pub const PEER_FRAME_BYTES_MAX: usize = 160 << 20;
-/// Entries per batch; times the longest command it stays below the longest frame.
+/// Entries per batch.
 pub const ENTRIES_PER_BATCH_MAX: usize = 128;
 /// A batch is cut short once it holds so much.
 pub const BATCH_BYTES_SOFT_MAX: usize = 4 << 20;
 /// A snapshot is due when so many entries lie behind the last one, however short they are: the log has each in memory.
 pub const LOG_ENTRIES_MAX: u64 = 1_000_000;
-pub const SNAPSHOT_BYTES_MAX: usize = 1 << 30;
+pub const SNAPSHOT_BYTES_MAX: usize = 1536 << 20;
 pub const SNAPSHOT_PART_BYTES: usize = 1 << 20;
 
 /// Recent metadata changes kept for brokers that fell behind a little; the others get a snapshot.
@@ -54,8 +56,9 @@ pub const PEER_TIME_MAX: Duration = Duration::from_secs(5);
 pub const WRITE_TIME_MAX: Duration = Duration::from_secs(5);
 
 const _: () = assert!(
-    ENTRIES_PER_BATCH_MAX * (crate::command::COMMAND_BYTES_MAX + 64) < PEER_FRAME_BYTES_MAX,
-    "a full batch of the longest commands must fit one frame"
+    BATCH_BYTES_SOFT_MAX + crate::command::COMMAND_BYTES_MAX + ENTRIES_PER_BATCH_MAX * 64
+        < PEER_FRAME_BYTES_MAX,
+    "a full batch that ends with the longest command must fit one frame"
 );
 const _: () = assert!(
     GROUPS_PER_ANSWER_MAX * (Rules::of(Level::NEWEST).group_name_bytes_max + 64) < FRAME_BYTES_MAX,
@@ -63,7 +66,7 @@ const _: () = assert!(
 );
 const _: () = assert!(
     IN_SYNC_CHANGES_PER_COMMAND * (64 + 16 * Rules::of(Level::NEWEST).replicas_max as usize)
-        < crate::command::COMMAND_BYTES_MAX / 2,
+        < crate::command::PLAIN_COMMAND_BYTES_MAX / 2,
     "as many changes as one command makes must fit it"
 );
 const _: () = assert!(

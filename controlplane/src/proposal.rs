@@ -16,8 +16,8 @@ use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError, NewTopic};
 use control_api::topic_config::{
-CLUSTER_WIDE_KEYS,    WRITE_CACHING_DEFAULT, broker_configs, broker_key, broker_value, check_broker_config,
-    check_not_reserved, check_topic_config, topic_key,
+    CLUSTER_WIDE_KEYS, WRITE_CACHING_DEFAULT, broker_configs, broker_key, broker_value,
+    check_broker_config, check_not_reserved, check_topic_config, topic_key,
 };
 use std::collections::BTreeMap;
 use std::str::FromStr;

@@ -1,21 +1,24 @@
 //! Answers to brokers and operators, one function per request.
 
 use crate::command::{
-    COMMAND_BYTES_MAX, Commit, GroupClaim, GroupDeletion, MetaCommand, OffsetsCommand,
+    Commit, GroupClaim, GroupDeletion, MetaCommand, OffsetsCommand, PLAIN_COMMAND_BYTES_MAX,
     RegisteredBroker,
 };
 use crate::group::accepted;
 use crate::levels;
-use crate::limits::{GROUPS_PER_ANSWER_MAX, IN_SYNC_CHANGES_PER_COMMAND};
+use crate::limits::{GROUP_PAGE_BYTES, GROUPS_PER_ANSWER_MAX, IN_SYNC_CHANGES_PER_COMMAND};
 use crate::meta::MetaState;
 use crate::node::Node;
 use crate::proposal;
 use crate::quorum;
 use crate::replica_reports;
-use control_api::frame::{META_GROUP, OFFSETS_GROUP};
-use control_api::groups::{GroupAction, GroupChange, GroupSummaries, GroupSummary, StoredGroup};
+use control_api::frame::{FRAME_BYTES_MAX, META_GROUP, OFFSETS_GROUP};
+use control_api::groups::parts::PageStart;
+use control_api::groups::{
+    GroupAction, GroupChange, GroupSummaries, GroupSummary, StoredGroup, StoredMembers,
+};
 use control_api::ids::{BrokerId, TopicId};
-use control_api::level::Levels;
+use control_api::level::{Level, Levels};
 use control_api::message::{
     BrokerHeartbeat, BrokerRegistration, ConfigChange, ControlError, NewTopic, NodeStatus,
     OffsetCommit, OffsetSelection, Request, Response,
@@ -81,6 +84,7 @@ pub(crate) async fn answer(node: &Node, request: Request) -> Response {
             propose_offsets(node, &OffsetsCommand::ClaimCoordinators(claims)).await
         }
         Request::LoadGroups { shards, after } => load_groups(node, &shards, after.as_deref()).await,
+        Request::LoadGroupPage { shards, start } => load_group_page(node, &shards, &start).await,
         Request::ChangeGroups(changes) => change_groups(node, changes).await,
         Request::ReportLogEnds(ends) => node.offsets.require_leader().map(|_| {
             node.log_ends.hear(&ends);
@@ -361,7 +365,7 @@ fn split(commits: Vec<OffsetCommit>) -> Vec<Vec<OffsetCommit>> {
             Some(part) => part.push(commit),
             None => {
                 parts.push(vec![commit]);
-                room = COMMAND_BYTES_MAX / 2;
+                room = PLAIN_COMMAND_BYTES_MAX / 2;
             }
         }
         room = room.saturating_sub(bytes);
@@ -420,7 +424,7 @@ async fn list_groups(node: &Node, after: Option<&str>) -> Answer {
     node.offsets.read_barrier().await?;
     let mut bytes = 0;
     let has_room = |group: &GroupSummary| {
-        let had_room = bytes < COMMAND_BYTES_MAX;
+        let had_room = bytes < PLAIN_COMMAND_BYTES_MAX;
         bytes += group.name.len() + group.protocol_type.as_ref().map_or(0, String::len);
         had_room
     };
@@ -435,7 +439,7 @@ async fn load_groups(node: &Node, shards: &[u32], after: Option<&str>) -> Answer
     let mut bytes = 0;
     // At least one, so that the next question goes on behind it.
     let has_room = |group: &StoredGroup| {
-        let had_room = bytes < COMMAND_BYTES_MAX;
+        let had_room = bytes < PLAIN_COMMAND_BYTES_MAX;
         bytes += group.name.len() + group.members.bytes();
         had_room
     };
@@ -443,8 +447,37 @@ async fn load_groups(node: &Node, shards: &[u32], after: Option<&str>) -> Answer
         let groups = state
             .stored_groups(shards, after)
             .take(GROUPS_PER_ANSWER_MAX);
-        Response::StoredGroups(groups.take_while(has_room).collect())
+        let mut groups: Vec<StoredGroup> = groups.take_while(has_room).collect();
+        if state.feature_level() >= Level::SECTIONS {
+            groups.iter_mut().for_each(fit_into_frame);
+        }
+        Response::StoredGroups(groups)
     }))
+}
+
+/// Leaves out the subscriptions of a group that no response could hold. From feature level 9 on coordinators load pages, and only
+/// `groups describe`, which shows no subscriptions, loads whole groups.
+fn fit_into_frame(group: &mut StoredGroup) {
+    if group.members.bytes() + 2 * PLAIN_COMMAND_BYTES_MAX < FRAME_BYTES_MAX {
+        return;
+    }
+    match &mut group.members {
+        StoredMembers::Classic(generation) => {
+            let members = generation.members.iter_mut();
+            members.for_each(|member| member.metadata = Default::default());
+        }
+        StoredMembers::Consumer(consumers) => {
+            let members = consumers.members.iter_mut();
+            members.for_each(|member| member.topics = Default::default());
+        }
+    }
+}
+
+async fn load_group_page(node: &Node, shards: &[u32], start: &PageStart) -> Answer {
+    node.offsets.read_barrier().await?;
+    let shared = &node.offsets.shared;
+    let page = shared.read(|state| state.group_page(shards, start, GROUP_PAGE_BYTES));
+    Ok(Response::GroupPage(page))
 }
 
 async fn change_groups(node: &Node, changes: Vec<GroupChange>) -> Answer {
@@ -452,11 +485,17 @@ async fn change_groups(node: &Node, changes: Vec<GroupChange>) -> Answer {
         GroupAction::Commit(offsets) => offsets.len() as u64,
         GroupAction::Complete(_)
         | GroupAction::ChangeConsumers(_)
+        | GroupAction::AmendGeneration(_)
+        | GroupAction::UpdateConsumers(_)
         | GroupAction::DeleteOffsets(_)
         | GroupAction::Delete => 0,
     });
     let committed = committed.sum();
-    let answer = propose_offsets(node, &OffsetsCommand::ChangeGroups(changes)).await?;
+    let answer = match propose_offsets(node, &OffsetsCommand::ChangeGroups(changes)).await {
+        // Brokers go by the feature level of `meta`, which `offsets` reaches a moment later.
+        Err(ControlError::UnsupportedVersion) => return Err(ControlError::Unavailable),
+        answer => answer?,
+    };
     if let Response::Done(done) = &answer {
         node.metrics.count_refused_commits(done);
     }
@@ -482,7 +521,9 @@ async fn summarize_groups(node: &Node, groups: &[String]) -> Answer {
     let short = |group: GroupSummary| {
         bytes += group.protocol_type.as_ref().map_or(0, String::len);
         GroupSummary {
-            protocol_type: group.protocol_type.filter(|_| bytes < COMMAND_BYTES_MAX),
+            protocol_type: group
+                .protocol_type
+                .filter(|_| bytes < PLAIN_COMMAND_BYTES_MAX),
             ..group
         }
     };
@@ -571,7 +612,7 @@ mod tests {
         assert_eq!(parts.concat(), commits);
         for part in parts {
             let bytes = control_api::codec::encode(&commits_command(part));
-            assert!(bytes.len() <= COMMAND_BYTES_MAX, "{}", bytes.len());
+            assert!(bytes.len() <= PLAIN_COMMAND_BYTES_MAX, "{}", bytes.len());
         }
     }
 

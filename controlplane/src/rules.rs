@@ -111,6 +111,7 @@ const OF_LEVEL_9: Rules = Rules {
     places_on_stopped_brokers: true,
     keeps_replication_factor: true,
     empties_lists: true,
+    generations_bytes_max: 512 << 20,
     ..OF_LEVEL_8
 };
 

@@ -12,6 +12,8 @@ use crate::offsets::OffsetsState;
 use crate::quorum::change;
 use crate::raft::machine::Machine;
 use crate::raft::{LogId, Raft, group_name};
+use control_api::image::MetadataImage;
+use control_api::level::Level;
 use control_api::message::{Request, Response};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::Arc;
@@ -210,12 +212,11 @@ pub(crate) async fn expire_offsets(node: Arc<Node>) {
         };
         // A clone is cheap, and looking through it holds nothing up.
         let state = node.offsets.shared.read(OffsetsState::clone);
-        let found = tokio::task::spawn_blocking(move || state.expired(expiry)).await;
+        let image = node.meta.shared.read(|state| state.image().clone());
+        let find = move || expiry_commands(&state, expiry, &image);
         let mut removed = 0;
-        for groups in found.unwrap_or_default() {
-            let offsets: usize = groups.iter().map(|group| group.partitions.len()).sum();
+        for (command, offsets) in tokio::task::spawn_blocking(find).await.unwrap_or_default() {
             // What fails now is found again at the next look.
-            let command = OffsetsCommand::ExpireOffsets { expiry, groups };
             if node.offsets.propose(&command).await.is_err() {
                 break;
             }
@@ -226,6 +227,26 @@ pub(crate) async fn expire_offsets(node: Arc<Node>) {
             info!(offsets = removed, "removed committed offsets that expired");
         }
     }
+}
+
+/// The commands that remove what has expired, each with the number of its offsets.
+fn expiry_commands(
+    state: &OffsetsState,
+    expiry: Expiry,
+    image: &MetadataImage,
+) -> Vec<(OffsetsCommand, usize)> {
+    let mut commands = Vec::new();
+    for groups in state.expired(expiry) {
+        let count = groups.iter().map(|group| group.partitions.len()).sum();
+        commands.push((OffsetsCommand::ExpireOffsets { expiry, groups }, count));
+    }
+    if state.feature_level() >= Level::SECTIONS {
+        for offsets in state.unsubscribed(expiry, image) {
+            let count = offsets.partitions.len();
+            commands.push((OffsetsCommand::ExpireUnsubscribed(offsets), count));
+        }
+    }
+    commands
 }
 
 /// Takes a snapshot of a group once its log has grown enough.

@@ -4,8 +4,19 @@
 //! Every decision of a coordinator has a place in an order ([`Authority`]). What arrives late, or twice, or from a broker that coordinates the
 //! group no more, is told by that, whatever has happened meanwhile.
 
+mod as_list;
+pub mod parts;
+pub mod pattern;
+
+use self::as_list::AsList;
+use self::parts::{ConsumersUpdate, GenerationAmendment};
 use crate::ids::TopicId;
+use crate::level::Level;
+use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
 
 /// When a coordinator decided something: decisions of a later epoch are later, and within an epoch they are numbered.
 #[derive(
@@ -41,6 +52,23 @@ pub enum GroupAction {
     /// With all that it has.
     Delete,
     ChangeConsumers(ConsumersChange),
+    // The variants from here on are boxed so that the archive of the enum keeps its size.
+    AmendGeneration(Box<GenerationAmendment>),
+    UpdateConsumers(Box<ConsumersUpdate>),
+}
+
+impl GroupAction {
+    /// The feature level from which on every program reads it.
+    pub fn level(&self) -> Level {
+        match self {
+            GroupAction::Commit(_)
+            | GroupAction::Complete(_)
+            | GroupAction::DeleteOffsets(_)
+            | GroupAction::Delete
+            | GroupAction::ChangeConsumers(_) => Level::GROUPS,
+            GroupAction::AmendGeneration(_) | GroupAction::UpdateConsumers(_) => Level::SECTIONS,
+        }
+    }
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
@@ -85,8 +113,10 @@ pub struct StoredMember {
     pub session_ms: u64,
     pub rebalance_ms: u64,
     /// What it said for the protocol of the generation.
-    pub metadata: Vec<u8>,
-    pub assignment: Vec<u8>,
+    #[rkyv(with = AsList)]
+    pub metadata: Arc<[u8]>,
+    #[rkyv(with = AsList)]
+    pub assignment: Arc<[u8]>,
 }
 
 /// What the members of a group of the consumer protocol (KIP-848) read. Without members: the group has been empty since.
@@ -107,7 +137,8 @@ pub struct StoredConsumer {
     pub client_id: String,
     pub client_host: String,
     pub rebalance_ms: u64,
-    pub topics: Vec<String>,
+    #[rkyv(with = AsList)]
+    pub topics: Arc<[String]>,
     pub regex: Option<String>,
     pub assignor: Option<String>,
     pub epoch: i32,
@@ -115,6 +146,10 @@ pub struct StoredConsumer {
     pub assigned: Vec<(TopicId, u32)>,
     /// What it was told to give up, and may still read.
     pub revoking: Vec<(TopicId, u32)>,
+    /// The member epoch at which each partition of `assigned`, then of `revoking`, was assigned (KIP-1251). Empty below feature level 9.
+    /// It is not part of this archive: the formats that have it carry it separately.
+    #[rkyv(with = Skip)]
+    pub assignment_epochs: Vec<i32>,
 }
 
 /// Members that have come, gone, or are at something else.
@@ -170,14 +205,22 @@ struct GroupWithoutMembers {
 impl StoredGeneration {
     /// About what it takes of memory.
     pub fn bytes(&self) -> usize {
+        self.members.iter().map(StoredMember::bytes).sum()
+    }
+
+    /// Whether members are missing. Only the last part of a generation that is stored in several names the leader.
+    pub fn is_partial(&self) -> bool {
+        self.leader.is_none() && !self.members.is_empty()
+    }
+}
+
+impl StoredMember {
+    /// About what it takes of memory.
+    pub fn bytes(&self) -> usize {
         const MEMBER_BYTES: usize = 256;
-        let members = self.members.iter();
-        let bytes = members.map(|member| {
-            let names = member.id.len() + member.client_id.len() + member.client_host.len();
-            let instance = member.instance_id.as_ref().map_or(0, String::len);
-            MEMBER_BYTES + names + instance + member.metadata.len() + member.assignment.len()
-        });
-        bytes.sum()
+        let names = self.id.len() + self.client_id.len() + self.client_host.len();
+        let instance = self.instance_id.as_ref().map_or(0, String::len);
+        MEMBER_BYTES + names + instance + self.metadata.len() + self.assignment.len()
     }
 }
 
@@ -215,6 +258,60 @@ impl StoredMembers {
             StoredMembers::Consumer(consumers) => bytes_of_consumers(&consumers.members),
         }
     }
+
+    /// The size of the member at this index.
+    pub fn member_bytes(&self, index: usize) -> usize {
+        match self {
+            StoredMembers::Classic(generation) => generation.members[index].bytes(),
+            StoredMembers::Consumer(consumers) => consumers.members[index].bytes(),
+        }
+    }
+
+    /// The size of the strings that belong to no member.
+    pub fn header_bytes(&self) -> usize {
+        match self {
+            StoredMembers::Classic(one) => {
+                let names = [&one.protocol_type, &one.protocol, &one.leader];
+                names.into_iter().flatten().map(String::len).sum()
+            }
+            StoredMembers::Consumer(_) => 0,
+        }
+    }
+
+    /// The same group with only the members at these indexes.
+    pub fn slice(&self, indexes: Range<usize>) -> StoredMembers {
+        match self {
+            StoredMembers::Classic(generation) => StoredMembers::Classic(StoredGeneration {
+                protocol_type: generation.protocol_type.clone(),
+                protocol: generation.protocol.clone(),
+                leader: generation.leader.clone(),
+                members: generation.members[indexes].to_vec(),
+                ..*generation
+            }),
+            StoredMembers::Consumer(consumers) => StoredMembers::Consumer(StoredConsumers {
+                members: consumers.members[indexes].to_vec(),
+                ..*consumers
+            }),
+        }
+    }
+
+    /// [`StoredConsumer::assignment_epochs`] of each member, in order. Empty for a classic group.
+    pub fn assignment_epochs(&self) -> Vec<Vec<i32>> {
+        let StoredMembers::Consumer(consumers) = self else {
+            return Vec::new();
+        };
+        let members = consumers.members.iter();
+        members.map(|one| one.assignment_epochs.clone()).collect()
+    }
+
+    pub fn set_assignment_epochs(&mut self, epochs: Vec<Vec<i32>>) {
+        if let StoredMembers::Consumer(consumers) = self {
+            let mut epochs = epochs.into_iter();
+            for member in &mut consumers.members {
+                member.assignment_epochs = epochs.next().unwrap_or_default();
+            }
+        }
+    }
 }
 
 impl StoredConsumers {
@@ -234,6 +331,16 @@ impl StoredConsumers {
         }
     }
 
+    /// The size of the members that [`StoredConsumers::apply`] would remove or replace, and of those that it would put in.
+    pub fn freed_and_added_bytes(&self, change: &ConsumersChange) -> (usize, usize) {
+        let members = change.members.iter();
+        let added: BTreeMap<&String, usize> = members.map(|one| (&one.id, one.bytes())).collect();
+        let ids: BTreeSet<&String> = added.keys().copied().chain(&change.removed).collect();
+        let places = ids.into_iter().filter_map(|id| self.place(id).ok());
+        let freed = places.map(|place| self.members[place].bytes());
+        (freed.sum(), added.values().sum())
+    }
+
     fn place(&self, id: &str) -> Result<usize, usize> {
         self.members
             .binary_search_by(|member| member.id.as_str().cmp(id))
@@ -247,28 +354,27 @@ impl ConsumersChange {
     }
 }
 
-fn bytes_of_consumers(members: &[StoredConsumer]) -> usize {
-    const MEMBER_BYTES: usize = 320;
-    const NAME_BYTES: usize = 32;
-    const PARTITION_BYTES: usize = 24;
-    let bytes = members.iter().map(|member| {
-        let names = [
-            &member.instance_id,
-            &member.rack,
-            &member.regex,
-            &member.assignor,
-        ];
+impl StoredConsumer {
+    /// About what it takes of memory.
+    pub fn bytes(&self) -> usize {
+        const MEMBER_BYTES: usize = 320;
+        const NAME_BYTES: usize = 32;
+        const PARTITION_BYTES: usize = 24;
+        let names = [&self.instance_id, &self.rack, &self.regex, &self.assignor];
         let names = names.into_iter().flatten().map(String::len);
-        let topics = member.topics.iter().map(|name| NAME_BYTES + name.len());
-        let partitions = member.assigned.len() + member.revoking.len();
+        let topics = self.topics.iter().map(|name| NAME_BYTES + name.len());
+        let partitions = self.assigned.len() + self.revoking.len();
         MEMBER_BYTES
-            + member.id.len()
-            + member.client_id.len()
-            + member.client_host.len()
+            + self.id.len()
+            + self.client_id.len()
+            + self.client_host.len()
             + names.chain(topics).sum::<usize>()
             + partitions * PARTITION_BYTES
-    });
-    bytes.sum()
+    }
+}
+
+fn bytes_of_consumers(members: &[StoredConsumer]) -> usize {
+    members.iter().map(StoredConsumer::bytes).sum()
 }
 
 impl From<&GroupSummaries> for GroupsWithoutMembers {

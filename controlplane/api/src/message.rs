@@ -5,6 +5,7 @@
 
 use crate::codec::{self, CodecError, Format, Kind, Tag};
 use crate::frame::{META_GROUP, OFFSETS_GROUP};
+use crate::groups::parts::{GroupPage, PageStart};
 use crate::groups::{
     CoordinatorClaim, GroupChange, GroupSummaries, GroupsWithoutMembers, LogEnd, StoredGroup,
 };
@@ -143,6 +144,8 @@ pub enum Request {
     ReportReplicas(ReplicaReports),
     /// Linearizable. Describes these partitions, or with `None` all that have a problem. Answered by `Response::ReplicaHealth`.
     DescribeReplicaHealth(Option<Vec<(TopicId, u32)>>),
+    /// As `LoadGroups`, for groups of any size. Answered by `Response::GroupPage`. Needs feature level 9.
+    LoadGroupPage { shards: Vec<u32>, start: PageStart },
 }
 
 crate::formats! {
@@ -183,6 +186,7 @@ crate::formats! {
         3 ReportDiskGeneration { broker: RegisteredBroker, generation: DiskGeneration },
         4 ReportReplicas(ReplicaReports),
         5 DescribeReplicaHealth(Option<Vec<(TopicId, u32)>>),
+        6 LoadGroupPage { shards: Vec<u32>, start: PageStart },
     }
 }
 
@@ -199,6 +203,7 @@ impl Request {
             | Request::SummarizeGroups { .. }
             | Request::ClaimCoordinators(_)
             | Request::LoadGroups { .. }
+            | Request::LoadGroupPage { .. }
             | Request::ChangeGroups(_)
             | Request::ReportLogEnds(_) => OFFSETS_GROUP,
             Request::Barrier { group }
@@ -272,6 +277,7 @@ pub enum Response {
         is_older: bool,
     },
     ReplicaHealth(Vec<PartitionHealth>),
+    GroupPage(GroupPage),
 }
 
 /// One member of a Raft group: a disk of a node, and where the node is.
@@ -350,6 +356,7 @@ crate::formats! {
         65 EligibleReplicas(Vec<Vec<BrokerId>>),
         66 DiskChecked { is_older: bool },
         67 ReplicaHealth(Vec<PartitionHealth>),
+        68 GroupPage(GroupPage),
     }
 }
 

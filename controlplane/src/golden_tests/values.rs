@@ -25,8 +25,8 @@ use control_api::partitions::{
     ElectionRefusal, InSyncChange, InSyncRefusal, OngoingReassignment, Reassignment,
     ReassignmentRefusal,
 };
+pub(super) use groups::{changes_in_parts, group_config_change, group_event, image_with_groups};
 use groups::{claim, generation, group_changes};
-pub(super) use groups::{group_config_change, group_event, image_with_groups};
 use std::collections::BTreeMap;
 
 mod groups;
@@ -235,6 +235,7 @@ pub(super) fn requests() -> Vec<Request> {
         Request::SummarizeGroups {
             groups: vec![text("billing")],
         },
+        groups::page_request(),
         Request::ClaimCoordinators(vec![claim()]),
         Request::LoadGroups {
             shards: vec![3, 7],
@@ -385,6 +386,7 @@ pub(super) fn responses() -> Vec<Response> {
             removing: vec![BROKER, BrokerId(5)],
         }]),
         Response::EligibleReplicas(vec![vec![BROKER, BrokerId(5)], Vec::new()]),
+        groups::page_response(),
         Response::StoredGroups(vec![StoredGroup {
             name: text("billing"),
             members: StoredMembers::Classic(generation()),
@@ -558,6 +560,7 @@ fn commits() -> OffsetsCommand {
 pub(super) fn offsets_commands() -> Vec<OffsetsCommand> {
     vec![
         commits(),
+        groups::expire_unsubscribed(),
         OffsetsCommand::DeleteOffsets {
             group: text("billing"),
             coordinator_epoch: 8,

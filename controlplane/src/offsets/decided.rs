@@ -12,8 +12,8 @@
 use super::{Committed, Completed, ConsumerGroup, OffsetsState, Size, invalid};
 use crate::rules::Rules;
 use control_api::groups::{
-    Authority, ConsumersChange, CoordinatorClaim, GroupAction, GroupChange, PartitionOffset,
-    StoredConsumers, StoredGroup, StoredMembers,
+    Authority, CoordinatorClaim, GroupAction, GroupChange, PartitionOffset, StoredGroup,
+    StoredMembers,
 };
 use control_api::ids::TopicId;
 use control_api::image::{COORDINATOR_SHARDS, coordinator_shard};
@@ -49,7 +49,11 @@ impl OffsetsState {
         };
         match action {
             // It is repeated.
-            GroupAction::Complete(_) | GroupAction::ChangeConsumers(_) | GroupAction::Delete
+            GroupAction::Complete(_)
+            | GroupAction::ChangeConsumers(_)
+            | GroupAction::AmendGeneration(_)
+            | GroupAction::UpdateConsumers(_)
+            | GroupAction::Delete
                 if last == Some(*by) =>
             {
                 Ok(())
@@ -60,6 +64,8 @@ impl OffsetsState {
                 self.keep_members(group, *by, StoredMembers::Classic(generation.clone()))
             }
             GroupAction::ChangeConsumers(change) => self.change_consumers(group, *by, change),
+            GroupAction::AmendGeneration(amendment) => self.amend_generation(group, *by, amendment),
+            GroupAction::UpdateConsumers(update) => self.update_consumers(group, *by, update),
             GroupAction::DeleteOffsets(partitions) => self.delete_decided(group, *by, partitions),
             GroupAction::Delete => {
                 let known = self.groups.contains_key(group.as_str());
@@ -125,19 +131,12 @@ impl OffsetsState {
         Ok(())
     }
 
-    fn change_consumers(&mut self, name: &str, by: Authority, change: &ConsumersChange) -> Outcome {
-        let known = self.groups.get(name);
-        let last = known.and_then(|known| known.completed.as_ref());
-        // One of the classic protocol has no members any more, or its coordinator would not do this.
-        let mut consumers = match last.map(|last| &last.members) {
-            Some(StoredMembers::Consumer(consumers)) => consumers.clone(),
-            Some(StoredMembers::Classic(_)) | None => StoredConsumers::default(),
-        };
-        consumers.apply(change);
-        self.keep_members(name, by, StoredMembers::Consumer(consumers))
-    }
-
-    fn keep_members(&mut self, name: &str, by: Authority, members: StoredMembers) -> Outcome {
+    pub(super) fn keep_members(
+        &mut self,
+        name: &str,
+        by: Authority,
+        members: StoredMembers,
+    ) -> Outcome {
         self.check_name(name)?;
         let known = self.groups.get(name);
         let mut size = self.size;

@@ -3,7 +3,7 @@
 //! The leader looks through its own state and proposes what it found, with the time by which it judged; `apply` looks again,
 //! because an offset may have been committed anew meanwhile. As in Kafka, an offset goes when nothing was committed to its
 //! partition for the retention time, or when the time that its client asked for is over, and a group goes with its last
-//! offset. A group that has members is left alone; one that had some is as old as its last generation. Below feature level 5 only
+//! offset. A group that has members is left to `unsubscribed.rs`; one that had some is as old as its last generation. Below feature level 5 only
 //! its coordinator knows whether a group with generations has members: such a one is left alone too.
 
 use super::{Committed, ConsumerGroup, OffsetsState};

@@ -9,6 +9,8 @@
 mod decided;
 mod expiry;
 mod image;
+mod members;
+mod unsubscribed;
 
 pub use image::OffsetsImage;
 
@@ -122,6 +124,10 @@ impl OffsetsState {
             }
             OffsetsCommand::ExpireOffsets { expiry, groups } => {
                 self.expire(*expiry, groups);
+                Response::Done(vec![Ok(())])
+            }
+            OffsetsCommand::ExpireUnsubscribed(offsets) => {
+                self.expire_unsubscribed(offsets);
                 Response::Done(vec![Ok(())])
             }
             OffsetsCommand::RaiseFeatureLevel(level) => {

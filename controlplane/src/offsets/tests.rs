@@ -4,6 +4,7 @@ use super::*;
 use crate::command::Expiry;
 
 mod decided;
+mod members;
 
 const TOPIC: TopicId = TopicId([1; 16]);
 const OTHER: TopicId = TopicId([2; 16]);
@@ -303,7 +304,7 @@ fn however_much_expires_is_proposed_in_commands_of_bounded_length() {
     for groups in found {
         let command = OffsetsCommand::ExpireOffsets { expiry, groups };
         let bytes = control_api::codec::encode(&command).len();
-        assert!(bytes < crate::command::COMMAND_BYTES_MAX, "{bytes}");
+        assert!(bytes < crate::command::PLAIN_COMMAND_BYTES_MAX, "{bytes}");
         state.apply(&command);
     }
     assert_eq!((state.group_count(), state.offset_count()), (0, 0));

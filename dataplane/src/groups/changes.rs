@@ -4,7 +4,7 @@
 //! the control plane as much as one. They arrive in the order in which they were decided.
 
 use crate::io::Io;
-use crate::shard::group_question::Change;
+use crate::shard::group_question::{Change, Commit};
 use crate::shard::peers::Peers;
 use control_api::groups::{GroupAction, GroupChange, PartitionOffset};
 use control_api::message::{ControlError, OffsetCommit, Request, Response};
@@ -83,6 +83,8 @@ fn bytes_of(action: &GroupAction) -> usize {
             GroupAction::Commit(offsets) => offsets.iter().map(bytes_of_offset).sum(),
             GroupAction::Complete(generation) => generation.bytes(),
             GroupAction::ChangeConsumers(change) => change.bytes(),
+            GroupAction::AmendGeneration(amendment) => amendment.bytes(),
+            GroupAction::UpdateConsumers(update) => update.bytes(),
             GroupAction::DeleteOffsets(partitions) => 32 * partitions.len(),
             GroupAction::Delete => 0,
         }
@@ -96,7 +98,9 @@ pub(crate) fn bytes_of_offset(offset: &PartitionOffset) -> usize {
 /// As it is said below feature level 5.
 pub(super) fn plain_request(group: String, coordinator_epoch: i32, change: Change) -> Request {
     match change {
-        Change::Commit(sender, offsets) => {
+        Change::Commit(Commit {
+            sender, offsets, ..
+        }) => {
             let commits = offsets.into_iter().map(|one| OffsetCommit {
                 group: group.clone(),
                 topic: one.topic,

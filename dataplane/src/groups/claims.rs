@@ -9,7 +9,10 @@
 use super::coordinator::Coordinator;
 use super::ownership;
 use crate::io::Io;
-use control_api::groups::CoordinatorClaim;
+use crate::shard::peers::Peers;
+use crate::task::pace::Pace;
+use control_api::groups::parts::PageStart;
+use control_api::groups::{CoordinatorClaim, StoredGroup};
 use control_api::image::{MetadataImage, coordinator_shard};
 use control_api::level::Level;
 use control_api::message::{ControlError, Request, Response};
@@ -90,27 +93,57 @@ async fn take_over<I: Io>(
     let epochs: BTreeMap<u32, i32> = claims.iter().map(|one| (one.shard, one.epoch)).collect();
     // Groups that are here already are from before the feature level was raised, and nobody has kept them.
     let unstored = coordinator.names(|name| epochs.contains_key(&coordinator_shard(name)));
-    let mut after = None;
-    loop {
-        let shards = epochs.keys().copied().collect();
-        let groups = match peers
-            .ask_control(Request::LoadGroups { shards, after })
-            .await?
-        {
-            Response::StoredGroups(groups) => groups,
-            _ => return Err(ControlError::UnsupportedVersion),
-        };
-        let Some(last) = groups.last() else {
-            break;
-        };
-        after = Some(last.name.clone());
-        for group in groups {
-            if let Some(epoch) = epochs.get(&coordinator_shard(&group.name)) {
-                coordinator.take_over(&group.name, *epoch, group.members);
-            }
+    let shards: Vec<u32> = epochs.keys().copied().collect();
+    // Sessions begin when a group is taken over, so that waits until all are loaded.
+    let groups = match coordinator.shard.image().feature_level >= Level::SECTIONS {
+        true => load_pages(peers, &shards).await?,
+        false => load_whole_groups(peers, &shards).await?,
+    };
+    let mut pace = Pace::default();
+    for group in groups {
+        pace.step().await;
+        if let Some(epoch) = epochs.get(&coordinator_shard(&group.name)) {
+            coordinator.take_over(&group.name, *epoch, group.members);
         }
     }
     coordinator.claims.0.borrow_mut().extend(epochs);
     coordinator.store_all(unstored);
     Ok(())
+}
+
+async fn load_pages<I: Io>(
+    peers: &Peers<I>,
+    shards: &[u32],
+) -> Result<Vec<StoredGroup>, ControlError> {
+    let mut groups = Vec::new();
+    let mut next = Some(PageStart::default());
+    while let Some(start) = next {
+        let shards = shards.to_vec();
+        next = match peers
+            .ask_control(Request::LoadGroupPage { shards, start })
+            .await?
+        {
+            Response::GroupPage(page) => page.append_to(&mut groups),
+            _ => return Err(ControlError::UnsupportedVersion),
+        };
+    }
+    Ok(groups)
+}
+
+async fn load_whole_groups<I: Io>(
+    peers: &Peers<I>,
+    shards: &[u32],
+) -> Result<Vec<StoredGroup>, ControlError> {
+    let mut groups: Vec<StoredGroup> = Vec::new();
+    loop {
+        let (shards, after) = (shards.to_vec(), groups.last().map(|last| last.name.clone()));
+        match peers
+            .ask_control(Request::LoadGroups { shards, after })
+            .await?
+        {
+            Response::StoredGroups(more) if more.is_empty() => return Ok(groups),
+            Response::StoredGroups(more) => groups.extend(more),
+            _ => return Err(ControlError::UnsupportedVersion),
+        }
+    }
 }

@@ -109,12 +109,16 @@ impl ClassicGroup {
             let member = Member::stored(member, stored.protocol.clone(), expires);
             group.members.add(id, member);
         }
-        if let Some(leader) = stored.leader {
-            group.members.set_leader(&leader);
+        if let Some(leader) = &stored.leader {
+            group.members.set_leader(leader);
         }
         if !group.members.is_empty() {
             group.protocol = stored.protocol;
             group.phase = Phase::Stable;
+            // Only the last part of a large generation names the leader. Without it members are missing, and none has its assignment.
+            if stored.leader.is_none() {
+                group.rebalance(now);
+            }
         }
         group
     }
@@ -449,6 +453,10 @@ impl ClassicGroup {
 
     pub fn protocol_type(&self) -> Option<&Name> {
         self.protocol_type.as_ref()
+    }
+
+    pub fn protocol(&self) -> Option<&Name> {
+        self.protocol.as_ref()
     }
 
     pub fn describe(&self) -> Description {

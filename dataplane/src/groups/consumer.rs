@@ -14,18 +14,25 @@
 pub mod assignors;
 mod classic_members;
 pub mod members;
+mod persistence;
 mod storing;
+mod subscriptions;
 
-use self::assignors::{Assignor, Candidate};
-pub(crate) use self::members::pattern;
-use self::members::{Member, Members};
+pub use self::persistence::NEVER_STORED;
+
+use self::members::{AWAY, Classic, Members, Report};
 use self::storing::{Answer, Storing};
+use self::subscriptions::Subscription;
 use super::classic::{self, NEVER};
 use crate::io::Instant;
+use crate::limits::{ASSIGNMENT_INTERVAL_MS, GROUP_UNPAGED_BYTES_MAX, LARGE_GROUP_MEMBERS_MIN};
 use crate::shard::consumer_question::{Beat, BeatAnswer, Beaten, ConsumerDescription, Departure};
-use crate::shard::group_question::{Name, Sender, Ticket};
-use control_api::groups::{ConsumersChange, StoredConsumers};
+use crate::shard::group_question::{Commit, Name, Sender, Ticket};
+use control_api::groups::StoredConsumers;
+use control_api::groups::parts::ConsumersUpdate;
 use control_api::image::MetadataImage;
+use control_api::level::Level;
+use std::cmp::Reverse;
 use wire::ErrorCode;
 
 /// What a broker is told to hold groups to.
@@ -35,6 +42,8 @@ pub struct ConsumerConfig {
     /// Between two heartbeats of a member.
     pub interval_ms: u64,
     pub members_max: usize,
+    /// Whether the coordinator has memory for a new member or a new subscription.
+    pub has_room: bool,
     pub migration: Migration,
 }
 
@@ -63,7 +72,7 @@ pub enum Effect {
     /// To a member that speaks the classic protocol.
     Classic(classic::Effect),
     /// Then the group is to be told ([`ConsumerGroup::stored`]).
-    Store(ConsumersChange),
+    Store(ConsumersUpdate),
 }
 
 #[derive(Clone, Debug)]
@@ -71,11 +80,12 @@ pub struct ConsumerGroup {
     epoch: i32,
     /// The epoch at which it was decided who is to own what.
     assigned_epoch: i32,
-    assignor: Assignor,
+    /// A large group computes no target assignment before this.
+    next_assignment_at: Instant,
     members: Members,
-    /// The metadata that the members' topics were looked up in.
-    looked_at: u64,
     storing: Storing,
+    /// Whether the feature level lets a member's record leave out topic names that are already stored.
+    omits_stored_topics: bool,
     /// Nothing is due before.
     wake_at: Instant,
     /// None between two steps.
@@ -88,22 +98,23 @@ impl ConsumerGroup {
         ConsumerGroup {
             epoch,
             assigned_epoch: epoch,
-            assignor: Assignor::default(),
+            next_assignment_at: Instant(0),
             members: Members::default(),
-            looked_at: 0,
             storing: Storing::default(),
+            omits_stored_topics: false,
             wake_at: NEVER,
             effects: Vec::new(),
         }
     }
 
     /// A group whose coordinator was another one until now. Its members have their whole sessions to find this one.
-    pub fn restored(now: Instant, stored: StoredConsumers, config: &ConsumerConfig) -> Self {
+    pub fn restored(now: Instant, mut stored: StoredConsumers, config: &ConsumerConfig) -> Self {
         let mut group = ConsumerGroup::new(stored.epoch);
+        // If two records have the same partition, the one with the lower epoch is out of date: its member had released the partition.
+        stored.members.sort_by_key(|member| Reverse(member.epoch));
         for member in stored.members {
-            let (id, member) = Member::stored(member, now, config.session_ms);
-            group.wake_at = group.wake_at.min(member.due());
-            group.members.add(id, member);
+            let due = group.members.restore(member, now, config.session_ms);
+            group.wake_at = group.wake_at.min(due);
         }
         // Who was to own what is not stored.
         group.epoch += 1;
@@ -112,6 +123,10 @@ impl ConsumerGroup {
 
     pub fn epoch(&self) -> i32 {
         self.epoch
+    }
+
+    pub fn len(&self) -> usize {
+        self.members.len()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -145,32 +160,32 @@ impl ConsumerGroup {
         config: &ConsumerConfig,
         image: &MetadataImage,
     ) {
+        let id = beat.member_id.clone();
         let answer = self.try_beat(now, beat, config, image);
-        self.storing.answer(ticket, Answer::Beat(answer));
-        self.store();
+        self.answer_when_stored(&id, ticket, Answer::Beat(answer));
     }
 
     fn try_beat(
         &mut self,
         now: Instant,
-        beat: Beat,
+        mut beat: Beat,
         config: &ConsumerConfig,
         image: &MetadataImage,
     ) -> BeatAnswer {
         let id = beat.member_id.clone();
         let joins = beat.epoch == 0;
-        if self.members.get(&id).is_none() && self.members.len() >= config.members_max {
-            return Err(ErrorCode::GroupMaxSizeReached);
-        }
+        let subscribes = beat.topics.is_some() || beat.regex.is_some();
+        let says_all = beat.rebalance_ms.is_some() && subscribes && beat.owned.is_some();
+        self.check_size(&id, beat.instance_id.as_ref(), config)?;
         self.find(&beat)?;
-        let says_all = beat.rebalance_ms.is_some() && beat.topics.is_some() && beat.owned.is_some();
-        if let Some(member) = self.members.get_mut(&id) {
+        if let Some(member) = self.members.get(&id) {
             member.check_epoch(beat.epoch, beat.owned.as_ref())?;
-            member.classic = None;
         }
+        let subscription = self.admit(&mut beat, config, image)?;
         let before = self.members.get(&id).map(|member| member.assigned.clone());
-        self.hear(now, beat, image);
+        self.hear(now, beat, subscription, None, image);
         let member = self.members.renew(now, &id, config.session_ms);
+        let member = member.ok_or(ErrorCode::UnknownMemberId)?;
         self.wake_at = self.wake_at.min(member.due());
         let is_told = joins || says_all || before.as_ref() != Some(&member.assigned);
         Ok(Beaten {
@@ -180,23 +195,68 @@ impl ConsumerGroup {
         })
     }
 
+    /// A known member, or one that replaces a static member, fits into a full group.
+    fn check_size(
+        &self,
+        id: &str,
+        instance_id: Option<&Name>,
+        config: &ConsumerConfig,
+    ) -> Result<(), ErrorCode> {
+        let replaces = instance_id.is_some_and(|one| self.members.of_instance(one).is_some());
+        let is_known = replaces || self.members.get(id).is_some();
+        match is_known || self.members.len() < config.members_max {
+            true => Ok(()),
+            false => Err(ErrorCode::GroupMaxSizeReached),
+        }
+    }
+
+    /// The sender's subscription if that is new, or an error if there is no room for it.
+    fn admit(
+        &self,
+        beat: &mut Beat,
+        config: &ConsumerConfig,
+        image: &MetadataImage,
+    ) -> Result<Option<Subscription>, ErrorCode> {
+        let Some(subscription) = self.members.new_subscription(beat) else {
+            return Ok(None);
+        };
+        let stored_bytes = self.members.stored_bytes() + subscription.stored_bytes();
+        let can_be_loaded =
+            image.feature_level >= Level::SECTIONS || stored_bytes <= GROUP_UNPAGED_BYTES_MAX;
+        match config.has_room && can_be_loaded {
+            true => Ok(Some(subscription)),
+            false => Err(ErrorCode::GroupMaxSizeReached),
+        }
+    }
+
     /// Goes by what a member says, and brings it as near to what it is to have as can be.
-    fn hear(&mut self, now: Instant, beat: Beat, image: &MetadataImage) {
-        let (id, owned) = (beat.member_id.clone(), beat.owned.clone());
-        let is_new = self.members.get(&id).is_none();
-        let heard = self.members.get_or_add(&id, &beat).hear(beat);
-        if heard.differs {
-            self.storing.touch(&id);
+    fn hear(
+        &mut self,
+        now: Instant,
+        mut beat: Beat,
+        subscription: Option<Subscription>,
+        classic: Option<Classic>,
+        image: &MetadataImage,
+    ) {
+        self.omits_stored_topics = image.feature_level >= Level::SECTIONS;
+        let (id, owned) = (beat.member_id.clone(), beat.owned.take());
+        let assignor = self.members.preferred_assignor();
+        let heard = self.members.hear(beat, subscription, classic);
+        let has_other_topics = self.members.resolve(&id, image);
+        let has_other_assignor = assignor != self.members.preferred_assignor();
+        if heard.has_resubscribed || has_other_topics || has_other_assignor {
+            self.epoch += 1;
         }
-        if heard.reads_else || self.looked_at != image.index {
-            let has_changed = self.members.look_up(image);
-            self.looked_at = image.index;
-            if is_new || heard.reads_else || has_changed {
-                self.epoch += 1;
-            }
-        }
-        self.assign();
-        if self.members.reconcile(now, &id, self.epoch, owned.as_ref()) {
+        self.assign(now, image);
+        let report = Report {
+            owned: owned.as_ref(),
+            has_resubscribed: heard.has_resubscribed,
+        };
+        if self
+            .members
+            .reconcile(now, &id, self.assigned_epoch, &report)
+            || heard.differs
+        {
             self.storing.touch(&id);
         }
     }
@@ -204,63 +264,60 @@ impl ConsumerGroup {
     /// Whether whoever sent this may be a member. One whose instance has left for a while goes on in its place.
     fn find(&mut self, beat: &Beat) -> Result<(), ErrorCode> {
         let (id, joins) = (&beat.member_id, beat.epoch == 0);
-        let known = beat.instance_id.as_ref().map(|instance| {
-            let known = self.members.of_instance(instance);
-            known.cloned()
-        });
-        match known {
-            Some(Some(known)) if known != *id => {
-                if !joins {
-                    return Err(ErrorCode::FencedInstanceId);
-                }
-                match self.replace(&known, id, false) {
-                    true => Ok(()),
-                    false => Err(ErrorCode::UnreleasedInstanceId),
-                }
+        let Some(instance_id) = &beat.instance_id else {
+            let is_member = joins || self.members.get(id).is_some();
+            return is_member.then_some(()).ok_or(ErrorCode::UnknownMemberId);
+        };
+        let Some(known) = self.members.of_instance(instance_id).cloned() else {
+            return joins.then_some(()).ok_or(ErrorCode::UnknownMemberId);
+        };
+        if !joins {
+            return (known == *id)
+                .then_some(())
+                .ok_or(ErrorCode::FencedInstanceId);
+        }
+        match self.members.get(&known) {
+            // In the classic protocol a static member does not say that it leaves.
+            Some(member) if member.epoch == AWAY || member.classic.is_some() => {
+                self.replace(&known, id);
+                Ok(())
             }
-            _ if joins || self.members.get(id).is_some() => Ok(()),
-            _ => Err(ErrorCode::UnknownMemberId),
+            // It repeats a join that failed.
+            Some(member) if known == *id && member.is_unacknowledged => Ok(()),
+            _ => Err(ErrorCode::UnreleasedInstanceId),
         }
     }
 
-    fn replace(&mut self, known: &Name, id: &Name, speaks_classic: bool) -> bool {
-        let is_replaced = self.members.replace(known, id, speaks_classic);
-        if is_replaced {
-            self.storing.touch(known);
-            self.storing.touch(id);
+    fn replace(&mut self, known: &Name, id: &Name) {
+        if known != id && self.members.get(id).is_some() {
+            self.dismiss(id);
         }
-        is_replaced
+        self.members.replace(known, id);
+        self.storing.touch_first(known);
+        self.storing.touch_first(id);
     }
 
-    /// Decides who is to own what, if anything has changed since that was decided.
-    fn assign(&mut self) {
-        if self.assigned_epoch == self.epoch {
-            return;
+    /// Decides who is to own what, if anything has changed since that was decided. That takes time in proportion to the group, so a
+    /// large group does it at intervals, as Kafka does.
+    fn assign(&mut self, now: Instant, image: &MetadataImage) {
+        let is_due = self.members.len() < LARGE_GROUP_MEMBERS_MIN || now >= self.next_assignment_at;
+        if self.assigned_epoch != self.epoch && is_due {
+            self.assigned_epoch = self.epoch;
+            self.next_assignment_at = now.after_ms(ASSIGNMENT_INTERVAL_MS);
+            self.members.assign(image);
         }
-        self.assigned_epoch = self.epoch;
-        self.assignor = self.members.preferred_assignor();
-        let candidates = self.members.iter().map(|(id, member)| Candidate {
-            id,
-            instance_id: member.instance_id.as_ref(),
-            topics: &member.topics,
-            had: &member.target,
-        });
-        let candidates: Vec<_> = candidates.collect();
-        let targets = self.assignor.assign(&candidates);
-        self.members.set_targets(targets);
     }
 
     pub fn leave(&mut self, ticket: Ticket, departure: &Departure) {
         let answer = self.try_leave(departure).map(|()| Beaten {
             epoch: match departure.returns {
-                true => members::AWAY,
+                true => AWAY,
                 false => members::GONE,
             },
             assignment: None,
             interval_ms: 0,
         });
-        self.storing.answer(ticket, Answer::Beat(answer));
-        self.store();
+        self.answer_when_stored(&departure.member_id, ticket, Answer::Beat(answer));
     }
 
     fn try_leave(&mut self, departure: &Departure) -> Result<(), ErrorCode> {
@@ -286,9 +343,10 @@ impl ConsumerGroup {
     }
 
     fn dismiss(&mut self, id: &Name) {
-        self.members.remove(id);
-        self.storing.touch(id);
-        self.epoch += 1;
+        if self.members.remove(id) {
+            self.storing.touch_first(id);
+            self.epoch += 1;
+        }
     }
 
     /// Does what is due. To be called at [`ConsumerGroup::wake_at`], or later.
@@ -306,7 +364,7 @@ impl ConsumerGroup {
         self.members.forgive(now, config.session_ms);
     }
 
-    /// Whether offsets may be committed, or read, in the sender's name. Who is not a member may do so while nobody is.
+    /// Whether offsets may be read in the sender's name. Who is not a member may do so while nobody is.
     pub fn check_sender(&self, sender: &Sender) -> Result<(), ErrorCode> {
         if sender.generation < 0 && self.is_empty() {
             return Ok(());
@@ -319,40 +377,30 @@ impl ConsumerGroup {
         }
     }
 
-    /// What became of [`Effect::Store`].
-    pub fn stored(&mut self, now: Instant, result: Result<(), ErrorCode>) {
-        let answers = self.storing.end(result);
-        self.answer(answers);
-        match result {
-            Ok(()) => self.store(),
-            // Not at once, or this would go round as fast as it can.
-            Err(_) => self.wake_at = self.wake_at.min(now.after_ms(storing::PAUSE_MS)),
+    /// A commit from an earlier epoch is valid for partitions that the member has owned since that epoch (KIP-1251).
+    pub fn check_commit(&self, commit: &Commit) -> Result<(), ErrorCode> {
+        let (id, epoch) = (&commit.sender.member_id, commit.sender.generation);
+        let Some(member) = self.members.get(id) else {
+            return self.check_sender(&commit.sender);
+        };
+        let stale = match (member.classic.is_some(), commit.knows_member_epochs) {
+            (true, _) => ErrorCode::IllegalGeneration,
+            (false, true) => ErrorCode::StaleMemberEpoch,
+            (false, false) if member.is_protocol_unknown => ErrorCode::IllegalGeneration,
+            (false, false) => return Err(ErrorCode::UnsupportedVersion),
+        };
+        let has_owned_all = || {
+            commit.offsets.iter().all(|one| {
+                let since = self
+                    .members
+                    .assignment_epoch(id, (one.topic, one.partition));
+                since.is_some_and(|since| since <= epoch)
+            })
+        };
+        match epoch == member.epoch || (epoch < member.epoch && has_owned_all()) {
+            true => Ok(()),
+            false => Err(stale),
         }
-    }
-
-    fn store(&mut self) {
-        if let Some(touched) = self.storing.begin() {
-            let change = self.members.change_of(self.epoch, touched);
-            self.effects.push(Effect::Store(change));
-        }
-        let answers = self.storing.answers_at_once();
-        self.answer(answers);
-    }
-
-    fn answer(&mut self, answers: Vec<(Ticket, Answer)>) {
-        let answers = answers.into_iter();
-        let answers = answers.map(|(ticket, answer)| match answer {
-            Answer::Beat(answer) => Effect::Answer(ticket, answer),
-            Answer::Join(answer) => Effect::Classic(classic::Effect::Join(ticket, answer)),
-        });
-        self.effects.extend(answers);
-    }
-
-    /// Another broker coordinates the group from now on: whoever waits is told.
-    pub fn resign(mut self, error: ErrorCode) -> Vec<Effect> {
-        let answers = self.storing.give_up(error);
-        self.answer(answers);
-        self.take_effects()
     }
 
     /// As Kafka names it.
@@ -373,7 +421,7 @@ impl ConsumerGroup {
             state: self.state(),
             epoch: self.epoch,
             assignment_epoch: self.assigned_epoch,
-            assignor: self.assignor.name(),
+            assignor: self.members.preferred_assignor().name(),
             members: self.members.described(),
         }
     }

@@ -6,6 +6,7 @@
 
 mod consumers;
 mod decisions;
+mod generations;
 
 use super::changes::Changes;
 use super::claims::Claims;
@@ -25,6 +26,7 @@ use crate::shard::group_question::{
 };
 use crate::shard::reconcile::configs_of_broker;
 use crate::task::event::Event;
+use crate::task::log_limit::LogLimit;
 use crate::task::select;
 use control_api::group_config::{HEARTBEAT_INTERVAL_MS, SESSION_TIMEOUT_MS, group_value};
 use control_api::groups::StoredMembers;
@@ -51,6 +53,7 @@ pub struct Coordinator<I: Io> {
     /// How many decisions there have been, over all groups.
     decisions: Cell<u64>,
     changes: Rc<Changes>,
+    failure_log: LogLimit,
     joins: RefCell<BTreeMap<Ticket, (ShardId, CallId<JoinAnswer>)>>,
     syncs: RefCell<BTreeMap<Ticket, (ShardId, CallId<SyncAnswer>)>>,
     beats: RefCell<BTreeMap<Ticket, (ShardId, CallId<BeatAnswer>)>>,
@@ -77,6 +80,7 @@ impl<I: Io> Coordinator<I> {
             tickets: Cell::default(),
             decisions: Cell::default(),
             changes: Rc::default(),
+            failure_log: LogLimit::default(),
             joins: RefCell::default(),
             syncs: RefCell::default(),
             beats: RefCell::default(),
@@ -113,7 +117,8 @@ impl<I: Io> Coordinator<I> {
                 }
             }
             GroupQuestion::Heartbeat(call, name, sender) => {
-                let beaten = self.step(&name, |group, now| group.heartbeat(now, &sender));
+                let image = self.shard.image();
+                let beaten = self.step(&name, |group, now| group.heartbeat(now, &sender, &image));
                 let beaten = match beaten {
                     // Its session begins anew in any case.
                     Err(ErrorCode::CoordinatorLoadInProgress) => Ok(()),
@@ -279,7 +284,10 @@ impl<I: Io> Coordinator<I> {
             let held = groups.get_mut(name)?;
             let before = held.group.bytes();
             let output = action(&mut held.group, now);
-            let may_downgrade = || self.consumer_config(name).migration.downgrades;
+            let may_downgrade = |members: usize| {
+                self.consumer_config(name).migration.downgrades
+                    && members <= self.config().members_max
+            };
             let effects = held.group.end_step(now, &self.shard.image(), may_downgrade);
             self.bytes
                 .set(self.bytes.get() + held.group.bytes() - before);
@@ -450,6 +458,7 @@ impl<I: Io> Coordinator<I> {
             session_ms: of_group(SESSION_TIMEOUT_MS),
             interval_ms: of_group(HEARTBEAT_INTERVAL_MS),
             members_max: number(&configs, "group.consumer.max.size"),
+            has_room: self.bytes.get() < GROUPS_BYTES_MAX,
             migration: match broker_value(&configs, "group.consumer.migration.policy") {
                 "upgrade" => Migration::new(true, false),
                 "downgrade" => Migration::new(false, true),

@@ -5,7 +5,7 @@ use super::classic::{self, ClassicGroup, GroupConfig};
 use super::consumer::{self, ConsumerConfig, ConsumerGroup};
 use super::subscription::CONSUMER;
 use crate::io::Instant;
-use crate::shard::group_question::{Join, Leaving, Name, Sender, Sync, Ticket};
+use crate::shard::group_question::{Commit, Join, Leaving, Name, Sender, Sync, Ticket};
 use control_api::image::MetadataImage;
 use std::sync::Arc;
 use wire::ErrorCode;
@@ -53,9 +53,14 @@ impl Group {
         Ok(())
     }
 
-    pub fn heartbeat(&mut self, now: Instant, sender: &Sender) -> Result<(), ErrorCode> {
+    pub fn heartbeat(
+        &mut self,
+        now: Instant,
+        sender: &Sender,
+        image: &MetadataImage,
+    ) -> Result<(), ErrorCode> {
         match self {
-            Group::Consumer(group) if !group.is_empty() => group.heartbeat(now, sender),
+            Group::Consumer(group) if !group.is_empty() => group.heartbeat(now, sender, image),
             _ => self.of_members()?.heartbeat(now, sender),
         }
     }
@@ -78,33 +83,48 @@ impl Group {
     }
 
     /// Has members of the classic protocol go on beside one of the consumer protocol that joins, if they may.
-    pub fn upgrade(&mut self, now: Instant, config: &ConsumerConfig, image: &MetadataImage) {
-        let Group::Classic(classic) = self else {
-            return;
+    pub fn upgrade(
+        &mut self,
+        now: Instant,
+        instance_id: Option<&Name>,
+        config: &ConsumerConfig,
+        image: &MetadataImage,
+    ) -> Result<(), ErrorCode> {
+        let classic = match self {
+            Group::Classic(classic) if !classic.is_empty() => classic,
+            Group::Classic(_) | Group::Consumer(_) => return Ok(()),
         };
         let are_consumers = classic
             .protocol_type()
             .is_some_and(|kind| **kind == *CONSUMER);
-        let fit = classic.members().len() < config.members_max;
-        if !classic.is_empty() && are_consumers && fit && config.migration.upgrades {
-            let classic = std::mem::replace(classic, ClassicGroup::new(0));
-            *self = Group::Consumer(ConsumerGroup::upgraded(now, classic, image));
+        let members = classic.members();
+        if !are_consumers || !config.migration.upgrades || members.len() > config.members_max {
+            return Err(ErrorCode::GroupIdNotFound);
         }
+        let replaces = instance_id.is_some_and(|id| members.of_instance(id).is_some());
+        if !config.has_room || (members.len() == config.members_max && !replaces) {
+            return Err(ErrorCode::GroupMaxSizeReached);
+        }
+        let upgraded = ConsumerGroup::upgraded(now, classic, image);
+        let mut upgraded = upgraded.ok_or(ErrorCode::GroupIdNotFound)?;
+        upgraded.supersede(std::mem::replace(classic, ClassicGroup::new(0)));
+        *self = Group::Consumer(upgraded);
+        Ok(())
     }
 
     /// What is to be carried out. The group leaves the consumer protocol once nobody in it speaks that any more; `may_downgrade` is asked
-    /// only then.
+    /// only then, with the number of members.
     pub fn end_step(
         &mut self,
         now: Instant,
         image: &MetadataImage,
-        may_downgrade: impl FnOnce() -> bool,
+        may_downgrade: impl FnOnce(usize) -> bool,
     ) -> Vec<Effect> {
         // First, or its last answers would go with the group that is replaced.
         let mut effects = self.take_effects();
         if let Group::Consumer(consumer) = self
             && consumer.speaks_classic()
-            && may_downgrade()
+            && may_downgrade(consumer.len())
         {
             *self = Group::Classic(consumer.downgraded(now, image));
             effects.extend(self.take_effects());
@@ -196,10 +216,10 @@ impl Group {
     }
 
     /// Whether offsets may be committed in the sender's name.
-    pub fn check_commit(&mut self, now: Instant, sender: &Sender) -> Result<(), ErrorCode> {
+    pub fn check_commit(&mut self, now: Instant, commit: &Commit) -> Result<(), ErrorCode> {
         match self {
-            Group::Classic(classic) => classic.check_commit(now, sender),
-            Group::Consumer(consumer) => consumer.check_sender(sender),
+            Group::Classic(classic) => classic.check_commit(now, &commit.sender),
+            Group::Consumer(consumer) => consumer.check_commit(commit),
         }
     }
 

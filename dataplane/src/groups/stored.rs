@@ -1,7 +1,9 @@
 //! A group's generation as the control plane keeps it, and back.
 
-use crate::shard::group_question::{Generation, GenerationMember, Name, Opaque};
-use control_api::groups::{StoredGeneration, StoredMember};
+use crate::shard::group_question::{Generation, GenerationMember, Name};
+use control_api::groups::parts::{GenerationAmendment, PART_BYTES_MAX};
+use control_api::groups::{GroupAction, StoredGeneration, StoredMember};
+use std::collections::VecDeque;
 
 pub fn to_store(generation: Generation, timestamp_ms: i64) -> StoredGeneration {
     let text = |name: Option<Name>| name.map(|name| name.to_string());
@@ -13,8 +15,8 @@ pub fn to_store(generation: Generation, timestamp_ms: i64) -> StoredGeneration {
         client_host: member.client_host,
         session_ms: member.session_ms,
         rebalance_ms: member.rebalance_ms,
-        metadata: member.metadata.to_vec(),
-        assignment: member.assignment.to_vec(),
+        metadata: member.metadata,
+        assignment: member.assignment,
     });
     StoredGeneration {
         number: generation.number,
@@ -24,6 +26,52 @@ pub fn to_store(generation: Generation, timestamp_ms: i64) -> StoredGeneration {
         members: members.collect(),
         timestamp_ms,
     }
+}
+
+/// The actions that store a generation from feature level 9 on. `only` is the one member that differs from the stored generation, if the
+/// others are the same.
+pub fn parts(mut generation: StoredGeneration, only: Option<&str>) -> VecDeque<GroupAction> {
+    if generation.bytes() <= PART_BYTES_MAX {
+        return VecDeque::from([GroupAction::Complete(generation)]);
+    }
+    let (number, leader) = (generation.number, generation.leader.take());
+    let mut portions = portions(std::mem::take(&mut generation.members), only);
+    let last = portions.pop_back().unwrap_or_default();
+    let mut parts = VecDeque::new();
+    if only.is_none() {
+        generation.members = portions.pop_front().unwrap_or_default();
+        parts.push_back(GroupAction::Complete(generation));
+    }
+    let amendments = portions.into_iter().map(|members| (members, None));
+    for (members, leader) in amendments.chain([(last, leader)]) {
+        let amendment = GenerationAmendment {
+            number,
+            leader,
+            members,
+        };
+        parts.push_back(GroupAction::AmendGeneration(Box::new(amendment)));
+    }
+    parts
+}
+
+fn portions(members: Vec<StoredMember>, only: Option<&str>) -> VecDeque<Vec<StoredMember>> {
+    let mut portions: VecDeque<Vec<StoredMember>> = VecDeque::new();
+    let mut room = 0;
+    for member in members
+        .into_iter()
+        .filter(|member| only.is_none_or(|id| member.id == id))
+    {
+        let bytes = member.bytes();
+        match portions.back_mut().filter(|_| bytes <= room) {
+            Some(portion) => portion.push(member),
+            None => {
+                portions.push_back(vec![member]);
+                room = PART_BYTES_MAX;
+            }
+        }
+        room = room.saturating_sub(bytes);
+    }
+    portions
 }
 
 pub fn from_store(stored: StoredGeneration) -> Generation {
@@ -36,8 +84,8 @@ pub fn from_store(stored: StoredGeneration) -> Generation {
         client_host: member.client_host,
         session_ms: member.session_ms,
         rebalance_ms: member.rebalance_ms,
-        metadata: Opaque::from(member.metadata),
-        assignment: Opaque::from(member.assignment),
+        metadata: member.metadata,
+        assignment: member.assignment,
     });
     Generation {
         number: stored.number,
@@ -51,6 +99,7 @@ pub fn from_store(stored: StoredGeneration) -> Generation {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shard::group_question::Opaque;
 
     #[test]
     fn a_generation_comes_back_as_it_was() {

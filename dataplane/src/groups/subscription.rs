@@ -16,7 +16,7 @@ const OWNED_VERSION: i16 = 1;
 const RACK_VERSION: i16 = 3;
 
 /// Of an assignment. All versions there are have the same fields.
-const ASSIGNMENT_VERSION: i16 = 0;
+const ASSIGNMENT_VERSION_MAX: i16 = 3;
 
 /// How a length says that nothing follows.
 const ABSENT: i32 = -1;
@@ -105,15 +105,24 @@ fn read_partitions(reader: &mut Reader<'_>) -> Result<Vec<(String, Vec<i32>)>, D
     Ok(topics)
 }
 
-/// What a member was assigned by another one; nothing if that is something else.
-pub(crate) fn assignment(bytes: &[u8]) -> Vec<(String, Vec<i32>)> {
+/// What a member was assigned by another one. `None` if that is malformed or has user data, which only a custom assignor understands.
+pub(crate) fn assignment(bytes: &[u8]) -> Option<Vec<(String, Vec<i32>)>> {
+    if bytes.is_empty() {
+        return Some(Vec::new());
+    }
     let mut reader = Reader::new(bytes);
-    let read = reader.read_i16().and_then(|_| read_partitions(&mut reader));
-    read.unwrap_or_default()
+    let version = reader.read_i16().ok()?;
+    let partitions = read_partitions(&mut reader).ok()?;
+    let user_data_bytes = reader.read_i32().ok()?;
+    (version >= 0 && user_data_bytes <= 0).then_some(partitions)
 }
 
 /// For a member that expects another one to have made it.
-pub(crate) fn encode_assignment(partitions: &Partitions, image: &MetadataImage) -> Vec<u8> {
+pub(crate) fn encode_assignment(
+    version: i16,
+    partitions: &Partitions,
+    image: &MetadataImage,
+) -> Vec<u8> {
     let mut topics: Vec<(&str, Vec<u32>)> = Vec::new();
     let mut last = None;
     // In the order of topics, of which one that was deleted a moment ago has no name any more.
@@ -129,7 +138,10 @@ pub(crate) fn encode_assignment(partitions: &Partitions, image: &MetadataImage) 
             .into_iter()
             .for_each(|(_, numbers)| numbers.push(*partition));
     }
-    let mut bytes = ASSIGNMENT_VERSION.to_be_bytes().to_vec();
+    let mut bytes = version
+        .clamp(0, ASSIGNMENT_VERSION_MAX)
+        .to_be_bytes()
+        .to_vec();
     let count = |length: usize| u32::try_from(length).unwrap_or_default().to_be_bytes();
     bytes.extend(count(topics.len()));
     for (name, numbers) in topics {

@@ -2,7 +2,6 @@
 
 use super::groups::ask_about_members;
 use crate::groups::consumer::assignors::Assignor;
-use crate::groups::consumer::pattern;
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -11,6 +10,7 @@ use crate::shard::Shard;
 use crate::shard::consumer_question::{Beat, BeatAnswer, Departure, Partitions};
 use crate::shard::group_question::{GroupQuestion, Name};
 use crate::task::pace::Pace;
+use control_api::groups::pattern::{PatternError, TopicPattern};
 use control_api::ids::TopicId;
 use control_api::level::Level;
 use std::collections::BTreeMap;
@@ -47,7 +47,7 @@ pub(crate) async fn handle<I: Io>(
     let beaten = match check(context.version(), request) {
         Ok(()) => ask(shard, context, request, &id)
             .await
-            .map_err(|error| (error, None)),
+            .map_err(|error| (error, explanation(error))),
         Err((error, text)) => Err((error, Some(text))),
     };
     let assignment = beaten
@@ -88,6 +88,20 @@ pub(crate) async fn handle<I: Io>(
         response.encode_in_turns(writer, version).await
     })
     .await
+}
+
+/// For errors that end a client, and whose names do not say why.
+fn explanation(error: ErrorCode) -> Option<&'static str> {
+    match error {
+        ErrorCode::GroupIdNotFound => Some(
+            "The group has members of the classic protocol and cannot be upgraded: they use a custom assignor or are not consumers, \
+             or group.consumer.migration.policy or group.consumer.max.size forbids it.",
+        ),
+        ErrorCode::GroupMaxSizeReached => Some(
+            "The group has group.consumer.max.size members, or there is no room to store this member and its subscription.",
+        ),
+        _ => None,
+    }
 }
 
 fn new_id<I: Io>(shard: &Shard<I>) -> Name {
@@ -141,13 +155,17 @@ fn check(version: i16, request: &ConsumerGroupHeartbeatRequest<'_>) -> Result<()
         let text = "ServerAssignor is not supported. Supported assignors: uniform, range.";
         return Err((ErrorCode::UnsupportedAssignor, text));
     }
-    let regex = request.subscribed_topic_regex.map(pattern);
+    let regex = request.subscribed_topic_regex.map(TopicPattern::check);
     match regex {
+        Some(Err(PatternError::TooLarge)) => {
+            let text = "SubscribedTopicRegex is too large or nested too deeply.";
+            Err((ErrorCode::InvalidRegularExpression, text))
+        }
         Some(Err(_)) => {
             let text = "SubscribedTopicRegex is not a valid regular expression.";
             Err((ErrorCode::InvalidRegularExpression, text))
         }
-        Some(Ok(_)) | None => Ok(()),
+        Some(Ok(())) | None => Ok(()),
     }
 }
 
@@ -256,7 +274,7 @@ mod tests {
         assert_eq!(unknown, Some(ErrorCode::UnsupportedAssignor));
         let open = with(|request| request.subscribed_topic_regex = Some("(t"));
         assert_eq!(open, Some(ErrorCode::InvalidRegularExpression));
-        let huge = with(|request| request.subscribed_topic_regex = Some("(x{1000}){1000}"));
+        let huge = with(|request| request.subscribed_topic_regex = Some("((x?){240}){240}"));
         assert_eq!(huge, Some(ErrorCode::InvalidRegularExpression));
     }
 }

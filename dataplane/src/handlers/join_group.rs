@@ -4,12 +4,14 @@ use super::groups::ask_about_members;
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
-use crate::request::respond::respond_in_turns;
+use crate::request::later::{Handled, Later};
+use crate::request::respond::{AnswerTo, respond_in_turns};
 use crate::shard::Shard;
 use crate::shard::group_question::{
     GroupQuestion, Join, JoinAnswer, JoinRefusal, Name, Opaque, Protocol,
 };
 use std::collections::HashSet;
+use std::rc::Rc;
 use wire::messages::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
 use wire::{Array, ErrorCode, Uuid};
 
@@ -26,20 +28,29 @@ const NAMED_LETTERS_MAX: usize = 255;
 /// The versions that are served.
 pub(crate) const VERSIONS: Versions = 0..=9;
 
+/// The wait for the other members is deferred, so that it holds none of the memory in which their requests are read.
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    shard: &Rc<Shard<I>>,
     context: &RequestContext<'_>,
     request: &JoinGroupRequest<'_>,
-    answer: &mut Gather,
-) -> Result<(), RequestError> {
+    _answer: &mut Gather,
+) -> Result<Handled, RequestError> {
     let id = new_id(shard, context, request);
     let join = Box::new(owned(context, request, id));
-    let member_id = join.member_id.clone();
-    let asked = ask_about_members(shard, request.group_id, |call, group| {
-        GroupQuestion::Join(call, group, join)
-    });
-    let joined: Result<JoinAnswer, ErrorCode> = asked.await;
-    let joined = joined.unwrap_or_else(|error| Err(JoinRefusal::new(error, &member_id)));
+    let (shard, group, to) = (shard.clone(), request.group_id.to_owned(), context.to);
+    Ok(Handled::Later(Later::new(async move {
+        let member_id = join.member_id.clone();
+        let question = |call, group| GroupQuestion::Join(call, group, join);
+        let joined: Result<JoinAnswer, ErrorCode> =
+            ask_about_members(&shard, &group, question).await;
+        let joined = joined.unwrap_or_else(|error| Err(JoinRefusal::new(error, &member_id)));
+        let mut answer = Gather::default();
+        encode(to, joined, &mut answer).await?;
+        Ok(answer)
+    })))
+}
+
+async fn encode(to: AnswerTo, joined: JoinAnswer, answer: &mut Gather) -> Result<(), RequestError> {
     let members: Vec<JoinGroupResponseMember<'_>> = match &joined {
         Ok(joined) => {
             let members = joined.members.iter();
@@ -65,12 +76,12 @@ pub(crate) async fn handle<I: Io>(
         },
         Err(refusal) => JoinGroupResponse {
             error_code: refusal.error as i16,
-            protocol_name: (context.version() < NO_PROTOCOL_VERSION).then_some(""),
+            protocol_name: (to.version < NO_PROTOCOL_VERSION).then_some(""),
             member_id: &refusal.member_id,
             ..Default::default()
         },
     };
-    respond_in_turns(answer, context.to, async |writer, version| {
+    respond_in_turns(answer, to, async |writer, version| {
         response.encode_in_turns(writer, version).await
     })
     .await

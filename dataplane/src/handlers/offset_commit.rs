@@ -10,7 +10,7 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
-use crate::shard::group_question::Change;
+use crate::shard::group_question::{Change, Commit};
 use crate::task::pace::Pace;
 use control_api::groups::PartitionOffset;
 use control_api::ids::TopicId;
@@ -26,6 +26,9 @@ const METADATA_BYTES_MAX: usize = 4096;
 
 /// A request with more bytes of commits than that becomes several.
 const COMMIT_BYTES_MAX: usize = 256 * 1024;
+
+/// The first version that has member epochs (KIP-848).
+const MEMBER_EPOCH_VERSION: i16 = 9;
 
 /// The first version that names topics by id.
 const TOPIC_ID_VERSION: i16 = 10;
@@ -87,7 +90,7 @@ pub(crate) async fn handle<I: Io>(
             topics.push((topic.name, topic.topic_id, partitions));
         }
     }
-    for ((topic, partition), error) in store(shard, request, commits).await {
+    for ((topic, partition), error) in store(shard, context.version(), request, commits).await {
         topics[topic].2[partition].error_code = error as i16;
     }
     let topics: Vec<OffsetCommitResponseTopic<'_>> = topics
@@ -140,6 +143,7 @@ fn commit(
 /// `group.instance.id` either way), which Kafka overlooks in a group without members, and so does the coordinator.
 async fn store<I: Io>(
     shard: &Shard<I>,
+    version: i16,
     request: &OffsetCommitRequest<'_>,
     commits: Vec<(ResultSlot, PartitionOffset)>,
 ) -> Vec<(ResultSlot, ErrorCode)> {
@@ -158,7 +162,11 @@ async fn store<I: Io>(
             request.group_instance_id,
             request.generation_id_or_member_epoch,
         );
-        let commit = Change::Commit(sender, offsets);
+        let commit = Change::Commit(Commit {
+            sender,
+            offsets,
+            knows_member_epochs: version >= MEMBER_EPOCH_VERSION,
+        });
         // All of them or none.
         if let Err(error) = change(shard, request.group_id, commit).await {
             failed.extend(places.into_iter().map(|place| (place, error)));

@@ -2,7 +2,6 @@
 
 use super::groups;
 use super::staleness::Staleness;
-use crate::groups::consumer::pattern;
 use crate::groups::subscription::{self, CONSUMER};
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
@@ -10,6 +9,8 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::shard::group_question::{Change, Description};
+use crate::task::pace::give_way;
+use control_api::groups::pattern::TopicPattern;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use std::collections::BTreeSet;
@@ -108,7 +109,7 @@ async fn delete<I: Io>(
     }
     for live in groups::describe(shard, &[group]).await {
         match live {
-            Ok(Some(live)) => keep_subscribed(&live, topics)?,
+            Ok(Some(live)) => keep_subscribed(&live, topics).await?,
             Ok(None) => {}
             // Its members speak the consumer protocol.
             Err(ErrorCode::GroupIdNotFound) => keep_read(shard, group, topics).await?,
@@ -127,21 +128,19 @@ async fn delete<I: Io>(
     Ok(())
 }
 
-fn keep_subscribed(live: &Description, topics: &mut [Checked<'_>]) -> Result<(), ErrorCode> {
+async fn keep_subscribed(live: &Description, topics: &mut [Checked<'_>]) -> Result<(), ErrorCode> {
     if live.protocol_type.as_deref() != Some(CONSUMER) {
         // What such members commit for, only they know.
         return Err(ErrorCode::NonEmptyGroup);
     }
-    let subscribed = live.members.iter();
-    let subscribed = subscribed.map(|member| subscription::topics(&member.metadata));
-    // `None` for all topics, if a member does not say.
-    let subscribed: Option<Vec<BTreeSet<String>>> = subscribed.collect();
-    keep(topics, |name| {
-        subscribed.as_ref().is_none_or(|subscribed| {
-            let mut subscribed = subscribed.iter();
-            subscribed.any(|topics| topics.contains(name))
-        })
-    });
+    for member in &live.members {
+        give_way().await;
+        // `None` for all topics, if a member does not say.
+        let subscribed = subscription::topics(&member.metadata);
+        keep(topics, |name| {
+            subscribed.as_ref().is_none_or(|all| all.contains(name))
+        });
+    }
     Ok(())
 }
 
@@ -151,20 +150,28 @@ async fn keep_read<I: Io>(
     topics: &mut [Checked<'_>],
 ) -> Result<(), ErrorCode> {
     for live in groups::describe_consumers(shard, &[group]).await {
-        let members = live?.members;
-        keep(topics, |name| {
-            members.iter().any(|member| {
-                let pattern = member.regex.as_deref().and_then(|text| pattern(text).ok());
-                let is_named = member.topics.iter().any(|topic| topic == name);
-                is_named || pattern.is_some_and(|pattern| pattern.is_match(name))
-            })
-        });
+        let mut patterns = BTreeSet::new();
+        for member in live?.members {
+            give_way().await;
+            let text = member.regex.filter(|text| patterns.insert(text.clone()));
+            let pattern = text.and_then(|text| TopicPattern::new(&text).ok());
+            keep(topics, |name| {
+                let named = member.topics.binary_search_by(|own| own.as_str().cmp(name));
+                named.is_ok()
+                    || pattern
+                        .as_ref()
+                        .is_some_and(|pattern| pattern.matches(name))
+            });
+        }
     }
     Ok(())
 }
 
 fn keep(topics: &mut [Checked<'_>], is_read: impl Fn(&str) -> bool) {
-    for topic in topics.iter_mut().filter(|topic| is_read(topic.name)) {
+    for topic in topics
+        .iter_mut()
+        .filter(|topic| !topic.known.is_empty() && is_read(topic.name))
+    {
         topic.known.clear();
         let partitions = topic.partitions.iter_mut();
         for partition in partitions.filter(|one| one.error_code == ErrorCode::None as i16) {

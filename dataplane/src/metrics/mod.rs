@@ -61,6 +61,7 @@ pub struct Metrics {
     requests: IntCounterVec,
     offset_commit_seconds: Histogram,
     offset_commits: IntCounter,
+    group_store_failures: IntCounter,
     topic_bytes_in: IntCounterVec,
     topic_bytes_out: IntCounterVec,
     topic_messages_in: IntCounterVec,
@@ -123,6 +124,11 @@ impl Metrics {
             "Offsets that consumer groups have committed, one for each partition.",
         )?;
         registry.register(Box::new(offset_commits.clone()))?;
+        let group_store_failures = IntCounter::new(
+            "millrace_group_store_failures_total",
+            "Changes of consumer group members that the controllers refused or did not acknowledge.",
+        )?;
+        registry.register(Box::new(group_store_failures.clone()))?;
         let shard_busy = GaugeVec::new(
             Opts::new(
                 "millrace_shard_busy_ratio",
@@ -137,6 +143,7 @@ impl Metrics {
             request_seconds,
             offset_commit_seconds,
             offset_commits,
+            group_store_failures,
             shard_busy,
             requests: counters(
                 "kafka_network_requestmetrics_requests_total",
@@ -238,6 +245,7 @@ pub struct ShardMetrics {
     apis: Vec<ApiMetrics>,
     offset_commit_seconds: LocalHistogram,
     offset_commits: LocalCounter,
+    group_store_failures: IntCounter,
     pub connections_open: Cell<i64>,
     pub replicas: ReplicaShare,
 }
@@ -256,6 +264,7 @@ impl ShardMetrics {
         ShardMetrics {
             offset_commit_seconds: families.offset_commit_seconds.local(),
             offset_commits: families.offset_commits.local(),
+            group_store_failures: families.group_store_failures.clone(),
             families,
             apis: (0..=KEY_MAX).map(|_| ApiMetrics::default()).collect(),
             connections_open: Cell::new(0),
@@ -316,6 +325,10 @@ impl ShardMetrics {
                 .local()
         });
         requests.inc();
+    }
+
+    pub fn count_group_store_failure(&self) {
+        self.group_store_failures.inc();
     }
 
     /// Counts offsets that a group has committed together.

@@ -51,6 +51,12 @@ pub(super) async fn begin<I: Io>(
     }
     let (api, mut pending) = Box::pin(handle(client, started, bytes, copied.as_ref())).await?;
     drop(copied);
+    // A JoinGroup waits for other members, whose requests need the memory that it has now released. As in Kafka, the connection's
+    // next request is read only after it.
+    if let (ApiKey::JoinGroup, Pending::Later(later)) = (api, &mut pending) {
+        later.settle().await?;
+        pending = Pending::Answered(later.take());
+    }
     if let Pending::Answered(answer) = &mut pending {
         let kept = clients
             .request_memory

@@ -3,6 +3,7 @@
 use crate::shard::group_question::Name;
 use control_api::ids::TopicId;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use wire::ErrorCode;
 
 pub type Partitions = BTreeSet<(TopicId, u32)>;
@@ -65,7 +66,8 @@ pub struct DescribedConsumer {
     pub epoch: i32,
     pub client_id: String,
     pub client_host: String,
-    pub topics: Vec<String>,
+    /// Sorted.
+    pub topics: Arc<[String]>,
     pub regex: Option<String>,
     pub assigned: Partitions,
     pub target: Partitions,

@@ -36,10 +36,19 @@ pub type LeaveAnswer = Result<Vec<Result<(), ErrorCode>>, ErrorCode>;
 /// A change of what a group has committed.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
-    Commit(Sender, Vec<PartitionOffset>),
+    Commit(Commit),
     DeleteOffsets(Vec<(TopicId, u32)>),
     /// All of it, and the group.
     Delete,
+}
+
+/// OffsetCommit.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Commit {
+    pub sender: Sender,
+    pub offsets: Vec<PartitionOffset>,
+    /// Whether the request's version is one that members of the consumer protocol may use (KIP-848, version 9).
+    pub knows_member_epochs: bool,
 }
 
 pub type ChangeAnswer = Result<(), ChangeRefusal>;

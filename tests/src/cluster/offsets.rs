@@ -7,6 +7,8 @@ use controlplane::command::OffsetsCommand;
 use controlplane::offsets::OffsetsState;
 
 const GROUPS_PER_ANSWER: usize = 3;
+/// Small enough that groups span pages.
+const PAGE_BYTES: usize = 500;
 
 pub(super) fn at_newest_level() -> OffsetsState {
     let mut state = OffsetsState::default();
@@ -25,6 +27,9 @@ pub(super) fn answer(state: &mut OffsetsState, request: Request) -> Result<Respo
         Request::LoadGroups { shards, after } => {
             let groups = state.stored_groups(&shards, after.as_deref());
             Response::StoredGroups(groups.take(GROUPS_PER_ANSWER).collect())
+        }
+        Request::LoadGroupPage { shards, start } => {
+            Response::GroupPage(state.group_page(&shards, &start, PAGE_BYTES))
         }
         Request::FetchOffsets { group, which } => Response::Offsets(state.fetch(&group, &which)),
         Request::ListGroups { after } => {

@@ -64,8 +64,8 @@ fn complete(number: i32, members: usize) -> GroupAction {
         client_host: "/h".into(),
         session_ms: 1,
         rebalance_ms: 1,
-        metadata: vec![1],
-        assignment: vec![2],
+        metadata: [1].into(),
+        assignment: [2].into(),
     };
     GroupAction::Complete(StoredGeneration {
         number,
@@ -339,13 +339,14 @@ fn consumers_are_kept_as_they_come_and_go() {
         client_id: "c".into(),
         client_host: "/h".into(),
         rebalance_ms: 1,
-        topics: vec!["t".into()],
+        topics: ["t".into()].into(),
         regex: None,
         assignor: None,
         epoch,
         previous_epoch: 0,
         assigned: Vec::new(),
         revoking: Vec::new(),
+        assignment_epochs: Vec::new(),
     };
     let consumers = |epoch, members: &[&str], removed: &[&str]| {
         GroupAction::ChangeConsumers(ConsumersChange {

@@ -100,10 +100,12 @@ impl Shares {
             topics: BTreeMap::new(),
         };
         let mut known: BTreeMap<&Topics, usize> = BTreeMap::new();
+        // Members with one subscription share its topics, which spares comparing them.
+        let mut shared: BTreeMap<*const Topics, usize> = BTreeMap::new();
         let mut taken = Partitions::new();
         for (place, candidate) in candidates.iter().enumerate() {
             let topics = &**candidate.topics;
-            let kind = *known.entry(topics).or_insert_with(|| {
+            let new_kind = || {
                 let kind = shares.kinds.len();
                 shares.kinds.push(BTreeSet::new());
                 for (topic, count) in topics {
@@ -111,7 +113,9 @@ impl Shares {
                     readers.1.push(kind);
                 }
                 kind
-            });
+            };
+            let kind = shared.entry(Arc::as_ptr(candidate.topics));
+            let kind = *kind.or_insert_with(|| *known.entry(topics).or_insert_with(new_kind));
             let had = candidate.had.iter();
             let reads = |(topic, partition): &&(TopicId, u32)| {
                 topics.get(topic).is_some_and(|count| partition < count)

@@ -10,10 +10,11 @@
 
 use super::members::{Classic, Member};
 use super::storing::Answer;
+use super::subscriptions::Subscription;
 use super::{ConsumerConfig, ConsumerGroup, Effect};
 use crate::groups::classic::{self, ClassicGroup};
 use crate::groups::members::Member as ClassicMember;
-use crate::groups::subscription::{self, CONSUMER, encode_assignment, known};
+use crate::groups::subscription::{self, CONSUMER, known};
 use crate::io::Instant;
 use crate::shard::consumer_question::Beat;
 use crate::shard::group_question::{
@@ -24,36 +25,42 @@ use wire::ErrorCode;
 
 impl ConsumerGroup {
     /// A group whose members all spoke the classic protocol until now. They keep what they have until they join again, which they are told to.
-    pub fn upgraded(now: Instant, classic: ClassicGroup, image: &MetadataImage) -> Self {
+    ///
+    /// `None` if the coordinator cannot stand in for their assignor: it hands out user data, or its messages are not those of consumers.
+    pub fn upgraded(now: Instant, classic: &ClassicGroup, image: &MetadataImage) -> Option<Self> {
         let generation = classic.generation();
         let mut group = ConsumerGroup::new(generation);
         // Whoever has not had an answer yet has nothing, and comes again.
         let members = classic.members().iter();
         for (id, member) in members.filter(|(_, member)| !member.is_new) {
-            let said = member.protocols().first();
-            let said = said.and_then(|protocol| subscription::subscription(&protocol.metadata));
-            let assigned = known(&subscription::assignment(&member.assignment), image);
-            let assigned = group.members.unowned(assigned);
-            let said = said.unwrap_or_default();
-            let member = Member::of_classic(member, now, generation, said, assigned);
+            let assigned = known(&subscription::assignment(&member.assignment)?, image);
+            let mut protocols = member.protocols().iter();
+            let chosen = protocols.find(|one| Some(&one.name) == classic.protocol());
+            let chosen = chosen.or(member.protocols().first())?;
+            let said = subscription::subscription(&chosen.metadata)?;
+            let subscription = Subscription {
+                names: said.topics.into_iter().collect(),
+                regex: None,
+            };
+            let member = Member::of_classic(member, now, generation, said.rack, assigned);
             group.wake_at = group.wake_at.min(member.due());
-            group.members.add(id.clone(), member);
+            group.members.add(id.clone(), member, subscription);
             group.storing.touch(id);
         }
-        group.members.look_up(image);
-        group.looked_at = image.index;
         group.epoch += 1;
+        Some(group)
+    }
+
+    /// Tells the members that wait in the classic group which this one replaces to join again.
+    pub fn supersede(&mut self, classic: ClassicGroup) {
         let waiting = classic.resign(ErrorCode::RebalanceInProgress);
-        group.effects = waiting.into_iter().map(Effect::Classic).collect();
-        group
+        self.effects
+            .extend(waiting.into_iter().map(Effect::Classic));
     }
 
     /// Whether nobody speaks the consumer protocol any more, and all that has changed is stored.
     pub fn speaks_classic(&self) -> bool {
-        let mut members = self.members.iter();
-        !self.is_empty()
-            && members.all(|(_, member)| member.classic.is_some())
-            && self.storing.is_done()
+        !self.is_empty() && self.members.are_all_classic() && self.storing.is_done()
     }
 
     /// The same members in a group of the classic protocol.
@@ -76,36 +83,37 @@ impl ConsumerGroup {
         config: &ConsumerConfig,
         image: &MetadataImage,
     ) {
-        let answer = self.try_join(now, join, config, image);
-        self.storing.answer(ticket, Answer::Join(answer));
-        self.store();
+        let id = match join.member_id.is_empty() {
+            true => join.new_id.clone(),
+            false => join.member_id.clone(),
+        };
+        let answer = self.try_join(now, &id, join, config, image);
+        self.answer_when_stored(&id, ticket, Answer::Join(answer));
     }
 
     fn try_join(
         &mut self,
         now: Instant,
+        id: &Name,
         join: Join,
         config: &ConsumerConfig,
         image: &MetadataImage,
     ) -> JoinAnswer {
         let refused = |error| JoinRefusal::new(error, &join.member_id);
-        let said = self
-            .subscription(&join)
-            .ok_or_else(|| refused(ErrorCode::InconsistentGroupProtocol))?;
-        let owned = known(&said.owned, image);
-        let id = match join.member_id.is_empty() {
-            true if join.takes_id_first && join.instance_id.is_none() => {
-                return Err(JoinRefusal::new(ErrorCode::MemberIdRequired, &join.new_id));
-            }
-            true => join.new_id.clone(),
-            false => join.member_id.clone(),
-        };
-        self.find_classic(&id, &join, !owned.is_empty())
-            .map_err(refused)?;
-        if self.members.get(&id).is_none() && self.members.len() >= config.members_max {
-            return Err(JoinRefusal::nameless(ErrorCode::GroupMaxSizeReached));
+        let inconsistent = || refused(ErrorCode::InconsistentGroupProtocol);
+        if !config.migration.upgrades && !config.migration.downgrades {
+            return Err(inconsistent());
         }
-        let beat = Beat {
+        self.check_size(id, join.instance_id.as_ref(), config)
+            .map_err(JoinRefusal::nameless)?;
+        let said = self.subscription(&join).ok_or_else(inconsistent)?;
+        if join.member_id.is_empty() && join.takes_id_first && join.instance_id.is_none() {
+            return Err(JoinRefusal::new(ErrorCode::MemberIdRequired, id));
+        }
+        let owned = known(&said.owned, image);
+        self.find_classic(id, &join, !owned.is_empty())
+            .map_err(refused)?;
+        let mut beat = Beat {
             member_id: id.clone(),
             instance_id: join.instance_id,
             epoch: 0,
@@ -118,23 +126,26 @@ impl ConsumerGroup {
             assignor: None,
             owned: Some(owned),
         };
-        self.hear(now, beat, image);
+        let subscription = self.admit(&mut beat, config, image);
+        let subscription = subscription.map_err(JoinRefusal::nameless)?;
         let protocol = join.protocols.first().map(|one| one.name.clone());
-        if let Some(member) = self.members.get_mut(&id) {
+        let classic = Classic {
+            session_ms: join.session_ms,
+            protocols: join.protocols,
+        };
+        self.hear(now, beat, subscription, Some(classic), image);
+        if let Some(member) = self.members.get_mut(id) {
             member.has_joined();
-            member.classic = Some(Classic {
-                session_ms: join.session_ms,
-                protocols: join.protocols,
-            });
         }
-        let member = self.members.renew(now, &id, config.session_ms);
+        let member = self.members.renew(now, id, config.session_ms);
+        let member = member.ok_or_else(|| refused(ErrorCode::UnknownMemberId))?;
         self.wake_at = self.wake_at.min(member.due());
         Ok(Joined {
             generation: member.epoch,
             protocol_type: Some(Name::from(CONSUMER)),
             protocol,
             leader: Name::default(),
-            member_id: id,
+            member_id: id.clone(),
             members: Vec::new(),
             skip_assignment: false,
         })
@@ -143,15 +154,9 @@ impl ConsumerGroup {
     /// What a member says for the protocol that it prefers. `None` if it is no consumer, or has no protocol in common with the others.
     fn subscription(&self, join: &Join) -> Option<subscription::Subscription> {
         let preferred = join.protocols.first()?;
-        let mut others = self.members.iter().filter_map(|(id, member)| {
-            let is_other = *id != join.member_id && member.instance_id != join.instance_id;
-            member.classic.as_ref().filter(|_| is_other)
-        });
-        let is_known = |classic: &Classic| {
-            let mut known = classic.protocols.iter();
-            known.any(|known| join.protocols.iter().any(|own| own.name == known.name))
-        };
-        match &*join.protocol_type == CONSUMER && others.all(is_known) {
+        let mut protocols = join.protocols.iter();
+        let is_supported = protocols.any(|own| self.members.all_classic_members_support(&own.name));
+        match &*join.protocol_type == CONSUMER && is_supported {
             true => subscription::subscription(&preferred.metadata),
             false => None,
         }
@@ -170,7 +175,7 @@ impl ConsumerGroup {
         match self.members.of_instance(instance_id).cloned() {
             Some(known) if known == *id => Ok(()),
             Some(known) if join.member_id.is_empty() => {
-                self.replace(&known, id, true);
+                self.replace(&known, id);
                 Ok(())
             }
             Some(_) => Err(ErrorCode::FencedInstanceId),
@@ -198,7 +203,11 @@ impl ConsumerGroup {
         {
             return Err(ErrorCode::InconsistentGroupProtocol);
         }
-        let assignment = encode_assignment(&member.assigned, image).into();
+        let is_outdated = member.epoch < self.assigned_epoch && !member.is_revoking();
+        if is_outdated || !self.storing.is_stored(id) {
+            return Err(ErrorCode::RebalanceInProgress);
+        }
+        let assignment = classic.encode(&member.assigned, image);
         let session_ms = classic.session_ms;
         self.members.renew(now, id, session_ms);
         Ok(Synced {
@@ -208,8 +217,16 @@ impl ConsumerGroup {
         })
     }
 
-    pub fn heartbeat(&mut self, now: Instant, sender: &Sender) -> Result<(), ErrorCode> {
+    pub fn heartbeat(
+        &mut self,
+        now: Instant,
+        sender: &Sender,
+        image: &MetadataImage,
+    ) -> Result<(), ErrorCode> {
         let id = &sender.member_id;
+        if self.members.resolve(id, image) {
+            self.epoch += 1;
+        }
         let (member, classic) = self.find_sender(sender)?;
         // After another coordinator it is not known what it speaks, until it joins again.
         let must_join =
@@ -263,6 +280,7 @@ impl ConsumerGroup {
             Some(Some(_)) | None => {}
         }
         let member = self.members.get(&sender.member_id);
+        let member = member.filter(|member| member.classic.is_some() || member.is_protocol_unknown);
         let member = member.ok_or(ErrorCode::UnknownMemberId)?;
         match member.epoch == sender.generation {
             true => Ok((member, member.classic.as_ref())),

@@ -1,19 +1,22 @@
 //! The members of a group, what each reads, and who has which partition.
 
 mod classic;
+mod reconcile;
+mod totals;
 
 pub(super) use self::classic::Classic;
-use super::assignors::{Assignor, Topics};
+pub(super) use self::reconcile::Report;
+use self::totals::Totals;
+use super::assignors::{Assignor, Candidate};
+use super::subscriptions::{Subscription, SubscriptionId, Subscriptions};
 use crate::groups::classic::NEVER;
 use crate::io::Instant;
 use crate::shard::consumer_question::{Beat, DescribedConsumer, Partitions};
 use crate::shard::group_question::Name;
-use control_api::groups::{ConsumersChange, StoredConsumer};
+use control_api::groups::StoredConsumer;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
-use regex::{Regex, RegexBuilder};
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use wire::ErrorCode;
 
 /// The epoch of a member that has left.
@@ -25,8 +28,6 @@ pub(super) const AWAY: i32 = -2;
 pub struct Member {
     pub instance_id: Option<Name>,
     pub epoch: i32,
-    /// What it reads: existing topics, by its subscription.
-    pub topics: Arc<Topics>,
     pub assigned: Partitions,
     /// What it is to have in the end.
     pub target: Partitions,
@@ -34,10 +35,14 @@ pub struct Member {
     client_id: String,
     client_host: String,
     rebalance_ms: u64,
-    subscription: Subscription,
+    subscription: SubscriptionId,
+    /// Whether the control plane has its subscription, or will once the part in flight is stored.
+    is_subscription_sent: bool,
     assignor: Option<Assignor>,
     /// Its answer may have been lost, and then it still says this one.
     previous_epoch: i32,
+    /// Its last response may have been replaced by an error or lost with a coordinator, and it has not confirmed its epoch since.
+    pub(super) is_unacknowledged: bool,
     /// What it was told to give up, and still has as far as is known.
     revoking: Partitions,
     /// Whether somebody else still has something of its target.
@@ -48,119 +53,44 @@ pub struct Member {
     revoked_by: Instant,
     /// Of one that speaks the classic protocol.
     pub(super) classic: Option<Classic>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Subscription {
-    names: BTreeSet<String>,
-    regex: Option<String>,
+    /// Which protocol a member speaks is not stored, so after a change of coordinator only its next request tells.
+    pub(super) is_protocol_unknown: bool,
 }
 
 /// What is new in a heartbeat.
 pub(super) struct Heard {
     pub(super) differs: bool,
-    pub(super) reads_else: bool,
+    /// Also true for a new member.
+    pub(super) has_resubscribed: bool,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// Who reads a partition, or was told not to and may do so yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Owner {
+    id: Name,
+    /// The member epoch at which it was assigned.
+    since: i32,
+}
+
+type Owners = BTreeMap<(TopicId, u32), Owner>;
+
+#[derive(Clone, Debug, Default)]
 pub struct Members {
     by_id: BTreeMap<Name, Member>,
     /// The members that have an instance id, by that.
     instances: BTreeMap<Name, Name>,
-    /// Who reads a partition, or was told not to and may do so yet.
-    owners: BTreeMap<(TopicId, u32), Name>,
-    bytes: usize,
-}
-
-const NAME_BYTES: usize = 48;
-
-/// The whole name must match, as in Kafka. Whatever the pattern, that takes time in proportion to the name's length.
-pub(crate) fn pattern(text: &str) -> Result<Regex, regex::Error> {
-    const COMPILED_BYTES_MAX: usize = 256 * 1024;
-    RegexBuilder::new(&format!("^(?:{text})$"))
-        .size_limit(COMPILED_BYTES_MAX)
-        .build()
-}
-
-impl Subscription {
-    fn topics(&self, image: &MetadataImage) -> Topics {
-        let named = self.names.iter().filter_map(|name| image.topic(name));
-        let mut topics: Topics = named
-            .map(|topic| (topic.id, topic.partitions.len() as u32))
-            .collect();
-        let pattern = self.regex.as_deref().and_then(|text| pattern(text).ok());
-        if let Some(pattern) = pattern {
-            let matching = image.topics.iter();
-            let matching = matching.filter(|(_, topic)| pattern.is_match(&topic.name));
-            topics.extend(matching.map(|(id, topic)| (*id, topic.partitions.len() as u32)));
-        }
-        topics
-    }
-
-    fn bytes(&self) -> usize {
-        let names = self.names.iter().map(|name| NAME_BYTES + name.len());
-        names.sum::<usize>() + self.regex.as_ref().map_or(0, String::len)
-    }
+    owners: Owners,
+    subscriptions: Subscriptions,
+    totals: Totals,
 }
 
 impl Member {
-    pub(super) fn stored(stored: StoredConsumer, now: Instant, session_ms: u64) -> (Name, Self) {
-        let assigned: Partitions = stored.assigned.into_iter().collect();
-        let revoking: Partitions = stored.revoking.into_iter().collect();
-        let revoked_by = match revoking.is_empty() {
-            true => NEVER,
-            false => now.after_ms(stored.rebalance_ms),
-        };
-        let member = Member {
-            instance_id: stored.instance_id.map(Name::from),
-            epoch: stored.epoch,
-            topics: Arc::default(),
-            // Whoever has something keeps it if that can be.
-            target: assigned.clone(),
-            assigned,
-            rack: stored.rack,
-            client_id: stored.client_id,
-            client_host: stored.client_host,
-            rebalance_ms: stored.rebalance_ms,
-            subscription: Subscription {
-                names: stored.topics.into_iter().collect(),
-                regex: stored.regex,
-            },
-            assignor: stored.assignor.as_deref().and_then(Assignor::of_name),
-            previous_epoch: stored.previous_epoch,
-            revoking,
-            awaits: true,
-            expires: now.after_ms(session_ms),
-            revoked_by,
-            // It is not stored which protocol it speaks: its next request tells.
-            classic: None,
-        };
-        (Name::from(stored.id), member)
-    }
-
-    fn store(&self, id: &Name) -> StoredConsumer {
-        StoredConsumer {
-            id: id.to_string(),
-            instance_id: self.instance_id.as_ref().map(|name| name.to_string()),
-            rack: self.rack.clone(),
-            client_id: self.client_id.clone(),
-            client_host: self.client_host.clone(),
-            rebalance_ms: self.rebalance_ms,
-            topics: self.subscription.names.iter().cloned().collect(),
-            regex: self.subscription.regex.clone(),
-            assignor: self.assignor.map(|assignor| assignor.name().to_owned()),
-            epoch: self.epoch,
-            previous_epoch: self.previous_epoch,
-            assigned: self.assigned.iter().copied().collect(),
-            revoking: self.revoking.iter().copied().collect(),
-        }
-    }
-
     /// When it is out unless it is heard of.
     pub(super) fn due(&self) -> Instant {
         self.expires.min(self.revoked_by)
     }
 
+    /// Epoch 0 is always valid: the member has given up its partitions and joins again.
     pub(super) fn check_epoch(
         &self,
         said: i32,
@@ -168,13 +98,14 @@ impl Member {
     ) -> Result<(), ErrorCode> {
         let missed_an_answer = said == self.previous_epoch
             && owned.is_some_and(|owned| owned.is_subset(&self.assigned));
-        match said == self.epoch || (said < self.epoch && missed_an_answer) {
+        match said == 0 || said == self.epoch || (said < self.epoch && missed_an_answer) {
             true => Ok(()),
             false => Err(ErrorCode::FencedMemberEpoch),
         }
     }
 
-    pub(super) fn hear(&mut self, beat: Beat) -> Heard {
+    /// Takes all of a heartbeat but the subscription, and returns whether anything that is stored differs.
+    fn hear(&mut self, beat: Beat, classic: Option<Classic>) -> bool {
         fn set<T: PartialEq>(known: &mut T, said: Option<T>) -> bool {
             match said {
                 Some(said) if said != *known => {
@@ -184,31 +115,23 @@ impl Member {
                 _ => false,
             }
         }
-        let regex = beat
-            .regex
-            .map(|text| Some(text).filter(|text| !text.is_empty()));
+        self.is_unacknowledged &= beat.epoch != self.epoch;
+        self.is_protocol_unknown = false;
+        self.classic = classic;
         let assignor = beat.assignor.as_deref().map(Assignor::of_name);
-        let reads_else = [
-            set(&mut self.subscription.names, beat.topics),
-            set(&mut self.subscription.regex, regex),
-        ];
-        let reads_else = reads_else.contains(&true);
-        let others = [
+        let differences = [
+            set(&mut self.instance_id, beat.instance_id.map(Some)),
             set(&mut self.rack, beat.rack.map(Some)),
             set(&mut self.rebalance_ms, beat.rebalance_ms),
             set(&mut self.assignor, assignor),
             set(&mut self.client_id, Some(beat.client_id)),
             set(&mut self.client_host, Some(beat.client_host)),
         ];
-        Heard {
-            differs: reads_else || others.contains(&true),
-            reads_else,
-        }
+        differences.contains(&true)
     }
 
-    fn move_to(&mut self, epoch: i32) {
-        self.previous_epoch = self.epoch;
-        self.epoch = epoch;
+    fn owned(&self) -> impl Iterator<Item = &(TopicId, u32)> {
+        self.assigned.iter().chain(&self.revoking)
     }
 
     fn is_settled(&self, epoch: i32) -> bool {
@@ -218,18 +141,16 @@ impl Member {
     fn bytes(&self) -> usize {
         const MEMBER_BYTES: usize = 1024;
         const PARTITION_BYTES: usize = 4 * 40;
-        const TOPIC_BYTES: usize = 40;
+        const PROTOCOL_BYTES: usize = 48;
         let names = self.client_id.len() + self.rack.as_ref().map_or(0, String::len);
         let instance = self.instance_id.as_ref().map_or(0, |name| name.len());
         let partitions = self.assigned.len() + self.revoking.len() + self.target.len();
         let protocols = self.classic.iter().flat_map(|classic| &classic.protocols);
-        let protocols = protocols.map(|one| NAME_BYTES + one.name.len() + one.metadata.len());
+        let protocols = protocols.map(|one| PROTOCOL_BYTES + one.name.len() + one.metadata.len());
         MEMBER_BYTES
             + names
             + protocols.sum::<usize>()
             + 2 * instance
-            + self.subscription.bytes()
-            + self.topics.len() * TOPIC_BYTES
             + partitions * PARTITION_BYTES
     }
 }
@@ -245,7 +166,12 @@ impl Members {
 
     /// About what all of them take of memory.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.totals.bytes + self.subscriptions.bytes()
+    }
+
+    /// An upper bound of what all of them take in the control plane.
+    pub(super) fn stored_bytes(&self) -> usize {
+        self.totals.bytes + self.subscriptions.stored_bytes()
     }
 
     pub fn get(&self, id: &str) -> Option<&Member> {
@@ -271,72 +197,184 @@ impl Members {
         self.by_id.values().all(|member| member.is_settled(epoch))
     }
 
-    pub(super) fn get_or_add(&mut self, id: &Name, beat: &Beat) -> &mut Member {
-        if !self.by_id.contains_key(id) {
-            let member = Member {
-                instance_id: beat.instance_id.clone(),
-                expires: NEVER,
-                revoked_by: NEVER,
-                ..Member::default()
-            };
-            self.add(id.clone(), member);
-        }
-        self.by_id.entry(id.clone()).or_default()
+    pub(super) fn are_all_classic(&self) -> bool {
+        self.totals.classic_members == self.len()
     }
 
-    pub(super) fn add(&mut self, id: Name, member: Member) {
-        if let Some(instance_id) = &member.instance_id {
-            self.instances.insert(instance_id.clone(), id.clone());
-        }
-        let owned = member.assigned.iter().chain(&member.revoking);
-        self.owners.extend(owned.map(|one| (*one, id.clone())));
-        self.by_id.insert(id, member);
+    pub(super) fn all_classic_members_support(&self, protocol: &str) -> bool {
+        self.totals.all_classic_members_support(protocol)
     }
 
-    pub(super) fn remove(&mut self, id: &str) -> Option<Member> {
-        let member = self.by_id.remove(id)?;
-        if let Some(instance_id) = &member.instance_id {
-            self.instances.remove(instance_id);
+    pub(super) fn preferred_assignor(&self) -> Assignor {
+        self.totals.preferred_assignor()
+    }
+
+    /// The member epoch since which this member has owned the partition, if it owns it.
+    pub(super) fn assignment_epoch(&self, id: &str, partition: (TopicId, u32)) -> Option<i32> {
+        let owner = self.owners.get(&partition)?;
+        (*owner.id == *id).then_some(owner.since)
+    }
+
+    /// Adds a member under an unused id, without those of its partitions that another one owns.
+    pub(super) fn add(&mut self, id: Name, mut member: Member, subscription: Subscription) {
+        for partitions in [&mut member.assigned, &mut member.revoking] {
+            partitions.retain(|one| !self.owners.contains_key(one));
         }
-        for one in member.assigned.iter().chain(&member.revoking) {
+        // Whoever has something keeps it if that can be.
+        member.target = member.assigned.clone();
+        member.subscription = self.subscriptions.acquire(subscription);
+        let owner = Owner {
+            id: id.clone(),
+            since: member.epoch.max(0),
+        };
+        self.owners
+            .extend(member.owned().map(|one| (*one, owner.clone())));
+        self.insert(id, member);
+    }
+
+    /// Adds a member that an earlier coordinator stored, and returns when its time is up.
+    pub(super) fn restore(
+        &mut self,
+        stored: StoredConsumer,
+        now: Instant,
+        session_ms: u64,
+    ) -> Instant {
+        let id = Name::from(stored.id);
+        let revoked_by = match stored.revoking.is_empty() {
+            true => NEVER,
+            false => now.after_ms(stored.rebalance_ms),
+        };
+        let member = Member {
+            instance_id: stored.instance_id.map(Name::from),
+            epoch: stored.epoch,
+            assigned: stored.assigned.iter().copied().collect(),
+            rack: stored.rack,
+            client_id: stored.client_id,
+            client_host: stored.client_host,
+            rebalance_ms: stored.rebalance_ms,
+            is_subscription_sent: true,
+            assignor: stored.assignor.as_deref().and_then(Assignor::of_name),
+            previous_epoch: stored.previous_epoch,
+            is_unacknowledged: true,
+            revoking: stored.revoking.iter().copied().collect(),
+            awaits: true,
+            expires: now.after_ms(session_ms),
+            revoked_by,
+            is_protocol_unknown: true,
+            ..Member::default()
+        };
+        let (names, regex, due) = (stored.topics, stored.regex, member.due());
+        self.add(id.clone(), member, Subscription { names, regex });
+        let owned = stored.assigned.iter().chain(&stored.revoking);
+        for (one, since) in owned.zip(stored.assignment_epochs) {
+            if let Some(owner) = self.owners.get_mut(one).filter(|owner| owner.id == id) {
+                owner.since = since;
+            }
+        }
+        due
+    }
+
+    /// Whether there was such a member.
+    pub(super) fn remove(&mut self, id: &str) -> bool {
+        let Some(member) = self.take(id) else {
+            return false;
+        };
+        for one in member.owned() {
             self.owners.remove(one);
         }
-        self.count();
-        Some(member)
-    }
-
-    /// Has the client that is back go on in the place of the one that has left; whether that has. In the classic protocol nobody says so.
-    pub(super) fn replace(&mut self, old: &Name, new: &Name, speaks_classic: bool) -> bool {
-        let has_left =
-            |member: &Member| speaks_classic || member.classic.is_some() || member.epoch == AWAY;
-        if !self.by_id.get(old).is_some_and(has_left) {
-            return false;
-        }
-        if let Some(mut member) = self.remove(old) {
-            member.epoch = 0;
-            member.previous_epoch = 0;
-            self.add(new.clone(), member);
-        }
+        self.subscriptions.release(member.subscription);
         true
     }
 
+    /// Has a static member's new client continue with its partitions. `new` is unused or equal to `old`.
+    pub(super) fn replace(&mut self, old: &Name, new: &Name) {
+        let Some(mut member) = self.take(old) else {
+            return;
+        };
+        member.epoch = 0;
+        member.previous_epoch = 0;
+        member.is_subscription_sent = false;
+        for one in member.owned() {
+            self.owners
+                .entry(*one)
+                .and_modify(|owner| owner.id = new.clone());
+        }
+        self.insert(new.clone(), member);
+    }
+
     /// It keeps what it has, and has given up what it was to.
-    pub(super) fn send_away(&mut self, id: &str) {
-        if let Some(member) = self.by_id.get_mut(id) {
-            member.epoch = AWAY;
-            member.revoked_by = NEVER;
-            for one in std::mem::take(&mut member.revoking) {
-                self.owners.remove(&one);
-            }
+    pub(super) fn send_away(&mut self, id: &Name) {
+        let Some(mut member) = self.take(id) else {
+            return;
+        };
+        member.epoch = AWAY;
+        member.revoked_by = NEVER;
+        for one in std::mem::take(&mut member.revoking) {
+            self.owners.remove(&one);
+        }
+        for one in &member.assigned {
+            self.owners.entry(*one).and_modify(|owner| owner.since = 0);
+        }
+        self.insert(id.clone(), member);
+    }
+
+    /// The subscription that a heartbeat asks for, if its member is new or has another one.
+    pub(super) fn new_subscription(&self, beat: &mut Beat) -> Option<Subscription> {
+        let member = self.by_id.get(&beat.member_id);
+        let known = member.map(|member| self.subscriptions.get(member.subscription));
+        let mut wanted = known.cloned().unwrap_or_default();
+        let mut differs = known.is_none();
+        if let Some(names) = beat
+            .topics
+            .take()
+            .filter(|names| !names.iter().eq(&*wanted.names))
+        {
+            wanted.names = names.into_iter().collect();
+            differs = true;
+        }
+        if let Some(text) = beat.regex.take() {
+            let regex = Some(text).filter(|text| !text.is_empty());
+            differs |= regex != wanted.regex;
+            wanted.regex = regex;
+        }
+        differs.then_some(wanted)
+    }
+
+    /// Adds or updates the sender. `subscription` is from [`Members::new_subscription`].
+    pub(super) fn hear(
+        &mut self,
+        beat: Beat,
+        subscription: Option<Subscription>,
+        classic: Option<Classic>,
+    ) -> Heard {
+        let id = beat.member_id.clone();
+        let known = self.take(&id);
+        let (old, is_new) = (known.as_ref().map(|one| one.subscription), known.is_none());
+        let mut member = known.unwrap_or_else(|| Member {
+            expires: NEVER,
+            revoked_by: NEVER,
+            ..Member::default()
+        });
+        let has_resubscribed = is_new || subscription.is_some();
+        if has_resubscribed {
+            member.subscription = self.subscriptions.acquire(subscription.unwrap_or_default());
+            member.is_subscription_sent = false;
+            old.into_iter()
+                .for_each(|old| self.subscriptions.release(old));
+        }
+        let differs = member.hear(beat, classic) || has_resubscribed;
+        self.insert(id, member);
+        Heard {
+            differs,
+            has_resubscribed,
         }
     }
 
     /// It was heard of; `session_ms` is how long those of the consumer protocol may be silent.
-    pub(super) fn renew(&mut self, now: Instant, id: &Name, session_ms: u64) -> &Member {
-        self.count();
-        let member = self.by_id.entry(id.clone()).or_default();
+    pub(super) fn renew(&mut self, now: Instant, id: &str, session_ms: u64) -> Option<&Member> {
+        let member = self.by_id.get_mut(id)?;
         member.expires = now.after_ms(member.session_ms(session_ms));
-        member
+        Some(member)
     }
 
     /// For what nothing here is counted by.
@@ -344,18 +382,22 @@ impl Members {
         self.by_id.get_mut(id)
     }
 
+    pub(super) fn mark_unacknowledged(&mut self, id: &str) {
+        if let Some(member) = self.by_id.get_mut(id) {
+            member.is_unacknowledged = true;
+        }
+    }
+
+    pub(super) fn set_subscription_sent(&mut self, id: &str, is_sent: bool) {
+        if let Some(member) = self.by_id.get_mut(id) {
+            member.is_subscription_sent = is_sent;
+        }
+    }
+
     /// Whether a member waits for something that nobody has any more.
     pub(super) fn may_have_more(&self, member: &Member) -> bool {
         let mut awaited = member.target.difference(&member.assigned);
         member.awaits && awaited.all(|one| !self.owners.contains_key(one))
-    }
-
-    /// Those of them that nobody has.
-    pub(super) fn unowned(&self, partitions: Partitions) -> Partitions {
-        let unowned = partitions.into_iter();
-        unowned
-            .filter(|one| !self.owners.contains_key(one))
-            .collect()
     }
 
     pub(super) fn forgive(&mut self, now: Instant, session_ms: u64) {
@@ -367,155 +409,103 @@ impl Members {
         }
     }
 
-    /// Finds out which topics each reads by now; whether that is different for any.
-    pub(super) fn look_up(&mut self, image: &MetadataImage) -> bool {
-        let mut known: BTreeMap<Subscription, Arc<Topics>> = BTreeMap::new();
-        let mut has_changed = false;
-        for member in self.by_id.values_mut() {
-            let topics = match known.get(&member.subscription) {
-                Some(topics) => topics.clone(),
-                None => {
-                    let topics = Arc::new(member.subscription.topics(image));
-                    known.insert(member.subscription.clone(), topics.clone());
-                    topics
-                }
-            };
-            has_changed |= topics != member.topics;
-            member.topics = topics;
-        }
-        has_changed
+    /// Looks up one member's subscription in the metadata, and returns whether its topics have changed.
+    pub(super) fn resolve(&mut self, id: &str, image: &MetadataImage) -> bool {
+        let member = self.by_id.get(id);
+        member.is_some_and(|member| self.subscriptions.resolve(member.subscription, image))
     }
 
-    /// What most ask for, of those who ask for any.
-    pub(super) fn preferred_assignor(&self) -> Assignor {
-        let mut votes: BTreeMap<Assignor, usize> = BTreeMap::new();
-        for assignor in self.by_id.values().filter_map(|member| member.assignor) {
-            *votes.entry(assignor).or_default() += 1;
-        }
-        let most = votes.into_iter().rev().max_by_key(|(_, votes)| *votes);
-        most.map(|(assignor, _)| assignor).unwrap_or_default()
-    }
-
-    /// In the order of their ids.
-    pub(super) fn set_targets(&mut self, targets: Vec<Partitions>) {
+    /// Computes the target assignment of every member.
+    pub(super) fn assign(&mut self, image: &MetadataImage) {
+        self.subscriptions.resolve_all(image);
+        let candidates = self.by_id.iter().map(|(id, member)| Candidate {
+            id,
+            instance_id: member.instance_id.as_ref(),
+            topics: self.subscriptions.topics(member.subscription),
+            had: &member.target,
+        });
+        let candidates: Vec<_> = candidates.collect();
+        let targets = self.preferred_assignor().assign(&candidates);
         for (member, target) in self.by_id.values_mut().zip(targets) {
+            self.totals.bytes -= member.bytes();
             member.target = target;
+            self.totals.bytes += member.bytes();
         }
     }
 
-    /// Brings a member as near to its target as can be; whether that has changed anything. `owned` is what it says that it still has.
-    pub(super) fn reconcile(
-        &mut self,
-        now: Instant,
-        id: &Name,
-        epoch: i32,
-        owned: Option<&Partitions>,
-    ) -> bool {
-        let Some(member) = self.by_id.get_mut(id) else {
-            return false;
+    /// What is to be stored of a member, and whether its subscription was sent before.
+    pub(super) fn record(&self, id: &Name) -> Option<(StoredConsumer, bool)> {
+        let member = self.by_id.get(id)?;
+        let subscription = self.subscriptions.get(member.subscription);
+        let since = |one: &(TopicId, u32)| self.assignment_epoch(id, *one).unwrap_or(member.epoch);
+        let record = StoredConsumer {
+            id: id.to_string(),
+            instance_id: member.instance_id.as_ref().map(|name| name.to_string()),
+            rack: member.rack.clone(),
+            client_id: member.client_id.clone(),
+            client_host: member.client_host.clone(),
+            rebalance_ms: member.rebalance_ms,
+            topics: subscription.names.clone(),
+            regex: subscription.regex.clone(),
+            assignor: member.assignor.map(|assignor| assignor.name().to_owned()),
+            epoch: member.epoch,
+            previous_epoch: member.previous_epoch,
+            assigned: member.assigned.iter().copied().collect(),
+            revoking: member.revoking.iter().copied().collect(),
+            assignment_epochs: member.owned().map(since).collect(),
         };
-        let still_has = |some: &Partitions| {
-            !some.is_empty() && owned.is_none_or(|owned| !owned.is_disjoint(some))
-        };
-        if member.is_settled(epoch) || still_has(&member.revoking) {
-            return false;
-        }
-        let was_revoking = !member.revoking.is_empty();
-        for one in std::mem::take(&mut member.revoking) {
-            self.owners.remove(&one);
-        }
-        member.revoked_by = NEVER;
-        let given_up: Partitions = member
-            .assigned
-            .difference(&member.target)
-            .copied()
-            .collect();
-        if still_has(&given_up) {
-            member.assigned.retain(|one| !given_up.contains(one));
-            member.revoking = given_up;
-            member.revoked_by = now.after_ms(member.rebalance_ms);
-            // It is told of no later epoch before it has given up all that is another's there.
-            let next = member.epoch + i32::from(was_revoking);
-            member.move_to(next);
-            return true;
-        }
-        for one in &given_up {
-            self.owners.remove(one);
-        }
-        let before = (member.epoch, member.assigned.len(), member.awaits);
-        member.assigned.retain(|one| !given_up.contains(one));
-        member.awaits = false;
-        for one in member
-            .target
-            .difference(&member.assigned)
-            .copied()
-            .collect::<Vec<_>>()
-        {
-            match self.owners.contains_key(&one) {
-                true => member.awaits = true,
-                false => {
-                    self.owners.insert(one, id.clone());
-                    member.assigned.insert(one);
-                }
-            }
-        }
-        let after = (epoch, member.assigned.len(), member.awaits);
-        let has_changed = was_revoking || !given_up.is_empty() || before != after;
-        if has_changed {
-            member.move_to(epoch);
-        }
-        has_changed
-    }
-
-    /// What is to be stored of those that have changed. Of whom nothing is here, nothing is to be kept.
-    pub(super) fn change_of(&self, epoch: i32, touched: BTreeSet<Name>) -> ConsumersChange {
-        let mut change = ConsumersChange {
-            epoch,
-            members: Vec::new(),
-            removed: Vec::new(),
-            timestamp_ms: 0,
-        };
-        for id in touched {
-            match self.by_id.get(&id) {
-                Some(member) => change.members.push(member.store(&id)),
-                None => change.removed.push(id.to_string()),
-            }
-        }
-        change
+        Some((record, member.is_subscription_sent))
     }
 
     pub(super) fn described(&self) -> Vec<DescribedConsumer> {
-        let members = self.by_id.iter();
-        let members = members.map(|(id, member)| DescribedConsumer {
-            member_id: id.clone(),
-            instance_id: member.instance_id.clone(),
-            rack: member.rack.clone(),
-            epoch: member.epoch,
-            client_id: member.client_id.clone(),
-            client_host: member.client_host.clone(),
-            topics: member.subscription.names.iter().cloned().collect(),
-            regex: member.subscription.regex.clone(),
-            assigned: member.assigned.clone(),
-            target: member.target.clone(),
-            speaks_classic: member.classic.is_some(),
+        let members = self.by_id.iter().map(|(id, member)| {
+            let subscription = self.subscriptions.get(member.subscription);
+            DescribedConsumer {
+                member_id: id.clone(),
+                instance_id: member.instance_id.clone(),
+                rack: member.rack.clone(),
+                epoch: member.epoch,
+                client_id: member.client_id.clone(),
+                client_host: member.client_host.clone(),
+                topics: subscription.names.clone(),
+                regex: subscription.regex.clone(),
+                assigned: member.assigned.clone(),
+                target: member.target.clone(),
+                speaks_classic: member.classic.is_some(),
+            }
         });
         members.collect()
     }
 
-    fn count(&mut self) {
-        self.bytes = self.by_id.values().map(Member::bytes).sum();
+    /// Takes a member out of the totals and the indexes by id. Its partitions and its subscription stay reserved.
+    fn take(&mut self, id: &str) -> Option<Member> {
+        let member = self.by_id.remove(id)?;
+        self.totals.subtract(&member);
+        if let Some(instance_id) = &member.instance_id {
+            self.instances.remove(instance_id);
+        }
+        Some(member)
     }
 
-    /// Whoever has a partition is known, and it is one.
+    fn insert(&mut self, id: Name, member: Member) {
+        self.totals.add(&member);
+        if let Some(instance_id) = &member.instance_id {
+            self.instances.insert(instance_id.clone(), id.clone());
+        }
+        self.by_id.insert(id, member);
+    }
+
+    /// Whoever has a partition is known, and it is one; and the totals are right.
     #[cfg(test)]
     pub(super) fn check(&self) {
-        let members = self.by_id.iter();
-        let owned = members.flat_map(|(id, member)| {
-            let owned = member.assigned.iter().chain(&member.revoking);
-            owned.map(|one| (*one, id.clone()))
-        });
-        let owned: Vec<_> = owned.collect();
-        assert_eq!(owned.len(), self.owners.len(), "each has one owner");
-        assert_eq!(self.owners, owned.into_iter().collect());
+        let mut totals = Totals::default();
+        let mut owned = 0;
+        for (id, member) in &self.by_id {
+            totals.add(member);
+            owned += member.owned().count();
+            assert!(member.owned().all(|one| self.owners[one].id == *id));
+        }
+        assert_eq!(owned, self.owners.len(), "each has one owner");
+        assert_eq!(totals, self.totals);
     }
 }

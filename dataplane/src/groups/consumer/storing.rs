@@ -1,14 +1,19 @@
-//! What of a group the control plane does not have yet, and who is told something once it does.
+//! The members whose changes the control plane does not have yet, and the responses that wait for them.
+//!
+//! A response waits for the record of its own member only. Records are stored in parts of bounded size, one part at a time, removals first.
+//! A coordinator that takes over between two parts may find a partition in two records; the member with the higher epoch has it
+//! ([`ConsumerGroup::restored`](super::ConsumerGroup::restored)).
 
 use crate::shard::consumer_question::BeatAnswer;
 use crate::shard::group_question::{JoinAnswer, JoinRefusal, Name, Ticket};
-use std::collections::BTreeSet;
+use control_api::groups::parts::PART_BYTES_MAX;
+use std::collections::{BTreeMap, VecDeque};
 use wire::ErrorCode;
 
 /// After an attempt that failed, until the next one that nobody waits for.
 pub(super) const PAUSE_MS: u64 = 1_000;
 
-type Answers = Vec<(Ticket, Answer)>;
+pub(super) type Answers = Vec<(Ticket, Answer)>;
 
 /// To a member of either protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,81 +22,131 @@ pub(super) enum Answer {
     Join(JoinAnswer),
 }
 
-impl Answer {
-    /// What the member is told instead, since the other could not be stored.
-    fn refused(self, error: ErrorCode) -> Answer {
-        match self {
-            Answer::Beat(_) => Answer::Beat(Err(error)),
-            Answer::Join(Ok(joined)) => {
-                Answer::Join(Err(JoinRefusal::new(error, &joined.member_id)))
-            }
-            Answer::Join(Err(refusal)) => Answer::Join(Err(refusal)),
-        }
-    }
+/// What is stored for one member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Record {
+    Removal,
+    /// The member is new, or its subscription is.
+    Subscription,
+    Progress,
 }
 
-/// One change is under way at a time, with all that has come together since the last one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(super) struct Storing {
-    /// Members that have changed, come or gone.
-    touched: BTreeSet<Name>,
-    under_way: Option<BTreeSet<Name>>,
-    /// For what is under way.
-    told_next: Answers,
-    /// For what is touched.
-    told_later: Answers,
+    /// Members that have changed since their record was last sent, with the responses that wait for the next one.
+    changed: BTreeMap<Name, Answers>,
+    /// The order in which they are stored: `removals`, then `others`. An id that is no longer in `changed` is skipped.
+    removals: VecDeque<Name>,
+    others: VecDeque<Name>,
+    in_flight: BTreeMap<Name, (Record, Answers)>,
+    pub(super) part_bytes_max: usize,
+}
+
+impl Default for Storing {
+    fn default() -> Self {
+        Storing {
+            changed: BTreeMap::new(),
+            removals: VecDeque::new(),
+            others: VecDeque::new(),
+            in_flight: BTreeMap::new(),
+            part_bytes_max: PART_BYTES_MAX,
+        }
+    }
 }
 
 impl Storing {
     pub(super) fn touch(&mut self, id: &Name) {
-        self.touched.insert(id.clone());
+        if !self.changed.contains_key(id) {
+            self.changed.insert(id.clone(), Vec::new());
+            self.others.push_back(id.clone());
+        }
     }
 
-    pub(super) fn answer(&mut self, ticket: Ticket, answer: Answer) {
-        self.told_later.push((ticket, answer));
+    /// Has the record stored before that of any member which takes over its partitions.
+    pub(super) fn touch_first(&mut self, id: &Name) {
+        self.changed.entry(id.clone()).or_default();
+        self.removals.push_back(id.clone());
+    }
+
+    pub(super) fn is_stored(&self, id: &str) -> bool {
+        !self.changed.contains_key(id) && !self.in_flight.contains_key(id)
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.under_way.is_none() && self.touched.is_empty() && self.told_later.is_empty()
+        self.changed.is_empty() && self.in_flight.is_empty()
     }
 
-    /// Which members are to be stored now, if any.
-    pub(super) fn begin(&mut self) -> Option<BTreeSet<Name>> {
-        if self.under_way.is_some() || self.touched.is_empty() {
-            return None;
+    /// Holds a response until its member is stored. Returns it if the member already is.
+    pub(super) fn hold(&mut self, id: &str, ticket: Ticket, answer: Answer) -> Answers {
+        let in_flight = self.in_flight.get_mut(id).map(|(_, waiting)| waiting);
+        match self.changed.get_mut(id).or(in_flight) {
+            Some(waiting) => waiting.push((ticket, answer)),
+            None => return vec![(ticket, answer)],
         }
-        let touched = std::mem::take(&mut self.touched);
-        self.under_way = Some(touched.clone());
-        self.told_next = std::mem::take(&mut self.told_later);
-        Some(touched)
+        Vec::new()
     }
 
-    /// Answers that wait for nothing.
-    pub(super) fn answers_at_once(&mut self) -> Answers {
-        match self.under_way.is_none() && self.touched.is_empty() {
-            true => std::mem::take(&mut self.told_later),
-            false => Vec::new(),
+    pub(super) fn may_begin(&self) -> bool {
+        self.in_flight.is_empty() && !self.changed.is_empty()
+    }
+
+    /// The member that is to be stored next.
+    pub(super) fn peek(&mut self) -> Option<Name> {
+        for queue in [&mut self.removals, &mut self.others] {
+            while let Some(id) = queue.front() {
+                if self.changed.contains_key(id) {
+                    return Some(id.clone());
+                }
+                queue.pop_front();
+            }
         }
+        None
     }
 
-    /// Of those who waited for this. What could not be stored is touched again.
-    pub(super) fn end(&mut self, result: Result<(), ErrorCode>) -> Answers {
-        let stored = self.under_way.take().unwrap_or_default();
-        if result.is_err() {
-            self.touched.extend(stored);
+    /// Adds the member that [`Storing::peek`] returned to the part that is being sent.
+    pub(super) fn send(&mut self, id: Name, record: Record) {
+        let waiting = self.changed.remove(&id).unwrap_or_default();
+        self.in_flight.insert(id, (record, waiting));
+    }
+
+    pub(super) fn take_in_flight(&mut self) -> BTreeMap<Name, (Record, Answers)> {
+        std::mem::take(&mut self.in_flight)
+    }
+
+    /// Queues a record again that was not stored.
+    pub(super) fn retry(&mut self, id: &Name, record: Record, waiting: Answers) {
+        match record {
+            Record::Removal => self.touch_first(id),
+            Record::Subscription | Record::Progress => self.touch(id),
         }
-        let answers = std::mem::take(&mut self.told_next).into_iter();
-        let answers = answers.map(|(ticket, answer)| match result {
-            Ok(()) => (ticket, answer),
-            Err(error) => (ticket, answer.refused(error)),
-        });
-        answers.collect()
+        let later = self.changed.entry(id.clone()).or_default();
+        later.splice(0..0, waiting);
     }
 
-    pub(super) fn give_up(&mut self, error: ErrorCode) -> Answers {
-        let all = std::mem::take(self);
-        let waiting = all.told_next.into_iter().chain(all.told_later);
-        let waiting = waiting.map(|(ticket, answer)| (ticket, answer.refused(error)));
-        waiting.collect()
+    /// Turns the responses that wait for this member into errors.
+    pub(super) fn refuse(&mut self, id: &str, error: ErrorCode) -> Answers {
+        refused(self.changed.get_mut(id).into_iter(), error)
     }
+
+    /// Turns all waiting responses into errors.
+    pub(super) fn refuse_all(&mut self, error: ErrorCode) -> Answers {
+        let in_flight = self.in_flight.values_mut().map(|(_, waiting)| waiting);
+        refused(in_flight.chain(self.changed.values_mut()), error)
+    }
+
+    pub(super) fn changed(&self) -> impl Iterator<Item = &Name> {
+        self.changed.keys()
+    }
+}
+
+fn refused<'a>(waiting: impl Iterator<Item = &'a mut Answers>, error: ErrorCode) -> Answers {
+    let refuse = |answer| match answer {
+        Answer::Beat(_) => Answer::Beat(Err(error)),
+        Answer::Join(Ok(joined)) => Answer::Join(Err(JoinRefusal::new(error, &joined.member_id))),
+        Answer::Join(Err(refusal)) => Answer::Join(Err(refusal)),
+    };
+    let waiting = waiting.flat_map(std::mem::take);
+    waiting
+        .map(|(ticket, answer)| (ticket, refuse(answer)))
+        .collect()
 }

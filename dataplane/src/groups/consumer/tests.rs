@@ -5,6 +5,7 @@
 
 mod classic_clients;
 mod many;
+mod rules;
 
 use self::classic_clients::ClassicClient;
 use super::*;
@@ -19,6 +20,7 @@ const CONFIG: ConsumerConfig = ConsumerConfig {
     session_ms: 45_000,
     interval_ms: 5_000,
     members_max: 10,
+    has_room: true,
     migration: Migration::new(true, true),
 };
 const CLIENTS: usize = 4;
@@ -28,6 +30,7 @@ const REBALANCE_MS: u64 = 20_000;
 fn image(index: u64, partitions: &[usize]) -> MetadataImage {
     let mut image = MetadataImage {
         index,
+        feature_level: Level::NEWEST,
         ..MetadataImage::default()
     };
     for (number, count) in (0_u8..).zip(partitions) {
@@ -79,7 +82,7 @@ struct World {
     answers: BTreeMap<Ticket, BeatAnswer>,
     joins: BTreeMap<Ticket, JoinAnswer>,
     syncs: BTreeMap<Ticket, SyncAnswer>,
-    under_way: Option<ConsumersChange>,
+    under_way: Option<ConsumersUpdate>,
     stored: StoredConsumers,
 }
 
@@ -187,7 +190,7 @@ impl World {
         };
         // Nobody knows what became of it then.
         if goes_well || self.below(2) == 0 {
-            self.stored.apply(&change);
+            self.apply(&change);
         }
         let result = match goes_well {
             true => Ok(()),
@@ -202,10 +205,16 @@ impl World {
         if let Some(change) = self.under_way.take()
             && self.below(2) == 0
         {
-            self.stored.apply(&change);
+            self.apply(&change);
         }
         self.group = ConsumerGroup::restored(self.now, self.stored.clone(), &CONFIG);
         self.clients.iter_mut().for_each(Client::forget);
+    }
+
+    fn apply(&mut self, update: &ConsumersUpdate) {
+        let change = update.resolve(&self.stored);
+        self.stored
+            .apply(&change.expect("omitted topic names are stored"));
     }
 
     fn beat(&mut self, place: usize) {
@@ -356,7 +365,13 @@ impl Client {
 fn no_partition_is_read_by_two_members_and_in_the_end_each_is_read() {
     for seed in 0..250 {
         let mut world = World::new(seed);
-        (0..300).for_each(|_| world.step());
+        for _ in 0..300 {
+            // In half of the histories each member is a part of its own, so that coordinators change between parts.
+            if seed % 2 == 1 {
+                world.group.storing.part_bytes_max = 1;
+            }
+            world.step();
+        }
         world.settle();
     }
 }

@@ -19,9 +19,9 @@ impl<I: Io> Coordinator<I> {
         let ticket = self.expect(caller);
         let (config, image) = (self.consumer_config(name), self.shard.image());
         let joins = beat.epoch == 0;
-        let beaten = self.with_room(name, |group, now| {
+        let beaten = self.step(name, |group, now| {
             if joins {
-                group.upgrade(now, &config, &image);
+                group.upgrade(now, beat.instance_id.as_ref(), &config, &image)?;
             }
             match group.consumer() {
                 Ok(consumer) => consumer.beat(now, ticket, beat, &config, &image),

@@ -2,89 +2,79 @@
 
 use super::Coordinator;
 use crate::groups::changes;
+use crate::groups::consumer::NEVER_STORED;
 use crate::groups::group::Group;
-use crate::groups::stored;
 use crate::io::Io;
 use crate::shard::Shard;
-use crate::shard::group_question::{
-    Change, ChangeAnswer, ChangeRefusal, Generation, JoinRefusal, Joined, Ticket,
-};
-use control_api::groups::{Authority, ConsumersChange, GroupAction, GroupChange};
+use crate::shard::group_question::{Change, ChangeAnswer, ChangeRefusal};
+use control_api::groups::parts::ConsumersUpdate;
+use control_api::groups::{Authority, GroupAction, GroupChange, StoredConsumers};
 use control_api::level::Level;
 use control_api::message::{ControlError, Response};
 use std::rc::Rc;
 use wire::ErrorCode;
 
 impl<I: Io> Coordinator<I> {
-    /// Has a generation kept, and tells the group, and the member that waits for it.
-    pub(super) fn store(
+    /// Stores a change of a group's members. `never_stored` is the outcome if repeating it would not help.
+    pub(super) fn store_members(
         self: &Rc<Self>,
         name: &str,
-        generation: Generation,
-        waiting: Option<(Ticket, Joined)>,
+        action: GroupAction,
+        never_stored: ErrorCode,
+        then: impl FnOnce(Result<(), ErrorCode>) + 'static,
     ) {
-        let number = generation.number;
-        if !self.takes_changes() {
-            // Nothing is kept beyond this process: after it, members begin anew.
-            return self.stored(name, number, waiting, Ok(()));
-        }
         let by = match self.decide(name) {
             Ok(by) => by,
-            Err(error) => return self.stored(name, number, waiting, Err(error)),
+            Err(error) => return then(Err(error)),
         };
-        let timestamp_ms = self.shard.io.wall_clock_ms();
-        let action = GroupAction::Complete(stored::to_store(generation, timestamp_ms));
         let (coordinator, name) = (self.clone(), name.to_owned());
         let group = name.clone();
         let change = GroupChange { group, by, action };
-        self.changes
-            .make(&self.shard.io, &self.shard.peers, change, move |result| {
-                let result = result.map_err(|error| not_stored(&name, &error));
-                coordinator.stored(&name, number, waiting, result);
-            });
+        let Shard { io, peers, .. } = &*self.shard;
+        self.changes.make(io, peers, change, move |result| {
+            then(result.map_err(|error| coordinator.not_stored(&name, &error, never_stored)));
+        });
     }
 
-    fn stored(
-        self: &Rc<Self>,
-        name: &str,
-        number: i32,
-        waiting: Option<(Ticket, Joined)>,
-        result: Result<(), ErrorCode>,
-    ) {
-        match waiting {
-            Some((ticket, joined)) => {
-                let answer = result.map(|()| joined).map_err(JoinRefusal::nameless);
-                self.answer_join(ticket, answer);
-            }
-            None => {
-                self.step_known(name, |group, now| match group {
-                    Group::Classic(classic) => classic.stored(now, number, result),
-                    // Its last member has left since, and others have come.
-                    Group::Consumer(_) => {}
-                });
-            }
+    /// Reports a failure of [`Coordinator::store_members`], and returns the error for the members.
+    fn not_stored(&self, group: &str, error: &ControlError, never_stored: ErrorCode) -> ErrorCode {
+        self.shard.metrics.count_group_store_failure();
+        if let Some(suppressed) = self.failure_log.allow(self.shard.io.now()) {
+            tracing::warn!(?group, %error, suppressed, "cannot store the members of a consumer group");
+        }
+        match error {
+            ControlError::FencedCommit => ErrorCode::NotCoordinator,
+            ControlError::InvalidRequest(_) | ControlError::LimitReached(_) => never_stored,
+            _ => ErrorCode::CoordinatorNotAvailable,
         }
     }
 
     /// Has members kept that have changed, and tells the group.
-    pub(super) fn store_consumers(self: &Rc<Self>, name: &str, change: ConsumersChange) {
-        let by = match self.decide(name) {
-            Ok(by) => by,
-            Err(error) => return self.stored_consumers(name, Err(error)),
+    pub(super) fn store_consumers(self: &Rc<Self>, name: &str, mut update: ConsumersUpdate) {
+        update.timestamp_ms = self.shard.io.wall_clock_ms();
+        let older_form = match self.shard.image().feature_level >= Level::SECTIONS {
+            true => None,
+            // At these levels the group has left out no topic names.
+            false => update.resolve(&StoredConsumers::default()),
         };
-        let timestamp_ms = self.shard.io.wall_clock_ms();
-        let action = GroupAction::ChangeConsumers(ConsumersChange {
-            timestamp_ms,
-            ..change
+        let action = match older_form {
+            Some(change) => GroupAction::ChangeConsumers(change),
+            None => GroupAction::UpdateConsumers(Box::new(update)),
+        };
+        let (coordinator, group) = (self.clone(), name.to_owned());
+        let epoch = self.groups.borrow().get(name).map(|held| held.epoch);
+        self.store_members(name, action, NEVER_STORED, move |result| {
+            // A group that was loaded again meanwhile has its own part in flight.
+            if epoch
+                == coordinator
+                    .groups
+                    .borrow()
+                    .get(&*group)
+                    .map(|held| held.epoch)
+            {
+                coordinator.stored_consumers(&group, result);
+            }
         });
-        let (coordinator, name) = (self.clone(), name.to_owned());
-        let group = name.clone();
-        let change = GroupChange { group, by, action };
-        self.changes
-            .make(&self.shard.io, &self.shard.peers, change, move |result| {
-                let result = result.map_err(|error| not_stored(&name, &error));
-                coordinator.stored_consumers(&name, result);
-            });
     }
 
     fn stored_consumers(self: &Rc<Self>, name: &str, result: Result<(), ErrorCode>) {
@@ -103,7 +93,7 @@ impl<I: Io> Coordinator<I> {
     ) {
         let then = self.measured(&change, then);
         let allowed = self.step(name, |group, now| match &change {
-            Change::Commit(sender, _) => group.check_commit(now, sender),
+            Change::Commit(commit) => group.check_commit(now, commit),
             Change::Delete if !group.is_empty() => Err(ErrorCode::NonEmptyGroup),
             Change::Delete | Change::DeleteOffsets(_) => Ok(()),
         });
@@ -116,7 +106,7 @@ impl<I: Io> Coordinator<I> {
         let Shard { io, peers, .. } = &*self.shard;
         if self.takes_changes() {
             let action = match change {
-                Change::Commit(_, offsets) => GroupAction::Commit(offsets),
+                Change::Commit(commit) => GroupAction::Commit(commit.offsets),
                 Change::DeleteOffsets(partitions) => GroupAction::DeleteOffsets(partitions),
                 Change::Delete => GroupAction::Delete,
             };
@@ -141,7 +131,7 @@ impl<I: Io> Coordinator<I> {
         then: impl FnOnce(ChangeAnswer) + 'static,
     ) -> impl FnOnce(ChangeAnswer) + 'static {
         let offsets = match change {
-            Change::Commit(_, offsets) => offsets.len(),
+            Change::Commit(commit) => commit.offsets.len(),
             Change::Delete | Change::DeleteOffsets(_) => 0,
         };
         let (shard, begun) = (self.shard.clone(), self.shard.io.now());
@@ -165,18 +155,5 @@ impl<I: Io> Coordinator<I> {
         let number = self.decisions.get() + 1;
         self.decisions.set(number);
         Ok(Authority { epoch, number })
-    }
-}
-
-/// What the members are told whose generation could not be stored.
-fn not_stored(group: &str, error: &ControlError) -> ErrorCode {
-    tracing::warn!(group, %error, "the group's new generation could not be stored: its members join again");
-    match error {
-        ControlError::FencedCommit => ErrorCode::NotCoordinator,
-        ControlError::Unavailable | ControlError::NotLeader { .. } => {
-            ErrorCode::CoordinatorNotAvailable
-        }
-        // It is too large.
-        _ => ErrorCode::UnknownServerError,
     }
 }

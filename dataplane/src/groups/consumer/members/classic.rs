@@ -1,9 +1,9 @@
 //! What is different about a member that speaks the classic protocol.
 
-use super::{Member, Subscription};
+use super::Member;
 use crate::groups::classic::NEVER;
 use crate::groups::members::Member as ClassicMember;
-use crate::groups::subscription::{self, encode_assignment};
+use crate::groups::subscription::encode_assignment;
 use crate::io::Instant;
 use crate::shard::consumer_question::Partitions;
 use crate::shard::group_question::{GenerationMember, Name, Opaque, Protocol};
@@ -17,29 +17,34 @@ pub(crate) struct Classic {
     pub(crate) protocols: Vec<Protocol>,
 }
 
+impl Classic {
+    /// An assignment in the version of the member's subscription.
+    pub(crate) fn encode(&self, partitions: &Partitions, image: &MetadataImage) -> Opaque {
+        let metadata = self.protocols.first().map(|one| &one.metadata[..]);
+        let version = metadata.and_then(<[u8]>::first_chunk);
+        let version = version.map_or(0, |bytes| i16::from_be_bytes(*bytes));
+        encode_assignment(version, partitions, image).into()
+    }
+}
+
 impl Member {
     /// One of a group of the classic protocol, that has this until it joins again.
     pub(crate) fn of_classic(
         member: &ClassicMember,
         now: Instant,
         epoch: i32,
-        said: subscription::Subscription,
+        rack: Option<String>,
         assigned: Partitions,
     ) -> Self {
         Member {
             instance_id: member.instance_id.clone(),
             epoch,
             previous_epoch: epoch,
-            target: assigned.clone(),
             assigned,
-            rack: said.rack,
+            rack,
             client_id: member.client_id.clone(),
             client_host: member.client_host.clone(),
             rebalance_ms: member.rebalance_ms,
-            subscription: Subscription {
-                names: said.topics,
-                regex: None,
-            },
             expires: now.after_ms(member.session_ms),
             revoked_by: NEVER,
             classic: Some(Classic {
@@ -61,7 +66,7 @@ impl Member {
             session_ms: classic.session_ms,
             rebalance_ms: self.rebalance_ms,
             metadata: Opaque::default(),
-            assignment: encode_assignment(&self.assigned, image).into(),
+            assignment: classic.encode(&self.assigned, image),
         };
         let member = ClassicMember::stored(member, None, self.expires);
         Some(member.with_protocols(classic.protocols.clone()))
@@ -70,6 +75,10 @@ impl Member {
     /// Whether it is at the epoch, or has something to give up first: then that comes next.
     pub(crate) fn is_behind(&self, epoch: i32) -> bool {
         self.epoch < epoch || !self.revoking.is_empty()
+    }
+
+    pub(crate) fn is_revoking(&self) -> bool {
+        !self.revoking.is_empty()
     }
 
     /// It has to ask what it is to read within the time that it has for that.

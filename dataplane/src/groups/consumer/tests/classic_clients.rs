@@ -62,11 +62,12 @@ impl World {
             match &self.syncs[&ticket] {
                 Ok(synced) => {
                     classic.must_sync = false;
-                    client.told = Some(known(&assignment(&synced.assignment), &self.image));
+                    client.told =
+                        Some(known(&assignment(&synced.assignment).unwrap(), &self.image));
                 }
                 Err(error) => client.refused(*error),
             }
-        } else if let Err(error) = self.group.heartbeat(self.now, &sender) {
+        } else if let Err(error) = self.group.heartbeat(self.now, &sender, &self.image) {
             client.refused(error);
         }
     }
@@ -74,7 +75,7 @@ impl World {
     fn join_of(&self, client: &Client) -> Join {
         let topics = b"\x00\x01\x00\x00\x00\x02\x00\x02t0\x00\x02t1\xff\xff\xff\xff";
         // An assignment has partitions between its version and its end.
-        let owned = encode_assignment(&client.reads, &self.image);
+        let owned = encode_assignment(0, &client.reads, &self.image);
         let metadata = [&topics[..], &owned[2..owned.len() - 4]].concat();
         Join {
             member_id: client.id.clone().unwrap_or_default(),
@@ -157,7 +158,7 @@ fn who_joins_just_before_its_group_goes_back_to_the_classic_protocol_is_answered
     group.take_effects();
     group.stored(now, Ok(()));
     let mut group = Group::Consumer(group);
-    let effects = group.end_step(now, &world.image, || true);
+    let effects = group.end_step(now, &world.image, |_| true);
     assert!(matches!(group, Group::Classic(_)));
     assert!(matches!(
         effects[..],

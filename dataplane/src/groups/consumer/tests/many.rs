@@ -15,6 +15,7 @@ struct Reader {
 
 struct Many {
     group: ConsumerGroup,
+    now: Instant,
     image: MetadataImage,
     readers: Vec<Reader>,
 }
@@ -35,13 +36,14 @@ impl Many {
             client_id: "client".into(),
             client_host: "/host".into(),
             rebalance_ms: REBALANCE_MS,
-            topics: vec!["t0".into()],
+            topics: ["t0".into()].into(),
             regex: None,
             assignor: None,
             epoch: 1,
             previous_epoch: 0,
             assigned: share(number).collect(),
             revoking: Vec::new(),
+            assignment_epochs: Vec::new(),
         };
         let members = StoredConsumers {
             epoch: 1,
@@ -56,6 +58,7 @@ impl Many {
         };
         Many {
             group: ConsumerGroup::restored(Instant(1), members, &CONFIG),
+            now: Instant(1),
             image: image(1, &[MEMBERS * PARTITIONS_EACH]),
             readers: (0..MEMBERS).map(reader).collect(),
         }
@@ -81,6 +84,7 @@ impl Many {
 
     /// A heartbeat of each member, which then does what it is told; returns who was told to read something else.
     fn round(&mut self) -> Vec<Name> {
+        self.now = self.now.after_ms(CONFIG.interval_ms);
         let mut told = Vec::new();
         for place in 0..self.readers.len() {
             let reader = &mut self.readers[place];
@@ -100,7 +104,7 @@ impl Many {
             };
             let ticket = Ticket(place as u64);
             self.group
-                .beat(Instant(1), ticket, beat, &CONFIG, &self.image);
+                .beat(self.now, ticket, beat, &CONFIG, &self.image);
             let beaten = self.answers().remove(0).expect("it is a member");
             let reader = &mut self.readers[place];
             reader.epoch = beaten.epoch;

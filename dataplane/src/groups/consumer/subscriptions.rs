@@ -1,0 +1,183 @@
+//! The distinct subscriptions of a group's members, and the existing topics that each of them covers.
+//!
+//! Members with equal subscriptions share one entry, so its names are held, and looked up in the metadata, once.
+
+use super::assignors::Topics;
+use control_api::groups::pattern::TopicPattern;
+use control_api::ids::TopicId;
+use control_api::image::MetadataImage;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Pattern matching in one request stops after this many steps and continues in the next. Ordinary patterns never reach it.
+const MATCH_STEPS_MAX: usize = 200_000_000;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Subscription {
+    /// Sorted and distinct.
+    pub(crate) names: Arc<[String]>,
+    pub(crate) regex: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SubscriptionId(u64);
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Subscriptions {
+    ids: BTreeMap<Subscription, SubscriptionId>,
+    entries: BTreeMap<SubscriptionId, Entry>,
+    next_id: u64,
+    bytes: usize,
+    stored_bytes: usize,
+}
+
+#[derive(Clone, Debug)]
+struct Entry {
+    subscription: Subscription,
+    stored_bytes: usize,
+    members: usize,
+    pattern: Option<TopicPattern>,
+    /// Whether the pattern matches each topic that it was tried on. A topic keeps its name, so it is tried once.
+    matches: BTreeMap<TopicId, bool>,
+    topics: Arc<Topics>,
+    /// The metadata index for which `topics` is complete.
+    resolved_at: Option<u64>,
+}
+
+impl Subscription {
+    /// About what it takes in the control plane, for each member that has it.
+    pub(super) fn stored_bytes(&self) -> usize {
+        const NAME_BYTES: usize = 32;
+        let names = self.names.iter().map(|name| NAME_BYTES + name.len());
+        names.sum::<usize>() + self.regex.as_ref().map_or(0, String::len)
+    }
+}
+
+impl Subscriptions {
+    /// About what they take of memory.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// About what they take in the control plane.
+    pub(super) fn stored_bytes(&self) -> usize {
+        self.stored_bytes
+    }
+
+    pub(super) fn get(&self, id: SubscriptionId) -> &Subscription {
+        &self.entries[&id].subscription
+    }
+
+    /// As of the last time that the subscription was resolved.
+    pub(super) fn topics(&self, id: SubscriptionId) -> &Arc<Topics> {
+        &self.entries[&id].topics
+    }
+
+    /// Counts one more member with this subscription. The id is valid until it is released.
+    pub(super) fn acquire(&mut self, subscription: Subscription) -> SubscriptionId {
+        self.next_id += 1;
+        let unused = SubscriptionId(self.next_id);
+        let id = *self.ids.entry(subscription.clone()).or_insert(unused);
+        let entry = self.entries.entry(id).or_insert_with(|| {
+            let entry = Entry::new(subscription);
+            self.bytes += entry.bytes();
+            entry
+        });
+        entry.members += 1;
+        self.stored_bytes += entry.stored_bytes;
+        id
+    }
+
+    pub(super) fn release(&mut self, id: SubscriptionId) {
+        let Some(entry) = self.entries.get_mut(&id) else {
+            return;
+        };
+        entry.members -= 1;
+        self.stored_bytes -= entry.stored_bytes;
+        if entry.members == 0 {
+            self.bytes -= entry.bytes();
+            self.ids.remove(&entry.subscription);
+            self.entries.remove(&id);
+        }
+    }
+
+    /// Brings the topics of one subscription up to date, and returns whether they have changed.
+    pub(super) fn resolve(&mut self, id: SubscriptionId, image: &MetadataImage) -> bool {
+        let entry = self.entries.get_mut(&id);
+        resolve_each(entry.into_iter(), &mut self.bytes, image)
+    }
+
+    pub(super) fn resolve_all(&mut self, image: &MetadataImage) {
+        resolve_each(self.entries.values_mut(), &mut self.bytes, image);
+    }
+}
+
+fn resolve_each<'a>(
+    entries: impl Iterator<Item = &'a mut Entry>,
+    bytes: &mut usize,
+    image: &MetadataImage,
+) -> bool {
+    let mut steps_left = MATCH_STEPS_MAX;
+    let mut has_changed = false;
+    for entry in entries.filter(|entry| entry.resolved_at != Some(image.index)) {
+        *bytes -= entry.bytes();
+        has_changed |= entry.resolve(image, &mut steps_left);
+        *bytes += entry.bytes();
+    }
+    has_changed
+}
+
+impl Entry {
+    fn new(subscription: Subscription) -> Entry {
+        let pattern = subscription.regex.as_deref().and_then(|text| {
+            // Requests are checked, so only a pattern that an earlier release stored fails here.
+            let warn = |error: &_| tracing::warn!(pattern = ?text, %error, "a stored subscription pattern is invalid and matches no topic");
+            TopicPattern::new(text).inspect_err(warn).ok()
+        });
+        Entry {
+            stored_bytes: subscription.stored_bytes(),
+            subscription,
+            members: 0,
+            pattern,
+            matches: BTreeMap::new(),
+            topics: Arc::default(),
+            resolved_at: None,
+        }
+    }
+
+    fn resolve(&mut self, image: &MetadataImage, steps_left: &mut usize) -> bool {
+        let names = self.subscription.names.iter();
+        let mut records: Vec<_> = names.filter_map(|name| image.topic(name)).collect();
+        self.resolved_at = Some(image.index);
+        if let Some(pattern) = &self.pattern {
+            let known = std::mem::take(&mut self.matches);
+            for topic in image.topics.values() {
+                let matches = match known.get(&topic.id) {
+                    Some(matches) => *matches,
+                    None if *steps_left == 0 => {
+                        self.resolved_at = None;
+                        continue;
+                    }
+                    None => {
+                        *steps_left = steps_left.saturating_sub(pattern.steps(&topic.name));
+                        pattern.matches(&topic.name)
+                    }
+                };
+                self.matches.insert(topic.id, matches);
+                records.extend(matches.then_some(topic));
+            }
+        }
+        let topics = records
+            .iter()
+            .map(|one| (one.id, one.partitions.len() as u32));
+        let topics = Arc::new(topics.collect::<Topics>());
+        std::mem::replace(&mut self.topics, topics) != self.topics
+    }
+
+    fn bytes(&self) -> usize {
+        const TOPIC_BYTES: usize = 40;
+        self.stored_bytes
+            + self.pattern.as_ref().map_or(0, TopicPattern::bytes)
+            + (self.topics.len() + self.matches.len()) * TOPIC_BYTES
+    }
+}
