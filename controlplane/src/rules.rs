@@ -211,6 +211,7 @@ mod tests {
             places_on_stopped_brokers: true,
             keeps_replication_factor: true,
             empties_lists: true,
+            generations_bytes_max: 512 << 20,
             ..rules
         };
         assert_eq!(*Rules::of(Level(9)), rules);
