@@ -143,9 +143,7 @@ pub(crate) async fn answer(node: &Node, request: Request) -> Response {
         }
         Request::MetadataIndex => {
             let read = node.meta.read_barrier().await;
-            read.map(|()| {
-                Response::MetadataIndex(node.meta.shared.read(|state| state.image().index))
-            })
+            read.map(|()| Response::MetadataIndex(*node.meta.shared.applied().borrow()))
         }
         Request::Barrier { group } => {
             let read = match group {

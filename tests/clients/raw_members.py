@@ -131,7 +131,11 @@ def settle(members: Sequence[Consumer], counts: list[int], *, full: bool = True)
         before = [(member.epoch, member.assigned) for member in members]
         assert {member.beat(full=full) for member in members} == {0}
         is_unchanged = before == [(member.epoch, member.assigned) for member in members]
-        return is_unchanged and len({member.epoch for member in members}) == 1 and sorted(len(one.assigned) for one in members) == sorted(counts)
+        return (
+            is_unchanged
+            and len({member.epoch for member in members}) == 1
+            and sorted(len(one.assigned) for one in members) == sorted(counts)
+        )
 
     wait_until(is_settled, f"assignments of {counts[:10]} partitions")
 
@@ -161,7 +165,14 @@ class Classic:
     def receive_join(self) -> int:
         """The leader notes the size of each member's metadata."""
         answer = self.connection.answer()
-        _, error, generation, _, _, own = answer.take("i"), answer.take("h"), answer.take("i"), answer.string(), answer.string(), answer.string()
+        _, error, generation, _, _, own = (
+            answer.take("i"),
+            answer.take("h"),
+            answer.take("i"),
+            answer.string(),
+            answer.string(),
+            answer.string(),
+        )
         if error in (0, MEMBER_ID_REQUIRED):
             self.id, self.generation = own, generation
         members = [(answer.string(), answer.string(), len(answer.data())) for _ in range(answer.take("i"))]

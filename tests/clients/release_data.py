@@ -40,8 +40,10 @@ def set_default(cluster: ReleaseCluster, key: str, value: str) -> None:
     assert (response.take("i"), response.take("i"), response.take("h")) == (0, 1, 0)
 
 
-def produce(bootstrap: str, topic: str, partitions: int, count: int, size: int = 40, **settings: str) -> None:
-    producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, "batch.size": 100_000, **settings})
+def produce(bootstrap: str, topic: str, partitions: int, count: int, size: int = 40, compression: str = "none") -> None:
+    producer = Producer(
+        {"bootstrap.servers": bootstrap, "enable.idempotence": True, "batch.size": 100_000, "compression.type": compression}
+    )
     errors: list[KafkaError | None] = []
     for number in range(partitions * count):
         value = f"{topic} {number} ".encode().ljust(size, b".")
@@ -139,7 +141,7 @@ def record(cluster: ReleaseCluster, archive: Path) -> None:
     finish(create("late", 2))
     for topic, partitions in [("segments", 2), ("stamped", 3), ("assigned", 2), ("late", 2)]:
         produce(bootstrap, topic, partitions, 5)
-    produce(bootstrap, "default.count", 3, 10, **{"compression.type": "gzip"})
+    produce(bootstrap, "default.count", 3, 10, compression="gzip")
     commit(bootstrap, GROUPS[0], TopicPartition("late", 1, 4))
     (cluster.data / "expected.json").write_text(json.dumps(contents(cluster), indent=1, sort_keys=True))
 

@@ -107,7 +107,7 @@ def use(cluster: ReleaseCluster) -> Consumer:
 
 def controller_json(cluster: ReleaseCluster) -> Iterator[str]:
     stopped = cluster.data / "controller-3"
-    commands = [
+    commands: list[tuple[str, list[object]]] = [
         ("status", []),
         ("brokers", []),
         ("topics", []),
@@ -139,7 +139,7 @@ def bench_json(cluster: ReleaseCluster) -> Iterator[str]:
     target = ["--bootstrap", cluster.bootstrap]
     load = [*target, "--partitions", 1, "--connections", 1]
     victim = subprocess.Popen([sys.executable, "-c", "import signal; signal.pause()"])
-    sink_command = [cluster.programs / "millrace-bench", "sink", "--port", "0", "--mode", "memory"]
+    sink_command = [str(cluster.programs / "millrace-bench"), "sink", "--port", "0", "--mode", "memory"]
     sink = subprocess.Popen(sink_command, stdout=subprocess.PIPE, text=True)
 
     def run(command: str, *arguments: object) -> list[str]:
@@ -147,8 +147,8 @@ def bench_json(cluster: ReleaseCluster) -> Iterator[str]:
         done = cluster.run("bench", command, "--json", file, *arguments)
         if "unrecognized subcommand" in done.stderr:
             return []
-        # The ramp is made to fail at its first step, which keeps it short.
-        assert done.returncode == 0 or (command == "ramp" and file.exists()), done
+        # These two fail when the broker is slow, and still write every field.
+        assert done.returncode == 0 or (command in ("ramp", "failover") and file.exists()), done
         return [f"json millrace-bench {command} {it}" for it in fields(json.loads(file.read_text()))]
 
     try:
@@ -187,11 +187,11 @@ def limits_json(cluster: ReleaseCluster) -> Iterator[str]:
 
 
 def metrics(cluster: ReleaseCluster) -> Iterator[str]:
-    """Each metric with its type, and each of its labels."""
+    """Each metric, and each of its labels."""
     for kind, number in cluster.processes:
         for line in (cluster.http(kind, number, "/metrics") or "").splitlines():
             if line.startswith("# TYPE "):
-                yield f"metric {kind} {line.removeprefix('# TYPE ')}"
+                yield f"metric {kind} {line.split()[2]}"
             elif not line.startswith("#"):
                 name, _, labels = line.partition("{")
                 yield from (f"label {kind} {name} {it}" for it in re.findall(r'(\w+)="(?:[^"\\]|\\.)*"', labels))

@@ -1,4 +1,4 @@
-"""Data that a release wrote opens with this version, also when the migration is interrupted. `release_data.record` describes the archives."""
+"""Data that a release wrote opens, also when the migration is interrupted. `release_data.record` describes the archives."""
 
 import itertools
 import json

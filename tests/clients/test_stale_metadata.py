@@ -7,16 +7,14 @@ from confluent_kafka import Consumer, TopicPartition
 
 import wire
 from cluster import running_cluster, wait_until
-from wire import NONE, Connection, array, batch, header, i32, string
+from wire import NONE, Connection, batch, string
 
 UNKNOWN_TOPIC, LEADER_NOT_AVAILABLE, NOT_LEADER_OR_FOLLOWER, REQUEST_TIMED_OUT, COORDINATOR_LOAD_IN_PROGRESS = 3, 5, 6, 7, 14
-OFFSET_FETCH = 9
 
 
 def offset_fetch_error(connection, group, topic):
     """Version 2 ends with the error of the whole group."""
-    connection.send(wire.frame(header(OFFSET_FETCH, 2) + string(group) + array(string(topic) + array(i32(0)))))
-    return int.from_bytes(connection.answer().content[-2:])
+    return int.from_bytes(connection.exchange(wire.fetch_offset_request(group, topic)).content[-2:])
 
 
 def metadata_error(connection, topic):
@@ -50,7 +48,7 @@ def test_every_unknown_is_a_retriable_error(stale):
         assert metadata_error(connection, "new") == LEADER_NOT_AVAILABLE
         assert metadata_error(connection, "old") == NONE
         assert connection.fetch("new")[0] == NOT_LEADER_OR_FOLLOWER
-        assert connection.list_offsets("new")[0] == NOT_LEADER_OR_FOLLOWER
+        assert connection.list_offsets("new") == NOT_LEADER_OR_FOLLOWER
         assert connection.produce("new", batch([b"x"]))[0] == NOT_LEADER_OR_FOLLOWER
         assert connection.commit("group", "new", 3) == COORDINATOR_LOAD_IN_PROGRESS
         assert offset_fetch_error(connection, "group", "new") == COORDINATOR_LOAD_IN_PROGRESS

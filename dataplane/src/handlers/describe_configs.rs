@@ -191,6 +191,7 @@ mod tests {
     fn names(resource: &DescribeConfigsResource<'_>) -> Result<Vec<&'static str>, ErrorCode> {
         let image = MetadataImage::default();
         let process = ProcessSettings {
+            in_force: BTreeMap::new(),
             connections_idle_ms: "-1".to_owned(),
             log_directory: "/logs".to_owned(),
         };

@@ -14,7 +14,6 @@ use crate::shard::group_question::{GroupQuestion, Sender};
 use crate::task::pace::Pace;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
-use control_api::level::Level;
 use control_api::message::{CommittedOffset, OffsetSelection, Request, Response};
 use std::collections::{BTreeMap, HashMap};
 use wire::messages::offset_fetch::{
@@ -131,10 +130,6 @@ async fn confirm_unknown_topics<I: Io>(
 ) -> Result<(), ErrorCode> {
     Staleness::of(shard).check_coordinator()?;
     let image = shard.image();
-    // Older controllers name an index that the metadata may never reach.
-    if image.feature_level < Level::SECTIONS {
-        return Ok(());
-    }
     for (topic, _) in all.iter().flat_map(|wanted| wanted.topics.iter().flatten()) {
         pace.step().await;
         if topic.find(&image).is_some() {

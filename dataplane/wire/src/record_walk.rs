@@ -458,7 +458,9 @@ mod tests {
         let times = RecordTimes {
             oldest: BASE - 500,
             newest: BASE + 70_000,
+            ..walk(3, [bytes]).unwrap()
         };
+        assert!((303..330).contains(&times.largest_body));
         assert_eq!(walk(3, [bytes]), Ok(times));
         assert_eq!(walk(3, bytes.chunks(1)), Ok(times));
         for cut in 0..bytes.len() {

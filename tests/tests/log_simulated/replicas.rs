@@ -588,7 +588,9 @@ fn a_leader_whose_log_is_being_cut_tells_nobody_of_what_goes() {
             )
         };
         assert_eq!(told(&batches[1]).await, (None, None, false));
-        let deleted = partition.delete_records(-1).await;
+        let deleted = partition
+            .delete_records(-1, dataplane::io::Instant(u64::MAX))
+            .await;
         assert_eq!(deleted, Err(wire::ErrorCode::NotLeaderOrFollower));
         io.sleep_until(io.now().after_ms(1_000)).await;
         assert_eq!(told(&batches[0]).await, (Some(1), Some(1), true));

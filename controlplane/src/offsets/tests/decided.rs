@@ -305,6 +305,8 @@ fn every_short_history_ends_as_if_nothing_had_come_late_or_twice() {
                 (
                     GroupAction::DeleteOffsets(_)
                     | GroupAction::ChangeConsumers(_)
+                    | GroupAction::AmendGeneration(_)
+                    | GroupAction::UpdateConsumers(_)
                     | GroupAction::Delete,
                     Ok(()),
                 ) => {}

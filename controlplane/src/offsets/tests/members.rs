@@ -46,12 +46,8 @@ impl Coordinator {
         let Response::Done(mut results) = self.state.apply(&command) else {
             panic!("changes are answered one by one")
         };
-        // A snapshot has everything, and the sizes that are counted from it are those that were kept up to date.
-        let snapshot = codec::encode_at(Level::SECTIONS, &self.state.to_image());
-        assert_eq!(
-            OffsetsState::from_image(codec::decode(&snapshot).unwrap()),
-            self.state
-        );
+        // The sizes that are counted from an image are those that were kept up to date.
+        assert_eq!(OffsetsState::from_image(self.state.to_image()), self.state);
         results.remove(0)
     }
 

@@ -3,7 +3,7 @@
 //! Members with equal subscriptions share one entry, so its names are held, and looked up in the metadata, once.
 
 use super::assignors::Topics;
-use control_api::groups::pattern::TopicPattern;
+use control_api::groups::pattern::{PatternError, TopicPattern};
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use std::collections::BTreeMap;
@@ -131,7 +131,7 @@ impl Entry {
     fn new(subscription: Subscription) -> Entry {
         let pattern = subscription.regex.as_deref().and_then(|text| {
             // Requests are checked, so only a pattern that an earlier release stored fails here.
-            let warn = |error: &_| tracing::warn!(pattern = ?text, %error, "a stored subscription pattern is invalid and matches no topic");
+            let warn = |error: &PatternError| tracing::warn!(pattern = ?text, %error, "a stored subscription pattern is invalid and matches no topic");
             TopicPattern::new(text).inspect_err(warn).ok()
         });
         Entry {

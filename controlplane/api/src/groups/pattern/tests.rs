@@ -145,23 +145,3 @@ fn whatever_passes_the_size_limits_compiles() {
         assert_eq!(TopicPattern::check(&text), Err(PatternError::TooLarge));
     }
 }
-
-#[test]
-fn scratch_differential() {
-    let all = std::fs::read_to_string("/tmp/groups-k/verdicts.txt").unwrap();
-    let mut lines = all.lines();
-    let names: Vec<&str> = lines.next().unwrap().split('\t').collect();
-    for line in lines {
-        let (wanted, text) = line.split_once('\t').unwrap();
-        let found: String = match TopicPattern::new(text) {
-            Ok(p) => names
-                .iter()
-                .map(|n| if p.matches(n) { '1' } else { '0' })
-                .collect(),
-            Err(_) => "E".into(),
-        };
-        if found != wanted {
-            println!("DIFF {text}  re2j {wanted} ours {found}");
-        }
-    }
-}
