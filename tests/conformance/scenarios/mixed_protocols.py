@@ -53,6 +53,26 @@ def cooperative_member(cluster: ThreeBrokers) -> None:
 
 
 @cluster_scenario
+def custom_assignor(cluster: ThreeBrokers) -> None:
+    """User data in an assignment shows a custom assignor, and such a group is not converted."""
+    group = classic_group(cluster, user_data=b"tasks")
+    group.subscribe("p")
+    group.heartbeat("x")
+    group.describe()
+
+
+@cluster_scenario
+def no_common_protocol(cluster: ThreeBrokers) -> None:
+    group = classic_group(cluster)
+    group.subscribe("p", "b")
+    group.join("y", protocols=("sticky",))
+    group.join("y", protocols=("sticky",), instance="one")
+    group.join("y", protocol_type="connect")
+    group.join("y", protocols=("sticky", "range"))
+    group.describe()
+
+
+@cluster_scenario
 def other_protocol_type(cluster: ThreeBrokers) -> None:
     group = cluster.group(cluster.group_topics())
     group.enter("x", protocol_type="connect")

@@ -1,6 +1,9 @@
 """Replicas move between three running brokers, with and without a throttle."""
 
+import json
+
 import records
+from scenarios.tools import typist
 from three_brokers import BROKER, BROKER_IDS, TOPIC, ThreeBrokers, cluster_scenario
 
 RATES = ("leader.replication.throttled.rate", "follower.replication.throttled.rate")
@@ -78,3 +81,25 @@ def throttled(cluster: ThreeBrokers) -> None:
     cluster.reassignments("again", topic)
     cluster.configure("no replicas", TOPIC, topic, dict.fromkeys(REPLICA_LISTS))
     cluster.state("without the throttle", topic, replica_nodes=[1, 3])
+
+
+@cluster_scenario
+def throttle_tool(cluster: ThreeBrokers) -> None:
+    """`kafka-reassign-partitions --throttle` lists every moving replica in two topic configs, and `--verify` removes them."""
+    count = 12
+    topic, run = cluster.create("t", *[[1, 2]] * count), typist(cluster)
+    plan = {"version": 1, "partitions": [{"topic": topic, "partition": index, "replicas": [1, 3]} for index in range(count)]}
+    file = cluster.file("reassignment.json", json.dumps(plan))
+    cluster.cleanup.callback(file.unlink)
+    command = f"kafka-reassign-partitions --bootstrap-server BOOTSTRAP --reassignment-json-file {file}"
+
+    def describe(case: str) -> None:
+        cluster.settle()
+        resources = [{"resource_type": TOPIC, "resource_name": topic, "configuration_keys": REPLICA_LISTS}]
+        cluster.ask("DescribeConfigs", 4, case, resources=resources)
+
+    run(f"{command} --execute --throttle 50000000", tail=2)
+    describe("throttled")
+    cluster.until("the reassignment", lambda: all(partition["replica_nodes"] == [1, 3] for partition in cluster.partitions(topic)))
+    run(f"{command} --verify")
+    describe("verified")

@@ -1,5 +1,6 @@
 """Brokers stop with SIGTERM and start again."""
 
+from scenarios.placement import add, create, note_placement
 from scenarios.reassignment import produce
 from three_brokers import ThreeBrokers, cluster_scenario
 
@@ -59,6 +60,23 @@ def leader_stops(cluster: ThreeBrokers) -> None:
     cluster.state("elected", topic, leader_id=3)
     cluster.await_leader(topic, 3)
     produce(cluster, 3, "to the preferred leader", topic)
+
+
+@cluster_scenario
+def create_while_stopped(cluster: ThreeBrokers) -> None:
+    """A stopped broker still gets replicas, but neither leads them nor is in their ISR."""
+    existing = cluster.create("existing", [1, 2, 3])
+    cluster.stop(3)
+    topic, assigned = cluster.fresh("three"), cluster.fresh("assigned")
+    create(cluster, "four replicas", topic, 4)
+    if create(cluster, "three replicas", topic, 3, partitions=6) == 0:
+        note_placement(cluster, "three replicas", topic, 6)
+    if create(cluster, "the stopped broker first", assigned, [3, 2]) == 0:
+        note_placement(cluster, "the stopped broker first", assigned, 1)
+    if add(cluster, "three replicas", existing, 7) == 0:
+        note_placement(cluster, "added partitions", existing, 7, first=1)
+    cluster.start(3)
+    cluster.state("the new replica joins the ISR", assigned, isr_nodes=[2, 3])
 
 
 @cluster_scenario
