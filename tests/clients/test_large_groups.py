@@ -6,7 +6,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from raw_members import MEMBER_ID_REQUIRED, Classic, Consumer, assignment, coordinator, settle, subscription
+from raw_members import MEMBER_ID_REQUIRED, SESSION_MS, Classic, Consumer, assignment, coordinator, settle, subscription
+from wire import INCREMENTAL_ALTER_CONFIGS, array, header, i8, string
 
 MEMBERS = 1_000
 NAMES = [f"{number:x>249}" for number in range(1_000)]
@@ -22,8 +23,16 @@ def connect(cluster, topic):
         yield lambda: connections.enter_context(coordinator(cluster, topic))
 
 
+def lengthen_sessions(connection):
+    """The members send no heartbeats while the others join, however long that takes on a busy machine."""
+    change = string("group.consumer.session.timeout.ms") + i8(0) + string(str(SESSION_MS))
+    answer = connection.exchange(header(INCREMENTAL_ALTER_CONFIGS, 0) + array(i8(4) + string("") + array(change)) + i8(0))
+    assert (answer.take("i"), answer.take("i"), answer.take("h")) == (0, 1, 0)
+
+
 def test_a_consumer_group_of_a_thousand_members_with_a_thousand_names(cluster, connect, topic):
     connection = connect()
+    lengthen_sessions(connection)
     assert connection.create_topic(NAMES[0], partitions=10) == connection.create_topic(topic) == 0
     old = Consumer(connection, topic, [topic])
     settle([old], [1])
