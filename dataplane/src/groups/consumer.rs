@@ -20,7 +20,8 @@ mod subscriptions;
 
 pub use self::persistence::NEVER_STORED;
 
-use self::members::{AWAY, Classic, Members, Report};
+use self::members::reconcile::Report;
+use self::members::{AWAY, Classic, Members};
 use self::storing::{Answer, Storing};
 use self::subscriptions::Subscription;
 use super::classic::{self, NEVER};

@@ -81,9 +81,13 @@ impl<I: Io> Partition<I> {
         }
     }
 
-    /// Whether this leader has compared its log with no other since its process started, and has appended nothing.
+    /// Whether this leader has compared its log with no other since its process started, and has appended nothing. During a
+    /// roll call, records that it took with `acks=1` do not count: they must not displace committed ones.
     pub fn may_lack_records(&self) -> bool {
-        let is_untouched = |(epoch_start, _)| epoch_start == self.log_end();
+        let is_untouched = |(epoch_start, _)| {
+            epoch_start == self.log_end()
+                || self.roll_call.is_due() && self.high_watermark() <= epoch_start
+        };
         self.is_in_doubt() && self.led_since().is_some_and(is_untouched)
     }
 
@@ -101,18 +105,30 @@ impl<I: Io> Partition<I> {
         self.roll_call.set_due(false);
     }
 
-    /// A follower has described its log to this leader.
-    pub fn note_follower_log(&self, follower: BrokerId) {
-        if self.roll_call.is_due() {
-            self.roll_call.answer(self.epoch(), follower);
+    /// A follower has described its log to this leader, with records that the leader lacks if `is_ahead`. Returns whether it has to wait
+    /// for other followers.
+    pub fn note_follower_log(&self, follower: BrokerId, is_ahead: bool) -> bool {
+        if !self.roll_call.is_due() {
+            return false;
         }
+        self.roll_call.answer(self.epoch(), follower, is_ahead);
+        let must_wait = self.is_roll_call_open(Some(follower));
+        self.roll_call
+            .answer(self.epoch(), follower, is_ahead && must_wait);
+        must_wait
     }
 
-    /// Whether this leader still waits for some followers before it truncates or admits any.
+    /// Whether this leader still waits for some followers before it admits any to the ISR.
     pub fn awaits_followers(&self) -> bool {
+        self.is_roll_call_open(None)
+    }
+
+    fn is_roll_call_open(&self, next: Option<BrokerId>) -> bool {
         self.roll_call.is_due()
             && self.io.now() < self.elected_at.get().after_ms(ROLL_CALL_MS_MAX)
-            && !self.roll_call.has_all(self.epoch(), &self.followers())
+            && !self
+                .roll_call
+                .is_complete(self.epoch(), &self.followers(), next)
     }
 
     /// Whether a follower may yet turn out to have a longer log. Consumers must not be told to go back meanwhile.

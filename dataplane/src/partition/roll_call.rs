@@ -13,11 +13,19 @@ pub(super) const ROLL_CALL_MS_MAX: u64 = 10_000;
 /// After an unclean election the controllers refuse every hand-over, so a follower is not waited for again and again.
 const RECALLS_MAX: u8 = 2;
 
+/// A follower has described its log.
+#[derive(Clone, Copy)]
+struct Answer {
+    epoch: LeaderEpoch,
+    follower: BrokerId,
+    /// It has records that the leader lacks, and the leader has not acted on that yet.
+    is_ahead: bool,
+}
+
 #[derive(Default)]
 pub(super) struct RollCall {
     is_due: Cell<bool>,
-    /// The followers that have described their logs, and in which leader epoch.
-    present: RefCell<Vec<(LeaderEpoch, BrokerId)>>,
+    present: RefCell<Vec<Answer>>,
     recalls: Cell<u8>,
 }
 
@@ -30,10 +38,14 @@ impl RollCall {
         self.is_due.set(is_due);
     }
 
-    pub(super) fn answer(&self, epoch: LeaderEpoch, follower: BrokerId) {
+    pub(super) fn answer(&self, epoch: LeaderEpoch, follower: BrokerId, is_ahead: bool) {
         let mut present = self.present.borrow_mut();
-        present.retain(|(of, broker)| *of == epoch && *broker != follower);
-        present.push((epoch, follower));
+        present.retain(|it| it.epoch == epoch && it.follower != follower);
+        present.push(Answer {
+            epoch,
+            follower,
+            is_ahead,
+        });
     }
 
     /// The follower that was to take over could not, and may have died. Returns whether it has to answer again.
@@ -41,13 +53,28 @@ impl RollCall {
         let is_recalled = self.is_due() && self.recalls.get() < RECALLS_MAX;
         if is_recalled {
             self.recalls.set(self.recalls.get() + 1);
-            self.present.borrow_mut().retain(|(_, it)| *it != follower);
+            self.present
+                .borrow_mut()
+                .retain(|it| it.follower != follower);
         }
         is_recalled
     }
 
-    pub(super) fn has_all(&self, epoch: LeaderEpoch, followers: &[BrokerId]) -> bool {
+    /// Whether all followers have answered, and none is ahead. One that is ahead goes first, also if it has died since its answer.
+    pub(super) fn is_complete(
+        &self,
+        epoch: LeaderEpoch,
+        followers: &[BrokerId],
+        next: Option<BrokerId>,
+    ) -> bool {
         let present = self.present.borrow();
-        followers.iter().all(|it| present.contains(&(epoch, *it)))
+        let answer = |id: &BrokerId| {
+            present
+                .iter()
+                .find(|it| (it.epoch, it.follower) == (epoch, *id))
+        };
+        let is_ahead = |id: &BrokerId| answer(id).is_some_and(|it| it.is_ahead);
+        followers.iter().all(|id| answer(id).is_some())
+            && (next.as_ref().is_some_and(is_ahead) || !followers.iter().any(is_ahead))
     }
 }

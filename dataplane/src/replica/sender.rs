@@ -548,14 +548,15 @@ impl<I: Io> Sender<I> {
         let elected = elected.map(|(start, _)| EpochStart { epoch, start });
         (fed.is_extended).set(elected.is_some_and(|it| divergence::extends(ours, theirs, it)));
         // A leader that got the partition by a hand-over is not known to be complete, and an eligible replica is.
+        let is_ahead = elected.is_some_and(|it| divergence::has_newer_records(ours, theirs, it));
         let is_newer = |it: EpochStart| {
-            it.start == ours.log_end
-                && divergence::has_newer_records(ours, theirs, it)
+            is_ahead
+                && (it.start == ours.log_end || partition.may_lack_records())
                 && !partition.holds_committed_from(divergence::common_end(ours, theirs))
         };
-        partition.note_follower_log(self.follower);
+        let must_wait = partition.note_follower_log(self.follower, is_ahead);
         let should_lead = match fed.is_extended.get() && partition.may_lack_records() {
-            _ if may_hand_over && partition.awaits_followers() => {
+            _ if may_hand_over && must_wait => {
                 if let Some(suppressed) = self.failure_lines.allow(self.io.now()) {
                     let partition = partition.identity();
                     tracing::info!(%partition, suppressed, "after an unclean restart, this leader waits up to 10 s for all replicas");

@@ -50,6 +50,7 @@ const FLOORS: [Floors; 2] = [
             "deaths",
             "requests",
             "replica_reports",
+            "settings",
             "supervise",
             "quorum",
             "levels",

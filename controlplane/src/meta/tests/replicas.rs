@@ -377,6 +377,8 @@ fn replicas_move_once_the_new_ones_are_in_sync() {
 
 #[test]
 fn what_moves_goes_with_its_topic_and_stays_in_a_snapshot() {
+    // The cluster is at the trial level, and a snapshot of an unsupported level is refused.
+    control_api::level::try_later_level(true);
     let mut cluster = cluster(&["", ""]);
     let topic = cluster.create_replicated(1, 1).id;
     let wanted = Reassignment {

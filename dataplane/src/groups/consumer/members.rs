@@ -1,12 +1,11 @@
 //! The members of a group, what each reads, and who has which partition.
 
 mod classic;
-mod reconcile;
+pub(super) mod reconcile;
 mod totals;
 
 pub(super) use self::classic::Classic;
-pub(super) use self::reconcile::Report;
-use self::totals::Totals;
+use self::totals::{Share, Totals};
 use super::assignors::{Assignor, Candidate};
 use super::subscriptions::{Subscription, SubscriptionId, Subscriptions};
 use crate::groups::classic::NEVER;
@@ -85,6 +84,14 @@ pub struct Members {
 }
 
 impl Member {
+    fn share(&self) -> Share<'_> {
+        Share {
+            bytes: self.bytes(),
+            assignor: self.assignor,
+            classic_protocols: self.classic.as_ref().map(|it| &it.protocols[..]),
+        }
+    }
+
     /// When it is out unless it is heard of.
     pub(super) fn due(&self) -> Instant {
         self.expires.min(self.revoked_by)
@@ -480,7 +487,7 @@ impl Members {
     /// Takes a member out of the totals and the indexes by id. Its partitions and its subscription stay reserved.
     fn take(&mut self, id: &str) -> Option<Member> {
         let member = self.by_id.remove(id)?;
-        self.totals.subtract(&member);
+        self.totals.subtract(&member.share());
         if let Some(instance_id) = &member.instance_id {
             self.instances.remove(instance_id);
         }
@@ -488,7 +495,7 @@ impl Members {
     }
 
     fn insert(&mut self, id: Name, member: Member) {
-        self.totals.add(&member);
+        self.totals.add(&member.share());
         if let Some(instance_id) = &member.instance_id {
             self.instances.insert(instance_id.clone(), id.clone());
         }
@@ -501,7 +508,7 @@ impl Members {
         let mut totals = Totals::default();
         let mut owned = 0;
         for (id, member) in &self.by_id {
-            totals.add(member);
+            totals.add(&member.share());
             owned += member.owned().count();
             assert!(member.owned().all(|one| self.owners[one].id == *id));
         }

@@ -38,7 +38,7 @@ impl Members {
         if member.is_settled(epoch) && !report.has_resubscribed {
             return false;
         }
-        self.totals.subtract(member);
+        self.totals.subtract(&member.share());
         let topics = self.subscriptions.topics(member.subscription);
         if report.has_resubscribed {
             // The next target assignment may not be due yet.
@@ -50,7 +50,7 @@ impl Members {
             true => report.has_resubscribed && member.revoke_unsubscribed(topics),
             false => member.advance(now, id, epoch, report, &mut self.owners),
         };
-        self.totals.add(member);
+        self.totals.add(&member.share());
         has_changed
     }
 }

@@ -1,9 +1,15 @@
 //! Sums over all members of a group, kept up to date so that no request has to visit every member.
 
-use super::Member;
 use crate::groups::consumer::assignors::Assignor;
-use crate::shard::group_question::Name;
+use crate::shard::group_question::{Name, Protocol};
 use std::collections::BTreeMap;
+
+/// What one member adds to the totals.
+pub(super) struct Share<'a> {
+    pub(super) bytes: usize,
+    pub(super) assignor: Option<Assignor>,
+    pub(super) classic_protocols: Option<&'a [Protocol]>,
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Totals {
@@ -15,14 +21,14 @@ pub(super) struct Totals {
 }
 
 impl Totals {
-    pub(super) fn add(&mut self, member: &Member) {
-        self.bytes += member.bytes();
+    pub(super) fn add(&mut self, member: &Share<'_>) {
+        self.bytes += member.bytes;
         if let Some(assignor) = member.assignor {
             *self.assignor_votes.entry(assignor).or_default() += 1;
         }
-        if let Some(classic) = &member.classic {
+        if let Some(protocols) = member.classic_protocols {
             self.classic_members += 1;
-            for protocol in &classic.protocols {
+            for protocol in protocols {
                 *self
                     .classic_support
                     .entry(protocol.name.clone())
@@ -31,14 +37,14 @@ impl Totals {
         }
     }
 
-    pub(super) fn subtract(&mut self, member: &Member) {
-        self.bytes -= member.bytes();
+    pub(super) fn subtract(&mut self, member: &Share<'_>) {
+        self.bytes -= member.bytes;
         if let Some(assignor) = &member.assignor {
             decrement(&mut self.assignor_votes, assignor);
         }
-        if let Some(classic) = &member.classic {
+        if let Some(protocols) = member.classic_protocols {
             self.classic_members -= 1;
-            for protocol in &classic.protocols {
+            for protocol in protocols {
                 decrement(&mut self.classic_support, &protocol.name);
             }
         }
