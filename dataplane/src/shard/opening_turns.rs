@@ -12,7 +12,7 @@ use std::cell::Cell;
 
 /// How long a broker that starts waits for current metadata before it opens its logs at full speed. Its stored metadata shows it in
 /// every ISR, so that cannot say whether anybody needs it.
-const METADATA_MS_MAX: u64 = 600;
+const METADATA_MS_MAX: u64 = 250;
 const METADATA_LOOK_MS: u64 = 5;
 
 pub(super) struct OpeningTurns {

@@ -172,6 +172,20 @@ fn a_stale_replica_that_took_over_from_a_short_leader_yields_to_a_complete_one()
 
 #[test]
 fn a_short_leader_commits_nothing_with_a_stale_follower_before_the_complete_one_returns() {
+    short_leader_waits(|_| {});
+}
+
+#[test]
+fn a_short_leader_waits_for_a_complete_follower_that_has_answered_and_died() {
+    short_leader_waits(|rig| {
+        rig.start(3);
+        rig.cluster.pass(500);
+        rig.kill(3);
+    });
+}
+
+/// `meanwhile` runs while the short leader is alone.
+fn short_leader_waits(meanwhile: impl Fn(&mut Rig)) {
     // Without shared memory, a copy this recent is not noticed at the start.
     let mut rig = Rig::new(0, "2");
     rig.write(5);
@@ -181,8 +195,10 @@ fn a_short_leader_commits_nothing_with_a_stale_follower_before_the_complete_one_
     rig.kill(3);
     rig.kill(1);
     rig.cluster.simulation.restore_disk(&host(LEADER), &copy);
-    [1, 2].into_iter().for_each(|broker| rig.start(broker));
-    rig.cluster.pass(5_000);
+    rig.start(1);
+    meanwhile(&mut rig);
+    rig.start(2);
+    rig.cluster.pass(4_000);
     assert_eq!(rig.record().in_sync, [LEADER]);
     rig.start(3);
     rig.assert_recovers();
