@@ -44,7 +44,7 @@ fn pace_openings<I: Io>(shard: &Shard<I>) {
     let routes = shard.partitions.routes.borrow();
     let logs = shard.held.borrow().len();
     shard.opening_turns.pace(&routes, shard.broker, logs);
-    if shard.reached[shard.id.0].load(Ordering::Acquire) == 0 && !shard.complete.get() {
+    if !shard.complete.get() {
         let now = shard.io.now();
         (shard.opening_turns).await_metadata(&routes, shard.broker, now);
     }
