@@ -106,7 +106,8 @@ fn read_partitions(reader: &mut Reader<'_>) -> Result<Vec<(String, Vec<i32>)>, D
 }
 
 /// What a member was assigned by another one. `None` if that is malformed or has user data, which only a custom assignor understands.
-pub(crate) fn assignment(bytes: &[u8]) -> Option<Vec<(String, Vec<i32>)>> {
+/// librdkafka's `cooperative-sticky` assignor sends user data that its members do not need.
+pub(crate) fn assignment(bytes: &[u8], assignor: Option<&str>) -> Option<Vec<(String, Vec<i32>)>> {
     if bytes.is_empty() {
         return Some(Vec::new());
     }
@@ -114,7 +115,8 @@ pub(crate) fn assignment(bytes: &[u8]) -> Option<Vec<(String, Vec<i32>)>> {
     let version = reader.read_i16().ok()?;
     let partitions = read_partitions(&mut reader).ok()?;
     let user_data_bytes = reader.read_i32().ok()?;
-    (version >= 0 && user_data_bytes <= 0).then_some(partitions)
+    let is_custom = user_data_bytes > 0 && assignor != Some("cooperative-sticky");
+    (version >= 0 && !is_custom).then_some(partitions)
 }
 
 /// For a member that expects another one to have made it.

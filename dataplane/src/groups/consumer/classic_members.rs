@@ -33,7 +33,9 @@ impl ConsumerGroup {
         // Whoever has not had an answer yet has nothing, and comes again.
         let members = classic.members().iter();
         for (id, member) in members.filter(|(_, member)| !member.is_new) {
-            let assigned = known(&subscription::assignment(&member.assignment)?, image);
+            let assignor = classic.protocol().map(|name| &**name);
+            let assigned = subscription::assignment(&member.assignment, assignor)?;
+            let assigned = known(&assigned, image);
             let mut protocols = member.protocols().iter();
             let chosen = protocols.find(|one| Some(&one.name) == classic.protocol());
             let chosen = chosen.or(member.protocols().first())?;

@@ -62,8 +62,10 @@ impl World {
             match &self.syncs[&ticket] {
                 Ok(synced) => {
                     classic.must_sync = false;
-                    client.told =
-                        Some(known(&assignment(&synced.assignment).unwrap(), &self.image));
+                    client.told = Some(known(
+                        &assignment(&synced.assignment, None).unwrap(),
+                        &self.image,
+                    ));
                 }
                 Err(error) => client.refused(*error),
             }
