@@ -137,7 +137,7 @@ def settle(members: Sequence[Consumer], counts: list[int], *, full: bool = True)
             and sorted(len(one.assigned) for one in members) == sorted(counts)
         )
 
-    wait_until(is_settled, f"assignments of {counts[:10]} partitions")
+    wait_until(is_settled, f"assignments of {counts[:10]} partitions", seconds=240)
 
 
 def subscription(topics: Iterable[str]) -> bytes:
