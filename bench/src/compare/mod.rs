@@ -26,7 +26,7 @@ pub struct Arguments {
     /// Both targets, in place of --a and --b
     #[arg(value_name = "A B", num_args = 0..=2)]
     targets: Vec<String>,
-    /// The first broker's process id, to measure its processor time
+    /// The first broker's process id, to measure its CPU time
     #[arg(long)]
     pid_a: Option<u32>,
     /// The second broker's process id

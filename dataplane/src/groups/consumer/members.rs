@@ -227,7 +227,7 @@ impl Members {
         for partitions in [&mut member.assigned, &mut member.revoking] {
             partitions.retain(|one| !self.owners.contains_key(one));
         }
-        // Whoever has something keeps it if that can be.
+        // Members keep their partitions where possible.
         member.target = member.assigned.clone();
         member.subscription = self.subscriptions.acquire(subscription);
         let owner = Owner {
@@ -502,7 +502,7 @@ impl Members {
         self.by_id.insert(id, member);
     }
 
-    /// Whoever has a partition is known, and it is one; and the totals are right.
+    /// Each assigned partition has exactly one recorded owner, and the totals are right.
     #[cfg(test)]
     pub(super) fn check(&self) {
         let mut totals = Totals::default();

@@ -37,7 +37,7 @@ impl ConsumerGroup {
         self.store();
     }
 
-    /// Another broker coordinates the group from now on: whoever waits is told.
+    /// Another broker coordinates the group from now on: waiting requests get an error.
     pub fn resign(mut self, error: ErrorCode) -> Vec<Effect> {
         let refused = self.storing.refuse_all(error);
         self.answer(refused);

@@ -22,7 +22,7 @@ impl<I: Io> Coordinator<I> {
     pub(super) fn store(self: &Rc<Self>, name: &str, generation: Generation, waiting: Returning) {
         let number = generation.number;
         if !self.takes_changes() {
-            // Nothing is kept beyond this process: after it, members begin anew.
+            // The generation is not stored, so members rejoin after a restart.
             return self.stored(name, number, waiting, Ok(()));
         }
         let generation = stored::to_store(generation, self.shard.io.wall_clock_ms());
