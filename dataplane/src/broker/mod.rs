@@ -28,6 +28,7 @@ use crate::metrics::Metrics;
 use crate::partition::routes::ShardId;
 use crate::shard::mesh::Sender;
 use crate::shard::message::ControlMessage;
+use crate::shard::unverified::UNVERIFIED_FILE;
 use anyhow::Context;
 use control_api::ids::{BrokerId, DiskId, Incarnation};
 use control_api::image::MetadataImage;
@@ -61,8 +62,12 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
     let unusable = || format!("cannot use the data directory {}", config.data.display());
     let file_system = probe_directory(&config.data).with_context(unusable)?;
     KeptTails::recover(&config.data, &boot, file_system.unbuffered)?;
-    let is_unclean_restart = config.data.join(BOOT_FILE).exists();
+    let unverified = config.data.join(UNVERIFIED_FILE);
+    let is_unclean_restart = config.data.join(BOOT_FILE).exists() || unverified.exists();
     let disk = open_disk(&config.data, &boot, draw_id).with_context(unusable)?;
+    if unverified.exists() {
+        std::fs::remove_file(unverified).with_context(unusable)?;
+    }
     if disk.lost_power {
         tracing::warn!(
             "the host was booted, or shared memory was removed, since this broker ran, which had not ended in order: what was not flushed may be gone"

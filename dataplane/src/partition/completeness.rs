@@ -100,6 +100,10 @@ impl<I: Io> Partition<I> {
         self.roll_call.set_due(true);
     }
 
+    pub fn is_roll_call_due(&self) -> bool {
+        self.roll_call.is_due()
+    }
+
     /// This process is in an ISR of at least `min.insync.replicas`, so its log has been compared with enough others.
     pub fn note_full_isr(&self) {
         self.roll_call.set_due(false);

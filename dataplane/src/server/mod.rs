@@ -23,7 +23,7 @@ use crate::replica::streams;
 use crate::replica::throttle::Throttles;
 use crate::shard::mesh::Receiver;
 use crate::shard::message::{ControlMessage, Message};
-use crate::shard::{Shard, ShardParts, health, reconcile, report, serve, watermarks};
+use crate::shard::{Shard, ShardParts, health, reconcile, report, serve, unverified, watermarks};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -105,6 +105,7 @@ impl<I: Io> Server<I> {
         }
         shard.stopping.set(true);
         let clean = closing::close_partitions(shard).await;
+        let clean = clean && unverified::record(shard).await;
         watermarks::publish(shard).await;
         shard.metrics.flush();
         let stopped = ControlMessage::Stopped { clean };

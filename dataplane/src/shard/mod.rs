@@ -21,6 +21,7 @@ pub mod report;
 pub mod serve;
 pub(crate) mod standing;
 pub mod strays;
+pub mod unverified;
 pub(crate) mod watermarks;
 
 use self::health_state::{Health, Watermarks};

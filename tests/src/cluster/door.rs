@@ -23,6 +23,7 @@ use dataplane::control::door::Door;
 use dataplane::control::machine::Failure;
 use dataplane::control::{CHECKPOINT_FILE, decode_image, encode_image};
 use dataplane::io::{Instant, Io};
+use dataplane::shard::unverified::UNVERIFIED_FILE;
 use dataplane::task::select;
 
 use super::broker::DATA;
@@ -86,7 +87,15 @@ pub async fn open_disk(io: &SimIo) -> (BrokerDisk, bool) {
         write(io, &data.join(BOOT_FILE), &io.boot()).await;
     }
     let lost_power = has_lost_power(marked.as_deref(), &io.boot());
-    (BrokerDisk { id, lost_power }, marked.is_some())
+    let unverified = data.join(UNVERIFIED_FILE);
+    let is_unverified = read(io, &unverified).await.is_some();
+    while read(io, &unverified).await.is_some() {
+        let _ = io.remove_file(&unverified).await;
+    }
+    (
+        BrokerDisk { id, lost_power },
+        marked.is_some() || is_unverified,
+    )
 }
 
 /// `None` where there is no such file.

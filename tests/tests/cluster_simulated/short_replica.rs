@@ -184,6 +184,14 @@ fn a_short_leader_waits_for_a_complete_follower_that_has_answered_and_died() {
     });
 }
 
+#[test]
+fn a_short_leader_still_waits_after_a_clean_restart() {
+    short_leader_waits(|rig| {
+        rig.stop(1);
+        rig.start(1);
+    });
+}
+
 /// `meanwhile` runs while the short leader is alone.
 fn short_leader_waits(meanwhile: impl Fn(&mut Rig)) {
     // Without shared memory, a copy this recent is not noticed at the start.
