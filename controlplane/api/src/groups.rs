@@ -147,7 +147,7 @@ pub struct StoredConsumer {
     /// What it was told to give up, and may still read.
     pub revoking: Vec<(TopicId, u32)>,
     /// The member epoch at which each partition of `assigned`, then of `revoking`, was assigned (KIP-1251). The formats
-    /// of [`parts`] carry it beside this archive. It is empty below feature level 9 and after a snapshot, and then `epoch` counts instead.
+    /// of [`parts`] and snapshots carry it beside this archive. It is empty below feature level 9, and then `epoch` counts instead.
     #[rkyv(with = Skip)]
     pub assignment_epochs: Vec<i32>,
 }

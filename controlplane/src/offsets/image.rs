@@ -16,6 +16,10 @@ const FEATURE_LEVEL: SectionId = SectionId::new(1, 1);
 const GROUPS: SectionId = SectionId::new(2, 1);
 const REMOVED: SectionId = SectionId::new(3, 1);
 const CLAIMED: SectionId = SectionId::new(4, 1);
+const ASSIGNMENT_EPOCHS: SectionId = SectionId::new(5, 1);
+
+/// By group name: the assignment epochs (KIP-1251) of each member, in the order of the stored members.
+type AssignmentEpochs = BTreeMap<String, Vec<Vec<i32>>>;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct OffsetsImage {
@@ -35,18 +39,35 @@ impl Sectioned for OffsetsImage {
         sections.put(GROUPS, &self.groups);
         sections.put(REMOVED, &self.removed);
         sections.put(CLAIMED, &self.claimed);
+        sections.put(ASSIGNMENT_EPOCHS, &assignment_epochs(&self.groups));
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
         let feature_level = sections.take(FEATURE_LEVEL)?;
         check_level(feature_level)?;
+        let mut groups: Vec<(String, GroupImage)> = sections.take(GROUPS)?;
+        let mut epochs: AssignmentEpochs = sections.take(ASSIGNMENT_EPOCHS)?;
+        for (name, group) in &mut groups {
+            if let (Some(completed), Some(epochs)) = (&mut group.completed, epochs.remove(name)) {
+                completed.members.set_assignment_epochs(epochs);
+            }
+        }
         Ok(OffsetsImage {
             feature_level,
-            groups: sections.take(GROUPS)?,
+            groups,
             removed: sections.take(REMOVED)?,
             claimed: sections.take(CLAIMED)?,
         })
     }
+}
+
+fn assignment_epochs(groups: &[(String, GroupImage)]) -> AssignmentEpochs {
+    let of_group = |(name, group): &(String, GroupImage)| {
+        let epochs = group.completed.as_ref()?.members.assignment_epochs();
+        let has_any = epochs.iter().any(|member| !member.is_empty());
+        has_any.then(|| (name.clone(), epochs))
+    };
+    groups.iter().filter_map(of_group).collect()
 }
 
 /// One group as a snapshot holds it.

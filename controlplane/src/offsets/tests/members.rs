@@ -46,8 +46,10 @@ impl Coordinator {
         let Response::Done(mut results) = self.state.apply(&command) else {
             panic!("changes are answered one by one")
         };
-        // The sizes that are counted from an image are those that were kept up to date.
-        assert_eq!(OffsetsState::from_image(self.state.to_image()), self.state);
+        // A snapshot has everything, and the sizes that are counted from it are those that were kept up to date.
+        let snapshot = codec::encode_at(Level::SECTIONS, &self.state.to_image());
+        let restored = OffsetsState::from_image(codec::decode(&snapshot).unwrap());
+        assert_eq!(restored, self.state);
         results.remove(0)
     }
 
