@@ -24,6 +24,9 @@ pub(crate) const VERSIONS: Versions = 0..=2;
 /// Where a log starts of which that is not known.
 const NO_LOW_WATERMARK: i64 = -1;
 
+/// A deadline that has always passed.
+const NO_WAIT: Instant = Instant(0);
+
 pub(crate) async fn handle<I: Io>(
     shard: &Shard<I>,
     context: &RequestContext<'_>,
@@ -31,7 +34,8 @@ pub(crate) async fn handle<I: Io>(
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let mut pace = Pace::default();
-    let mut deleted = Vec::with_capacity(request.topics.len());
+    let mut begun = Vec::with_capacity(request.topics.len());
+    // All partitions delete before any waits, so that their followers work at the same time and a slow one delays no other.
     for topic in &request.topics {
         let stale = Staleness::of(shard);
         let route = shard.partitions.topic_named(topic.name);
@@ -41,19 +45,33 @@ pub(crate) async fn handle<I: Io>(
             .map(|partition| (partition.partition_index, partition.offset))
             .collect();
         let mut partitions = Vec::with_capacity(wanted.len());
-        for (partition_index, before) in wanted {
+        for (partition, before) in wanted {
             pace.step().await;
-            let (route, deadline) = (route.as_deref(), context.deadline);
-            let result = delete(shard, route, partition_index, before, deadline).await;
+            let result = delete(shard, route.as_deref(), partition, before, NO_WAIT).await;
+            let result = result.map_err(|error| stale.of_partition(error));
+            partitions.push((partition, before, result));
+        }
+        if !partitions.is_empty() {
+            begun.push((topic.name, route, partitions));
+        }
+    }
+    let mut deleted = Vec::with_capacity(begun.len());
+    for (name, route, results) in begun {
+        let (route, deadline) = (route.as_deref(), context.deadline);
+        let mut partitions = Vec::with_capacity(results.len());
+        for (partition_index, before, mut result) in results {
+            pace.step().await;
+            if result == Err(ErrorCode::RequestTimedOut) {
+                // Repeating the deletion waits for the followers.
+                result = delete(shard, route, partition_index, before, deadline).await;
+            }
             partitions.push(DeleteRecordsPartitionResult {
                 partition_index,
                 low_watermark: result.unwrap_or(NO_LOW_WATERMARK),
-                error_code: stale.of_partition(result.err().unwrap_or(ErrorCode::None)) as i16,
+                error_code: result.err().unwrap_or(ErrorCode::None) as i16,
             });
         }
-        if !partitions.is_empty() {
-            deleted.push((topic.name, partitions));
-        }
+        deleted.push((name, partitions));
     }
     let topics: Vec<DeleteRecordsTopicResult<'_>> = deleted
         .iter()

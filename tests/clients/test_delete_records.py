@@ -1,0 +1,33 @@
+"""DeleteRecords waits for the followers of all its partitions at the same time."""
+
+import os
+import signal
+
+import pytest
+
+from cluster import running_cluster
+from test_cluster_operations import create, delete_records, produce
+from wire import batch
+
+REQUEST_TIMED_OUT = 7
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with running_cluster(controllers=1, brokers=3) as running:
+        yield running
+
+
+def test_a_slow_follower_delays_delete_records_only_for_its_partitions(cluster, topic):
+    assert create(cluster, topic, [[1, 3], [1, 2]]) == 0
+    for partition in range(2):
+        assert produce(cluster, topic, batch([b"value"] * 5), partition=partition) == 0
+    # While the controller is paused, broker 3 cannot be removed from the ISR.
+    paused = [cluster.pid("controller"), cluster.pid("broker", 3)]
+    try:
+        for pid in paused:
+            os.kill(pid, signal.SIGSTOP)
+        assert delete_records(cluster, topic, [2, 3], timeout_ms=2_000) == [(REQUEST_TIMED_OUT, -1), (0, 3)]
+    finally:
+        for pid in reversed(paused):
+            os.kill(pid, signal.SIGCONT)
