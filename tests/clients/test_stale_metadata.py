@@ -1,6 +1,9 @@
 """A broker that starts from stored metadata must not call a newer topic unknown, or say that a group has no offset for it."""
 
+import contextlib
+import sys
 import time
+from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
@@ -9,7 +12,16 @@ import wire
 from cluster import running_cluster, wait_until
 from wire import NONE, Connection, batch, string
 
+sys.path.append(str(Path(__file__).parents[1] / "conformance"))
+
+import broker as conformance  # noqa: E402
+
 UNKNOWN_TOPIC, LEADER_NOT_AVAILABLE, NOT_LEADER_OR_FOLLOWER, REQUEST_TIMED_OUT, COORDINATOR_LOAD_IN_PROGRESS = 3, 5, 6, 7, 14
+
+
+def ask(cluster, api, version, **fields):
+    with contextlib.closing(conformance.Connection("127.0.0.1", cluster.port)) as connection:
+        return connection.exchange(api, version, fields)
 
 
 def offset_fetch_error(connection, group, topic):
@@ -46,6 +58,8 @@ def stale():
 def test_every_unknown_is_a_retriable_error(stale):
     with Connection(stale) as connection:
         assert metadata_error(connection, "new") == LEADER_NOT_AVAILABLE
+        without_creation = ask(stale, "Metadata", 12, topics=[{"name": "new"}], allow_auto_topic_creation=False)
+        assert without_creation["topics"][0]["error_code"] == LEADER_NOT_AVAILABLE
         assert metadata_error(connection, "old") == NONE
         assert connection.fetch("new")[0] == NOT_LEADER_OR_FOLLOWER
         assert connection.list_offsets("new") == NOT_LEADER_OR_FOLLOWER
@@ -54,6 +68,12 @@ def test_every_unknown_is_a_retriable_error(stale):
         assert offset_fetch_error(connection, "group", "new") == COORDINATOR_LOAD_IN_PROGRESS
         assert connection.set_config("new", "retention.ms", "1") == REQUEST_TIMED_OUT
         assert connection.delete_topic("new") == REQUEST_TIMED_OUT
+
+
+def test_replicas_and_producers_are_not_listed_from_stale_metadata(stale):
+    assert ask(stale, "DescribeLogDirs", 4, topics=None)["results"][0]["error_code"] == REQUEST_TIMED_OUT
+    described = ask(stale, "DescribeProducers", 0, topics=[{"name": "old", "partition_indexes": [0]}])
+    assert described["topics"][0]["partitions"][0]["error_code"] == NOT_LEADER_OR_FOLLOWER
 
 
 def test_a_consumer_that_starts_during_the_outage_continues_at_its_offset(stale):
@@ -75,3 +95,13 @@ def test_offset_fetch_without_controllers_gets_the_code_that_librdkafka_retries(
     stale.kill("controller")
     with Connection(stale) as connection:
         assert offset_fetch_error(connection, "group", "new") == COORDINATOR_LOAD_IN_PROGRESS
+
+
+def test_a_broker_without_stored_metadata_gives_no_final_answer(stale):
+    """The controller is still down."""
+    stale.kill("broker")
+    (stale.data / "broker-1" / "metadata.image").unlink()
+    stale.start("broker")
+    join = {"member_id": "member", "rebalance_timeout_ms": 60_000, "subscribed_topic_names": ["new"], "topic_partitions": []}
+    assert ask(stale, "ConsumerGroupHeartbeat", 1, group_id="group", **join)["error_code"] == COORDINATOR_LOAD_IN_PROGRESS
+    assert ask(stale, "DescribeCluster", 1)["error_code"] == REQUEST_TIMED_OUT

@@ -1,6 +1,8 @@
 //! DescribeCluster: the cluster's id and its brokers (KIP-700).
 
+use super::admin::{Refusal, outcome};
 use super::authorized_operations;
+use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -28,17 +30,21 @@ pub(crate) async fn handle<I: Io>(
     request: &DescribeClusterRequest,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    if let Some((code, message)) = wrong_endpoint(request.endpoint_type) {
+    let checked = match wrong_endpoint(request.endpoint_type) {
+        Some((code, message)) => Err(Refusal::new(code, message)),
+        None => check_brokers_are_known(shard).await,
+    };
+    if checked.is_err() {
+        let (error_code, error_message) = outcome(&checked);
         let response = DescribeClusterResponse {
-            error_code: code as i16,
-            error_message: Some(&message),
+            error_code,
+            error_message,
             ..Default::default()
         };
         return respond(answer, context.to, |writer, version| {
             response.encode(writer, version)
         });
     }
-    wait_for_a_broker(shard).await;
     let image = shard.image();
     let brokers: Vec<DescribeClusterBroker<'_>> = image
         .brokers
@@ -57,6 +63,15 @@ pub(crate) async fn handle<I: Io>(
     respond(answer, context.to, |writer, version| {
         response.encode(writer, version)
     })
+}
+
+/// Stale metadata without any broker does not mean that the cluster has none.
+async fn check_brokers_are_known<I: Io>(shard: &Shard<I>) -> Result<(), Refusal> {
+    wait_for_a_broker(shard).await;
+    match shard.image().live_brokers().next() {
+        Some(_) => Ok(()),
+        None => Staleness::of(shard).check_admin(),
+    }
 }
 
 /// A broker that has just been started may be the only one, and not be in service yet: told of no broker at all, librdkafka asks again only

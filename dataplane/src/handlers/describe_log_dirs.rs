@@ -1,6 +1,7 @@
 //! DescribeLogDirs: how much each partition takes on this broker's disk, and what is left of it (KIP-113, KIP-827). A broker has one log
 //! directory.
 
+use super::staleness::Staleness;
 use crate::io::{Gather, Io, VolumeBytes};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -27,10 +28,11 @@ pub(crate) async fn handle<I: Io>(
     request: &DescribeLogDirsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
+    let is_current = Staleness::of(shard).check_admin().map_err(|it| it.code);
     let image = shard.image();
     let mut pace = Pace::default();
     let wanted = wanted(request, &mut pace).await;
-    let sizes = log_sizes::on_every_shard(shard).await;
+    let sizes = is_current.and(log_sizes::on_every_shard(shard).await);
     let error = sizes.as_ref().err().copied().unwrap_or(ErrorCode::None);
     let sizes = sizes.unwrap_or_default();
     let by_topic = by_topic(&image, &sizes, wanted.as_ref(), &mut pace).await;

@@ -32,14 +32,12 @@ pub(crate) async fn handle<I: Io>(
         let route = shard.partitions.topic_named(topic.name);
         let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
         for partition in topic.partition_indexes {
-            let producers = producers(shard, route.as_deref(), partition).await;
+            let producers = match stale.check_leader() {
+                Ok(()) => producers(shard, route.as_deref(), partition).await,
+                Err(error) => Err(error),
+            };
             pace.steps(1 + producers.as_ref().map_or(0, Vec::len)).await;
-            partitions.push((
-                partition,
-                producers
-                    .map(|all| states(&all))
-                    .map_err(|it| stale.of_partition(it)),
-            ));
+            partitions.push((partition, producers.map(|all| states(&all))));
         }
         described.push((topic.name, partitions));
     }

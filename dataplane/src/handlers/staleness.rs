@@ -50,6 +50,14 @@ impl Staleness {
         self.replace(error, ErrorCode::NotLeaderOrFollower)
     }
 
+    /// For questions that only the current leader can answer. The stored metadata may name this broker as a leader that it no longer is.
+    pub(super) fn check_leader(self) -> Result<(), ErrorCode> {
+        match self.0 {
+            true => Err(ErrorCode::NotLeaderOrFollower),
+            false => Ok(()),
+        }
+    }
+
     /// For descriptions of topics.
     pub(super) fn of_topic(self, error: ErrorCode) -> ErrorCode {
         self.replace(error, ErrorCode::LeaderNotAvailable)
