@@ -6,7 +6,7 @@
 //!   store      from sockets to the disk                  receive    the client of `send`
 //!     incoming   log   followers
 //!   monoio   glommio     `store` on other runtimes
-//!     frames   batches
+//!     twin   frames   batches
 //!   send       from memory to sockets
 //! ```
 //!
@@ -33,6 +33,7 @@ mod send;
 pub mod server;
 mod signal;
 mod store;
+mod twin;
 
 const HEADER_BYTES: usize = 8;
 const PAYLOAD_BYTES_MAX: usize = 1 << 20;
