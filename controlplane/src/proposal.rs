@@ -16,8 +16,8 @@ use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError, NewTopic};
 use control_api::topic_config::{
-    CLUSTER_WIDE_KEYS, WRITE_CACHING_DEFAULT, broker_configs, broker_key, broker_value,
-    check_broker_config, check_not_reserved, check_topic_config, topic_key,
+    WRITE_CACHING_DEFAULT, broker_configs, broker_key, broker_value, check_broker_config,
+    check_not_reserved, check_topic_config, topic_key,
 };
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -46,7 +46,6 @@ pub fn config_changes(
         let table = Table::of(&change.resource);
         for operation in &change.operations {
             check_level(image.feature_level, operation)?;
-            check_scope(&change.resource, operation)?;
             check_cordon(image.feature_level, &change.resource, operation)?;
             budget.admit_operation(&current, operation)?;
             table.check_operation(operation, &mut list_defaults)?;
@@ -65,20 +64,6 @@ fn check_level(level: Level, operation: &ConfigOperation) -> Result<(), ControlE
             let needed = Level::GROUP_CONFIGS;
             let text = format!("{name} needs feature level {needed}");
             Err(ControlError::InvalidConfig(text))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// The controllers read these keys too, and go by the value for all brokers.
-fn check_scope(resource: &ConfigResource, operation: &ConfigOperation) -> Result<(), ControlError> {
-    match (resource, operation) {
-        (ConfigResource::Broker(Some(_)), ConfigOperation::Set(name, _))
-            if CLUSTER_WIDE_KEYS.contains(&name.as_str()) =>
-        {
-            Err(ControlError::InvalidConfig(format!(
-                "{name} cannot be set for one broker; set it for all brokers (--entity-default)"
-            )))
         }
         _ => Ok(()),
     }

@@ -46,6 +46,8 @@ pub struct Rules {
     pub keeps_replication_factor: bool,
     /// Whether the last item may be subtracted from a list config that is empty by default.
     pub empties_lists: bool,
+    /// Whether a broker's own `unclean.leader.election.enable` overrides the default of all brokers.
+    pub unclean_election_per_broker: bool,
 }
 
 const OF_LEVEL_1: Rules = Rules {
@@ -72,6 +74,7 @@ const OF_LEVEL_1: Rules = Rules {
     places_on_stopped_brokers: false,
     keeps_replication_factor: false,
     empties_lists: false,
+    unclean_election_per_broker: false,
 };
 
 /// Partitions have replicas from here on.
@@ -111,6 +114,7 @@ const OF_LEVEL_9: Rules = Rules {
     places_on_stopped_brokers: true,
     keeps_replication_factor: true,
     empties_lists: true,
+    unclean_election_per_broker: true,
     generations_bytes_max: 512 << 20,
     ..OF_LEVEL_8
 };
@@ -172,6 +176,7 @@ mod tests {
             places_on_stopped_brokers: false,
             keeps_replication_factor: false,
             empties_lists: false,
+            unclean_election_per_broker: false,
         };
         assert_eq!(*Rules::of(Level(1)), rules);
         assert_eq!(*Rules::of(Level(2)), rules);
@@ -211,6 +216,7 @@ mod tests {
             places_on_stopped_brokers: true,
             keeps_replication_factor: true,
             empties_lists: true,
+            unclean_election_per_broker: true,
             generations_bytes_max: 512 << 20,
             ..rules
         };

@@ -2,9 +2,10 @@
 
 use crate::config::NodeConfig;
 use crate::supervise::expiry_interval;
+use control_api::message::BROKER_HEARTBEAT;
 use std::collections::BTreeMap;
 
-/// The names are those marked `controller` in `kafka_settings.txt`.
+/// The names are those marked `controller` in `kafka_settings.txt`, and the heartbeat interval, which a short session lowers.
 pub(crate) fn kafka_settings(config: &NodeConfig) -> BTreeMap<String, String> {
     let (times, retention) = (config.times, config.offsets_retention);
     let balance = config.leader_balance;
@@ -12,6 +13,14 @@ pub(crate) fn kafka_settings(config: &NodeConfig) -> BTreeMap<String, String> {
         (
             "auto.leader.rebalance.enable",
             balance.is_some().to_string(),
+        ),
+        (
+            "broker.heartbeat.interval.ms",
+            // A lease is half a session, and a broker sends two heartbeats in each.
+            BROKER_HEARTBEAT
+                .min(times.session / 4)
+                .as_millis()
+                .to_string(),
         ),
         (
             "broker.session.timeout.ms",

@@ -19,6 +19,8 @@ from wire import INCREMENTAL_ALTER_CONFIGS, Connection, array, header, i8, strin
 GROUPS = ["billing", "grüppe 2"]
 # Requested when no majority is left, so it may or may not exist after a restart.
 UNCOMMITTED = "uncommitted"
+# Both releases let clients create it.
+RESERVED = "__consumer_offsets"
 DYNAMIC = {ConfigSource.DYNAMIC_TOPIC_CONFIG, ConfigSource.DYNAMIC_BROKER_CONFIG, ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG}
 SET, APPEND = AlterConfigOpType.SET, AlterConfigOpType.APPEND
 
@@ -115,6 +117,11 @@ def record(cluster: ReleaseCluster, archive: Path) -> None:
     set_default(cluster, "num.partitions", "3")
     set_default(cluster, "log.retention.bytes", "123456789012")
     finish(alter(admin, "broker", "2", (SET, "log.roll.jitter.ms", "5")))
+    for broker in ("1", "2"):
+        finish(alter(admin, "broker", broker, (SET, "unclean.leader.election.enable", "true")))
+    finish(create(RESERVED, 1))
+    # Only 475ee4b accepts a limit above 16 MiB.
+    wait(create("large", 1, max_message_bytes="50000000").values())
     finish(create("segments", 2) | create("default.count", -1) | create("deleted", 1) | create("empty", 1))
     finish(create("stamped", 2, message_timestamp_type="LogAppendTime"))
     finish(admin.create_topics([NewTopic("assigned", 2, replica_assignment=[[2], [2]], config={"retention.ms": "-1"})]))
@@ -139,7 +146,7 @@ def record(cluster: ReleaseCluster, archive: Path) -> None:
     followers = [number for number in range(1, CONTROLLERS + 1) if number != leader]
     cluster.stop("controller", followers[0], signal.SIGKILL)
     finish(create("late", 2))
-    for topic, partitions in [("segments", 2), ("stamped", 3), ("assigned", 2), ("late", 2)]:
+    for topic, partitions in [("segments", 2), ("stamped", 3), ("assigned", 2), ("late", 2), (RESERVED, 1)]:
         produce(bootstrap, topic, partitions, 5)
     produce(bootstrap, "default.count", 3, 10, compression="gzip")
     commit(bootstrap, GROUPS[0], TopicPartition("late", 1, 4))

@@ -137,6 +137,7 @@ def test_a_throttle_may_name_thousands_of_replicas(cluster, topic):
     assert alter(cluster, TOPIC, topic, THROTTLED, replicas.replace(":", ":1"), APPEND) == INVALID_CONFIG
     assert alter(cluster, TOPIC, topic, THROTTLED, f"{replicas},{replicas}") == INVALID_CONFIG
     assert alter(cluster, TOPIC, topic, THROTTLED, replicas, SUBTRACT) == 0
+    assert alter(cluster, TOPIC, topic, THROTTLED, "0:1,") == 0
 
 
 def test_a_replica_that_is_being_added_is_not_under_replicated(cluster, topic):
@@ -179,6 +180,14 @@ def test_reassign_waits_for_a_replica_that_is_behind_and_names_it(cluster, topic
         assert b"waiting for 1 replicas" in waiting.stderr.readline()
     waiting.communicate(timeout=60)
     assert waiting.returncode == 0
+
+
+def test_reassign_counts_a_partition_that_is_already_moving_once(cluster, topic):
+    assert create(cluster, topic, [[1]]) == 0
+    with stopped(cluster, 3):
+        assert reassign(cluster, topic, [3]) == 0
+        done = run_operator(cluster, "topics", "reassign", topic, "--brokers", "1")
+    assert done.returncode == 0 and done.stderr.startswith(b"0 of 1 partitions moved"), done
 
 
 def test_a_cordoned_broker_gets_no_new_replicas(cluster, topic):

@@ -11,11 +11,12 @@ import pytest
 
 from cluster import wait_until
 from release_cluster import BROKERS, CONTROLLERS, RECORDINGS, RELEASES, ReleaseCluster, current_programs
-from release_data import contents, produce
-from wire import Connection
+from release_data import RESERVED, contents, produce
+from wire import NONE, Connection, batch
 
 # The one release whose controller directories are rewritten.
 MIGRATED = "475ee4b"
+INVALID_TOPIC, INVALID_REQUEST = 17, 42
 # System calls, in the syntax of strace.
 STEPS = ["/^mkdir", "/^rename", "fsync", "fdatasync"]
 
@@ -28,6 +29,13 @@ def unpack(release, directory):
 def wait_healthy(cluster):
     """`status` also compares the controllers' digests, so it fails if they have migrated to different states."""
     wait_until(lambda: cluster.run("controller", "status").returncode == 0, "a healthy status", every=0.2)
+
+
+def check_the_reserved_topic_can_only_be_deleted(cluster):
+    with Connection(cluster) as connection:
+        assert connection.produce(RESERVED, batch([b"value"]))[0] == INVALID_TOPIC
+        assert connection.delete_topic(RESERVED) == NONE
+        assert connection.create_topic(RESERVED) == INVALID_REQUEST
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -52,6 +60,7 @@ def test_the_data_of_a_release_opens_and_survives_raising_the_level(release, tmp
         cluster.start_all()
         wait_healthy(cluster)
         assert contents(cluster) == grown
+        check_the_reserved_topic_can_only_be_deleted(cluster)
     for number in range(1, BROKERS + 1):
         assert "ahead of the controllers" not in (tmp_path / f"broker-{number}.log").read_text()
 

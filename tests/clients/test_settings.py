@@ -2,7 +2,7 @@
 
 import pytest
 from confluent_kafka import KafkaError, KafkaException, Producer
-from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 
 from cluster import running_cluster, wait_until
 from test_restore import init_producer
@@ -38,10 +38,28 @@ def test_read_only_settings_show_what_is_in_force(admin):
     assert shown["log.retention.check.interval.ms"] == "10000"
 
 
-@pytest.mark.parametrize(("name", "value"), [("min.insync.replicas", "2"), ("unclean.leader.election.enable", "true")])
-def test_what_the_controllers_read_cannot_be_set_for_one_broker(admin, name, value):
-    with pytest.raises(KafkaException, match="for all brokers"):
+@pytest.mark.parametrize(
+    ("name", "value", "error"),
+    [
+        ("min.insync.replicas", "2", KafkaError.INVALID_CONFIG),
+        ("min.insync.replicas", "0", KafkaError.INVALID_REQUEST),
+        ("leader.replication.throttled.rate", "-1", KafkaError.INVALID_REQUEST),
+    ],
+)
+def test_a_value_that_would_not_apply_to_a_broker_gets_kafkas_error(admin, name, value, error):
+    with pytest.raises(KafkaException) as raised:
         set_on_broker(admin, name, value)
+    assert raised.value.args[0].code() == error
+
+
+def test_a_brokers_own_default_replication_factor_applies(admin, topic):
+    set_on_broker(admin, "default.replication.factor", "2")
+    try:
+        (created,) = admin.create_topics([NewTopic(topic, 1)]).values()
+        with pytest.raises(KafkaException, match="replication factor of 2"):
+            created.result(30)
+    finally:
+        set_on_broker(admin, "default.replication.factor", "1")
 
 
 def test_the_decompressed_limit_applies_to_each_record_of_a_compressed_batch(cluster, topic):

@@ -106,9 +106,7 @@ impl ConfigKey {
                 Ok(_) => Ok(trimmed),
                 Err(_) => refuse(&value, "Not a number of type DOUBLE"),
             },
-            Check::Replicas if trimmed.split(',').all(is_replica) || trimmed.is_empty() => {
-                Ok(trimmed)
-            }
+            Check::Replicas if trimmed.split(',').all(is_replica) => Ok(trimmed),
             Check::Replicas => refuse(
                 &format_args!("[{trimmed}]"),
                 &format!(
@@ -186,11 +184,13 @@ fn trimmed(value: &str) -> &str {
     value.trim_matches(|character| character <= ' ')
 }
 
-/// A partition and a broker, or all of them.
+/// A partition and a broker, or all of them. Kafka also accepts an empty item.
 fn is_replica(item: &str) -> bool {
     let is_number = |part: &str| trimmed(part).parse::<u32>().is_ok();
     let pair = item.split_once(':');
-    item == "*" || pair.is_some_and(|(partition, broker)| is_number(partition) && is_number(broker))
+    item == "*"
+        || trimmed(item).is_empty()
+        || pair.is_some_and(|(partition, broker)| is_number(partition) && is_number(broker))
 }
 
 fn is_int(number: i64) -> bool {

@@ -1,6 +1,6 @@
 //! The broker settings of Kafka that are not in `topic_config.rs`. Tools ask for them, so all are shown; `docs/configuration.md` lists them.
 
-use crate::config_key::{ConfigKey, ConfigType, of_type};
+use crate::config_key::{ConfigKey, ConfigType, long, of_type};
 use std::sync::LazyLock;
 
 /// A line each: `name TAB type TAB change`, and TAB and the default where there is one; of Apache Kafka 4.4.
@@ -21,7 +21,7 @@ pub enum Change {
     Refused,
     /// Accepted, and nothing comes of it.
     Kept,
-    /// As `Kept`, and shown only where it is set.
+    /// A throttle rate, shown only where it is set.
     Hidden,
 }
 
@@ -83,7 +83,11 @@ fn setting(line: &'static str) -> Option<KafkaSetting> {
         Change::Fixed | Change::Kept => "Has no effect in Millrace.",
         Change::Hidden => "",
     };
-    let key = of_type(name, kind, parts.next()).documented(documentation);
+    let key = match change {
+        Change::Hidden => long(name, "", 0, None).shown_unset(),
+        _ => of_type(name, kind, parts.next()),
+    };
+    let key = key.documented(documentation);
     Some(KafkaSetting { key, change })
 }
 

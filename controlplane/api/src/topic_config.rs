@@ -15,7 +15,7 @@ use crate::kafka_settings;
 use crate::message::ControlError;
 use crate::throttled_replicas::ThrottledReplicas;
 
-/// The largest record batch that a log takes, so that no topic can promise more.
+/// The largest record batch that a log takes, whatever `max.message.bytes` allows.
 pub const BATCH_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Kafka's name for what sends consumers to replicas in their rack (KIP-392).
@@ -27,14 +27,9 @@ pub const WRITE_CACHING_DEFAULT: &str = "write.caching.default";
 /// The broker's key for the rate of the background scrub. Kafka has no such key.
 pub const LOG_SCRUB_BYTES_PER_SECOND: &str = "log.scrub.bytes.per.second";
 
-/// Broker keys that cannot be set for a single broker.
-pub const CLUSTER_WIDE_KEYS: [&str; 3] = [
-    "default.replication.factor",
-    MIN_ISR,
-    "unclean.leader.election.enable",
-];
+/// Leaders and controllers must agree on this key, so it cannot be set for a single broker (KIP-966).
+pub const MIN_ISR: &str = "min.insync.replicas";
 
-const MIN_ISR: &str = "min.insync.replicas";
 const PRODUCER_EXPIRATION_MS: &str = "producer.id.expiration.ms";
 const WEEK_MS: &str = "604800000";
 const FOREVER: &str = "9223372036854775807";
@@ -93,8 +88,7 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
     int("max.decompressed.message.bytes", "2147483639", 1, Some("max.decompressed.message.bytes"))
         .documented("The largest record accepted in a compressed batch, after decompression."),
     int("max.message.bytes", "1048588", 0, Some("message.max.bytes"))
-        .at_most(BATCH_BYTES_MAX as i64)
-        .documented("The largest record batch accepted, after compression."),
+        .documented("The largest record batch accepted, after compression. A value above 16 MiB counts as 16 MiB."),
     long("message.timestamp.after.max.ms", "3600000", 0, Some("log.message.timestamp.after.max.ms"))
         .documented("How far a record's timestamp may lie after the broker's clock."),
     long("message.timestamp.before.max.ms", FOREVER, 0, Some("log.message.timestamp.before.max.ms"))
@@ -224,7 +218,6 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .at_most(2_147_483_639)
         .documented("Default of the topic key of the same name."),
     int("message.max.bytes", "1048588", 0, None)
-        .at_most(BATCH_BYTES_MAX as i64)
         .documented("Default of the topic key max.message.bytes."),
     int("min.insync.replicas", "1", 1, None)
         .documented("Default of the topic key of the same name."),
@@ -238,7 +231,7 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .shown_unset()
         .documented("The rack-aware selector sends consumers that name their rack (client.rack) to a replica in it."),
     boolean("unclean.leader.election.enable", "false", None)
-        .documented("Default of the topic key of the same name."),
+        .documented("Default of the topic key of the same name. A value for one broker says whether that broker may be elected."),
     boolean(WRITE_CACHING_DEFAULT, "false", None)
         .documented("Default of the topic key write.caching (--write-caching)."),
 ];
@@ -400,7 +393,7 @@ impl TopicConfig {
             index_interval_bytes: values.number("index.interval.bytes"),
             leader_throttled_replicas: replicas("leader.replication.throttled.replicas"),
             max_decompressed_message_bytes: values.number("max.decompressed.message.bytes"),
-            max_message_bytes: values.number("max.message.bytes"),
+            max_message_bytes: (BATCH_BYTES_MAX as u32).min(values.number("max.message.bytes")),
             message_timestamp_after_max_ms: values.number("message.timestamp.after.max.ms"),
             message_timestamp_before_max_ms: values.number("message.timestamp.before.max.ms"),
             message_timestamp_type: match values.text("message.timestamp.type") {
@@ -434,18 +427,14 @@ pub fn broker_configs(
         .collect()
 }
 
-/// Whether a broker's own value is in force. Earlier releases stored [`CLUSTER_WIDE_KEYS`] for single brokers; of those, only a stricter
-/// `min.insync.replicas` still counts.
+/// Whether a broker's own value is in force. Earlier releases stored [`MIN_ISR`] for single brokers; only a stricter one still counts.
 pub fn counts_for_one_broker(
     name: &str,
     value: &str,
     of_all: Option<&BTreeMap<String, String>>,
 ) -> bool {
     let number = |text: &str| text.trim().parse::<u32>().ok();
-    match name {
-        MIN_ISR => number(value) >= of_all.and_then(|configs| number(configs.get(MIN_ISR)?)),
-        _ => !CLUSTER_WIDE_KEYS.contains(&name),
-    }
+    name != MIN_ISR || number(value) >= of_all.and_then(|configs| number(configs.get(MIN_ISR)?))
 }
 
 /// The value in force for a broker's key, or the table's default. The key must be in [`BROKER_KEYS`].
@@ -573,7 +562,7 @@ mod tests {
             ("cleanup.policy", " delete ", "delete"),
             ("cleanup.policy", "delete,delete", "delete,delete"),
             ("message.timestamp.type", "LogAppendTime ", "LogAppendTime"),
-            ("max.message.bytes", "16777216", "16777216"),
+            ("max.message.bytes", "2147483647", "2147483647"),
         ];
         for (name, value, read) in cases {
             assert_eq!(
@@ -609,14 +598,11 @@ mod tests {
             ("cleanup.policy", "delete, "),
             ("compression.gzip.level", "0"),
             ("remote.storage.enable", "true"),
-            ("max.message.bytes", "16777217"),
+            ("max.message.bytes", "2147483648"),
         ] {
             assert!(check_topic_config(name, value).is_err(), "{name}={value}");
         }
-        assert_eq!(
-            check_broker_config("message.max.bytes", "41943040"),
-            Err("Invalid value 41943040 for configuration message.max.bytes: Value must be no more than 16777216".to_owned())
-        );
+        assert_eq!(check_broker_config("message.max.bytes", "41943040"), Ok(()));
     }
 
     #[test]

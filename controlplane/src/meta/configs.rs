@@ -4,6 +4,7 @@
 
 use super::{Change, election};
 use crate::rules::Rules;
+use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage, TopicRecord};
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError};
@@ -95,10 +96,16 @@ pub fn find(
     }
 }
 
-/// Whether a replica that is not in sync may lead: the topic says so, or the defaults of all brokers do.
-pub(super) fn allows_unclean_election(image: &MetadataImage, topic: &TopicRecord) -> bool {
-    let of_all = || image.broker_configs.get(&None)?.get(UNCLEAN);
-    let value = topic.configs.get(UNCLEAN).or_else(of_all);
+/// Whether a broker may lead although it is not in sync: the topic says so, or else that broker's config, or else the default of all brokers.
+pub(super) fn allows_unclean_election(change: &Change, topic: TopicId, broker: BrokerId) -> bool {
+    let image = &*change.image;
+    let Some(topic) = image.topics.get(&topic) else {
+        return false;
+    };
+    let own = image.broker_configs.get(&Some(broker));
+    let own = own.filter(|_| change.rules.unclean_election_per_broker);
+    let layers = [Some(&topic.configs), own, image.broker_configs.get(&None)];
+    let value = layers.into_iter().find_map(|configs| configs?.get(UNCLEAN));
     value.is_some_and(|value| is_true(value))
 }
 

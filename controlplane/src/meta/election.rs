@@ -65,7 +65,9 @@ pub(super) fn elect(
             change.elections.in_sync += 1;
         }
     }
-    let elected = settled(change, place.0, known, unclean);
+    let mut candidates = known.record.replicas.clone();
+    candidates.retain(|_| unclean);
+    let elected = settled(change, place.0, known, &candidates);
     if elected.record.leader.is_none() {
         return Err(ElectionRefusal::NobodyAvailable);
     }
@@ -128,9 +130,9 @@ fn settle_where(change: &mut Change, concerned: impl Fn(&PartitionRecord) -> boo
 
 /// Elects a leader by the topic's rules, if there is to be another one. Where nothing comes of it for brokers, they are told nothing.
 pub(super) fn settle(change: &mut Change, place: (TopicId, u32), wanted: Partition) {
-    let topic = change.image.topics.get(&place.0);
-    let unclean = topic.is_some_and(|topic| configs::allows_unclean_election(change.image, topic));
-    let settled = settled(change, place.0, wanted, unclean);
+    let mut candidates = wanted.record.replicas.clone();
+    candidates.retain(|id| configs::allows_unclean_election(change, place.0, *id));
+    let settled = settled(change, place.0, wanted, &candidates);
     let before = partition(change.image, place);
     let members = |record: &PartitionRecord| (record.leader, record.in_sync.clone());
     match before.map(members) == Some(members(&settled.record)) {
@@ -142,12 +144,12 @@ pub(super) fn settle(change: &mut Change, place: (TopicId, u32), wanted: Partiti
     }
 }
 
-/// What becomes of a partition, whose epoch is raised.
+/// What becomes of a partition, whose epoch is raised. `unclean` lists the replicas that may be elected although they are not in sync.
 pub(super) fn settled(
     change: &mut Change,
     topic: TopicId,
     partition: Partition,
-    unclean: bool,
+    unclean: &[BrokerId],
 ) -> Partition {
     let (image, elections) = (&*change.image, &mut *change.elections);
     let ready = |id: &BrokerId| may_lead(image, &partition, *id);
@@ -178,7 +180,7 @@ pub(super) fn settled(
     } else if let Some(longest) = complete.is_empty().then(longest).flatten() {
         // Records that no replica holds any more may be lost, so operators see it counted.
         (Some(longest), vec![longest], &mut elections.unclean)
-    } else if let Some(forced) = unclean.then(|| unclean_leader(image, &partition)).flatten() {
+    } else if let Some(forced) = unclean_leader(image, &partition, unclean) {
         // Only the new leader's log counts.
         complete.clear();
         is_forced = true;
@@ -220,8 +222,12 @@ pub(super) fn settled(
 }
 
 /// The live replica with the newest records if that is known; otherwise the first one, preferably not one that has lost records.
-fn unclean_leader(image: &MetadataImage, partition: &Partition) -> Option<BrokerId> {
-    let replicas = partition.record.replicas.iter().copied();
+fn unclean_leader(
+    image: &MetadataImage,
+    partition: &Partition,
+    candidates: &[BrokerId],
+) -> Option<BrokerId> {
+    let replicas = candidates.iter().copied();
     let ready: Vec<_> = replicas
         .filter(|id| may_lead(image, partition, *id))
         .collect();

@@ -56,7 +56,7 @@ fn alter_one(
     let in_sync = record.replicas.iter().copied().filter(asked).collect();
     let altered = reassignment::ended(change, place, known.with_in_sync(in_sync));
     // A leader that wants to stop has waited for somebody who can take over.
-    let altered = election::settled(change, place.0, altered, false);
+    let altered = election::settled(change, place.0, altered, &[]);
     let record = &altered.record;
     let (epoch, leads) = (record.partition_epoch, record.leader == Some(leader));
     change.push_partition(place, altered);
@@ -83,7 +83,7 @@ fn hand_over(
         return InSyncRefusal::Ineligible(successor.id);
     }
     known.record.in_sync = vec![successor.id];
-    let elected = election::settled(change, place.0, known, false);
+    let elected = election::settled(change, place.0, known, &[]);
     change.push_partition(place, elected);
     InSyncRefusal::FencedLeaderEpoch
 }

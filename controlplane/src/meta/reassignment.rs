@@ -61,7 +61,7 @@ pub(super) fn begin(change: &mut Change, wanted: &Reassignment) -> Result<(), Re
     change.unpublished.moves.insert(place, begun);
     known.record.replicas = replicas;
     let moved = ended(change, place, known);
-    let moved = election::settled(change, place.0, moved, false);
+    let moved = election::settled(change, place.0, moved, &[]);
     change.push_partition(place, moved);
     Ok(())
 }

@@ -56,8 +56,10 @@ pub async fn move_replicas(
         let moving = under_way
             .values()
             .filter(|one| wanted.concerns(&image, one));
-        let moving = moving.count();
-        let left = next.len() + moving;
+        let moving: BTreeSet<_> = moving.map(|it| (it.topic, it.partition)).collect();
+        // A partition that is moving to another target counts once.
+        let is_idle = |it: &&Reassignment| !moving.contains(&(it.topic, it.partition));
+        let left = next.iter().filter(is_idle).count() + moving.len();
         total = total.max(left);
         if left == 0 {
             if let Move::Topic { name, .. } = wanted {
@@ -75,7 +77,7 @@ pub async fn move_replicas(
                 "{left} of {total} partitions are not moved yet; what was begun goes on, and the command may be repeated"
             );
         }
-        let room = PARTITIONS_AT_ONCE.saturating_sub(moving);
+        let room = PARTITIONS_AT_ONCE.saturating_sub(moving.len());
         begin(client, next.into_iter().take(room).collect()).await?;
         sleep(LOOK_PAUSE).await;
     }

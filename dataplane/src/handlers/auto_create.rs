@@ -97,11 +97,13 @@ async fn ask<I: Io>(
     let mut failed = HashMap::new();
     for names in names.chunks(TOPICS_PER_CALL_MAX) {
         let partitions = new_topics::default_partitions(&shard.image(), shard.broker);
+        let replication_factor =
+            new_topics::default_replication_factor(&shard.image(), shard.broker);
         let topics = names.iter().map(|name| NewTopic {
             name: name.clone(),
             id: new_topics::topic_id(|| shard.io.random_u64()),
             partitions,
-            replication_factor: -1,
+            replication_factor,
             assignment: Vec::new(),
             configs: BTreeMap::new(),
         });

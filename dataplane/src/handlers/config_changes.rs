@@ -12,7 +12,7 @@ use control_api::config_key::ConfigType;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, Request};
-use control_api::topic_config::{check_topic_config, topic_key};
+use control_api::topic_config::{MIN_ISR, check_broker_config, check_topic_config, topic_key};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use wire::ErrorCode;
 
@@ -72,6 +72,7 @@ pub(super) async fn alter<I: Io>(
         }
         if matches!(resource, Ok(ConfigResource::Broker(Some(_)))) {
             check_cordoned_log_dirs(&shard.data, &operations)?;
+            check_min_isr(&operations)?;
         }
         if kind == config_resources::GROUP && image.feature_level < Level::GROUP_CONFIGS {
             let text = "Groups have settings once every broker and controller knows of them, and the feature level was raised.";
@@ -99,10 +100,26 @@ pub(super) async fn alter<I: Io>(
         admin::catch_up(shard, CATCH_UP_MS, seen).await;
         admin::wait_until_ready(shard, std::iter::empty()).await;
     }
-    let results = admin::merge(verdicts, answers).into_iter().zip(wanted);
-    results
-        .map(|(result, wanted)| result.map_err(|refusal| reworded(refusal, wanted.resource_type)))
-        .collect()
+    let answers = answers.into_iter().zip(&changes);
+    let answers =
+        answers.map(|(answer, change)| answer.map_err(|it| reworded(it.into(), &change.resource)));
+    admin::merge(verdicts, answers.collect())
+}
+
+/// Rejects `min.insync.replicas` for a single broker, as Kafka does. A value that an earlier release stored can be deleted.
+fn check_min_isr(operations: &[ConfigOperation]) -> Result<(), Refusal> {
+    for operation in operations {
+        if let ConfigOperation::Set(name, value) = operation
+            && name == MIN_ISR
+        {
+            check_broker_config(name, value).map_err(Refusal::invalid_request)?;
+            let text = format!(
+                "{name} cannot be set for one broker; set it for all brokers (--entity-default)"
+            );
+            return Err(Refusal::new(ErrorCode::InvalidConfig, text));
+        }
+    }
+    Ok(())
 }
 
 /// Kafka looks for lists, at the name and at the values before it looks for the topic. Of topics that there are the control plane checks
@@ -195,9 +212,9 @@ fn shows(image: &MetadataImage, change: &ConfigChange) -> bool {
 }
 
 /// Kafka tells a bad value of a broker's key from one of a topic's by the code (KAFKA-13609).
-fn reworded(refusal: Refusal, resource_type: i8) -> Refusal {
-    match (resource_type, refusal.code) {
-        (config_resources::BROKER, ErrorCode::InvalidConfig) => {
+fn reworded(refusal: Refusal, resource: &ConfigResource) -> Refusal {
+    match (resource, refusal.code) {
+        (ConfigResource::Broker(_), ErrorCode::InvalidConfig) => {
             Refusal::invalid_request(refusal.message)
         }
         _ => refusal,

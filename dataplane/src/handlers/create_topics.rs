@@ -85,6 +85,12 @@ fn plan<'a, I: Io>(
                     -1 => new_topics::default_partitions(&image, shard.broker),
                     partitions => partitions,
                 },
+                replication_factor: match new.replication_factor {
+                    -1 if new.assignment.is_empty() => {
+                        new_topics::default_replication_factor(&image, shard.broker)
+                    }
+                    factor => factor,
+                },
                 ..new
             })
         };

@@ -1,4 +1,4 @@
-//! What CreateTopics and the automatic creation of topics share: ids, and the number of partitions where none is asked for.
+//! What CreateTopics and the automatic creation of topics share: ids, and the defaults for partition count and replication factor.
 
 use crate::shard::reconcile::configs_of_broker;
 use control_api::ids::{BrokerId, TopicId};
@@ -25,6 +25,14 @@ pub(super) fn default_partitions(image: &MetadataImage, broker: BrokerId) -> i32
     let configs = configs_of_broker(image, broker);
     let value = broker_value(&configs, "num.partitions").parse();
     value.expect("a value that checks is a number")
+}
+
+/// This broker's own `default.replication.factor`, or -1 for the controller to fill in the default of all brokers.
+pub(super) fn default_replication_factor(image: &MetadataImage, broker: BrokerId) -> i16 {
+    let own = image.broker_configs.get(&Some(broker));
+    let value = own.and_then(|configs| configs.get("default.replication.factor"));
+    let factor = value.and_then(|value| value.trim().parse::<i32>().ok());
+    factor.map_or(-1, |factor| i16::try_from(factor).unwrap_or(i16::MAX))
 }
 
 /// Whether a topic could have this name.

@@ -314,6 +314,33 @@ fn another_leads_only_where_the_topic_allows_it_and_then_alone() {
 }
 
 #[test]
+fn a_brokers_own_setting_decides_whether_it_is_elected_uncleanly() {
+    for (of_all, own, leader) in [("true", "false", None), ("false", "true", Some(2))] {
+        let mut cluster = cluster(&["", ""]);
+        cluster.create_replicated(1, 2);
+        let change = |(broker, value): (Option<BrokerId>, &str)| ConfigChange {
+            resource: ConfigResource::Broker(broker),
+            operations: vec![ConfigOperation::Set(
+                "unclean.leader.election.enable".into(),
+                value.into(),
+            )],
+            replace_all: false,
+        };
+        cluster.run(MetaCommand::AlterConfigs {
+            changes: [(None, of_all), (Some(BrokerId(2)), own)]
+                .map(change)
+                .into(),
+            list_defaults: Default::default(),
+        });
+        let [one, two] = [1, 2].map(|id| cluster.broker(id));
+        cluster.run(MetaCommand::FenceBroker(two));
+        cluster.run(MetaCommand::UnfenceBroker(two));
+        cluster.run(MetaCommand::FenceBroker(one));
+        assert_eq!(cluster.leaders("t"), [leader]);
+    }
+}
+
+#[test]
 fn replicas_move_once_the_new_ones_are_in_sync() {
     let mut cluster = cluster(&["", "", "", ""]);
     cluster.create_replicated(1, 2);
