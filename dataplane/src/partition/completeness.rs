@@ -161,6 +161,7 @@ impl<I: Io> Partition<I> {
             return false;
         }
         self.leadership.hand_over.set(HandOver::To(follower));
+        self.successor_deletion.set(None);
         self.successor().is_some()
     }
 

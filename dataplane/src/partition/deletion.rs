@@ -6,8 +6,12 @@ use wire::ErrorCode;
 use super::{Partition, errors};
 use crate::io::{Instant, Io};
 use crate::log::{LogError, Offset, ReadError};
+use crate::partition::leadership::SuccessorDeletion;
 use crate::partition::watermark::Watermark;
 use crate::task::select;
+
+/// A hand-over waits at most this long for the successor to delete records.
+const SUCCESSOR_WAIT_MS_MAX: u64 = 2_000;
 
 impl<I: Io> Partition<I> {
     /// Deletes the records before an offset, -1 standing for the high watermark; returns where the log starts then, once no replica in sync
@@ -55,6 +59,28 @@ impl<I: Io> Partition<I> {
     pub fn has_followed_deletions(&self, follower: BrokerId) -> bool {
         let deleted = self.deleted_before.get().min(self.log_start());
         (self.follower(follower)).is_some_and(|it| it.log_start >= deleted)
+    }
+
+    /// During a hand-over: the offset below which the successor must still delete records, or they would reappear when it leads. Its
+    /// log starts at `log_start`, and only the records below `common_end` are known to be the ones that this leader deleted.
+    pub fn deletion_for_successor(&self, log_start: Offset, common_end: Offset) -> Option<Offset> {
+        let deleted = self.deleted_before.get().min(self.log_start());
+        let before = deleted.min(common_end);
+        let deadline = match self.successor_deletion.get() {
+            Some(begun) => begun.deadline,
+            None => self.io.now().after_ms(SUCCESSOR_WAIT_MS_MAX),
+        };
+        let deletion = (log_start < before).then_some(SuccessorDeletion { before, deadline });
+        self.successor_deletion.set(deletion);
+        deletion.map(|deletion| deletion.before)
+    }
+
+    /// Whether the hand-over still waits for [`Partition::deletion_for_successor`].
+    pub fn awaits_deletion_by(&self, successor: BrokerId) -> bool {
+        self.successor_deletion.get().is_some_and(|deletion| {
+            self.io.now() < deletion.deadline
+                && (self.follower(successor)).is_some_and(|it| it.log_start < deletion.before)
+        })
     }
 
     /// Gives up what lies before an offset in this replica's log; returns where that starts then.

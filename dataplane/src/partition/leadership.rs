@@ -14,6 +14,7 @@ use std::task::Waker;
 
 use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch};
 
+use crate::io::Instant;
 use crate::log::{Level, LogOffsets, LogOwner, Offset};
 use crate::partition::news::Subscription;
 use crate::partition::watermark::{Stored, Watermark};
@@ -47,6 +48,13 @@ pub(super) enum HandOver {
     Possible,
     To(BrokerId),
     Refused,
+}
+
+/// The log start that the successor of a hand-over must reach before it leads.
+#[derive(Clone, Copy)]
+pub(super) struct SuccessorDeletion {
+    pub(super) before: Offset,
+    pub(super) deadline: Instant,
 }
 
 /// What a replica is to the others.

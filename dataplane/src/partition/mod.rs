@@ -41,6 +41,7 @@ use crate::log::{
 };
 use crate::metrics::partitions::{PartitionFamilies, PartitionMetrics, PartitionOffsets};
 use crate::partition::interruption::Interruption;
+use crate::partition::leadership::SuccessorDeletion;
 use crate::partition::news::Subscription;
 use crate::partition::roll_call::RollCall;
 use crate::partition::truncation_guard::TruncationGuard;
@@ -84,6 +85,7 @@ pub struct Partition<I: Io> {
     /// The log has not been compared with a leader's since this process opened it.
     is_unverified: Cell<bool>,
     roll_call: RollCall,
+    successor_deletion: Cell<Option<SuccessorDeletion>>,
     elected_at: Cell<Instant>,
     /// As a leader: DeleteRecords may have been acknowledged up to here.
     deleted_before: Cell<Offset>,
@@ -118,6 +120,7 @@ impl<I: Io> Partition<I> {
             guard: TruncationGuard::default(),
             is_unverified: Cell::new(true),
             roll_call: RollCall::default(),
+            successor_deletion: Cell::new(None),
             elected_at: Cell::default(),
             deleted_before: Cell::default(),
             metrics,

@@ -353,9 +353,9 @@ impl<I: Io> Followed<I> {
         following.check_append(Some(standing(&self.partition)))
     }
 
-    /// What the leader has deleted, no consumer finds here either, should this replica lead.
+    /// What the leader has deleted, no consumer finds here either, should this replica lead. A hand-over deletes before the logs are reconciled.
     async fn delete(&self, before: Offset) -> Result<Offset, Refusal> {
-        self.check_append()?;
+        self.check()?;
         self.done(self.partition.follow_deletion(before).await)
     }
 

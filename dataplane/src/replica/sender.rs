@@ -571,6 +571,12 @@ impl<I: Io> Sender<I> {
         if should_lead == Some(true) {
             self.begin_hand_over(fed);
         }
+        if partition.successor() == Some(self.follower) {
+            let common_end = divergence::common_end(ours, theirs);
+            if let Some(before) = partition.deletion_for_successor(theirs.log_start, common_end) {
+                ToFollower::Delete { slot, before }.write(&mut self.orders.borrow_mut());
+            }
+        }
         let in_sync = partition.counts_on(self.follower) && !fed.is_extended.get();
         let order = match divergence::resume_point(ours, theirs, in_sync) {
             // No follower is truncated or admitted to the ISR by a leader that is about to step down.

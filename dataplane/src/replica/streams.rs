@@ -278,6 +278,9 @@ impl<I: Io> Streams<I> {
                 continue;
             };
             if let Some(successor) = partition.successor() {
+                if partition.awaits_deletion_by(successor) {
+                    continue;
+                }
                 changes.push(InSyncChange {
                     topic: key.topic,
                     partition: key.partition as u32,

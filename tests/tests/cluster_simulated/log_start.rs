@@ -80,3 +80,30 @@ fn the_log_start_may_pass_what_a_followers_disk_has_taken() {
         rig.assert_recovers();
     });
 }
+
+#[test]
+fn deleted_records_do_not_reappear_when_a_new_leader_hands_over() {
+    for_each_seed(6, |seed| {
+        let mut rig = Rig::new(seed, "2");
+        rig.write(5);
+        rig.stop(3);
+        // Broker 1 alone gets one more batch, and stays eligible.
+        rig.set_cut(1, &[2], true);
+        rig.write_unacknowledged();
+        rig.kill(1);
+        rig.set_cut(1, &[2], false);
+        let leads = |rig: &Rig, broker| rig.record().leader == Some(BrokerId(broker));
+        rig.wait_until("broker 2 leads", |rig| leads(rig, 2));
+        let before = [25, 40][seed as usize % 2];
+        rig.delete_records(before);
+        if seed % 3 == 0 {
+            rig.stop(2);
+            rig.start(2);
+        }
+        rig.start(1);
+        rig.wait_until("broker 2 has handed over", |rig| leads(rig, 1));
+        rig.start(3);
+        rig.assert_recovers();
+        assert_eq!([1, 2, 3].map(|broker| rig.log_start(broker)), [before; 3]);
+    });
+}
