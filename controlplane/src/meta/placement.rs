@@ -169,6 +169,15 @@ pub(super) fn assigned(
         }
         check_replication_factor(change, i16::try_from(factor).unwrap_or(i16::MAX))?;
     }
+    let is_available = |id: &BrokerId| election::is_available(change.image, *id);
+    let leaderless = assignment
+        .iter()
+        .position(|replicas| !replicas.iter().any(is_available));
+    if let Some(index) = leaderless.filter(|_| change.rules.places_on_stopped_brokers) {
+        return invalid(format!(
+            "All brokers in entry {index} of the manual partition assignment are fenced or shutting down."
+        ));
+    }
     let records = assignment
         .iter()
         .map(|replicas| partition_of(change.image, replicas.clone()));

@@ -69,6 +69,7 @@ def create_while_stopped(cluster: ThreeBrokers) -> None:
     cluster.stop(3)
     topic, assigned = cluster.fresh("three"), cluster.fresh("assigned")
     create(cluster, "four replicas", topic, 4)
+    create(cluster, "only on the stopped broker", assigned, [3])
     if create(cluster, "three replicas", topic, 3, partitions=6) == 0:
         note_placement(cluster, "three replicas", topic, 6)
     if create(cluster, "the stopped broker first", assigned, [3, 2]) == 0:
