@@ -51,12 +51,12 @@ def test_an_unknown_server_error_may_become_a_specific_error_but_not_a_success(s
 
 
 def test_a_rule_needs_every_part_to_match_in_full():
-    known = Difference("configs.topic_values", "'max.message.bytes'", "2147483647[0]", 0, 40)
+    known = Difference("configs.topic_values", "'cleanup.policy'", "compact[0]", 0, 40)
     assert is_covered(known)
     for part, value in {
         "scenario": "configs.broker_values",
-        "request": "'max.message.bytes' (2)",
-        "field": "12147483647[0]",
+        "request": "'cleanup.policy' (2)",
+        "field": "uncompact[0]",
         "kafka": 10,
         "here": 400,
     }.items():

@@ -265,7 +265,12 @@ class Group:
         return self.note(f"admin OffsetDelete topic={topic}", self.exchange("OffsetDelete", 0, group_id=self.name, topics=topics))
 
     def delete(self) -> Response:
-        return self.note("admin DeleteGroups", self.exchange("DeleteGroups", 2, groups_names=[self.name])["results"][0])
+        result = self.exchange("DeleteGroups", 2, groups_names=[self.name])["results"][0]
+        if result["error_code"] == 0:
+            # The epochs of a deleted group do not compare with those of a new one.
+            for member in self.members.values():
+                member.reset()
+        return self.note("admin DeleteGroups", result)
 
     def describe(self) -> None:
         """Records the group as ListGroups, DescribeGroups and ConsumerGroupDescribe show it."""

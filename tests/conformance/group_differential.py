@@ -7,6 +7,7 @@ from typing import Any
 from broker import SECONDS_MAX, Broker
 from group_client import Group
 from group_steps import ADMIN_ACTIONS, Step
+from kafka_faults import KafkaFaults
 from known_differences import Difference, unexpected
 
 SCENARIO = "random.groups"
@@ -28,15 +29,22 @@ class GroupPair:
         name = f"{self.brokers[0].prefix}-group-{next(group_numbers)}"
         responses: list[dict[str, Any]] = [{}, {}]
         groups = [Group(broker, name, self.topics, own.__setitem__) for broker, own in zip(self.brokers, responses, strict=True)]
+        faults = KafkaFaults(*groups)
         try:
             for count, step in enumerate(sequence, 1):
+                if step.action in ("describe", "offsets"):
+                    # These read what Kafka has stored, and it responds to a JoinGroup before it has stored a new group.
+                    time.sleep(grace)
+                faults.before(step)
                 for group, own in zip(groups, responses, strict=True):
                     own.clear()
                     apply(group, step)
                 collect(groups, grace)
                 kafka, here = responses
-                if found := [one for title in kafka for one in unexpected(SCENARIO, title, kafka[title], here.get(title))]:
+                mark = faults.mark(step, kafka)
+                if found := [one for title in kafka for one in unexpected(SCENARIO, title + mark, kafka[title], here.get(title))]:
                     return count, found
+                faults.repair(step)
             return len(sequence), []
         finally:
             for group in groups:
@@ -45,12 +53,15 @@ class GroupPair:
     def check(self, sequence: list[Step]) -> tuple[list[Step], list[Difference]]:
         """The steps up to the first difference, and that difference if it shows a second time.
 
-        Two things cause a difference that does not repeat: a blocked request that the next request overtook, and the periodic removal of
+        Two things cause a difference that does not repeat: a request that overtook a blocked one or a write, and the periodic removal of
         empty groups, which each broker runs at its own times.
         """
         count, found = self.play(sequence)
         if found:
+            first = f"{found[0]}, after {sequence[count - 1]}"
             count, found = self.play(sequence, PATIENT_GRACE_SECONDS)
+            if not found:
+                print(f"not repeated, so not counted: {first}", flush=True)
         return sequence[:count], found
 
     def shrink(self, sequence: list[Step], found: list[Difference]) -> tuple[list[Step], list[Difference]]:
@@ -91,6 +102,8 @@ def collect(groups: list[Group], grace: float) -> None:
                 group.receive(name)
             elif pending:
                 group.record(pending[0], "no response")
-                group.members[name].pending = None
+                # The connection is of no use behind a request that is never answered.
+                group.members[name].connection.close()
+                group.members[name].pending = group.members[name].connection = None
         if not ready and time.monotonic() > deadline:
             return

@@ -23,6 +23,9 @@ use std::rc::Rc;
 /// After a claim that did not go well, until the next.
 const CLAIM_PAUSE_MS: u64 = 100;
 
+/// While a takeover keeps failing, it is reported after this time and then at this interval.
+const FAILURE_REPORT_MS: u64 = 5_000;
+
 /// The epoch under which each coordinator shard is claimed whose groups are here.
 #[derive(Default)]
 pub(super) struct Claims(RefCell<BTreeMap<u32, i32>>);
@@ -42,6 +45,7 @@ impl Claims {
 /// Takes over what the metadata says, and lets go of what it says is another's, for as long as the shard runs.
 pub(crate) async fn follow_metadata<I: Io>(coordinator: Rc<Coordinator<I>>) {
     let shard = &coordinator.shard;
+    let mut report_at = None;
     loop {
         let seen = shard.changed.generation();
         coordinator.let_go();
@@ -49,11 +53,18 @@ pub(crate) async fn follow_metadata<I: Io>(coordinator: Rc<Coordinator<I>>) {
             .claims
             .wanted(owned(&coordinator, &shard.image()));
         if wanted.is_empty() {
+            report_at = None;
             shard.changed.changed_since(seen).await;
         } else if let Err(error) = take_over(&coordinator, wanted).await {
-            tracing::debug!(%error, "cannot take over consumer groups yet");
-            let pause = shard.io.now().after_ms(CLAIM_PAUSE_MS);
-            shard.io.sleep_until(pause).await;
+            let now = shard.io.now();
+            let next_report = now.after_ms(FAILURE_REPORT_MS);
+            if now >= *report_at.get_or_insert(next_report) {
+                report_at = Some(next_report);
+                tracing::warn!(%error, "cannot load consumer groups from the controllers; their clients get COORDINATOR_LOAD_IN_PROGRESS");
+            } else {
+                tracing::debug!(%error, "cannot take over consumer groups yet");
+            }
+            shard.io.sleep_until(now.after_ms(CLAIM_PAUSE_MS)).await;
         }
     }
 }

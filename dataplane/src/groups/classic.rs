@@ -16,8 +16,8 @@ mod rebalance;
 use super::members::{Member, Members};
 use crate::io::Instant;
 use crate::shard::group_question::{
-    Description, Generation, Join, JoinAnswer, JoinRefusal, Joined, Leaving, Name, Sender, Sync,
-    SyncAnswer, Synced, Ticket,
+    Description, Generation, Join, JoinAnswer, JoinRefusal, Joined, Leaving, Name, Opaque, Sender,
+    Sync, SyncAnswer, Synced, Ticket,
 };
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -29,6 +29,9 @@ pub const NEVER: Instant = Instant(u64::MAX);
 /// A new member whose first request waits cannot send heartbeats, and its client may be gone: it is forgotten after this long, and
 /// comes again if it is there.
 const NEW_MEMBER_MS_MAX: u64 = 5 * 60 * 1000;
+
+/// How long an empty group that the control plane may not have stays in memory. Kafka removes empty groups without offsets at this interval.
+const EMPTY_GROUP_MS_MAX: u64 = 10 * 60 * 1000;
 
 /// What a broker is told to hold groups to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +62,11 @@ pub struct ClassicGroup {
     members: Members,
     /// Ids that clients were given and have not come back with, each until a moment.
     promised: BTreeMap<Name, Instant>,
+    /// The members' metadata when the generation began, which decided who owns which topics. `None` before the first generation.
+    subscriptions: Option<Vec<Opaque>>,
+    subscriptions_bytes: usize,
+    /// The group exists until then even if it is empty: a JoinGroup has created it, or its last member's departure is not stored yet.
+    retained_until: Option<Instant>,
     /// When members are out that owe a SyncGroup.
     sync_ends: Instant,
     /// Nothing is due before.
@@ -92,6 +100,9 @@ impl ClassicGroup {
             protocol: None,
             members: Members::default(),
             promised: BTreeMap::new(),
+            subscriptions: None,
+            subscriptions_bytes: 0,
+            retained_until: None,
             sync_ends: NEVER,
             wake_at: NEVER,
             initial_delay_ms: 0,
@@ -115,6 +126,7 @@ impl ClassicGroup {
         if !group.members.is_empty() {
             group.protocol = stored.protocol;
             group.phase = Phase::Stable;
+            group.record_subscriptions();
             // Only the last part of a large generation names the leader. Without it members are missing, and none has its assignment.
             if stored.leader.is_none() {
                 group.rebalance(now);
@@ -137,7 +149,7 @@ impl ClassicGroup {
 
     /// Whether there is nothing to remember but the number of its generation.
     pub fn is_vacant(&self) -> bool {
-        self.phase == Phase::Empty && self.promised.is_empty()
+        self.phase == Phase::Empty && self.promised.is_empty() && self.retained_until.is_none()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -152,7 +164,8 @@ impl ClassicGroup {
     /// About what it takes of memory.
     pub fn bytes(&self) -> usize {
         const PROMISED_BYTES: usize = 512;
-        self.members.bytes() + self.promised.len() * PROMISED_BYTES
+        // The subscriptions share their bytes with the members, until those change them or leave.
+        self.members.bytes().max(self.subscriptions_bytes) + self.promised.len() * PROMISED_BYTES
     }
 
     pub fn take_effects(&mut self) -> Vec<Effect> {
@@ -161,6 +174,9 @@ impl ClassicGroup {
 
     pub fn join(&mut self, now: Instant, ticket: Ticket, join: Join, config: &GroupConfig) {
         self.initial_delay_ms = config.initial_rebalance_delay_ms;
+        if self.is_empty() && join.member_id.is_empty() {
+            self.retain(now);
+        }
         if let Err(refusal) = self.try_join(now, ticket, join, config.members_max) {
             self.push(Effect::Join(ticket, Err(refusal)));
         }
@@ -348,6 +364,9 @@ impl ClassicGroup {
 
     /// What became of [`Effect::Store`].
     pub fn stored(&mut self, now: Instant, generation: i32, result: Result<(), ErrorCode>) {
+        if self.is_empty() && self.generation == generation && result.is_ok() {
+            self.retained_until = None;
+        }
         let awaited = Phase::CompletingRebalance { is_assigned: true };
         if self.phase != awaited || self.generation != generation {
             return;
@@ -395,10 +414,9 @@ impl ClassicGroup {
 
     /// One result for each, in order.
     pub fn leave(&mut self, now: Instant, leaving: &[Leaving]) -> Vec<Result<(), ErrorCode>> {
-        let count = self.members.len();
         let results = leaving.iter().map(|leaving| self.leave_one(leaving));
-        let results = results.collect();
-        self.go_on_without(now, self.members.len() < count);
+        let results: Vec<_> = results.collect();
+        self.go_on_without(now, results.iter().any(Result::is_ok));
         results
     }
 
@@ -425,6 +443,20 @@ impl ClassicGroup {
 
     /// Another broker coordinates the group from now on, or this one cannot: whoever waits is told.
     pub fn resign(mut self, error: ErrorCode) -> Vec<Effect> {
+        self.refuse_waiting(error);
+        self.take_effects()
+    }
+
+    /// Tells the members whose JoinGroup or SyncGroup waits to join again.
+    pub fn interrupt(&mut self, now: Instant) {
+        let waits = |member: &Member| member.is_joining() || member.syncing.is_some();
+        for id in self.members.which(waits) {
+            self.renew(now, &id);
+        }
+        self.refuse_waiting(ErrorCode::RebalanceInProgress);
+    }
+
+    fn refuse_waiting(&mut self, error: ErrorCode) {
         for id in self.members.which(|_| true) {
             if let Some(ticket) = self.members.take_joining(&id) {
                 self.push(Effect::Join(ticket, Err(JoinRefusal::new(error, &id))));
@@ -434,7 +466,6 @@ impl ClassicGroup {
                 self.push(Effect::Sync(ticket, Err(error)));
             }
         }
-        self.take_effects()
     }
 
     /// As Kafka names it.
@@ -465,7 +496,19 @@ impl ClassicGroup {
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
             members: self.members.described(self.protocol.as_ref()),
+            subscriptions: self.subscriptions.clone(),
         }
+    }
+
+    fn record_subscriptions(&mut self) {
+        let members = self.members.joined(self.protocol.as_ref()).into_iter();
+        let subscriptions: Vec<Opaque> = members.map(|member| member.metadata).collect();
+        self.subscriptions_bytes = subscriptions.iter().map(|one| one.len()).sum();
+        self.subscriptions = Some(subscriptions);
+    }
+
+    fn retain(&mut self, now: Instant) {
+        self.retained_until = Some(self.due(now.after_ms(EMPTY_GROUP_MS_MAX)));
     }
 
     fn has_room_for(&self, id: &str, members_max: usize) -> bool {
@@ -485,7 +528,7 @@ impl ClassicGroup {
     /// Whether the member has a protocol in common with all others.
     fn supports(&self, join: &Join) -> bool {
         if self.is_empty() {
-            return !join.protocol_type.is_empty() && !join.protocols.is_empty();
+            return join.has_protocols();
         }
         let mut protocols = join.protocols.iter();
         self.protocol_type.as_ref() == Some(&join.protocol_type)

@@ -81,6 +81,10 @@ pub struct ConsumerGroup {
     epoch: i32,
     /// The epoch at which it was decided who is to own what.
     assigned_epoch: i32,
+    /// The epoch before members were last removed. A downgrade continues with it as the generation, as in Kafka.
+    epoch_before_removal: i32,
+    /// The epoch at which a classic member last took over the instance id of a member of the consumer protocol.
+    replaced_at: Option<i32>,
     /// A large group computes no target assignment before this.
     next_assignment_at: Instant,
     members: Members,
@@ -99,6 +103,8 @@ impl ConsumerGroup {
         ConsumerGroup {
             epoch,
             assigned_epoch: epoch,
+            epoch_before_removal: epoch,
+            replaced_at: None,
             next_assignment_at: Instant(0),
             members: Members::default(),
             storing: Storing::default(),
@@ -178,9 +184,15 @@ impl ConsumerGroup {
         let subscribes = beat.topics.is_some() || beat.regex.is_some();
         let says_all = beat.rebalance_ms.is_some() && subscribes && beat.owned.is_some();
         self.check_size(&id, beat.instance_id.as_ref(), config)?;
-        self.find(&beat)?;
+        let replaced = self.find(&beat)?;
         if let Some(member) = self.members.get(&id) {
             member.check_epoch(beat.epoch, beat.owned.as_ref())?;
+        }
+        if beat.is_regex_invalid {
+            return Err(ErrorCode::InvalidRegularExpression);
+        }
+        if let Some(replaced) = replaced {
+            self.replace(&replaced, &id);
         }
         let subscription = self.admit(&mut beat, config, image)?;
         let before = self.members.get(&id).map(|member| member.assigned.clone());
@@ -262,29 +274,26 @@ impl ConsumerGroup {
         }
     }
 
-    /// Whether whoever sent this may be a member. One whose instance has left for a while goes on in its place.
-    fn find(&mut self, beat: &Beat) -> Result<(), ErrorCode> {
+    /// Whether whoever sent this may be a member. Returns the static member that it replaces, if any.
+    fn find(&self, beat: &Beat) -> Result<Option<Name>, ErrorCode> {
         let (id, joins) = (&beat.member_id, beat.epoch == 0);
         let Some(instance_id) = &beat.instance_id else {
             let is_member = joins || self.members.get(id).is_some();
-            return is_member.then_some(()).ok_or(ErrorCode::UnknownMemberId);
+            return is_member.then_some(None).ok_or(ErrorCode::UnknownMemberId);
         };
         let Some(known) = self.members.of_instance(instance_id).cloned() else {
-            return joins.then_some(()).ok_or(ErrorCode::UnknownMemberId);
+            return joins.then_some(None).ok_or(ErrorCode::UnknownMemberId);
         };
         if !joins {
             return (known == *id)
-                .then_some(())
+                .then_some(None)
                 .ok_or(ErrorCode::FencedInstanceId);
         }
         match self.members.get(&known) {
             // In the classic protocol a static member does not say that it leaves.
-            Some(member) if member.epoch == AWAY || member.classic.is_some() => {
-                self.replace(&known, id);
-                Ok(())
-            }
+            Some(member) if member.epoch == AWAY || member.classic.is_some() => Ok(Some(known)),
             // It repeats a join that failed.
-            Some(member) if known == *id && member.is_unacknowledged => Ok(()),
+            Some(member) if known == *id && member.is_unacknowledged => Ok(None),
             _ => Err(ErrorCode::UnreleasedInstanceId),
         }
     }
@@ -346,14 +355,20 @@ impl ConsumerGroup {
     fn dismiss(&mut self, id: &Name) {
         if self.members.remove(id) {
             self.storing.touch_first(id);
+            self.epoch_before_removal = self.epoch;
             self.epoch += 1;
+            if self.is_empty() {
+                self.assigned_epoch = self.epoch;
+            }
         }
     }
 
     /// Does what is due. To be called at [`ConsumerGroup::wake_at`], or later.
     pub fn pass(&mut self, now: Instant) {
+        let epoch = self.epoch;
         for id in self.members.which(|member| member.due() <= now) {
             self.dismiss(&id);
+            self.epoch_before_removal = epoch;
         }
         let due = self.members.iter().map(|(_, member)| member.due());
         self.wake_at = due.min().unwrap_or(NEVER);
@@ -365,11 +380,8 @@ impl ConsumerGroup {
         self.members.forgive(now, config.session_ms);
     }
 
-    /// Whether offsets may be read in the sender's name. Who is not a member may do so while nobody is.
-    pub fn check_sender(&self, sender: &Sender) -> Result<(), ErrorCode> {
-        if sender.generation < 0 && self.is_empty() {
-            return Ok(());
-        }
+    /// Whether offsets may be read in the sender's name.
+    pub fn check_reader(&self, sender: &Sender) -> Result<(), ErrorCode> {
         match self.members.get(&sender.member_id) {
             None => Err(ErrorCode::UnknownMemberId),
             Some(member) if member.epoch == sender.generation => Ok(()),
@@ -382,7 +394,11 @@ impl ConsumerGroup {
     pub fn check_commit(&self, commit: &Commit) -> Result<(), ErrorCode> {
         let (id, epoch) = (&commit.sender.member_id, commit.sender.generation);
         let Some(member) = self.members.get(id) else {
-            return self.check_sender(&commit.sender);
+            // A client that is not a member may commit while the group is empty.
+            return match epoch < 0 && self.is_empty() {
+                true => Ok(()),
+                false => Err(ErrorCode::UnknownMemberId),
+            };
         };
         let stale = match (member.classic.is_some(), commit.knows_member_epochs) {
             (true, _) => ErrorCode::IllegalGeneration,

@@ -6,6 +6,7 @@
 
 mod consumers;
 mod decisions;
+mod empty_groups;
 mod generations;
 
 use super::changes::Changes;
@@ -97,6 +98,9 @@ impl<I: Io> Coordinator<I> {
                 let (id, config) = (join.member_id.clone(), self.config());
                 let (consumers, image) = (self.consumer_config(&name), self.shard.image());
                 let joined = match config.session_ms.contains(&join.session_ms) {
+                    true if !id.is_empty() && !join.has_protocols() && self.is_unloaded(&name) => {
+                        return self.refuse_join(&name, ticket, id);
+                    }
                     true => self.with_room(&name, |group, now| {
                         group.join(now, ticket, *join, (&config, &consumers), &image)
                     }),
@@ -144,7 +148,7 @@ impl<I: Io> Coordinator<I> {
                 self.depart(&name, (from, call), &departure);
             }
             GroupQuestion::CheckReader(call, name, sender) => {
-                peers.reply(from, call, self.check_reader(&name, &sender));
+                self.check_reader(&name, (from, call), &sender);
             }
             GroupQuestion::DescribeConsumers(call, names) => {
                 peers.reply(from, call, self.describe_consumers(&names));
@@ -399,19 +403,16 @@ impl<I: Io> Coordinator<I> {
         self.epoch(name)?;
         let groups = self.groups.borrow();
         match groups.get(name).map(|held| &held.group) {
-            Some(Group::Classic(classic)) if !classic.is_empty() => Ok(Some(classic.describe())),
+            Some(Group::Classic(classic)) => Ok(Some(classic.describe())),
             // As Kafka says of groups that only ConsumerGroupDescribe is for.
-            Some(Group::Consumer(consumer)) if !consumer.is_empty() => {
-                Err(ErrorCode::GroupIdNotFound)
-            }
-            _ => Ok(None),
+            Some(Group::Consumer(_)) => Err(ErrorCode::GroupIdNotFound),
+            None => Ok(None),
         }
     }
 
     fn list(&self) -> Vec<ListedGroup> {
         let groups = self.groups.borrow();
-        let live = groups.iter().filter(|(_, held)| !held.group.is_empty());
-        let listed = live.map(|(name, held)| ListedGroup {
+        let listed = groups.iter().map(|(name, held)| ListedGroup {
             name: name.to_string(),
             is_consumer: matches!(held.group, Group::Consumer(_)),
             state: held.group.state(),

@@ -5,6 +5,7 @@ use super::classic::{self, ClassicGroup, GroupConfig};
 use super::consumer::{self, ConsumerConfig, ConsumerGroup};
 use super::subscription::CONSUMER;
 use crate::io::Instant;
+use crate::shard::consumer_question::Beat;
 use crate::shard::group_question::{Commit, Join, Leaving, Name, Sender, Sync, Ticket};
 use control_api::image::MetadataImage;
 use std::sync::Arc;
@@ -82,33 +83,32 @@ impl Group {
         self.classic().map_err(|_| ErrorCode::UnknownMemberId)
     }
 
-    /// Has members of the classic protocol go on beside one of the consumer protocol that joins, if they may.
-    pub fn upgrade(
+    /// ConsumerGroupHeartbeat. A classic group is converted when the sender joins, and stays classic if the request is rejected.
+    pub fn beat(
         &mut self,
         now: Instant,
-        instance_id: Option<&Name>,
+        ticket: Ticket,
+        beat: Beat,
         config: &ConsumerConfig,
         image: &MetadataImage,
     ) -> Result<(), ErrorCode> {
-        let classic = match self {
-            Group::Classic(classic) if !classic.is_empty() => classic,
-            Group::Classic(_) | Group::Consumer(_) => return Ok(()),
-        };
-        let are_consumers = classic
-            .protocol_type()
-            .is_some_and(|kind| **kind == *CONSUMER);
-        let members = classic.members();
-        if !are_consumers || !config.migration.upgrades || members.len() > config.members_max {
-            return Err(ErrorCode::GroupIdNotFound);
+        if let Group::Classic(classic) = self {
+            *self = Group::Consumer(convert(now, classic, &beat, config, image)?);
         }
-        let replaces = instance_id.is_some_and(|id| members.of_instance(id).is_some());
-        if !config.has_room || (members.len() == config.members_max && !replaces) {
-            return Err(ErrorCode::GroupMaxSizeReached);
+        if let Group::Consumer(consumer) = self {
+            consumer.beat(now, ticket, beat, config, image);
         }
-        let upgraded = ConsumerGroup::upgraded(now, classic, image);
-        let mut upgraded = upgraded.ok_or(ErrorCode::GroupIdNotFound)?;
-        upgraded.supersede(std::mem::replace(classic, ClassicGroup::new(0)));
-        *self = Group::Consumer(upgraded);
+        Ok(())
+    }
+
+    /// DeleteGroups. Forgets the member ids that have not been used yet.
+    pub fn delete(&mut self) -> Result<(), ErrorCode> {
+        if !self.is_empty() {
+            return Err(ErrorCode::NonEmptyGroup);
+        }
+        if let Group::Classic(classic) = self {
+            *classic = ClassicGroup::new(classic.generation());
+        }
         Ok(())
     }
 
@@ -147,19 +147,6 @@ impl Group {
         match self {
             Group::Classic(classic) => Ok(classic),
             Group::Consumer(_) => Err(ErrorCode::InconsistentGroupProtocol),
-        }
-    }
-
-    /// For a member of the consumer protocol. An error if others are in the group.
-    pub fn consumer(&mut self) -> Result<&mut ConsumerGroup, ErrorCode> {
-        if let Group::Classic(classic) = self
-            && classic.is_empty()
-        {
-            *self = Group::Consumer(ConsumerGroup::new(classic.generation()));
-        }
-        match self {
-            Group::Consumer(consumer) => Ok(consumer),
-            Group::Classic(_) => Err(ErrorCode::GroupIdNotFound),
         }
     }
 
@@ -252,6 +239,53 @@ impl Group {
             Group::Consumer(consumer) => of_consumer(consumer.resign(error)),
         }
     }
+}
+
+/// The consumer-protocol group that replaces a classic one when the sender of `beat` joins.
+fn convert(
+    now: Instant,
+    classic: &mut ClassicGroup,
+    beat: &Beat,
+    config: &ConsumerConfig,
+    image: &MetadataImage,
+) -> Result<ConsumerGroup, ErrorCode> {
+    if beat.epoch != 0 {
+        return Err(ErrorCode::GroupIdNotFound);
+    }
+    let mut consumer = match classic.is_empty() {
+        // A member without topics does not raise the epoch, and must not get epoch 0.
+        true => ConsumerGroup::new(classic.generation().saturating_add(1)),
+        false => upgrade(now, classic, beat.instance_id.as_ref(), config, image)?,
+    };
+    if beat.is_regex_invalid {
+        return Err(ErrorCode::InvalidRegularExpression);
+    }
+    consumer.supersede(classic);
+    Ok(consumer)
+}
+
+/// The members of a classic group in a consumer-protocol group, if they may be in one.
+fn upgrade(
+    now: Instant,
+    classic: &mut ClassicGroup,
+    instance_id: Option<&Name>,
+    config: &ConsumerConfig,
+    image: &MetadataImage,
+) -> Result<ConsumerGroup, ErrorCode> {
+    let are_consumers = classic
+        .protocol_type()
+        .is_some_and(|kind| **kind == *CONSUMER);
+    let members = classic.members();
+    if !are_consumers || !config.migration.upgrades || members.len() > config.members_max {
+        return Err(ErrorCode::GroupIdNotFound);
+    }
+    let replaces = instance_id.is_some_and(|id| members.of_instance(id).is_some());
+    if !config.has_room || (members.len() == config.members_max && !replaces) {
+        return Err(ErrorCode::GroupMaxSizeReached);
+    }
+    // Kafka does this before it knows whether the conversion succeeds.
+    classic.interrupt(now);
+    ConsumerGroup::upgraded(now, classic, image).ok_or(ErrorCode::GroupIdNotFound)
 }
 
 fn of_classic(effects: Vec<classic::Effect>) -> Vec<Effect> {

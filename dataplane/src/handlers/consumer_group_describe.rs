@@ -3,7 +3,7 @@
 
 use super::authorized_operations;
 use super::consumer_group_heartbeat::by_topic;
-use super::groups::describe_consumers;
+use super::groups::{self, not_found};
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::context::{RequestContext, Versions};
@@ -46,8 +46,9 @@ pub(crate) async fn handle<I: Io>(
             let refused = names.iter().map(|_| Err(ErrorCode::PolicyViolation));
             refused.collect()
         }
-        false => describe_consumers(shard, &names).await,
+        false => find(shard, &names).await,
     };
+    let texts: Vec<String> = names.iter().map(|name| not_found(name)).collect();
     let shares: Vec<Vec<Shares<'_>>> = found.iter().map(|found| shares(&image, found)).collect();
     let assignments: Vec<Vec<_>> = shares
         .iter()
@@ -58,8 +59,8 @@ pub(crate) async fn handle<I: Io>(
         .zip(shares.iter().zip(&assignments))
         .map(|(found, (shares, assignments))| members(found, shares, assignments))
         .collect();
-    let groups = names.iter().zip(found.iter().zip(&members));
-    let groups = groups.map(|(name, (found, members))| match found {
+    let groups = names.iter().zip(&texts).zip(found.iter().zip(&members));
+    let groups = groups.map(|((name, text), (found, members))| match found {
         Ok(group) => DescribedConsumerGroup {
             group_id: name,
             group_state: group.state,
@@ -74,6 +75,7 @@ pub(crate) async fn handle<I: Io>(
         },
         Err(error) => DescribedConsumerGroup {
             error_code: *error as i16,
+            error_message: (*error == ErrorCode::GroupIdNotFound).then_some(text.as_str()),
             group_id: name,
             ..Default::default()
         },
@@ -87,6 +89,28 @@ pub(crate) async fn handle<I: Io>(
         response.encode_in_turns(writer, version).await
     })
     .await
+}
+
+/// Only the control plane knows whether a group without members exists, and which type it has.
+async fn find<I: Io>(
+    shard: &Shard<I>,
+    names: &[&str],
+) -> Vec<Result<ConsumerDescription, ErrorCode>> {
+    let mut found = groups::describe_consumers(shard, names).await;
+    let is_empty = |group: &ConsumerDescription| group.members.is_empty();
+    let places = (0..names.len()).filter(|place| found[*place].as_ref().is_ok_and(is_empty));
+    let places: Vec<usize> = places.collect();
+    let empty = places.iter().map(|place| names[*place].to_owned());
+    let stored = groups::stored(shard, empty.collect()).await;
+    for (place, stored) in places.into_iter().zip(stored) {
+        match stored {
+            _ if names[place].is_empty() => found[place] = Err(ErrorCode::InvalidGroupId),
+            Ok(group) if group.is_consumer => {}
+            Ok(_) => found[place] = Err(ErrorCode::GroupIdNotFound),
+            Err(error) => found[place] = Err(error),
+        }
+    }
+    found
 }
 
 fn shares<'a>(

@@ -1,6 +1,7 @@
 //! ConsumerGroupHeartbeat: a member of the consumer protocol joins, says that it is alive and what it reads, or leaves (KIP-848).
 
 use super::groups::ask_about_members;
+use super::staleness::Staleness;
 use crate::groups::consumer::assignors::Assignor;
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
@@ -45,9 +46,14 @@ pub(crate) async fn handle<I: Io>(
         own => Name::from(own),
     };
     let beaten = match check(context.version(), request) {
-        Ok(()) => ask(shard, context, request, &id)
-            .await
-            .map_err(|error| (error, explanation(error))),
+        Ok(()) => {
+            let fault = regex_fault(request);
+            let beaten = ask(shard, context, request, &id, fault.is_some()).await;
+            beaten.map_err(|error| match error {
+                ErrorCode::InvalidRegularExpression => (error, fault),
+                _ => (error, explanation(error, request.member_epoch == 0)),
+            })
+        }
         Err((error, text)) => Err((error, Some(text))),
     };
     let assignment = beaten
@@ -90,9 +96,20 @@ pub(crate) async fn handle<I: Io>(
     .await
 }
 
-/// For errors that end a client, and whose names do not say why.
-fn explanation(error: ErrorCode) -> Option<&'static str> {
+/// The messages of the errors that a group returns.
+fn explanation(error: ErrorCode, joins: bool) -> Option<&'static str> {
     match error {
+        ErrorCode::UnknownMemberId => Some("The member is not in the group."),
+        ErrorCode::FencedMemberEpoch => Some(
+            "The member epoch is not the current one. The member must give up its partitions and join again.",
+        ),
+        ErrorCode::FencedInstanceId => Some("Another member has taken over this instance id."),
+        ErrorCode::UnreleasedInstanceId => {
+            Some("The member that has this instance id has not left the group.")
+        }
+        ErrorCode::GroupIdNotFound if !joins => {
+            Some("The group does not exist, or is not a consumer group.")
+        }
         ErrorCode::GroupIdNotFound => Some(
             "The group has members of the classic protocol and cannot be upgraded: they use a custom assignor or are not consumers, \
              or group.consumer.migration.policy or group.consumer.max.size forbids it.",
@@ -155,17 +172,17 @@ fn check(version: i16, request: &ConsumerGroupHeartbeatRequest<'_>) -> Result<()
         let text = "ServerAssignor is not supported. Supported assignors: uniform, range.";
         return Err((ErrorCode::UnsupportedAssignor, text));
     }
-    let regex = request.subscribed_topic_regex.map(TopicPattern::check);
-    match regex {
-        Some(Err(PatternError::TooLarge)) => {
-            let text = "SubscribedTopicRegex is too large or nested too deeply.";
-            Err((ErrorCode::InvalidRegularExpression, text))
+    Ok(())
+}
+
+/// The error message for an invalid pattern.
+fn regex_fault(request: &ConsumerGroupHeartbeatRequest<'_>) -> Option<&'static str> {
+    match TopicPattern::check(request.subscribed_topic_regex?) {
+        Ok(()) => None,
+        Err(PatternError::TooLarge) => {
+            Some("SubscribedTopicRegex is too large or nested too deeply.")
         }
-        Some(Err(_)) => {
-            let text = "SubscribedTopicRegex is not a valid regular expression.";
-            Err((ErrorCode::InvalidRegularExpression, text))
-        }
-        Some(Ok(())) | None => Ok(()),
+        Err(_) => Some("SubscribedTopicRegex is not a valid regular expression."),
     }
 }
 
@@ -174,7 +191,9 @@ async fn ask<I: Io>(
     context: &RequestContext<'_>,
     request: &ConsumerGroupHeartbeatRequest<'_>,
     id: &Name,
+    is_regex_invalid: bool,
 ) -> BeatAnswer {
+    Staleness::of(shard).check_coordinator()?;
     // Before that nobody keeps who owns what.
     if shard.image().feature_level < Level::GROUPS {
         return Err(ErrorCode::UnsupportedVersion);
@@ -204,6 +223,7 @@ async fn ask<I: Io>(
                     .as_ref()
                     .map(|names| names.iter().map(str::to_owned).collect()),
                 regex: request.subscribed_topic_regex.map(str::to_owned),
+                is_regex_invalid,
                 assignor: request.server_assignor.map(str::to_owned),
                 owned: owned(request).await,
             });
@@ -272,9 +292,13 @@ mod tests {
         );
         let unknown = with(|request| request.server_assignor = Some("best"));
         assert_eq!(unknown, Some(ErrorCode::UnsupportedAssignor));
-        let open = with(|request| request.subscribed_topic_regex = Some("(t"));
-        assert_eq!(open, Some(ErrorCode::InvalidRegularExpression));
-        let huge = with(|request| request.subscribed_topic_regex = Some("((x?){240}){240}"));
-        assert_eq!(huge, Some(ErrorCode::InvalidRegularExpression));
+        for pattern in ["(t", "((x?){240}){240}"] {
+            let request = ConsumerGroupHeartbeatRequest {
+                subscribed_topic_regex: Some(pattern),
+                ..joins.clone()
+            };
+            assert!(regex_fault(&request).is_some(), "{pattern}");
+        }
+        assert_eq!(regex_fault(&joins), None);
     }
 }

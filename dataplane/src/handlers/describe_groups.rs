@@ -1,7 +1,7 @@
-//! DescribeGroups: state and members of groups. One without members is Empty if it has committed anything, and Dead otherwise.
+//! DescribeGroups: state and members of classic groups. Any other group is Dead.
 
 use super::authorized_operations;
-use super::groups::{self, DEAD, EMPTY, STABLE, ask_each, error_code, portions};
+use super::groups::{self, DEAD, EMPTY, STABLE, not_found};
 use crate::groups::ownership::check_coordinator;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
@@ -10,9 +10,6 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::shard::group_question::{Description, Name};
-use control_api::groups::GroupSummaries;
-use control_api::level::Level;
-use control_api::message::{Request, Response};
 use wire::messages::describe_groups::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
 };
@@ -82,15 +79,6 @@ pub(crate) async fn handle<I: Io>(
     .await
 }
 
-/// Kafka's text, for names that a text can hold.
-fn not_found(name: &str) -> String {
-    const NAME_BYTES_MAX: usize = 1024;
-    match name.len() <= NAME_BYTES_MAX {
-        true => format!("Group {name} not found."),
-        false => "The group was not found.".to_owned(),
-    }
-}
-
 /// What the group has settled on: as in Kafka, nothing is said of it while the group does not agree.
 fn protocol(live: &Description) -> Option<&str> {
     live.protocol.as_deref().filter(|_| live.state == STABLE)
@@ -128,53 +116,33 @@ async fn find<I: Io>(shard: &Shard<I>, names: &[&str]) -> Vec<Result<Description
             found[place] = Err(error);
         }
     }
-    let places = (0..names.len()).filter(|place| matches!(found[*place], Ok(None)));
+    // A group that a JoinGroup has just brought into memory has the protocol type of its last stored generation.
+    let lacks_type = |live: &Option<Description>| {
+        live.as_ref()
+            .is_none_or(|live| live.protocol_type.is_none())
+    };
+    let places = (0..names.len()).filter(|place| found[*place].as_ref().is_ok_and(lacks_type));
     let places: Vec<usize> = places.collect();
-    for part in portions(places, |place| names[*place].len()) {
-        let groups = part.iter().map(|place| names[*place].to_owned());
-        let results = without_members(shard, groups.collect()).await;
-        part.iter()
-            .zip(results)
-            .for_each(|(place, result)| found[*place] = result.map(Some));
+    let unknown = places.iter().map(|place| names[*place].to_owned());
+    let stored = groups::stored(shard, unknown.collect()).await;
+    for (place, stored) in places.into_iter().zip(stored) {
+        match stored {
+            Ok(group) if !group.is_consumer => found[place] = Ok(Some(empty(group.protocol_type))),
+            Ok(_) | Err(ErrorCode::GroupIdNotFound) => {}
+            Err(error) => found[place] = Err(error),
+        }
     }
     let found = found.into_iter();
-    let found = found.map(|one| one?.ok_or(ErrorCode::CoordinatorNotAvailable));
+    let found = found.map(|one| one?.ok_or(ErrorCode::GroupIdNotFound));
     found.collect()
 }
 
-/// One result per group, in order.
-async fn without_members<I: Io>(
-    shard: &Shard<I>,
-    groups: Vec<String>,
-) -> Vec<Result<Description, ErrorCode>> {
-    let empty = |protocol_type: Option<String>| Description {
+fn empty(protocol_type: Option<String>) -> Description {
+    Description {
         state: EMPTY,
         protocol_type: protocol_type.map(Name::from),
         protocol: None,
         members: Vec::new(),
-    };
-    let count = groups.len();
-    if shard.image().feature_level < Level::GROUPS {
-        let known = ask_each(shard, Request::FindGroups { groups }, count).await;
-        let known = known.into_iter().map(|known| known.map(|()| empty(None)));
-        return known.collect();
+        subscriptions: None,
     }
-    let request = Request::SummarizeGroups {
-        groups: groups.clone(),
-    };
-    let known = match shard.peers.ask_control(request).await {
-        Ok(Response::Groups(GroupSummaries(known))) => known,
-        // Only a controller of another version answers with anything else.
-        Ok(_) => return vec![Err(ErrorCode::UnsupportedVersion); count],
-        Err(error) => return vec![Err(error_code(&error)); count],
-    };
-    let mut known = known.into_iter().peekable();
-    let found = groups.iter().map(|name| {
-        let group = known.next_if(|group| group.name == *name);
-        // As Kafka says of groups that only ConsumerGroupDescribe is for.
-        let classic = group.filter(|group| !group.is_consumer);
-        let classic = classic.ok_or(ErrorCode::GroupIdNotFound)?;
-        Ok(empty(classic.protocol_type))
-    });
-    found.collect()
 }

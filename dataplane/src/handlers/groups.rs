@@ -13,6 +13,8 @@ use crate::shard::group_question::{
     Change, ChangeAnswer, ChangeRefusal, Description, Descriptions, GroupQuestion, Name, Sender,
 };
 use crate::shard::question::Answer;
+use control_api::groups::{GroupSummaries, GroupSummary};
+use control_api::level::Level;
 use control_api::message::{ControlError, Request, Response};
 use wire::ErrorCode;
 
@@ -79,7 +81,7 @@ pub(super) fn sender(member_id: &str, instance_id: Option<&str>, generation: i32
     }
 }
 
-/// What the groups' coordinators know of them, in order: `None` of one without members.
+/// What the groups' coordinators know of them, in order: `None` of one that is not in memory.
 pub(super) async fn describe<I: Io>(
     shard: &Shard<I>,
     names: &[&str],
@@ -88,13 +90,71 @@ pub(super) async fn describe<I: Io>(
     ask_coordinators(shard, names, GroupQuestion::Describe, of).await
 }
 
-/// The same for groups of the consumer protocol; others are not found.
+/// The same for groups of the consumer protocol. A classic group is not found, and one that is not in memory is empty.
 pub(super) async fn describe_consumers<I: Io>(
     shard: &Shard<I>,
     names: &[&str],
 ) -> Vec<Result<ConsumerDescription, ErrorCode>> {
     let of = |ConsumerDescriptions(described)| described;
     ask_coordinators(shard, names, GroupQuestion::DescribeConsumers, of).await
+}
+
+/// What the control plane has of these groups, in order.
+pub(super) async fn stored<I: Io>(
+    shard: &Shard<I>,
+    names: Vec<String>,
+) -> Vec<Result<GroupSummary, ErrorCode>> {
+    let mut found = Vec::with_capacity(names.len());
+    for part in portions(names, String::len) {
+        found.extend(summarize(shard, part).await);
+    }
+    found
+}
+
+async fn summarize<I: Io>(
+    shard: &Shard<I>,
+    names: Vec<String>,
+) -> Vec<Result<GroupSummary, ErrorCode>> {
+    let (count, groups) = (names.len(), names.clone());
+    if shard.image().feature_level < Level::GROUPS {
+        let known = ask_each(shard, Request::FindGroups { groups }, count).await;
+        let summary = |name| GroupSummary {
+            name,
+            offsets: 0,
+            is_consumer: false,
+            protocol_type: None,
+            members: 0,
+        };
+        let known = known.into_iter().zip(names);
+        return known
+            .map(|(known, name)| known.map(|()| summary(name)))
+            .collect();
+    }
+    let known = match shard
+        .peers
+        .ask_control(Request::SummarizeGroups { groups })
+        .await
+    {
+        Ok(Response::Groups(GroupSummaries(known))) => known,
+        // Only a controller of another version answers with anything else.
+        Ok(_) => return vec![Err(ErrorCode::UnsupportedVersion); count],
+        Err(error) => return vec![Err(error_code(&error)); count],
+    };
+    let mut known = known.into_iter().peekable();
+    let found = names
+        .iter()
+        .map(|name| known.next_if(|group| group.name == *name));
+    found
+        .map(|group| group.ok_or(ErrorCode::GroupIdNotFound))
+        .collect()
+}
+
+/// The message of GROUP_ID_NOT_FOUND, as in Kafka.
+pub(super) fn not_found(name: &str) -> String {
+    match name.len() <= NAME_BYTES_MAX {
+        true => format!("Group {name} not found."),
+        false => "The group was not found.".to_owned(),
+    }
 }
 
 /// Asks each shard of this broker about the groups that it coordinates; whether the broker does, they say.
@@ -149,7 +209,7 @@ pub(super) fn error_code(error: &ControlError) -> ErrorCode {
 }
 
 /// Asks about `items` groups. What is wrong with the whole question is wrong with each of them.
-pub(super) async fn ask_each<I: Io>(
+async fn ask_each<I: Io>(
     shard: &Shard<I>,
     request: Request,
     items: usize,

@@ -69,7 +69,7 @@ async fn coordinated<I: Io>(
     image: &MetadataImage,
 ) -> Result<BTreeMap<String, LiveGroup>, ErrorCode> {
     Staleness::of(shard).check_coordinator()?;
-    let mut groups = BTreeMap::new();
+    let mut groups: BTreeMap<String, LiveGroup> = BTreeMap::new();
     let mut after = None;
     loop {
         let known = match shard.peers.ask_control(Request::ListGroups { after }).await {
@@ -90,7 +90,15 @@ async fn coordinated<I: Io>(
             .peers
             .ask_coordinator(home, GroupQuestion::List)
             .await?;
-        groups.extend(live.into_iter().map(|group| (group.name.clone(), group)));
+        for mut group in live {
+            // A group that a JoinGroup has just brought into memory has the protocol type of its last stored generation.
+            let stored = groups
+                .remove(&group.name)
+                .filter(|stored| !stored.is_consumer);
+            let stored_type = stored.and_then(|stored| stored.protocol_type);
+            group.protocol_type = group.protocol_type.or(stored_type);
+            groups.insert(group.name.clone(), group);
+        }
     }
     Ok(groups)
 }

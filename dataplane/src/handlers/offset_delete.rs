@@ -1,6 +1,6 @@
 //! OffsetDelete: removes what a group has committed for some partitions (KIP-496).
 
-use super::groups;
+use super::groups::{self, EMPTY};
 use super::staleness::Staleness;
 use crate::groups::subscription::{self, CONSUMER};
 use crate::io::{Gather, Io};
@@ -109,8 +109,8 @@ async fn delete<I: Io>(
     }
     for live in groups::describe(shard, &[group]).await {
         match live {
-            Ok(Some(live)) => keep_subscribed(&live, topics).await?,
-            Ok(None) => {}
+            Ok(Some(live)) if live.state != EMPTY => keep_subscribed(&live, topics).await?,
+            Ok(_) => {}
             // Its members speak the consumer protocol.
             Err(ErrorCode::GroupIdNotFound) => keep_read(shard, group, topics).await?,
             Err(error) => return Err(error),
@@ -133,10 +133,14 @@ async fn keep_subscribed(live: &Description, topics: &mut [Checked<'_>]) -> Resu
         // What such members commit for, only they know.
         return Err(ErrorCode::NonEmptyGroup);
     }
-    for member in &live.members {
+    let Some(subscriptions) = &live.subscriptions else {
+        keep(topics, |_| true);
+        return Ok(());
+    };
+    for metadata in subscriptions {
         give_way().await;
         // `None` for all topics, if a member does not say.
-        let subscribed = subscription::topics(&member.metadata);
+        let subscribed = subscription::topics(metadata);
         keep(topics, |name| {
             subscribed.as_ref().is_none_or(|all| all.contains(name))
         });

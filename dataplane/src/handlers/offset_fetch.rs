@@ -189,7 +189,7 @@ async fn wanted<'a>(
             }
             None => None,
         };
-        let reader = group.member_id.filter(|_| group.member_epoch >= 0);
+        let reader = group.member_id.or((group.member_epoch >= 0).then_some(""));
         groups.push(Wanted {
             group: group.group_id,
             reader: reader.map(|id| sender(id, None, group.member_epoch)),

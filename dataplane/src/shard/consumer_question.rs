@@ -22,6 +22,8 @@ pub struct Beat {
     pub topics: Option<BTreeSet<String>>,
     /// Empty for none any more.
     pub regex: Option<String>,
+    /// As in Kafka, errors about the group and the member come before this one.
+    pub is_regex_invalid: bool,
     pub assignor: Option<String>,
     pub owned: Option<Partitions>,
 }
@@ -69,6 +71,7 @@ pub struct DescribedConsumer {
     /// Sorted.
     pub topics: Arc<[String]>,
     pub regex: Option<String>,
+    /// Includes the partitions that it has yet to revoke.
     pub assigned: Partitions,
     pub target: Partitions,
     /// It has not changed to the consumer protocol yet, or is on its way back.

@@ -16,9 +16,9 @@ pub enum GroupQuestion {
     Leave(CallId<LeaveAnswer>, String, Vec<Leaving>),
     /// Answered once the control plane has it.
     Change(CallId<ChangeAnswer>, String, Change),
-    /// In the order of the names; `None` for a group without members.
+    /// In the order of the names; `None` for a group that is not in memory.
     Describe(CallId<Descriptions>, Vec<String>),
-    /// All that have members.
+    /// All that are in memory.
     List(CallId<ListedGroups>),
     /// The next four are for the consumer protocol.
     Beat(CallId<BeatAnswer>, String, Box<Beat>),
@@ -182,6 +182,8 @@ pub struct Description {
     /// That of the generation that was the last to begin, to which the members' metadata belongs.
     pub protocol: Option<Name>,
     pub members: Vec<DescribedMember>,
+    /// The metadata of the members that the generation began with. `None` before the first generation.
+    pub subscriptions: Option<Vec<Opaque>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -216,6 +218,12 @@ pub struct GenerationMember {
     /// For the protocol of the generation.
     pub metadata: Opaque,
     pub assignment: Opaque,
+}
+
+impl Join {
+    pub fn has_protocols(&self) -> bool {
+        !self.protocol_type.is_empty() && !self.protocols.is_empty()
+    }
 }
 
 impl JoinRefusal {

@@ -115,3 +115,25 @@ def leader_leaves_during_sync(cluster: ThreeBrokers) -> None:
     group.join("y", "ab")
     group.sync("y")
     group.describe()
+
+
+@cluster_scenario
+def pending_member_leaves(cluster: ThreeBrokers) -> None:
+    group = cluster.group(cluster.group_topics())
+    group.join("y", instance="one")
+    group.sync("y")
+    group.join("x")
+    group.leave("x")
+    group.heartbeat("y")
+
+
+@cluster_scenario
+def offsets_of_the_generation(cluster: ThreeBrokers) -> None:
+    """OffsetDelete goes by the subscriptions that the generation began with, also before its assignment."""
+    group = cluster.group(cluster.group_topics())
+    group.join("y", instance="one")
+    group.delete_offsets("b")
+    group.sync("y")
+    group.join("y", "b", instance="one", anonymous=True)
+    group.delete_offsets("a")
+    group.delete_offsets("b")

@@ -28,6 +28,7 @@ def reconciliation(cluster: ThreeBrokers) -> None:
     group.acknowledge("p")
     group.beat("p", owned="before")
     group.acknowledge("q")
+    group.describe()
     group.acknowledge("p", "q", "q")
     group.describe()
     group.beat("p", epoch=-1)
@@ -131,6 +132,7 @@ def subscription_change_while_revoking(cluster: ThreeBrokers) -> None:
     group.subscribe("q", **RANGE)
     group.acknowledge("p")
     group.beat("p", topics="a", owned={"a": [0, 1, 2], "b": [0]})
+    group.describe()
     group.acknowledge("p", "p", "q")
     group.describe()
 
@@ -200,3 +202,27 @@ def await_assignment(cluster: ThreeBrokers, group: Group, expected: dict[str, li
     with contextlib.suppress(AssertionError):
         cluster.until("the assignment", reached)
     cluster.note("the assignment of p", group.members["p"].assigned)
+
+
+@cluster_scenario
+def order_of_errors(cluster: ThreeBrokers) -> None:
+    """An invalid pattern is reported last. OffsetFetch checks the epoch whenever it names a member."""
+    group = cluster.group(cluster.group_topics())
+    group.subscribe("s", instance="one")
+    group.subscribe("t", instance="one", subscribed_topic_regex="(")
+    group.beat("s", epoch="future", subscribed_topic_regex="(")
+    group.beat("s", subscribed_topic_regex="(")
+    group.offsets("s", epoch=-1)
+
+
+@cluster_scenario
+def epochs_that_stay(cluster: ThreeBrokers) -> None:
+    """A member without topics does not raise the epoch. A member that waits for partitions confirms its epoch with each heartbeat."""
+    group = cluster.group(cluster.group_topics())
+    group.subscribe("p", **RANGE)
+    group.subscribe("r", "", **RANGE)
+    group.acknowledge("p")
+    group.subscribe("q", **RANGE)
+    group.beat("r", topics="b")
+    group.acknowledge("q", "q")
+    group.beat("q", epoch="previous", owned="assigned")

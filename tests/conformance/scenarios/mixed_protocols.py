@@ -81,3 +81,66 @@ def other_protocol_type(cluster: ThreeBrokers) -> None:
     group.heartbeat("x")
     group.delete_offsets()
     group.describe()
+
+
+@cluster_scenario
+def static_member_changes_protocol(cluster: ThreeBrokers) -> None:
+    """One instance restarts with the consumer protocol, and later with the classic one again."""
+    group = cluster.group(cluster.group_topics())
+    group.join("x", instance="one")
+    group.sync("x")
+    group.subscribe("p", instance="one")
+    group.acknowledge("p")
+    group.heartbeat("x")
+    group.describe()
+    group.beat("p", epoch=-2)
+    group.join("y", instance="one")
+    group.sync("y")
+    group.heartbeat("y")
+    group.describe()
+
+
+@cluster_scenario
+def empty_group_changes_protocol(cluster: ThreeBrokers) -> None:
+    """An empty group takes the protocol of its next member, and keeps its offsets."""
+    group = classic_group(cluster)
+    group.commit("x")
+    group.leave("x")
+    group.subscribe("p")
+    group.commit("p", partition=1)
+    group.beat("p", epoch=-1)
+    group.describe()
+    group.enter("y")
+    group.sync("y")
+    group.describe()
+    group.offsets()
+
+
+@cluster_scenario
+def downgrade_with_member_behind(cluster: ThreeBrokers) -> None:
+    """A classic member is told to join once there is a new target assignment. A downgrade makes the group epoch the generation."""
+    group = classic_group(cluster)
+    group.subscribe("p", **RANGE)
+    group.subscribe("q", **RANGE)
+    group.join("x")
+    group.join("x", protocols=("sticky",))
+    group.beat("q", epoch=-1)
+    group.heartbeat("x")
+    group.acknowledge("p")
+    group.heartbeat("x")
+    group.beat("p", epoch=-1)
+    group.heartbeat("x")
+    group.describe()
+    group.acknowledge("p")
+
+
+@cluster_scenario
+def upgrade_during_rebalance(cluster: ThreeBrokers) -> None:
+    """A JoinGroup that waits is interrupted, also by an upgrade that fails. Its sender stays a member."""
+    group = classic_group(cluster)
+    group.enter("y", wait=False)
+    group.await_state("PreparingRebalance")
+    group.subscribe("p", subscribed_topic_regex="(")
+    group.receive("y")
+    group.subscribe("p", "b")
+    group.heartbeat("y", epoch="future")

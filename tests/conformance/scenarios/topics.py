@@ -149,7 +149,7 @@ def topics_without_partitions(broker):
             "OffsetForLeaderEpoch": {"topics": [{"topic": name, "partitions": []}]},
             "DeleteRecords": {"topics": [named], "timeout_ms": 1000},
             "OffsetCommit": {"group_id": "g", "topics": [by_id]},
-            "OffsetDelete": {"group_id": "g", "topics": [named]},
+            "OffsetDelete": {"group_id": "never-created", "topics": [named]},
             "DescribeProducers": {"topics": [{"name": name, "partition_indexes": []}]},
             "AlterPartitionReassignments": {"topics": [named]},
             "ListPartitionReassignments": {"topics": [{"name": name, "partition_indexes": []}]},

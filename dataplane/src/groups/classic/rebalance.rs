@@ -11,8 +11,13 @@ use wire::ErrorCode;
 const RETURN_MS_MIN: u64 = 1000;
 
 impl ClassicGroup {
-    /// A group in which nobody speaks the consumer protocol any more. Its members are told to join the next generation.
-    pub fn continued(now: Instant, generation: i32, members: Vec<(Name, Member)>) -> Self {
+    /// A group in which nobody speaks the consumer protocol any more. Unless it `is_stable`, its members are told to join the next generation.
+    pub fn continued(
+        now: Instant,
+        generation: i32,
+        members: Vec<(Name, Member)>,
+        is_stable: bool,
+    ) -> Self {
         let mut group = ClassicGroup::new(generation);
         group.protocol_type = Some(Name::from(CONSUMER));
         for (id, member) in members {
@@ -21,13 +26,18 @@ impl ClassicGroup {
         }
         group.protocol = group.members.choose_protocol();
         group.phase = Phase::Stable;
-        group.rebalance(now);
+        group.record_subscriptions();
+        match is_stable {
+            true => group.store(),
+            false => group.rebalance(now),
+        }
         group
     }
 
     /// Does what is due. To be called at [`ClassicGroup::wake_at`], or later.
     pub fn pass(&mut self, now: Instant) {
         self.promised.retain(|_, until| *until > now);
+        self.retained_until.take_if(|until| *until <= now);
         let count = self.members.len();
         for id in self.members.which(|member| member.expires <= now) {
             match self.members.get_mut(&id) {
@@ -49,7 +59,7 @@ impl ClassicGroup {
             self.rebalance(now);
         }
         let expires = self.members.iter().map(|(_, member)| member.expires);
-        let promised = self.promised.values().copied();
+        let promised = self.promised.values().copied().chain(self.retained_until);
         let ends = match self.phase {
             Phase::PreparingRebalance { ends, .. } => ends,
             Phase::Empty | Phase::CompletingRebalance { .. } | Phase::Stable => NEVER,
@@ -131,8 +141,10 @@ impl ClassicGroup {
         }
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         self.protocol = self.members.choose_protocol();
+        self.record_subscriptions();
         if self.members.is_empty() {
             self.phase = Phase::Empty;
+            self.retain(now);
             let generation = self.completed();
             return self.push(Effect::Store(generation));
         }

@@ -392,6 +392,8 @@ fn an_id_that_nobody_comes_back_with_is_forgotten() {
     world.send(new);
     assert!(!world.group.is_vacant());
     world.pass(SESSION_MS);
+    assert!(world.group.promised.is_empty() && !world.group.is_vacant());
+    world.pass(EMPTY_GROUP_MS_MAX);
     assert!(world.group.is_vacant());
     assert_eq!((world.group.bytes(), world.group.wake_at()), (0, NEVER));
 }
@@ -497,6 +499,10 @@ fn only_an_empty_group_takes_commits_of_who_is_in_no_generation() {
     let unknown = Err(ErrorCode::UnknownMemberId);
     assert_eq!(world.group.check_commit(world.now, &nobody), unknown);
     world.pass(SESSION_MS);
+    assert!(world.group.is_empty() && !world.group.is_vacant());
+    world
+        .group
+        .stored(world.now, world.group.generation(), Ok(()));
     assert!(world.group.is_vacant());
     assert_eq!(world.group.check_commit(world.now, &nobody), Ok(()));
     assert_eq!(

@@ -30,9 +30,7 @@ impl ConsumerGroup {
     pub fn upgraded(now: Instant, classic: &ClassicGroup, image: &MetadataImage) -> Option<Self> {
         let generation = classic.generation();
         let mut group = ConsumerGroup::new(generation);
-        // Whoever has not had an answer yet has nothing, and comes again.
-        let members = classic.members().iter();
-        for (id, member) in members.filter(|(_, member)| !member.is_new) {
+        for (id, member) in classic.members().iter() {
             let assignor = classic.protocol().map(|name| &**name);
             let assigned = subscription::assignment(&member.assignment, assignor)?;
             let assigned = known(&assigned, image);
@@ -53,11 +51,10 @@ impl ConsumerGroup {
         Some(group)
     }
 
-    /// Tells the members that wait in the classic group which this one replaces to join again.
-    pub fn supersede(&mut self, classic: ClassicGroup) {
-        let waiting = classic.resign(ErrorCode::RebalanceInProgress);
-        self.effects
-            .extend(waiting.into_iter().map(Effect::Classic));
+    /// Takes over the unsent responses of the classic group that this one replaces.
+    pub fn supersede(&mut self, classic: &mut ClassicGroup) {
+        let responses = classic.take_effects().into_iter();
+        self.effects.extend(responses.map(Effect::Classic));
     }
 
     /// Whether nobody speaks the consumer protocol any more, and all that has changed is stored.
@@ -71,10 +68,12 @@ impl ConsumerGroup {
         let members =
             members.filter_map(|(id, member)| Some((id.clone(), member.to_classic(id, image)?)));
         let members: Vec<(Name, ClassicMember)> = members.collect();
-        // Theirs, so that what they commit before they join again is taken.
         let epochs = self.members.iter().map(|(_, member)| member.epoch);
-        let generation = epochs.max().unwrap_or(self.epoch);
-        ClassicGroup::continued(now, generation, members)
+        let generation = epochs.fold(self.epoch_before_removal, i32::max);
+        // A static member that only changes its protocol causes no rebalance.
+        let is_stable =
+            self.replaced_at == Some(self.epoch) && self.members.are_settled(self.epoch);
+        ClassicGroup::continued(now, generation, members, is_stable)
     }
 
     pub fn join(
@@ -101,13 +100,14 @@ impl ConsumerGroup {
         config: &ConsumerConfig,
         image: &MetadataImage,
     ) -> JoinAnswer {
-        let refused = |error| JoinRefusal::new(error, &join.member_id);
+        // As in Kafka, the errors of a consumer-protocol group name no member.
+        let refused = JoinRefusal::nameless;
         let inconsistent = || refused(ErrorCode::InconsistentGroupProtocol);
         if !config.migration.upgrades && !config.migration.downgrades {
             return Err(inconsistent());
         }
         self.check_size(id, join.instance_id.as_ref(), config)
-            .map_err(JoinRefusal::nameless)?;
+            .map_err(refused)?;
         let said = self.subscription(&join).ok_or_else(inconsistent)?;
         if join.member_id.is_empty() && join.takes_id_first && join.instance_id.is_none() {
             return Err(JoinRefusal::new(ErrorCode::MemberIdRequired, id));
@@ -125,11 +125,11 @@ impl ConsumerGroup {
             rebalance_ms: Some(join.rebalance_ms),
             topics: Some(said.topics),
             regex: Some(String::new()),
+            is_regex_invalid: false,
             assignor: None,
             owned: Some(owned),
         };
-        let subscription = self.admit(&mut beat, config, image);
-        let subscription = subscription.map_err(JoinRefusal::nameless)?;
+        let subscription = self.admit(&mut beat, config, image).map_err(refused)?;
         let protocol = join.protocols.first().map(|one| one.name.clone());
         let classic = Classic {
             session_ms: join.session_ms,
@@ -177,6 +177,10 @@ impl ConsumerGroup {
         match self.members.of_instance(instance_id).cloned() {
             Some(known) if known == *id => Ok(()),
             Some(known) if join.member_id.is_empty() => {
+                let replaced = self.members.get(&known);
+                if replaced.is_some_and(|one| one.classic.is_none() && !one.is_protocol_unknown) {
+                    self.replaced_at = Some(self.epoch);
+                }
                 self.replace(&known, id);
                 Ok(())
             }
@@ -230,9 +234,14 @@ impl ConsumerGroup {
             self.epoch += 1;
         }
         let (member, classic) = self.find_sender(sender)?;
+        // A member of the consumer protocol has the next target assignment computed with its heartbeat. Without one, a JoinGroup must do that.
+        let epoch = match self.members.are_all_classic() {
+            true => self.epoch,
+            false => self.assigned_epoch,
+        };
         // After another coordinator it is not known what it speaks, until it joins again.
         let must_join =
-            classic.is_none() || member.is_behind(self.epoch) || self.members.may_have_more(member);
+            classic.is_none() || member.is_behind(epoch) || self.members.may_have_more(member);
         if let Some(classic) = classic {
             let session_ms = classic.session_ms;
             self.members.renew(now, id, session_ms);

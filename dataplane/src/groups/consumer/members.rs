@@ -59,7 +59,7 @@ pub struct Member {
 /// What is new in a heartbeat.
 pub(super) struct Heard {
     pub(super) differs: bool,
-    /// Also true for a new member.
+    /// A new member counts as having subscribed to nothing before.
     pub(super) has_resubscribed: bool,
 }
 
@@ -362,14 +362,16 @@ impl Members {
             revoked_by: NEVER,
             ..Member::default()
         });
-        let has_resubscribed = is_new || subscription.is_some();
-        if has_resubscribed {
+        let is_subscription_new = is_new || subscription.is_some();
+        let has_resubscribed =
+            (subscription.as_ref()).is_some_and(|new| !is_new || *new != Subscription::default());
+        if is_subscription_new {
             member.subscription = self.subscriptions.acquire(subscription.unwrap_or_default());
             member.is_subscription_sent = false;
             old.into_iter()
                 .for_each(|old| self.subscriptions.release(old));
         }
-        let differs = member.hear(beat, classic) || has_resubscribed;
+        let differs = member.hear(beat, classic) || is_subscription_new;
         self.insert(id, member);
         Heard {
             differs,
@@ -476,7 +478,7 @@ impl Members {
                 client_host: member.client_host.clone(),
                 topics: subscription.names.clone(),
                 regex: subscription.regex.clone(),
-                assigned: member.assigned.clone(),
+                assigned: member.owned().copied().collect(),
                 target: member.target.clone(),
                 speaks_classic: member.classic.is_some(),
             }

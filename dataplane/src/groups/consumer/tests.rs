@@ -242,6 +242,7 @@ impl World {
                 rebalance_ms: says_all.then_some(REBALANCE_MS),
                 topics: says_all.then(|| BTreeSet::from(["t0".to_owned()])),
                 regex: says_all.then(|| "t[1-9]".to_owned()),
+                is_regex_invalid: false,
                 assignor: None,
                 owned: says_owned.then(|| client.reads.clone()),
             };

@@ -1,6 +1,7 @@
 //! What members of the consumer protocol ask (KIP-848), and what is asked about them.
 
 use super::Coordinator;
+use crate::groups::consumer::ConsumerGroup;
 use crate::groups::group::Group;
 use crate::io::Io;
 use crate::partition::routes::ShardId;
@@ -8,7 +9,7 @@ use crate::shard::calls::CallId;
 use crate::shard::consumer_question::{
     Beat, BeatAnswer, ConsumerDescription, ConsumerDescriptions, Departure,
 };
-use crate::shard::group_question::{Sender, Ticket};
+use crate::shard::group_question::{GroupAnswer, Sender, Ticket};
 use std::rc::Rc;
 use wire::ErrorCode;
 
@@ -17,19 +18,12 @@ type Caller = (ShardId, CallId<BeatAnswer>);
 impl<I: Io> Coordinator<I> {
     pub(super) fn beat(self: &Rc<Self>, name: &str, caller: Caller, beat: Beat) {
         let ticket = self.expect(caller);
+        if beat.epoch != 0 && self.is_unloaded(name) {
+            return self.refuse_beat(name, ticket);
+        }
         let (config, image) = (self.consumer_config(name), self.shard.image());
-        let joins = beat.epoch == 0;
         let beaten = self.step(name, |group, now| {
-            if joins {
-                group.upgrade(now, beat.instance_id.as_ref(), &config, &image)?;
-            }
-            match group.consumer() {
-                Ok(consumer) => consumer.beat(now, ticket, beat, &config, &image),
-                // Its group is gone, or has gone back to the classic protocol.
-                Err(_) if !joins => return Err(ErrorCode::UnknownMemberId),
-                Err(error) => return Err(error),
-            }
-            Ok(())
+            group.beat(now, ticket, beat, &config, &image)
         });
         if let Err(error) = beaten {
             self.answer_beat(ticket, Err(error));
@@ -38,12 +32,15 @@ impl<I: Io> Coordinator<I> {
 
     pub(super) fn depart(self: &Rc<Self>, name: &str, caller: Caller, departure: &Departure) {
         let ticket = self.expect(caller);
+        if self.is_unloaded(name) {
+            return self.refuse_beat(name, ticket);
+        }
         let left = self.step(name, |group, _| match group {
             Group::Consumer(consumer) => {
                 consumer.leave(ticket, departure);
                 Ok(())
             }
-            Group::Classic(_) => Err(ErrorCode::UnknownMemberId),
+            Group::Classic(_) => Err(ErrorCode::GroupIdNotFound),
         });
         if let Err(error) = left {
             self.answer_beat(ticket, Err(error));
@@ -64,14 +61,25 @@ impl<I: Io> Coordinator<I> {
     }
 
     /// Whether the sender may be told what the group has committed: a member that was replaced would begin where another one reads.
-    pub(super) fn check_reader(&self, name: &str, sender: &Sender) -> Result<(), ErrorCode> {
-        self.epoch(name)?;
-        match self.groups.borrow().get(name).map(|held| &held.group) {
-            Some(Group::Consumer(consumer)) => consumer.check_sender(sender),
-            Some(Group::Classic(_)) | None => Ok(()),
+    pub(super) fn check_reader(
+        &self,
+        name: &str,
+        (from, call): (ShardId, CallId<GroupAnswer>),
+        sender: &Sender,
+    ) {
+        let peers = self.shard.peers.clone();
+        let reply = move |result| peers.reply(from, call, result);
+        if self.is_unloaded(name) {
+            return self.check_unknown_reader(name, reply);
         }
+        let check = |_| match self.groups.borrow().get(name).map(|held| &held.group) {
+            Some(Group::Consumer(consumer)) => consumer.check_reader(sender),
+            Some(Group::Classic(_)) | None => Ok(()),
+        };
+        reply(self.epoch(name).and_then(check));
     }
 
+    /// A group that is not in memory is described as empty, at the epoch from which it would continue. The caller checks that it exists.
     pub(super) fn describe_consumers(&self, names: &[String]) -> ConsumerDescriptions {
         let described = names.iter().map(|name| self.describe_one(name));
         ConsumerDescriptions(described.collect())
@@ -81,7 +89,8 @@ impl<I: Io> Coordinator<I> {
         self.epoch(name)?;
         match self.groups.borrow().get(name).map(|held| &held.group) {
             Some(Group::Consumer(consumer)) => Ok(consumer.describe()),
-            Some(Group::Classic(_)) | None => Err(ErrorCode::GroupIdNotFound),
+            Some(Group::Classic(_)) => Err(ErrorCode::GroupIdNotFound),
+            None => Ok(ConsumerGroup::new(self.generation.get()).describe()),
         }
     }
 }

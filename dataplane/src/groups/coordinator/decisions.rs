@@ -92,17 +92,28 @@ impl<I: Io> Coordinator<I> {
         then: impl FnOnce(ChangeAnswer) + 'static,
     ) {
         let then = self.measured(&change, then);
+        if let Change::Commit(commit) = &change
+            && commit.sender.generation >= 0
+            && self.is_unloaded(name)
+        {
+            return self.refuse_commit(name, commit, |error| then(Err(ChangeRefusal::Now(error))));
+        }
+        let is_in_memory = self.groups.borrow().contains_key(name);
         let allowed = self.step(name, |group, now| match &change {
             Change::Commit(commit) => group.check_commit(now, commit),
-            Change::Delete if !group.is_empty() => Err(ErrorCode::NonEmptyGroup),
-            Change::Delete | Change::DeleteOffsets(_) => Ok(()),
+            Change::Delete => group.delete(),
+            Change::DeleteOffsets(_) => Ok(()),
         });
         let by = match allowed.and_then(|()| self.decide(name)) {
             Ok(by) => by,
             Err(error) => return then(Err(ChangeRefusal::Now(error))),
         };
         let group = name.to_owned();
-        let then = |result: Result<(), ControlError>| then(result.map_err(ChangeRefusal::Later));
+        let then = move |result: Result<(), ControlError>| match result {
+            // The control plane has a group only from its first commit or assignment on.
+            Err(ControlError::UnknownGroup) if is_in_memory => then(Ok(())),
+            result => then(result.map_err(ChangeRefusal::Later)),
+        };
         let Shard { io, peers, .. } = &*self.shard;
         if self.takes_changes() {
             let action = match change {

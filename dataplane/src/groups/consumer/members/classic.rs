@@ -66,7 +66,7 @@ impl Member {
             session_ms: classic.session_ms,
             rebalance_ms: self.rebalance_ms,
             metadata: Opaque::default(),
-            assignment: classic.encode(&self.assigned, image),
+            assignment: classic.encode(&self.target, image),
         };
         let member = ClassicMember::stored(member, None, self.expires);
         Some(member.with_protocols(classic.protocols.clone()))

@@ -101,11 +101,8 @@ impl Member {
             self.assigned.insert(one);
         }
         let after = (epoch, self.assigned.len(), self.awaits);
-        let has_changed = !released.is_empty() || before != after;
-        if has_changed {
-            self.move_to(epoch);
-        }
-        has_changed
+        self.move_to(epoch);
+        !released.is_empty() || before != after
     }
 
     fn move_to(&mut self, epoch: i32) {

@@ -169,3 +169,28 @@ fn who_joins_just_before_its_group_goes_back_to_the_classic_protocol_is_answered
         ))]
     ));
 }
+
+/// That happens when `group.consumer.migration.policy` forbids the downgrade.
+#[test]
+fn a_classic_member_joins_again_when_no_other_member_is_left_to_have_the_assignment_computed() {
+    let mut world = World::new(1);
+    let member_id = Name::from("classic");
+    let mut join = world.join_of(&world.clients[1]);
+    join.member_id = member_id.clone();
+    world
+        .group
+        .join(world.now, Ticket(100), join, &CONFIG, &world.image);
+    let sender = Sender {
+        member_id,
+        instance_id: None,
+        generation: world.group.epoch(),
+    };
+    assert_eq!(
+        world.group.heartbeat(world.now, &sender, &world.image),
+        Ok(())
+    );
+    // As when the last member of the consumer protocol leaves.
+    world.group.epoch += 1;
+    let told = world.group.heartbeat(world.now, &sender, &world.image);
+    assert_eq!(told, Err(ErrorCode::RebalanceInProgress));
+}

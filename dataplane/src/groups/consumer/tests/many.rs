@@ -99,6 +99,7 @@ impl Many {
                 rebalance_ms: None,
                 topics: None,
                 regex: None,
+                is_regex_invalid: false,
                 assignor: None,
                 owned: has_changed.then(|| reader.reads.clone()),
             };

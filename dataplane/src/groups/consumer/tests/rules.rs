@@ -20,6 +20,7 @@ fn heartbeat(id: &str, epoch: i32, topics: &[String]) -> Beat {
         rebalance_ms: Some(REBALANCE_MS),
         topics: Some(topics.iter().cloned().collect()),
         regex: None,
+        is_regex_invalid: false,
         assignor: None,
         owned: Some(Partitions::new()),
     }
@@ -145,7 +146,10 @@ fn failures_of_the_control_plane_fence_no_member() {
     world.ask(heartbeat("static", epoch, &one_topic())).unwrap();
     // Its epoch rises three times, and it learns of none.
     for number in 0..3 {
-        world.ask(heartbeat(&format!("m{number}"), 0, &[])).unwrap();
+        let id = format!("m{number}");
+        world
+            .ask(heartbeat(&id, 0, &["absent".to_owned()]))
+            .unwrap();
         world.send(heartbeat("static", epoch, &one_topic()));
         world.fail(ErrorCode::CoordinatorNotAvailable);
     }
