@@ -395,7 +395,7 @@ fn main() -> ExitCode {
         Err(error) if !error.use_stderr() => error.exit(),
         Err(error) => return fail(&error.to_string().lines().take(1).collect::<String>()),
     };
-    control_api::logging::init("warn,controlplane=info,openraft=error");
+    control_api::logging::init("warn,controlplane=info,control_api::tls=info,openraft=error");
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();

@@ -68,6 +68,8 @@ def test_every_unknown_is_a_retriable_error(stale):
         assert offset_fetch_error(connection, "group", "new") == COORDINATOR_LOAD_IN_PROGRESS
         assert connection.set_config("new", "retention.ms", "1") == REQUEST_TIMED_OUT
         assert connection.delete_topic("new") == REQUEST_TIMED_OUT
+    resources = [{"resource_type": 2, "resource_name": "old"}, {"resource_type": 4, "resource_name": ""}]
+    assert [one["error_code"] for one in ask(stale, "DescribeConfigs", 4, resources=resources)["results"]] == [REQUEST_TIMED_OUT] * 2
 
 
 def test_replicas_and_producers_are_not_listed_from_stale_metadata(stale):
@@ -95,6 +97,12 @@ def test_offset_fetch_without_controllers_gets_the_code_that_librdkafka_retries(
     stale.kill("controller")
     with Connection(stale) as connection:
         assert offset_fetch_error(connection, "group", "new") == COORDINATOR_LOAD_IN_PROGRESS
+
+
+def test_create_topics_without_controllers_ends_at_its_timeout(stale):
+    """The controller is still down. The connection gives up sooner than the broker's own call to the controllers does."""
+    topics = [{"name": "late", "num_partitions": 1, "replication_factor": 1}]
+    assert ask(stale, "CreateTopics", 7, topics=topics, timeout_ms=1)["topics"][0]["error_code"] == REQUEST_TIMED_OUT
 
 
 def test_a_broker_without_stored_metadata_gives_no_final_answer(stale):

@@ -5,6 +5,7 @@ use crate::io::Io;
 use crate::request::errors::control_error_code;
 use crate::shard::Shard;
 use crate::shard::ready;
+use crate::task::select;
 use control_api::ids::TopicId;
 use control_api::image::{MetadataImage, TopicRecord};
 use control_api::message::{ControlError, Request, Response};
@@ -26,6 +27,9 @@ const READY_WAIT_MS: u64 = 2_000;
 /// How long a broker that has just been started keeps what would need replicas: it may be the only one that can have them, and the control
 /// plane does not count on it yet.
 const SERVICE_WAIT_MS: u64 = 5_000;
+
+/// The controllers get this long to respond however short the request's timeout is, so that a slow commit is not reported as a failure.
+const CONTROLLER_WAIT_MS_MIN: u64 = 5_000;
 
 /// Texts often quote the client, whose names may be longer than a response's strings can be.
 const MESSAGE_BYTES_MAX: usize = 1024;
@@ -137,6 +141,25 @@ pub(super) async fn ask_topics<I: Io>(
         Err(error) => error,
     };
     vec![Err(error); items]
+}
+
+/// As [`ask_topics`], but gives up after the request's `timeout_ms`, if that is positive. The change may still be made then.
+pub(super) async fn ask_topics_within<I: Io>(
+    shard: &Shard<I>,
+    request: Request,
+    items: usize,
+    timeout_ms: i32,
+) -> Vec<Result<TopicRecord, ControlError>> {
+    let asking = ask_topics(shard, request, items);
+    let Ok(timeout_ms @ 1..) = u64::try_from(timeout_ms) else {
+        return asking.await;
+    };
+    let deadline = shard
+        .io
+        .now()
+        .after_ms(timeout_ms.max(CONTROLLER_WAIT_MS_MIN));
+    let results = select::until(&shard.io, deadline, asking).await;
+    results.unwrap_or_else(|| vec![Err(ControlError::Unavailable); items])
 }
 
 /// As [`ask_topics`], for changes that are answered with nothing but whether they were made.

@@ -41,7 +41,7 @@ pub(crate) async fn handle<I: Io>(
         topics,
         validate_only: request.validate_only,
     };
-    let answers = admin::ask_topics(shard, question, asked).await;
+    let answers = admin::ask_topics_within(shard, question, asked, request.timeout_ms).await;
     let results = admin::merge(verdicts, answers);
     if !request.validate_only {
         let extended = || results.iter().flatten();

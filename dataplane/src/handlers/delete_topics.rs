@@ -45,7 +45,8 @@ pub(crate) async fn handle<I: Io>(
             .map(|it| stale.check_admin().and(it)),
     );
     let asked = ids.len();
-    let answers = admin::ask_topics(shard, Request::DeleteTopics { topics: ids }, asked).await;
+    let deletion = Request::DeleteTopics { topics: ids };
+    let answers = admin::ask_topics_within(shard, deletion, asked, request.timeout_ms).await;
     let results = admin::merge(verdicts, answers);
     let deleted = || results.iter().flatten();
     let seen = |image: &MetadataImage| {

@@ -62,9 +62,9 @@ pub(crate) async fn handle<I: Io>(
         pace.steps(STEPS_PER_RESOURCE).await;
         described.push(match too_many {
             true => Err(Refusal::too_many_items()),
-            false => {
-                describe(&image, shard.broker, &process, &resource).map_err(|it| stale.refusal(it))
-            }
+            false => stale
+                .check_admin()
+                .and_then(|()| describe(&image, shard.broker, &process, &resource)),
         });
     }
     let mut synonyms: Vec<Vec<Vec<DescribeConfigsSynonym<'_>>>> =

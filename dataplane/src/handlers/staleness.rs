@@ -34,13 +34,7 @@ impl Staleness {
 
     fn replace(self, error: ErrorCode, retriable: ErrorCode) -> ErrorCode {
         match error {
-            ErrorCode::UnknownTopicOrPartition
-            | ErrorCode::UnknownTopicId
-            | ErrorCode::BrokerIdNotRegistered
-                if self.0 =>
-            {
-                retriable
-            }
+            ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId if self.0 => retriable,
             error => error,
         }
     }
@@ -61,14 +55,6 @@ impl Staleness {
     /// For descriptions of topics.
     pub(super) fn of_topic(self, error: ErrorCode) -> ErrorCode {
         self.replace(error, ErrorCode::LeaderNotAvailable)
-    }
-
-    /// For one item of an administrative request.
-    pub(super) fn refusal(self, refusal: Refusal) -> Refusal {
-        match self.replace(refusal.code, ErrorCode::RequestTimedOut) == refusal.code {
-            true => refusal,
-            false => not_current(),
-        }
     }
 
     /// For a whole administrative request.
