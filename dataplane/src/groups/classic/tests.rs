@@ -498,6 +498,7 @@ fn only_an_empty_group_takes_commits_of_who_is_in_no_generation() {
     let mut world = World::stable(1);
     let unknown = Err(ErrorCode::UnknownMemberId);
     assert_eq!(world.group.check_commit(world.now, &nobody), unknown);
+    world.stores = false;
     world.pass(SESSION_MS);
     assert!(world.group.is_empty() && !world.group.is_vacant());
     world
