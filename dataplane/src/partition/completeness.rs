@@ -129,10 +129,14 @@ impl<I: Io> Partition<I> {
 
     fn is_roll_call_open(&self, next: Option<BrokerId>) -> bool {
         self.roll_call.is_due()
-            && self.io.now() < self.elected_at.get().after_ms(ROLL_CALL_MS_MAX)
+            && self.has_roll_call_time()
             && !self
                 .roll_call
                 .is_complete(self.epoch(), &self.followers(), next)
+    }
+
+    fn has_roll_call_time(&self) -> bool {
+        self.io.now() < self.elected_at.get().after_ms(ROLL_CALL_MS_MAX)
     }
 
     /// Whether a follower may yet turn out to have a longer log. Consumers must not be told to go back meanwhile.
@@ -186,12 +190,13 @@ impl<I: Io> Partition<I> {
         Some(follower)
     }
 
-    /// The controllers have refused the hand-over, if there was one.
-    pub(super) fn end_hand_over(&self) {
+    /// The controllers have refused the hand-over, if there was one. `is_temporary`: because the successor is stopping or not ready.
+    pub(super) fn end_hand_over(&self, is_temporary: bool) {
         if let HandOver::To(follower) = self.leadership.hand_over.get() {
+            let may_wait = is_temporary && self.has_roll_call_time();
             self.leadership
                 .hand_over
-                .set(match self.roll_call.recall(follower) {
+                .set(match self.roll_call.recall(follower, may_wait) {
                     true => HandOver::Possible,
                     false => HandOver::Refused,
                 });

@@ -291,9 +291,9 @@ impl<I: Io> Partition<I> {
     }
 
     /// The control plane has refused what was proposed in this leader epoch.
-    pub fn refused(&self, epoch: LeaderEpoch) {
+    pub fn refused(&self, epoch: LeaderEpoch, is_temporary: bool) {
         if epoch == self.leadership.epoch() {
-            self.end_hand_over();
+            self.end_hand_over(is_temporary);
             self.leadership.with_watermark(Watermark::refused);
             self.log.tell_owner();
         }

@@ -10,7 +10,7 @@ use control_api::ids::{BrokerId, LeaderEpoch};
 /// A replica that stays away delays its partition this long.
 pub(super) const ROLL_CALL_MS_MAX: u64 = 10_000;
 
-/// After an unclean election the controllers refuse every hand-over, so a follower is not waited for again and again.
+/// Limits the retries of a hand-over that waiting cannot help: after an unclean election the controllers refuse every one.
 const RECALLS_MAX: u8 = 2;
 
 /// A follower has described its log.
@@ -49,10 +49,11 @@ impl RollCall {
     }
 
     /// The follower that was to take over could not, and may have died. Returns whether it has to answer again.
-    pub(super) fn recall(&self, follower: BrokerId) -> bool {
-        let is_recalled = self.is_due() && self.recalls.get() < RECALLS_MAX;
+    /// `may_wait`: it may be able to lead later, and the roll call has time left.
+    pub(super) fn recall(&self, follower: BrokerId, may_wait: bool) -> bool {
+        let is_recalled = self.is_due() && (may_wait || self.recalls.get() < RECALLS_MAX);
         if is_recalled {
-            self.recalls.set(self.recalls.get() + 1);
+            self.recalls.set(self.recalls.get() + u8::from(!may_wait));
             self.present
                 .borrow_mut()
                 .retain(|it| it.follower != follower);

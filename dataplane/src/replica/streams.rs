@@ -254,7 +254,8 @@ impl<I: Io> Streams<I> {
                 led.lags.ineligible(member, self.shard.io.now());
             }
             if let InSyncRefusal::Ineligible(_) | InSyncRefusal::WithoutLeader = refusal {
-                led.partition.refused(epoch);
+                let is_temporary = matches!(refusal, InSyncRefusal::Ineligible(_));
+                led.partition.refused(epoch, is_temporary);
             }
         }
     }

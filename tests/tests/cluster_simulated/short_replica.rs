@@ -192,6 +192,26 @@ fn a_short_leader_still_waits_after_a_clean_restart() {
     });
 }
 
+#[test]
+fn a_short_leader_waits_for_a_complete_follower_that_dies_during_each_hand_over() {
+    short_leader_waits(|rig| {
+        rig.start(2);
+        let leader = stored::replica(&rig.cluster, LEADER, &rig.place).unwrap();
+        for _ in 0..3 {
+            rig.cluster.boot(BrokerId(3));
+            while leader.successor().is_none() {
+                assert_eq!(rig.record().in_sync, [LEADER]);
+                rig.cluster.pass(1);
+            }
+            rig.kill(3);
+            while leader.successor().is_some() {
+                rig.cluster.pass(1);
+            }
+        }
+        rig.kill(2);
+    });
+}
+
 /// `meanwhile` runs while the short leader is alone.
 fn short_leader_waits(meanwhile: impl Fn(&mut Rig)) {
     // Without shared memory, a copy this recent is not noticed at the start.
