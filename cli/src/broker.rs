@@ -1,14 +1,16 @@
 //! The broker's executable: settings, logging, and one clear line when it cannot go on.
 
-use clap::Parser;
+use clap::{CommandFactory, Parser};
 use control_api::printable::Printable;
 use dataplane::broker::config::{Command, CommandLine};
 use std::process::ExitCode;
 
-#[global_allocator]
-static ALLOCATOR: ring::allocations::Counting = ring::allocations::Counting;
+/// The command line, for the reference and the man pages.
+pub fn command() -> clap::Command {
+    CommandLine::command()
+}
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     let command_line = match CommandLine::try_parse() {
         Ok(command_line) => command_line,
         // Help and version are no errors.

@@ -380,7 +380,12 @@ impl CredentialArgs {
     }
 }
 
-fn main() -> ExitCode {
+/// The command line, for the reference and the man pages.
+pub fn command() -> clap::Command {
+    Cli::command()
+}
+
+pub fn main() -> ExitCode {
     // Supports a feature level more, in a form that no other program reads: so an upgrade can be tried.
     if std::env::var_os("MILLRACE_TRY_LATER_LEVEL").is_some() {
         try_later_level(true);

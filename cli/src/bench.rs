@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use bench::{
     compare, consume, e2e, failover, limits, offsets, page, produce, ramp, sink, smoke, suite,
 };
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 /// Load generator for Millrace and other Kafka brokers, and the host's own ceilings.
 #[derive(Parser)]
@@ -46,7 +46,12 @@ enum Command {
     Suite(suite::Arguments),
 }
 
-fn main() -> ExitCode {
+/// The command line, for the reference and the man pages.
+pub fn command() -> clap::Command {
+    Arguments::command()
+}
+
+pub fn main() -> ExitCode {
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
         Err(error) if error.use_stderr() => return fail(&one_line(&error)),
