@@ -630,9 +630,7 @@ impl<I: Io> PendingState<I> {
     fn outcome(&self) -> ProduceOutcome {
         match self {
             PendingState::Here(state) => state.outcome(),
-            PendingState::OnOtherShard(call) => {
-                call.take().expect("a request is answered once it is ready")
-            }
+            PendingState::OnOtherShard(call) => call.take().expect("the reply should be ready"),
         }
     }
 }
