@@ -8,7 +8,7 @@ use bench::{
 };
 use clap::{CommandFactory, Parser, Subcommand};
 
-/// Load generator for Millrace and other Kafka brokers, and the host's own ceilings.
+/// Load generator and benchmark suite for Millrace and other Kafka brokers.
 #[derive(Parser)]
 #[command(name = "millrace-bench", version)]
 struct Arguments {
@@ -18,31 +18,31 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Sends one record to a new topic, reads it back and deletes the topic
+    /// Produce one record to a new topic, consume it, and delete the topic
     Smoke(smoke::Arguments),
-    /// Sends batches as fast as the broker answers them, or records at a fixed rate
+    /// Produce at maximum throughput or at a fixed rate
     Produce(produce::Arguments),
-    /// Reads a topic from its start to its end, once or for a while
+    /// Consume a topic from start to end, once or repeatedly
     Consume(consume::Arguments),
-    /// Measures what this host can do at most: loopback, disk, memory, wakes and the sinks
+    /// Measure this host's limits: loopback, disk, memory, thread wakeups and the baseline server
     Limits(limits::Arguments),
-    /// Sends records at a fixed rate and measures how long each takes to reach consumers
+    /// Measure end-to-end latency from producer to consumers at a fixed rate
     E2e(e2e::Arguments),
-    /// Raises the rate of records until the broker is too slow, and prints the last one that it held
+    /// Raise the produce rate in steps and print the highest rate that the broker sustains
     Ramp(ramp::Arguments),
-    /// Commits consumer offsets of many groups as fast as they are taken
+    /// Measure offset commit throughput and latency across many groups
     Offsets(offsets::Arguments),
-    /// Kills a process and measures how long produce and offset commits do without it
+    /// Kill a process and measure how long produce and offset commits take to recover
     Failover(failover::Arguments),
-    /// Runs the same workload against two targets in turns
+    /// Run the same workload against two clusters in alternating rounds
     Compare(compare::Arguments),
-    /// Makes one HTML page from the results of runs
+    /// Generate an HTML report from JSON results
     Report(page::Arguments),
-    /// Takes frames from sockets to a file and does nothing else: what this machine can do at most
+    /// Run the baseline server (sink), which only copies frames from sockets to a file
     Sink(sink::server::Arguments),
-    /// Sends frames to a sink as fast as it answers them
+    /// Generate load for a sink
     SinkLoad(sink::load::Arguments),
-    /// Measures Millrace against this host's ceilings, line by line of its target table
+    /// Run the benchmark suite, which compares Millrace with baselines measured on this host
     Suite(suite::Arguments),
 }
 

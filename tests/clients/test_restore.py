@@ -196,7 +196,7 @@ def test_brokers_halt_until_the_controllers_are_restored(tmp_path, voters, broke
         assert voters == 1 or committed(cluster, "replicated") == voters - 1
 
         stop(cluster, "controller", [1])
-        assert "restored already" in restore(cluster, tmp_path, 1).stderr
+        assert "already restored" in restore(cluster, tmp_path, 1).stderr
         cluster.start("controller", 1)
 
 
@@ -214,7 +214,7 @@ def test_controllers_without_a_backup_are_rebuilt_from_a_broker(tmp_path):
         shutil.copytree(cluster.data / "controller-1", tmp_path / "newest-backup")
 
         (tmp_path / "images" / "other.image").write_bytes(b"not an image")
-        assert "other.image: it is corrupt" in restore(cluster, tmp_path, 1).stderr
+        assert "other.image: the file is corrupt" in restore(cluster, tmp_path, 1).stderr
         (tmp_path / "images" / "other.image").unlink()
 
         # An interrupted command leaves this file.

@@ -132,7 +132,7 @@ fn a_run_that_breaks_reports_what_it_reached() {
     for (fault, cause) in [
         (Fault::HangUp(100), "the connection"),
         (Fault::Refuse(100), "NOT_LEADER_OR_FOLLOWER"),
-        (Fault::FallSilent(100), "answered nothing"),
+        (Fault::FallSilent(100), "no response from the broker"),
     ] {
         let broker = FakeBroker::start(fault);
         let (output, report) =
@@ -157,7 +157,7 @@ fn whoever_accepts_and_says_nothing_is_not_waited_for_long() {
     let address = silent.local_addr().unwrap().to_string();
     let output = bench(&["smoke", "--bootstrap", &address]);
     let complaint = complaint(&output);
-    assert!(complaint.contains("no answer within 5 s"), "{complaint}");
+    assert!(complaint.contains("no response within 5 s"), "{complaint}");
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn arguments_and_addresses_that_cannot_work_are_refused() {
     let broker = FakeBroker::start(Fault::None);
     assert!(produce(&broker, &["--bytes", "1k"]).status.success());
     assert!(complaint(&produce(&broker, &["--partitions", "9"])).contains("has 4 partitions"));
-    assert!(complaint(&produce(&broker, &["--pid", "4294967295"])).contains("no process"));
+    assert!(complaint(&produce(&broker, &["--pid", "4294967295"])).contains("no such process"));
     assert!(complaint(&produce(&broker, &["--acks", "2"])).contains("--acks"));
     assert!(complaint(&bench(&["produce"])).contains("--topic"));
 }
@@ -276,7 +276,7 @@ fn a_broker_without_a_common_version_is_named_with_its_range() {
     let broker = FakeBroker::speaking(Fault::None, &[(ApiKey::Produce, 0, 2)]);
     let complaint = complaint(&produce(&broker, &[]));
     assert!(
-        complaint.contains("the broker speaks Produce 0-2, this program 3-13"),
+        complaint.contains("the broker supports Produce 0-2, but this program supports 3-13"),
         "{complaint}"
     );
 }

@@ -76,9 +76,9 @@ fn a_failover_that_never_ends_is_given_up() {
     let (broker, victim) = (FakeBroker::start(Fault::FallSilent(100)), Victim::start());
     let output = failover(&broker, &victim.pid(), &[]);
     let complaint = complaint(&output);
-    assert!(complaint.contains("not back 2 s after"), "{complaint}");
+    assert!(complaint.contains("not recovered 2 s after"), "{complaint}");
     assert!(complaint.contains("produce to partition"), "{complaint}");
-    assert!(text(&output.stdout).contains("produce not back"));
+    assert!(text(&output.stdout).contains("produce not recovered"));
 }
 
 #[test]
@@ -86,7 +86,10 @@ fn a_failover_that_cannot_begin_kills_nothing() {
     let victim = Victim::start();
     let refusing = FakeBroker::start(Fault::HangUp(1));
     let working = FakeBroker::start(Fault::None);
-    assert!(complaint(&failover(&refusing, &victim.pid(), &[])).contains("even before the kill"));
+    assert!(
+        complaint(&failover(&refusing, &victim.pid(), &[]))
+            .contains("already fail before the kill")
+    );
     assert!(complaint(&failover(&working, "4194304", &[])).contains("cannot kill process"));
     assert!(complaint(&failover(&working, "1", &[])).contains("--pid"));
     let nowhere = [
@@ -171,7 +174,7 @@ fn comparisons_that_make_no_sense_are_refused() {
         ),
         (
             &["compare", "x:1", "y:1", "--b", "z:1", "--", "produce"],
-            "two targets are enough",
+            "too many targets",
         ),
         (
             &["compare", "x:1", "y:1", "--", "produce", "--json", "f"],

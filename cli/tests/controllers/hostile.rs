@@ -264,7 +264,7 @@ async fn without_a_secret_only_this_machine_is_served() {
         arguments[at + 1] = value.to_owned();
         arguments
     };
-    let reason = "without a cluster secret only loopback addresses are served and joined";
+    let reason = "is not a loopback address, so authentication is required";
     fails_with_one_line(&elsewhere("--listen", "0.0.0.0:0"), reason);
     fails_with_one_line(&elsewhere("--peers", "1=192.0.2.1:9093"), reason);
     let status = ["status", "--controllers", "192.0.2.1:9093"].map(str::to_owned);

@@ -30,7 +30,7 @@ async fn the_level_stays_as_long_as_one_program_does_not_support_the_next() {
     )
     .await;
     cluster.kill(3);
-    assert_refused(&cluster, "controller 3 does not answer").await;
+    assert_refused(&cluster, "controller 3 does not respond").await;
     cluster.later.insert(3);
     cluster.start_node(3);
     cluster.caught_up(3).await;

@@ -127,7 +127,7 @@ async fn a_new_cluster_waits_for_all_of_its_nodes() {
     // It may have taken longer than that to start.
     eventually("controller 2 to be missed", async || {
         let log = cluster.log(1);
-        log.contains("controller 2 does not answer").then_some(())
+        log.contains("controller 2 is unreachable").then_some(())
     })
     .await;
     cluster.start_node(2);
@@ -164,7 +164,7 @@ async fn a_disk_that_lost_what_it_acknowledged_stops_its_node() {
     assert_eq!(cluster.ended(node).await, Some(1));
     let log = cluster.log(node);
     let reason = log.lines().last().unwrap_or_default();
-    assert!(reason.contains("has lost log entries"), "{reason}");
+    assert!(reason.contains("has lost Raft log entries"), "{reason}");
     // The others go on, and take it in with an empty disk.
     create(&client, "last").await;
     fs::remove_dir_all(&now).unwrap();
@@ -186,5 +186,5 @@ async fn a_disk_whose_log_is_gone_is_one_clear_line() {
     assert_eq!(cluster.terminate(1).await, Some(0));
     let log = cluster.data(1).join("offsets/log");
     fs::remove_dir_all(&log).unwrap();
-    fails_with_one_line(&cluster.arguments(1), "damaged");
+    fails_with_one_line(&cluster.arguments(1), "corrupt");
 }

@@ -67,10 +67,10 @@ async fn a_damaged_directory_is_one_clear_line() {
     let mut bytes = good.clone();
     bytes[30] ^= 1;
     fs::write(&snapshot, bytes).unwrap();
-    fails_with_one_line(&cluster.arguments(1), "damaged");
+    fails_with_one_line(&cluster.arguments(1), "corrupt");
     fs::write(&snapshot, good).unwrap();
     fs::write(cluster.data(1).join("identity"), "nonsense").unwrap();
-    fails_with_one_line(&cluster.arguments(1), "damaged");
+    fails_with_one_line(&cluster.arguments(1), "corrupt");
 }
 
 /// A flag goes before the file; what the file says is checked as a flag is.
@@ -101,8 +101,8 @@ async fn settings_may_stand_in_a_file() {
     fs::write(&file, "offsets_retention_minutes = 0\n").unwrap();
     fails_with_one_line(&serve(&[]), "offsets-retention-minutes");
     for (wrong, reason) in [
-        ("colour = 3", "colour is no setting"),
-        ("id", "is not a configuration"),
+        ("colour = 3", "unknown setting `colour`"),
+        ("id", "line 1: invalid TOML"),
     ] {
         fs::write(&file, wrong).unwrap();
         fails_with_one_line(&serve(&[]), reason);
@@ -281,7 +281,7 @@ async fn the_verdict_names_what_is_wrong_and_the_exit_code_says_so() {
     support::eventually("the node that is left to notice", async || {
         let (code, table) = ask(&cluster, "status", &[]);
         assert_eq!(code, Some(1));
-        (table.contains("no majority: no node that answers leads meta")
+        (table.contains("no majority: Raft group meta has no")
             && table.contains("verdict: not well"))
         .then_some(())
     })
@@ -294,7 +294,7 @@ async fn a_broker_that_never_returns_is_removed_and_what_only_it_has_is_said_to_
     let client = cluster.client();
     let refused = cluster.operate("brokers remove 7", 1).await.unwrap_err();
     assert!(
-        refused.contains("broker 7 is alive: stop it first"),
+        refused.contains("broker 7 is still live: stop it first"),
         "{refused}"
     );
     assert_eq!(refused.lines().count(), 1, "{refused}");
@@ -302,7 +302,7 @@ async fn a_broker_that_never_returns_is_removed_and_what_only_it_has_is_said_to_
     broker.leave(&client).await;
     let removed = cluster.operate("brokers remove 7", 1).await.unwrap();
     assert!(
-        removed.contains("3 partitions that only it has stay offline"),
+        removed.contains("3 partitions have no other replica and stay offline"),
         "{removed}"
     );
     assert_eq!(ask_json(&cluster, "brokers").1, json!([]));
@@ -382,7 +382,7 @@ async fn what_is_on_disk_is_printed_without_a_process_and_not_changed() {
     }
     fails_with_one_line(
         &["dump".to_owned(), cluster.directory.display().to_string()],
-        "no data directory",
+        "not a controller's data directory",
     );
 }
 

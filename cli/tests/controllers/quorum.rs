@@ -79,7 +79,7 @@ async fn ends_as_taken_out(cluster: &mut Cluster, node: u64) {
     assert_eq!(cluster.ended(node).await, Some(1));
     let log = cluster.log(node);
     let last = log.lines().last().unwrap_or_default();
-    assert!(last.contains("was taken out of the quorum"), "{last}");
+    assert!(last.contains("was removed from the quorum"), "{last}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -100,7 +100,10 @@ async fn one_controller_becomes_three_then_five_then_another_three_while_topics_
     }
     assert_voters(&cluster, 3, &[1, 2, 3, 4, 5]).await;
     let one_more = cluster.operate("quorum remove 9", 3).await.unwrap_err();
-    assert!(one_more.contains("none of the members"), "{one_more}");
+    assert!(
+        one_more.contains("not a member of the quorum"),
+        "{one_more}"
+    );
     // The one that the cluster was formed by, which may lead.
     for node in [1, 2] {
         let command = format!("quorum remove {node}");
@@ -139,7 +142,7 @@ async fn a_dead_controller_is_replaced_by_a_new_machine_and_a_majority_is_never_
     cluster.start_joining(4).await;
     let wrong = format!("quorum add 5={}", cluster.addresses[&4]);
     let wrong = cluster.operate(&wrong, leader).await.unwrap_err();
-    assert!(wrong.contains("is controller 4, not 5"), "{wrong}");
+    assert!(wrong.contains("has id 4, not 5"), "{wrong}");
     assert_voters(&cluster, leader, &[1, 2, 3]).await;
     cluster.operate("quorum remove 3", leader).await.unwrap();
     let new = format!("quorum add 4={}", cluster.addresses[&4]);
@@ -165,7 +168,7 @@ async fn a_dead_controller_is_replaced_by_a_new_machine_and_a_majority_is_never_
 async fn the_only_controller_is_not_taken_out() {
     let cluster = Cluster::start(1, &OPTIONS).await;
     let refused = cluster.operate("quorum remove 1", 1).await.unwrap_err();
-    assert!(refused.contains("the only controller"), "{refused}");
+    assert!(refused.contains("the only voter"), "{refused}");
     assert_eq!(refused.lines().count(), 1);
     assert_voters(&cluster, 1, &[1]).await;
 }
@@ -229,7 +232,7 @@ async fn the_leadership_is_transferred_to_whom_the_operator_says() {
     let created = stream.end().await;
     assert!(created > 0);
     let unknown = cluster.operate("quorum transfer 7", 1).await.unwrap_err();
-    assert!(unknown.contains("none of the members"), "{unknown}");
+    assert!(unknown.contains("not a member of the quorum"), "{unknown}");
     cluster.signal(2, "STOP");
     let hung = eventually("the hung one to be missed", async || {
         let refused = cluster
@@ -239,7 +242,7 @@ async fn the_leadership_is_transferred_to_whom_the_operator_says() {
     })
     .await;
     assert!(
-        hung.contains("does not answer") || hung.contains("not done in time"),
+        hung.contains("is unreachable") || hung.contains("quorum change timed out"),
         "{hung}"
     );
     cluster.signal(2, "CONT");
@@ -271,7 +274,7 @@ async fn a_controller_that_began_a_cluster_alone_and_lost_its_disk_begins_no_sec
     .await;
     cluster.takes_nobody_in().await;
     let log = cluster.log(1);
-    assert!(log.contains("will take its empty disk in"), "{log}");
+    assert!(log.contains("waiting to rejoin"), "{log}");
     // Its vote is needed now.
     cluster.kill(2);
     create(&cluster.client(), "after").await;

@@ -85,7 +85,7 @@ async fn who_has_no_certificate_of_the_ca_is_refused_and_both_sides_say_why() {
     is_told(&cluster, "it does not speak TLS", async || {
         for secret in [Secret::none(), Secret::of(&[7; 32])] {
             let why = refusal(Party::client(secret, String::new()), address).await;
-            assert!(why.contains("it speaks TLS"), "{why}");
+            assert!(why.contains("the peer uses TLS"), "{why}");
         }
     })
     .await;
@@ -93,9 +93,9 @@ async fn who_has_no_certificate_of_the_ca_is_refused_and_both_sides_say_why() {
     // One of another CA finds out first, and says so to the other side.
     let others = Authority::new();
     let stranger = others.issue("stranger");
-    is_told(&cluster, "it does not know the CA", async || {
+    is_told(&cluster, "it does not trust the CA", async || {
         let why = refusal(party(&stranger), address).await;
-        assert!(why.contains("not of this cluster's CA"), "{why}");
+        assert!(why.contains("not signed by this cluster's CA"), "{why}");
     })
     .await;
 
@@ -104,10 +104,18 @@ async fn who_has_no_certificate_of_the_ca_is_refused_and_both_sides_say_why() {
     let of_another_name = Authority::named("another CA");
     let elsewhere = of_another_name.issue("elsewhere");
     for (shown, ours, theirs) in [
-        (Some(&stranger), "not of this cluster's CA", "DecryptError"),
-        (Some(&elsewhere), "not of this cluster's CA", "UnknownCA"),
+        (
+            Some(&stranger),
+            "not signed by this cluster's CA",
+            "DecryptError",
+        ),
+        (
+            Some(&elsewhere),
+            "not signed by this cluster's CA",
+            "UnknownCA",
+        ),
         (Some(&expired), "its certificate has expired", "Expired"),
-        (None, "it shows no certificate", "CertificateRequired"),
+        (None, "it presented no certificate", "CertificateRequired"),
     ] {
         is_told(&cluster, ours, async || {
             let mut stream = connect_as(shown, address).await;
@@ -127,8 +135,11 @@ async fn a_controller_that_cannot_show_a_good_certificate_is_not_spoken_to() {
     let own = authority.issue("own");
     let (others, of_another_name) = (Authority::new(), Authority::named("another CA"));
     for (shown, reason) in [
-        (others.issue("other"), "not of this cluster's CA"),
-        (of_another_name.issue("other"), "not of this cluster's CA"),
+        (others.issue("other"), "not signed by this cluster's CA"),
+        (
+            of_another_name.issue("other"),
+            "not signed by this cluster's CA",
+        ),
         (
             authority.issue_for("expired", "127.0.0.1", 2_000),
             "has expired",
@@ -154,7 +165,7 @@ async fn one_with_a_certificate_and_one_without_tls_tell_each_other_apart() {
     let authority = Authority::new();
     let cluster = Cluster::start(1, &[]).await;
     let own = authority.issue("own");
-    is_told(&cluster, "it speaks TLS", async || {
+    is_told(&cluster, "the peer uses TLS", async || {
         let why = refusal(party(&own), &cluster.addresses[&1]).await;
         assert!(why.contains("it does not speak TLS 1.3"), "{why}");
     })
@@ -170,7 +181,7 @@ async fn with_both_a_secret_and_a_certificate_both_are_demanded() {
     assert!(why.contains("secret"), "{why}");
     let secret = Secret::load(Some(&cluster.secret())).unwrap();
     let why = refusal(Party::client(secret, String::new()), address).await;
-    assert!(why.contains("it speaks TLS"), "{why}");
+    assert!(why.contains("the peer uses TLS"), "{why}");
     let other = Party {
         cluster_id: "another".into(),
         ..cluster.party()
@@ -269,10 +280,10 @@ async fn files_that_cannot_be_used_are_one_line_that_names_them() {
     }
     fails_with_one_line(
         &serve(&elsewhere),
-        "is not for 127.0.0.1:1, where others connect to",
+        "is not valid for the advertised address 127.0.0.1:1",
     );
     let some = &flags_of(&good)[..2];
-    let reason = "--tls-key and --tls-ca is missing";
+    let reason = "add --tls-key and --tls-ca";
     fails_with_one_line(&[&status[..], some].concat(), reason);
     // Where the files are may be said in the environment.
     let asked = Command::new(PROGRAM)
@@ -280,10 +291,7 @@ async fn files_that_cannot_be_used_are_one_line_that_names_them() {
         .env("MILLRACE_TLS_CA", &good.ca)
         .output();
     let errors = String::from_utf8(asked.unwrap().stderr).unwrap();
-    assert!(
-        errors.contains("--tls-cert and --tls-key is missing"),
-        "{errors}"
-    );
+    assert!(errors.contains("add --tls-cert and --tls-key"), "{errors}");
 }
 
 #[tokio::test]
@@ -298,7 +306,7 @@ async fn with_tls_other_addresses_than_loopback_are_served_and_joined_without_a_
     let status = ["status", "--controllers", "192.0.2.1:9093"].map(str::to_owned);
     let asked = [&status[..], &flags_of(&authority.issue("own"))].concat();
     let answer = tokio::task::spawn_blocking(move || {
-        fails_with_one_line(&asked, "no controller answered");
+        fails_with_one_line(&asked, "no controller responded");
     });
     answer.await.unwrap();
 }

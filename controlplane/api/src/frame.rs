@@ -62,18 +62,18 @@ pub enum FrameError {
     /// The other side closed between two frames.
     #[error("the connection was closed")]
     Closed,
-    #[error("a frame of {length} bytes, outside 2..={limit}")]
+    #[error("invalid frame length {length}: must be 2 to {limit} bytes")]
     Length { length: usize, limit: usize },
-    #[error("a frame's checksum does not match")]
+    #[error("frame checksum mismatch")]
     Checksum,
-    #[error("an unexpected frame of kind {0}")]
+    #[error("unexpected frame of kind {0}")]
     Kind(u8),
     #[error(transparent)]
     Codec(#[from] CodecError),
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
     /// Inside one frame: it did not come whole in time, or there was no memory for it.
-    #[error("a frame took too long")]
+    #[error("timed out while transferring a frame")]
     Late,
 }
 

@@ -115,7 +115,7 @@ fn a_run_that_breaks_reports_what_it_reached() {
         for (fault, cause) in [
             (Fault::HangUp(100), "the connection"),
             (Fault::Refuse(100), "NOT_LEADER_OR_FOLLOWER"),
-            (Fault::FallSilent(100), "answered nothing"),
+            (Fault::FallSilent(100), "no response from the broker"),
         ] {
             let broker = FakeBroker::start(fault);
             let flags = ["--seconds", "60", "--records-per-second", "2000"];
