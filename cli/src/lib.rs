@@ -2,4 +2,13 @@
 
 pub mod bench;
 pub mod broker;
+mod client;
+mod cluster;
 pub mod controller;
+pub mod server_args;
+mod dev;
+mod generate;
+mod group;
+mod output;
+pub mod program;
+mod topic;

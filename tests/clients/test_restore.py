@@ -10,7 +10,7 @@ import subprocess
 import pytest
 
 import wire
-from cluster import ROOT, running_cluster, wait_until
+from cluster import ROOT, running_cluster, script, wait_until
 from test_moves import create, metric, operate
 from wire import NONE, Connection, batch
 
@@ -32,9 +32,8 @@ def stop(cluster, kind, numbers):
 
 def start(cluster, kind, numbers):
     """Does not wait for readiness, which a halted broker or a lone voter never reaches."""
-    launch = 'source "$0"; DATA=$1; load_cluster; start_process "$2" "$3"'
     for number in numbers:
-        subprocess.run(["bash", "-c", launch, ROOT / "scripts" / "lib.sh", cluster.data, kind, str(number)], check=True)
+        script("start", kind, number, "--no-wait", "--data", cluster.data)
     wait_until(lambda: all(cluster.http(kind, number, "/healthz") for number in numbers), f"every {kind} to listen")
 
 
