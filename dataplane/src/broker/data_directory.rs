@@ -63,6 +63,20 @@ impl DataDirectory {
     }
 }
 
+/// Fails if the directory belongs to another broker. It writes nothing.
+pub(super) fn check_owner(path: &Path, broker: i32) -> anyhow::Result<()> {
+    match path.join(IDENTITY_FILE).exists() {
+        true => check_identity(path, broker),
+        false => Ok(()),
+    }
+}
+
+/// Whether a running broker holds the directory's lock.
+pub(super) fn is_locked(path: &Path) -> bool {
+    let lock = File::open(path.join(LOCK_FILE));
+    lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
 /// Notes that from now on some records may be in shared memory alone.
 pub(super) fn mark_keeping(data: &Path) -> io::Result<()> {
     let lock = data.join(LOCK_FILE);
