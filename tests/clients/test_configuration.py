@@ -144,6 +144,7 @@ def test_a_missing_or_invalid_argument_is_named(tmp_path, command, words):
         (CONTROLLER, "controller.quorum.voters=1@a:9093", "use `peers`"),
         (CONTROLLER, "offsets_retention_minutes = 7d", "strings in quotes"),
         (CONTROLLER, 'session_ms = "1h"', "`session_ms`: invalid value '1h'"),
+        (BROKER, "id =\u00a01", "U+00A0"),
         (BROKER, "shard = 1", "did you mean `shards`?"),
         (BROKER, "[server]\nshards = 1", "no sections"),
         (BROKER, 'data = ["a", "b"]', "`data` takes one value"),

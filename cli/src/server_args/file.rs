@@ -76,13 +76,25 @@ fn syntax(text: &str, error: &toml::de::Error, server: Server, command: &Command
     let key = line.split(['=', ':']).next().unwrap_or_default().trim();
     // The value is not shown: a line of server.properties may hold a password.
     let advice = kafka_keys::advice(key, server).filter(|_| setting(command, key).is_none());
-    let problem = advice.unwrap_or_else(|| {
+    let problem = advice.or_else(|| pasted(line)).unwrap_or_else(|| {
         format!(
             "invalid TOML: {}. Write each setting once, as `key = value`, with strings in quotes",
             error.message().trim()
         )
     });
     format!("line {}: {problem}", index + 1)
+}
+
+/// Names a character that web pages and word processors put in place of a space or a quote.
+fn pasted(line: &str) -> Option<String> {
+    let is_space = |it: char| it == '\u{200b}' || (it.is_whitespace() && !it.is_ascii());
+    let found = line
+        .chars()
+        .find(|it| is_space(*it) || ('\u{2018}'..='\u{201f}').contains(it))?;
+    let code = u32::from(found);
+    Some(format!(
+        "invalid TOML: replace the character U+{code:04X} with a plain space or a straight quote"
+    ))
 }
 
 fn unknown(key: &str, value: &Value, server: Server, command: &Command) -> String {
