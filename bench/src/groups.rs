@@ -133,18 +133,12 @@ pub fn check_commit(answer: &mut Reader<'_>, version: i16, partitions: usize) ->
     for topic in response.topics.iter() {
         for partition in topic.partitions.iter() {
             check(partition.error_code).with_context(|| {
-                format!(
-                    "partition {} rejected an offset commit",
-                    partition.partition_index
-                )
+                format!("partition {} refused a commit", partition.partition_index)
             })?;
             taken += 1;
         }
     }
-    ensure!(
-        taken == partitions,
-        "the OffsetCommit response is missing partitions"
-    );
+    ensure!(taken == partitions, "an answer without all partitions");
     Ok(())
 }
 

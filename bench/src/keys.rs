@@ -10,9 +10,9 @@ use rand::{Rng, SeedableRng};
 pub enum Keys {
     /// Each partition in turn
     RoundRobin,
-    /// A random partition, as with uniformly distributed keys
+    /// Any partition, as keys that are all used alike
     Uniform,
-    /// Partition n with weight 1/(n+1), as with a few hot keys
+    /// Partition n in proportion to 1/(n+1), as keys of which few are used often
     Zipf,
 }
 

@@ -46,9 +46,7 @@ pub async fn produce(
             .responses
             .iter()
             .flat_map(|topic| topic.partition_responses.iter());
-        let partition = partitions
-            .next()
-            .context("the response is missing the partition")?;
+        let partition = partitions.next().context("an answer without a partition")?;
         topic::check(partition.error_code)?;
         Ok(partition.base_offset)
     };

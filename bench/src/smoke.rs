@@ -37,8 +37,7 @@ pub fn run(arguments: Arguments) -> Result<()> {
         let worked = exchange(&mut connection, &topic).await;
         worked.and(delete(&bootstrap, &topic).await)
     })?;
-    writeln!(stdout(), "{bootstrap}: produced and consumed one record")
-        .context("cannot write the output")
+    writeln!(stdout(), "{bootstrap} takes a record and gives it back").context("cannot print")
 }
 
 /// Over a connection of its own, because an error may have left the other one in the middle of an answer.
@@ -63,15 +62,12 @@ async fn exchange(connection: &mut Connection, topic: &str) -> Result<()> {
     let mut fetcher = Fetcher::new(leader, &topic, limits)?;
     for _ in 0..FETCHES_MAX {
         if let Some(found) = fetch(&mut fetcher).await? {
-            ensure!(
-                found == value,
-                "the consumed record differs from the produced record"
-            );
+            ensure!(found == value, "the record came back changed");
             return Ok(());
         }
         monoio::time::sleep(FETCH_PAUSE).await;
     }
-    bail!("the produced record was not returned by any fetch")
+    bail!("the record did not come back")
 }
 
 /// The value of the first record, if it can be read already.
@@ -83,10 +79,10 @@ async fn fetch(fetcher: &mut Fetcher) -> Result<Option<Vec<u8>>> {
             let records = batch
                 .records
                 .contiguous()
-                .context("internal error: the batch is not contiguous in memory")?;
+                .context("the batch lies in one piece")?;
             let record = wire::RecordIter::new(records)
                 .next()
-                .context("the batch has no records")??;
+                .context("a batch without records")??;
             found = record.value.map(<[u8]>::to_vec);
             Ok(())
         })?;

@@ -34,7 +34,7 @@ impl Timer {
         }
         Kernel::new()
             .map(|kernel| Self(Some(kernel)))
-            .context("cannot create a timer")
+            .context("cannot make a timer")
     }
 
     /// Waits until `at`. Gives other futures a turn even if that has passed.

@@ -105,9 +105,7 @@ fn lock(path: &Path) -> anyhow::Result<File> {
     match lock.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
-            bail!(
-                "data directory {shown} is in use by another controller; stop that process or set a different --data"
-            )
+            bail!("data directory {shown} is in use by another controller")
         }
         Err(TryLockError::Error(error)) => {
             return Err(error).with_context(|| format!("cannot lock data directory {shown}"));
@@ -125,7 +123,7 @@ fn read_disk(path: &Path, id: Option<u64>) -> anyhow::Result<Option<u64>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let has_data = GROUPS.iter().any(|group| path.join(group).exists());
             if has_data && !path.join(NEW_IDENTITY_FILE).exists() {
-                bail!("data directory {shown} is corrupt: it has data but no identity file");
+                bail!("data directory {shown} is damaged: it has data but no identity file");
             }
             return Ok(None);
         }
@@ -136,10 +134,10 @@ fn read_disk(path: &Path, id: Option<u64>) -> anyhow::Result<Option<u64>> {
     let format = field("millrace-controller ");
     match format.as_deref() {
         Some("2") => bail!(
-            "data directory {shown} has format 2, which no release wrote: run the development build that created it"
+            "data directory {shown} has format 2, which no release wrote: run the development build that made it"
         ),
         Some(newer) if newer.parse::<u32>().is_ok_and(|newer| newer > 3) => bail!(
-            "data directory {shown} was written by a newer version: it has format {newer}, but this program reads format 3; upgrade this program"
+            "data directory {shown} was made by a newer version: it has format {newer}, and this program reads format 3"
         ),
         _ => {}
     }
@@ -151,12 +149,10 @@ fn read_disk(path: &Path, id: Option<u64>) -> anyhow::Result<Option<u64>> {
         .flatten()
         .and_then(|(node, disk, _)| Some((node.parse::<u64>().ok()?, parse_disk(&disk)?)));
     let Some((node, disk)) = parsed else {
-        bail!("data directory {shown} is corrupt: its identity file cannot be parsed");
+        bail!("data directory {shown} is damaged: its identity file is not readable");
     };
     if let Some(id) = id.filter(|id| *id != node) {
-        bail!(
-            "data directory {shown} belongs to node {node}, not to node {id}; check --id and --data"
-        );
+        bail!("data directory {shown} belongs to node {node}, not to node {id}");
     }
     Ok(Some(disk))
 }
@@ -283,7 +279,7 @@ mod tests {
             open(&directory, 1, "1=a:1")
                 .err()
                 .unwrap()
-                .contains("corrupt")
+                .contains("damaged")
         );
     }
 }

@@ -27,19 +27,14 @@ pub(super) struct Turn {
 
 impl Turn {
     pub(super) fn new(workload: &[String]) -> Result<Self> {
-        let command = workload
-            .first()
-            .context("missing workload: give a subcommand and its flags after --")?;
+        let command = workload.first().context("a workload is needed")?;
         for flag in OURS {
             let given = workload.iter().any(|argument| names(argument, flag));
-            ensure!(
-                !given,
-                "compare sets {flag} itself; remove it from the workload"
-            );
+            ensure!(!given, "compare sets {flag} itself");
         }
         let has_topic = workload.iter().any(|argument| names(argument, "--topic"));
         Ok(Self {
-            program: env::current_exe().context("cannot find the path of this executable")?,
+            program: env::current_exe().context("cannot find this program")?,
             topic_is_ours: WRITING.contains(&command.as_str()) && !has_topic,
             workload: workload.to_vec(),
         })
@@ -88,7 +83,7 @@ fn take(file: &Path) -> Result<Option<Value>> {
         return Ok(None);
     };
     fs::remove_file(file).with_context(|| format!("cannot remove {}", file.display()))?;
-    let result = serde_json::from_slice(&text).context("a run wrote invalid JSON")?;
+    let result = serde_json::from_slice(&text).context("a run wrote what is no JSON")?;
     Ok(Some(result))
 }
 

@@ -28,16 +28,16 @@ use input::Input;
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// JSON result files, or directories that contain them
+    /// JSON files of runs, or directories of such
     #[arg(long, required = true, num_args = 1.., value_name = "DIR|FILE")]
     runs: Vec<PathBuf>,
-    /// HTML file to write
+    /// The page
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
-    /// Suite results with their targets, as written by scripts/bench
+    /// Results with their targets, as scripts/bench writes them
     #[arg(long, value_name = "FILE")]
     results: Option<PathBuf>,
-    /// Description of the measured build, shown in the report
+    /// Which build was measured, in its own words
     #[arg(long, value_name = "TEXT")]
     measured: Option<String>,
 }
@@ -46,11 +46,11 @@ pub fn run(arguments: Arguments) -> Result<()> {
     let mut input = Input::read(&arguments.runs, arguments.results.as_deref())?;
     input.measured = arguments.measured;
     for line in &input.left_out {
-        writeln!(stderr(), "millrace-bench: skipped: {line}").context("cannot write the output")?;
+        writeln!(stderr(), "millrace-bench: left out: {line}").context("cannot print")?;
     }
-    ensure!(!input.is_empty(), "no valid result files were found");
+    ensure!(!input.is_empty(), "no run is left to report on");
     let page = html::page(&input)?;
     fs::write(&arguments.out, page)
         .with_context(|| format!("cannot write {}", arguments.out.display()))?;
-    writeln!(stdout(), "wrote {}", arguments.out.display()).context("cannot write the output")
+    writeln!(stdout(), "wrote {}", arguments.out.display()).context("cannot print")
 }

@@ -74,9 +74,7 @@ impl Followers {
             }
             self.ring.send(&link.socket, message).await.0
         });
-        try_join_all(sends)
-            .await
-            .context("cannot send to a follower")?;
+        try_join_all(sends).await.context("a follower is gone")?;
         Ok(())
     }
 

@@ -45,34 +45,34 @@ use rows::{Row, Spec};
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Path of millrace-broker
+    /// The broker's program
     #[arg(long)]
     broker: PathBuf,
-    /// Path of millrace-controller
+    /// The controller's program
     #[arg(long)]
     controller: PathBuf,
-    /// Library that lets the broker run under valgrind; needed to count instructions and allocations
+    /// A library that lets the broker run under valgrind; without it nothing is counted
     #[arg(long, value_name = "FILE")]
     preload: Option<PathBuf>,
-    /// Load generator for ZooKeeper and etcd (bench/stores); needed to compare offset commits with them
+    /// What loads ZooKeeper and etcd as offset commits load the controllers; without it they are not measured
     #[arg(long, value_name = "FILE")]
     stores: Option<PathBuf>,
-    /// Directory for the results
+    /// Where results go
     #[arg(long, default_value = "bench-results", value_name = "DIR")]
     out: PathBuf,
-    /// Run only this benchmark and those that share its runs; may be repeated
+    /// Measures this line and those that come from the same runs; may be repeated
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// Number of rounds; each runs the baseline and then the broker
+    /// Turns of ceiling and broker
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Duration of each run in seconds
+    /// Seconds of a run
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// Duration of each run of the sustained benchmarks in seconds
+    /// Seconds of a run of the sustained lines
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=600))]
     sustained_seconds: u64,
-    /// First of four consecutive ports on 127.0.0.1; if one is in use, the next four free ports are used
+    /// First of four ports on 127.0.0.1; where one of them is taken, the next four that are free
     #[arg(long, default_value_t = 29_092, value_parser = clap::value_parser!(u16).range(1024..=65_000))]
     port: u16,
 }
@@ -186,7 +186,7 @@ impl Measurement {
         });
         for line in self.lines {
             if !rows.iter().any(|row| row.name() == line.name) {
-                rows.push(Row::not_measured(*line, "the runs produced no result"));
+                rows.push(Row::not_measured(*line, "the runs gave no figure for it"));
             }
         }
         if stalls.is_empty() {
@@ -206,7 +206,7 @@ pub fn run(arguments: Arguments) -> Result<()> {
     let preload = arguments.preload.as_deref().map(require_file).transpose()?;
     let stores = arguments.stores.as_deref().map(require_file).transpose()?;
     let out = &arguments.out;
-    fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
+    fs::create_dir_all(out).with_context(|| format!("cannot make {}", out.display()))?;
     let out = out.canonicalize()?;
     let _lock = lock(&out)?;
     let scratch = Scratch::new(out.join("data"))?;
@@ -273,10 +273,7 @@ fn check_names(only: &[String]) -> Result<()> {
         .collect();
     for name in only {
         if !names.contains(&name.as_str()) {
-            bail!(
-                "unknown benchmark '{name}'; choose from {}",
-                names.join(", ")
-            );
+            bail!("there is no line '{name}'; there are {}", names.join(", "));
         }
     }
     Ok(())
@@ -287,7 +284,7 @@ fn lock(out: &Path) -> Result<File> {
     let path = out.join("lock");
     let file = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
     file.try_lock()
-        .with_context(|| format!("another suite is running in {}", out.display()))?;
+        .with_context(|| format!("another suite runs in {}", out.display()))?;
     Ok(file)
 }
 
@@ -297,7 +294,7 @@ struct Scratch(PathBuf);
 impl Scratch {
     fn new(path: PathBuf) -> Result<Self> {
         remove(&path);
-        fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
+        fs::create_dir_all(&path).with_context(|| format!("cannot make {}", path.display()))?;
         Ok(Self(path))
     }
 }
@@ -311,7 +308,7 @@ impl Drop for Scratch {
 /// Runs of before would be taken for those of now.
 fn empty_directory(path: PathBuf) -> Result<PathBuf> {
     remove(&path);
-    fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
+    fs::create_dir_all(&path).with_context(|| format!("cannot make {}", path.display()))?;
     Ok(path)
 }
 
@@ -337,13 +334,9 @@ fn report(runs: &Path, latest: &Path, measured: &str, page: &Path) -> Result<()>
         .arg("--out")
         .arg(page)
         .output()
-        .context("cannot generate the report")?;
+        .context("cannot make the report")?;
     let words = String::from_utf8_lossy(&made.stderr);
-    ensure!(
-        made.status.success(),
-        "cannot generate the report: {}",
-        words.trim()
-    );
+    ensure!(made.status.success(), "no report: {}", words.trim());
     Ok(())
 }
 

@@ -40,17 +40,17 @@ pub enum InSyncRefusal {
     #[error("no such partition")]
     UnknownPartition,
     /// Somebody else was elected, as the metadata that follows says.
-    #[error("stale leader epoch")]
+    #[error("the leader epoch is not current")]
     FencedLeaderEpoch,
     #[error("another broker leads the partition")]
     NotLeader,
     /// The metadata that follows says what it has become.
-    #[error("stale partition epoch")]
+    #[error("the partition has changed meanwhile")]
     PartitionChanged,
-    #[error("the proposed ISR does not include the leader")]
+    #[error("the leader is not in the set")]
     WithoutLeader,
     /// It is no replica, does not live, wants to stop, or is another process than the one that was in sync.
-    #[error("broker {0} is not eligible to join the ISR")]
+    #[error("broker {0} may not join the set")]
     Ineligible(BrokerId),
 }
 
@@ -59,11 +59,11 @@ pub enum InSyncRefusal {
 pub enum ElectionRefusal {
     #[error("no such partition")]
     UnknownPartition,
-    #[error("no election is needed for the partition")]
+    #[error("it is led as it should be")]
     NotNeeded,
-    #[error("the preferred replica is offline or not in the ISR")]
+    #[error("its first replica is not in sync, or not there")]
     PreferredNotAvailable,
-    #[error("no eligible replica of the partition is online")]
+    #[error("none of its replicas is there")]
     NobodyAvailable,
 }
 
@@ -90,11 +90,9 @@ pub struct OngoingReassignment {
 pub enum ReassignmentRefusal {
     #[error("no such partition")]
     UnknownPartition,
-    #[error("no reassignment is in progress for the partition")]
+    #[error("its replicas are not being changed")]
     NotUnderWay,
     /// None, one of them twice, too many, or a broker that is not registered.
-    #[error(
-        "invalid replica list: it is empty or too long, or has a duplicate, unregistered or cordoned broker"
-    )]
+    #[error("these brokers cannot be its replicas")]
     InvalidReplicas,
 }

@@ -166,9 +166,7 @@ impl Sender {
     pub fn check_term(&self, vote: WireVote) -> io::Result<()> {
         match vote.term <= self.term_max {
             true => Ok(()),
-            false => Err(io::Error::other(
-                "invalid Raft message: the term is too far ahead of the current term",
-            )),
+            false => Err(io::Error::other("a term far beyond the current one")),
         }
     }
 
@@ -176,15 +174,13 @@ impl Sender {
     fn check(&self, vote: WireVote, ids: impl IntoIterator<Item = WireLogId>) -> io::Result<()> {
         self.check_term(vote)?;
         if vote.node != self.member {
-            return Err(io::Error::other(
-                "invalid Raft message: the vote does not belong to the sender",
-            ));
+            return Err(io::Error::other("a vote of another member than its sender"));
         }
         let sound = |id: WireLogId| id.term <= vote.term && id.index <= INDEX_MAX;
         match ids.into_iter().all(sound) {
             true => Ok(()),
             false => Err(io::Error::other(
-                "invalid Raft message: a log id exceeds the sender's term or the maximum index",
+                "a log beyond its sender's term or any length",
             )),
         }
     }
@@ -293,7 +289,7 @@ impl WireMembership {
     /// membership yet has none.
     pub fn into_payload(self) -> io::Result<EntryPayload> {
         if self.configs.is_empty() {
-            return Err(io::Error::other("invalid Raft membership: no voters"));
+            return Err(io::Error::other("a membership without voters"));
         }
         self.try_into().map(EntryPayload::Membership)
     }
@@ -351,9 +347,7 @@ impl TryFrom<WireAppend> for AppendEntriesRequest<TypeConfig> {
             .zip(next..)
             .all(|(index, expected)| index == expected)
         {
-            return Err(io::Error::other(
-                "invalid Raft message: the appended entries are not contiguous",
-            ));
+            return Err(io::Error::other("an append with a gap"));
         }
         let entries = wire.entries.into_iter().map(WireEntry::into_entry);
         Ok(AppendEntriesRequest {
@@ -426,7 +420,7 @@ impl WireAppended {
             WireAppended::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote.into()))),
             WireAppended::Failed => Err(io::Error::other("the peer failed to append")),
             WireAppended::All | WireAppended::Conflict(None) => Err(io::Error::other(
-                "unexpected response in a Raft append stream",
+                "an answer that does not belong in a stream",
             )),
         }
     }

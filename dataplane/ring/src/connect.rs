@@ -89,10 +89,9 @@ impl Ring {
             return Err(io::Error::from_raw_os_error(-result));
         }
         let Request::Connect { socket, .. } = request else {
-            unreachable!("completion returned a different request type");
+            unreachable!("a request comes back as it went");
         };
-        let descriptor =
-            Rc::into_inner(socket).expect("only the request should hold the descriptor");
+        let descriptor = Rc::into_inner(socket).expect("only the request had the descriptor");
         Ok(self.adopt(descriptor))
     }
 }

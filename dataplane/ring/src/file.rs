@@ -81,7 +81,7 @@ impl Ring {
                 leases: returned, ..
             } = request
             else {
-                unreachable!("completion returned a different request type");
+                unreachable!("a request comes back as it went");
             };
             leases = returned;
             done += whole_blocks(result?)?;
@@ -99,7 +99,7 @@ impl Ring {
     ) -> (io::Result<usize>, Buffer) {
         assert!(
             bytes <= buffer.remaining(),
-            "read exceeds the buffer's capacity"
+            "the caller has room for what it asks"
         );
         let mut read = 0;
         while read < bytes {
@@ -114,7 +114,7 @@ impl Ring {
                 buffer: returned, ..
             } = request
             else {
-                unreachable!("completion returned a different request type");
+                unreachable!("a request comes back as it went");
             };
             buffer = returned;
             match result {
@@ -188,7 +188,7 @@ impl Ring {
         };
         let (result, request) = perform(&self.0, request).await;
         let Request::Status { status, .. } = request else {
-            unreachable!("completion returned a different request type");
+            unreachable!("a request comes back as it went");
         };
         result.map(|_| status)
     }
@@ -264,10 +264,7 @@ impl Ring {
         let too_long = || {
             io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!(
-                    "{} is larger than the limit of {bytes_max} bytes",
-                    path.display()
-                ),
+                format!("{} is too long", path.display()),
             )
         };
         let file = self.open_cached(path).await?;
@@ -283,7 +280,8 @@ impl Ring {
 
     /// Replaces a small file as one step: whoever reads it, even after a power loss, finds the old bytes or the new.
     pub async fn replace_file(&self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
-        let no_name = || io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name");
+        let no_name =
+            || io::Error::new(io::ErrorKind::InvalidInput, "a file to replace has a name");
         let mut temporary = path.file_name().ok_or_else(no_name)?.to_owned();
         temporary.push(".tmp");
         let temporary = path.with_file_name(temporary);
@@ -334,7 +332,7 @@ impl Ring {
                 bytes: returned, ..
             } = request
             else {
-                unreachable!("completion returned a different request type");
+                unreachable!("a request comes back as it went");
             };
             bytes = returned;
             match result? {
@@ -389,7 +387,7 @@ fn whole_blocks(written: usize) -> io::Result<usize> {
     if written == 0 || !written.is_multiple_of(BLOCK_BYTES) {
         return Err(io::Error::new(
             io::ErrorKind::WriteZero,
-            format!("short write: only {written} bytes were written"),
+            format!("a write ended short after {written} bytes"),
         ));
     }
     Ok(written)
@@ -404,7 +402,7 @@ fn parent(path: &Path) -> PathBuf {
 
 fn c_path(path: &Path) -> io::Result<CString> {
     CString::new(path.as_os_str().as_bytes())
-        .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "the path contains a NUL byte"))
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "a path holds a zero byte"))
 }
 
 fn empty_status() -> libc::statx {

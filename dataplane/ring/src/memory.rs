@@ -67,7 +67,7 @@ impl Pool {
         let shape_error = || {
             io::Error::new(
                 io::ErrorKind::InvalidInput,
-                "a buffer pool needs at least one buffer, and a buffer size that is a multiple of the block size",
+                "a pool wants whole blocks and at least one buffer",
             )
         };
         if buffer_bytes == 0 || !buffer_bytes.is_multiple_of(BLOCK_BYTES) || permanent == 0 {
@@ -94,7 +94,7 @@ impl Pool {
         let free = ArrayQueue::new(count);
         for index in 0..permanent {
             free.push(index)
-                .expect("the free list should fit the whole pool");
+                .expect("the queue was made as long as the pool");
         }
         Ok(Pool(Arc::new(PoolShared {
             buffer_bytes,
@@ -127,10 +127,7 @@ impl Pool {
     /// What another process would find at a position of the pool's file, for simulations of one.
     pub fn read_at(&self, position: usize, target: &mut [u8]) {
         let end = position + target.len();
-        assert!(
-            end <= self.0.mapping.bytes,
-            "read is out of the pool's bounds"
-        );
+        assert!(end <= self.0.mapping.bytes, "a look stays inside the pool");
         let source = self.0.mapping.at(position).as_ptr();
         // SAFETY: inside the mapping and initialised. Whoever simulates the death of a process lets nobody write any more.
         unsafe { ptr::copy_nonoverlapping(source, target.as_mut_ptr(), target.len()) };
@@ -196,7 +193,7 @@ impl PoolShared {
     fn set_free(&self, index: usize) {
         self.free
             .push(index)
-            .expect("free list overflow: a buffer was freed twice");
+            .expect("a buffer is freed once, so its queue has a place for it");
         fence(Ordering::SeqCst);
         if self.wanted.load(Ordering::Relaxed)
             && self.wanted.swap(false, Ordering::SeqCst)
@@ -294,7 +291,10 @@ impl Buffer {
 
     /// A shared view of frozen bytes.
     pub fn slice(&self, range: Range<usize>) -> Slice {
-        assert!(range.end <= self.len, "slice ends past the buffer's length");
+        assert!(
+            range.end <= self.len,
+            "a slice covers only bytes that were appended"
+        );
         Slice::new(&self.memory, range)
     }
 
@@ -304,16 +304,16 @@ impl Buffer {
     pub fn write_lease(&mut self, range: Range<usize>) -> WriteLease {
         assert!(
             range.start.is_multiple_of(BLOCK_BYTES),
-            "write range start is not block-aligned"
+            "a lease starts at a block"
         );
         assert!(
             range.end.is_multiple_of(BLOCK_BYTES),
-            "write range end is not block-aligned"
+            "a lease ends at a block"
         );
-        assert!(range.start <= range.end, "write range starts after its end");
+        assert!(range.start <= range.end, "a lease is not reversed");
         assert!(
             range.end <= self.capacity(),
-            "write range exceeds the buffer's capacity"
+            "a lease stays inside its buffer"
         );
         if range.end > self.len {
             self.unfrozen(range.end - self.len).fill(0);
@@ -333,7 +333,7 @@ impl Buffer {
 
     /// Back to `len` bytes, unless a slice or lease still lives.
     pub fn truncate(&mut self, len: usize) -> bool {
-        assert!(len <= self.len, "cannot truncate to a greater length");
+        assert!(len <= self.len, "what was not appended cannot be kept");
         let alone = self.is_alone();
         if alone {
             self.len = len;
@@ -356,7 +356,7 @@ impl Buffer {
     pub(crate) fn advance(&mut self, bytes: usize) {
         assert!(
             bytes <= self.remaining(),
-            "the kernel reported more bytes than the buffer holds"
+            "the kernel stays inside the buffer it was given"
         );
         self.len += bytes;
     }
@@ -397,8 +397,11 @@ unsafe impl Sync for Slice {}
 impl Slice {
     /// A part of this slice.
     pub fn slice(&self, range: Range<usize>) -> Slice {
-        assert!(range.start <= range.end, "slice starts after its end");
-        assert!(range.end <= self.bytes, "subslice is out of bounds");
+        assert!(range.start <= range.end, "a slice is not reversed");
+        assert!(
+            range.end <= self.bytes,
+            "a slice of a slice stays inside it"
+        );
         // SAFETY: the start is inside this slice or one past its end, so inside the same mapping.
         let address = unsafe { self.address.add(range.start) };
         Slice {
@@ -419,7 +422,7 @@ impl Slice {
     pub fn advance(&mut self, bytes: usize) {
         assert!(
             bytes <= self.bytes,
-            "cannot advance past the end of the slice"
+            "a slice has the bytes that are taken off it"
         );
         // SAFETY: the new start is inside this slice or one past its end, so inside the same mapping.
         self.address = unsafe { self.address.add(bytes) };
@@ -428,7 +431,7 @@ impl Slice {
 
     /// `range` must be below the owning buffer's `len`.
     fn new(memory: &Handle, range: Range<usize>) -> Slice {
-        assert!(range.start <= range.end, "slice starts after its end");
+        assert!(range.start <= range.end, "a slice is not reversed");
         Slice {
             address: memory.at(range.start),
             bytes: range.len(),
@@ -530,7 +533,7 @@ impl Memory {
     fn at(&self, offset: usize) -> NonNull<u8> {
         assert!(
             offset <= self.capacity,
-            "offset is out of the buffer's bounds"
+            "an address stays inside its buffer"
         );
         // SAFETY: the offset is inside the mapping or one past its end.
         unsafe { self.address.add(offset) }
@@ -538,10 +541,7 @@ impl Memory {
 
     /// `range` must be frozen.
     fn bytes(&self, range: Range<usize>) -> &[u8] {
-        assert!(
-            range.end <= self.capacity,
-            "range is out of the buffer's bounds"
-        );
+        assert!(range.end <= self.capacity, "a view stays inside its buffer");
         // SAFETY: inside the mapping, initialised, and frozen as the caller vouches.
         unsafe { std::slice::from_raw_parts(self.at(range.start).as_ptr(), range.len()) }
     }
@@ -567,7 +567,10 @@ impl Deref for Handle {
 impl Clone for Handle {
     fn clone(&self) -> Handle {
         let before = self.handles.fetch_add(1, Ordering::Relaxed);
-        assert!(before < usize::MAX / 2, "buffer reference count overflow");
+        assert!(
+            before < usize::MAX / 2,
+            "handles of one buffer do not overflow their count"
+        );
         Handle(self.0)
     }
 }

@@ -105,7 +105,9 @@ impl Future for Operation {
     type Output = (i32, Request);
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<(i32, Request)> {
-        let key = self.key.expect("operation polled after completion");
+        let key = self
+            .key
+            .expect("an operation is not polled after it has ended");
         match self.reactor.poll_single(key, context.waker()) {
             Some(outcome) => {
                 self.key = None;

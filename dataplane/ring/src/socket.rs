@@ -42,9 +42,7 @@ const COPIES: usize = 16;
 
 /// Buffers that stay mapped: to map memory, and to touch it for the first time, takes a lock that all threads share.
 pub(crate) fn copies() -> Result<Pool, RingError> {
-    Pool::new(COPY_BYTES, COPIES).map_err(RingError::other(
-        "cannot map buffers for unread socket data",
-    ))
+    Pool::new(COPY_BYTES, COPIES).map_err(RingError::other("mapping buffers for what is unread"))
 }
 
 /// A connected socket of one ring. Closes when its last handle is dropped and no operation uses it.
@@ -66,7 +64,7 @@ impl Socket {
         }
         let descriptor = Rc::clone(&state.descriptor);
         drop(self);
-        Ok(Rc::into_inner(descriptor).expect("the descriptor should have no other owner"))
+        Ok(Rc::into_inner(descriptor).expect("the only other handle was just dropped"))
     }
 }
 
@@ -136,7 +134,7 @@ impl Ring {
     ) -> (io::Result<usize>, Buffer) {
         assert!(
             bytes <= buffer.remaining(),
-            "receive exceeds the buffer's capacity"
+            "the caller has room for what it asks"
         );
         let state = &socket.0.state;
         let mut received = state.copy_queued(&self.0, &mut buffer, bytes);
@@ -160,7 +158,7 @@ impl Ring {
                 buffer: returned, ..
             } = request
             else {
-                unreachable!("completion returned a different request type");
+                unreachable!("a request comes back as it went");
             };
             buffer = returned;
             match result {
@@ -206,7 +204,7 @@ impl Ring {
                 message: returned, ..
             } = request
             else {
-                unreachable!("completion returned a different request type");
+                unreachable!("a request comes back as it went");
             };
             message = returned;
             match result {
@@ -404,7 +402,7 @@ impl SocketState {
                 self.receiving.set(Receiving::Stopping);
             }
             Receiving::Stopping => {}
-            Receiving::Closed => unreachable!("socket used after close"),
+            Receiving::Closed => unreachable!("a socket is closed by its last handle"),
         }
         remember(&self.waiter, waker);
         Poll::Pending

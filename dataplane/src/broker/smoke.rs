@@ -46,28 +46,21 @@ pub fn run(bootstrap: &str) -> Result<()> {
     let worked = exchange(bootstrap, &topic);
     let deleted = Client::open(bootstrap).and_then(|mut client| delete(&mut client, &topic));
     worked.and(deleted)?;
-    println!("{bootstrap}: produced and consumed a test record");
+    println!("{bootstrap} takes a record and gives it back");
     Ok(())
 }
 
 fn exchange(bootstrap: &str, topic: &str) -> Result<()> {
     let mut client = Client::open(bootstrap)?;
-    let address = until("timed out waiting for a leader of the test topic", || {
-        leader(&mut client, topic)
-    })?;
+    let address = until("the topic has no leader", || leader(&mut client, topic))?;
     drop(client);
     let mut leader = Client::open(&address)?;
     let value = topic.as_bytes();
-    until("timed out producing the test record", || {
+    until("the record was not taken", || {
         produce(&mut leader, topic, value)
     })?;
-    let found = until("timed out consuming the test record", || {
-        fetch(&mut leader, topic)
-    })?;
-    ensure!(
-        found == value,
-        "the consumed record differs from the produced one"
-    );
+    let found = until("the record did not come back", || fetch(&mut leader, topic))?;
+    ensure!(found == value, "the record came back changed");
     Ok(())
 }
 
@@ -105,7 +98,7 @@ fn create(client: &mut Client, topic: &str) -> Result<()> {
                 topics.try_for_each(|topic| check(topic.error_code))
             },
         )
-        .context("cannot create the test topic")
+        .context("cannot create a topic")
 }
 
 fn delete(client: &mut Client, topic: &str) -> Result<()> {
@@ -126,7 +119,7 @@ fn delete(client: &mut Client, topic: &str) -> Result<()> {
                 topics.try_for_each(|topic| check(topic.error_code))
             },
         )
-        .context("cannot delete the test topic")
+        .context("cannot delete the topic")
 }
 
 /// Where the partition's leader is, once it has one.
@@ -190,9 +183,7 @@ fn produce(leader: &mut Client, topic: &str, value: &[u8]) -> Result<Option<()>>
                 .responses
                 .iter()
                 .flat_map(|topic| topic.partition_responses.iter());
-            let partition = partitions
-                .next()
-                .context("the Produce response has no partition")?;
+            let partition = partitions.next().context("an answer without a partition")?;
             Ok(led(partition.error_code)?.then_some(()))
         },
     )
@@ -229,9 +220,7 @@ fn fetch(leader: &mut Client, topic: &str) -> Result<Option<Vec<u8>>> {
                 .responses
                 .iter()
                 .flat_map(|topic| topic.partitions.iter());
-            let partition = partitions
-                .next()
-                .context("the Fetch response has no partition")?;
+            let partition = partitions.next().context("an answer without a partition")?;
             if !led(partition.error_code)? {
                 return Ok(None);
             }
@@ -248,7 +237,7 @@ fn first_value(records: &Records<'_>) -> Result<Option<Vec<u8>>> {
     batch.validate()?;
     let payload = batch.records.to_vec();
     let record = RecordIter::new(&payload).next();
-    let record = record.context("the fetched batch has no records")??;
+    let record = record.context("a batch without records")??;
     Ok(record.value.map(<[u8]>::to_vec))
 }
 
@@ -277,9 +266,7 @@ impl Client {
     fn open(address: &str) -> Result<Client> {
         let connect = || -> Result<TcpStream> {
             let mut addresses = address.to_socket_addrs()?;
-            let first = addresses
-                .next()
-                .context("the host name resolves to no address")?;
+            let first = addresses.next().context("it has no address")?;
             let stream = TcpStream::connect_timeout(&first, ANSWER_WAIT)?;
             stream.set_read_timeout(Some(ANSWER_WAIT))?;
             stream.set_write_timeout(Some(ANSWER_WAIT))?;
@@ -313,12 +300,12 @@ impl Client {
         encode(&mut writer, version)?;
         writer.end_frame(start)?;
         let answer = self.exchange(&frame);
-        let answer = answer.with_context(|| format!("no response to {}", api.api().name))?;
+        let answer = answer.with_context(|| format!("no answer to {}", api.api().name))?;
         let mut reader = Reader::new(&answer);
         let header = ResponseHeader::decode(&mut reader, api, version)?;
         ensure!(
             header.correlation_id == self.correlation_id,
-            "the response has the wrong correlation id"
+            "an answer to another request"
         );
         decode(&mut reader, version)
     }
@@ -448,7 +435,7 @@ mod tests {
         thread::scope(|scope| {
             scope.spawn(|| drop(listener.accept()));
             let error = format!("{:#}", run(&address).unwrap_err());
-            assert!(error.contains("no response to CreateTopics"), "{error}");
+            assert!(error.contains("no answer to CreateTopics"), "{error}");
         });
         drop(listener);
         let error = format!("{:#}", run(&address).unwrap_err());

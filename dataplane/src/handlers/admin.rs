@@ -113,9 +113,7 @@ pub(super) fn merge<T, E: Into<Refusal>>(
     let mut answers = answers.into_iter();
     let results = verdicts.into_iter().map(|verdict| {
         verdict?;
-        let answer = answers
-            .next()
-            .expect("every requested item should have a result");
+        let answer = answers.next().expect("every item asked for has an answer");
         answer.map_err(Into::into)
     });
     results.collect()

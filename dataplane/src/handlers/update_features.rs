@@ -93,9 +93,7 @@ fn wanted(current: Level, update: &FeatureUpdateKey<'_>, version: i16) -> Result
     };
     let lowers = level < current || (version >= 1 && update.upgrade_type != UPGRADE);
     match lowers {
-        true => refuse(
-            "The feature cannot be downgraded, because data written at the current level would become unreadable.",
-        ),
+        true => refuse("It can only be raised, because what was written since could not be read."),
         false => Ok(level),
     }
 }

@@ -57,7 +57,7 @@ impl Progress {
     pub(super) fn new(log_start: Offset, log_end: Offset, high_watermark: Offset) -> Progress {
         assert!(
             log_start <= high_watermark && high_watermark <= log_end,
-            "the high watermark must be between the log start and end offsets"
+            "a log does not end before it starts, and consumers see a part of it"
         );
         Progress {
             log_start: Cell::new(log_start),
@@ -115,25 +115,19 @@ impl Progress {
     }
 
     pub(super) fn appended(&self, log_end: Offset) {
-        assert!(
-            log_end > self.log_end.get(),
-            "an append must advance the log end offset"
-        );
+        assert!(log_end > self.log_end.get(), "an append moves the end");
         self.log_end.set(log_end);
     }
 
     pub(super) fn advance_kept(&self, kept: Offset) {
-        assert!(
-            kept <= self.log_end.get(),
-            "the buffered offset exceeds the log end offset"
-        );
+        assert!(kept <= self.log_end.get(), "only what was appended is kept");
         self.kept.set(self.kept.get().max(kept));
     }
 
     pub(super) fn advance_written(&self, written: Offset) {
         assert!(
             written <= self.log_end.get(),
-            "the written offset exceeds the log end offset"
+            "only what was appended is written"
         );
         self.written.set(self.written.get().max(written));
     }
@@ -141,7 +135,7 @@ impl Progress {
     pub(super) fn advance_flushed(&self, flushed: Offset) {
         assert!(
             flushed <= self.written.get(),
-            "the flushed offset exceeds the written offset"
+            "only what was written is flushed"
         );
         self.flushed.set(self.flushed.get().max(flushed));
     }
@@ -149,7 +143,7 @@ impl Progress {
     pub(super) fn advance_log_start(&self, log_start: Offset) {
         assert!(
             log_start <= self.high_watermark.get(),
-            "the log start offset exceeds the high watermark"
+            "only what consumers could read is deleted"
         );
         self.log_start.set(self.log_start.get().max(log_start));
     }
@@ -157,7 +151,7 @@ impl Progress {
     pub(super) fn set_high_watermark(&self, high_watermark: Offset) {
         assert!(
             high_watermark >= self.high_watermark.get() && high_watermark <= self.log_end.get(),
-            "the high watermark must not decrease or exceed the log end offset"
+            "consumers see more and more of what there is"
         );
         self.high_watermark.set(high_watermark);
     }

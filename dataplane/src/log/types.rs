@@ -127,21 +127,21 @@ pub struct Appended {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
-    #[error("the write buffer is full; retry later")]
+    #[error("no memory for the batch now; wait for room and try again")]
     Busy,
-    #[error("the log is offline after an I/O error")]
+    #[error("the log took no more after a failed write")]
     Poisoned,
-    #[error("the log is stalled: out of disk space, memory or file descriptors")]
+    #[error("the log waits for descriptors, memory or room on the disk")]
     Stalled,
-    #[error("the log is closed, or this broker is not the leader")]
+    #[error("the log is closed, or led elsewhere")]
     Closed,
-    #[error("the batch exceeds the maximum batch size")]
+    #[error("the batch is larger than a log takes")]
     TooLarge,
-    #[error("the batch has no records or an invalid length")]
+    #[error("a batch must have at least one record and a sane length")]
     Invalid,
-    #[error("the batch's offset or leader epoch is out of order")]
+    #[error("the batch does not follow the log's last one in offset and epoch")]
     OutOfOrder,
-    #[error("out-of-order sequence number {found}, expected {expected}")]
+    #[error("sequence {found} came where {expected} was due")]
     OutOfOrderSequence { expected: i32, found: i32 },
     #[error("producer epoch {found} is older than {current}")]
     InvalidProducerEpoch { current: i16, found: i16 },
@@ -149,19 +149,19 @@ pub enum AppendError {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WaitError {
-    #[error("the log is offline after an I/O error")]
+    #[error("a write or a flush failed")]
     Poisoned,
-    #[error("the log is stalled: out of disk space, memory or file descriptors")]
+    #[error("the log waits for descriptors, memory or room on the disk")]
     Stalled,
     #[error("the leader epoch changed")]
     LeaderEpochChanged,
-    #[error("not enough in-sync replicas")]
+    #[error("fewer replicas than wanted have it")]
     TooFewReplicas,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    #[error("offset {from} is out of range ({log_start} to {log_end})")]
+    #[error("offset {from} is outside {log_start}..={log_end}")]
     OffsetOutOfRange {
         from: Offset,
         log_start: Offset,
@@ -172,16 +172,16 @@ pub enum ReadError {
     NotKnownYet,
     #[error("the batch at offset {0} is corrupt")]
     Damaged(Offset),
-    #[error("cannot read a segment: {0}")]
+    #[error("reading a segment failed: {0}")]
     Io(#[from] io::Error),
 }
 
 /// Opening, closing, flushing and deleting.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    #[error("the log is offline after an I/O error")]
+    #[error("a write or a flush failed")]
     Poisoned,
-    #[error("the log is stalled: out of disk space, memory or file descriptors")]
+    #[error("the log waits for descriptors, memory or room on the disk")]
     Stalled,
     #[error("the log is closed")]
     Closed,

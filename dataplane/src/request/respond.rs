@@ -104,10 +104,10 @@ fn place(
         while missing > 0 {
             let slice = records
                 .next()
-                .expect("records should be supplied for every external field");
+                .expect("the records of every external field are given");
             assert!(
                 slice.len() <= missing,
-                "a slice spans the records of two partitions"
+                "slices do not cross from one partition's records to the next"
             );
             missing -= slice.len();
             gather.parts.push(GatherPart::Shared(slice));

@@ -382,10 +382,7 @@ async fn open_in_time<I: Io>(
         match opened {
             Err(LogError::Io(error)) if is_shortage(&error) && !shard.stopping.get() => {
                 if !std::mem::replace(&mut refused, true) {
-                    tracing::error!(
-                        partition = %identity, %error,
-                        "cannot open the partition's log yet: out of disk space, memory or file descriptors; retrying"
-                    );
+                    tracing::error!(partition = %identity, %error, "cannot open the partition's log yet");
                     refused_first();
                     shard.changed.notify();
                 }
@@ -487,7 +484,7 @@ async fn leave<I: Io>(
         }
     };
     if let Err(error) = left {
-        tracing::error!(directory = %directory.display(), ?fate, %error, "cannot delete the partition's files or move them to stray/");
+        tracing::error!(directory = %directory.display(), ?fate, %error, "cannot send away the partition's files");
     }
     let left = shard.held.borrow_mut().remove(&key);
     let Some(Held::Leaving(Some(since))) = left else {

@@ -94,10 +94,7 @@ pub(crate) async fn set_aside<I: Io>(io: &I, data: &Path, partition: &Path) -> i
         io.rename(partition, &place).await.map(|()| place)
     });
     let place = place.await?;
-    tracing::warn!(
-        from = %partition.display(), to = %place.display(),
-        "moved a partition that the metadata does not assign to this broker to stray/"
-    );
+    tracing::warn!(from = %partition.display(), to = %place.display(), "set aside a partition that the metadata does not have");
     make_last(io, data, &stray).await?;
     leave_directory(io, topic).await
 }
@@ -121,10 +118,10 @@ pub(crate) async fn take_back<I: Io>(io: &I, data: &Path, partition: &Path) -> i
         io.rename(&stray.join(name), partition).await.map(|()| true)
     });
     if !is_back.await? {
-        tracing::warn!(directory = %partition.display(), "the partition exists both here and in stray/; ignoring the copy in stray/");
+        tracing::warn!(directory = %partition.display(), "a partition was set aside and is there all the same: what is there counts");
         return Ok(());
     }
-    tracing::warn!(directory = %partition.display(), "restored a partition from stray/");
+    tracing::warn!(directory = %partition.display(), "took back a partition that was set aside");
     make_last(io, data, topic).await?;
     leave_directory(io, &stray).await
 }
@@ -182,7 +179,7 @@ async fn list<I: Io>(io: &I, directory: &Path) -> Vec<String> {
         Ok(names) => names,
         Err(error) => {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(directory = %directory.display(), %error, "cannot list the directory to look for stray partitions");
+                tracing::warn!(directory = %directory.display(), %error, "cannot look for partitions of topics that are gone");
             }
             Vec::new()
         }

@@ -11,19 +11,19 @@ use thiserror::Error;
 /// Why bytes are not records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum RecordError {
-    #[error("truncated record")]
+    #[error("a record ends early")]
     Truncated,
     #[error("a variable-length integer is too long")]
     OverlongVarint,
-    #[error("invalid length {0} in a record")]
+    #[error("a length of {0} in a record")]
     WrongLength(i32),
-    #[error("a record is shorter than its declared length")]
+    #[error("a record does not fill its length")]
     LeftOver,
     #[error("a header key is not UTF-8")]
     InvalidUtf8,
-    #[error("record count mismatch: {counted} declared, {found} found")]
+    #[error("{counted} records counted where at least {found} are")]
     WrongCount { counted: i32, found: i32 },
-    #[error("invalid offset delta {found}, expected {due}")]
+    #[error("an offset delta of {found} where {due} is due")]
     WrongOffset { due: i32, found: i64 },
 }
 
@@ -95,7 +95,7 @@ impl<'a> Iterator for Headers<'a> {
 
     fn next(&mut self) -> Option<Header<'a>> {
         self.count = self.count.checked_sub(1)?;
-        Some(read_header(&mut self.bytes).expect("bytes that decoded once should decode again"))
+        Some(read_header(&mut self.bytes).expect("the same bytes were decoded before"))
     }
 }
 

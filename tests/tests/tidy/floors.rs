@@ -69,6 +69,7 @@ const FLOORS: [Floors; 2] = [
             "history",
             "identity",
             "config",
+            "config_file",
             "member",
             "descriptors",
             "limits",

@@ -124,10 +124,7 @@ impl Corruption {
         } else if ranges.len() >= CORRUPT_RANGES_MAX {
             if !self.overflowed.replace(true) {
                 let partition = self.name.borrow();
-                tracing::error!(
-                    %partition,
-                    "more than {CORRUPT_RANGES_MAX} corrupt ranges; further ones are reported after these are repaired or deleted"
-                );
+                tracing::error!(%partition, "more than {CORRUPT_RANGES_MAX} corrupt ranges; further ones are reported once these are gone");
             }
             return false;
         }

@@ -1,5 +1,0 @@
-//! The `millrace-bench` executable.
-
-fn main() -> std::process::ExitCode {
-    millrace::bench::main()
-}

@@ -1,5 +1,0 @@
-//! The `millrace-controller` executable.
-
-fn main() -> std::process::ExitCode {
-    millrace::controller::main()
-}

@@ -1,5 +1,0 @@
-//! The `millrace` executable.
-
-fn main() -> std::process::ExitCode {
-    millrace::program::main()
-}
