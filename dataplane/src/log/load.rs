@@ -222,7 +222,7 @@ mod tests {
             logs.push(log);
         }
         load.give_turns();
-        assert_eq!(*written.borrow(), []);
+        assert!(written.borrow().is_empty());
         logs.remove(1);
         load.end_write(1);
         load.give_turns();
