@@ -224,9 +224,14 @@ fn short_leader_waits(meanwhile: impl Fn(&mut Rig)) {
     rig.kill(1);
     rig.cluster.simulation.restore_disk(&host(LEADER), &copy);
     rig.start(1);
-    meanwhile(&mut rig);
-    rig.start(2);
-    rig.cluster.pass(4_000);
+    let elapsed_ms = rig.time(|rig| {
+        meanwhile(rig);
+        rig.start(2);
+    });
+    // The leader waits 10 s at most, and broker 3 needs some of that to start.
+    let left_ms = 8_500_u64.saturating_sub(elapsed_ms);
+    assert!(left_ms >= 1_000, "the steps took {elapsed_ms} ms");
+    rig.cluster.pass(left_ms.min(4_000));
     assert_eq!(rig.record().in_sync, [LEADER]);
     rig.start(3);
     rig.assert_recovers();
