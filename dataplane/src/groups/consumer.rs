@@ -274,7 +274,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Whether whoever sent this may be a member. Returns the static member that it replaces, if any.
+    /// Whether the sender may be a member. Returns the static member that it replaces, if any.
     fn find(&self, beat: &Beat) -> Result<Option<Name>, ErrorCode> {
         let (id, joins) = (&beat.member_id, beat.epoch == 0);
         let Some(instance_id) = &beat.instance_id else {
