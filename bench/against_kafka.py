@@ -1,7 +1,7 @@
-"""Stock clients at their defaults, with Apache Kafka and with Millrace, in runs that take turns. `scripts/bench --against-kafka` prints it.
+"""Compares Millrace with Apache Kafka in alternating runs, using stock clients at their defaults (`scripts/bench --against-kafka`).
 
-Servers have one core and clients the other. Kafka answers from its page cache. Millrace is measured as installed, where an answer means that
-the record is flushed, and with `write.caching`, where it means what Kafka's does, and that the record outlives the broker's process."""
+Servers run on one core and clients on another. Kafka acknowledges from its page cache. Millrace is measured twice: at its defaults, where it
+acknowledges after the flush, and with `write.caching`, where, as with Kafka, an acknowledged record survives a crash of the broker process."""
 
 import argparse
 import contextlib
@@ -35,7 +35,7 @@ LOADS = (0.3, 0.7)
 WARM_UP_SHARE = 0.2
 # What stock clients on one core cannot bring about comes from `millrace-bench`: so many partitions, and its arguments.
 GENERATED = {
-    "200 B a request, as fast as it can": (PARTITIONS, "produce --record-bytes 200 --batch-bytes 300 --in-flight 5"),
+    "200 B a request, peak produce": (PARTITIONS, "produce --record-bytes 200 --batch-bytes 300 --in-flight 5"),
     "64 KiB at 100 MB/s, `acks=1`, until a consumer has it":
         (PARTITIONS, "e2e --record-bytes 65400 --records-per-second 1530 --linger-ms 0 --acks 1"),
     "1,000 producers of 10 records/s, a partition each":
@@ -168,7 +168,7 @@ def measure(servers, clients, rounds, megabytes, seconds):
     measured = Measured()
     records = int(megabytes * MB / RECORD_BYTES)
     for client in clients:
-        peak, reading = f"{client.name}, as fast as it can", f"{client.name}, reading that"
+        peak, reading = f"{client.name}, peak produce", f"{client.name}, consume"
         for _ in range(rounds):
             for server in servers:
                 with server.topic():
@@ -181,7 +181,7 @@ def measure(servers, clients, rounds, megabytes, seconds):
                 for server in servers:
                     with server.topic():
                         work = lambda: client.produce(server.bootstrap, rate * seconds, rate)  # noqa: E731
-                        measured.run(f"{client.name}, at {load:.0%} of Kafka's most", server, work, rate * seconds)
+                        measured.run(f"{client.name}, at {load:.0%} of Kafka's peak", server, work, rate * seconds)
     return measured
 
 
@@ -231,8 +231,8 @@ def warm_up(server, records):
 def main():
     options = argparse.ArgumentParser(prog="scripts/bench --against-kafka", description=__doc__)
     options.add_argument("--rounds", type=int, default=5)
-    options.add_argument("--megabytes", type=int, default=1000, help="of a run as fast as the client can")
-    options.add_argument("--seconds", type=int, default=10, help="of a run at a fixed rate")
+    options.add_argument("--megabytes", type=int, default=1000, help="megabytes per run at maximum throughput")
+    options.add_argument("--seconds", type=int, default=10, help="seconds per run at a fixed rate")
     options.add_argument("--out", type=Path, default=ROOT / "bench-results")
     options = options.parse_args()
     cores = sorted(os.sched_getaffinity(0))

@@ -14,13 +14,13 @@ pub fn check_answer(frame: &[u8], version: i16, correlation_id: i32) -> Result<(
     let header = ResponseHeader::decode(&mut reader, ApiKey::Produce, version)?;
     ensure!(
         header.correlation_id == correlation_id,
-        "an answer out of order"
+        "the response is out of order: wrong correlation id"
     );
     let response = ProduceResponse::decode(&mut reader, version)?;
     for topic in response.responses.iter() {
         for partition in topic.partition_responses.iter() {
             check(partition.error_code)
-                .with_context(|| format!("partition {} refused a batch", partition.index))?;
+                .with_context(|| format!("partition {} rejected a batch", partition.index))?;
         }
     }
     Ok(())

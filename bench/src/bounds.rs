@@ -70,7 +70,7 @@ async fn bounds_now(
         })
     };
     let bounds: Option<Vec<_>> = partitions.iter().map(bound).collect();
-    bounds.context("the broker left out a partition")
+    bounds.context("the ListOffsets response is missing a partition")
 }
 
 async fn offsets(

@@ -67,14 +67,14 @@ pub fn records<'a>(batch: &Batch<'a>) -> Result<Cow<'a, [u8]>> {
     let payload = batch
         .records
         .contiguous()
-        .context("the batch lies in one piece")?;
+        .context("internal error: the batch is not contiguous in memory")?;
     let records = match batch.header.attributes.compression()? {
         Compression::None => return Ok(Cow::Borrowed(payload)),
         Compression::Gzip => read_all(MultiGzDecoder::new(payload)),
         Compression::Snappy => decompress_snappy(payload),
         Compression::Lz4 => read_all(lz4_flex::frame::FrameDecoder::new(payload)),
         Compression::Zstd => zstd::Decoder::new(payload)
-            .context("no zstd stream")
+            .context("invalid zstd stream")
             .and_then(read_all),
     };
     Ok(Cow::Owned(records.context("cannot decompress the batch")?))
@@ -106,7 +106,7 @@ fn decompress_snappy(payload: &[u8]) -> Result<Vec<u8>> {
     let mut records = Vec::new();
     while let Some((length, rest)) = blocks.split_first_chunk::<BLOCK_LENGTH_BYTES>() {
         let length = u32::from_be_bytes(*length) as usize;
-        ensure!(length <= rest.len(), "a snappy block is cut short");
+        ensure!(length <= rest.len(), "a snappy block is truncated");
         let (block, rest) = rest.split_at(length);
         records.extend_from_slice(&decoder.decompress_vec(block)?);
         blocks = rest;

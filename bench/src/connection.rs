@@ -67,7 +67,7 @@ impl Connection {
         within(FIRST_ANSWER_WAIT, connection.ask_versions())
             .await
             .and_then(|asked| asked)
-            .with_context(|| format!("cannot talk to {address}"))?;
+            .with_context(|| format!("cannot negotiate API versions with {address}"))?;
         Ok(connection)
     }
 
@@ -118,7 +118,7 @@ impl Connection {
             let header = ResponseHeader::decode(&mut answer, api, version)?;
             ensure!(
                 header.correlation_id == correlation_id,
-                "an answer to another request"
+                "the response has the wrong correlation id"
             );
             decode(&mut answer)
         };
@@ -155,7 +155,7 @@ impl Sender {
     /// Sends everything and gives the buffer back.
     pub async fn send(&mut self, bytes: Vec<u8>) -> Result<Vec<u8>> {
         let (sent, bytes) = self.0.write_all(bytes).await;
-        sent.context("the connection broke while sending")?;
+        sent.context("the connection failed while sending")?;
         Ok(bytes)
     }
 }
@@ -188,7 +188,7 @@ impl Frames {
         let free: SliceMut<Vec<u8>> = std::mem::take(&mut self.buffer).slice_mut(filled..);
         let (received, free) = self.stream.read(free).await;
         self.buffer = free.into_inner();
-        match received.context("the connection broke")? {
+        match received.context("the connection failed while receiving")? {
             0 => bail!("the broker closed the connection"),
             _ => Ok(()),
         }
@@ -209,7 +209,7 @@ impl Frames {
             return Ok(None);
         };
         let length = frame_length(*prefix, FRAME_BYTES_MAX)
-            .context("the peer does not speak Kafka's protocol")?;
+            .context("the peer does not use the Kafka protocol")?;
         Ok(Some(self.start + FRAME_LENGTH_BYTES + length))
     }
 }
@@ -229,11 +229,11 @@ fn resolve(address: &str) -> Result<SocketAddr> {
     let resolved = address
         .to_socket_addrs()
         .and_then(|mut all| all.next().ok_or(io::ErrorKind::NotFound.into()));
-    resolved.with_context(|| format!("'{address}' is no HOST:PORT that can be resolved"))
+    resolved.with_context(|| format!("cannot resolve '{address}' as HOST:PORT"))
 }
 
 async fn within<T>(wait: Duration, future: impl Future<Output = T>) -> Result<T> {
     timeout(wait, future)
         .await
-        .map_err(|_| anyhow!("no answer within {} s", wait.as_secs()))
+        .map_err(|_| anyhow!("no response within {} s", wait.as_secs()))
 }

@@ -21,24 +21,25 @@ pub struct Arguments {
     /// HOST:PORT of any broker
     #[arg(long)]
     bootstrap: String,
+    /// Topic to consume
     #[arg(long)]
     topic: String,
-    /// Connections of each reader
+    /// Connections per consumer
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     connections: u32,
-    /// Independent readers, each of which reads everything
+    /// Number of independent consumers; each reads the whole topic
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     fan_out: u32,
-    /// Reads for this long, beginning again with every partition whose end is reached [default: reads everything once]
+    /// Consume for this many seconds, rewinding each partition at its end [default: read the topic once]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: Option<u64>,
-    /// The most that a fetch may return of one partition
+    /// Maximum bytes per partition in a fetch response
     #[arg(long, default_value = "1m", value_parser = units::message_bytes)]
     partition_bytes: usize,
-    /// The most that a fetch may return
+    /// Maximum bytes in a fetch response
     #[arg(long, default_value = "4m", value_parser = units::message_bytes)]
     fetch_bytes: usize,
-    /// Checks offsets, CRCs and that every batch written by produce is there once; with --seconds, while reading for the first time
+    /// Verify offsets, CRCs, and that each batch written by `produce` appears exactly once; with --seconds, on the first pass only
     #[arg(long)]
     verify: bool,
     #[command(flatten)]
@@ -186,9 +187,9 @@ impl<'a> Consumer<'a> {
                 taken.deleted.push(index);
                 return Ok(());
             }
-            let position = positions
-                .get_mut(&index)
-                .with_context(|| format!("partition {index} was not asked for"))?;
+            let position = positions.get_mut(&index).with_context(|| {
+                format!("the response has partition {index}, which was not requested")
+            })?;
             let from_start = position.bounds.earliest == 0;
             let verify = arguments.verify && position.first_pass;
             position.next = fetched.batches(position.next, |offset, batch| {

@@ -21,12 +21,12 @@ use crate::workload::Workload;
 pub struct Arguments {
     #[command(flatten)]
     workload: Workload,
-    /// The rate at which records are meant to be sent, of all partitions together
+    /// Target produce rate, summed over all partitions
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     records_per_second: u64,
     #[command(flatten)]
     linger: Linger,
-    /// Independent readers, each of which gets every record
+    /// Number of independent consumers; each receives every record
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     fan_out: u32,
     #[command(flatten)]

@@ -125,7 +125,7 @@ impl Fetched<'_> {
             let end = batch.header.last_offset() + 1;
             ensure!(
                 end > next,
-                "partition {}: offset {} was given twice",
+                "partition {}: offset {} was returned twice",
                 self.partition,
                 batch.header.base_offset
             );

@@ -114,9 +114,9 @@ impl Follower {
                 fetched.in_range,
                 "partition {index}: records were deleted before they were read"
             );
-            let next = positions
-                .get_mut(&index)
-                .with_context(|| format!("partition {index} was not asked for"))?;
+            let next = positions.get_mut(&index).with_context(|| {
+                format!("the response has partition {index}, which was not requested")
+            })?;
             *next = fetched.batches(*next, |_, batch| {
                 let records = count_batch(batch, delivery)?;
                 reader.records.set(reader.records.get() + records);

@@ -133,12 +133,18 @@ pub fn check_commit(answer: &mut Reader<'_>, version: i16, partitions: usize) ->
     for topic in response.topics.iter() {
         for partition in topic.partitions.iter() {
             check(partition.error_code).with_context(|| {
-                format!("partition {} refused a commit", partition.partition_index)
+                format!(
+                    "partition {} rejected an offset commit",
+                    partition.partition_index
+                )
             })?;
             taken += 1;
         }
     }
-    ensure!(taken == partitions, "an answer without all partitions");
+    ensure!(
+        taken == partitions,
+        "the OffsetCommit response is missing partitions"
+    );
     Ok(())
 }
 

@@ -35,7 +35,7 @@ impl ProducerId {
         connection
             .call(ApiKey::InitProducerId, version, encode, decode)
             .await
-            .context("cannot be idempotent")
+            .context("cannot get a producer id for --idempotence")
     }
 }
 

@@ -10,9 +10,9 @@ use rand::{Rng, SeedableRng};
 pub enum Keys {
     /// Each partition in turn
     RoundRobin,
-    /// Any partition, as keys that are all used alike
+    /// A random partition, as with uniformly distributed keys
     Uniform,
-    /// Partition n in proportion to 1/(n+1), as keys of which few are used often
+    /// Partition n with weight 1/(n+1), as with a few hot keys
     Zipf,
 }
 

@@ -80,13 +80,15 @@ impl Load {
         }
         ensure!(
             records > 0,
-            "a record of {record_bytes} bytes does not fit a batch of {batch_bytes}"
+            "a record of {record_bytes} bytes does not fit a batch of {batch_bytes} bytes; raise --batch-bytes or lower --record-bytes"
         );
         let compression = codec.into();
         let payload = compress(compression, fitting.records())?;
         let batch = fitting.build_compressed(compression, &payload);
         let stamp = match codec {
-            Codec::None => Some(Stamp::find(&batch).context("a batch starts with a stamp")?),
+            Codec::None => Some(
+                Stamp::find(&batch).context("internal error: the batch has no sequence stamp")?,
+            ),
             Codec::Gzip | Codec::Snappy | Codec::Lz4 | Codec::Zstd => None,
         };
         Ok(Self {
@@ -107,7 +109,7 @@ pub fn record_bytes_fitting(
         record_bytes.unwrap_or_else(|| RECORD_BYTES_DEFAULT.min(record_room(batch_bytes)));
     ensure!(
         record_bytes >= record_bytes_min,
-        "a record needs {record_bytes_min} bytes, a batch at least {}",
+        "--record-bytes must be at least {record_bytes_min} bytes, and --batch-bytes at least {}",
         BATCH_HEADER_BYTES + RECORD_OVERHEAD_MAX + record_bytes_min
     );
     Ok(record_bytes)
@@ -151,7 +153,9 @@ pub fn encode_produce(
         correlation_id,
         encode,
     )?;
-    let splice = splices.first().context("a produce request holds records")?;
+    let splice = splices
+        .first()
+        .context("internal error: the produce request has no records")?;
     Ok((request, splice.position))
 }
 

@@ -23,13 +23,13 @@ pub const SILENT_SECONDS_MAX: u64 = 10;
 /// Flags that every measured command has.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Output {
-    /// The broker's process id, or several, to measure their processor time and memory together
+    /// Broker process ids, separated by commas, to measure their combined CPU time and memory
     #[arg(long = "pid", value_name = "PID", value_delimiter = ',')]
     pub pids: Vec<u32>,
-    /// Writes the results to this file too
+    /// Also write the results to this file as JSON
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
-    /// Shows a line of progress every second, even if stderr is no terminal
+    /// Print progress every second, even if stderr is not a terminal
     #[arg(long)]
     pub progress: bool,
 }
@@ -61,7 +61,8 @@ pub struct Costs {
 impl Meter {
     pub fn start(output: Output) -> Result<Self> {
         let usage = |pid| {
-            Usage::start(pid).ok_or_else(|| anyhow!("there is no process {pid} to be measured"))
+            Usage::start(pid)
+                .ok_or_else(|| anyhow!("cannot measure process {pid}: no such process"))
         };
         Ok(Self {
             servers: output
@@ -145,7 +146,7 @@ impl Meter {
                 silent_seconds + 1
             };
             if silent_seconds >= SILENT_SECONDS_MAX {
-                return anyhow!("the broker has answered nothing for {SILENT_SECONDS_MAX} s");
+                return anyhow!("no response from the broker for {SILENT_SECONDS_MAX} s");
             }
             self.show_progress(&seen.since(&last, run.started));
             last = seen;

@@ -29,20 +29,22 @@ pub struct Arguments {
     /// HOST:PORT of any broker
     #[arg(long)]
     bootstrap: String,
-    /// Whose partitions the offsets are of; is created if it does not exist
+    /// Topic to commit offsets for, created if missing
     #[arg(long, default_value = "millrace-offsets")]
     topic: String,
+    /// Number of consumer groups
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     groups: u32,
-    /// Partitions that each request commits
+    /// Partitions per commit request
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(i32).range(1..=10_000))]
     partitions: i32,
+    /// Number of connections
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     connections: u32,
-    /// Unanswered requests of each connection
+    /// Requests in flight per connection
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     in_flight: u32,
-    /// Commits at this rate over all groups, whatever the answers take, instead of as fast as they come
+    /// Commit at this fixed rate, summed over all groups, instead of at maximum throughput
     #[arg(long, value_name = "N", conflicts_with = "in_flight", value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     commits_per_second: Option<u64>,
     #[command(flatten)]
@@ -143,7 +145,7 @@ impl Pace {
 
 fn print_commits(run: &Run) -> Result<()> {
     let commits = run.counts.borrow().records as f64 / run.seconds();
-    writeln!(stdout(), "{commits:.0} commits/s").context("cannot print")
+    writeln!(stdout(), "{commits:.0} commits/s").context("cannot write the output")
 }
 
 /// Creates the topic and spreads the groups over connections to their coordinators.
@@ -287,11 +289,13 @@ impl Committer<'_> {
             let header = ResponseHeader::decode(&mut answer, ApiKey::OffsetCommit, self.version)?;
             ensure!(
                 header.correlation_id == self.answered.get() as i32,
-                "an answer out of order"
+                "the response is out of order: wrong correlation id"
             );
             groups::check_commit(&mut answer, self.version, partitions)?;
             self.answered.set(self.answered.get() + 1);
-            let sent_at = window.answered().context("an answer to no request")?;
+            let sent_at = window
+                .answered()
+                .context("received a response with no request in flight")?;
             run.count(self.request_bytes, partitions as u64, sent_at);
         }
         Ok(())

@@ -46,7 +46,9 @@ pub async fn produce(
             .responses
             .iter()
             .flat_map(|topic| topic.partition_responses.iter());
-        let partition = partitions.next().context("an answer without a partition")?;
+        let partition = partitions
+            .next()
+            .context("the response is missing the partition")?;
         topic::check(partition.error_code)?;
         Ok(partition.base_offset)
     };

@@ -25,15 +25,16 @@ const BACKLOG_SECONDS_MAX: u64 = 2;
 pub struct Arguments {
     #[command(flatten)]
     workload: Workload,
-    /// Records per second of the first step
+    /// Records per second in the first step
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     from: u64,
-    /// What each step's rate is multiplied by to get the next one's
+    /// Factor by which the rate grows at each step
     #[arg(long, default_value_t = 1.5)]
     factor: f64,
+    /// Duration of each step in seconds
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     step_seconds: u64,
-    /// A step whose 99th percentile is above this is too fast, if it is so twice in a row
+    /// Stop when the p99 latency of a step exceeds this value twice in a row
     #[arg(long, default_value_t = 20.0)]
     p99_ms_max: f64,
     #[command(flatten)]
@@ -92,7 +93,7 @@ async fn climb(arguments: &Arguments, topic: &Topic, ramp: &mut Ramp) -> Result<
         match hold(arguments, topic, rate, &mut ramp.steps).await? {
             Verdict::Held => ramp.knee_records_per_second = Some(rate),
             Verdict::Broke(why) if ramp.knee_records_per_second.is_none() => {
-                bail!("already the first rate was too high: {why}")
+                bail!("the first rate is already too high (lower --from): {why}")
             }
             Verdict::Broke(why) => {
                 ramp.broken_by = Some(why);
@@ -165,7 +166,7 @@ fn too_slow(p99_ms_max: f64, report: &Report) -> String {
     let late = report.generator_late_ms_max.unwrap_or_default();
     // Who reads of a knee should know if it may be that of this program.
     let own = if late > p99_ms_max / 2.0 {
-        format!(", of which this program's own up to {late:.2} ms")
+        format!(", including up to {late:.2} ms of load generator delay")
     } else {
         String::new()
     };
@@ -179,7 +180,7 @@ fn next_rate(rate: u64, factor: f64) -> u64 {
 
 fn print_step(rate: u64, report: &Report, verdict: &Verdict) -> std::io::Result<()> {
     let said = match verdict {
-        Verdict::Held => "held".to_owned(),
+        Verdict::Held => "sustained".to_owned(),
         Verdict::Broke(why) => why.clone(),
         Verdict::Failed(error) => format!("{error:#}"),
     };

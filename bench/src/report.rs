@@ -114,16 +114,16 @@ impl Report {
         )?;
         writeln!(out, "latency ms: {}", self.latency_ms.line())?;
         if let Some(acknowledged) = &self.ack_latency_ms {
-            writeln!(out, "of which until acknowledged: {}", acknowledged.line())?;
+            writeln!(out, "acknowledgement latency ms: {}", acknowledged.line())?;
         }
         if let Some(late) = self.generator_late_ms_max {
-            writeln!(out, "of which this program's own: at most {late:.2} ms")?;
+            writeln!(out, "load generator delay (included): at most {late:.2} ms")?;
         }
         let cpu = |seconds: Option<f64>| {
             seconds.map_or("-".to_owned(), |seconds| format!("{seconds:.3}"))
         };
         let memory = self.server_memory_bytes_max.map_or(String::new(), |bytes| {
-            format!("  server memory: {:.1} MB at most", bytes as f64 / 1e6)
+            format!("  server memory: {:.1} MB peak", bytes as f64 / 1e6)
         });
         writeln!(
             out,

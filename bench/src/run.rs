@@ -14,10 +14,10 @@ const LATENCY_US_MAX: u64 = 600_000_000;
 /// When a run stops sending: after so many bytes or seconds, whichever comes first.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Limits {
-    /// Stops after this many bytes of batches
+    /// Stop after this many bytes of batches
     #[arg(long, value_parser = crate::units::bytes)]
     pub bytes: Option<u64>,
-    /// Stops after this many seconds [default: 10, unless --bytes is given]
+    /// Stop after this many seconds [default: 10, unless --bytes is given]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub seconds: Option<u64>,
 }

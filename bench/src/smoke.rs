@@ -37,7 +37,8 @@ pub fn run(arguments: Arguments) -> Result<()> {
         let worked = exchange(&mut connection, &topic).await;
         worked.and(delete(&bootstrap, &topic).await)
     })?;
-    writeln!(stdout(), "{bootstrap} takes a record and gives it back").context("cannot print")
+    writeln!(stdout(), "{bootstrap}: produced and consumed one record")
+        .context("cannot write the output")
 }
 
 /// Over a connection of its own, because an error may have left the other one in the middle of an answer.
@@ -62,12 +63,15 @@ async fn exchange(connection: &mut Connection, topic: &str) -> Result<()> {
     let mut fetcher = Fetcher::new(leader, &topic, limits)?;
     for _ in 0..FETCHES_MAX {
         if let Some(found) = fetch(&mut fetcher).await? {
-            ensure!(found == value, "the record came back changed");
+            ensure!(
+                found == value,
+                "the consumed record differs from the produced record"
+            );
             return Ok(());
         }
         monoio::time::sleep(FETCH_PAUSE).await;
     }
-    bail!("the record did not come back")
+    bail!("the produced record was not returned by any fetch")
 }
 
 /// The value of the first record, if it can be read already.
@@ -79,10 +83,10 @@ async fn fetch(fetcher: &mut Fetcher) -> Result<Option<Vec<u8>>> {
             let records = batch
                 .records
                 .contiguous()
-                .context("the batch lies in one piece")?;
+                .context("internal error: the batch is not contiguous in memory")?;
             let record = wire::RecordIter::new(records)
                 .next()
-                .context("a batch without records")??;
+                .context("the batch has no records")??;
             found = record.value.map(<[u8]>::to_vec);
             Ok(())
         })?;

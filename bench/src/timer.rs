@@ -34,7 +34,7 @@ impl Timer {
         }
         Kernel::new()
             .map(|kernel| Self(Some(kernel)))
-            .context("cannot make a timer")
+            .context("cannot create a timer")
     }
 
     /// Waits until `at`. Gives other futures a turn even if that has passed.

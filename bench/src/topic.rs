@@ -189,7 +189,7 @@ pub async fn find_now(connection: &mut Connection, name: &str) -> Result<Result<
             .map(|broker| (broker.node_id, format!("{}:{}", broker.host, broker.port)))
             .collect();
         let Some(topic) = response.topics.iter().next() else {
-            return Ok(Err("not in the answer".to_owned()));
+            return Ok(Err("missing from the Metadata response".to_owned()));
         };
         if let Err(error) = check(topic.error_code) {
             return Ok(Err(error.to_string()));

@@ -13,7 +13,7 @@ pub fn bytes(text: &str) -> Result<u64, String> {
         .map_err(|_| "expected a number of bytes such as 200, 64k or 10m".to_owned())?;
     number
         .checked_mul(1 << shift)
-        .ok_or_else(|| "too many bytes".to_owned())
+        .ok_or_else(|| "the size is too large".to_owned())
 }
 
 /// As [`bytes`], for what has to fit in a Kafka message.
@@ -21,7 +21,7 @@ pub fn message_bytes(text: &str) -> Result<usize, String> {
     const MESSAGE_BYTES_MAX: u64 = 100 << 20;
     match bytes(text)? {
         0 => Err("must not be 0".to_owned()),
-        number if number > MESSAGE_BYTES_MAX => Err("at most 100m".to_owned()),
+        number if number > MESSAGE_BYTES_MAX => Err("must be at most 100m".to_owned()),
         number => Ok(number as usize),
     }
 }

@@ -63,7 +63,7 @@ impl Verifier {
 fn first_stamp(batch: &Batch<'_>) -> Result<Stamp> {
     let records = codec::records(batch)?;
     let mut walk = RecordIter::new(&records);
-    let first = walk.next().context("a batch without records")??;
+    let first = walk.next().context("the batch has no records")??;
     let value = first.value.unwrap_or_default();
     let stamp = Stamp::read(value).context("not written by millrace-bench produce")?;
     let mut count = 1;

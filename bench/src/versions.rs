@@ -42,7 +42,7 @@ impl Answer {
         }
         ensure!(
             version > 0,
-            "the broker speaks no version of ApiVersions that this program knows"
+            "the broker and this program have no ApiVersions version in common"
         );
         let instead = versions
             .agreed_at_most(ApiKey::ApiVersions, version - 1)
@@ -64,11 +64,11 @@ impl Versions {
         let (min, max) = self
             .0
             .get(&(api as i16))
-            .ok_or_else(|| anyhow!("the broker does not speak {}", api.api().name))?;
+            .ok_or_else(|| anyhow!("the broker does not support {}", api.api().name))?;
         let highest = our_max.min(*max);
         ensure!(
             highest >= our_min.max(*min),
-            "the broker speaks {} {min}-{max}, this program {our_min}-{our_max}",
+            "the broker supports {} {min}-{max}, but this program supports {our_min}-{our_max}",
             api.api().name
         );
         Ok(highest)
@@ -130,11 +130,14 @@ mod tests {
     fn no_overlap_is_said_with_both_ranges() {
         let versions = versions(&[(ApiKey::Produce, 0, 2)]);
         let error = versions.agreed(ApiKey::Produce).unwrap_err().to_string();
-        assert_eq!(error, "the broker speaks Produce 0-2, this program 3-13");
+        assert_eq!(
+            error,
+            "the broker supports Produce 0-2, but this program supports 3-13"
+        );
         let error = versions.agreed(ApiKey::InitProducerId).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "the broker does not speak InitProducerId"
+            "the broker does not support InitProducerId"
         );
     }
 

@@ -21,37 +21,37 @@ pub struct Workload {
     /// Name of the topic
     #[arg(long)]
     pub topic: String,
-    /// Whether to create the topic if it does not exist; with false it is taken as it is
+    /// Create the topic if it does not exist; with false, use the existing topic as it is
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, value_name = "BOOL")]
     pub create: bool,
-    /// Number of partitions [default: 4, or those that the topic has with --create=false]
+    /// Number of partitions [default: 4, or the topic's count with --create=false]
     #[arg(long, value_parser = clap::value_parser!(i32).range(1..=10_000))]
     pub partitions: Option<i32>,
-    /// Topic config as NAME=VALUE, for a topic that is created; may be repeated
+    /// Topic config as NAME=VALUE, applied when the topic is created; may be repeated
     #[arg(long = "config", value_parser = config)]
     pub configs: Vec<(String, String)>,
-    /// Bytes of a record's value [default: 1024, or what fits the batch]
+    /// Size of each record value [default: 1024, or less to fit the batch]
     #[arg(long, value_parser = units::message_bytes)]
     pub record_bytes: Option<usize>,
-    /// Bytes that a batch may have before compression
+    /// Maximum batch size before compression
     #[arg(long, default_value = "64k", value_parser = units::message_bytes)]
     pub batch_bytes: usize,
-    /// Unanswered requests of each connection, of one batch each [default: 8, with --idempotence 5]
+    /// Requests in flight per connection, with one batch each [default: 8, or 5 with --idempotence]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub in_flight: Option<u32>,
-    /// Connections; at a fixed rate no more than there are partitions
+    /// Number of connections; at a fixed rate, at most one per partition
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub connections: u32,
-    /// Which answer a producer waits for; with 0 a record counts as soon as the socket has taken it
+    /// Required acknowledgements; with 0, a record counts as soon as it is written to the socket
     #[arg(long, value_enum, default_value = "all")]
     pub acks: Acks,
-    /// Lets the broker refuse a batch that it has already; each connection is a producer of its own
+    /// Use idempotent producers, with one producer id per connection
     #[arg(long)]
     pub idempotence: bool,
-    /// At full speed the same compressed batch is sent again and again; consume --verify then counts its records but cannot tell its place
+    /// Compression codec; at maximum throughput one compressed batch is sent repeatedly, so `consume --verify` cannot check the order
     #[arg(long, value_enum, default_value = "none")]
     pub compression: Codec,
-    /// How records are spread over partitions
+    /// How records are distributed over partitions
     #[arg(long, value_enum, default_value = "round-robin")]
     pub keys: Keys,
 }

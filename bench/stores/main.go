@@ -46,13 +46,13 @@ type outcome struct {
 
 func main() {
 	log.SetFlags(0)
-	seconds := flag.Int("seconds", 10, "for how long to commit")
-	connections := flag.Int("connections", 200, "clients, each with one request under way")
-	groupCount := flag.Int("groups", 1000, "groups that commit")
-	partitions := flag.Int("partitions", 10, "offsets in a request")
+	seconds := flag.Int("seconds", 10, "duration of the run in seconds")
+	connections := flag.Int("connections", 200, "number of clients, each with one request in flight")
+	groupCount := flag.Int("groups", 1000, "number of consumer groups")
+	partitions := flag.Int("partitions", 10, "offsets per request")
 	port := flag.Int("port", 30_000, "first of nine ports on 127.0.0.1")
 	data := flag.String("data", "", "an empty directory for the nodes' files")
-	result := flag.String("json", "/dev/stdout", "the file that the result goes to")
+	result := flag.String("json", "/dev/stdout", "file to write the result to")
 	flag.Parse()
 	if *data == "" || flag.NArg() != 1 {
 		log.Fatal("usage: stores --data DIR [flags] zookeeper|etcd")
@@ -60,7 +60,7 @@ func main() {
 	stores := map[string]store{"zookeeper": zooKeeper{*port}, "etcd": etcd{*port}}
 	store, known := stores[flag.Arg(0)]
 	if !known {
-		log.Fatalf("%s is none of zookeeper, etcd", flag.Arg(0))
+		log.Fatalf("unknown store %s: expected zookeeper or etcd", flag.Arg(0))
 	}
 	cluster, err := start(store, *data)
 	defer cluster.stop()

@@ -46,7 +46,7 @@ pub fn proposed<C: Command>(command: &C, level: Level) -> Result<Vec<u8>, Contro
     let bytes_max = command.bytes_max(level);
     if bytes.len() > bytes_max {
         let text = format!(
-            "the request takes {} bytes, more than {bytes_max}",
+            "the request is too large: {} bytes, more than {bytes_max}; split it into smaller requests",
             bytes.len()
         );
         return Err(ControlError::InvalidRequest(text));

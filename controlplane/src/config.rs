@@ -1,6 +1,7 @@
 //! What one controller is told at its start.
 
 use crate::member::NODE_MAX;
+use control_api::parse;
 use control_api::secured::Credentials;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -79,15 +80,16 @@ impl Times {
         } = self;
         anyhow::ensure!(
             !heartbeat.is_zero() && election >= heartbeat * Self::BEATS_MIN,
-            "--election-ms {} is too short: {} heartbeats of --raft-heartbeat-ms {} must fit",
+            "--election-ms {} is too short: it must be at least {} times --raft-heartbeat-ms {}",
             election.as_millis(),
             Self::BEATS_MIN,
             heartbeat.as_millis()
         );
         anyhow::ensure!(
             session >= election * Self::BEATS_MIN,
-            "--session-ms {} is too short: a leader must be elected meanwhile, within up to twice --election-ms {}",
+            "--session-ms {} is too short: it must be at least {} times --election-ms {}, so that an election fits into a session",
             session.as_millis(),
+            Self::BEATS_MIN,
             election.as_millis()
         );
         Ok(())
@@ -108,14 +110,15 @@ pub struct Peers(pub BTreeMap<u64, String>);
 /// More do not make a control plane safer, only slower.
 pub const MEMBERS_MAX: usize = 5;
 
-/// `ID=HOST:PORT`
+/// `ID@HOST:PORT` or `ID=HOST:PORT`.
 pub fn parse_node(text: &str) -> Result<(u64, String), String> {
-    let parsed = text.split_once('=').and_then(|(id, address)| {
-        let id = id.parse::<u64>().ok();
-        let id = id.filter(|id| (1..=NODE_MAX).contains(id))?;
-        is_address(address).then(|| (id, address.to_owned()))
-    });
-    parsed.ok_or_else(|| format!("`{text}` is not ID=HOST:PORT"))
+    let (id, address) = parse::voter(text)?;
+    match (1..=NODE_MAX).contains(&id) {
+        true => Ok((id, address)),
+        false => Err(format!(
+            "controller id {id} must be between 1 and {NODE_MAX}"
+        )),
+    }
 }
 
 /// Whether it is a `HOST:PORT` that one can connect to.
@@ -132,19 +135,19 @@ impl FromStr for Peers {
     /// `1=host:port,2=host:port,3=host:port`
     fn from_str(text: &str) -> Result<Self, String> {
         let mut peers = BTreeMap::new();
-        for item in text.split(',').map(str::trim) {
+        for item in parse::items(text) {
             let (id, address) = parse_node(item)?;
             if peers.values().any(|other| *other == address) {
-                return Err(format!("{address} is given twice"));
+                return Err(format!("address {address} is listed twice"));
             }
             if peers.insert(id, address).is_some() {
-                return Err(format!("node {id} is given twice"));
+                return Err(format!("controller id {id} is listed twice"));
             }
         }
         match peers.len() {
             count if count % 2 == 1 && count <= MEMBERS_MAX => Ok(Peers(peers)),
             count => Err(format!(
-                "{count} controllers: there must be 1, 3 or {MEMBERS_MAX}, so that a majority is more than half"
+                "{count} controllers are listed, but there must be 1, 3 or {MEMBERS_MAX}"
             )),
         }
     }
@@ -199,6 +202,7 @@ mod tests {
     fn only_sound_odd_clusters_are_taken() {
         for good in [
             "1=a:1",
+            "1@a:1, 2@CONTROLLER://b:1, 3@c:1",
             "1=a:1,2=b:1,3=c:1",
             "1=a:1, 7=a:2, 3=[::1]:3",
             "1=a:1,2=a:2,3=a:3,4=a:4,5=a:5",

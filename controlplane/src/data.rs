@@ -105,7 +105,9 @@ fn lock(path: &Path) -> anyhow::Result<File> {
     match lock.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
-            bail!("data directory {shown} is in use by another controller")
+            bail!(
+                "data directory {shown} is in use by another controller; stop that process or set a different --data"
+            )
         }
         Err(TryLockError::Error(error)) => {
             return Err(error).with_context(|| format!("cannot lock data directory {shown}"));
@@ -123,7 +125,7 @@ fn read_disk(path: &Path, id: Option<u64>) -> anyhow::Result<Option<u64>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let has_data = GROUPS.iter().any(|group| path.join(group).exists());
             if has_data && !path.join(NEW_IDENTITY_FILE).exists() {
-                bail!("data directory {shown} is damaged: it has data but no identity file");
+                bail!("data directory {shown} is corrupt: it has data but no identity file");
             }
             return Ok(None);
         }
@@ -134,10 +136,10 @@ fn read_disk(path: &Path, id: Option<u64>) -> anyhow::Result<Option<u64>> {
     let format = field("millrace-controller ");
     match format.as_deref() {
         Some("2") => bail!(
-            "data directory {shown} has format 2, which no release wrote: run the development build that made it"
+            "data directory {shown} has format 2, which no release wrote: run the development build that created it"
         ),
         Some(newer) if newer.parse::<u32>().is_ok_and(|newer| newer > 3) => bail!(
-            "data directory {shown} was made by a newer version: it has format {newer}, and this program reads format 3"
+            "data directory {shown} was written by a newer version: it has format {newer}, but this program reads format 3; upgrade this program"
         ),
         _ => {}
     }
@@ -149,10 +151,12 @@ fn read_disk(path: &Path, id: Option<u64>) -> anyhow::Result<Option<u64>> {
         .flatten()
         .and_then(|(node, disk, _)| Some((node.parse::<u64>().ok()?, parse_disk(&disk)?)));
     let Some((node, disk)) = parsed else {
-        bail!("data directory {shown} is damaged: its identity file is not readable");
+        bail!("data directory {shown} is corrupt: its identity file cannot be parsed");
     };
     if let Some(id) = id.filter(|id| *id != node) {
-        bail!("data directory {shown} belongs to node {node}, not to node {id}");
+        bail!(
+            "data directory {shown} belongs to node {node}, not to node {id}; check --id and --data"
+        );
     }
     Ok(Some(disk))
 }
@@ -279,7 +283,7 @@ mod tests {
             open(&directory, 1, "1=a:1")
                 .err()
                 .unwrap()
-                .contains("damaged")
+                .contains("corrupt")
         );
     }
 }

@@ -32,7 +32,7 @@ pub(crate) fn raise() -> anyhow::Result<Shares> {
         maximum: limit.maximum,
     };
     if limit.current != limit.maximum {
-        setrlimit(Resource::Nofile, raised).context("cannot raise the limit of open files")?;
+        setrlimit(Resource::Nofile, raised).context("cannot raise the open file limit")?;
     }
     let descriptors = limit.maximum.map_or(usize::MAX, |maximum| {
         usize::try_from(maximum).unwrap_or(usize::MAX)
@@ -43,7 +43,7 @@ pub(crate) fn raise() -> anyhow::Result<Shares> {
 fn share(descriptors: usize) -> anyhow::Result<Shares> {
     ensure!(
         descriptors >= DESCRIPTORS_MIN,
-        "the limit of open files is {descriptors}; at least {DESCRIPTORS_MIN} are needed (ulimit -n)"
+        "the open file limit is {descriptors}, but at least {DESCRIPTORS_MIN} are needed; raise it with `ulimit -n` or LimitNOFILE"
     );
     let reserve = (descriptors / 2).clamp(RESERVE_MIN, RESERVE_MAX);
     Ok(Shares {

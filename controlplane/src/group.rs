@@ -69,11 +69,11 @@ impl Times {
         Ok(Times {
             proposal: histogram(
                 "millrace_raft_proposal_seconds",
-                "From a command's proposal on this node to its having been committed and applied",
+                "Time from proposing a Raft command on this controller until it is committed and applied.",
             )?,
             flush: histogram(
                 "millrace_raft_flush_seconds",
-                "From a write of the Raft log to its being on stable storage",
+                "Time from a Raft log write until it is flushed to disk.",
             )?,
         })
     }
@@ -81,7 +81,7 @@ impl Times {
 
 fn damaged(config: &NodeConfig) -> String {
     let shown = config.data.display();
-    format!("data directory {shown} is damaged, or of a later version")
+    format!("data directory {shown} is corrupt or was written by a newer version")
 }
 
 /// A group's files, opened and found to be in order.
@@ -106,7 +106,7 @@ impl<M: Machine> GroupFiles<M> {
         let log = log.timed(times.flush.clone());
         anyhow::ensure!(
             log.is_of(&disk_text(data.disk)),
-            "data directory {} is damaged: the log of {} is not the one that this disk was formatted with",
+            "data directory {} is corrupt: the {} log is missing or belongs to a different data directory",
             config.data.display(),
             group_name(id)
         );

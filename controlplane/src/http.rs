@@ -1,15 +1,18 @@
 //! `/metrics`, `/healthz` and `/readyz`.
 
+use crate::lags;
+use crate::metrics::topics;
 use crate::node::Node;
 use crate::offsets::OffsetsState;
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use control_api::scrapers;
+use control_api::scrapers::{self, OffsetSource, Scrape};
 use std::sync::Arc;
 use tokio::net::TcpListener;
+use tokio::task::spawn_blocking;
 use tracing::error;
 
 pub(crate) async fn serve(node: Arc<Node>, listener: TcpListener, connections: usize) {
@@ -19,25 +22,32 @@ pub(crate) async fn serve(node: Arc<Node>, listener: TcpListener, connections: u
         .route("/readyz", get(readyz))
         .with_state(node);
     if let Err(error) = scrapers::serve(listener, connections, router).await {
-        error!(%error, "metrics are no longer served");
+        error!(%error, "the metrics listener failed; restart the controller to serve metrics again");
     }
 }
 
-async fn metrics(State(node): State<Arc<Node>>) -> impl IntoResponse {
-    let live = node.sessions().live_count(node.now());
-    match node.metrics.render((&node.meta, &node.offsets), live) {
-        Ok(mut text) => {
-            if node.offsets.require_leader().is_ok() {
-                let image = node.meta.shared.read(|state| state.image().clone());
-                let render = |offsets: &OffsetsState| {
-                    node.log_ends.render(&mut text, &image, offsets);
-                };
-                node.offsets.shared.read(render);
-            }
-            (StatusCode::OK, text)
-        }
-        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+async fn metrics(State(node): State<Arc<Node>>, scrape: Scrape) -> Response {
+    // A large page must not delay Raft's heartbeats.
+    let rendering = spawn_blocking(move || scrape.respond(render(&node, scrape.offsets)));
+    rendering.await.unwrap_or_else(|error| {
+        let text = format!("cannot render the metrics: {error}\n");
+        (StatusCode::INTERNAL_SERVER_ERROR, text).into_response()
+    })
+}
+
+fn render(node: &Node, source: OffsetSource) -> prometheus::Result<String> {
+    let now = node.now();
+    let live = node.sessions().live_count(now);
+    let groups = (&node.meta, &node.offsets);
+    let mut page = node.metrics.render(groups, live, now)?;
+    if node.offsets.require_leader().is_ok() {
+        let image = node.meta.shared.read(|state| state.image().clone());
+        let ends = node.log_ends.known(&image);
+        topics::render(&mut page, &image, &ends, source);
+        let lags = |offsets: &OffsetsState| lags::render(&mut page, &image, &ends, offsets);
+        node.offsets.shared.read(lags);
     }
+    Ok(page)
 }
 
 /// The process works, with or without the others.
@@ -66,11 +76,11 @@ async fn readyz(State(node): State<Arc<Node>>) -> impl IntoResponse {
         (true, true) => (StatusCode::OK, "ready\n"),
         (true, false) => (
             StatusCode::SERVICE_UNAVAILABLE,
-            "the cluster is being formed\n",
+            "not ready: the cluster is still being formed\n",
         ),
         (false, _) => (
             StatusCode::SERVICE_UNAVAILABLE,
-            "no majority of controllers answers\n",
+            "not ready: a majority of the controllers is unreachable\n",
         ),
     }
 }

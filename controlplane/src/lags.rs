@@ -8,17 +8,41 @@ use crate::operator::lag_of;
 use control_api::groups::LogEnd;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
+use control_api::scrapers::{Family, escape_label, partition_metrics};
 use std::collections::{BTreeMap, HashMap};
-use std::fmt::Write;
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
-/// Partitions of groups that are shown one by one. With more of them only the sums are.
-const PARTITIONS_MAX: usize = 50_000;
+/// The most series in a per-partition family. A larger family is left out.
+pub(crate) const PARTITIONS_MAX: usize = 50_000;
+
+const MEMBERS: Family = Family::gauge(
+    "kafka_consumergroup_members",
+    "Members of the consumer group.",
+);
+const OFFSET: Family = Family::gauge(
+    "kafka_consumergroup_current_offset",
+    "The group's committed offset for the partition.",
+);
+const OFFSET_SUM: Family = Family::gauge(
+    "kafka_consumergroup_current_offset_sum",
+    "Sum of the group's committed offsets for the topic.",
+);
+const LAG: Family = Family::gauge(
+    "kafka_consumergroup_lag",
+    "Records between the group's committed offset and the partition's high watermark.",
+);
+const LAG_SUM: Family = Family::gauge(
+    "kafka_consumergroup_lag_sum",
+    "Sum of the group's lag over the partitions of the topic.",
+);
+
+/// From log start offset to high watermark, by topic and partition.
+pub(crate) type KnownEnds = HashMap<(TopicId, u32), Range<i64>>;
 
 /// As brokers have said last. Nothing of it is kept for the next leader, who is told within seconds.
 #[derive(Default)]
-pub struct LogEnds(Mutex<HashMap<(TopicId, u32), Range<i64>>>);
+pub struct LogEnds(Mutex<KnownEnds>);
 
 #[derive(Default)]
 struct Sum {
@@ -40,65 +64,58 @@ impl LogEnds {
         }
     }
 
-    /// Appends the text that Prometheus reads. A partition whose end is not known yet has an offset and no lag.
-    pub fn render(&self, text: &mut String, image: &MetadataImage, offsets: &OffsetsState) {
+    /// Forgets deleted topics and returns a copy, so that a scrape does not hold the lock.
+    pub(crate) fn known(&self, image: &MetadataImage) -> KnownEnds {
         let mut ends = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         ends.retain(|(topic, _), _| image.topics.contains_key(topic));
-        let shows_each = offsets.offset_count() <= PARTITIONS_MAX;
-        let mut lines: BTreeMap<&str, String> = BTreeMap::new();
-        let mut line = |family: &'static str, labels: &str, value: i64| {
-            let lines = lines.entry(family).or_default();
-            let _ = writeln!(lines, "{family}{{{labels}}} {value}");
-        };
-        offsets.each_group(|group, members, committed| {
-            let group = format!("consumergroup=\"{}\"", escaped(group));
-            if let Some(members) = members {
-                line("kafka_consumergroup_members", &group, members as i64);
-            }
-            let mut sums: BTreeMap<&str, Sum> = BTreeMap::new();
-            for ((topic, partition), offset) in committed {
-                let Some(name) = image.topics.get(&topic).map(|record| &record.name) else {
-                    continue;
-                };
-                // Clients commit -1 to say that they have no position.
-                if offset < 0 {
-                    continue;
-                }
-                let log = ends.get(&(topic, partition));
-                let lag = log.map(|log| lag_of(offset, log.clone()));
-                let sum = sums.entry(name).or_default();
-                sum.offset = sum.offset.saturating_add(offset);
-                sum.lag = sum.lag.saturating_add(lag.unwrap_or(0));
-                if shows_each {
-                    // Names of topics need no escapes.
-                    let labels = format!("{group},partition=\"{partition}\",topic=\"{name}\"");
-                    line("kafka_consumergroup_current_offset", &labels, offset);
-                    if let Some(lag) = lag {
-                        line("kafka_consumergroup_lag", &labels, lag);
-                    }
-                }
-            }
-            for (name, sum) in sums {
-                let labels = format!("{group},topic=\"{name}\"");
-                line(
-                    "kafka_consumergroup_current_offset_sum",
-                    &labels,
-                    sum.offset,
-                );
-                line("kafka_consumergroup_lag_sum", &labels, sum.lag);
-            }
-        });
-        for (family, lines) in lines {
-            let _ = write!(text, "# TYPE {family} gauge\n{lines}");
-        }
+        ends.clone()
     }
 }
 
-fn escaped(label: &str) -> String {
-    label
-        .replace('\\', "\\\\")
-        .replace('"', "\\\"")
-        .replace('\n', "\\n")
+/// Appends the text that Prometheus reads. A partition whose end is not known yet has an offset and no lag.
+pub(crate) fn render(
+    page: &mut String,
+    image: &MetadataImage,
+    ends: &KnownEnds,
+    offsets: &OffsetsState,
+) {
+    let shows_each = partition_metrics() && offsets.offset_count() <= PARTITIONS_MAX;
+    let (mut groups, mut topics, mut partitions) = (Vec::new(), Vec::new(), Vec::new());
+    offsets.each_group(|group, members, committed| {
+        let group = format!("consumergroup=\"{}\"", escape_label(group));
+        let mut sums: BTreeMap<&str, Sum> = BTreeMap::new();
+        for ((topic, partition), offset) in committed {
+            let Some(name) = image.topics.get(&topic).map(|record| &record.name) else {
+                continue;
+            };
+            // Clients commit -1 to say that they have no position.
+            if offset < 0 {
+                continue;
+            }
+            let log = ends.get(&(topic, partition));
+            let lag = log.map(|log| lag_of(offset, log.clone()));
+            let sum = sums.entry(name).or_default();
+            sum.offset = sum.offset.saturating_add(offset);
+            sum.lag = sum.lag.saturating_add(lag.unwrap_or(0));
+            if shows_each {
+                // Names of topics need no escapes.
+                let labels = format!("{group},partition=\"{partition}\",topic=\"{name}\"");
+                partitions.push((labels, offset, lag));
+            }
+        }
+        for (name, sum) in sums {
+            topics.push((format!("{group},topic=\"{name}\""), sum));
+        }
+        groups.extend(members.map(|members| (group, members)));
+    });
+    let lags = partitions
+        .iter()
+        .filter_map(|(at, _, lag)| Some((at, (*lag)?)));
+    OFFSET.write(page, partitions.iter().map(|(at, offset, _)| (at, offset)));
+    OFFSET_SUM.write(page, topics.iter().map(|(at, sum)| (at, sum.offset)));
+    LAG.write(page, lags);
+    LAG_SUM.write(page, topics.iter().map(|(at, sum)| (at, sum.lag)));
+    MEMBERS.write(page, groups);
 }
 
 #[cfg(test)]
@@ -165,7 +182,7 @@ mod tests {
         // What was committed may be ahead of what was heard.
         ends.hear(&[end(0, 9), end(1, 6), end(3, 9)]);
         let mut text = String::new();
-        ends.render(&mut text, &image, &offsets);
+        render(&mut text, &image, &ends.known(&image), &offsets);
         let expected = r#"# TYPE kafka_consumergroup_current_offset gauge
 kafka_consumergroup_current_offset{consumergroup="a\"b",partition="0",topic="t"} 5
 kafka_consumergroup_current_offset{consumergroup="a\"b",partition="1",topic="t"} 7
@@ -178,11 +195,12 @@ kafka_consumergroup_lag{consumergroup="a\"b",partition="1",topic="t"} 0
 # TYPE kafka_consumergroup_lag_sum gauge
 kafka_consumergroup_lag_sum{consumergroup="a\"b",topic="t"} 4
 "#;
-        assert_eq!(text, expected);
+        let without_help = text.lines().filter(|line| !line.starts_with("# HELP"));
+        assert!(without_help.eq(expected.lines()), "{text}");
 
         ends.hear(&[end(0, 8), end(0, 9)]);
         text.clear();
-        ends.render(&mut text, &image, &offsets);
+        render(&mut text, &image, &ends.known(&image), &offsets);
         let after_deletion = r#"kafka_consumergroup_lag_sum{consumergroup="a\"b",topic="t"} 1"#;
         assert_eq!(text.lines().last(), Some(after_deletion));
     }

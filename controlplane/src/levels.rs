@@ -31,7 +31,7 @@ pub(crate) async fn raise(
         let whose = format!("controller {}", node_of(member));
         let Some(levels) = supported else {
             return Err(ControlError::UnsupportedLevel(format!(
-                "{whose} does not answer, so it is not known which feature levels it supports"
+                "{whose} does not respond, so its supported feature levels are unknown; start it or remove it from the quorum"
             )));
         };
         if !levels.contain(level) {

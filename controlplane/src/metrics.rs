@@ -2,6 +2,10 @@
 //!
 //! Counters are kept as things happen; everything that can be read off the node is read when it is asked for.
 
+mod kraft;
+pub(crate) mod topics;
+
+use self::kraft::KraftMetrics;
 use crate::group::{Group, Times, follower_lag};
 use crate::member::node_of;
 use crate::meta::{Elections, MetaState};
@@ -14,6 +18,7 @@ use control_api::message::ControlError;
 use control_api::process::ProcessCollector;
 use openraft::ServerState;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
+use std::time::Duration;
 
 pub struct Metrics {
     registry: Registry,
@@ -32,6 +37,7 @@ pub struct Metrics {
     elections: IntCounterVec,
     raft: RaftGauges,
     cluster: ClusterGauges,
+    kraft: KraftMetrics,
 }
 
 /// Each by group; the lag by follower too.
@@ -66,6 +72,8 @@ struct ClusterGauges {
 
 /// The names that dashboards of Kafka's controller ask for.
 struct KafkaGauges {
+    /// Counts of the whole cluster. Only the active controller exports them, so that sums are right.
+    active_only: Registry,
     active_controllers: IntGauge,
     active_brokers: IntGauge,
     fenced_brokers: IntGauge,
@@ -78,32 +86,51 @@ struct KafkaGauges {
 
 impl KafkaGauges {
     fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let gauge = |name: &str, help: &str| {
+        let active_only = Registry::new();
+        let gauge_in = |registry: &Registry, name: &str, help: &str| {
             let name = format!("kafka_controller_kafkacontroller_{name}");
             let gauge = IntGauge::new(name, help)?;
             registry.register(Box::new(gauge.clone()))?;
             prometheus::Result::Ok(gauge)
         };
+        let gauge = |name: &str, help: &str| gauge_in(&active_only, name, help);
         let unclean_elections = IntCounter::new(
             "kafka_controller_controllerstats_uncleanleaderelections_total",
-            "Partitions that this node has had led by a broker that may lack what was acknowledged",
+            "Unclean leader elections made by this controller. The new leader may lack acknowledged records.",
         )?;
         registry.register(Box::new(unclean_elections.clone()))?;
         Ok(KafkaGauges {
             unclean_elections,
-            active_controllers: gauge(
+            active_controllers: gauge_in(
+                registry,
                 "activecontrollercount",
-                "1 on the leader of the metadata, 0 on the others",
+                "1 on the active controller, which leads the meta Raft group; 0 on the others.",
             )?,
-            active_brokers: gauge("activebrokercount", "Brokers that are not fenced")?,
-            fenced_brokers: gauge("fencedbrokercount", "Brokers that are fenced")?,
-            topics: gauge("globaltopiccount", "Topics")?,
-            partitions: gauge("globalpartitioncount", "Partitions")?,
-            offline_partitions: gauge("offlinepartitionscount", "Partitions without a leader")?,
+            active_brokers: gauge(
+                "activebrokercount",
+                "Brokers that are not fenced. Only on the active controller.",
+            )?,
+            fenced_brokers: gauge(
+                "fencedbrokercount",
+                "Registered brokers that are fenced. Only on the active controller.",
+            )?,
+            topics: gauge(
+                "globaltopiccount",
+                "Topics in the cluster. Only on the active controller.",
+            )?,
+            partitions: gauge(
+                "globalpartitioncount",
+                "Partitions in the cluster. Only on the active controller.",
+            )?,
+            offline_partitions: gauge(
+                "offlinepartitionscount",
+                "Partitions without a leader. Only on the active controller.",
+            )?,
             not_preferred: gauge(
                 "preferredreplicaimbalancecount",
-                "Partitions that another broker leads than the first of its replicas",
+                "Partitions whose leader is not their preferred replica. Only on the active controller.",
             )?,
+            active_only,
         })
     }
 
@@ -153,7 +180,7 @@ impl Metrics {
         let follower_lag = IntGaugeVec::new(
             Opts::new(
                 "millrace_raft_follower_lag_entries",
-                "On the leader: entries a follower has yet to store",
+                "Log entries that a follower has not yet stored. Only on the group's leader.",
             ),
             &["group", "follower"],
         )?;
@@ -161,20 +188,20 @@ impl Metrics {
         let proposals = IntCounterVec::new(
             Opts::new(
                 "millrace_raft_proposals_total",
-                "Commands that brokers and operators had this node propose",
+                "Commands that this controller proposed for brokers and operators.",
             ),
             &["group"],
         )?;
         registry.register(Box::new(proposals.clone()))?;
         let offset_commits = IntCounter::new(
             "millrace_controller_offset_commits_total",
-            "Offset commits that this node has had committed",
+            "Offset commits that this controller committed as the leader.",
         )?;
         registry.register(Box::new(offset_commits.clone()))?;
         let refused_commits = IntCounterVec::new(
             Opts::new(
                 "millrace_controller_offset_commits_refused_total",
-                "Offset commits that this node has had refused, by reason: limit (too many groups or offsets), fenced, invalid",
+                "Offset commits that this controller rejected, by reason: limit (too many groups or offsets), fenced or invalid.",
             ),
             &["reason"],
         )?;
@@ -184,13 +211,13 @@ impl Metrics {
         }
         let offsets_expired = IntCounter::new(
             "millrace_controller_offsets_expired_total",
-            "Committed offsets that this node has had removed because they expired",
+            "Committed offsets that this controller removed because they expired.",
         )?;
         registry.register(Box::new(offsets_expired.clone()))?;
         let fences = IntCounterVec::new(
             Opts::new(
                 "millrace_controller_fences_total",
-                "Brokers that this node has had fenced, by reason: silent (the session ended), left (the broker stopped)",
+                "Brokers that this controller fenced, by reason: silent (the session ended) or left (the broker shut down).",
             ),
             &["reason"],
         )?;
@@ -201,7 +228,7 @@ impl Metrics {
         let elections = IntCounterVec::new(
             Opts::new(
                 "millrace_controller_elections_total",
-                "Partitions that this node has had led by another broker, by what that one was before: in_sync, eligible (it had everything that was acknowledged), unclean (it may not have had)",
+                "Partition leader elections made by this controller, by the state of the new leader: in_sync, eligible (it has all committed records) or unclean.",
             ),
             &["replica"],
         )?;
@@ -209,7 +236,7 @@ impl Metrics {
         let handshakes = IntCounterVec::new(
             Opts::new(
                 "millrace_controller_handshakes_total",
-                "Connections that proved to belong to the cluster (accepted) or did not (refused)",
+                "Authentication attempts on the control port, by result: accepted or refused.",
             ),
             &["result"],
         )?;
@@ -219,7 +246,10 @@ impl Metrics {
         }
         Ok(Metrics {
             handshakes,
-            connections: gauge("millrace_controller_connections", "Open connections")?,
+            connections: gauge(
+                "millrace_controller_connections",
+                "Open connections on the control port.",
+            )?,
             proposals,
             offset_commits,
             refused_commits,
@@ -227,83 +257,90 @@ impl Metrics {
             fences,
             elections,
             raft: RaftGauges {
-                leader: by_group("millrace_raft_leader", "1 where this node leads the group")?,
+                leader: by_group(
+                    "millrace_raft_leader",
+                    "1 if this controller leads the Raft group.",
+                )?,
                 majority: by_group(
                     "millrace_raft_leader_with_majority",
-                    "1 where this node leads the group and a majority has answered it of late",
+                    "1 if this controller leads the Raft group and a majority responded within the last second.",
                 )?,
                 leader_known: by_group(
                     "millrace_raft_leader_known",
-                    "1 where this node knows a leader",
+                    "1 if this controller knows the leader of the Raft group.",
                 )?,
-                term: by_group("millrace_raft_term", "Current term")?,
+                term: by_group("millrace_raft_term", "Current Raft term.")?,
                 last_log: by_group(
                     "millrace_raft_last_log_index",
-                    "Index of the last log entry",
+                    "Index of the last log entry.",
                 )?,
                 applied: by_group(
                     "millrace_raft_applied_index",
-                    "Index of the last entry applied",
+                    "Index of the last applied log entry.",
                 )?,
                 snapshot: by_group(
                     "millrace_raft_snapshot_index",
-                    "Index that the last snapshot covers",
+                    "Last log index that the newest snapshot covers.",
                 )?,
                 purged: by_group(
                     "millrace_raft_purged_index",
-                    "Index up to which the log was deleted",
+                    "Index up to which the log has been deleted.",
                 )?,
                 snapshot_failures: by_group_counter(
                     "millrace_raft_snapshot_failures_total",
-                    "Snapshots that could not be written, read or installed and are tried again",
+                    "Failed attempts to write, read or install a snapshot. They are retried.",
                 )?,
-                voters: by_group(
-                    "millrace_raft_voters",
-                    "Members whose vote counts, of which a majority must answer",
-                )?,
+                voters: by_group("millrace_raft_voters", "Voting members of the Raft group.")?,
                 learners: by_group(
                     "millrace_raft_learners",
-                    "Members that follow without a vote: disks that are being taken in",
+                    "Members that replicate the log without voting while they join the quorum.",
                 )?,
                 follower_lag,
             },
             cluster: ClusterGauges {
                 sessions: gauge(
                     "millrace_controller_broker_sessions",
-                    "On the meta leader: live broker sessions",
+                    "Brokers with a live session; 0 except on the active controller.",
                 )?,
                 live_brokers: gauge(
                     "millrace_controller_live_brokers",
-                    "Brokers that clients may be sent to",
+                    "Brokers that are not fenced, in this controller's metadata.",
                 )?,
                 fenced_brokers: gauge(
                     "millrace_controller_fenced_brokers",
-                    "Registered brokers that are fenced",
+                    "Registered brokers that are fenced, in this controller's metadata.",
                 )?,
-                topics: gauge("millrace_controller_topics", "Topics")?,
-                partitions: gauge("millrace_controller_partitions", "Partitions")?,
+                topics: gauge(
+                    "millrace_controller_topics",
+                    "Topics in this controller's metadata.",
+                )?,
+                partitions: gauge(
+                    "millrace_controller_partitions",
+                    "Partitions in this controller's metadata.",
+                )?,
                 offline_partitions: gauge(
                     "millrace_controller_offline_partitions",
-                    "Partitions without a leader",
+                    "Partitions without a leader, in this controller's metadata.",
                 )?,
                 offset_groups: gauge(
                     "millrace_controller_offset_groups",
-                    "Consumer groups with committed offsets",
+                    "Consumer groups with committed offsets.",
                 )?,
                 offsets: gauge(
                     "millrace_controller_committed_offsets",
-                    "Committed offsets kept",
+                    "Committed offsets that are stored, one for each group and partition.",
                 )?,
                 offset_groups_max: gauge(
                     "millrace_controller_offset_groups_max",
-                    "How many groups may have committed offsets; commits of more are refused",
+                    "Limit on consumer groups with committed offsets. Commits of further groups are rejected.",
                 )?,
                 offsets_max: gauge(
                     "millrace_controller_committed_offsets_max",
-                    "How many committed offsets are kept; more are refused",
+                    "Limit on stored offsets. Commits for further partitions are rejected.",
                 )?,
                 kafka: KafkaGauges::new(&registry)?,
             },
+            kraft: KraftMetrics::default(),
             registry,
         })
     }
@@ -344,12 +381,19 @@ impl Metrics {
         &self,
         (meta, offsets): (&Group<MetaState>, &Group<OffsetsState>),
         brokers_live: usize,
+        now: Duration,
     ) -> prometheus::Result<String> {
         self.raft.read(meta);
         self.raft.read(offsets);
         self.cluster.read(meta, offsets, brokers_live);
         self.read_elections(meta.shared.elections());
-        TextEncoder::new().encode_to_string(&self.registry.gather())
+        let mut families = self.registry.gather();
+        if self.cluster.kafka.active_controllers.get() == 1 {
+            families.extend(self.cluster.kafka.active_only.gather());
+        }
+        let mut page = TextEncoder::new().encode_to_string(&families)?;
+        self.kraft.render(&mut page, meta, now);
+        Ok(page)
     }
 }
 

@@ -22,11 +22,11 @@ pub use brokers::remove_broker;
 pub use configs::{configs, set_configs};
 pub use cordon::set_cordoned;
 pub use dump::dump;
-pub(crate) use groups::lag_of;
-pub use groups::{Target, delete_groups, describe_group, reset_group};
+pub use groups::{Target, assignment, delete_groups, describe_group, lag_of, reset_group};
 pub use moves::{Move, move_replicas};
 pub use quorum::{change_quorum, quorum};
 pub use reset_target::TargetArgs;
+pub use table::Table;
 pub use topics::describe_topic;
 
 use answers::{Answers, TIME_MAX, newest, print};
@@ -38,7 +38,6 @@ use partition_health::Findings;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use table::Table;
 use tokio::time::sleep;
 
 /// How long a follower may take to store what its leader had when it was looked at.
@@ -80,7 +79,7 @@ pub async fn ask(
             Some(format!("{address}: {error}"))
         });
         bail!(
-            "no controller answered: {}",
+            "no controller responded: {}",
             reasons.collect::<Vec<_>>().join("; ")
         );
     };
@@ -102,7 +101,7 @@ async fn statuses(client: &ControlClient, controllers: &[String]) -> Answers {
         let answer = client.call_one(address, Request::Status, TIME_MAX).await;
         let status = match answer {
             Ok(Response::Status(status)) => Ok(*status),
-            Ok(other) => Err(format!("answered {other:?}")),
+            Ok(other) => Err(format!("unexpected response: {other:?}")),
             Err(error) => Err(error.to_string()),
         };
         (address.clone(), status)
@@ -331,7 +330,7 @@ mod tests {
             biased;
             answer = ask(Question::Status, &client, &addresses, Form::Table) => {
                 let error = answer.unwrap_err().to_string();
-                assert!(error.contains("no controller answered"), "{error}");
+                assert!(error.contains("no controller responded"), "{error}");
             }
             () = longer => panic!("the answer takes longer than a second"),
         }

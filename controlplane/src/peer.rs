@@ -62,7 +62,7 @@ pub(crate) async fn answer<M: Machine>(
         KIND_SNAPSHOT => {
             let start: WireSnapshotStart = checked(frame.body(KIND_SNAPSHOT)?, sender())?;
             // A snapshot is held in memory whole, so only one comes at a time; the leader tries again.
-            let busy = || io::Error::other("another snapshot is on its way");
+            let busy = || io::Error::other("another snapshot transfer is in progress");
             let _place = to.installing.try_acquire().map_err(|_| busy())?;
             let vote = install(raft, start, &mut link).await?;
             send(&mut link, group, &vote).await?;

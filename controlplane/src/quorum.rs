@@ -66,7 +66,7 @@ async fn form_group<M: Machine>(node: &Node, group: &Group<M>) {
             Err(why) if told.as_ref() != Some(&why) => {
                 info!(
                     group = group_name(group.id),
-                    why, "no new cluster is formed yet"
+                    why, "waiting to form or join a cluster"
                 );
                 told = Some(why);
             }
@@ -89,13 +89,13 @@ async fn ask_all(node: &Node, group: u8) -> Result<BTreeMap<u64, BasicNode>, Str
             false => {
                 let asked = introduce(&node.identity, address, group).await;
                 let (found, theirs) =
-                    asked.map_err(|error| format!("controller {id} does not answer: {error}"))?;
+                    asked.map_err(|error| format!("controller {id} is unreachable: {error}"))?;
                 if theirs.peers != *peers {
-                    return Err(format!("controller {id} has other peers"));
+                    return Err(format!("controller {id} has a different --peers list"));
                 }
                 if !theirs.blank {
                     return Err(format!(
-                        "controller {id} has a cluster, which will take this one in"
+                        "controller {id} is already in a cluster; waiting to be added to it"
                     ));
                 }
                 found
@@ -103,7 +103,7 @@ async fn ask_all(node: &Node, group: u8) -> Result<BTreeMap<u64, BasicNode>, Str
         };
         if node_of(found) != *id {
             return Err(format!(
-                "at {address} is controller {}, not {id}",
+                "the controller at {address} has id {}, not {id}",
                 node_of(found)
             ));
         }
@@ -120,16 +120,20 @@ fn check_alone(node: &Node, group: u8) -> Result<(), String> {
         let formed = voters(metrics.membership_config.membership());
         return match formed == BTreeSet::from([node.identity.member]) {
             true => Ok(()),
-            false => Err("meta is not formed here".to_owned()),
+            false => Err(
+                "this controller did not bootstrap the meta group; waiting to be added".to_owned(),
+            ),
         };
     }
     if let Some(cluster_id) = node.identity.called_by.get() {
         return Err(format!(
-            "cluster {cluster_id} has this node, and will take its empty disk in"
+            "this controller is a member of cluster {cluster_id}; waiting to rejoin with an empty data directory"
         ));
     }
     match node.now() < ALONE_TIME_MIN {
-        true => Err("a cluster that has this node would call it now".to_owned()),
+        true => {
+            Err("waiting briefly in case an existing cluster contacts this controller".to_owned())
+        }
         false => Ok(()),
     }
 }
@@ -178,7 +182,7 @@ async fn keep_voter<M: Machine>(
     };
     if found != voter && node_of(found) == node_of(voter) {
         if let Err(error) = levels::check_joining(node, found, theirs.levels) {
-            warn!(group = group_name(group.id), %error, "a controller is not taken in");
+            warn!(group = group_name(group.id), %error, "cannot add a controller to the quorum");
             return;
         }
         // What fails now is tried again at the next look.
@@ -234,7 +238,7 @@ async fn take<M: Machine>(
         Step::HandOver(successor) => {
             change::hand_over(group, successor).await;
             return Ok(Some(format!(
-                "controller {} is to lead",
+                "transferring leadership to controller {}",
                 node_of(successor)
             )));
         }
@@ -249,22 +253,22 @@ async fn take<M: Machine>(
         Step::Follow(member) => info!(
             group = name,
             node = node_of(member),
-            "controller has an empty disk: it follows without a vote"
+            "controller added as a learner; it becomes a voter after it catches up"
         ),
         Step::Locate(member) => info!(
             group = name,
             node = node_of(member),
             address,
-            "controller has moved"
+            "controller address changed"
         ),
         Step::Vote(voters) => {
             let nodes: Vec<u64> = voters.into_iter().map(node_of).collect();
-            info!(group = name, ?nodes, "these controllers vote from now on");
+            info!(group = name, ?nodes, "quorum voters changed");
         }
         Step::Done | Step::Wait(_) | Step::HandOver(_) | Step::Forget(_) => {}
     }
     Ok(Some(
-        "what was committed just now is taking effect".to_owned(),
+        "a committed membership change is being applied".to_owned(),
     ))
 }
 
@@ -281,7 +285,7 @@ async fn commit<M: Machine>(
     match timeout(CHANGE_TIME_MAX, changing).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => {
-            warn!(group = group_name(group.id), %change, %error, "the members are not changed yet");
+            warn!(group = group_name(group.id), %change, %error, "quorum membership change failed");
             Err(ControlError::Unavailable)
         }
         Err(_) => Err(ControlError::Unavailable),

@@ -160,7 +160,7 @@ pub(crate) async fn answer(node: &Node, request: Request) -> Response {
             _ => Err(no_group(group)),
         },
         Request::WatchMetadata { .. } => Err(ControlError::InvalidRequest(
-            "a metadata stream takes a connection of its own".to_owned(),
+            "a metadata stream needs a dedicated connection".to_owned(),
         )),
     };
     answer.unwrap_or_else(Response::Error)
@@ -236,12 +236,14 @@ fn warn_of_another_disk(node: &Node, id: BrokerId) {
     match lost {
         0 => warn!(
             broker = id.0,
-            "the broker has come back with another disk: its replicas catch up, unless this disk held the last complete ones"
+            "broker registered with a different disk; its replicas catch up from their leaders, except where the old disk \
+             held the last complete replica"
         ),
         lost => error!(
             broker = id.0,
             partitions = lost,
-            "the broker has come back with another disk, and had the only replica of some partitions: these go on with what is on it now"
+            "broker registered with a different disk and held the only replica of some partitions; they continue with the \
+             data on the new disk, so records may be lost"
         ),
     }
 }
@@ -291,7 +293,7 @@ async fn partitions_failed(
     warn!(
         broker = broker.id.0,
         partitions = count,
-        "logs have failed: others lead where they can"
+        "broker reported failed partition logs; leadership moves to other replicas where possible"
     );
     Ok(Response::Done(vec![Ok(())]))
 }
@@ -306,9 +308,9 @@ async fn beat(node: &Node, beat: BrokerHeartbeat) -> Answer {
     })?;
     if let Some(command) = wanted {
         let what = match command {
-            MetaCommand::FenceBroker(_) => "broker left",
+            MetaCommand::FenceBroker(_) => "broker completed controlled shutdown",
             MetaCommand::ShutDownBroker(_) => "broker is shutting down",
-            _ => "broker is live",
+            _ => "broker unfenced",
         };
         node.change(command, false).await?;
         info!(broker = beat.id.0, epoch = beat.epoch.0, "{what}");
@@ -345,7 +347,7 @@ async fn commit_offsets(node: &Node, commits: Vec<OffsetCommit>) -> Answer {
                 node.metrics.count_refused_commits(&done);
                 results.extend(done);
             }
-            other => warn!(?other, "an answer that does not belong to a commit"),
+            other => warn!(?other, "unexpected response to an offset commit"),
         }
         node.metrics.offset_commits.inc_by(count);
     }
@@ -549,7 +551,7 @@ fn describe_quorum(node: &Node, group: u8, by_leader: bool) -> Answer {
 }
 
 fn no_group(group: u8) -> ControlError {
-    ControlError::InvalidRequest(format!("no group {group}"))
+    ControlError::InvalidRequest(format!("unknown Raft group {group}"))
 }
 
 fn status(node: &Node) -> NodeStatus {

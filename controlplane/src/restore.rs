@@ -49,7 +49,7 @@ pub async fn restore(
     let last = meta.last();
     if last.index > at.index || last.term > at.term {
         bail!(
-            "{shown} was restored already and is ahead of {}: use the brokers' current files",
+            "{shown} was already restored and is ahead of {}: use the brokers' current files",
             file.display()
         );
     }
@@ -63,14 +63,14 @@ pub async fn restore(
             let last = own.last();
             ensure!(
                 last.index <= at.index && last.term <= at.term,
-                "{shown} was restored already and is ahead of {}: use a current backup",
+                "{shown} was already restored and is ahead of {}: use a current backup",
                 backup.display()
             );
             Some((own, at, state))
         }
-        None if meta.voters() > 1 => bail!(
-            "the quorum has several voters: name the same backup for each with --offsets-from"
-        ),
+        None if meta.voters() > 1 => {
+            bail!("the quorum has several voters: pass the same backup to each with --offsets-from")
+        }
         None => None,
     };
 
@@ -113,12 +113,13 @@ fn read_image(file: &Path) -> anyhow::Result<MetadataImage> {
     let bytes = fs::read(file)?;
     let encoded = bytes.split_first_chunk::<4>();
     let encoded = encoded.filter(|(crc, encoded)| crc32c::crc32c(encoded).to_le_bytes() == **crc);
-    let (_, encoded) = encoded.context("it is corrupt, or not a broker's metadata.image")?;
+    let (_, encoded) =
+        encoded.context("the file is corrupt, or is not a broker's metadata.image")?;
     let image = decode_any_image(encoded)?;
     image.check_level()?;
     ensure!(
         !image.cluster_id.is_empty(),
-        "its broker has never joined a cluster"
+        "the broker that wrote the file has never joined a cluster"
     );
     Ok(image)
 }

@@ -96,8 +96,8 @@ impl RunningNode {
     async fn end(&self) -> anyhow::Error {
         let (meta, offsets) = (&self.node.meta.raft, &self.node.offsets.raft);
         tokio::select! {
-            error = supervise::fatal(meta) => error.context("the meta group stopped"),
-            error = supervise::fatal(offsets) => error.context("the offsets group stopped"),
+            error = supervise::fatal(meta) => error.context("Raft group meta stopped"),
+            error = supervise::fatal(offsets) => error.context("Raft group offsets stopped"),
             lost = self.node.meta.memory.lost() => anyhow::anyhow!(lost),
             lost = self.node.offsets.memory.lost() => anyhow::anyhow!(lost),
             why = quorum::follow::taken_out(&self.node) => anyhow::anyhow!(why),

@@ -85,7 +85,7 @@ pub(crate) async fn serve(node: Arc<Node>, listener: TcpListener, connections_ma
                     }
                     Ok(Err((peer, error))) => {
                         node.metrics.handshakes.with_label_values(&["refused"]).inc();
-                        refusals.add("refused a connection", &peer, &error);
+                        refusals.add("refused a connection: handshake failed", &peer, &error);
                         continue;
                     }
                     // It was put out.
@@ -96,7 +96,7 @@ pub(crate) async fn serve(node: Arc<Node>, listener: TcpListener, connections_ma
                     Role::Broker | Role::Operator => &clients,
                 };
                 let Ok(place) = share.places.clone().try_acquire_owned() else {
-                    warn!(role = ?client.role, "closed a connection: there are too many");
+                    warn!(role = ?client.role, "closed a connection: connection limit reached");
                     continue;
                 };
                 let (node, memory) = (node.clone(), share.memory.clone());
@@ -205,7 +205,8 @@ async fn requests(
                 };
                 let mut bytes = frame::encode(level, KIND_RESPONSE, frame.group, &response);
                 if bytes.len() > FRAME_BYTES_MAX {
-                    let text = "the answer is too long: ask for less at a time".to_owned();
+                    let text =
+                        "the response is too large: request fewer items at a time".to_owned();
                     let refusal = Response::Error(ControlError::InvalidRequest(text));
                     bytes = frame::encode(Level::FIRST, KIND_RESPONSE, frame.group, &refusal);
                 }

@@ -110,7 +110,7 @@ impl Sessions {
         let lives = session.is_some_and(|one| now.saturating_sub(one.last) < self.limit);
         if lives || !record.fenced {
             return Err(ControlError::InvalidRequest(format!(
-                "broker {id} is alive: stop it first"
+                "broker {id} is still live: stop it first"
             )));
         }
         let epoch = record.epoch;

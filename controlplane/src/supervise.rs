@@ -102,7 +102,7 @@ pub(crate) async fn balance_leaders(node: Arc<Node>) {
             }
             info!(
                 partitions = partitions.len(),
-                "led by their first replicas again"
+                "moved leadership back to preferred replicas"
             );
             sleep(FAILURE_PAUSE).await;
         }
@@ -134,7 +134,7 @@ async fn fence(node: &Node, broker: RegisteredBroker) {
             warn!(
                 broker = broker.id.0,
                 epoch = broker.epoch.0,
-                "broker fenced: it is dead or silent"
+                "broker fenced: no heartbeat within the session timeout, or its process exited"
             );
         }
         Err(_) => sleep(FAILURE_PAUSE).await,
@@ -224,7 +224,7 @@ pub(crate) async fn expire_offsets(node: Arc<Node>) {
         }
         if removed > 0 {
             node.metrics.offsets_expired.inc_by(removed);
-            info!(offsets = removed, "removed committed offsets that expired");
+            info!(offsets = removed, "removed expired committed offsets");
         }
     }
 }
@@ -290,8 +290,14 @@ async fn report_leader<M: Machine>(group: &Group<M>) {
             known = leader;
             let term = group.metrics().current_term;
             match leader {
-                Some(leader) => info!(group = group_name(group.id), leader, term, "leader changed"),
-                None => warn!(group = group_name(group.id), term, "no leader"),
+                Some(leader) => info!(
+                    group = group_name(group.id),
+                    leader, term, "Raft leader changed"
+                ),
+                None => warn!(
+                    group = group_name(group.id),
+                    term, "Raft group has no leader"
+                ),
             }
         }
         if server.changed().await.is_err() {
@@ -307,7 +313,7 @@ pub(crate) async fn fatal<M: Machine>(raft: &Raft<M>) -> anyhow::Error {
     while server.changed().await.is_ok() {}
     match &raft.metrics().borrow_watched().running_state {
         Err(error) => anyhow::anyhow!("{error}"),
-        Ok(()) => anyhow::anyhow!("its task is gone"),
+        Ok(()) => anyhow::anyhow!("the Raft task exited"),
     }
 }
 
@@ -328,7 +334,7 @@ pub(crate) async fn hand_over<M: Machine>(group: &Group<M>) {
         warn!(
             group = group_name(group.id),
             successor = node_of(successor),
-            "the leadership did not move in time"
+            "Raft leadership transfer timed out"
         );
     }
 }

@@ -74,7 +74,7 @@ async fn wait(
     tokio::select! {
         changed = timeout_at(until, applied.changed()) => match changed {
             Ok(Ok(())) | Err(_) => Ok(()),
-            Ok(Err(_)) => Err(io::Error::other("the node is being stopped").into()),
+            Ok(Err(_)) => Err(io::Error::other("the controller is shutting down").into()),
         },
         // The broker says nothing on this connection, so whatever comes is its end.
         frame = link.reader.next() => match frame {
@@ -97,8 +97,8 @@ async fn replace(
 ) -> Result<Position, FrameError> {
     error!(
         ?position,
-        "a broker has metadata that this log lacks: if the controllers were restored from an older copy, stop them and run \
-         `millrace-controller restore` (docs/backup-and-restore.md)"
+        "a broker has metadata that is missing from the Raft log: if the controllers were restored from an older copy, \
+         stop them and run `millrace-controller restore` (docs/backup-and-restore.md)"
     );
     send_image(node, link, MetadataUpdate::Replacement).await
 }

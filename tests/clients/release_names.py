@@ -57,7 +57,7 @@ def toml_keys(programs: Path, scratch: Path, flags: set[str], *command: str) -> 
             key = flag.removeprefix(f"flag {name} --").replace("-", "_")
             file.write_text(f"{key} = 0.5\n")
             error = output_of(programs / command[0], *command[1:], "--config", file)
-            if "unknown field" not in error and "is no setting" not in error:
+            if not any(text in error for text in ("unknown field", "is no setting", "unknown setting")):
                 yield f"toml {name} {key}"
 
 
@@ -176,7 +176,7 @@ def bench_json(cluster: ReleaseCluster) -> Iterator[str]:
 
 
 def limits_json(cluster: ReleaseCluster) -> Iterator[str]:
-    """Takes long, so bench/tests/limits.rs checks these names in the run that it makes anyway."""
+    """Takes long, so cli/tests/bench/limits.rs checks these names in the run that it makes anyway."""
     file = cluster.data / "limits.json"
     done = cluster.run("bench", "limits", "--quick", "--data", cluster.data, "--json", file)
     assert done.returncode == 0, done

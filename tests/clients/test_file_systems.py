@@ -129,5 +129,5 @@ def test_a_full_disk_at_the_start_is_said_and_old_records_are_served(cluster, to
         said = len(log.read_text())
         cluster.start("broker")
         cluster.wait_ready()
-        assert "no room for one block" in log.read_text()[said:]
+        assert "the disk is full" in log.read_text()[said:]
         assert LIBRARIES["kafka-python"].fetch(cluster.bootstrap, topic, 1) == [Record(b"kept")]

@@ -149,7 +149,7 @@ def test_the_quorum_is_described_and_changed_through_a_broker(cluster, tmp_path,
     code, why = add(cluster, 4, other, port)
     assert code == INVALID_REQUEST and "has disk" in why
     code, why = add(cluster, 5, own, port)
-    assert code == INVALID_REQUEST and "is controller 4, not 5" in why
+    assert code == INVALID_REQUEST and "has id 4, not 5" in why
     assert voters() == [1, 2, 3]
     assert add(cluster, 4, own, port) == (0, "")
     assert voters() == [1, 2, 3, 4] and described()[1][4] == port
@@ -162,7 +162,7 @@ def test_the_quorum_is_described_and_changed_through_a_broker(cluster, tmp_path,
     assert remove(cluster, 4, own) == (0, "")
     assert voters() == [1, 2, 3]
     assert joining.wait(30) == 1
-    assert "was taken out of the quorum" in log.read_text().splitlines()[-1]
+    assert "was removed from the quorum" in log.read_text().splitlines()[-1]
     admin.close()
 
 
@@ -210,7 +210,7 @@ def test_a_broker_that_is_gone_is_unregistered_and_has_its_partitions_again_if_i
         return ask(cluster, UNREGISTER_BROKER, wire.i32(number))
 
     code, why = unregister(77)
-    assert code == INVALID_REQUEST and "is alive" in why
+    assert code == INVALID_REQUEST and "is still live" in why
     assert unregister(78)[0] == BROKER_ID_NOT_REGISTERED
     broker.kill()
     broker.wait()

@@ -152,8 +152,8 @@ def test_a_broker_of_an_unknown_ca_is_refused_and_logged_until_the_ca_file_is_re
         return [line for line in site.log(name).splitlines() if "WARN" in line and "authentication" in line]
 
     wait_until(lambda: warnings("b1") and warnings("b2"), "both brokers to log the cause")
-    assert "not of this cluster's CA" in warnings(f"b{3 - foreign}")[0]
-    assert "does not know the CA" in warnings(f"b{foreign}")[0]
+    assert "not signed by this cluster's CA" in warnings(f"b{3 - foreign}")[0]
+    assert "does not trust the CA" in warnings(f"b{foreign}")[0]
     site.trust(f"b{3 - foreign}", "ca", "other")
     site.assert_replicates()
     wait_until(lambda: all("has recovered" in site.log(name) for name in ("b1", "b2")), "both brokers to log the recovery")

@@ -250,7 +250,7 @@ def test_what_cannot_be_used_is_named_and_left_out(tmp_path):
     (tmp_path / "good.json").unlink()
     done = report("--runs", tmp_path, "--out", tmp_path / "other.html")
     assert done.returncode == 1
-    assert "no run is left" in done.stderr.splitlines()[-1]
+    assert "no valid result files" in done.stderr.splitlines()[-1]
     assert not (tmp_path / "other.html").exists()
 
 

@@ -10,7 +10,7 @@ import subprocess
 import pytest
 
 import wire
-from cluster import ROOT, running_cluster, wait_until
+from cluster import ROOT, running_cluster, script, wait_until
 from test_moves import create, metric, operate
 from wire import NONE, Connection, batch
 
@@ -32,9 +32,8 @@ def stop(cluster, kind, numbers):
 
 def start(cluster, kind, numbers):
     """Does not wait for readiness, which a halted broker or a lone voter never reaches."""
-    launch = 'source "$0"; DATA=$1; load_cluster; start_process "$2" "$3"'
     for number in numbers:
-        subprocess.run(["bash", "-c", launch, ROOT / "scripts" / "lib.sh", cluster.data, kind, str(number)], check=True)
+        script("start", kind, number, "--no-wait", "--data", cluster.data)
     wait_until(lambda: all(cluster.http(kind, number, "/healthz") for number in numbers), f"every {kind} to listen")
 
 
@@ -196,7 +195,7 @@ def test_brokers_halt_until_the_controllers_are_restored(tmp_path, voters, broke
         assert voters == 1 or committed(cluster, "replicated") == voters - 1
 
         stop(cluster, "controller", [1])
-        assert "restored already" in restore(cluster, tmp_path, 1).stderr
+        assert "already restored" in restore(cluster, tmp_path, 1).stderr
         cluster.start("controller", 1)
 
 
@@ -214,7 +213,7 @@ def test_controllers_without_a_backup_are_rebuilt_from_a_broker(tmp_path):
         shutil.copytree(cluster.data / "controller-1", tmp_path / "newest-backup")
 
         (tmp_path / "images" / "other.image").write_bytes(b"not an image")
-        assert "other.image: it is corrupt" in restore(cluster, tmp_path, 1).stderr
+        assert "other.image: the file is corrupt" in restore(cluster, tmp_path, 1).stderr
         (tmp_path / "images" / "other.image").unlink()
 
         # An interrupted command leaves this file.

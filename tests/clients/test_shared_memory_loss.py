@@ -54,7 +54,7 @@ def test_the_lock_file_is_removed_after_a_kill(cluster):
     produce_and_kill(cluster)
     (cluster.data / "broker-1" / "lock").unlink()
     assert restart_and_read(cluster) == [b"first", b"last"]
-    assert "may be gone" not in broker_log(cluster)
+    assert "may be lost" not in broker_log(cluster)
 
 
 def test_the_files_are_removed_under_the_running_broker(cluster):
@@ -67,7 +67,7 @@ def test_the_files_are_removed_under_the_running_broker(cluster):
     produce_and_kill(cluster)
     assert restart_and_read(cluster) == [b"first", b"last"]
     assert broker_log(cluster).count("the shared-memory file was removed") == 2
-    assert "may be gone" not in broker_log(cluster)
+    assert "may be lost" not in broker_log(cluster)
 
 
 def test_a_tail_directory_on_a_disk_is_not_used(monkeypatch):

@@ -1,4 +1,4 @@
-"""Brokers, controllers and operators' commands that speak mutual TLS, with certificates made as the README says."""
+"""Brokers, controllers and operators' commands that speak mutual TLS, with certificates made as docs/security.md says."""
 
 import os
 import re
@@ -14,8 +14,8 @@ NAMES = ("MILLRACE_TLS_CERT", "MILLRACE_TLS_KEY", "MILLRACE_TLS_CA")
 
 
 def certificates(directory):
-    """The variables that the README's commands export, after they were typed into a shell in the directory."""
-    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    """The variables that the commands of docs/security.md export, after they were typed into a shell in the directory."""
+    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs" / "security.md").read_text(), re.DOTALL)
     commands = next(block for block in blocks if "openssl req -x509" in block)
     shell = subprocess.run(
         ["bash", "-ec", commands + "env -0"], cwd=directory, capture_output=True, text=True, timeout=60, check=True
@@ -82,13 +82,13 @@ def test_only_tls_1_3_is_spoken(secured):
 def test_who_has_no_certificate_is_kept_out_and_both_sides_say_why(secured, tmp_path):
     done = operate(secured, "status", environment=without_tls())
     assert done.returncode == 1 and len(done.stderr.splitlines()) == 1, done.stderr
-    assert "it speaks TLS, and this process has no certificate (--tls-cert)" in done.stderr
+    assert "the peer uses TLS, but this process has no certificate; set --tls-cert" in done.stderr
     log = tmp_path / "broker.log"
     command = list(map(str, broker_command(secured, tmp_path / "plain")))
     with log.open("w") as stderr:
         broker = subprocess.Popen(command, stderr=stderr, stdin=subprocess.DEVNULL, env=without_tls())
     try:
-        wait_until(lambda: "it speaks TLS, and this process" in log.read_text(), "the broker to say why it is refused")
+        wait_until(lambda: "the peer uses TLS, but this process" in log.read_text(), "the broker to say why it is refused")
         heard = secured.data / "logs" / "controller-1.log"
         wait_until(lambda: "it does not speak TLS" in heard.read_text(), "the controller to say whom it refused")
         assert broker.poll() is None

@@ -59,7 +59,6 @@ const IMPORT_RULES: [ImportRule; 7] = [
         among: &["dataplane/src", "dataplane/wire", "controlplane", "bench"],
         allowed: &[
             "dataplane/src/io/",
-            "dataplane/src/main.rs",
             "dataplane/src/broker/check.rs",
             "dataplane/src/broker/kept_tails.rs",
             "dataplane/src/broker/mod.rs",
@@ -80,7 +79,6 @@ const IMPORT_RULES: [ImportRule; 7] = [
         allowed: &[
             "dataplane/src/control/",
             "dataplane/src/broker/http.rs",
-            "dataplane/src/main.rs",
             "dataplane/src/broker/mod.rs",
             // It speaks to the control link's handshake, over a stream of its own making.
             "tests/fuzz/fuzz_targets/control_handshake.rs",

@@ -17,27 +17,28 @@ use turn::Turn;
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// HOST:PORT of any broker of the first target
+    /// Bootstrap address of cluster A
     #[arg(long, value_name = "HOST:PORT")]
     a: Option<String>,
-    /// HOST:PORT of any broker of the second target
+    /// Bootstrap address of cluster B
     #[arg(long, value_name = "HOST:PORT")]
     b: Option<String>,
-    /// Both targets, in place of --a and --b
+    /// Both bootstrap addresses, instead of --a and --b
     #[arg(value_name = "A B", num_args = 0..=2)]
     targets: Vec<String>,
-    /// The first broker's process id, to measure its CPU time
+    /// Process id of broker A, to measure its CPU time
     #[arg(long)]
     pid_a: Option<u32>,
-    /// The second broker's process id
+    /// Process id of broker B, to measure its CPU time
     #[arg(long)]
     pid_b: Option<u32>,
+    /// Number of rounds; each runs the workload once against each cluster
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
-    /// Writes all runs and the ratios to this file
+    /// Write all runs and the ratios to this file as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// The workload: a command of this program and its flags, without those that name the target
+    /// Workload: a millrace-bench subcommand and its flags, without --bootstrap, --pid and --json
     #[arg(last = true, required = true, value_name = "COMMAND")]
     workload: Vec<String>,
 }
@@ -143,7 +144,10 @@ fn targets(arguments: &Arguments) -> Result<[Target; 2]> {
     let (Some(first), Some(second)) = (take(&arguments.a), take(&arguments.b)) else {
         bail!("two targets are needed: --a HOST:PORT --b HOST:PORT")
     };
-    ensure!(unnamed.next().is_none(), "two targets are enough");
+    ensure!(
+        unnamed.next().is_none(),
+        "too many targets: expected exactly two"
+    );
     let target = |name, address, pid| Target { name, address, pid };
     Ok([
         target("A", first, arguments.pid_a),
@@ -175,7 +179,8 @@ fn show_round(number: u32, rounds: u32, round: &Round) -> Result<()> {
         format!("{} MB/s  {} requests/s", of(bytes), of(requests))
     };
     let (a, b) = (show(&round.a), show(&round.b));
-    writeln!(stdout(), "round {number} of {rounds}:  A {a}  |  B {b}").context("cannot print")
+    writeln!(stdout(), "round {number} of {rounds}:  A {a}  |  B {b}")
+        .context("cannot write the output")
 }
 
 impl Comparison {

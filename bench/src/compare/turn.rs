@@ -27,14 +27,19 @@ pub(super) struct Turn {
 
 impl Turn {
     pub(super) fn new(workload: &[String]) -> Result<Self> {
-        let command = workload.first().context("a workload is needed")?;
+        let command = workload
+            .first()
+            .context("missing workload: give a subcommand and its flags after --")?;
         for flag in OURS {
             let given = workload.iter().any(|argument| names(argument, flag));
-            ensure!(!given, "compare sets {flag} itself");
+            ensure!(
+                !given,
+                "compare sets {flag} itself; remove it from the workload"
+            );
         }
         let has_topic = workload.iter().any(|argument| names(argument, "--topic"));
         Ok(Self {
-            program: env::current_exe().context("cannot find this program")?,
+            program: env::current_exe().context("cannot find the path of this executable")?,
             topic_is_ours: WRITING.contains(&command.as_str()) && !has_topic,
             workload: workload.to_vec(),
         })
@@ -83,7 +88,7 @@ fn take(file: &Path) -> Result<Option<Value>> {
         return Ok(None);
     };
     fs::remove_file(file).with_context(|| format!("cannot remove {}", file.display()))?;
-    let result = serde_json::from_slice(&text).context("a run wrote what is no JSON")?;
+    let result = serde_json::from_slice(&text).context("a run wrote invalid JSON")?;
     Ok(Some(result))
 }
 

@@ -43,31 +43,31 @@ const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// HOST:PORT of any broker; best one that is not killed, if there are several
+    /// HOST:PORT of any broker, preferably not the one that is killed
     #[arg(long)]
     bootstrap: String,
-    /// The process that gets SIGKILL
+    /// Id of the process to kill with SIGKILL
     #[arg(long, value_parser = clap::value_parser!(i32).range(2..))]
     pid: i32,
-    /// Run with `sh -c` right after the kill, such as "scripts/start broker 1"
+    /// Command to run with `sh -c` right after the kill, such as "scripts/start broker 1"
     #[arg(long, value_name = "COMMAND")]
     restart_command: Option<String>,
-    /// Is created if it does not exist [default: a new one, which is deleted in the end]
+    /// Topic to produce to, created if missing [default: a temporary topic]
     #[arg(long)]
     topic: Option<String>,
-    /// Each is written to, and none is back before all are
+    /// Number of partitions; produce counts as recovered when all of them accept writes
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(i32).range(1..=1000))]
     partitions: i32,
-    /// Between two batches of a partition, and between two commits
+    /// Interval between batches to a partition, and between offset commits
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=1000))]
     pace_ms: u64,
-    /// Steady load before the kill, and after the return
+    /// Seconds of steady load before the kill and after recovery
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds_steady: u64,
-    /// How long the return is waited for
+    /// Maximum seconds to wait for recovery
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds_max: u64,
-    /// Writes the results to this file too
+    /// Also write the results to this file as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
@@ -165,7 +165,7 @@ async fn keep_trying(
     loop {
         let sent_at = now();
         let answered = monoio::time::timeout(ATTEMPT_WAIT, attempt()).await;
-        match answered.unwrap_or_else(|_| Err(anyhow::anyhow!("no answer"))) {
+        match answered.unwrap_or_else(|_| Err(anyhow::anyhow!("no response"))) {
             Ok(()) => {
                 timeline.succeeded(sent_at, now());
                 sleep(pace.saturating_sub(now().duration_since(sent_at))).await;
@@ -188,7 +188,7 @@ async fn measure(
     let plan = std::pin::pin!(play(arguments, victim, load, results));
     match select(plan, std::pin::pin!(load.run())).await {
         Either::Left((ended, _)) => ended,
-        Either::Right(((), _)) => bail!("the load ended"),
+        Either::Right(((), _)) => bail!("the load generator stopped unexpectedly"),
     }
 }
 
@@ -202,7 +202,7 @@ async fn play(
     let started = now();
     sleep(steady).await;
     if let Some(error) = load.still_failing(started) {
-        bail!("it does not work even before the kill: {error}");
+        bail!("requests already fail before the kill: {error}");
     }
     let wait = Duration::from_secs(arguments.seconds_max);
     let killed_at = now();
@@ -214,7 +214,7 @@ async fn play(
     };
     let gone = until(killed_at + wait, || Ok(victim.is_gone())).await?;
     if !gone {
-        bail!("process {} does not die", arguments.pid);
+        bail!("process {} did not exit after SIGKILL", arguments.pid);
     }
     let gone_at = now();
     results.gone_at = Some(gone_at);
@@ -227,7 +227,7 @@ async fn play(
     .await?;
     if !back {
         let error = load.still_failing(gone_at).unwrap_or_default();
-        bail!("not back {} s after the kill: {error}", wait.as_secs());
+        bail!("not recovered {} s after the kill: {error}", wait.as_secs());
     }
     sleep(steady).await;
     Ok(())
@@ -260,5 +260,5 @@ async fn ask_any<T>(
             Err(error) => last = Some(error),
         }
     }
-    Err(last.context("no broker is known")?)
+    Err(last.context("no broker address is known")?)
 }

@@ -11,7 +11,7 @@ pub(super) struct Victim(Pid);
 impl Victim {
     /// A process that exists and may be killed.
     pub(super) fn find(pid: i32) -> Result<Self> {
-        let found = Pid::from_raw(pid).context("0 is no process")?;
+        let found = Pid::from_raw(pid).context("0 is not a valid process id")?;
         test_kill_process(found).with_context(|| format!("cannot kill process {pid}"))?;
         Ok(Self(found))
     }
@@ -49,7 +49,11 @@ impl Restart {
 
     /// Fails once the command has failed.
     pub(super) fn check(&mut self) -> Result<()> {
-        if let Some(status) = self.0.try_wait().context("the restart command is lost")? {
+        if let Some(status) = self
+            .0
+            .try_wait()
+            .context("cannot get the status of the restart command")?
+        {
             ensure!(status.success(), "the restart command ended with {status}");
         }
         Ok(())

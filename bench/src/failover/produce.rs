@@ -76,7 +76,7 @@ impl Producer {
             .leaders
             .iter()
             .find(|leader| leader.partition == self.partition)
-            .context("the partition is unknown")?;
+            .context("the partition is missing from the metadata")?;
         Connection::open(&leader.address).await
     }
 

@@ -25,7 +25,9 @@ pub(super) async fn stamps(
     partition: i32,
 ) -> Result<BTreeMap<i64, Stamp>> {
     let bounds = bounds(&mut leader, &topic.name, &[partition]).await?;
-    let bounds = bounds.first().context("an answer without the partition")?;
+    let bounds = bounds
+        .first()
+        .context("the response is missing the partition")?;
     let mut fetcher = Fetcher::new(leader, topic, FETCH_LIMITS)?;
     let mut found = BTreeMap::new();
     let mut next = bounds.earliest;
@@ -41,7 +43,7 @@ pub(super) async fn stamps(
             .await?;
         empty = if next == start { empty + 1 } else { 0 };
         if empty > EMPTY_FETCHES_MAX {
-            bail!("partition {partition} gives no records at offset {next}");
+            bail!("partition {partition} returns no records at offset {next}");
         }
     }
     Ok(found)
@@ -52,7 +54,7 @@ fn add_stamps(batch: &Batch<'_>, found: &mut BTreeMap<i64, Stamp>) -> Result<()>
     let bytes = batch
         .records
         .contiguous()
-        .context("the batch lies in one piece")?;
+        .context("internal error: the batch is not contiguous in memory")?;
     for record in RecordIter::new(bytes) {
         let record = record?;
         let at = batch.header.base_offset + i64::from(record.offset_delta);

@@ -120,16 +120,18 @@ fn milliseconds(from: Instant, until: Instant) -> f64 {
 fn print(report: &Report<'_>) -> io::Result<()> {
     let mut out = stdout().lock();
     let back = |value: Option<f64>| {
-        value.map_or("not back".to_owned(), |ms| format!("back after {ms:.0} ms"))
+        value.map_or("not recovered".to_owned(), |ms| {
+            format!("recovered after {ms:.0} ms")
+        })
     };
     match report.process_gone_ms {
         Some(gone_ms) => writeln!(
             out,
-            "failover: process gone after {gone_ms:.0} ms, produce {}, offset commit {}",
+            "failover: process exited after {gone_ms:.0} ms, produce {}, offset commit {}",
             back(report.produce_ms),
             back(report.offset_commit_ms)
         )?,
-        None => writeln!(out, "failover: no process is gone")?,
+        None => writeln!(out, "failover: no process exited")?,
     }
     for Gap {
         of,

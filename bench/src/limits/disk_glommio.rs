@@ -56,7 +56,7 @@ async fn repeat(file: &DmaFile, job: &Job<'_>, repeats: &Repeats) -> Result<()> 
                 read.map_err(one_line)?.len()
             }
         };
-        ensure!(done == bytes, "an operation ended short");
+        ensure!(done == bytes, "short read or write");
         repeats.done(begun_at);
     }
     Ok(())

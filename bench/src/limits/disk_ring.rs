@@ -39,7 +39,7 @@ async fn repeat(ring: &Ring, file: &File, job: &Job<'_>, repeats: &Repeats) -> R
                 assert!(cleared, "a finished operation holds no memory");
                 let read;
                 (read, buffer) = ring.read(file, position, buffer, bytes).await;
-                ensure!(read? == bytes, "a read ended short");
+                ensure!(read? == bytes, "short read");
             }
         }
         repeats.done(begun_at);

@@ -51,7 +51,7 @@ impl Figures {
         if stderr().is_terminal() {
             eprint!("\r\x1b[K");
         }
-        let printed = self.print(host).context("cannot print the figures");
+        let printed = self.print(host).context("cannot print the results");
         let written = json.map_or(Ok(()), |path| self.write(host, path));
         printed.and(written)
     }

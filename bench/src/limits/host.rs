@@ -41,7 +41,7 @@ pub(super) fn look(directory: &Path) -> Result<Host> {
     let memory = field(&read("/proc/meminfo")?, "MemTotal");
     let kilobytes: u64 = memory
         .and_then(|text| text.trim_end_matches(" kB").parse().ok())
-        .context("cannot read how much memory there is")?;
+        .context("cannot read MemTotal from /proc/meminfo")?;
     Ok(Host {
         kernel: read("/proc/sys/kernel/osrelease")?.trim().to_owned(),
         // Not every architecture names its processor there.
@@ -55,8 +55,8 @@ pub(super) fn look(directory: &Path) -> Result<Host> {
 /// The type of the file system that a directory, a path without links, is on.
 pub(super) fn file_system(directory: &Path) -> Result<String> {
     let mounts =
-        fs::read_to_string("/proc/self/mounts").context("cannot read what is mounted where")?;
-    mounted_on(&mounts, directory).context("cannot find out what file system this is")
+        fs::read_to_string("/proc/self/mounts").context("cannot read /proc/self/mounts")?;
+    mounted_on(&mounts, directory).context("cannot determine the file system type")
 }
 
 fn mounted_on(mounts: &str, directory: &Path) -> Option<String> {

@@ -30,13 +30,13 @@ use timing::Timing;
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Directory on the disk to measure, where nothing is left
+    /// Directory on the disk to measure; no files are left behind
     #[arg(long, value_name = "DIR", default_value = ".")]
     data: PathBuf,
-    /// A fifth of a second for each figure, to see that all of them can be had
+    /// Run each measurement for only 0.2 s, to check that all of them work
     #[arg(long)]
     quick: bool,
-    /// Writes the figures to this file too
+    /// Also write the results to this file as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
@@ -47,7 +47,7 @@ pub fn run(arguments: Arguments) -> Result<()> {
     let host = host::look(scratch.directory())?;
     let mut figures = Figures::default();
     memory::measure(&timing, &mut figures);
-    wake::measure(&timing, &mut figures).context("cannot measure wakes")?;
+    wake::measure(&timing, &mut figures).context("cannot measure thread wakeups")?;
     network::measure(&timing, &mut figures).context("cannot measure loopback")?;
     disk::measure(&timing, scratch.file(), &mut figures).context("cannot measure the disk")?;
     sink::measure(&timing, scratch.file(), &mut figures).context("cannot measure the sink")?;

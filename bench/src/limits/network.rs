@@ -74,7 +74,7 @@ fn measured(end: impl Future<Output = Result<u64>>) -> Result<End> {
         bytes,
         seconds: now().duration_since(started).as_secs_f64(),
         cpu_seconds: thread_processor_seconds()
-            .context("the kernel does not count a thread's processor time")?,
+            .context("the kernel does not report per-thread CPU time")?,
     })
 }
 

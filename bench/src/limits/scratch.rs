@@ -27,10 +27,10 @@ impl Scratch {
         let kind = file_system(&directory)?;
         ensure!(
             !["tmpfs", "ramfs"].contains(&kind.as_str()),
-            "{shown} is in memory, not on a disk: name another directory with --data"
+            "{shown} is in memory, not on a disk: choose another directory with --data"
         );
-        let file =
-            nameless_file(&directory).with_context(|| format!("cannot make a file in {shown}"))?;
+        let file = nameless_file(&directory)
+            .with_context(|| format!("cannot create a file in {shown}"))?;
         let path = PathBuf::from(format!(
             "/proc/{}/fd/{}",
             std::process::id(),
@@ -43,7 +43,7 @@ impl Scratch {
             .custom_flags(libc::O_DIRECT)
             .open(&path)
             .with_context(|| {
-                format!("{shown} takes no unbuffered writes (O_DIRECT): name another directory with --data")
+                format!("{shown} does not support O_DIRECT: choose another directory with --data")
             })?;
         Ok(Self {
             directory,

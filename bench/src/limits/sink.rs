@@ -119,7 +119,7 @@ impl Sink {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .context("cannot start it")?;
+            .context("cannot start the sink")?;
         // From here on it is killed if anything goes wrong.
         let mut sink = Self {
             process,
@@ -144,7 +144,7 @@ impl Sink {
         if let Some(stderr) = &mut self.process.stderr {
             stderr.read_to_string(&mut why)?;
         }
-        bail!("it did not start: {}", why.trim());
+        bail!("the sink did not start: {}", why.trim());
     }
 
     fn load(&self, timing: &Timing, size: &Size, receive: bool) -> Result<Load> {
@@ -161,12 +161,14 @@ impl Sink {
         if timing.quick {
             command.args(["--bytes", size.quick_bytes]);
         }
-        let output = command.output().context("cannot start the load")?;
+        let output = command.output().context("cannot start sink-load")?;
         let why = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "{}", why.trim());
         // The same results for people come first.
         let text = String::from_utf8(output.stdout)?;
-        let (_, json) = text.split_once('{').context("the load has no results")?;
+        let (_, json) = text
+            .split_once('{')
+            .context("sink-load printed no results")?;
         Ok(serde_json::from_str(&format!("{{{json}"))?)
     }
 }
@@ -181,6 +183,6 @@ impl Drop for Sink {
 
 fn own_program() -> Result<Command> {
     Ok(Command::new(
-        std::env::current_exe().context("cannot find this program")?,
+        std::env::current_exe().context("cannot find the path of this executable")?,
     ))
 }

@@ -22,9 +22,9 @@ const OVER: u64 = u64::MAX;
 
 pub(super) fn measure(timing: &Timing, figures: &mut Figures) -> Result<()> {
     let note = if thread::available_parallelism()?.get() < SIDES {
-        "on one core: there is no other"
+        "same core (only one is available)"
     } else {
-        "from one core to another that sleeps"
+        "from one core to an idle core"
     };
     figures.begin("wakes");
     let sides = ring_sides(timing)?;
@@ -122,7 +122,7 @@ type Take<W> = std::sync::mpsc::Receiver<W>;
 
 /// Tells the other side how to wake this one, and learns the same of it.
 fn swap<W>(own: W, give: Give<W>, take: Take<W>) -> Result<W> {
-    let gone = "the other side could not start";
+    let gone = "the peer thread did not start";
     give.send(own).ok().context(gone)?;
     take.recv().context(gone)
 }

@@ -40,7 +40,7 @@ const NS_PER_MS: u64 = 1_000_000;
 /// Flags of commands with an open loop, besides its rate.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Linger {
-    /// How long a batch that is not full waits for more records, at a fixed rate [default: 5]
+    /// At a fixed rate, how long a partial batch waits for more records [default: 5]
     #[arg(long, value_parser = clap::value_parser!(u64).range(0..=60_000))]
     pub linger_ms: Option<u64>,
 }
@@ -188,7 +188,7 @@ pub fn record_bytes(workload: &Workload) -> Result<usize> {
     let record_bytes = record_bytes_fitting(wanted, batch_bytes, TIMED_STAMP_BYTES)?;
     ensure!(
         record_bytes <= record_room(batch_bytes),
-        "a record of {record_bytes} bytes does not fit a batch of {batch_bytes}"
+        "a record of {record_bytes} bytes does not fit a batch of {batch_bytes} bytes; raise --batch-bytes or lower --record-bytes"
     );
     Ok(record_bytes)
 }

@@ -61,7 +61,7 @@ impl fmt::Display for Overload {
             ),
             Overload::Generator { records_per_second } => write!(
                 formatter,
-                "this program cannot make {records_per_second} records/s of this size on its processor"
+                "the load generator is CPU-bound and cannot generate {records_per_second} records/s of this size"
             ),
         }
     }
@@ -216,7 +216,7 @@ mod tests {
         let blame = |pending, unmade| Overload::blame(1000, pending, unmade).to_string();
         let broker = "the broker cannot keep up with 1000 records/s";
         assert_eq!(blame(500, 10), broker);
-        let generator = "this program cannot make 1000 records/s";
+        let generator = "the load generator is CPU-bound and cannot generate 1000 records/s";
         assert!(blame(500, 900).starts_with(generator));
     }
 

@@ -146,7 +146,9 @@ async fn receive(
             check_answer(frame, version, correlation_id)?;
         }
         correlation_id = i32::wrapping_add(correlation_id, 1);
-        let sent = window.answered().context("an answer to no request")?;
+        let sent = window
+            .answered()
+            .context("received a response with no request in flight")?;
         if acks != Acks::None {
             run.count_records(sent.bytes, &sent.intended_ns);
         }

@@ -83,10 +83,10 @@ fn throughput(series: &[Series<'_>]) -> Result<Markup> {
     }
     Ok(html! {
         h2 { "Throughput" }
-        p.note { "Each bar is the median of its rounds; the dots on it are the single rounds." }
+        p.note { "Each bar is the median of all rounds; the dots are the individual rounds." }
         .plots {
-            @if !data.is_empty() { (figure("Data", "MB/s, a million bytes each second", &plots::bars(&data, "MB/s")?)) }
-            (figure("Requests", "answered each second", &plots::bars(&all, "requests/s")?))
+            @if !data.is_empty() { (figure("Data", "MB/s (1 MB = 1,000,000 bytes)", &plots::bars(&data, "MB/s")?)) }
+            (figure("Requests", "completed requests per second", &plots::bars(&all, "requests/s")?))
         }
     })
 }
@@ -111,8 +111,8 @@ fn processor_time(series: &[Series<'_>]) -> Result<Markup> {
     })?;
     Ok(html! {
         @if !server.0.is_empty() || !client.0.is_empty() {
-            h2 { "Processor time" }
-            p.note { "Seconds of processor time for each gigabyte moved. Less is better." }
+            h2 { "CPU time" }
+            p.note { "CPU seconds per gigabyte transferred. Lower is better." }
             .plots { (server) (client) }
         }
     })
@@ -163,8 +163,8 @@ fn latency(series: &[Series<'_>]) -> Result<Markup> {
         @if !figures.is_empty() {
             h2 { "Latency" }
             p.note {
-                "From the moment a request was sent, or in an open loop was meant to be sent, to its answer. Of several rounds the one \
-                 with the median p99 is drawn. Both axes are logarithmic; the maximum is in the table of runs."
+                "Time from sending a request (in an open loop, from its scheduled send time) to its response. The plot shows the \
+                 round with the median p99. Both axes are logarithmic; the maximum is in the table of runs."
             }
             .plots { @for figure in &figures { (figure) } }
         }
@@ -210,8 +210,8 @@ fn raw_figures(sources: &[Source]) -> Result<Markup> {
     }
     let all = serde_json::to_vec(&all)?;
     Ok(html! {
-        h2 { "Raw figures" }
-        p.note { "Everything above was made from these files, which are part of this page." }
+        h2 { "Raw data" }
+        p.note { "The report was generated from these files, which are embedded in this page." }
         p { (link("all.json", &all, "All in one file")) }
         ul.files { @for source in sources { li { (link(&source.name, &source.text, &source.name)) } } }
     })

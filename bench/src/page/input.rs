@@ -76,7 +76,7 @@ impl Input {
     fn add(&mut self, file: &Path) -> Result<()> {
         let text = fs::read(file)?;
         let name = name_of(file);
-        match Document::parse(&text).context("no results of a run")? {
+        match Document::parse(&text).context("not a result file of a run")? {
             Document::Run(run) => self.runs.push((name, run)),
             Document::Comparison(comparison) => self.comparisons.push((name, comparison)),
             Document::Failover(failover) => self.failovers.push((name, failover)),
@@ -90,7 +90,7 @@ impl Input {
 
 fn read_results(file: &Path) -> Result<(Vec<Outcome>, Vec<u8>)> {
     let text = fs::read(file)?;
-    let results = serde_json::from_slice(&text).context("no results with targets")?;
+    let results = serde_json::from_slice(&text).context("not a result file of the suite")?;
     Ok((results, text))
 }
 

@@ -28,16 +28,16 @@ use input::Input;
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// JSON files of runs, or directories of such
+    /// JSON result files, or directories that contain them
     #[arg(long, required = true, num_args = 1.., value_name = "DIR|FILE")]
     runs: Vec<PathBuf>,
-    /// The page
+    /// HTML file to write
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
-    /// Results with their targets, as scripts/bench writes them
+    /// Suite results with their targets, as written by scripts/bench
     #[arg(long, value_name = "FILE")]
     results: Option<PathBuf>,
-    /// Which build was measured, in its own words
+    /// Description of the measured build, shown in the report
     #[arg(long, value_name = "TEXT")]
     measured: Option<String>,
 }
@@ -46,11 +46,11 @@ pub fn run(arguments: Arguments) -> Result<()> {
     let mut input = Input::read(&arguments.runs, arguments.results.as_deref())?;
     input.measured = arguments.measured;
     for line in &input.left_out {
-        writeln!(stderr(), "millrace-bench: left out: {line}").context("cannot print")?;
+        writeln!(stderr(), "millrace-bench: skipped: {line}").context("cannot write the output")?;
     }
-    ensure!(!input.is_empty(), "no run is left to report on");
+    ensure!(!input.is_empty(), "no valid result files were found");
     let page = html::page(&input)?;
     fs::write(&arguments.out, page)
         .with_context(|| format!("cannot write {}", arguments.out.display()))?;
-    writeln!(stdout(), "wrote {}", arguments.out.display()).context("cannot print")
+    writeln!(stdout(), "wrote {}", arguments.out.display()).context("cannot write the output")
 }

@@ -11,12 +11,12 @@ pub(super) fn results(results: &[Outcome]) -> Markup {
     html! {
         @if !results.is_empty() {
             h2 { "Results and targets" }
-            p.note { "The ratio is what was achieved to the ceiling that the same host reached in the same session." }
+            p.note { "The ratio is the result divided by the baseline measured on the same host in the same session." }
             div.scroll tabindex="0" { table {
                 // What was made of the figure stands first, where a phone shows it.
                 thead { tr {
                     th { "Figure" } th { "Met" } th.number { "Ratio" } th.number { "Target" }
-                    th.number { "Achieved" } th.number { "Ceiling" } th { "Which ceiling" }
+                    th.number { "Achieved" } th.number { "Baseline" } th { "Baseline type" }
                 } }
                 tbody { @for result in results { tr {
                     th scope="row" { (result.name) }
@@ -53,7 +53,7 @@ pub(super) fn ramps(ramps: &[(String, Ramp)]) -> Markup {
     html! {
         @if !ramps.is_empty() {
             h2 { "Ramps" }
-            p.note { "The rate is raised step by step; the knee is the last one that was held." }
+            p.note { "The rate is raised in steps; the knee is the highest rate that was sustained." }
         }
         @for (name, ramp) in ramps {
             h3 { (name) }
@@ -78,7 +78,7 @@ pub(super) fn comparisons(comparisons: &[(String, Comparison)]) -> Markup {
     html! {
         @if !comparisons.is_empty() {
             h2 { "Comparisons" }
-            p.note { "Two targets in interleaved turns. Each ratio is A to B within one round." }
+            p.note { "Two targets in alternating runs. Each ratio is A divided by B within one round." }
         }
         @for (name, comparison) in comparisons {
             h3 { (name) }
@@ -108,11 +108,11 @@ pub(super) fn failovers(failovers: &[(String, Failover)]) -> Markup {
     html! {
         @if !failovers.is_empty() {
             h2 { "Failover" }
-            p.note { "Milliseconds from SIGKILL to the first success of a request that was sent after the process was gone." }
+            p.note { "Milliseconds from SIGKILL to the first successful request that was sent after the process exited." }
             div.scroll tabindex="0" { table {
                 thead { tr {
-                    th { "Run" } th.number { "Process gone" } th.number { "Produce back" } th.number { "Commit back" }
-                    th.number { "Acknowledged" } th.number { "Found again" }
+                    th { "Run" } th.number { "Process exited" } th.number { "Produce recovered" } th.number { "Commit recovered" }
+                    th.number { "Acknowledged" } th.number { "Read back" }
                 } }
                 tbody { @for (name, failover) in failovers { tr {
                     th scope="row" { (name) (error(failover.error.as_deref())) }
@@ -215,9 +215,9 @@ pub(super) fn hosts(limits: &[(String, Limits)]) -> Markup {
                 }
             } }
             @if !limits.figures.is_empty() {
-                h3 { "What it can do at most" }
+                h3 { "Host limits" }
                 div.scroll tabindex="0" { table {
-                    thead { tr { th { "Figure" } th.number { "Value" } th { "Unit" } th { "How" } } }
+                    thead { tr { th { "Figure" } th.number { "Value" } th { "Unit" } th { "Method" } } }
                     tbody { @for figure in &limits.figures { tr {
                         th scope="row" { (figure.name) }
                         td.number { (cell(figure.value)) }

@@ -211,7 +211,10 @@ impl Pace<'_> {
                 check_answer(frame, self.version, correlation_id)?;
             }
             correlation_id = i32::wrapping_add(correlation_id, 1);
-            let sent_at = self.window.answered().context("an answer to no request")?;
+            let sent_at = self
+                .window
+                .answered()
+                .context("received a response with no request in flight")?;
             if self.acks != Acks::None {
                 self.run
                     .count(self.batch_bytes, self.batch_records, sent_at);

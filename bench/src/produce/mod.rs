@@ -14,8 +14,8 @@ use crate::workload::Workload;
 pub struct Arguments {
     #[command(flatten)]
     workload: Workload,
-    /// The rate at which records are meant to be sent, of all partitions together; latency counts from when a record was meant to be sent
-    /// [default: as fast as the broker answers]
+    /// Target produce rate, summed over all partitions; latency is measured from each record's scheduled send time
+    /// [default: maximum throughput]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     records_per_second: Option<u64>,
     #[command(flatten)]

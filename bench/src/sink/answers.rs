@@ -20,7 +20,7 @@ impl Answers {
         let mut ends = self.ends.borrow_mut();
         ensure!(
             ends.len() < UNANSWERED_MAX,
-            "more than {UNANSWERED_MAX} unanswered frames"
+            "more than {UNANSWERED_MAX} unacknowledged frames"
         );
         ends.push_back(end);
         Ok(())

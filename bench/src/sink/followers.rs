@@ -74,7 +74,9 @@ impl Followers {
             }
             self.ring.send(&link.socket, message).await.0
         });
-        try_join_all(sends).await.context("a follower is gone")?;
+        try_join_all(sends)
+            .await
+            .context("cannot send to a follower")?;
         Ok(())
     }
 

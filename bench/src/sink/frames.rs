@@ -35,7 +35,7 @@ impl Frames {
         let frame = &self.buffer[held.start..self.held.start];
         let (header, payload) = frame.split_at(HEADER_BYTES);
         let (_, crc) = parse_header(header.try_into()?);
-        ensure!(crc32c::crc32c(payload) == crc, "a frame with a wrong CRC");
+        ensure!(crc32c::crc32c(payload) == crc, "frame has a wrong CRC");
         Ok(Some(frame))
     }
 
@@ -79,7 +79,7 @@ impl Frames {
         let (payload_bytes, _) = parse_header(*header);
         ensure!(
             payload_bytes <= PAYLOAD_BYTES_MAX,
-            "a frame of {payload_bytes} bytes"
+            "frame too large: {payload_bytes} bytes"
         );
         Ok(Some(HEADER_BYTES + payload_bytes))
     }

@@ -58,7 +58,7 @@ impl Incoming {
         let Some(payload) = held[HEADER_BYTES..].get(..payload_bytes) else {
             return Ok(None);
         };
-        ensure!(crc32c::crc32c(payload) == crc, "a frame with a wrong CRC");
+        ensure!(crc32c::crc32c(payload) == crc, "frame has a wrong CRC");
         let frame = &held[..HEADER_BYTES + payload_bytes];
         self.used += frame.len();
         self.bytes -= frame.len();
@@ -74,7 +74,7 @@ impl Incoming {
         } else if self.hold(HEADER_BYTES).await? {
             Some(self.peek_header())
         } else {
-            ensure!(self.bytes == 0, "a header did not come whole");
+            ensure!(self.bytes == 0, "the stream ended inside a frame header");
             None
         };
         let Some(header) = header else {
@@ -83,7 +83,7 @@ impl Incoming {
         let (payload_bytes, crc) = parse_header(header);
         ensure!(
             payload_bytes <= PAYLOAD_BYTES_MAX,
-            "a frame of {payload_bytes} bytes"
+            "frame too large: {payload_bytes} bytes"
         );
         let frame_bytes = HEADER_BYTES + payload_bytes;
         if !self.gathers && self.hold(frame_bytes).await? {
@@ -92,7 +92,7 @@ impl Incoming {
             frame.push(self.gather(frame_bytes).await?);
             self.gathers = payload_bytes >= GATHERED_BYTES_MIN;
         }
-        ensure!(payload_crc(frame) == crc, "a frame with a wrong CRC");
+        ensure!(payload_crc(frame) == crc, "frame has a wrong CRC");
         Ok(true)
     }
 
@@ -160,7 +160,7 @@ impl Incoming {
         let received = received?;
         ensure!(
             received == 0 || received == HEADER_BYTES,
-            "a header did not come whole"
+            "the stream ended inside a frame header"
         );
         let header = buffer.as_slice().first_chunk().copied();
         self.gathered = Some(buffer);
@@ -170,7 +170,9 @@ impl Incoming {
     /// Receives the rest of a frame behind what has come of it.
     async fn gather(&mut self, bytes: usize) -> Result<Slice> {
         let mut buffer = if self.gathers {
-            self.gathered.take().context("a header was gathered")?
+            self.gathered
+                .take()
+                .context("internal error: no buffer holds the frame header")?
         } else {
             self.cleared_buffer()?
         };
@@ -192,7 +194,7 @@ impl Incoming {
         let mut buffer = match self.gathered.take() {
             Some(buffer) => buffer,
             None => Buffer::allocate(HEADER_BYTES + PAYLOAD_BYTES_MAX)
-                .context("no memory for a frame")?,
+                .context("cannot allocate a frame buffer")?,
         };
         let cleared = buffer.clear();
         assert!(

@@ -34,19 +34,20 @@ pub struct Arguments {
     /// Port of the sink on 127.0.0.1
     #[arg(long)]
     port: u16,
-    /// Asks for frames instead, of a sink with --mode send
+    /// Receive frames from a sink that runs with --mode send, instead of sending them
     #[arg(long)]
     receive: bool,
-    /// Bytes of a frame, its header included if it has one
+    /// Frame size, including the header if there is one
     #[arg(long, default_value = "64k", value_parser = units::message_bytes)]
     frame_bytes: usize,
-    /// Unanswered frames of each connection
+    /// Frames in flight per connection
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=UNANSWERED_MAX as i64))]
     in_flight: u32,
+    /// Number of connections
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=CONNECTIONS_MAX as i64))]
     connections: u32,
-    /// Sends so many frames a second, whatever the sink does, and counts each one's latency from when it was meant to be sent
-    /// [default: as many as are answered]
+    /// Send at this fixed rate; latency is measured from each frame's scheduled send time
+    /// [default: maximum throughput]
     #[arg(long, conflicts_with = "receive", value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     frames_per_second: Option<u64>,
     #[command(flatten)]
@@ -177,7 +178,7 @@ async fn send_at_rate(
         }
         window.sent(due);
         let (sent, returned) = writer.write_all(frame).await;
-        sent.context("the connection broke while sending")?;
+        sent.context("the connection failed while sending")?;
         frame = returned;
     }
     window.finish();
@@ -205,7 +206,7 @@ async fn send(
         (0..count).for_each(|_| window.sent(at));
         frames.resize(count * frame.len(), 0);
         let (sent, sent_frames) = writer.write_all(frames).await;
-        sent.context("the connection broke while sending")?;
+        sent.context("the connection failed while sending")?;
         frames = sent_frames;
         while frames.len() < at_once * frame.len() {
             frames.extend_from_slice(frame);
@@ -225,7 +226,7 @@ async fn receive(
     while window.answer_due().await {
         let received;
         (received, buffer) = reader.read(buffer).await;
-        if received.context("the connection broke")? == 0 {
+        if received.context("the connection failed while receiving")? == 0 {
             bail!("the sink closed the connection");
         }
         held.extend_from_slice(&buffer);
@@ -236,7 +237,7 @@ async fn receive(
             while answered < count {
                 let sent_at = window
                     .answered()
-                    .context("more frames were answered than sent")?;
+                    .context("the sink acknowledged more frames than were sent")?;
                 run.count(frame_bytes, 1, sent_at);
                 answered += 1;
             }

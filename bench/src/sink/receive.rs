@@ -50,7 +50,7 @@ async fn ask(
         }
         (0..count).for_each(|_| window.sent(at));
         let (sent, _) = writer.write_all(request.repeat(count)).await;
-        sent.context("the connection broke while sending")?;
+        sent.context("the connection failed while sending")?;
     }
 }
 
@@ -65,14 +65,16 @@ async fn receive(
     while window.answer_due().await {
         let received;
         (received, buffer) = reader.read(buffer).await;
-        let mut received = received.context("the connection broke")?;
+        let mut received = received.context("the connection failed while receiving")?;
         if received == 0 {
             bail!("the sink closed the connection");
         }
         while received >= missing {
             received -= missing;
             missing = frame_bytes;
-            let sent_at = window.answered().context("more came than was asked for")?;
+            let sent_at = window
+                .answered()
+                .context("the sink sent more data than was requested")?;
             run.count(frame_bytes as u64, 1, sent_at);
         }
         missing -= received;

@@ -34,7 +34,7 @@ async fn serve(ring: &Ring, port: u16) -> Result<()> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let listener = ring.listen(address, LISTEN_BACKLOG)?;
     announce(listener.local_address()?)?;
-    Err(accept(ring, &listener, &memory).await).context("no more connections can be accepted")
+    Err(accept(ring, &listener, &memory).await).context("cannot accept connections")
 }
 
 /// What is sent, and where the next answer lies.
@@ -109,7 +109,7 @@ async fn answer(ring: &Ring, socket: &Socket, memory: &Memory) -> Result<()> {
             let wanted = u64::from_le_bytes(*request);
             ensure!(
                 wanted <= SENT_BYTES_MAX as u64,
-                "a request for {wanted} bytes"
+                "request too large: {wanted} bytes"
             );
             message.push_shared(memory.next(wanted as usize));
         }

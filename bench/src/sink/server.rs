@@ -27,20 +27,20 @@ pub(super) const LISTEN_BACKLOG: u32 = 128;
 /// When a frame counts as stored, or what is done instead of storing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Mode {
-    /// Stored once its write has completed
+    /// Acknowledge a frame when its write completes
     Plain,
-    /// Stored once it is on stable storage
+    /// Acknowledge a frame when it is flushed to disk
     Dsync,
-    /// Stored once it has been copied; no file is used
+    /// Acknowledge a frame when it is copied to memory; no file is used
     Memory,
-    /// Nothing is stored: as many bytes as each request asks for are sent from memory
+    /// Store nothing; respond to each request with the requested number of bytes from memory
     Send,
 }
 
 /// The async runtime of the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Runtime {
-    /// The broker's own
+    /// The broker's io_uring runtime
     Ring,
     Monoio,
     Glommio,
@@ -51,22 +51,25 @@ pub struct Arguments {
     /// Port on 127.0.0.1
     #[arg(long)]
     port: u16,
-    /// File that frames are written into, again and again from its start; prewritten if it has not its size yet
+    /// File to write frames to, as a circular buffer; prewritten unless it already has the right size
     #[arg(long)]
     data: Option<PathBuf>,
+    /// When a frame is acknowledged
     #[arg(long, value_enum, default_value = "plain")]
     mode: Mode,
+    /// Async runtime to use
     #[arg(long, value_enum, default_value = "ring")]
     runtime: Runtime,
-    /// Parts of the file that are written at the same time
+    /// Number of file regions that are written concurrently
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=64))]
     logs: u64,
+    /// Size of the data file
     #[arg(long, default_value = "1g", value_parser = units::bytes)]
     file_bytes: u64,
-    /// Makes the file anew and only reserves it, as a broker's are that nobody prepared: the first pass is over blocks never written
+    /// Recreate the file and allocate it without prewriting, like a new broker segment
     #[arg(long)]
     fresh: bool,
-    /// Ports of other sinks on 127.0.0.1: every frame goes there too, and is answered once they have stored it as well
+    /// Ports of follower sinks on 127.0.0.1; a frame is acknowledged after all of them have stored it too
     #[arg(long, value_name = "PORT", value_delimiter = ',')]
     followers: Vec<u16>,
 }
@@ -103,7 +106,7 @@ pub fn run(arguments: Arguments) -> Result<()> {
 fn plan(arguments: &Arguments) -> Result<Plan> {
     ensure!(
         arguments.followers.len() <= FOLLOWERS_MAX,
-        "there are {FOLLOWERS_MAX} followers at most"
+        "--followers accepts at most {FOLLOWERS_MAX} ports"
     );
     let mut plan = Plan {
         port: arguments.port,
@@ -116,11 +119,11 @@ fn plan(arguments: &Arguments) -> Result<Plan> {
     };
     if arguments.mode != Mode::Memory {
         let Some(path) = &arguments.data else {
-            bail!("this mode wants --data FILE");
+            bail!("this mode needs --data FILE");
         };
         ensure!(
             plan.region_bytes > 0,
-            "--file-bytes has no room for {} logs",
+            "--file-bytes is too small for {} logs",
             plan.logs
         );
         let make = if arguments.fresh { reserve } else { prewrite };

@@ -65,7 +65,7 @@ async fn serve(ring: &Ring, plan: &Plan) -> Result<()> {
     let accepting = pin!(accept(ring, &listener, &logs, &plan.followers));
     let failing = pin!(failure.wait());
     match select(accepting, failing).await {
-        Either::Left((error, _)) => Err(error).context("no more connections can be accepted"),
+        Either::Left((error, _)) => Err(error).context("cannot accept connections"),
         Either::Right((error, _)) => Err(error).context("a write failed"),
     }
 }

@@ -67,7 +67,7 @@ pub(super) async fn serve<R: AsyncRuntime>(plan: Plan) -> Result<()> {
         // A write that flushes costs half the CPU of a write and an fdatasync.
         let flags = if plan.synced { libc::O_DSYNC } else { 0 };
         let file = R::open(path, flags).await;
-        let file = file.with_context(|| format!("cannot open {} unbuffered", path.display()))?;
+        let file = file.with_context(|| format!("cannot open {} with O_DIRECT", path.display()))?;
         let failure = Rc::clone(&failure);
         R::spawn(async move { failure.set(R::write(&log, &file).await) });
     }
@@ -76,7 +76,7 @@ pub(super) async fn serve<R: AsyncRuntime>(plan: Plan) -> Result<()> {
     let accepting = pin!(accept::<R>(&listener, &logs));
     let failing = pin!(failure.wait());
     match select(accepting, failing).await {
-        Either::Left((error, _)) => Err(error).context("no more connections can be accepted"),
+        Either::Left((error, _)) => Err(error).context("cannot accept connections"),
         Either::Right((error, _)) => Err(error).context("a write failed"),
     }
 }

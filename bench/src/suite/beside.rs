@@ -11,11 +11,11 @@ use super::lab::{Lab, progress};
 const LIMITS_MAX: Duration = Duration::from_secs(240);
 
 pub(super) fn measure(lab: &Lab) -> Result<()> {
-    progress("beside: this host's limits");
-    limits(lab).context("this host's limits were not measured")?;
+    progress("extra: host limits");
+    limits(lab).context("cannot measure the host limits")?;
     let cluster = Cluster::start(lab, 1)?;
     let seconds = lab.seconds;
-    progress("beside: end to end");
+    progress("extra: end-to-end latency");
     let steady = "--partitions 8 --record-bytes 1024 --records-per-second 10000 --fan-out 2";
     let topic = Some("end-to-end");
     cluster.load(
@@ -24,7 +24,7 @@ pub(super) fn measure(lab: &Lab) -> Result<()> {
         topic,
         &format!("{steady} --seconds {seconds}"),
     )?;
-    progress("beside: offset commits");
+    progress("extra: offset commits");
     cluster.load("offsets", "offsets", None, &format!("--seconds {seconds}"))?;
     Ok(())
 }

@@ -60,7 +60,7 @@ impl Children {
             eprintln!("millrace-bench: interrupted");
             std::process::exit(INTERRUPTED_STATUS);
         })
-        .context("cannot handle interrupts")
+        .context("cannot install the interrupt handler")
     }
 
     fn kill_all(&self) {
@@ -219,7 +219,9 @@ impl Process {
             match self.child.try_wait()? {
                 Some(status) if status.success() => return Ok(()),
                 Some(status) => bail!("{}", self.last_words().unwrap_or(status.to_string())),
-                None if now() >= deadline => bail!("no end within {} s", limit.as_secs()),
+                None if now() >= deadline => {
+                    bail!("the process did not exit within {} s", limit.as_secs())
+                }
                 None => sleep(POLL_PAUSE),
             }
         }

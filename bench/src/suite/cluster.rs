@@ -94,7 +94,7 @@ impl<'a> Cluster<'a> {
     ) -> Result<Self> {
         let data = lab.scratch.join("cluster");
         remove(&data);
-        fs::create_dir_all(&data).with_context(|| format!("cannot make {}", data.display()))?;
+        fs::create_dir_all(&data).with_context(|| format!("cannot create {}", data.display()))?;
         let mut ports = vec![free_ports(lab.port)?];
         for place in 1..controllers.len() {
             ports.push(free_ports(ports[place - 1].saturating_add(4))?);
@@ -173,7 +173,7 @@ impl<'a> Cluster<'a> {
             .controllers
             .iter()
             .map(|one| processor_seconds(one.pid()));
-        used.sum::<Option<f64>>().context("a controller is gone")
+        used.sum::<Option<f64>>().context("a controller exited")
     }
 
     fn pids(&self) -> Vec<u32> {
@@ -197,7 +197,7 @@ impl<'a> Cluster<'a> {
                 let seconds = PREPARED_MAX.as_secs();
                 let ready = ready?;
                 bail!(
-                    "{ready} of {} segments were prepared within {seconds} s",
+                    "only {ready} of {} segments were preallocated within {seconds} s",
                     self.prepared
                 );
             }
@@ -358,7 +358,9 @@ fn free_ports(port: u16) -> Result<u16> {
                 .iter()
                 .all(|address| TcpListener::bind(address).is_ok())
         })
-        .with_context(|| format!("no four ports in a row are free from {port} on, see --port"))
+        .with_context(|| {
+            format!("cannot find four consecutive free ports starting at {port}; set --port")
+        })
 }
 
 fn entries(directory: &Path) -> Result<Vec<PathBuf>> {
@@ -382,14 +384,19 @@ fn wait_ready(process: &mut Process, metrics: &str) -> Result<()> {
     let deadline = now() + READY_MAX;
     while now() < deadline {
         if process.has_ended()? {
-            bail!("{}", process.last_words().unwrap_or("it ended".to_owned()));
+            bail!(
+                "{}",
+                process
+                    .last_words()
+                    .unwrap_or("the process exited".to_owned())
+            );
         }
         if http_get(metrics, "/readyz").is_ok_and(|(status, _)| status == 200) {
             return Ok(());
         }
         sleep(READY_POLL);
     }
-    bail!("it was not ready within {} s", READY_MAX.as_secs())
+    bail!("the process was not ready within {} s", READY_MAX.as_secs())
 }
 
 /// Status and body. The servers are ours and the answers small, so this is all of HTTP that is needed.
@@ -406,13 +413,13 @@ fn http_get(address: &str, path: &str) -> Result<(u16, String)> {
         // A read that runs into its limit.
         ErrorKind::WouldBlock | ErrorKind::TimedOut => {
             anyhow!(
-                "http://{address}{path} gave no answer within {} s",
+                "http://{address}{path} did not respond within {} s",
                 HTTP_MAX.as_secs()
             )
         }
         _ => anyhow!(error).context(format!("cannot read http://{address}{path}")),
     })?;
-    parse_http(&answer).context("an answer that is no HTTP")
+    parse_http(&answer).context("invalid HTTP response")
 }
 
 fn parse_http(answer: &str) -> Option<(u16, String)> {
@@ -455,7 +462,7 @@ mod tests {
         let address = silent.local_addr().unwrap().to_string();
         let error = http_get(&address, "/metrics").unwrap_err().to_string();
         assert!(
-            error.ends_with("/metrics gave no answer within 5 s"),
+            error.ends_with("/metrics did not respond within 5 s"),
             "{error}"
         );
     }

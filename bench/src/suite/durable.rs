@@ -74,7 +74,7 @@ pub(super) fn latency(lab: &Lab) -> Result<Vec<Row>> {
     let produce = format!(
         "--partitions {PARTITIONS} --acks all --config write.caching=false {WHOLE_BATCH} {in_flight}"
     );
-    progress("durable-p99: the best rate");
+    progress("durable-p99: measuring the peak rate");
     let best = cluster.produce("durable-p99-best", &produce)?;
     let rate = (best.records as f64 / best.seconds * LATENCY_LOAD).max(1.0);
     let alone_words =

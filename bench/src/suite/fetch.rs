@@ -45,7 +45,7 @@ pub(super) fn tail(lab: &Lab) -> Result<Vec<Row>> {
     let sink = lab.sink("send", "")?;
     let one = "--connections 1";
     let bytes = fastest(&ANSWER_BYTES, |bytes| {
-        progress(&format!("fetch-tail: sink with answers of {bytes}"));
+        progress(&format!("fetch-tail: sink with responses of {bytes}"));
         let run = format!("fetch-tail-calibration-{bytes}");
         let words = format!(
             "{one} --receive --in-flight 1 --frame-bytes {bytes} --seconds {CALIBRATION_SECONDS}"
@@ -162,7 +162,7 @@ pub(super) fn under_scan(lab: &Lab) -> Result<Vec<Row>> {
         "--partitions 8 --acks 1 --config write.caching=true --batch-bytes 64k --record-bytes 65400 \
          --connections 4 --in-flight 8 --seconds {seconds}"
     );
-    progress("produce-under-scan: the best rate");
+    progress("produce-under-scan: measuring the peak rate");
     let best = cluster.produce("produce-under-scan-best", &produce)?;
     fill_old(&cluster, "produce-under-scan-fill")?;
     let rate = (best.records as f64 / best.seconds * SCAN_LOAD).max(1.0);

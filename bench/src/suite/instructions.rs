@@ -51,7 +51,7 @@ pub(super) fn measure(lab: &Lab) -> Result<Vec<Row>> {
     let (local, hop) = two_shards(lab)?;
     let mut hop_sample = Sample::new(hop.instructions, local.instructions);
     hop_sample.note = Some(format!(
-        "a hop costs {:.0} instructions and {:.2} allocations",
+        "a cross-shard call costs {:.0} instructions and {:.2} allocations",
         hop.instructions - local.instructions,
         hop.allocations - local.allocations
     ));
@@ -71,7 +71,7 @@ fn allocations(cost: PerRequest) -> Sample {
     let each = (cost.allocations * 100.0).round() / 100.0;
     let mut sample = Sample::new((each * cost.requests).round(), cost.requests);
     let counted = cost.allocations * cost.requests;
-    sample.note = Some(format!("{counted:.0} counted, once a second included"));
+    sample.note = Some(format!("{counted:.0} counted, including periodic tasks"));
     sample
 }
 
@@ -94,7 +94,7 @@ fn two_shards(lab: &Lab) -> Result<(PerRequest, PerRequest)> {
         let size = number % BATCHES.len();
         let run = counted.run(lab, 2, BATCHES[size])?;
         progress(&format!(
-            "shards: {:.2} of the requests hopped",
+            "shards: {:.2} of the requests crossed shards",
             run.hop_share
         ));
         if run.hop_share < STRAY_SHARE {
@@ -106,7 +106,7 @@ fn two_shards(lab: &Lab) -> Result<(PerRequest, PerRequest)> {
             return Ok((per_request(once, twice)?, per_request(hop_once, hop_twice)?));
         }
     }
-    bail!("{RUNS_MAX} runs gave none without hops or none of hops alone")
+    bail!("{RUNS_MAX} runs did not yield both all-local and all-cross-shard samples")
 }
 
 /// What a run of so many requests made all shards do.
@@ -131,7 +131,7 @@ impl<'a> Counted<'a> {
         let preload = lab
             .preload
             .as_ref()
-            .context("valgrind needs a library preloaded, see --preload")?;
+            .context("valgrind needs a preloaded library; set --preload")?;
         let directory = lab.scratch.join(format!("callgrind-{shards}"));
         fs::create_dir_all(&directory)?;
         let mut output = std::ffi::OsString::from("--callgrind-out-file=");
@@ -213,7 +213,10 @@ impl<'a> Counted<'a> {
             .iter()
             .filter_map(|path| self.read(path).transpose())
             .collect::<Result<_>>()?;
-        ensure!(!counts.is_empty(), "callgrind saw no shard");
+        ensure!(
+            !counts.is_empty(),
+            "the callgrind output has no shard thread"
+        );
         Ok(counts.into_iter().sum())
     }
 
@@ -235,7 +238,7 @@ impl<'a> Counted<'a> {
 fn per_request(once: &CountedRun, twice: &CountedRun) -> Result<PerRequest> {
     ensure!(
         twice.requests > once.requests,
-        "the second run was no longer than the first"
+        "the second run did not send more requests than the first"
     );
     let requests = (twice.requests - once.requests) as f64;
     let more = twice.counts - once.counts;

@@ -74,7 +74,7 @@ impl Outcome {
 
     pub(super) fn server_cpu(&self) -> Result<f64> {
         self.server_cpu_seconds_per_gigabyte
-            .context("the run gave no processor time of the server")
+            .context("the run did not report the server's CPU time")
     }
 }
 
@@ -130,7 +130,7 @@ impl Sink {
 
 impl Lab {
     pub(super) fn own_program(&self) -> Result<PathBuf> {
-        std::env::current_exe().context("cannot find this program's own file")
+        std::env::current_exe().context("cannot find the path of this executable")
     }
 
     pub(super) fn sink(&self, mode: &str, words: &str) -> Result<Sink> {
@@ -219,7 +219,7 @@ impl Lab {
         for round in 1..=self.rounds {
             progress(&format!("{name}: round {round} of {}", self.rounds));
             let measured = self
-                .timed(round, "the ceiling", || {
+                .timed(round, "the baseline", || {
                     ceiling(&format!("{name}-{round}-ceiling"))
                 })
                 .and_then(|against| {
@@ -245,7 +245,7 @@ impl Lab {
         turn().inspect_err(|error| {
             let seconds = begun.elapsed().as_secs_f64();
             let stall =
-                format!("round {round} left out: {side} failed after {seconds:.1} s: {error:#}");
+                format!("round {round} skipped: {side} failed after {seconds:.1} s: {error:#}");
             progress(&stall);
             self.stalls.borrow_mut().push(stall);
         })
@@ -269,7 +269,7 @@ pub(super) fn fastest<T: Copy>(
     let best = rates
         .iter()
         .max_by(|left, right| left.0.total_cmp(&right.0));
-    Ok(best.context("there is nothing to choose from")?.1)
+    Ok(best.context("no calibration run was made")?.1)
 }
 
 /// A run that has been started.
@@ -295,7 +295,8 @@ impl Running {
 fn read_outcome(path: &Path) -> Result<Outcome> {
     let text =
         fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-    serde_json::from_str(&text).with_context(|| format!("{} is no run", path.display()))
+    serde_json::from_str(&text)
+        .with_context(|| format!("{} is not a result file of a run", path.display()))
 }
 
 /// The port in the line that a sink prints once it serves.
@@ -337,7 +338,7 @@ pub(super) fn progress(text: &str) {
 
 /// Fails early and in one line where a program is missing.
 pub(super) fn require_file(path: &Path) -> Result<PathBuf> {
-    ensure!(path.is_file(), "there is no file {}", path.display());
+    ensure!(path.is_file(), "no such file: {}", path.display());
     // Children may run elsewhere.
     path.canonicalize()
         .with_context(|| format!("cannot find {}", path.display()))
@@ -387,7 +388,7 @@ mod tests {
         assert_eq!(values, ["line-1-broker", "line-3-broker"]);
         let stalls = lab.take_stalls();
         assert_eq!(stalls.len(), 1);
-        assert!(stalls[0].starts_with("round 2 left out: the broker failed after 0.0 s"));
+        assert!(stalls[0].starts_with("round 2 skipped: the broker failed after 0.0 s"));
         assert!(stalls[0].ends_with("it answered nothing for 10 s"));
         assert!(lab.take_stalls().is_empty());
     }

@@ -114,7 +114,7 @@ fn connect(cluster: &Cluster<'_>, request: &[u8]) -> Result<TcpStream> {
 fn resident_bytes_at_rest(cluster: &Cluster<'_>) -> Result<f64> {
     cluster.settle();
     sleep(REST);
-    resident_bytes(cluster.pid()).context("the broker is gone")
+    resident_bytes(cluster.pid()).context("the broker exited")
 }
 
 fn resident_bytes(pid: u32) -> Option<f64> {
@@ -137,13 +137,13 @@ fn raise_open_files(wanted: u64) -> Result<()> {
     }
     ensure!(
         limit.maximum.is_none_or(|maximum| maximum >= wanted),
-        "{wanted} open files are needed, see ulimit -Hn"
+        "the benchmark needs {wanted} open files; raise `ulimit -Hn`"
     );
     let raised = Rlimit {
         current: Some(wanted),
         maximum: limit.maximum,
     };
-    setrlimit(Resource::Nofile, raised).context("cannot raise the limit of open files")
+    setrlimit(Resource::Nofile, raised).context("cannot raise the open file limit")
 }
 
 #[cfg(test)]

@@ -45,34 +45,34 @@ use rows::{Row, Spec};
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// The broker's program
+    /// Path of millrace-broker
     #[arg(long)]
     broker: PathBuf,
-    /// The controller's program
+    /// Path of millrace-controller
     #[arg(long)]
     controller: PathBuf,
-    /// A library that lets the broker run under valgrind; without it nothing is counted
+    /// Library that lets the broker run under valgrind; needed to count instructions and allocations
     #[arg(long, value_name = "FILE")]
     preload: Option<PathBuf>,
-    /// What loads ZooKeeper and etcd as offset commits load the controllers; without it they are not measured
+    /// Load generator for ZooKeeper and etcd (bench/stores); needed to compare offset commits with them
     #[arg(long, value_name = "FILE")]
     stores: Option<PathBuf>,
-    /// Where results go
+    /// Directory for the results
     #[arg(long, default_value = "bench-results", value_name = "DIR")]
     out: PathBuf,
-    /// Measures this line and those that come from the same runs; may be repeated
+    /// Run only this benchmark and those that share its runs; may be repeated
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// Turns of ceiling and broker
+    /// Number of rounds; each runs the baseline and then the broker
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Seconds of a run
+    /// Duration of each run in seconds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// Seconds of a run of the sustained lines
+    /// Duration of each run of the sustained benchmarks in seconds
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=600))]
     sustained_seconds: u64,
-    /// First of four ports on 127.0.0.1; where one of them is taken, the next four that are free
+    /// First of four consecutive ports on 127.0.0.1; if one is in use, the next four free ports are used
     #[arg(long, default_value_t = 29_092, value_parser = clap::value_parser!(u16).range(1024..=65_000))]
     port: u16,
 }
@@ -186,7 +186,7 @@ impl Measurement {
         });
         for line in self.lines {
             if !rows.iter().any(|row| row.name() == line.name) {
-                rows.push(Row::not_measured(*line, "the runs gave no figure for it"));
+                rows.push(Row::not_measured(*line, "the runs produced no result"));
             }
         }
         if stalls.is_empty() {
@@ -206,7 +206,7 @@ pub fn run(arguments: Arguments) -> Result<()> {
     let preload = arguments.preload.as_deref().map(require_file).transpose()?;
     let stores = arguments.stores.as_deref().map(require_file).transpose()?;
     let out = &arguments.out;
-    fs::create_dir_all(out).with_context(|| format!("cannot make {}", out.display()))?;
+    fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
     let out = out.canonicalize()?;
     let _lock = lock(&out)?;
     let scratch = Scratch::new(out.join("data"))?;
@@ -273,7 +273,10 @@ fn check_names(only: &[String]) -> Result<()> {
         .collect();
     for name in only {
         if !names.contains(&name.as_str()) {
-            bail!("there is no line '{name}'; there are {}", names.join(", "));
+            bail!(
+                "unknown benchmark '{name}'; choose from {}",
+                names.join(", ")
+            );
         }
     }
     Ok(())
@@ -284,7 +287,7 @@ fn lock(out: &Path) -> Result<File> {
     let path = out.join("lock");
     let file = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
     file.try_lock()
-        .with_context(|| format!("another suite runs in {}", out.display()))?;
+        .with_context(|| format!("another suite is running in {}", out.display()))?;
     Ok(file)
 }
 
@@ -294,7 +297,7 @@ struct Scratch(PathBuf);
 impl Scratch {
     fn new(path: PathBuf) -> Result<Self> {
         remove(&path);
-        fs::create_dir_all(&path).with_context(|| format!("cannot make {}", path.display()))?;
+        fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
         Ok(Self(path))
     }
 }
@@ -308,7 +311,7 @@ impl Drop for Scratch {
 /// Runs of before would be taken for those of now.
 fn empty_directory(path: PathBuf) -> Result<PathBuf> {
     remove(&path);
-    fs::create_dir_all(&path).with_context(|| format!("cannot make {}", path.display()))?;
+    fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
     Ok(path)
 }
 
@@ -334,9 +337,13 @@ fn report(runs: &Path, latest: &Path, measured: &str, page: &Path) -> Result<()>
         .arg("--out")
         .arg(page)
         .output()
-        .context("cannot make the report")?;
+        .context("cannot generate the report")?;
     let words = String::from_utf8_lossy(&made.stderr);
-    ensure!(made.status.success(), "no report: {}", words.trim());
+    ensure!(
+        made.status.success(),
+        "cannot generate the report: {}",
+        words.trim()
+    );
     Ok(())
 }
 

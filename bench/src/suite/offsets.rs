@@ -65,7 +65,7 @@ pub(super) fn measure(lab: &Lab) -> Result<Vec<Row>> {
             samples.push(Sample::new(commits / peak.seconds, theirs));
         }
     }
-    rates.first().context("there was no round")?;
+    rates.first().context("no round completed")?;
     let mut rows = vec![
         Row::of_rounds(OFFSETS, "asked", &rates),
         Row::of_rounds(OFFSETS_CPU, "three controllers", &costs),
@@ -97,6 +97,6 @@ fn commits_to(lab: &Lab, program: &Path, store: &str) -> Result<f64> {
     let most = STORE_EXTRA + Duration::from_secs(lab.seconds);
     Process::start(&lab.children, Core::Both, &program, log)?.wait(most)?;
     remove(&data);
-    let text = fs::read_to_string(&json).with_context(|| format!("{store} left no result"))?;
+    let text = fs::read_to_string(&json).with_context(|| format!("{store} wrote no result"))?;
     Ok(serde_json::from_str::<Written>(&text)?.commits_per_second)
 }

@@ -64,7 +64,9 @@ fn lag(lab: &Lab, cluster: &Cluster<'_>, produce: &str) -> Result<Row> {
     cluster.delete_topic(name)?;
     lags.sort_by(f64::total_cmp);
     let place = lags.len().saturating_sub(1) * 99 / 100;
-    let p99 = *lags.get(place).context("the run was over at once")?;
+    let p99 = *lags
+        .get(place)
+        .context("the run ended before the replication lag was sampled")?;
     let sample = Sample::new(p99, outcome.latency_ms.p99);
     Ok(Row::of_one(REPLICATION_LAG, "p99 of the answers", sample))
 }

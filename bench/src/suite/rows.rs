@@ -163,7 +163,7 @@ impl Row {
         let [first, .., last] = &sorted[..] else {
             return match sorted.first() {
                 Some(only) => Self::of(spec, against.into(), only, only.ratio(), only.ratio()),
-                None => Self::not_measured(spec, "no round gave a figure"),
+                None => Self::not_measured(spec, "no round produced a result"),
             };
         };
         let median = sorted[(sorted.len() - 1) / 2];
@@ -229,7 +229,7 @@ impl Row {
 pub(super) fn heading() -> String {
     format!(
         "{:<24}{:>10} {:<20} {:>5} {:<13}  {:<8} {:<7} against",
-        "line", "value", "", "ratio", "(of rounds)", "target", ""
+        "benchmark", "value", "", "ratio", "(min - max)", "target", ""
     )
 }
 

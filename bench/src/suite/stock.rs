@@ -95,7 +95,7 @@ fn compare(
         }
         let seconds = begun.elapsed().as_secs_f64();
         let used = broker_seconds(cluster)? - before - resting * seconds;
-        ensure!(used > 0.0, "the broker used no time that could be counted");
+        ensure!(used > 0.0, "the broker's CPU time was too small to measure");
         Ok(Reading {
             per_processor_second: megabytes / used,
             per_second: megabytes / seconds,
@@ -112,7 +112,7 @@ fn compare(
             value: stock.per_processor_second,
             against: own.per_processor_second,
             note: Some(format!(
-                "kcat {:.0} MB/s, own {:.0}, starts included; at rest {:.1} ms/s",
+                "kcat {:.0} MB/s, millrace-bench {:.0} MB/s, including startup; idle CPU {:.1} ms/s",
                 stock.per_second,
                 own.per_second,
                 resting * 1e3
@@ -123,12 +123,12 @@ fn compare(
 }
 
 fn broker_seconds(cluster: &Cluster<'_>) -> Result<f64> {
-    processor_seconds(cluster.pid()).context("the broker is gone")
+    processor_seconds(cluster.pid()).context("the broker exited")
 }
 
 /// Seconds of processor time in a second, of a broker that nobody asks anything.
 fn resting(cluster: &Cluster<'_>) -> Result<f64> {
-    let by_thread = || processor_seconds_by_thread(cluster.pid()).context("the broker is gone");
+    let by_thread = || processor_seconds_by_thread(cluster.pid()).context("the broker exited");
     let (begun, before) = (now(), by_thread()?);
     sleep(REST);
     let after = by_thread()?;

@@ -45,11 +45,11 @@ const _: () = assert!(
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// The request may or may not have taken effect.
-    #[error("no controller answered in time: {0}")]
+    #[error("no controller responded in time: {0}")]
     Unavailable(String),
     #[error(transparent)]
     Refused(#[from] ControlError),
-    #[error("a request of {0} bytes is longer than a controller reads")]
+    #[error("the request of {0} bytes exceeds the controller's size limit")]
     TooLarge(usize),
     /// Only from a metadata stream: watch again from the last index seen.
     #[error("the metadata stream ended: {0}")]
@@ -138,7 +138,7 @@ impl ControlClient {
             return Err(ClientError::TooLarge(bytes.len()));
         }
         let deadline = Instant::now() + deadline;
-        let mut why = "every connection is in use".to_owned();
+        let mut why = "all connections to the controllers are busy".to_owned();
         let mut is_first = true;
         let Ok(permit) = timeout_at(deadline, self.in_flight.acquire()).await else {
             return Err(ClientError::Unavailable(why));
@@ -167,7 +167,7 @@ impl ControlClient {
                     pause
                 }
                 Ok(Ok(Response::Error(ControlError::Unavailable))) => {
-                    why = format!("{address} has no majority");
+                    why = format!("{address} cannot reach a majority of controllers");
                     self.learn_leader(group, None);
                     RETRY_PAUSE
                 }
@@ -184,7 +184,7 @@ impl ControlClient {
                 Err(_) => {
                     // What the last whole attempt came to says more than that the next was cut short.
                     if until < deadline || first {
-                        why = format!("{address} did not answer in time");
+                        why = format!("request to {address} timed out");
                     }
                     self.learn_leader(group, None);
                     RETRY_PAUSE
@@ -208,7 +208,7 @@ impl ControlClient {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => Err(ClientError::Unavailable(format!("{address}: {error}"))),
             Err(_) => Err(ClientError::Unavailable(format!(
-                "{address} did not answer in time"
+                "request to {address} timed out"
             ))),
         }
     }

@@ -32,34 +32,34 @@ const TRIAL_FIELD: [u8; 4] = *b"more";
 
 /// What is said of a kind: which numbers are whose. None is ever given again.
 const FAMILIES: [(std::ops::RangeInclusive<u8>, &str); 13] = [
-    (0..=1, "something of a program that wrote no kinds"),
+    (0..=1, "data in an old format without a type tag"),
     (2..=2, "an empty message"),
     (3..=47, "a request"),
-    (48..=79, "an answer"),
+    (48..=79, "a response"),
     (80..=87, "a metadata update"),
     (88..=119, "a metadata event"),
     (120..=123, "a metadata image"),
-    (124..=127, "a broker's checkpoint"),
-    (128..=159, "a command to meta"),
-    (160..=191, "a command to offsets"),
-    (192..=223, "a message between controllers"),
+    (124..=127, "a broker checkpoint"),
+    (128..=159, "a metadata command"),
+    (160..=191, "an offsets command"),
+    (192..=223, "a Raft message"),
     (224..=239, "a snapshot"),
-    (240..=255, "something of an unknown program"),
+    (240..=255, "data of an unknown program"),
 ];
 
 fn family(kind: u8) -> &'static str {
     let family = FAMILIES.iter().find(|(kinds, _)| kinds.contains(&kind));
-    family.map_or("something unknown", |(_, name)| name)
+    family.map_or("data of an unknown type", |(_, name)| name)
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    #[error("nothing to decode")]
+    #[error("cannot decode empty data")]
     Empty,
-    #[error("it is {} (kind {found}), not {} that this program knows", family(*found), family(*wanted))]
+    #[error("found {} (kind {found}), expected {} of a kind that this program supports", family(*found), family(*wanted))]
     Foreign { found: u8, wanted: u8 },
     #[error(
-        "it is {} {name} of version {version}, and this program reads up to version {newest}", family(*kind)
+        "found {} {name} of version {version}, but this program reads up to version {newest}; upgrade this program", family(*kind)
     )]
     UnknownVersion {
         kind: u8,
@@ -69,14 +69,16 @@ pub enum CodecError {
     },
     /// Something that is at a feature level which this program does not know.
     #[error(
-        "it is at feature level {}, and this program supports levels {}",
+        "the data is at feature level {}, but this program supports levels {}; run a release that supports that level",
         .0,
         Levels::supported()
     )]
     UnsupportedLevel(Level),
-    #[error("it has section {number} in version {version}, which this program does not know")]
+    #[error(
+        "the data has section {number} in version {version}, which this program does not support; upgrade this program"
+    )]
     UnknownSection { number: u16, version: u8 },
-    #[error("damaged archive: {0}")]
+    #[error("corrupt data: {0}")]
     Damaged(String),
 }
 
@@ -408,21 +410,21 @@ mod tests {
         };
         assert_eq!(
             refusal(kind, 77),
-            "it is a request CreateTopics of version 77, and this program reads up to version 1"
+            "found a request CreateTopics of version 77, but this program reads up to version 1; upgrade this program"
         );
         assert_eq!(
             refusal(120, version),
-            "it is a metadata image (kind 120), not a request that this program knows"
+            "found a metadata image (kind 120), expected a request of a kind that this program supports"
         );
         assert_eq!(
             refusal(1, version),
-            "it is something of a program that wrote no kinds (kind 1), not a request that this program knows"
+            "found data in an old format without a type tag (kind 1), expected a request of a kind that this program supports"
         );
         // A later version of the program has more kinds of answer.
         let later = decode::<Response>(&[79, version]).unwrap_err();
         assert_eq!(
             later.to_string(),
-            "it is an answer (kind 79), not an answer that this program knows"
+            "found a response (kind 79), expected a response of a kind that this program supports"
         );
         assert_eq!(decode::<Request>(&[kind]), Err(CodecError::Empty));
     }

@@ -8,6 +8,8 @@
 //! Integers are little-endian. `length` counts kind, group and body; the checksum covers the same bytes. `group` is the
 //! Raft group that the frame is for ([`META_GROUP`] where none applies).
 
+pub mod traffic;
+
 use crate::codec::{self, CodecError, Format};
 use crate::handshake::HandshakeError;
 use crate::level::Level;
@@ -62,18 +64,18 @@ pub enum FrameError {
     /// The other side closed between two frames.
     #[error("the connection was closed")]
     Closed,
-    #[error("a frame of {length} bytes, outside 2..={limit}")]
+    #[error("invalid frame length {length}: must be 2 to {limit} bytes")]
     Length { length: usize, limit: usize },
-    #[error("a frame's checksum does not match")]
+    #[error("frame checksum mismatch")]
     Checksum,
-    #[error("an unexpected frame of kind {0}")]
+    #[error("unexpected frame of kind {0}")]
     Kind(u8),
     #[error(transparent)]
     Codec(#[from] CodecError),
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
     /// Inside one frame: it did not come whole in time, or there was no memory for it.
-    #[error("a frame took too long")]
+    #[error("timed out while transferring a frame")]
     Late,
 }
 
@@ -261,6 +263,7 @@ fn split(buffer: &mut BytesMut, limit: usize) -> Result<Split, FrameError> {
     if crc32c::crc32c(&counted) != u32::from_le_bytes([c0, c1, c2, c3]) {
         return Err(FrameError::Checksum);
     }
+    traffic::RECEIVED.count(kind, frame_bytes);
     let body = counted.slice(2..);
     Ok(Split::Frame(Frame { kind, group, body }))
 }
@@ -277,6 +280,7 @@ fn finish(mut bytes: Vec<u8>) -> Vec<u8> {
     let checksum = crc32c::crc32c(&bytes[8..]);
     bytes[..4].copy_from_slice(&length.to_le_bytes());
     bytes[4..8].copy_from_slice(&checksum.to_le_bytes());
+    traffic::SENT.count(bytes[8], bytes.len());
     bytes
 }
 

@@ -18,7 +18,9 @@ const CONSUMERS: [ConfigKey; 3] = [
         Some("group.consumer.assignment.interval.ms"),
     )
     .at_most(15_000)
-    .documented("Partitions are assigned when a member asks: accepted and without effect.")
+    .documented(
+        "Accepted but has no effect: partitions are assigned when a member sends a heartbeat.",
+    )
     .without_effect(),
     int(
         HEARTBEAT_INTERVAL_MS,
@@ -27,7 +29,7 @@ const CONSUMERS: [ConfigKey; 3] = [
         Some("group.consumer.heartbeat.interval.ms"),
     )
     .at_most(15_000)
-    .documented("How often a member of the consumer protocol is to be heard of."),
+    .documented("Heartbeat interval for members that use the consumer protocol."),
     int(
         SESSION_TIMEOUT_MS,
         "45000",
@@ -35,7 +37,9 @@ const CONSUMERS: [ConfigKey; 3] = [
         Some("group.consumer.session.timeout.ms"),
     )
     .at_most(60_000)
-    .documented("After how much silence a member of the consumer protocol is taken for dead."),
+    .documented(
+        "A member that uses the consumer protocol is removed after this long without a heartbeat.",
+    ),
 ];
 
 /// For groups of kinds that are not there, share and streams groups: kept and shown. Each with its type, its default, and the broker's key

@@ -96,21 +96,33 @@ pub struct Server {
 pub enum HandshakeError {
     #[error(transparent)]
     Io(io::Error),
-    #[error("it does not speak this protocol")]
+    #[error(
+        "the peer does not use this version of the Millrace cluster protocol; check the address and port"
+    )]
     Protocol,
-    #[error("it speaks TLS, and this process has no certificate (--tls-cert)")]
+    #[error(
+        "the peer uses TLS, but this process has no certificate; set --tls-cert, --tls-key and --tls-ca"
+    )]
     SpeaksTls,
     /// What TLS was refused for, by either side.
     #[error("{0}")]
     Tls(String),
-    #[error("it does not know this cluster's secret")]
+    #[error(
+        "authentication failed: the peer has a different cluster secret; use the same --secret-file on every node"
+    )]
     Secret,
-    #[error("it belongs to cluster {0}")]
+    #[error(
+        "the peer belongs to cluster {0}; check the controller addresses and the data directory"
+    )]
     OtherCluster(String),
     /// Most likely its disk was replaced.
-    #[error("it is member {0:x} now")]
+    #[error(
+        "the controller at this address is now Raft member {0:x}; its disk was probably replaced"
+    )]
     OtherMember(u64),
-    #[error("{0} is no loopback address, and there is neither a cluster secret nor a certificate")]
+    #[error(
+        "{0} is not a loopback address, so authentication is required; set --secret-file or --tls-cert"
+    )]
     Unprotected(SocketAddr),
 }
 
@@ -149,7 +161,8 @@ where
     let member = u64::from_le_bytes(fields.take());
     let _nonce: [u8; NONCE_BYTES] = fields.take();
     let cluster_id = fields.text()?;
-    if party.credentials.secret.prove(&[SERVER, &hello, &answer]) != proof.into_proof() {
+    let secret = &party.credentials.secret;
+    if !secret.accepts(&[SERVER, &hello, &answer], proof) {
         return Err(HandshakeError::Secret);
     }
     match verdict {
@@ -209,7 +222,8 @@ where
     }
     let mut proof = [0; PROOF_BYTES];
     stream.read_exact(&mut proof).await?;
-    match party.credentials.secret.prove(&[CLIENT, &hello, &answer]) == proof.into_proof() {
+    let secret = &party.credentials.secret;
+    match secret.accepts(&[CLIENT, &hello, &answer], proof) {
         true => Ok(Client {
             role,
             member,
@@ -306,17 +320,6 @@ impl<'a> Fields<'a> {
         let text = self.rest.get(..usize::from(length));
         let text = text.and_then(|text| std::str::from_utf8(text).ok());
         text.map(str::to_owned).ok_or(HandshakeError::Protocol)
-    }
-}
-
-trait IntoProof {
-    fn into_proof(self) -> crate::secret::Proof;
-}
-
-impl IntoProof for [u8; PROOF_BYTES] {
-    /// Compared in a time that does not depend on where the two differ.
-    fn into_proof(self) -> crate::secret::Proof {
-        crate::secret::Proof::new(self.into())
     }
 }
 

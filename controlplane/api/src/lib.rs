@@ -22,6 +22,7 @@ pub mod logging;
 pub mod map;
 pub mod message;
 pub mod metadata_stream;
+pub mod parse;
 pub mod partitions;
 pub mod printable;
 pub mod process;

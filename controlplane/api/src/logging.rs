@@ -1,24 +1,104 @@
 //! Log output of brokers and controllers. Every message and field is escaped, so a client's text cannot forge a line or control a terminal.
 
+use crate::parse;
 use crate::printable::Printable;
 use std::fmt;
 use std::io::IsTerminal;
+use tracing::level_filters::LevelFilter;
+use tracing::{Event, Subscriber};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
-use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::registry::LookupSpan;
+
+/// The crates that write most log lines. A word in `MILLRACE_LOG` that is neither a level nor one of these is probably a typing error.
+const CRATES: [&str; 7] = [
+    "control_api",
+    "controlplane",
+    "dataplane",
+    "millrace",
+    "openraft",
+    "raft_log",
+    "ring",
+];
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum LogFormat {
+    #[default]
+    Text,
+    Json,
+}
 
 /// Logs to standard error. `MILLRACE_LOG` overrides the default filter.
-pub fn init(default_filter: &str) {
-    let filter = EnvFilter::try_from_env("MILLRACE_LOG");
-    tracing_subscriber::fmt()
+pub fn init(default_filter: &str, format: LogFormat) {
+    let variable = std::env::var_os("MILLRACE_LOG").unwrap_or_default();
+    let value = variable.to_string_lossy();
+    let (filter, problem) = filter(&value, default_filter);
+    let builder = tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
         // Reporting a failed write would go to the same full disk, and panic.
-        .log_internal_errors(false)
-        .with_ansi(std::io::stderr().is_terminal())
-        .fmt_fields(EscapedFields)
-        .with_env_filter(filter.unwrap_or_else(|_| EnvFilter::new(default_filter)))
-        .init();
+        .log_internal_errors(false);
+    match format {
+        LogFormat::Text => builder
+            .with_ansi(std::io::stderr().is_terminal())
+            .fmt_fields(EscapedFields)
+            .with_env_filter(EnvFilter::new(filter))
+            .init(),
+        LogFormat::Json => builder
+            .json()
+            .with_current_span(false)
+            .with_span_list(false)
+            .map_event_format(EscapedLine)
+            .with_env_filter(EnvFilter::new(filter))
+            .init(),
+    }
+    if let Some(problem) = problem {
+        tracing::warn!(
+            %value,
+            "MILLRACE_LOG: {problem}; write error, warn, info, debug, trace or off, or a list such as info,dataplane=debug"
+        );
+    }
+}
+
+/// The filter to use, and what is wrong with `value`. A mistake neither stops the server nor silences its log.
+fn filter(value: &str, default: &str) -> (String, Option<String>) {
+    let directive = |item: &str| match item.rsplit_once('=') {
+        Some((target, level)) => format!("{}={}", target.trim(), level_name(level.trim())),
+        None => level_name(item).to_owned(),
+    };
+    let mut directives: Vec<String> = parse::items(value).map(directive).collect();
+    let unknown = directives.iter().find(|it| !is_understood(it));
+    let problem = unknown.map(|word| format!("`{word}` is not a log level"));
+    if !directives.iter().any(|it| is_understood(it)) {
+        directives.insert(0, default.to_owned());
+    }
+    let filter = directives.join(",");
+    match EnvFilter::try_new(&filter) {
+        Ok(_) => (filter, problem),
+        Err(_) => {
+            let problem = format!("the filter is invalid, using `{default}`");
+            (default.to_owned(), Some(problem))
+        }
+    }
+}
+
+/// Translates the level names of Log4j, Python and syslog.
+fn level_name(word: &str) -> &str {
+    match word.to_ascii_lowercase().as_str() {
+        "none" => "off",
+        "fatal" | "critical" | "err" => "error",
+        "warning" => "warn",
+        "notice" => "info",
+        "all" => "trace",
+        _ => word,
+    }
+}
+
+fn is_understood(directive: &str) -> bool {
+    directive.contains(['=', '[', ':'])
+        || directive.parse::<LevelFilter>().is_ok()
+        || CRATES.iter().any(|name| name.starts_with(directive))
 }
 
 struct EscapedFields;
@@ -32,5 +112,48 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
         write!(writer, "{}", Printable(&text))
+    }
+}
+
+/// JSON itself allows some characters that a terminal acts on.
+struct EscapedLine<F>(F);
+
+impl<S, N, F> FormatEvent<S, N> for EscapedLine<F>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+    F: FormatEvent<S, N>,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        let mut line = String::new();
+        self.0
+            .format_event(context, Writer::new(&mut line), event)?;
+        writeln!(writer, "{}", Printable(line.trim_end()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn common_level_names_are_understood_and_mistakes_do_not_silence_the_log() {
+        for (value, expected, has_problem) in [
+            ("", "info", false),
+            ("WARNING", "warn", false),
+            ("warn, dataplane = Warning", "warn,dataplane=warn", false),
+            ("dataplane", "dataplane", false),
+            ("inf0", "info,inf0", true),
+            ("debug,other", "debug,other", true),
+            ("dataplane=loud", "info", true),
+        ] {
+            let (filter, problem) = filter(value, "info");
+            assert_eq!((&*filter, problem.is_some()), (expected, has_problem));
+        }
     }
 }

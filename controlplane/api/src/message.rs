@@ -599,7 +599,7 @@ pub struct RaftGroupStatus {
 pub enum ControlError {
     #[error("not the leader of this Raft group")]
     NotLeader { leader: Option<String> },
-    #[error("no majority of controllers answered in time")]
+    #[error("controller quorum unavailable: no majority responded in time")]
     Unavailable,
     #[error("topic already exists")]
     TopicExists,
@@ -617,17 +617,17 @@ pub enum ControlError {
     InvalidConfig(String),
     #[error("{0}")]
     InvalidRequest(String),
-    #[error("a live broker is registered under this id")]
+    #[error("another live broker is registered under this id")]
     DuplicateBroker,
-    #[error("the broker's epoch is not current")]
+    #[error("stale broker epoch")]
     StaleBrokerEpoch,
     #[error("no broker is registered under this id")]
     UnknownBroker,
     #[error("the broker belongs to cluster {0}")]
     WrongCluster(String),
-    #[error("the coordinator or generation is not current")]
+    #[error("stale coordinator epoch or group generation")]
     FencedCommit,
-    #[error("the command needs a newer feature level")]
+    #[error("the operation needs a higher feature level; see `millrace-controller features`")]
     UnsupportedVersion,
     #[error("no such group")]
     UnknownGroup,

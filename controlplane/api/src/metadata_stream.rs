@@ -28,7 +28,9 @@ impl MetadataStream {
         }
         let frame = timeout(STREAM_SILENCE_MAX, self.connection.next())
             .await
-            .map_err(|_| ClientError::StreamEnded("the controller fell silent".to_owned()))?;
+            .map_err(|_| {
+                ClientError::StreamEnded("no keep-alive from the controller".to_owned())
+            })?;
         frame
             .and_then(read_update)
             .map_err(|error| ClientError::StreamEnded(error.to_string()))

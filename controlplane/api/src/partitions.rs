@@ -40,17 +40,17 @@ pub enum InSyncRefusal {
     #[error("no such partition")]
     UnknownPartition,
     /// Somebody else was elected, as the metadata that follows says.
-    #[error("the leader epoch is not current")]
+    #[error("stale leader epoch")]
     FencedLeaderEpoch,
     #[error("another broker leads the partition")]
     NotLeader,
     /// The metadata that follows says what it has become.
-    #[error("the partition has changed meanwhile")]
+    #[error("stale partition epoch")]
     PartitionChanged,
-    #[error("the leader is not in the set")]
+    #[error("the proposed ISR does not include the leader")]
     WithoutLeader,
     /// It is no replica, does not live, wants to stop, or is another process than the one that was in sync.
-    #[error("broker {0} may not join the set")]
+    #[error("broker {0} is not eligible to join the ISR")]
     Ineligible(BrokerId),
 }
 
@@ -59,11 +59,11 @@ pub enum InSyncRefusal {
 pub enum ElectionRefusal {
     #[error("no such partition")]
     UnknownPartition,
-    #[error("it is led as it should be")]
+    #[error("no election is needed for the partition")]
     NotNeeded,
-    #[error("its first replica is not in sync, or not there")]
+    #[error("the preferred replica is offline or not in the ISR")]
     PreferredNotAvailable,
-    #[error("none of its replicas is there")]
+    #[error("no eligible replica of the partition is online")]
     NobodyAvailable,
 }
 
@@ -90,9 +90,11 @@ pub struct OngoingReassignment {
 pub enum ReassignmentRefusal {
     #[error("no such partition")]
     UnknownPartition,
-    #[error("its replicas are not being changed")]
+    #[error("no reassignment is in progress for the partition")]
     NotUnderWay,
     /// None, one of them twice, too many, or a broker that is not registered.
-    #[error("these brokers cannot be its replicas")]
+    #[error(
+        "invalid replica list: it is empty or too long, or has a duplicate, unregistered or cordoned broker"
+    )]
     InvalidReplicas,
 }

@@ -23,27 +23,27 @@ const TICKS_PER_SECOND: f64 = 100.0;
 const FAMILIES: [(&str, &str, MetricType); 7] = [
     (
         "process_cpu_seconds_total",
-        "User and system processor time of this process.",
+        "User and system CPU time of this process.",
         MetricType::COUNTER,
     ),
     (
         "process_resident_memory_bytes",
-        "Memory of this process that is in RAM.",
+        "Resident memory of this process.",
         MetricType::GAUGE,
     ),
     (
         "process_virtual_memory_bytes",
-        "Address space of this process.",
+        "Virtual memory of this process.",
         MetricType::GAUGE,
     ),
     (
         "process_open_fds",
-        "Descriptors that this process has open.",
+        "Open file descriptors.",
         MetricType::GAUGE,
     ),
     (
         "process_max_fds",
-        "Descriptors that this process may have open.",
+        "Limit on open file descriptors.",
         MetricType::GAUGE,
     ),
     (
@@ -53,7 +53,7 @@ const FAMILIES: [(&str, &str, MetricType); 7] = [
     ),
     (
         "process_start_time_seconds",
-        "When this process started, in seconds since 1970.",
+        "Unix time at which this process started.",
         MetricType::GAUGE,
     ),
 ];
@@ -92,7 +92,7 @@ impl ProcessCollector {
 }
 
 const BUILD_INFO: &str = "millrace_build_info";
-const BUILD_INFO_HELP: &str = "1, with the version of the program as a label.";
+const BUILD_INFO_HELP: &str = "1, with the program's version as a label.";
 
 impl Collector for ProcessCollector {
     fn desc(&self) -> Vec<&Desc> {
@@ -137,6 +137,12 @@ fn counter(value: f64) -> Metric {
     let mut metric = Metric::default();
     metric.set_counter(counter);
     metric
+}
+
+/// Bytes that this process has read from and written to storage. `None` if the kernel has no I/O accounting.
+pub fn disk_bytes() -> Option<(f64, f64)> {
+    let io = fs::read_to_string("/proc/self/io").ok()?;
+    Some((after(&io, "read_bytes:")?, after(&io, "write_bytes:")?))
 }
 
 /// The numbers of [`FAMILIES`].

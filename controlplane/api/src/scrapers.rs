@@ -3,6 +3,12 @@
 //! Scrapers need no secret, so they may cost little: so many connections at a time, each for so long, and none that says nothing. More
 //! wait in the kernel's queue.
 
+mod family;
+mod scrape;
+
+pub use family::{Family, escape_label};
+pub use scrape::{OffsetSource, Scrape, partition_metrics, set_partition_metrics};
+
 use axum::Router;
 use std::io;
 use std::net::SocketAddr;
@@ -56,7 +62,7 @@ impl axum::serve::Listener for Bounded {
                     return (held, address);
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept a scraper's connection");
+                    tracing::warn!(%error, "cannot accept a connection on the metrics port; retrying");
                     sleep(ACCEPT_PAUSE).await;
                 }
             }

@@ -2,6 +2,7 @@
 //!
 //! One file, the same on every machine of the cluster.
 
+use crate::parse::BOM;
 use hmac::digest::CtOutput;
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
@@ -52,7 +53,7 @@ impl Secret {
         let mode = file.metadata().map_err(failed)?.permissions().mode();
         if mode & 0o077 != 0 {
             return Err(format!(
-                "others than its owner may use the secret file {shown} (mode {:o}): chmod 600 {shown}",
+                "other users have access to the secret file {shown} (mode {:o}): chmod 600 {shown}",
                 mode & 0o777
             ));
         }
@@ -64,7 +65,7 @@ impl Secret {
         match key.len() {
             SECRET_BYTES_MIN..=SECRET_BYTES_MAX => Ok(Secret::of(key)),
             length => Err(format!(
-                "the secret file {shown} holds {length} bytes: a secret has {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX}"
+                "the secret file {shown} holds {length} bytes, but a secret needs {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX}; create one with `openssl rand -hex 32`"
             )),
         }
     }
@@ -80,7 +81,22 @@ impl Secret {
 
     /// Compares in a time that does not depend on where the two differ.
     pub fn accepts(&self, parts: &[&[u8]], proof: [u8; PROOF_BYTES]) -> bool {
-        self.prove(parts) == Proof::new(proof.into())
+        let proof = Proof::new(proof.into());
+        let is_of = |key: Vec<u8>| Secret::of(&key).prove(parts) == proof;
+        self.prove(parts) == proof || self.other_spelling().is_some_and(is_of)
+    }
+
+    /// The key without its byte order mark, or with one if it has none.
+    ///
+    /// Released versions treat the mark as a part of the key and accept nothing else. So a process signs with its key as the file has
+    /// it, which keeps rolling upgrades working, and accepts both spellings.
+    fn other_spelling(&self) -> Option<Vec<u8>> {
+        let key = self.key.as_deref()?;
+        let other = match key.strip_prefix(BOM) {
+            Some(rest) => rest.trim_ascii().to_vec(),
+            None => [BOM, key].concat(),
+        };
+        (other.len() >= SECRET_BYTES_MIN).then_some(other)
     }
 
     /// Proves that whoever made this knows the secret and means these parts, in this order, each of known length.
@@ -121,6 +137,18 @@ mod tests {
         assert!(ours.accepts(&[b"one", b"two"], proof));
         assert!(!ours.accepts(&[b"two", b"one"], proof));
         assert!(!theirs.accepts(&[b"one", b"two"], proof));
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_signed_with_but_not_required() {
+        let (plain, marked) = ([b'a'; 32], [BOM, &[b'a'; 32]].concat());
+        let path = file("marked", &marked, 0o600);
+        let (loaded, plain) = (Secret::load(Some(&path)).unwrap(), Secret::of(&plain));
+        fs::remove_file(path).unwrap();
+        assert_eq!(loaded.sign(&[b"x"]), Secret::of(&marked).sign(&[b"x"]));
+        assert!(plain.accepts(&[b"x"], loaded.sign(&[b"x"])));
+        assert!(loaded.accepts(&[b"x"], plain.sign(&[b"x"])));
+        assert!(!loaded.accepts(&[b"x"], Secret::none().sign(&[b"x"])));
     }
 
     #[test]

@@ -95,7 +95,7 @@ impl Credentials {
             let mut resolved = address.to_socket_addrs().into_iter().flatten();
             if resolved.any(|one| !self.admits(one.ip())) {
                 return Err(format!(
-                    "without a cluster secret only loopback addresses are served and joined, and {address} is none: give --secret-file or --tls-cert"
+                    "{address} is not a loopback address, so authentication is required; set --secret-file or --tls-cert"
                 ));
             }
         }
@@ -172,7 +172,7 @@ pub async fn connect(
     // An operator's command says it itself.
     if let (Err(error), Role::Controller | Role::Broker) = (&connected, role) {
         let refusals = &party.credentials.refusals;
-        refusals.add("cannot speak to a controller", &address, error);
+        refusals.add("handshake with a controller failed", &address, error);
     }
     connected
 }
@@ -203,7 +203,7 @@ impl Refusals {
     pub fn add(&self, what: &str, peer: &dyn Display, error: &HandshakeError) {
         // A connection that says nothing, or ends, is nobody's mistake: a port scan, a health check.
         if matches!(error, HandshakeError::Io(_)) {
-            debug!(%peer, %error, "a connection ended before its handshake");
+            debug!(%peer, %error, "connection closed before the handshake completed");
             return;
         }
         let now = Instant::now();

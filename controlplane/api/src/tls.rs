@@ -8,6 +8,7 @@ mod exchange;
 
 pub use exchange::KeyExchange;
 
+use crate::parse;
 use exchange::BrokerVerifier;
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::CryptoProvider;
@@ -61,7 +62,7 @@ impl TlsFiles {
                 let missing = flags.into_iter().filter(|(_, file)| file.is_none());
                 let missing: Vec<&str> = missing.map(|(flag, _)| flag).collect();
                 Err(format!(
-                    "TLS takes --tls-cert, --tls-key and --tls-ca together: {} is missing",
+                    "TLS needs --tls-cert, --tls-key and --tls-ca together: add {}",
                     missing.join(" and ")
                 ))
             }
@@ -175,11 +176,14 @@ impl Tls {
         current.is_rejected = matches!(read, Some(Err(_)));
         match read {
             Some(Ok(configs)) => {
-                info!(cert = %files.cert.display(), "read the TLS files again");
+                info!(cert = %files.cert.display(), "reloaded the TLS files");
                 current.configs = configs;
             }
             Some(Err(error)) if has_changed => {
-                warn!(error, "the TLS files have changed and cannot be used");
+                warn!(
+                    error,
+                    "cannot reload the changed TLS files; still using the previous ones"
+                );
             }
             Some(Err(_)) | None => {}
         }
@@ -220,12 +224,12 @@ impl Material {
         let chain = certificates(&files.cert)?;
         let shown = files.key.display();
         let key = PrivateKeyDer::from_pem_slice(&read_key(&files.key)?)
-            .map_err(|_| format!("the TLS key file {shown} holds no private key in PEM"))?;
+            .map_err(|_| format!("the TLS key file {shown} holds no private key in PEM format (encrypted keys are not supported)"))?;
         let mut roots = RootCertStore::empty();
         for root in certificates(&files.ca)? {
             roots.add(root).map_err(|error| {
                 let shown = files.ca.display();
-                format!("the TLS CA file {shown} has a certificate that is none: {error}")
+                format!("the TLS CA file {shown} contains an invalid certificate: {error}")
             })?;
         }
         Ok(Material {
@@ -286,7 +290,7 @@ impl Material {
         let name = server_name(address).map_err(|error| error.to_string())?;
         let shown = self.files.cert.display();
         verify_server_name(&certificate, &name).map_err(|_| {
-            format!("the TLS certificate file {shown} is not for {address}, where others connect to (its subjectAltName)")
+            format!("the TLS certificate file {shown} is not valid for the advertised address {address}: add that host to its subjectAltName")
         })
     }
 
@@ -299,14 +303,14 @@ impl Material {
             }
             Error::InvalidCertificate(
                 CertificateError::Expired | CertificateError::ExpiredContext { .. },
-            ) => format!("the TLS certificate file {cert} has expired"),
+            ) => format!("the TLS certificate file {cert} has expired: renew it"),
             // Another CA of the same name may have signed it.
             Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
             ) => {
                 format!("the TLS certificate file {cert} is not signed by the CA in {ca}")
             }
-            error => format!("the TLS certificate file {cert} with the key {key}: {error}"),
+            error => format!("cannot use the TLS certificate {cert} with the key {key}: {error}"),
         }
     }
 }
@@ -316,7 +320,9 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let certificates = CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>();
     match certificates {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        _ => Err(format!("the TLS file {shown} holds no certificate in PEM")),
+        _ => Err(format!(
+            "the TLS file {shown} holds no certificate in PEM format"
+        )),
     }
 }
 
@@ -329,7 +335,7 @@ fn read_key(path: &Path) -> Result<Vec<u8>, String> {
     read_if(path, |mode| match mode & 0o077 {
         0 => Ok(()),
         _ => Err(format!(
-            "others than its owner may use the TLS key file {shown} (mode {:o}): chmod 600 {shown}",
+            "other users have access to the TLS key file {shown} (mode {:o}): chmod 600 {shown}",
             mode & 0o777
         )),
     })
@@ -343,7 +349,10 @@ fn read_if(path: &Path, check: impl Fn(u32) -> Result<(), String>) -> Result<Vec
     file.take(FILE_BYTES_MAX)
         .read_to_end(&mut bytes)
         .map_err(failed)?;
-    Ok(bytes)
+    // In a chain that was concatenated from several files, each certificate may follow a byte order mark.
+    let text = parse::without_bom(&bytes);
+    let text = String::from_utf8_lossy(&text).replace('\u{feff}', "");
+    Ok(text.into_bytes())
 }
 
 /// The name that the certificate of whoever answers at `host:port` must have.
@@ -362,26 +371,26 @@ pub(crate) fn reason(error: &io::Error) -> Option<String> {
     Some(match error {
         Error::InvalidMessage(_) => "it does not speak TLS".to_owned(),
         Error::PeerIncompatible(_) => "it does not speak TLS 1.3".to_owned(),
-        Error::NoCertificatesPresented => "it shows no certificate".to_owned(),
+        Error::NoCertificatesPresented => "it presented no certificate".to_owned(),
         Error::InvalidCertificate(why) => match why {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                "its certificate is not of this cluster's CA".to_owned()
+                "its certificate is not signed by this cluster's CA".to_owned()
             }
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
                 "its certificate has expired".to_owned()
             }
-            why => format!("its certificate is refused: {why}").replace('\n', " "),
+            why => format!("its certificate is invalid: {why}").replace('\n', " "),
         },
         Error::AlertReceived(AlertDescription::ProtocolVersion) => {
             "it does not speak TLS 1.3".to_owned()
         }
         Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => {
-            "it does not know the CA of this process's certificate".to_owned()
+            "it does not trust the CA that signed this process's certificate".to_owned()
         }
         Error::AlertReceived(AlertDescription::CertificateExpired) => {
-            "it finds this process's certificate expired".to_owned()
+            "it reports that this process's certificate has expired".to_owned()
         }
-        Error::AlertReceived(alert) => format!("it refused this process by TLS ({alert:?})"),
+        Error::AlertReceived(alert) => format!("it rejected the TLS handshake ({alert:?})"),
         error => format!("TLS failed: {error}").replace('\n', " "),
     })
 }

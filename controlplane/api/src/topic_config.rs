@@ -33,17 +33,17 @@ pub const MIN_ISR: &str = "min.insync.replicas";
 const PRODUCER_EXPIRATION_MS: &str = "producer.id.expiration.ms";
 const WEEK_MS: &str = "604800000";
 const FOREVER: &str = "9223372036854775807";
-const COMPACTION: &str = "For compacted topics only: accepted and without effect.";
-const LEVEL: &str = "Each codec has one level here: accepted and without effect.";
-const THROTTLE: &str = "Which replicas are held to the rate that the brokers have under a key like this one, until they are in sync.";
-const TIERED: &str = "For tiered storage only: accepted and without effect.";
+const COMPACTION: &str = "Accepted but has no effect: applies only to compacted topics.";
+const LEVEL: &str = "Accepted but has no effect: each codec uses a fixed level.";
+const THROTTLE: &str = "Replicas to which the broker's matching replication.throttled.rate applies until they are in the ISR.";
+const TIERED: &str = "Accepted but has no effect: applies only to tiered storage.";
 const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 
 /// Ordered by name, as tools print them.
 pub const TOPIC_KEYS: &[ConfigKey] = &[
     string("cleanup.policy", "delete", &["", "delete"], Some("log.cleanup.policy"))
         .of_several()
-        .documented("What happens to old segments: they are deleted, or nothing happens. Compaction is not known."),
+        .documented("With delete, retention removes old segments; with an empty value, they are never removed. Compaction is not supported."),
     level("compression.gzip.level", (1, 9), (-1, "-1"), Some("compression.gzip.level"))
         .documented(LEVEL)
         .without_effect(),
@@ -52,7 +52,7 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
         .documented(LEVEL)
         .without_effect(),
     string("compression.type", "producer", CODECS, Some("compression.type"))
-        .documented("How batches are stored: as the producer compressed them, or by one codec. The latter costs the broker time."),
+        .documented("Compression of stored batches. With producer, batches keep the producer's codec; any other value recompresses them, which costs broker CPU."),
     int("compression.zstd.level", "3", -131_072, Some("compression.zstd.level"))
         .at_most(22)
         .documented(LEVEL)
@@ -61,19 +61,19 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
         .documented(COMPACTION)
         .without_effect(),
     boolean("errors.deadletterqueue.group.enable", "false", None)
-        .documented("For share groups only: accepted and without effect.")
+        .documented("Accepted but has no effect: applies only to share groups.")
         .without_effect(),
     long("file.delete.delay.ms", "60000", 0, Some("log.segment.delete.delay.ms"))
-        .documented("Files are deleted as soon as nobody reads them: accepted and without effect.")
+        .documented("Accepted but has no effect: a file is deleted as soon as no read uses it.")
         .without_effect(),
     long("flush.messages", FOREVER, 1, Some("log.flush.interval.messages"))
-        .documented("With write.caching: how many records may be unflushed before a flush is forced."),
+        .documented("With write.caching, the number of unflushed records that forces a flush."),
     long("flush.ms", "1000", 0, Some("log.flush.interval.ms"))
-        .documented("How long a record that was acknowledged before its flush may stay unflushed."),
+        .documented("Maximum time that an acknowledged record stays unflushed."),
     replicas("follower.replication.throttled.replicas")
         .documented(THROTTLE),
     int("index.interval.bytes", "4096", 0, Some("log.index.interval.bytes"))
-        .documented("How many log bytes lie between two entries of the offset index."),
+        .documented("Bytes of log between two entries of the offset index."),
     replicas("leader.replication.throttled.replicas")
         .documented(THROTTLE),
     long("local.retention.bytes", "-2", -2, Some("log.local.retention.bytes"))
@@ -90,9 +90,9 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
     int("max.message.bytes", "1048588", 0, Some("message.max.bytes"))
         .documented("The largest record batch accepted, after compression. A value above 16 MiB counts as 16 MiB."),
     long("message.timestamp.after.max.ms", "3600000", 0, Some("log.message.timestamp.after.max.ms"))
-        .documented("How far a record's timestamp may lie after the broker's clock."),
+        .documented("Maximum time by which a record's timestamp may be ahead of the broker's clock."),
     long("message.timestamp.before.max.ms", FOREVER, 0, Some("log.message.timestamp.before.max.ms"))
-        .documented("How far a record's timestamp may lie before the broker's clock."),
+        .documented("Maximum time by which a record's timestamp may be behind the broker's clock."),
     string(
         "message.timestamp.type",
         "CreateTime",
@@ -107,9 +107,9 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
         .documented(COMPACTION)
         .without_effect(),
     int("min.insync.replicas", "1", 1, Some("min.insync.replicas"))
-        .documented("With acks=all: how many replicas must be in sync for a write to be accepted."),
+        .documented("Minimum ISR size at which a write with acks=all is accepted."),
     boolean("preallocate", "false", Some("log.preallocate"))
-        .documented("Segments are always written out before use: accepted and without effect.")
+        .documented("Accepted but has no effect: the broker always allocates segment space ahead of writes.")
         .without_effect(),
     long("remote.copy.lag.bytes", "-1", -2, Some("log.remote.copy.lag.bytes"))
         .documented(TIERED)
@@ -124,116 +124,116 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
         .documented(TIERED)
         .without_effect(),
     never("remote.storage.enable", "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote log storage.")
-        .documented("There is no tiered storage.")
+        .documented("Tiered storage is not supported.")
         .without_effect(),
     long("retention.bytes", "-1", i64::MIN, Some("log.retention.bytes"))
-        .documented("How large a partition may grow before its oldest segments are deleted; below 0: no limit."),
+        .documented("Partition size above which the oldest segments are deleted. A negative value means no limit."),
     long("retention.ms", WEEK_MS, -1, Some("log.retention.ms"))
-        .documented("How old a segment may grow before it is deleted; -1: no limit."),
+        .documented("Age after which a segment is deleted. -1 means no limit."),
     int("segment.bytes", "1073741824", 1 << 20, Some("log.segment.bytes"))
-        .documented("How large a segment file grows before the next is begun."),
+        .documented("Size at which the log rolls to a new segment."),
     int("segment.index.bytes", "10485760", 4, Some("log.index.size.max.bytes"))
-        .documented("Indexes grow with their segments: accepted and without effect.")
+        .documented("Accepted but has no effect: an index grows with its segment.")
         .without_effect(),
     long("segment.jitter.ms", "0", 0, Some("log.roll.jitter.ms"))
-        .documented("At most how much sooner, chosen at random, a segment is rolled by age."),
+        .documented("Maximum random jitter subtracted from segment.ms."),
     long("segment.ms", WEEK_MS, 1, Some("log.roll.ms"))
-        .documented("How old a segment grows before the next is begun."),
+        .documented("Age at which the log rolls to a new segment."),
     boolean("unclean.leader.election.enable", "false", Some("unclean.leader.election.enable"))
-        .documented("Whether a replica that is not in sync may lead when no other is left, at the price of records."),
+        .documented("Whether a replica outside the ISR may be elected leader as a last resort. This can lose acknowledged records."),
     boolean("write.caching", "false", Some(WRITE_CACHING_DEFAULT))
-        .documented("With acks=all: answer once written and replicated, flush within flush.ms and flush.messages."),
+        .documented("Acknowledge acks=all after replication, without waiting for the flush. The flush follows within flush.ms and flush.messages."),
 ];
 
 /// Dynamic keys of brokers. Each takes effect without a restart, for one broker or as the default of all.
 pub const BROKER_KEYS: &[ConfigKey] = &[
     boolean("auto.create.topics.enable", "true", None)
-        .documented("Whether a topic that a client asks for by name is created."),
+        .documented("Whether a Metadata request for an unknown topic creates the topic."),
     string("compression.type", "producer", CODECS, None)
-        .documented("Default of the topic key of the same name."),
+        .documented("Default for the topic config of the same name."),
     list(CORDONED_LOG_DIRS)
-        .documented("For one broker only: * or its log directory stops new replicas from being placed on it."),
+        .documented("Per-broker only. Set it to * or to the broker's log directory to place no new replicas on that broker."),
     int("default.replication.factor", "1", 1, None)
         .documented("The replication factor of topics that are created without one."),
     int("group.consumer.heartbeat.interval.ms", "5000", 100, None)
-        .documented("How often a member of the consumer protocol is to be heard of."),
+        .documented("Heartbeat interval for members that use the consumer protocol."),
     int("group.consumer.max.size", "2147483647", 1, None)
-        .documented("How many members a group of the consumer protocol may have."),
+        .documented("Maximum number of members in a group that uses the consumer protocol."),
     string(
         "group.consumer.migration.policy",
         "bidirectional",
         &["bidirectional", "upgrade", "downgrade", "disabled"],
         None,
     )
-    .documented("Which way a group with members may go between the classic and the consumer protocol."),
+    .documented("Directions in which a non-empty group may migrate between the classic and the consumer protocol."),
     int("group.consumer.session.timeout.ms", "45000", 1000, None)
-        .documented("After how much silence a member of the consumer protocol is taken for dead."),
+        .documented("A member that uses the consumer protocol is removed after this long without a heartbeat."),
     int("group.initial.rebalance.delay.ms", "3000", 0, None)
-        .documented("How long an empty consumer group waits for more members after each that joins."),
+        .documented("Time that the first rebalance of an empty group waits for more members after each join."),
     int("group.max.session.timeout.ms", "1800000", 0, None)
-        .documented("The longest session timeout that a member of a consumer group may ask for."),
+        .documented("Maximum session timeout that a group member may request."),
     int("group.max.size", "2147483647", 1, None)
-        .documented("How many members a consumer group may have."),
+        .documented("Maximum number of members in a group that uses the classic protocol."),
     int("group.min.session.timeout.ms", "6000", 0, None)
-        .documented("The shortest session timeout that a member of a consumer group may ask for."),
+        .documented("Minimum session timeout that a group member may request."),
     string("log.cleanup.policy", "delete", &["", "delete"], None)
         .of_several()
-        .documented("Default of the topic key cleanup.policy."),
+        .documented("Default for the topic config cleanup.policy."),
     long("log.flush.interval.messages", FOREVER, 1, None)
-        .documented("Default of the topic key flush.messages."),
+        .documented("Default for the topic config flush.messages."),
     long("log.flush.interval.ms", "1000", 0, None)
         .instead_of("log.flush.scheduler.interval.ms", "9223372036854775807")
-        .documented("Default of the topic key flush.ms."),
+        .documented("Default for the topic config flush.ms."),
     int("log.index.interval.bytes", "4096", 0, None)
-        .documented("Default of the topic key index.interval.bytes."),
+        .documented("Default for the topic config index.interval.bytes."),
     long("log.message.timestamp.after.max.ms", "3600000", 0, None)
-        .documented("Default of the topic key message.timestamp.after.max.ms."),
+        .documented("Default for the topic config message.timestamp.after.max.ms."),
     long("log.message.timestamp.before.max.ms", FOREVER, 0, None)
-        .documented("Default of the topic key message.timestamp.before.max.ms."),
+        .documented("Default for the topic config message.timestamp.before.max.ms."),
     string(
         "log.message.timestamp.type",
         "CreateTime",
         &["CreateTime", "LogAppendTime"],
         None,
     )
-    .documented("Default of the topic key message.timestamp.type."),
+    .documented("Default for the topic config message.timestamp.type."),
     long("log.retention.bytes", "-1", i64::MIN, None)
-        .documented("Default of the topic key retention.bytes."),
+        .documented("Default for the topic config retention.bytes."),
     long("log.retention.ms", WEEK_MS, -1, None)
         .instead_of("log.retention.hours", "168")
-        .documented("Default of the topic key retention.ms."),
+        .documented("Default for the topic config retention.ms."),
     long("log.roll.jitter.ms", "0", 0, None)
         .instead_of("log.roll.jitter.hours", "0")
-        .documented("Default of the topic key segment.jitter.ms."),
+        .documented("Default for the topic config segment.jitter.ms."),
     long("log.roll.ms", WEEK_MS, 1, None)
         .instead_of("log.roll.hours", "168")
-        .documented("Default of the topic key segment.ms."),
+        .documented("Default for the topic config segment.ms."),
     long(LOG_SCRUB_BYTES_PER_SECOND, "8388608", 0, None)
-        .documented("How fast a broker reads its stored data in the background to find corruption; 0 switches the scrub off."),
+        .documented("Read rate of the background scrub, which checks stored data for corruption. 0 disables the scrub."),
     int("log.segment.bytes", "1073741824", 1 << 20, None)
-        .documented("Default of the topic key segment.bytes."),
+        .documented("Default for the topic config segment.bytes."),
     int("max.connections", "2147483647", 0, None)
-        .documented("How many clients may be connected to a broker; the next is closed. The limit of open files may allow fewer."),
+        .documented("Maximum number of client connections per broker; further connections are closed. The open file limit may allow fewer."),
     int("max.decompressed.message.bytes", "2147483639", 1, None)
         .at_most(2_147_483_639)
-        .documented("Default of the topic key of the same name."),
+        .documented("Default for the topic config of the same name."),
     int("message.max.bytes", "1048588", 0, None)
-        .documented("Default of the topic key max.message.bytes."),
+        .documented("Default for the topic config max.message.bytes."),
     int("min.insync.replicas", "1", 1, None)
-        .documented("Default of the topic key of the same name."),
+        .documented("Default for the topic config of the same name."),
     int("num.partitions", "1", 1, None)
-        .documented("How many partitions a topic gets that is created without a number."),
+        .documented("The partition count of topics that are created without one."),
     int(PRODUCER_EXPIRATION_MS, "86400000", 1, None)
-        .documented("How long a partition remembers an idempotent producer after its last batch."),
+        .documented("Time for which a partition retains an idempotent producer's state after its last batch."),
     long("replica.lag.time.max.ms", "30000", 1, None)
-        .documented("A follower that was not caught up for so long leaves the in-sync set."),
+        .documented("A follower that has not caught up within this time is removed from the ISR."),
     string("replica.selector.class", "", &["", RACK_AWARE_SELECTOR], None)
         .shown_unset()
-        .documented("The rack-aware selector sends consumers that name their rack (client.rack) to a replica in it."),
+        .documented("The rack-aware selector directs consumers that set client.rack to a replica in that rack."),
     boolean("unclean.leader.election.enable", "false", None)
-        .documented("Default of the topic key of the same name. A value for one broker says whether that broker may be elected."),
+        .documented("Default for the topic config of the same name. A per-broker value decides whether that broker may win an unclean election."),
     boolean(WRITE_CACHING_DEFAULT, "false", None)
-        .documented("Default of the topic key write.caching (--write-caching)."),
+        .documented("Default for the topic config write.caching (--write-caching)."),
 ];
 
 /// Settings of each broker's process: shown among its keys, and changed by a restart only.
@@ -241,32 +241,31 @@ pub static PROCESS_KEYS: [ConfigKey; 8] = [
     string("advertised.listeners", "", &[], None)
         .of_several()
         .shown_unset()
-        .documented("Where clients reach the broker (--advertise)."),
+        .documented("The address at which clients reach the broker (--advertise)."),
     int("broker.id", "-1", 0, None).documented("The same as node.id."),
     string("broker.rack", "", &[], None)
         .shown_unset()
-        .documented("Where the broker stands (--rack)."),
+        .documented("The broker's rack (--rack)."),
     CONNECTIONS_MAX_IDLE_MS,
     string("listeners", "PLAINTEXT://:9092", &[], None)
         .of_several()
-        .documented("Where the broker listens (--listen)."),
+        .documented("The address on which the broker listens (--listen)."),
     string("log.dirs", "", &[], None)
         .of_several()
         .shown_unset()
-        .documented("Where the broker keeps its data (--data)."),
+        .documented("The broker's data directory (--data)."),
     int("node.id", "", 0, None)
         .shown_unset()
-        .documented("The broker's number (--id)."),
+        .documented("The broker id (--id)."),
     string("process.roles", "", &[], None)
         .of_several()
         .shown_unset()
-        .documented("Controllers are processes of their own."),
+        .documented("Controllers always run as separate processes."),
 ];
 
 pub const CONNECTIONS_MAX_IDLE_MS: ConfigKey =
-    long("connections.max.idle.ms", "600000", i64::MIN, None).documented(
-        "How long nothing may move on a connection before it is closed; below 0: for ever.",
-    );
+    long("connections.max.idle.ms", "600000", i64::MIN, None)
+        .documented("Idle time after which a connection is closed. A negative value means never.");
 
 /// Whether Kafka uses this name for an internal topic. Clients can neither create such a topic nor produce to it.
 #[inline]

@@ -29,10 +29,12 @@ pub(super) fn run(path: &Path, id: Option<u64>) -> anyhow::Result<()> {
     let first_line = identity.lines().next();
     if first_line == Some(format::IDENTITY) {
         let Some((node, peers)) = parse_identity(&identity) else {
-            bail!("data directory {shown} is damaged: its identity file is not readable");
+            bail!("data directory {shown} is corrupt: its identity file cannot be parsed");
         };
         if let Some(id) = id.filter(|id| *id != node) {
-            bail!("data directory {shown} belongs to node {node}, not to node {id}");
+            bail!(
+                "data directory {shown} belongs to node {node}, not to node {id}; check --id and --data"
+            );
         }
         tracing::info!(directory = %shown, "migrating the data of release 475ee4b");
         prepare(path, node, peers).with_context(|| {
@@ -59,7 +61,10 @@ fn prepare(path: &Path, node: u64, peers: &str) -> anyhow::Result<()> {
     for group in GROUPS {
         let original = original(path, group);
         if original.try_exists()? {
-            bail!("{} is in the way: move it elsewhere", original.display());
+            bail!(
+                "{} already exists and the migration needs that name; move it out of the data directory",
+                original.display()
+            );
         }
         match fs::remove_dir_all(migrated(path, group)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),

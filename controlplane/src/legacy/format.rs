@@ -65,7 +65,9 @@ impl codeq::Decode for Entry {
         let [kind, length @ ..] = header;
         let length = u32::from_le_bytes(length);
         if length > ENTRY_BYTES_MAX {
-            return Err(io::Error::other(format!("a log entry of {length} bytes")));
+            return Err(io::Error::other(format!(
+                "invalid log entry length: {length} bytes"
+            )));
         }
         let mut bytes = vec![0; length as usize];
         reader.read_exact(&mut bytes)?;

@@ -103,7 +103,7 @@ pub(super) fn unregister(
     let record = current(change, broker)?;
     if !record.fenced {
         return Err(ControlError::InvalidRequest(format!(
-            "broker {} is in service: stop it first",
+            "broker {} is not fenced: stop it first",
             broker.id
         )));
     }
@@ -138,7 +138,7 @@ pub(super) fn allocate_producer_ids(
     let count = change.rules.producer_ids_per_block;
     let next = first
         .checked_add(count.into())
-        .ok_or_else(|| ControlError::InvalidRequest("no producer ids are left".to_owned()))?;
+        .ok_or_else(|| ControlError::InvalidRequest("producer ids are exhausted".to_owned()))?;
     change.push(MetadataEvent::NextProducerId(next));
     Ok(Response::ProducerIds { first, count })
 }
@@ -160,17 +160,19 @@ fn check(change: &Change, new: &BrokerRegistration) -> Result<(), ControlError> 
         return invalid("a broker id must not be negative");
     }
     if new.host.is_empty() || new.host.len() > rules.host_bytes_max || new.port == 0 {
-        return invalid("a broker needs a host and a port that clients can reach");
+        return invalid(
+            "invalid advertised address: the host is empty or too long, or the port is 0; check --advertise",
+        );
     }
     if new
         .rack
         .as_ref()
         .is_some_and(|rack| rack.len() > rules.host_bytes_max)
     {
-        return invalid("the rack's name is too long");
+        return invalid("the rack name is too long");
     }
     if new.version.len() > rules.version_bytes_max {
-        return invalid("the version is too long");
+        return invalid("the broker's version string is too long");
     }
     match change.image.brokers.get(&new.id) {
         // The other process may still be alive; its session must end first.
@@ -178,7 +180,9 @@ fn check(change: &Change, new: &BrokerRegistration) -> Result<(), ControlError> 
             Err(ControlError::DuplicateBroker)
         }
         Some(_) => Ok(()),
-        None if change.image.brokers.len() >= rules.brokers_max => invalid("too many brokers"),
+        None if change.image.brokers.len() >= rules.brokers_max => invalid(
+            "too many brokers are registered; remove unused ones with `millrace-controller brokers remove`",
+        ),
         None => Ok(()),
     }
 }

@@ -59,7 +59,7 @@ pub(super) fn alter(
 /// Whether a group may have settings. Nobody knows which groups there will be.
 fn check_group(change: &Change, name: &str) -> Result<(), ControlError> {
     if name.is_empty() || name.len() > change.rules.group_name_bytes_max {
-        let text = "the group's name is empty or too long".to_owned();
+        let text = "the group id is empty or too long".to_owned();
         return Err(ControlError::InvalidRequest(text));
     }
     let known = &change.image.group_configs;
@@ -67,7 +67,7 @@ fn check_group(change: &Change, name: &str) -> Result<(), ControlError> {
     match known.contains_key(name) || known.len() < max {
         true => Ok(()),
         false => Err(ControlError::LimitReached(format!(
-            "{max} groups have settings already"
+            "the limit of {max} groups with configs is reached"
         ))),
     }
 }
@@ -159,7 +159,7 @@ fn run(
             let empty_by_default = list_defaults.get(name).is_some_and(String::is_empty);
             if list.is_empty() && !(rules.empties_lists && empty_by_default) {
                 return Err(ControlError::InvalidConfig(format!(
-                    "Invalid value  for configuration {name}: nothing would be left of the list"
+                    "Invalid value  for configuration {name}: the list must not be empty"
                 )));
             }
             configs.insert(name.clone(), list.join(","));

@@ -14,25 +14,25 @@ pub(super) fn create(change: &mut Change, new: &NewTopic) -> Result<TopicRecord,
         return match known.name == new.name {
             true => Ok(known.clone()),
             false => Err(ControlError::InvalidRequest(
-                "the topic's id is taken".to_owned(),
+                "the topic id is already used by another topic".to_owned(),
             )),
         };
     }
     if change.unpublished.deleted.contains(&new.id) {
         return Err(ControlError::InvalidRequest(
-            "the topic was created and deleted meanwhile".to_owned(),
+            "a topic with this id was already created and deleted".to_owned(),
         ));
     }
     check_name(change.image, &new.name)?;
     if new.id == TopicId::ZERO {
         return Err(ControlError::InvalidRequest(
-            "a topic needs an id".to_owned(),
+            "the topic id must not be zero".to_owned(),
         ));
     }
     let topics_max = change.rules.topics_max;
     if change.image.topics.len() >= topics_max {
         return Err(ControlError::InvalidRequest(format!(
-            "There are {topics_max} topics already."
+            "The cluster can have at most {topics_max} topics."
         )));
     }
     let partitions = match new.assignment.is_empty() {

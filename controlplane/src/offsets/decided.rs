@@ -27,7 +27,7 @@ type Outcome = Result<(), ControlError>;
 impl OffsetsState {
     pub(super) fn claim_coordinator(&mut self, claim: &CoordinatorClaim) -> Outcome {
         if claim.shard >= COORDINATOR_SHARDS {
-            return Err(invalid("there are not so many coordinators"));
+            return Err(invalid("the coordinator shard is out of range"));
         }
         let claimed = self.claimed.entry(claim.shard).or_insert(claim.epoch);
         if claim.epoch < *claimed {
@@ -85,7 +85,7 @@ impl OffsetsState {
         let rules = Rules::of(self.feature_level);
         let too_long = |one: &PartitionOffset| one.metadata.len() > rules.offset_metadata_bytes_max;
         if offsets.iter().any(too_long) {
-            return Err(invalid("the offset's metadata is too long"));
+            return Err(invalid("the offset metadata is too long"));
         }
         self.check_name(name)?;
         let known = self.groups.get(name);
@@ -177,10 +177,13 @@ impl OffsetsState {
     fn check_name(&self, name: &str) -> Outcome {
         let rules = Rules::of(self.feature_level);
         if name.len() > rules.group_name_bytes_max {
-            return Err(invalid("the group's name is too long"));
+            return Err(invalid("the group id is too long"));
         }
         if !self.groups.contains_key(name) && self.groups.len() >= rules.groups_max {
-            let text = format!("there are {} groups already", rules.groups_max);
+            let text = format!(
+                "the limit of {} groups is reached; delete unused groups",
+                rules.groups_max
+            );
             return Err(ControlError::LimitReached(text));
         }
         Ok(())

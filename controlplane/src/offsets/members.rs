@@ -25,7 +25,9 @@ impl OffsetsState {
             Some(StoredMembers::Consumer(consumers)) => update.resolve(consumers),
             Some(StoredMembers::Classic(_)) | None => update.resolve(&StoredConsumers::default()),
         };
-        let change = change.ok_or_else(|| invalid("a member's topic names were never stored"))?;
+        let change = change.ok_or_else(|| {
+            invalid("the update refers to a member subscription that is not stored")
+        })?;
         self.change_consumers(name, by, &change)
     }
 

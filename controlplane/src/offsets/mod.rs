@@ -98,8 +98,9 @@ impl OffsetsState {
                 let results = commits.iter().map(|commit| {
                     let position = commit.claim as usize;
                     let claim = groups.get(position).zip(claims.get(position));
-                    let (claim, result) =
-                        claim.ok_or_else(|| invalid("a commit names no group"))?;
+                    let (claim, result) = claim.ok_or_else(|| {
+                        invalid("the offset commit refers to a group that is not in the request")
+                    })?;
                     result.clone()?;
                     self.commit(&claim.group, commit)
                 });
@@ -213,7 +214,7 @@ impl OffsetsState {
     fn claim(&mut self, claim: &GroupClaim) -> Result<(), ControlError> {
         let rules = Rules::of(self.feature_level);
         if claim.group.len() > rules.group_name_bytes_max {
-            return Err(invalid("the group's name is too long"));
+            return Err(invalid("the group id is too long"));
         }
         let shard = coordinator_shard(&claim.group);
         if self.claimed.contains_key(&shard) {
@@ -225,7 +226,10 @@ impl OffsetsState {
                 return Err(ControlError::FencedCommit);
             }
             if self.groups.len() >= rules.groups_max {
-                let text = format!("there are {} groups already", rules.groups_max);
+                let text = format!(
+                    "the limit of {} groups is reached; delete unused groups",
+                    rules.groups_max
+                );
                 return Err(ControlError::LimitReached(text));
             }
             let group = ConsumerGroup {
@@ -260,7 +264,7 @@ impl OffsetsState {
     fn commit(&mut self, group: &str, commit: &Commit) -> Result<(), ControlError> {
         let rules = Rules::of(self.feature_level);
         if commit.metadata.len() > rules.offset_metadata_bytes_max {
-            return Err(invalid("the offset's metadata is too long"));
+            return Err(invalid("the offset metadata is too long"));
         }
         let group = self
             .groups
@@ -430,12 +434,12 @@ impl Size {
             || self.metadata_bytes > rules.offset_metadata_bytes_total_max
         {
             format!(
-                "there are {} committed offsets already, or {} bytes of their metadata",
+                "the limit of {} committed offsets or {} bytes of offset metadata is reached; delete unused groups",
                 rules.offsets_max, rules.offset_metadata_bytes_total_max
             )
         } else if self.generation_bytes > rules.generations_bytes_max {
             let most = rules.generations_bytes_max;
-            format!("the members of all groups take {most} bytes already")
+            format!("the limit of {most} bytes of member metadata for all groups is reached")
         } else {
             return Ok(());
         };

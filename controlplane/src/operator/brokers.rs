@@ -64,18 +64,20 @@ pub async fn remove_broker(client: &ControlClient, id: BrokerId) -> anyhow::Resu
     let request = Request::UnregisterBroker { broker: id };
     match client.call(request, ASK_TIME_MAX).await {
         Ok(Response::Done(_)) => {}
-        Ok(other) => bail!("a controller answered {other:?}"),
-        Err(error) => bail!("broker {id} is not removed: {error}"),
+        Ok(other) => bail!("unexpected response from a controller: {other:?}"),
+        Err(error) => bail!("cannot remove broker {id}: {error}"),
     }
     let status = client.call(Request::Status, ASK_TIME_MAX).await;
-    let Response::Status(status) = status.context("what it leaves is not known")? else {
-        bail!("a controller answered something else than its status");
+    let Response::Status(status) =
+        status.context("the broker was removed, but the check for offline partitions failed")?
+    else {
+        bail!("unexpected response from a controller to a status request");
     };
     let alone = |one: &&PartitionRecord| one.replicas == [id] && one.leader.is_none();
     Ok(match partitions(&status.image).filter(alone).count() {
-        0 => format!("broker {id} is removed\n"),
+        0 => format!("removed broker {id}\n"),
         count => format!(
-            "broker {id} is removed; {count} partitions that only it has stay offline until it comes back with its data\n"
+            "removed broker {id}; {count} partitions have no other replica and stay offline until it returns with its data\n"
         ),
     })
 }

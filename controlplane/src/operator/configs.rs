@@ -51,9 +51,9 @@ pub async fn set_configs(
         validate_only: false,
     };
     let answer = client.call(request, SET_TIME_MAX).await;
-    match answer.context("nothing is changed")? {
+    match answer.context("cannot change the configs")? {
         Response::Done(results) => results.into_iter().collect::<Result<(), _>>()?,
-        other => bail!("a controller answered {other:?}"),
+        other => bail!("unexpected response from a controller: {other:?}"),
     }
     Ok(())
 }

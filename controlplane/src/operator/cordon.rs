@@ -38,6 +38,6 @@ pub async fn set_cordoned(
             let result: Result<(), _> = results.into_iter().collect();
             result.with_context(failed)
         }
-        other => bail!("a controller answered {other:?}"),
+        other => bail!("unexpected response from a controller: {other:?}"),
     }
 }

@@ -52,7 +52,9 @@ pub fn dump(path: &Path, form: Form, out: &mut impl Write) -> anyhow::Result<()>
             .collect(),
     };
     if groups.is_empty() {
-        bail!("{shown} is no data directory of a controller: it has neither meta nor offsets");
+        bail!(
+            "{shown} is not a controller's data directory: it has no meta or offsets subdirectory"
+        );
     }
     for (kind, directory) in groups {
         let mut lines = Lines { kind, form, out };
@@ -126,7 +128,7 @@ impl<W: Write> Lines<'_, W> {
         let (meta, bytes) = read_snapshot(File::open(file)?)?;
         let place = meta.last_log_id.as_ref();
         let place = place.map(|id| (id.committed_leader_id().term, id.index));
-        let members = format!("of members {}", meta.last_membership.membership());
+        let members = format!("with members {}", meta.last_membership.membership());
         self.line("snapshot", place, &members)?;
         match self.kind {
             Kind::Meta => self.meta(&read_state(&bytes)?)?,
@@ -207,6 +209,6 @@ impl<W: Write> Lines<'_, W> {
 fn command<T: Format + Debug>(bytes: &[u8]) -> String {
     match codec::decode::<T>(bytes) {
         Ok(command) => format!("{command:?}"),
-        Err(error) => format!("{} bytes that cannot be read: {error}", bytes.len()),
+        Err(error) => format!("cannot decode {} bytes: {error}", bytes.len()),
     }
 }

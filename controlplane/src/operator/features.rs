@@ -17,9 +17,9 @@ pub(super) async fn raise(client: &ControlClient, level: Level) -> anyhow::Resul
         validate_only: false,
     };
     let answer = client.call(request, TRIES_PER_RAISE * TIME_MAX).await;
-    match answer.context("the feature level is not raised")? {
+    match answer.context("cannot raise the feature level")? {
         Response::Done(results) => results.into_iter().collect::<Result<(), _>>()?,
-        other => anyhow::bail!("a controller answered {other:?}"),
+        other => anyhow::bail!("unexpected response from a controller: {other:?}"),
     }
     Ok(())
 }

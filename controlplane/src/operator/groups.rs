@@ -25,7 +25,7 @@ const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 
 /// How many records a group has yet to read. Records below the log start are deleted and do not count.
-pub(crate) fn lag_of(committed: i64, log: Range<i64>) -> i64 {
+pub fn lag_of(committed: i64, log: Range<i64>) -> i64 {
     log.end.saturating_sub(committed.max(log.start)).max(0)
 }
 
@@ -39,6 +39,20 @@ pub enum Target {
     Shift(i64),
     /// With the first record that is not older, in milliseconds since 1970.
     Time(i64),
+}
+
+impl Target {
+    /// The new offset, clamped to the log. `at_time` is what ListOffsets found for [`Target::Time`].
+    pub fn offset(self, log: Range<i64>, committed: Option<i64>, at_time: Option<i64>) -> i64 {
+        let wanted = match self {
+            Target::Earliest => log.start,
+            Target::Latest => log.end,
+            Target::Offset(offset) => offset,
+            Target::Shift(by) => committed.unwrap_or(log.start).saturating_add(by),
+            Target::Time(_) => at_time.filter(|offset| *offset >= 0).unwrap_or(log.end),
+        };
+        wanted.max(log.start).min(log.end)
+    }
 }
 
 /// A row for each group.
@@ -63,10 +77,10 @@ async fn all(client: &ControlClient) -> anyhow::Result<Vec<GroupSummary>> {
         let answer = client
             .call(Request::ListGroups { after }, 3 * TIME_MAX)
             .await;
-        match answer.context("the groups are not known")? {
+        match answer.context("cannot list the groups")? {
             Response::Groups(GroupSummaries(more)) if more.is_empty() => return Ok(groups),
             Response::Groups(GroupSummaries(more)) => groups.extend(more),
-            other => bail!("a controller answered {other:?}"),
+            other => bail!("unexpected response from a controller: {other:?}"),
         }
     }
 }
@@ -156,7 +170,7 @@ pub async fn reset_group(
     }
     for topic in topics {
         let record = image.topic(topic);
-        let record = record.with_context(|| format!("no topic is called {topic}"))?;
+        let record = record.with_context(|| format!("topic {topic} does not exist"))?;
         let numbers = (0..).zip(&record.partitions);
         partitions.extend(numbers.map(|(number, _)| (topic.clone(), number)));
     }
@@ -171,21 +185,13 @@ pub async fn reset_group(
     for partition in partitions {
         let known = first.get(&partition).zip(end.get(&partition));
         let (first, end) = known.with_context(|| {
-            format!("nobody leads partition {} of {}", partition.1, partition.0)
+            format!(
+                "partition {} of topic {} has no leader",
+                partition.1, partition.0
+            )
         })?;
         let now = committed.get(&partition).copied().flatten();
-        let new = match target {
-            Target::Earliest => *first,
-            Target::Latest => *end,
-            Target::Offset(offset) => offset,
-            Target::Shift(by) => now.unwrap_or(*first).saturating_add(by),
-            // There may be none so new.
-            Target::Time(_) => match timed.get(&partition) {
-                Some(offset) if *offset >= 0 => *offset,
-                _ => *end,
-            },
-        };
-        let new = new.clamp(*first, *end);
+        let new = target.offset(*first..*end, now, timed.get(&partition).copied());
         table.row([
             json!(partition.0),
             json!(partition.1),
@@ -201,7 +207,7 @@ pub async fn reset_group(
     if !execute && form == Form::Table {
         answer
             .text
-            .push_str("\nnothing is changed yet: --execute does it\n");
+            .push_str("\ndry run: add --execute to reset the offsets\n");
     }
     Ok(answer)
 }
@@ -217,7 +223,7 @@ pub async fn delete_groups(client: &ControlClient, names: &[String]) -> anyhow::
         let mut reader = Reader::new(&answer);
         reader.i32()?;
         for code in reader.array(|reader| reader.text().and_then(|_| reader.i16()))? {
-            check(code).with_context(|| format!("{name} is not deleted"))?;
+            check(code).with_context(|| format!("cannot delete group {name}"))?;
         }
     }
     Ok(())
@@ -238,7 +244,11 @@ struct Member {
 async fn coordinator(image: &MetadataImage, group: &str) -> anyhow::Result<Broker> {
     let record = image.coordinators.get(coordinator_shard(group) as usize);
     let owner = record.and_then(|record| record.owner);
-    Broker::connect(image, owner.context("no broker coordinates the group")?).await
+    Broker::connect(
+        image,
+        owner.context("the group has no coordinator; check that a broker is live")?,
+    )
+    .await
 }
 
 /// A group whose members speak the consumer protocol: of these the control plane knows what they read.
@@ -327,15 +337,18 @@ async fn live(image: &MetadataImage, name: &str) -> anyhow::Result<Live> {
             members,
         })
     })?;
-    let live = groups.into_iter().next().context("an empty answer")?;
+    let live = groups
+        .into_iter()
+        .next()
+        .context("the DescribeGroups response is empty")?;
     if live.state == "Dead" {
-        bail!("there is no group {name}");
+        bail!("group {name} does not exist");
     }
     Ok(live)
 }
 
 /// What a consumer was assigned (`ConsumerProtocolAssignment`), which begins in the same way in every version.
-fn assignment(bytes: &[u8]) -> anyhow::Result<Vec<Partition>> {
+pub fn assignment(bytes: &[u8]) -> anyhow::Result<Vec<Partition>> {
     let mut reader = Reader::new(bytes);
     reader.i16()?;
     let topics = reader.array(|reader| Ok((reader.text()?, reader.array(Reader::i32)?)))?;
@@ -356,8 +369,10 @@ async fn committed(
     let answer = client
         .call(Request::FetchOffsets { group, which }, 3 * TIME_MAX)
         .await;
-    let Response::Offsets(committed) = answer.context("what it has committed is not known")? else {
-        bail!("a controller answered something else than offsets");
+    let Response::Offsets(committed) =
+        answer.context("cannot fetch the group's committed offsets")?
+    else {
+        bail!("unexpected response from a controller to an offset fetch");
     };
     let name_of = |topic: &TopicId| Some(image.topics.get(topic)?.name.clone());
     let committed = committed.iter().filter_map(|one| {
@@ -439,7 +454,7 @@ async fn commit(
         reader.array(|reader| reader.i32().and_then(|_| reader.i16()))
     })?;
     let mut codes = topics.into_iter().flatten();
-    codes.try_for_each(|code| check(code).context("the offsets are not changed"))
+    codes.try_for_each(|code| check(code).context("cannot reset the offsets"))
 }
 
 #[cfg(test)]

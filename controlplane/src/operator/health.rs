@@ -64,7 +64,7 @@ fn no_majority(nodes: &[&NodeStatus], group: &str) -> Option<String> {
     match leaders.max_by_key(|(_, status)| status.term) {
         Some(_) => None,
         None => Some(format!(
-            "no majority: no node that answers leads {group} with a majority behind it"
+            "no majority: Raft group {group} has no reachable leader with a quorum"
         )),
     }
 }
@@ -82,7 +82,7 @@ fn diverged(nodes: &[&NodeStatus], group: &str) -> Option<String> {
     let nodes = found.iter().map(|(node, _)| node.to_string());
     let nodes = nodes.collect::<Vec<_>>().join(", ");
     Some(format!(
-        "diverged: nodes {nodes} differ in what {group} has come to at index {index}"
+        "diverged: controllers {nodes} do not all have the same {group} state at index {index}"
     ))
 }
 
@@ -94,7 +94,7 @@ fn voters_differ(nodes: &[&NodeStatus]) -> Option<String> {
     });
     let (meta, offsets) = (meta?, offsets?);
     (meta != offsets).then(|| {
-        format!("half changed: {meta:?} vote on meta and {offsets:?} on offsets: repeat what was to be changed")
+        format!("half changed: the voters are {meta:?} for meta but {offsets:?} for offsets; repeat the last `quorum` command")
     })
 }
 
@@ -109,7 +109,7 @@ fn behind(nodes: &[&NodeStatus], group: &str) -> impl Iterator<Item = String> {
     lags.iter()
         .filter(|(_, entries)| *entries > 0)
         .map(move |(node, entries)| {
-            format!("behind: node {node} lacks {entries} entries of {group}")
+            format!("behind: controller {node} lags by {entries} entries in Raft group {group}")
         })
         .collect::<Vec<_>>()
         .into_iter()
@@ -124,10 +124,10 @@ fn cluster_ids(nodes: &[&NodeStatus]) -> Option<String> {
     ids.sort_unstable();
     ids.dedup();
     match ids.as_slice() {
-        [] => Some("not formed: no node that answers knows the cluster's id".to_owned()),
+        [] => Some("not formed: no reachable controller has a cluster id yet".to_owned()),
         [_] => None,
         several => Some(format!(
-            "several clusters: the nodes belong to {}",
+            "several clusters: the controllers have different cluster ids: {}",
             several.join(", ")
         )),
     }

@@ -33,7 +33,7 @@ impl Broker {
         let address = format!("{}:{}", record.host, record.port);
         let connecting = timeout(ANSWER_TIME_MAX, TcpStream::connect(&address)).await;
         let stream = connecting
-            .with_context(|| format!("broker {id} at {address} does not answer"))?
+            .with_context(|| format!("timed out connecting to broker {id} at {address}"))?
             .with_context(|| format!("cannot connect to broker {id} at {address}"))?;
         Ok(Broker { stream, address })
     }
@@ -47,8 +47,8 @@ impl Broker {
     ) -> anyhow::Result<Vec<u8>> {
         let answer = timeout(ANSWER_TIME_MAX, self.exchange(api, version, body)).await;
         answer
-            .with_context(|| format!("{} does not answer", self.address))?
-            .with_context(|| format!("{} did not answer", self.address))
+            .with_context(|| format!("request to {} timed out", self.address))?
+            .with_context(|| format!("request to {} failed", self.address))
     }
 
     async fn exchange(&mut self, api: i16, version: i16, body: Body) -> anyhow::Result<Vec<u8>> {
@@ -63,7 +63,10 @@ impl Broker {
         self.stream.write_all(&length.to_be_bytes()).await?;
         self.stream.write_all(&request).await?;
         let length = usize::try_from(self.stream.read_i32().await?).unwrap_or(usize::MAX);
-        ensure!(length <= ANSWER_BYTES_MAX, "an answer of {length} bytes");
+        ensure!(
+            length <= ANSWER_BYTES_MAX,
+            "the response is too large: {length} bytes"
+        );
         let mut answer = Vec::new();
         (&mut self.stream)
             .take(length as u64)
@@ -71,10 +74,13 @@ impl Broker {
             .await?;
         ensure!(
             answer.len() == length,
-            "the connection ended within an answer"
+            "the connection closed in the middle of a response"
         );
         let mut reader = Reader::new(&answer);
-        ensure!(reader.i32()? == CORRELATION, "an answer to something else");
+        ensure!(
+            reader.i32()? == CORRELATION,
+            "the response has the wrong correlation id"
+        );
         Ok(reader.0.to_vec())
     }
 }
@@ -120,7 +126,7 @@ impl<'a> Reader<'a> {
 
     fn take(&mut self, count: usize) -> anyhow::Result<&'a [u8]> {
         let Some((taken, rest)) = self.0.split_at_checked(count) else {
-            bail!("an answer is shorter than it says");
+            bail!("the response is truncated");
         };
         self.0 = rest;
         Ok(taken)
@@ -166,12 +172,12 @@ pub(super) fn check(code: i16) -> anyhow::Result<()> {
     let why = match code {
         0 => return Ok(()),
         3 => "the topic or partition does not exist",
-        5 | 6 => "the partition is led by another broker, or none",
-        14 => "its coordinator is still loading it: try again",
-        15 | 16 => "it has another coordinator, or none: try again",
+        5 | 6 => "the partition has no leader, or its leader changed: try again",
+        14 => "the coordinator is still loading the group: try again",
+        15 | 16 => "the group has no coordinator, or its coordinator changed: try again",
         25 | 68 => "the group has members: stop them first",
-        69 => "there is no such group",
-        other => bail!("the broker answered with error {other}"),
+        69 => "the group does not exist",
+        other => bail!("the broker returned Kafka error code {other}"),
     };
     bail!(why)
 }

@@ -74,7 +74,7 @@ pub async fn move_replicas(
         }
         if begun.elapsed() >= time {
             bail!(
-                "{left} of {total} partitions are not moved yet; what was begun goes on, and the command may be repeated"
+                "timed out: {left} of {total} partitions are not moved yet; reassignments in progress continue; run the command again to move the rest"
             );
         }
         let room = PARTITIONS_AT_ONCE.saturating_sub(moving.len());
@@ -94,7 +94,7 @@ async fn update_cordons(
     let next = wanted.next(&image, &under_way)?;
     match wanted {
         Move::Drain(broker) if !Rules::of(image.feature_level).cordons => progress(&format!(
-            "warning: broker {broker} can get new partitions; cordoning needs feature level {}",
+            "warning: broker {broker} can still be assigned new partitions; cordoning needs feature level {}",
             Level::SECTIONS
         )),
         Move::Drain(broker) => {
@@ -113,7 +113,7 @@ async fn update_cordons(
             }
             for id in cordoned {
                 set_cordoned(client, *id, false).await?;
-                progress(&format!("broker {id} was drained and is uncordoned now"));
+                progress(&format!("uncordoned drained broker {id}"));
             }
         }
     }
@@ -132,7 +132,7 @@ async fn wait_for_isr(
     loop {
         let image = metadata(client).await?;
         let topic = image.topic(name);
-        let topic = topic.with_context(|| format!("no topic is called {name}"))?;
+        let topic = topic.with_context(|| format!("topic {name} does not exist"))?;
         let mut behind = Vec::new();
         for (number, record) in topic.partitions.iter().enumerate() {
             let is_behind =
@@ -193,7 +193,7 @@ impl Move {
             Move::Drain(broker) => {
                 ensure!(
                     image.brokers.contains_key(broker),
-                    "no broker is registered as {broker}"
+                    "broker {broker} is not registered"
                 );
                 let staying = image.live_brokers().filter(|one| !one.shutting_down);
                 // The controllers reject a target that includes any cordoned broker.
@@ -207,7 +207,7 @@ impl Move {
                         let placed = placed.with_context(|| {
                             let name = image.topics.get(&id.0).map_or("", |topic| &topic.name);
                             format!(
-                                "{name} has {} replicas, and there are too few other brokers: add or uncordon one, or give the topic fewer replicas",
+                                "topic {name} has {} replicas, and there are too few other brokers: add or uncordon one, or lower the replication factor",
                                 now.len()
                             )
                         });
@@ -221,9 +221,9 @@ impl Move {
                 replicas,
             } => {
                 let topic = image.topic(name);
-                let topic = topic.with_context(|| format!("no topic is called {name}"))?;
+                let topic = topic.with_context(|| format!("topic {name} does not exist"))?;
                 if let Some(other) = brokers.iter().find(|id| !image.brokers.contains_key(id)) {
-                    bail!("no broker is registered as {other}");
+                    bail!("broker {other} is not registered");
                 }
                 let mut placement = Placement::new(image, brokers.iter().copied());
                 for (number, record) in (0..).zip(&topic.partitions) {
@@ -233,7 +233,7 @@ impl Move {
                     let placed = placement.place(&now, count, |id| brokers.contains(&id));
                     let placed = placed.with_context(|| {
                         format!(
-                            "{count} replicas want as many brokers, not {}",
+                            "replication factor {count} needs at least {count} brokers, but the list has {}",
                             brokers.len()
                         )
                     })?;
@@ -271,23 +271,23 @@ pub(super) async fn under_way(client: &ControlClient) -> anyhow::Result<UnderWay
             let all = all.into_iter();
             Ok(all.map(|one| ((one.topic, one.partition), one)).collect())
         }
-        Ok(other) => bail!("a controller answered {other:?}"),
-        Err(error) => Err(error).context("what is being moved is not known"),
+        Ok(other) => bail!("unexpected response from a controller: {other:?}"),
+        Err(error) => Err(error).context("cannot list the reassignments in progress"),
     }
 }
 
 /// All that was committed until now. Any controller says what it knows, which may be less.
 pub(super) async fn metadata(client: &ControlClient) -> anyhow::Result<MetadataImage> {
-    const UNKNOWN: &str = "the metadata is not known";
+    const UNKNOWN: &str = "cannot fetch the cluster metadata";
     let now = client.call(Request::MetadataIndex, ASK_TIME_MAX).await;
     let Response::MetadataIndex(index) = now.context(UNKNOWN)? else {
-        bail!("a controller answered something else than how far it has come");
+        bail!("unexpected response from a controller to a metadata index request");
     };
     let deadline = Instant::now() + ASK_TIME_MAX;
     while Instant::now() < deadline {
         let status = client.call(Request::Status, ASK_TIME_MAX).await;
         let Response::Status(status) = status.context(UNKNOWN)? else {
-            bail!("a controller answered something else than its status");
+            bail!("unexpected response from a controller to a status request");
         };
         let meta = status.groups.iter().find(|group| group.name == "meta");
         if meta.is_some_and(|meta| meta.applied_index >= index) {
@@ -295,7 +295,7 @@ pub(super) async fn metadata(client: &ControlClient) -> anyhow::Result<MetadataI
         }
         sleep(LOOK_PAUSE).await;
     }
-    bail!("the controller that answers is behind");
+    bail!("the controller that responded has stale metadata: try again");
 }
 
 async fn begin(client: &ControlClient, partitions: Vec<Reassignment>) -> anyhow::Result<()> {
@@ -310,8 +310,8 @@ async fn begin(client: &ControlClient, partitions: Vec<Reassignment>) -> anyhow:
             let mut refused = refused.filter(|why| *why != ReassignmentRefusal::UnknownPartition);
             refused.next().map_or(Ok(()), |why| Err(why.into()))
         }
-        Ok(other) => bail!("a controller answered {other:?}"),
-        Err(error) => Err(error).context("nothing is moved"),
+        Ok(other) => bail!("unexpected response from a controller: {other:?}"),
+        Err(error) => Err(error).context("cannot start the reassignment"),
     }
 }
 

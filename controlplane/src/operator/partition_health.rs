@@ -94,8 +94,7 @@ pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findi
         Ok(Response::ReplicaHealth(reported)) => findings(image, &reported),
         Ok(_) | Err(_) => {
             let mut findings = findings(image, &[]);
-            let text =
-                "unknown: the active controller did not say which replicas are stalled or corrupt";
+            let text = "unknown: the active controller did not report which replicas are stalled or corrupt";
             findings.warnings.push(text.to_owned());
             findings
         }

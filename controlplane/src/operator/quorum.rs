@@ -67,18 +67,18 @@ pub async fn change_quorum(
     check(client, &change).await?;
     for group in QUORUM_GROUPS {
         let name = group_name(group);
-        let mut waiting = "no answer yet".to_owned();
+        let mut waiting = "no response yet".to_owned();
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                bail!("{name}: not done in time: {waiting}");
+                bail!("{name}: the quorum change timed out: {waiting}");
             }
             let change = change.clone();
             let request = Request::ChangeQuorum { group, change };
             match client.call(request, left).await {
                 Ok(Response::Done(_)) => break,
                 Ok(Response::Pending(why)) => waiting = why,
-                Ok(other) => bail!("a controller answered {other:?}"),
+                Ok(other) => bail!("unexpected response from a controller: {other:?}"),
                 Err(error) => bail!("{name}: {error}"),
             }
             sleep(PENDING_PAUSE).await;
@@ -98,7 +98,7 @@ async fn check(client: &ControlClient, change: &QuorumChange) -> anyhow::Result<
             return Ok(());
         }
     }
-    bail!("controller {node} is none of the members");
+    bail!("controller {node} is not a member of the quorum");
 }
 
 /// What the leader of the group says.

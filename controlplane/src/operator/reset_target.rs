@@ -6,16 +6,19 @@ use clap::Args;
 #[derive(Args)]
 #[group(required = true, multiple = false)]
 pub struct TargetArgs {
+    /// Reset to the log start offset
     #[arg(long)]
     to_earliest: bool,
+    /// Reset to the latest offset, skipping all existing records
     #[arg(long)]
     to_latest: bool,
+    /// Reset to this offset, clamped to each partition's range
     #[arg(long, value_name = "OFFSET")]
     to_offset: Option<i64>,
-    /// The first record that is not older, in milliseconds since 1970, as `date +%s%3N` prints them.
+    /// Reset to the first record at or after this Unix time in milliseconds (`date +%s%3N`)
     #[arg(long, value_name = "MS")]
     to_time: Option<i64>,
-    /// So many records further, or back if it is below 0.
+    /// Move the committed offset by this many records; a negative number moves it back
     #[arg(long, value_name = "RECORDS", allow_hyphen_values = true)]
     shift_by: Option<i64>,
 }

@@ -4,25 +4,25 @@ use control_api::printable::Printable;
 use serde_json::{Map, Value};
 use std::fmt::Write;
 
-pub(super) struct Table {
+pub struct Table {
     /// The columns' names, as JSON has them: tables have them in capitals, with spaces.
     head: Vec<&'static str>,
     rows: Vec<Vec<Value>>,
 }
 
 impl Table {
-    pub(super) fn new(head: &[&'static str]) -> Self {
+    pub fn new(head: &[&'static str]) -> Self {
         Table {
             head: head.to_vec(),
             rows: Vec::new(),
         }
     }
 
-    pub(super) fn row<const N: usize>(&mut self, cells: [Value; N]) {
+    pub fn row<const N: usize>(&mut self, cells: [Value; N]) {
         self.rows.push(cells.to_vec());
     }
 
-    pub(super) fn json(&self) -> Value {
+    pub fn json(&self) -> Value {
         let rows = self.rows.iter().map(|row| {
             let cells = self.head.iter().zip(row);
             let cells = cells.map(|(name, cell)| (name.to_string(), cell.clone()));
@@ -31,7 +31,7 @@ impl Table {
         Value::Array(rows.collect())
     }
 
-    pub(super) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let head = self.head.iter();
         let head = head.map(|name| name.to_uppercase().replace('_', " "));
         let mut rows: Vec<Vec<String>> = vec![head.collect()];

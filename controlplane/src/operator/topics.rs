@@ -50,7 +50,7 @@ pub async fn describe_topic(
     let under_way = moves::under_way(client).await?;
     let image = moves::metadata(client).await?;
     let topic = image.topic(name);
-    let topic = topic.with_context(|| format!("no topic is called {name}"))?;
+    let topic = topic.with_context(|| format!("topic {name} does not exist"))?;
     let mut table = Table::new(&[
         "partition",
         "leader",

@@ -32,7 +32,7 @@ pub(crate) async fn change<M: Machine>(
     let metrics = group.metrics();
     let membership = metrics.membership_config.membership();
     if membership.get_joint_config().len() > 1 {
-        let text = "another change of the voters is being ended".to_owned();
+        let text = "another voter change is in progress".to_owned();
         return Ok(Response::Pending(text));
     }
     let pending = match change {
@@ -71,7 +71,7 @@ async fn add<M: Machine>(
         .map_err(|error| refused(format!("controller {id} at {address}: {error}")))?;
     if node_of(found) != id {
         return Err(refused(format!(
-            "at {address} is controller {}, not {id}",
+            "the controller at {address} has id {}, not {id}",
             node_of(found)
         )));
     }
@@ -118,7 +118,9 @@ pub(crate) async fn hand_over<M: Machine>(group: &Group<M>, successor: u64) -> b
 
 fn check_address(node: &Node, id: u64, address: &str) -> Result<(), ControlError> {
     if !(1..=NODE_MAX).contains(&id) || !is_address(address) || address.len() > ADDRESS_BYTES_MAX {
-        return Err(refused(format!("{id}={address} is no controller")));
+        return Err(refused(format!(
+            "invalid controller {id}={address}: expected ID=HOST:PORT with an id from 1 to {NODE_MAX}"
+        )));
     }
     let checked = node.identity.credentials.check_addresses([address]);
     checked.map_err(refused)

@@ -84,7 +84,7 @@ async fn announce_address_to<M: Machine>(node: &Node, group: &Group<M>) {
         if told {
             info!(
                 group = group_name(group.id),
-                address, "told the others where this controller is now"
+                address, "reported this controller's new address to the quorum"
             );
         }
     }
@@ -100,7 +100,7 @@ pub(crate) async fn taken_out(node: &Node) -> String {
     }
     let (id, disk) = (node.config.id, disk_of(node.identity.member));
     format!(
-        "controller {id} with disk {} was taken out of the quorum: it can join again with an empty data directory",
+        "controller {id} with disk {} was removed from the quorum: to add it again, start it with an empty data directory",
         disk_text(disk)
     )
 }

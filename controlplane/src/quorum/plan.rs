@@ -62,7 +62,7 @@ impl Members {
         match heard * 2 > all {
             true => Ok(Step::Vote(voters)),
             false => Err(format!(
-                "{all} controllers would vote then, of which {heard} answer: that is no majority"
+                "the change would leave no majority: only {heard} of the resulting {all} voters are reachable"
             )),
         }
     }
@@ -73,11 +73,11 @@ pub fn add(members: &Members, found: u64, address: &str) -> Plan {
     let id = node_of(found);
     match members.voter_of(id) {
         Some(voter) if voter != found && members.heard.contains(&voter) => Err(format!(
-            "controller {id} votes already, with disk {}",
+            "controller {id} is already a voter, with disk {}",
             disk_text(disk_of(voter))
         )),
         None if members.voters.len() >= MEMBERS_MAX => Err(format!(
-            "{} controllers vote already: remove one first",
+            "the quorum already has the maximum of {} voters: remove one first",
             members.voters.len()
         )),
         _ => admit(members, found, address),
@@ -127,7 +127,7 @@ pub fn remove(members: &Members, (id, disk): (u64, Option<u64>)) -> Plan {
     }
     let rest: BTreeSet<u64> = members.voters.difference(&voters).copied().collect();
     if rest.is_empty() {
-        return Err("it is the only controller that votes".to_owned());
+        return Err("cannot remove the only voter".to_owned());
     }
     let change = members.vote(rest.clone())?;
     if !voters.contains(&members.leader) {
@@ -137,7 +137,7 @@ pub fn remove(members: &Members, (id, disk): (u64, Option<u64>)) -> Plan {
     let successor = live.min_by_key(|voter| (members.lag(*voter), *voter));
     successor
         .map(Step::HandOver)
-        .ok_or_else(|| "nobody else answers".to_owned())
+        .ok_or_else(|| "no other voter is reachable to take over leadership".to_owned())
 }
 
 /// A member says that it is elsewhere now.
@@ -157,7 +157,7 @@ pub fn transfer(members: &Members, id: u64) -> Plan {
         return Ok(Step::Done);
     }
     if !members.heard.contains(&successor) {
-        return Err(format!("controller {id} does not answer"));
+        return Err(format!("controller {id} is unreachable"));
     }
     let lag = members.lag(successor);
     Ok(match lag > TRANSFER_LAG_MAX {
@@ -171,5 +171,5 @@ fn behind(id: u64, lag: u64) -> String {
 }
 
 fn unknown(id: u64) -> String {
-    format!("controller {id} is none of the members")
+    format!("controller {id} is not a member of the quorum")
 }

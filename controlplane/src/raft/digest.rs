@@ -69,7 +69,7 @@ impl Digests {
     /// What [`Digests::seal`] gave for a state at `index`, apart again.
     pub(crate) fn unseal(sealed: &[u8], index: u64) -> io::Result<(&[u8], Digests)> {
         let (state, digest) = sealed.split_last_chunk::<4>().ok_or_else(|| {
-            io::Error::new(io::ErrorKind::InvalidData, "a snapshot without a digest")
+            io::Error::new(io::ErrorKind::InvalidData, "the snapshot has no digest")
         })?;
         let mut digests = Digests::default();
         digests.keep(index, u32::from_le_bytes(*digest));

@@ -63,7 +63,7 @@ impl LogStore {
         let first = state.purged().map_or(0, |(_, index)| index + 1);
         if state.last() > state.purged() && log.read(first, first + 1).next().is_none() {
             return Err(damaged(format!(
-                "the log in {} lacks entry {first}, which was not purged",
+                "the Raft log in {} is missing entry {first}, which was not purged",
                 directory.display()
             )));
         }
@@ -244,7 +244,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         };
         if next < committed {
             return Err(io::Error::other(format!(
-                "the leader's log contradicts this one: it goes on after {next} entries, and {committed} were committed here"
+                "the leader's Raft log conflicts with committed entries: it diverges after {next} entries, but this controller has committed {committed}"
             )));
         }
         // The crate refuses an index past the end, where there is nothing to do.
@@ -335,7 +335,7 @@ pub fn read_payload(mut reader: impl io::Read) -> io::Result<EntryPayload> {
     let [kind, length @ ..] = header;
     let length = u32::from_le_bytes(length) as usize;
     if length > PAYLOAD_BYTES_MAX {
-        return Err(damaged(format!("a log entry of {length} bytes")));
+        return Err(damaged(format!("invalid log entry length: {length} bytes")));
     }
     let mut bytes = vec![0; length];
     reader.read_exact(&mut bytes)?;
@@ -346,7 +346,7 @@ pub fn read_payload(mut reader: impl io::Read) -> io::Result<EntryPayload> {
             let membership: WireMembership = codec::decode(&bytes).map_err(damaged)?;
             membership.into_payload().map_err(damaged)
         }
-        kind => Err(damaged(format!("a log entry of kind {kind}"))),
+        kind => Err(damaged(format!("invalid log entry kind {kind}"))),
     }
 }
 
@@ -494,7 +494,7 @@ fn load_id((term, index): StoredId) -> LogId {
 fn store_vote(vote: &Vote) -> io::Result<StoredVote> {
     let wire = WireVote::from(vote);
     if wire.node >= COMMITTED {
-        return Err(io::Error::other("a vote for an impossible node id"));
+        return Err(io::Error::other("the vote has an invalid node id"));
     }
     let committed = if wire.committed { COMMITTED } else { 0 };
     Ok((wire.term, wire.node | committed))

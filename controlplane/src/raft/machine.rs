@@ -155,7 +155,7 @@ impl<M: Machine> Shared<M> {
         let mut state = self.state_mut();
         if state.last.is_some_and(|last| entry.log_id <= last) {
             return Err(io::Error::other(format!(
-                "the log contradicts itself: entry {index} comes after entry {:?} was applied",
+                "the Raft log is out of order: got entry {index} after entry {:?} was applied",
                 state.last
             )));
         }
@@ -173,7 +173,7 @@ impl<M: Machine> Shared<M> {
                 applied = &command.0;
                 let done = state.machine.apply_entry(at, applied);
                 (response, events) = done.map_err(|error| {
-                    io::Error::other(format!("log entry {index} cannot be read: {error}"))
+                    io::Error::other(format!("cannot decode Raft log entry {index}: {error}"))
                 })?;
                 self.unsaved_bytes
                     .fetch_add(applied.len() as u64, Ordering::Relaxed);

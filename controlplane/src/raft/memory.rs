@@ -37,7 +37,8 @@ impl Memory {
         match append.acknowledged {
             Some(id) if self.log.has_lost(&id, append.term()) => {
                 let text = format!(
-                    "the disk has lost log entries up to {} that it had acknowledged: the leader has them; keep the other controllers' data, and give only this controller a new disk",
+                    "the disk has lost Raft log entries up to {} that this controller had acknowledged: the leader has them; keep \
+                     the other controllers' data, and restart only this controller with an empty data directory",
                     id.index
                 );
                 self.lost.send_replace(Some(text.clone()));

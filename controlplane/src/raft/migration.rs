@@ -44,7 +44,7 @@ pub(crate) fn convert<S: Replay, M: Machine>(
     let mut uncommitted = Vec::new();
     for read in log.read(next, u64::MAX) {
         let ((term, index), entry) = read?;
-        ensure!(index == next, "the log lacks entry {next}");
+        ensure!(index == next, "the Raft log is missing entry {next}");
         next += 1;
         let log_id = LogId::from(WireLogId { term, index });
         if Some(log_id) < meta.last_log_id {
@@ -70,7 +70,7 @@ pub(crate) fn convert<S: Replay, M: Machine>(
         meta.last_log_id = Some(log_id);
     }
     let purged = log.log_state().purged().map(|&(_, index)| index);
-    ensure!(purged < Some(next), "the log lacks entry {next}");
+    ensure!(purged < Some(next), "the Raft log is missing entry {next}");
 
     let vote = log.log_state().vote().copied().map(vote).transpose()?;
     let disk = disk_text(MIGRATED_DISK);
@@ -120,7 +120,7 @@ fn payload(entry: format::Entry) -> anyhow::Result<EntryPayload> {
         format::ENTRY_BLANK => EntryPayload::Normal(Proposal(Bytes::from_static(NO_OP))),
         format::ENTRY_COMMAND => EntryPayload::Normal(Proposal(entry.bytes.into())),
         format::ENTRY_MEMBERSHIP => EntryPayload::Membership(membership(decode(&entry.bytes)?)?),
-        kind => bail!("its kind {kind} is unknown"),
+        kind => bail!("unknown entry kind {kind}"),
     })
 }
 

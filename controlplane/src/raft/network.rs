@@ -115,7 +115,7 @@ impl Acknowledged {
         match (answer, self.in_term(term)) {
             (WireAppended::Conflict(Some(at)), Some(known)) if at.index <= known.index => {
                 Err(io::Error::other(format!(
-                    "the member has lost entries up to {} that it had acknowledged",
+                    "the follower has lost Raft log entries up to {} that it had acknowledged",
                     known.index
                 )))
             }
@@ -263,7 +263,8 @@ impl Peer {
             bytes: bytes.len() as u64,
         };
         if bytes.len() > SNAPSHOT_BYTES_MAX {
-            let error = io::Error::other("the snapshot is longer than a node takes");
+            let error =
+                io::Error::other("the snapshot exceeds the maximum size that a controller accepts");
             return Err(RPCError::Network(NetworkError::new(&error)));
         }
         within(PEER_TIME_MAX, async {

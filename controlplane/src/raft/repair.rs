@@ -44,7 +44,7 @@ pub(super) fn mend<T: Types<LogId = StoredId>>(config: &Config) -> io::Result<()
         let whole = whole_records::<T>(last)?;
         if whole > 0 {
             if whole < last.bytes {
-                tracing::warn!(file = %last.path.display(), from = last.bytes, to = whole, "what was written last was not flushed and is not whole: the log ends before it");
+                tracing::warn!(file = %last.path.display(), from = last.bytes, to = whole, "truncating a torn, unflushed write at the end of the Raft log");
                 cut(last, whole)?;
             }
             break;
@@ -57,14 +57,14 @@ pub(super) fn mend<T: Types<LogId = StoredId>>(config: &Config) -> io::Result<()
         let behind = files.split_off(before + 1);
         if !covers_all_before::<T>(&behind)? {
             return Err(damaged(format!(
-                "the log has nothing between {} and {}, and what was there was not purged",
+                "the Raft log has a gap between {} and {}, and the missing range was not purged",
                 files[before].path.display(),
                 behind[0].path.display()
             )));
         }
         tracing::warn!(
             files = files.len(),
-            "removed log files are there again, and are removed"
+            "deleting purged Raft log files that reappeared after a crash"
         );
         remove(config, &files)?;
     }
@@ -106,7 +106,7 @@ fn whole_records<T: Types>(file: &LogFile) -> io::Result<u64> {
                     return Ok(start as u64);
                 }
                 return Err(damaged(format!(
-                    "{} is damaged at byte {start}: {error}",
+                    "{} is corrupt at byte {start}: {error}",
                     file.path.display()
                 )));
             }

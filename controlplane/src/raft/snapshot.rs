@@ -120,11 +120,11 @@ pub fn encode_snapshot(level: Level, meta: &SnapshotMeta, state: &[u8]) -> Vec<u
 pub fn read_snapshot(mut file: impl Read) -> io::Result<(SnapshotMeta, Bytes)> {
     let mut header = [0; HEADER_BYTES];
     file.read_exact(&mut header)
-        .map_err(|_| damaged("its header is cut"))?;
+        .map_err(|_| damaged("its header is truncated"))?;
     let (magic, rest) = header.split_at(8);
     let (checksum, length) = rest.split_at(4);
     if magic != MAGIC {
-        return Err(damaged("it is no snapshot"));
+        return Err(damaged("its magic number is wrong"));
     }
     let mut body = Vec::new();
     file.take(2 * SNAPSHOT_BYTES_MAX as u64)
@@ -143,7 +143,7 @@ pub fn read_snapshot(mut file: impl Read) -> io::Result<(SnapshotMeta, Bytes)> {
 fn damaged(why: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        format!("the snapshot file is damaged: {why}"),
+        format!("the snapshot file is corrupt: {why}"),
     )
 }
 

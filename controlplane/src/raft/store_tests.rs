@@ -107,7 +107,7 @@ async fn what_was_committed_is_not_truncated() {
     log.save_committed(Some(id(6))).await.unwrap();
     for last in [None, Some(id(0)), Some(id(5))] {
         let error = log.truncate_after(last).await.unwrap_err();
-        assert!(error.to_string().contains("contradicts"), "{error}");
+        assert!(error.to_string().contains("conflicts"), "{error}");
     }
     log.truncate_after(Some(id(6))).await.unwrap();
     assert_eq!(indexes(&mut log).await, (0..=6).collect::<Vec<_>>());

@@ -166,7 +166,9 @@ impl Sender {
     pub fn check_term(&self, vote: WireVote) -> io::Result<()> {
         match vote.term <= self.term_max {
             true => Ok(()),
-            false => Err(io::Error::other("a term far beyond the current one")),
+            false => Err(io::Error::other(
+                "invalid Raft message: the term is too far ahead of the current term",
+            )),
         }
     }
 
@@ -174,13 +176,15 @@ impl Sender {
     fn check(&self, vote: WireVote, ids: impl IntoIterator<Item = WireLogId>) -> io::Result<()> {
         self.check_term(vote)?;
         if vote.node != self.member {
-            return Err(io::Error::other("a vote of another member than its sender"));
+            return Err(io::Error::other(
+                "invalid Raft message: the vote does not belong to the sender",
+            ));
         }
         let sound = |id: WireLogId| id.term <= vote.term && id.index <= INDEX_MAX;
         match ids.into_iter().all(sound) {
             true => Ok(()),
             false => Err(io::Error::other(
-                "a log beyond its sender's term or any length",
+                "invalid Raft message: a log id exceeds the sender's term or the maximum index",
             )),
         }
     }
@@ -289,7 +293,7 @@ impl WireMembership {
     /// membership yet has none.
     pub fn into_payload(self) -> io::Result<EntryPayload> {
         if self.configs.is_empty() {
-            return Err(io::Error::other("a membership without voters"));
+            return Err(io::Error::other("invalid Raft membership: no voters"));
         }
         self.try_into().map(EntryPayload::Membership)
     }
@@ -347,7 +351,9 @@ impl TryFrom<WireAppend> for AppendEntriesRequest<TypeConfig> {
             .zip(next..)
             .all(|(index, expected)| index == expected)
         {
-            return Err(io::Error::other("an append with a gap"));
+            return Err(io::Error::other(
+                "invalid Raft message: the appended entries are not contiguous",
+            ));
         }
         let entries = wire.entries.into_iter().map(WireEntry::into_entry);
         Ok(AppendEntriesRequest {
@@ -420,7 +426,7 @@ impl WireAppended {
             WireAppended::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote.into()))),
             WireAppended::Failed => Err(io::Error::other("the peer failed to append")),
             WireAppended::All | WireAppended::Conflict(None) => Err(io::Error::other(
-                "an answer that does not belong in a stream",
+                "unexpected response in a Raft append stream",
             )),
         }
     }

@@ -89,9 +89,10 @@ impl Ring {
             return Err(io::Error::from_raw_os_error(-result));
         }
         let Request::Connect { socket, .. } = request else {
-            unreachable!("a request comes back as it went");
+            unreachable!("completion returned a different request type");
         };
-        let descriptor = Rc::into_inner(socket).expect("only the request had the descriptor");
+        let descriptor =
+            Rc::into_inner(socket).expect("only the request should hold the descriptor");
         Ok(self.adopt(descriptor))
     }
 }

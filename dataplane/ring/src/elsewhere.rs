@@ -50,10 +50,7 @@ impl Elsewhere {
             drop(answer);
             waiter.into_iter().for_each(Waker::wake);
         }));
-        assert!(
-            sent.is_ok(),
-            "the thread waits for as long as there is a sender"
-        );
+        assert!(sent.is_ok(), "the blocking-call thread has exited");
         poll_fn(|context| {
             let mut answer = lock(&answer);
             match answer.value.take() {

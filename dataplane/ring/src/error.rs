@@ -6,28 +6,27 @@ use io_uring::{Parameters, Probe, opcode};
 
 #[derive(Debug, thiserror::Error)]
 pub enum RingError {
-    #[error("this kernel has no io_uring: Linux 6.1 or later is needed, this is {kernel}")]
+    #[error("io_uring is not available in kernel {kernel}: Linux 6.1 or later is required")]
     NoIoUring { kernel: String },
-    #[error(
-        "this kernel's io_uring lacks {feature}: Linux 6.1 or later is needed, this is {kernel}"
-    )]
+    #[error("io_uring in kernel {kernel} lacks {feature}: Linux 6.1 or later is required")]
     MissingFeature {
         feature: &'static str,
         kernel: String,
     },
     #[error(
-        "io_uring is switched off on this host: set the sysctl kernel.io_uring_disabled to 0 (it is {setting})"
+        "io_uring is disabled on this host: set the sysctl kernel.io_uring_disabled to 0 (it is {setting})"
     )]
     SwitchedOff { setting: u32 },
     #[error(
-        "io_uring is forbidden to this process, as by a container's seccomp profile: allow io_uring_setup, _enter and _register"
+        "io_uring is not permitted for this process, probably by a container's seccomp profile: allow io_uring_setup, io_uring_enter and \
+         io_uring_register"
     )]
     Forbidden,
-    #[error("not enough memory for an io_uring: raise the memlock limit (ulimit -l)")]
+    #[error("cannot set up io_uring: not enough memory; raise the memlock limit (ulimit -l)")]
     MemoryLimit,
-    #[error("no file descriptor is left for an io_uring: raise the open files limit (ulimit -n)")]
+    #[error("cannot set up io_uring: too many open files; raise the open files limit (ulimit -n)")]
     DescriptorLimit,
-    #[error("ring configuration: {0}")]
+    #[error("invalid io_uring configuration: {0}")]
     Configuration(&'static str),
     #[error("{action}: {source}")]
     Other {
@@ -56,7 +55,7 @@ impl RingError {
             Some(libc::ENOMEM) => RingError::MemoryLimit,
             Some(libc::EMFILE | libc::ENFILE) => RingError::DescriptorLimit,
             _ => RingError::Other {
-                action: "setting up io_uring",
+                action: "cannot set up io_uring",
                 source: error,
             },
         }
@@ -148,7 +147,7 @@ mod tests {
 
     #[test]
     fn a_failed_setup_names_its_remedy() {
-        assert!(said(libc::ENOSYS, None).contains("no io_uring"));
+        assert!(said(libc::ENOSYS, None).contains("not available"));
         assert!(said(libc::ENOSYS, None).contains("5.4.0"));
         assert!(said(libc::EINVAL, Some(0)).contains("DEFER_TASKRUN"));
         assert!(said(libc::EPERM, Some(2)).contains("io_uring_disabled"));
@@ -156,7 +155,7 @@ mod tests {
         assert!(said(libc::EPERM, None).contains("seccomp"));
         assert!(said(libc::ENOMEM, None).contains("memlock"));
         assert!(said(libc::EMFILE, None).contains("open files"));
-        assert!(said(libc::EIO, None).contains("setting up io_uring"));
+        assert!(said(libc::EIO, None).contains("cannot set up io_uring"));
         assert!(!said(libc::EPERM, Some(1)).contains('\n'));
     }
 

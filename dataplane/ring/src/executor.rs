@@ -138,7 +138,7 @@ impl Executor {
         let key = tasks.insert_with(|_| None);
         let (handle, waker) = self.handle(key);
         waker.wake_by_ref();
-        *tasks.get_mut(key).expect("the place was just made") = Some(Task {
+        *tasks.get_mut(key).expect("the task slot was just inserted") = Some(Task {
             future,
             handle,
             waker,
@@ -177,7 +177,7 @@ impl Executor {
     /// Lets this thread's wakes reach the queue directly until the guard is dropped.
     pub(crate) fn enter(&self) -> Entered<'_> {
         RUNNING.with_borrow_mut(|running| {
-            assert!(running.is_none(), "a thread runs one ring at a time");
+            assert!(running.is_none(), "this thread is already running a ring");
             *running = Some(self.remote.clone());
         });
         READY.with_borrow_mut(|ready| std::mem::swap(ready, &mut self.resting.borrow_mut()));

@@ -81,7 +81,7 @@ impl Ring {
                 leases: returned, ..
             } = request
             else {
-                unreachable!("a request comes back as it went");
+                unreachable!("completion returned a different request type");
             };
             leases = returned;
             done += whole_blocks(result?)?;
@@ -99,7 +99,7 @@ impl Ring {
     ) -> (io::Result<usize>, Buffer) {
         assert!(
             bytes <= buffer.remaining(),
-            "the caller has room for what it asks"
+            "read exceeds the buffer's capacity"
         );
         let mut read = 0;
         while read < bytes {
@@ -114,7 +114,7 @@ impl Ring {
                 buffer: returned, ..
             } = request
             else {
-                unreachable!("a request comes back as it went");
+                unreachable!("completion returned a different request type");
             };
             buffer = returned;
             match result {
@@ -188,7 +188,7 @@ impl Ring {
         };
         let (result, request) = perform(&self.0, request).await;
         let Request::Status { status, .. } = request else {
-            unreachable!("a request comes back as it went");
+            unreachable!("completion returned a different request type");
         };
         result.map(|_| status)
     }
@@ -264,7 +264,10 @@ impl Ring {
         let too_long = || {
             io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("{} is too long", path.display()),
+                format!(
+                    "{} is larger than the limit of {bytes_max} bytes",
+                    path.display()
+                ),
             )
         };
         let file = self.open_cached(path).await?;
@@ -280,8 +283,7 @@ impl Ring {
 
     /// Replaces a small file as one step: whoever reads it, even after a power loss, finds the old bytes or the new.
     pub async fn replace_file(&self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
-        let no_name =
-            || io::Error::new(io::ErrorKind::InvalidInput, "a file to replace has a name");
+        let no_name = || io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name");
         let mut temporary = path.file_name().ok_or_else(no_name)?.to_owned();
         temporary.push(".tmp");
         let temporary = path.with_file_name(temporary);
@@ -332,7 +334,7 @@ impl Ring {
                 bytes: returned, ..
             } = request
             else {
-                unreachable!("a request comes back as it went");
+                unreachable!("completion returned a different request type");
             };
             bytes = returned;
             match result? {
@@ -387,7 +389,7 @@ fn whole_blocks(written: usize) -> io::Result<usize> {
     if written == 0 || !written.is_multiple_of(BLOCK_BYTES) {
         return Err(io::Error::new(
             io::ErrorKind::WriteZero,
-            format!("a write ended short after {written} bytes"),
+            format!("short write: only {written} bytes were written"),
         ));
     }
     Ok(written)
@@ -402,7 +404,7 @@ fn parent(path: &Path) -> PathBuf {
 
 fn c_path(path: &Path) -> io::Result<CString> {
     CString::new(path.as_os_str().as_bytes())
-        .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "a path holds a zero byte"))
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "the path contains a NUL byte"))
 }
 
 fn empty_status() -> libc::statx {

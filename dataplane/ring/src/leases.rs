@@ -41,7 +41,7 @@ impl WriteLeases {
         };
         assert!(
             several.leases.len() < LEASES_MAX,
-            "the leases of a write fit one operation"
+            "too many buffers for one write"
         );
         several.leases.push(lease);
         WriteLeases(Leases::Several(several))
@@ -71,7 +71,10 @@ impl WriteLeases {
     ) -> squeue::Entry {
         match &mut self.0 {
             Leases::One(lease) => {
-                assert!(done <= lease.len(), "a write stays inside its lease");
+                assert!(
+                    done <= lease.len(),
+                    "write position is past the end of the buffer"
+                );
                 let bytes = (lease.len() - done).min(TRANSFER_BYTES_MAX);
                 let address = lease.address().wrapping_add(done);
                 match Registered::index(registered, address, bytes) {

@@ -67,7 +67,7 @@ impl Pool {
         let shape_error = || {
             io::Error::new(
                 io::ErrorKind::InvalidInput,
-                "a pool wants whole blocks and at least one buffer",
+                "a buffer pool needs at least one buffer, and a buffer size that is a multiple of the block size",
             )
         };
         if buffer_bytes == 0 || !buffer_bytes.is_multiple_of(BLOCK_BYTES) || permanent == 0 {
@@ -94,7 +94,7 @@ impl Pool {
         let free = ArrayQueue::new(count);
         for index in 0..permanent {
             free.push(index)
-                .expect("the queue was made as long as the pool");
+                .expect("the free list should fit the whole pool");
         }
         Ok(Pool(Arc::new(PoolShared {
             buffer_bytes,
@@ -127,7 +127,10 @@ impl Pool {
     /// What another process would find at a position of the pool's file, for simulations of one.
     pub fn read_at(&self, position: usize, target: &mut [u8]) {
         let end = position + target.len();
-        assert!(end <= self.0.mapping.bytes, "a look stays inside the pool");
+        assert!(
+            end <= self.0.mapping.bytes,
+            "read is out of the pool's bounds"
+        );
         let source = self.0.mapping.at(position).as_ptr();
         // SAFETY: inside the mapping and initialised. Whoever simulates the death of a process lets nobody write any more.
         unsafe { ptr::copy_nonoverlapping(source, target.as_mut_ptr(), target.len()) };
@@ -193,7 +196,7 @@ impl PoolShared {
     fn set_free(&self, index: usize) {
         self.free
             .push(index)
-            .expect("a buffer is freed once, so its queue has a place for it");
+            .expect("free list overflow: a buffer was freed twice");
         fence(Ordering::SeqCst);
         if self.wanted.load(Ordering::Relaxed)
             && self.wanted.swap(false, Ordering::SeqCst)
@@ -291,10 +294,7 @@ impl Buffer {
 
     /// A shared view of frozen bytes.
     pub fn slice(&self, range: Range<usize>) -> Slice {
-        assert!(
-            range.end <= self.len,
-            "a slice covers only bytes that were appended"
-        );
+        assert!(range.end <= self.len, "slice ends past the buffer's length");
         Slice::new(&self.memory, range)
     }
 
@@ -304,16 +304,16 @@ impl Buffer {
     pub fn write_lease(&mut self, range: Range<usize>) -> WriteLease {
         assert!(
             range.start.is_multiple_of(BLOCK_BYTES),
-            "a lease starts at a block"
+            "write range start is not block-aligned"
         );
         assert!(
             range.end.is_multiple_of(BLOCK_BYTES),
-            "a lease ends at a block"
+            "write range end is not block-aligned"
         );
-        assert!(range.start <= range.end, "a lease is not reversed");
+        assert!(range.start <= range.end, "write range starts after its end");
         assert!(
             range.end <= self.capacity(),
-            "a lease stays inside its buffer"
+            "write range exceeds the buffer's capacity"
         );
         if range.end > self.len {
             self.unfrozen(range.end - self.len).fill(0);
@@ -333,7 +333,7 @@ impl Buffer {
 
     /// Back to `len` bytes, unless a slice or lease still lives.
     pub fn truncate(&mut self, len: usize) -> bool {
-        assert!(len <= self.len, "what was not appended cannot be kept");
+        assert!(len <= self.len, "cannot truncate to a greater length");
         let alone = self.is_alone();
         if alone {
             self.len = len;
@@ -356,7 +356,7 @@ impl Buffer {
     pub(crate) fn advance(&mut self, bytes: usize) {
         assert!(
             bytes <= self.remaining(),
-            "the kernel stays inside the buffer it was given"
+            "the kernel reported more bytes than the buffer holds"
         );
         self.len += bytes;
     }
@@ -397,11 +397,8 @@ unsafe impl Sync for Slice {}
 impl Slice {
     /// A part of this slice.
     pub fn slice(&self, range: Range<usize>) -> Slice {
-        assert!(range.start <= range.end, "a slice is not reversed");
-        assert!(
-            range.end <= self.bytes,
-            "a slice of a slice stays inside it"
-        );
+        assert!(range.start <= range.end, "slice starts after its end");
+        assert!(range.end <= self.bytes, "subslice is out of bounds");
         // SAFETY: the start is inside this slice or one past its end, so inside the same mapping.
         let address = unsafe { self.address.add(range.start) };
         Slice {
@@ -422,7 +419,7 @@ impl Slice {
     pub fn advance(&mut self, bytes: usize) {
         assert!(
             bytes <= self.bytes,
-            "a slice has the bytes that are taken off it"
+            "cannot advance past the end of the slice"
         );
         // SAFETY: the new start is inside this slice or one past its end, so inside the same mapping.
         self.address = unsafe { self.address.add(bytes) };
@@ -431,7 +428,7 @@ impl Slice {
 
     /// `range` must be below the owning buffer's `len`.
     fn new(memory: &Handle, range: Range<usize>) -> Slice {
-        assert!(range.start <= range.end, "a slice is not reversed");
+        assert!(range.start <= range.end, "slice starts after its end");
         Slice {
             address: memory.at(range.start),
             bytes: range.len(),
@@ -533,7 +530,7 @@ impl Memory {
     fn at(&self, offset: usize) -> NonNull<u8> {
         assert!(
             offset <= self.capacity,
-            "an address stays inside its buffer"
+            "offset is out of the buffer's bounds"
         );
         // SAFETY: the offset is inside the mapping or one past its end.
         unsafe { self.address.add(offset) }
@@ -541,7 +538,10 @@ impl Memory {
 
     /// `range` must be frozen.
     fn bytes(&self, range: Range<usize>) -> &[u8] {
-        assert!(range.end <= self.capacity, "a view stays inside its buffer");
+        assert!(
+            range.end <= self.capacity,
+            "range is out of the buffer's bounds"
+        );
         // SAFETY: inside the mapping, initialised, and frozen as the caller vouches.
         unsafe { std::slice::from_raw_parts(self.at(range.start).as_ptr(), range.len()) }
     }
@@ -567,10 +567,7 @@ impl Deref for Handle {
 impl Clone for Handle {
     fn clone(&self) -> Handle {
         let before = self.handles.fetch_add(1, Ordering::Relaxed);
-        assert!(
-            before < usize::MAX / 2,
-            "handles of one buffer do not overflow their count"
-        );
+        assert!(before < usize::MAX / 2, "buffer reference count overflow");
         Handle(self.0)
     }
 }

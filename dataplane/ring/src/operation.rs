@@ -105,9 +105,7 @@ impl Future for Operation {
     type Output = (i32, Request);
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<(i32, Request)> {
-        let key = self
-            .key
-            .expect("an operation is not polled after it has ended");
+        let key = self.key.expect("operation polled after completion");
         match self.reactor.poll_single(key, context.waker()) {
             Some(outcome) => {
                 self.key = None;

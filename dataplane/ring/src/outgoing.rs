@@ -30,10 +30,13 @@ enum Piece {
 impl Outgoing {
     /// Appends a range of the inline bytes.
     pub fn push_inline(&mut self, range: Range<usize>) {
-        assert!(range.start <= range.end, "an inline piece is not reversed");
+        assert!(
+            range.start <= range.end,
+            "inline range starts after its end"
+        );
         assert!(
             range.end <= self.inline.len(),
-            "an inline piece lies inside the inline bytes"
+            "inline range is out of bounds"
         );
         if !range.is_empty() {
             self.pieces.push(Piece::Inline(range));
@@ -50,7 +53,7 @@ impl Outgoing {
     /// Has it sent so many bytes at a time, as long work that gives way: the kernel copies all that a socket takes, megabytes, before it
     /// looks at the next submission.
     pub fn in_turns_of(&mut self, bytes: usize) {
-        assert!(bytes > 0, "each turn sends something");
+        assert!(bytes > 0, "the send chunk size must not be zero");
         self.bytes_per_turn = Some(bytes);
     }
 
@@ -112,7 +115,7 @@ impl Outgoing {
         }
         assert!(
             self.at_sent == 0,
-            "the kernel does not send more than it was given"
+            "the kernel reported more bytes sent than were submitted"
         );
     }
 

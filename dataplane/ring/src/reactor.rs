@@ -115,14 +115,14 @@ impl Reactor {
         uring
             .submitter()
             .register_probe(&mut probe)
-            .map_err(RingError::other("asking io_uring what it can do"))?;
+            .map_err(RingError::other("cannot probe io_uring features"))?;
         if let Some(feature) = missing_feature(uring.params(), &probe) {
             return Err(RingError::MissingFeature {
                 feature,
                 kernel: kernel_release(),
             });
         }
-        let memory_error = RingError::other("mapping buffers");
+        let memory_error = RingError::other("cannot map the buffer pool");
         let file = config.pool_file.as_ref();
         let (notes, file) = file.map_or((0, None), |file| (file.notes, Some(&*file.file)));
         let pool = Pool::with_notes(
@@ -138,11 +138,11 @@ impl Reactor {
         } else {
             None
         };
-        let memory_error = RingError::other("mapping receive buffers");
+        let memory_error = RingError::other("cannot map receive buffers");
         let receive_pool =
             Pool::new(config.receive_buffer_bytes, config.receive_buffers).map_err(memory_error)?;
         let receive_buffers = ReceiveBuffers::new(&uring, receive_pool)?;
-        let remote = RemoteWaker::new().map_err(RingError::other("making an eventfd"))?;
+        let remote = RemoteWaker::new().map_err(RingError::other("cannot create an eventfd"))?;
         for pool in [&pool, receive_buffers.pool()] {
             let remote = remote.clone();
             pool.on_return(Box::new(move || remote.wake()));
@@ -167,7 +167,7 @@ impl Reactor {
             unread_bytes_max: config.unread_bytes_max,
             copies: socket::copies()?,
             spare_messages: RefCell::default(),
-            elsewhere: Elsewhere::new().map_err(RingError::other("starting a thread"))?,
+            elsewhere: Elsewhere::new().map_err(RingError::other("cannot start a thread"))?,
             truncates: probe.is_supported(opcode::Ftruncate::CODE),
             unbuffered_files: config.unbuffered_files,
             on_no_worker: OnceCell::new(),
@@ -233,7 +233,7 @@ impl Reactor {
         let key = in_flight.insert_with(|_| operation);
         let operation = in_flight
             .get_mut(key)
-            .expect("the operation was just put there");
+            .expect("the operation was just inserted");
         let entry = operation.entry(self.registered).user_data(key.0);
         drop(in_flight);
         self.submit(entry);
@@ -243,7 +243,7 @@ impl Reactor {
     pub(crate) fn poll_single(&self, key: Key, waker: &Waker) -> Option<(i32, Request)> {
         let mut in_flight = self.in_flight.borrow_mut();
         let Some(InFlight::Single { stage, .. }) = in_flight.get_mut(key) else {
-            unreachable!("an operation keeps its place until its future has the result");
+            unreachable!("polled an operation that is not in flight");
         };
         match stage {
             Stage::Done(result) => {
@@ -261,7 +261,7 @@ impl Reactor {
                 *stage = Stage::Waiting(waker.clone());
                 None
             }
-            Stage::Abandoned => unreachable!("only a dropped future abandons its operation"),
+            Stage::Abandoned => unreachable!("polled a cancelled operation"),
         }
     }
 
@@ -406,7 +406,7 @@ impl Reactor {
             match error.raw_os_error() {
                 // The time is up, a signal came, or completions must be taken before more can be submitted: all go on below.
                 Some(libc::ETIME | libc::EINTR | libc::EBUSY | libc::EAGAIN) => {}
-                _ => panic!("io_uring_enter failed for a reason that is our own: {error}"),
+                _ => panic!("io_uring_enter failed unexpectedly: {error}"),
             }
         }
     }
@@ -444,7 +444,7 @@ impl Reactor {
         let ended = !cqueue::more(flags);
         let mut in_flight = self.in_flight.borrow_mut();
         match in_flight.get_mut(key) {
-            None => unreachable!("every operation keeps its place until its last completion"),
+            None => unreachable!("completion for an unknown operation"),
             Some(InFlight::Single { stage, .. }) => {
                 match std::mem::replace(stage, Stage::Done(result)) {
                     Stage::Waiting(waker) => {
@@ -592,11 +592,11 @@ impl Reactor {
 fn check(config: &RingConfig) -> Result<(), RingError> {
     if config.entries == 0 || config.completions < config.entries {
         return Err(RingError::Configuration(
-            "a ring needs submissions and at least as many completions",
+            "the submission queue size must be between 1 and the completion queue size",
         ));
     }
     if config.receive_buffer_bytes > PIECE_BYTES_MAX || config.pool_buffer_bytes > PIECE_BYTES_MAX {
-        return Err(RingError::Configuration("a buffer may have at most 1 GiB"));
+        return Err(RingError::Configuration("a buffer must not exceed 1 GiB"));
     }
     Ok(())
 }

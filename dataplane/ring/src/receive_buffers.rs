@@ -35,7 +35,7 @@ impl ReceiveBuffers {
             .ok()
             .filter(|count| count.is_power_of_two() && *count <= 1 << 15);
         let count = count.ok_or(RingError::Configuration(
-            "receive buffers must be a power of two, at most 32768",
+            "the number of receive buffers must be a power of two, at most 32768",
         ))?;
         let mut entries = Buffer::allocate(usize::from(count) * size_of::<BufRingEntry>())
             .ok_or(RingError::MemoryLimit)?;
@@ -46,7 +46,9 @@ impl ReceiveBuffers {
                 .submitter()
                 .register_buf_ring_with_flags(address, count, GROUP, 0)
         }
-        .map_err(RingError::other("registering receive buffers"))?;
+        .map_err(RingError::other(
+            "cannot register receive buffers with io_uring",
+        ))?;
         let provided = (0..count).map(|_| None).collect();
         Ok(ReceiveBuffers {
             pool,
@@ -80,7 +82,7 @@ impl ReceiveBuffers {
             .provided
             .get_mut(usize::from(number))
             .and_then(Option::take);
-        let mut buffer = place.expect("the kernel hands out a buffer that it was given, once");
+        let mut buffer = place.expect("the kernel returned an unknown receive buffer");
         self.idle.push(number);
         buffer.advance(bytes);
         buffer.slice(0..bytes)
@@ -114,8 +116,7 @@ impl ReceiveBuffers {
         let entry = unsafe { &mut *entry };
         entry.set_addr(buffer.spare().expose_provenance() as u64);
         entry.set_len(
-            u32::try_from(buffer.capacity())
-                .expect("receive buffers are small, as the configuration checks"),
+            u32::try_from(buffer.capacity()).expect("the receive buffer size should fit in a u32"),
         );
         entry.set_bid(number);
         self.tail = self.tail.wrapping_add(1);

@@ -37,7 +37,7 @@ impl Registered {
             })),
             Err(error) if error.raw_os_error() == Some(libc::ENOMEM) => Ok(None),
             Err(source) => Err(RingError::Other {
-                action: "registering buffers",
+                action: "cannot register buffers with io_uring",
                 source,
             }),
         }

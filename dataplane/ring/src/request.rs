@@ -107,7 +107,7 @@ impl Request {
             } => {
                 assert!(
                     *bytes <= buffer.remaining(),
-                    "a read stays inside its buffer"
+                    "read exceeds the buffer's capacity"
                 );
                 let (file, bytes) = (descriptor(file), (*bytes).min(TRANSFER_BYTES_MAX));
                 let address = buffer.spare();
@@ -181,7 +181,7 @@ impl Request {
             } => {
                 assert!(
                     *bytes <= buffer.remaining(),
-                    "a receive stays inside its buffer"
+                    "receive exceeds the buffer's capacity"
                 );
                 let bytes = (*bytes).min(TRANSFER_BYTES_MAX) as u32;
                 opcode::Recv::new(descriptor(socket), buffer.spare(), bytes)

@@ -51,7 +51,7 @@ impl<T> Slots<T> {
         let place = self.free.pop().unwrap_or_else(|| {
             assert!(
                 self.places.len() < PLACES_MAX,
-                "tasks and operations are bounded far below this"
+                "too many tasks or operations"
             );
             self.places.push(Slot {
                 generation: 0,

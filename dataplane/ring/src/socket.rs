@@ -42,7 +42,9 @@ const COPIES: usize = 16;
 
 /// Buffers that stay mapped: to map memory, and to touch it for the first time, takes a lock that all threads share.
 pub(crate) fn copies() -> Result<Pool, RingError> {
-    Pool::new(COPY_BYTES, COPIES).map_err(RingError::other("mapping buffers for what is unread"))
+    Pool::new(COPY_BYTES, COPIES).map_err(RingError::other(
+        "cannot map buffers for unread socket data",
+    ))
 }
 
 /// A connected socket of one ring. Closes when its last handle is dropped and no operation uses it.
@@ -64,7 +66,7 @@ impl Socket {
         }
         let descriptor = Rc::clone(&state.descriptor);
         drop(self);
-        Ok(Rc::into_inner(descriptor).expect("the only other handle was just dropped"))
+        Ok(Rc::into_inner(descriptor).expect("the descriptor should have no other owner"))
     }
 }
 
@@ -134,7 +136,7 @@ impl Ring {
     ) -> (io::Result<usize>, Buffer) {
         assert!(
             bytes <= buffer.remaining(),
-            "the caller has room for what it asks"
+            "receive exceeds the buffer's capacity"
         );
         let state = &socket.0.state;
         let mut received = state.copy_queued(&self.0, &mut buffer, bytes);
@@ -158,7 +160,7 @@ impl Ring {
                 buffer: returned, ..
             } = request
             else {
-                unreachable!("a request comes back as it went");
+                unreachable!("completion returned a different request type");
             };
             buffer = returned;
             match result {
@@ -204,7 +206,7 @@ impl Ring {
                 message: returned, ..
             } = request
             else {
-                unreachable!("a request comes back as it went");
+                unreachable!("completion returned a different request type");
             };
             message = returned;
             match result {
@@ -402,7 +404,7 @@ impl SocketState {
                 self.receiving.set(Receiving::Stopping);
             }
             Receiving::Stopping => {}
-            Receiving::Closed => unreachable!("a socket is closed by its last handle"),
+            Receiving::Closed => unreachable!("socket used after close"),
         }
         remember(&self.waiter, waker);
         Poll::Pending

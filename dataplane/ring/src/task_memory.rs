@@ -46,7 +46,7 @@ impl TaskMemory {
         // SAFETY: the future is dropped where it lies and never used again, so it is not moved.
         let future = Box::into_raw(unsafe { Pin::into_inner_unchecked(future) });
         let place = Vacancy {
-            address: NonNull::new(future.cast()).expect("a box has an address"),
+            address: NonNull::new(future.cast()).expect("a Box pointer is never null"),
             layout,
         };
         // SAFETY: the future is whole, and ours alone since the box was taken apart.
@@ -90,7 +90,7 @@ impl Vacancy {
     fn fill<F: Future<Output = ()> + 'static>(self, future: F) -> Pin<TaskFuture> {
         assert!(
             self.layout == Layout::new::<F>(),
-            "a future lies in memory of its own layout"
+            "the future's layout does not match its allocation"
         );
         let address = self.address.cast::<F>().as_ptr();
         std::mem::forget(self);

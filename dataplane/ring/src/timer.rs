@@ -21,7 +21,7 @@ fn nanos_of(clock: libc::clockid_t) -> u64 {
     };
     // SAFETY: the pointer is to a live timespec.
     let result = unsafe { libc::clock_gettime(clock, &mut time) };
-    assert!(result == 0, "Linux always has these clocks");
+    assert!(result == 0, "clock_gettime failed");
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 

@@ -36,10 +36,7 @@ impl RemoteWaker {
     pub fn wake(&self) {
         if self.0.state.swap(NOTIFIED, Ordering::SeqCst) == ASLEEP {
             let result = (&self.0.eventfd).write(&1u64.to_ne_bytes());
-            assert!(
-                result.is_ok(),
-                "an eventfd takes more wakes than a machine can count"
-            );
+            assert!(result.is_ok(), "cannot write to the wakeup eventfd");
         }
     }
 
@@ -71,7 +68,10 @@ impl RemoteWaker {
 
     /// Moves the tasks that were woken remotely into `tasks`, which must be empty.
     pub(crate) fn take_woken(&self, tasks: &mut Vec<Key>) {
-        assert!(tasks.is_empty(), "what was taken before has been run");
+        assert!(
+            tasks.is_empty(),
+            "the previously woken tasks have not run yet"
+        );
         std::mem::swap(
             &mut *self.0.woken.lock().unwrap_or_else(PoisonError::into_inner),
             tasks,

@@ -114,7 +114,7 @@ impl<I: Io> Assembly<I> {
         if let SecretSource::Tls(tls) = &shape.secret
             && let Err(error) = tls.reload_in_background()
         {
-            tracing::warn!(%error, "cannot start a thread; replication may not use renewed TLS certificates until a restart");
+            tracing::warn!(%error, "cannot start the TLS reload thread; replication may not use renewed certificates until a restart");
         }
         let (peers, inboxes): (Vec<Sender<Message<I>>>, Vec<_>) =
             (0..shape.shards).map(|_| inbox()).unzip();
@@ -233,7 +233,7 @@ fn thread_shortages(metrics: &Metrics) -> IntCounter {
     );
     let counter = counter.expect("the name is valid");
     let registered = metrics.registry.register(Box::new(counter.clone()));
-    registered.expect("a broker is assembled once per registry");
+    registered.expect("the metric should be registered only once");
     counter
 }
 

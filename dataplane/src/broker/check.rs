@@ -1,33 +1,72 @@
-//! `millrace-broker check`: looks at the host and says what to change.
+//! `millrace-broker check`: validates the settings as the start does, inspects the host, and says what to change.
 
-use crate::broker::config::{Settings, TAIL_MIB_DEFAULT};
+use crate::broker::config::{BrokerConfig, Settings};
+use crate::broker::data_directory;
 use crate::broker::kept_tails::try_memory;
 use crate::limits::CONNECTIONS_MAX;
-use anyhow::Context;
+use anyhow::{Context, bail};
 use ring::directory::{FileSystem, probe_directory};
 use ring::host::{HostReport, probe};
+use std::fmt::Display;
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
-/// One finding: what was looked at, how it is, and what to do if it is not good.
 struct Finding {
     what: &'static str,
     state: String,
     advice: Option<String>,
+    /// The broker cannot start.
+    is_fatal: bool,
 }
 
-/// Prints the findings; an error if a broker could not run here.
+impl Finding {
+    fn new(what: &'static str, state: impl Display, advice: Option<&str>) -> Finding {
+        Finding {
+            what,
+            state: state.to_string(),
+            advice: advice.map(str::to_owned),
+            is_fatal: false,
+        }
+    }
+
+    fn fatal(what: &'static str, state: impl Display, advice: &str) -> Finding {
+        Finding {
+            is_fatal: true,
+            ..Finding::new(what, state, Some(advice))
+        }
+    }
+}
+
+/// Prints the findings. Returns an error if a broker with these settings cannot start here.
+///
+/// A missing setting, or a port or directory that is in use, is only a warning: a host may be checked before it is configured, or while
+/// its broker runs.
 pub fn run(settings: &Settings) -> anyhow::Result<()> {
-    let tail_bytes = settings.tail_mib.unwrap_or(TAIL_MIB_DEFAULT) << 20;
-    let data = settings.data.as_deref();
-    let report = probe(tail_bytes).context("cannot look at this host")?;
+    let config = settings.resolve_partial()?;
+    let report = probe(config.tail_bytes).context("cannot inspect this host")?;
+    let missing = settings.missing();
     let mut findings = vec![
         kernel(&report),
         switch(&report),
         memory_lock(&report),
         open_files(&report),
-        shared_memory(settings.tail_directory().as_deref(), tail_bytes),
+        shared_memory(&config),
     ];
-    findings.extend(data.map(disk));
+    if let Some(data) = &settings.data {
+        findings.push(disk(data, settings.id));
+    }
+    match missing {
+        Some(missing) => {
+            let advice = "a broker needs them to start; give `check` the broker's flags or its --config file";
+            findings.push(Finding::new("settings", missing, Some(advice)));
+        }
+        None => {
+            findings.push(Finding::new("settings", "valid", None));
+            findings.push(port("listen", config.listen));
+            findings.extend(config.metrics.map(|address| port("metrics", address)));
+        }
+    }
     for finding in &findings {
         let mark = if finding.advice.is_some() { "!!" } else { "ok" };
         println!("{mark}  {:<14} {}", finding.what, finding.state);
@@ -35,36 +74,32 @@ pub fn run(settings: &Settings) -> anyhow::Result<()> {
             println!("    {:<14} {advice}", "");
         }
     }
-    report
-        .ring
-        .map_err(|error| anyhow::anyhow!("a broker cannot run here: {error}"))?;
-    if let Some(data) = data {
-        probe_directory(data)
-            .with_context(|| format!("a broker cannot run on {}", data.display()))?;
+    match findings.iter().find(|finding| finding.is_fatal) {
+        Some(Finding { what, state, .. }) => bail!("a broker cannot run here: {what}: {state}"),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 fn kernel(report: &HostReport) -> Finding {
-    Finding {
-        what: "kernel",
-        state: report.kernel.clone(),
-        advice: report.ring.as_ref().err().map(|error| error.to_string()),
+    let version = &report.kernel;
+    match &report.ring {
+        Ok(()) => Finding::new("kernel", version, None),
+        Err(error) => {
+            let advice =
+                "the broker needs io_uring; check the kernel version and any seccomp profile";
+            Finding::fatal("kernel", format!("{version}: {error}"), advice)
+        }
     }
 }
 
 fn switch(report: &HostReport) -> Finding {
-    let (state, advice) = match report.io_uring_disabled {
-        None | Some(0) => ("io_uring is enabled".to_owned(), None),
-        Some(value) => (
+    match report.io_uring_disabled {
+        None | Some(0) => Finding::new("io_uring", "io_uring is enabled", None),
+        Some(value) => Finding::new(
+            "io_uring",
             format!("kernel.io_uring_disabled = {value}"),
-            Some("sysctl -w kernel.io_uring_disabled=0".to_owned()),
+            Some("run `sysctl -w kernel.io_uring_disabled=0`"),
         ),
-    };
-    Finding {
-        what: "io_uring",
-        state,
-        advice,
     }
 }
 
@@ -74,90 +109,104 @@ fn memory_lock(report: &HostReport) -> Finding {
         .map_or("unlimited".to_owned(), |bytes| {
             format!("{} KiB", bytes >> 10)
         });
-    let advice = (!report.memory_is_registered && report.ring.is_ok()).then(|| {
-        let text = "writes cost about a quarter more CPU without registered memory: set `LimitMEMLOCK=infinity` for the service";
-        text.to_owned()
-    });
-    Finding {
-        what: "memlock",
-        state: limit,
-        advice,
-    }
+    let advice = (!report.memory_is_registered && report.ring.is_ok()).then_some(
+        "too low to register buffers, so writes use about 25% more CPU; set `LimitMEMLOCK=infinity` for the service",
+    );
+    Finding::new("memlock", limit, advice)
 }
 
 fn open_files(report: &HostReport) -> Finding {
-    let hard = report.open_files.hard;
+    let (soft, hard) = (report.open_files.soft, report.open_files.hard);
     let advice = (hard < CONNECTIONS_MAX as u64).then(|| {
-        format!("each connection and each segment takes one: raise the hard limit (`LimitNOFILE={CONNECTIONS_MAX}` for the service)")
+        format!("each connection and segment needs a file descriptor; set `LimitNOFILE={CONNECTIONS_MAX}` for the service")
     });
-    Finding {
-        what: "open files",
-        state: format!("{} now, {hard} at most", report.open_files.soft),
-        advice,
+    let state = format!("soft limit {soft}, hard limit {hard}");
+    Finding::new("open files", state, advice.as_deref())
+}
+
+/// Whether the tail can be in shared memory. If not, the broker still starts.
+fn shared_memory(config: &BrokerConfig) -> Finding {
+    let what = "shared memory";
+    let Some(directory) = &config.tail_dir else {
+        return Finding::new(what, "not used: acknowledgements wait for the disk", None);
+    };
+    let (shown, mib) = (directory.display(), (config.tail_bytes >> 20) + 1);
+    match try_memory(directory, config.tail_bytes) {
+        Ok(()) => Finding::new(what, format!("{shown} has room for {mib} MiB"), None),
+        Err(error) => {
+            let advice = format!(
+                "the broker starts, but acks=1 and write.caching wait for the disk; set --tail-dir to a tmpfs with {mib} MiB free"
+            );
+            Finding::new(what, format!("{shown}: {error}"), Some(&advice))
+        }
     }
 }
 
-/// Whether the newest records can lie where a killed process leaves them.
-fn shared_memory(directory: Option<&Path>, bytes: usize) -> Finding {
-    let (state, advice) = match directory.map(|directory| (directory, try_memory(directory, bytes)))
-    {
-        None => ("not used: answers wait for the disk".to_owned(), None),
-        Some((directory, Ok(()))) => (format!("{} has room", directory.display()), None),
-        Some((directory, Err(error))) => (
-            format!("{}: {error}", directory.display()),
-            Some(format!(
-                "answers with `acks=1` and of cached topics wait for the disk: let `--tail-dir` have {} MiB, of memory that outlives the process",
-                (bytes >> 20) + 1
-            )),
-        ),
-    };
-    Finding {
-        what: "shared memory",
-        state,
-        advice,
+/// Whether this broker can store its data in the directory, and how.
+fn disk(data: &Path, id: Option<i32>) -> Finding {
+    let (what, shown) = ("data directory", data.display());
+    let is_new = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
+    let created: Vec<&Path> = data.ancestors().take_while(is_new).collect();
+    let probed = probe_directory(data);
+    // A directory that root left behind would stop a broker that runs as another user.
+    for directory in created {
+        let _ = std::fs::remove_dir(directory);
     }
+    let found = match probed {
+        Ok(found) => found,
+        Err(error) => {
+            let advice = "set --data to a directory that the broker's user can write to";
+            return Finding::fatal(what, format!("{shown}: {error}"), advice);
+        }
+    };
+    if let Some(Err(error)) = id.map(|id| data_directory::check_owner(data, id)) {
+        return Finding::fatal(what, format!("{error:#}"), "correct --id or --data");
+    }
+    let advice = match data_directory::is_locked(data) {
+        true => Some("a running broker has locked it; stop that broker before starting this one"),
+        false => advice(&found),
+    };
+    Finding::new(what, format!("{shown}: {}", describe(&found)), advice)
 }
 
-/// Whether a broker's data can be in this directory, and how.
-fn disk(data: &Path) -> Finding {
-    let shown = data.display();
-    let (state, advice) = match probe_directory(data) {
-        Ok(found) => (
-            format!("{shown}: {}", describe(&found)),
-            advice(&found).map(str::to_owned),
-        ),
-        Err(error) => (
-            format!("{shown}: {error}"),
-            Some("no broker can run on it".to_owned()),
-        ),
-    };
-    Finding {
-        what: "data directory",
-        state,
-        advice,
+fn port(flag: &'static str, address: SocketAddr) -> Finding {
+    match TcpListener::bind(address) {
+        Ok(_) => Finding::new(flag, format!("{address} is free"), None),
+        Err(error) if error.kind() == ErrorKind::AddrInUse => {
+            let advice = format!("stop the process that listens there, or change --{flag}");
+            Finding::new(flag, format!("{address} is in use"), Some(&advice))
+        }
+        Err(error) => {
+            let advice = format!("set --{flag} to an address of this host");
+            Finding::fatal(
+                flag,
+                format!("cannot listen on {address}: {error}"),
+                &advice,
+            )
+        }
     }
 }
 
 /// How records are stored on a file system.
 pub(crate) fn describe(found: &FileSystem) -> &'static str {
     match (found.full, found.unbuffered, found.reserves) {
-        (true, _, _) => "no room for one block: partitions take no records until there is",
-        (false, true, true) => "unbuffered writes into reserved space",
-        (false, true, false) => "unbuffered writes, each extent written with zeros first",
-        (false, false, true) => "writes through the page cache into reserved space",
+        (true, _, _) => "the disk is full; partitions accept no records until space is freed",
+        (false, true, true) => "direct I/O and fallocate are supported",
+        (false, true, false) => "fallocate is not supported, so segments are zero-filled first",
+        (false, false, true) => "direct I/O is not supported, so writes use the page cache",
         (false, false, false) => {
-            "writes through the page cache, each extent written with zeros first"
+            "direct I/O and fallocate are not supported, so writes use the page cache and segments are zero-filled first"
         }
     }
 }
 
-/// What to change, if storing costs more than it need.
+/// What to change, if the file system is full or slower than it could be.
 pub(crate) fn advice(found: &FileSystem) -> Option<&'static str> {
     if found.full {
-        Some("make room")
+        Some("free some disk space")
     } else if found.unbuffered && found.reserves {
         None
     } else {
-        Some("it works but costs more: ext4 and XFS with blocks of 4 KiB do without")
+        Some("the broker works, but is faster on ext4 or XFS with 4 KiB blocks")
     }
 }

@@ -29,7 +29,7 @@ impl DataDirectory {
     pub fn open(path: &Path, broker: i32) -> anyhow::Result<DataDirectory> {
         let shown = path.display();
         fs::create_dir_all(path)
-            .with_context(|| format!("cannot make the data directory {shown}"))?;
+            .with_context(|| format!("cannot create the data directory {shown}"))?;
         let lock_path = path.join(LOCK_FILE);
         if !lock_path.exists() && path.join(PATHS_FILE).exists() {
             lock_guard::restore(path, &lock_path, KEEPS_TAILS)
@@ -57,8 +57,24 @@ impl DataDirectory {
 
     /// A copy of the lock for whoever may still write when the process is gone.
     pub fn lock(&self) -> anyhow::Result<File> {
-        self.lock.try_clone().context("cannot copy a lock")
+        self.lock
+            .try_clone()
+            .context("cannot duplicate the descriptor of the data directory's lock file")
     }
+}
+
+/// Fails if the directory belongs to another broker. It writes nothing.
+pub(super) fn check_owner(path: &Path, broker: i32) -> anyhow::Result<()> {
+    match path.join(IDENTITY_FILE).exists() {
+        true => check_identity(path, broker),
+        false => Ok(()),
+    }
+}
+
+/// Whether a running broker holds the directory's lock.
+pub(super) fn is_locked(path: &Path) -> bool {
+    let lock = File::open(path.join(LOCK_FILE));
+    lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 /// Notes that from now on some records may be in shared memory alone.
@@ -90,7 +106,7 @@ fn check_identity(path: &Path, broker: i32) -> anyhow::Result<()> {
     let shown = file.display();
     if file
         .try_exists()
-        .with_context(|| format!("cannot look for {shown}"))?
+        .with_context(|| format!("cannot access {shown}"))?
     {
         let text = fs::read_to_string(&file).with_context(|| format!("cannot read {shown}"))?;
         return match text.trim().parse::<i32>() {
@@ -99,7 +115,7 @@ fn check_identity(path: &Path, broker: i32) -> anyhow::Result<()> {
                 "the data directory {} belongs to broker {owner}, not {broker}",
                 path.display()
             ),
-            Err(_) => bail!("{shown} is damaged: it must hold the broker's id"),
+            Err(_) => bail!("{shown} is corrupt: it must contain the broker id"),
         };
     }
     let mut identity = File::create(&file).with_context(|| format!("cannot write {shown}"))?;

@@ -4,14 +4,15 @@
 use crate::control::LinkMetrics;
 use crate::io::Instant;
 use crate::limits::SCRAPERS_MAX;
+use crate::metrics::page;
 use crate::partition::lease::Lease;
 use axum::Router;
 use axum::extract::State;
-use axum::http::{StatusCode, header};
-use axum::response::IntoResponse;
+use axum::http::StatusCode;
+use axum::response::Response;
 use axum::routing::get;
-use control_api::scrapers;
-use prometheus::{Registry, TextEncoder};
+use control_api::scrapers::{self, Scrape};
+use prometheus::Registry;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -53,24 +54,13 @@ async fn serve(listener: TcpListener, pages: Pages) {
         .route("/readyz", get(ready))
         .with_state(pages);
     if let Err(error) = scrapers::serve(listener, SCRAPERS_MAX, router).await {
-        tracing::error!(%error, "metrics are no longer served");
+        tracing::error!(%error, "the metrics listener failed; restart the broker to serve metrics again");
     }
 }
 
-async fn metrics(State(pages): State<Pages>) -> impl IntoResponse {
+async fn metrics(State(pages): State<Pages>, scrape: Scrape) -> Response {
     pages.link.show_lease(&pages.lease, (pages.now)());
-    match TextEncoder::new().encode_to_string(&pages.registry.gather()) {
-        Ok(text) => (
-            StatusCode::OK,
-            [(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)],
-            text,
-        ),
-        Err(error) => (
-            StatusCode::INTERNAL_SERVER_ERROR,
-            [(header::CONTENT_TYPE, "text/plain")],
-            format!("{error}\n"),
-        ),
-    }
+    scrape.respond(page::render(&pages.registry, scrape.offsets))
 }
 
 /// Whoever supervises the process may start another when this fails.
@@ -91,7 +81,8 @@ async fn ready(State(pages): State<Pages>) -> (StatusCode, String) {
     } else if !pages.in_service.load(Ordering::Acquire) {
         (
             StatusCode::SERVICE_UNAVAILABLE,
-            "not in service: the control plane has not admitted this broker\n".to_owned(),
+            "not ready: this broker is fenced or has not registered with the controllers\n"
+                .to_owned(),
         )
     } else if opening > 0 {
         (

@@ -69,7 +69,7 @@ impl KeptTails {
         let users = [listed.uid(), ring::host::user()];
         let open = |path: &Path| {
             if !is_keeping {
-                let text = "an older version has run here since";
+                let text = "an older broker version has since run on this data directory";
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
             TailFile::open(path, boot, &users)
@@ -79,8 +79,12 @@ impl KeptTails {
             match open(&path) {
                 Ok(file) => files.push(file),
                 Err(error) => {
-                    tracing::warn!(file = %path.display(), %error, "records that an earlier process had answered may be gone");
-                    mark_lost(data).context("cannot note a loss in the data directory")?;
+                    tracing::warn!(
+                        file = %path.display(), %error,
+                        "cannot recover a shared-memory file; acknowledged but unflushed records may be lost on this replica"
+                    );
+                    mark_lost(data)
+                        .context("cannot record the possible data loss in the data directory")?;
                 }
             }
         }
@@ -163,12 +167,13 @@ impl KeptTails {
             bytes += replayed.with_context(|| {
                 let path = tail.path.display();
                 format!(
-                    "cannot write to the logs the answered records that only {path} has: make room, or give them up by removing that file"
+                    "cannot write the acknowledged records in shared-memory file {path} to the logs (free disk space, or remove that file \
+                     to discard them)"
                 )
             })?;
         }
         if bytes > 0 {
-            tracing::info!(bytes, "the logs have got what only memory had");
+            tracing::info!(bytes, "recovered unwritten records from shared memory");
         }
         self.remove();
         Ok(())
@@ -185,7 +190,7 @@ impl KeptTails {
         for path in [self.data.join(PATHS_FILE)].into_iter().chain(files) {
             match fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    tracing::warn!(file = %path.display(), %error, "cannot remove what is not needed any more");
+                    tracing::warn!(file = %path.display(), %error, "cannot remove a file that is no longer needed");
                 }
                 _ => {}
             }
@@ -224,12 +229,18 @@ impl ListedTail {
         });
         match rewritten {
             Ok(()) => {
-                tracing::info!(file = %self.path().display(), "every record that was acknowledged from the removed file is written");
+                tracing::info!(
+                    file = %self.path().display(),
+                    "all records acknowledged from the removed shared-memory file have been written to the logs"
+                );
             }
             // The broker has stopped meanwhile.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                tracing::warn!(file = %self.list.display(), %error, "cannot update the list of shared-memory files: a kill will be reported as a loss");
+                tracing::warn!(
+                    file = %self.list.display(), %error,
+                    "cannot update the list of shared-memory files; after a crash the broker will report possible data loss"
+                );
             }
         }
     }
@@ -281,13 +292,13 @@ impl TailFile {
             || !users.contains(&found.uid())
             || found.mode() & WRITTEN_BY_OTHERS != 0
         {
-            let text = "another user may have written the file";
+            let text = "not a regular file, or another user may have written it";
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
         }
         let file = File::open(path)?;
         lock_soon(&file)?;
         let (buffer_bytes, buffers) = shape(&file, boot).ok_or_else(|| {
-            let text = "the file is not of this boot, or not of this version";
+            let text = "the file was written before the last reboot or by another broker version";
             io::Error::new(io::ErrorKind::InvalidData, text)
         })?;
         Ok(TailFile {

@@ -22,13 +22,13 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) fn create(data: &Path, lock: &Path) {
     remove(data);
     if let Err(error) = fs::hard_link(lock, data.join(GUARD_FILE)) {
-        tracing::warn!(%error, "cannot make a hard link to the lock file: do not remove that file after a kill");
+        tracing::warn!(%error, "cannot create a hard link to the lock file; do not remove the lock file after a crash");
         return;
     }
     let (guard, lock) = (data.join(GUARD_FILE), lock.to_owned());
     let watcher = std::thread::Builder::new().name("lock-guard".to_owned());
     if let Err(error) = watcher.spawn(move || watch(&guard, &lock)) {
-        tracing::warn!(%error, "cannot watch the lock file: do not remove it while the broker runs");
+        tracing::warn!(%error, "cannot watch the lock file; do not remove it while the broker is running");
     }
 }
 
@@ -40,7 +40,7 @@ fn watch(guard: &Path, lock: &Path) {
             return;
         };
         if found.nlink() == 1 && fs::hard_link(guard, lock).is_ok() {
-            tracing::warn!(file = %lock.display(), "the lock file was removed while the broker runs; restored it");
+            tracing::warn!(file = %lock.display(), "the lock file was removed while the broker was running; restored it");
         }
     }
 }

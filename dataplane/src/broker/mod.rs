@@ -54,11 +54,10 @@ const LISTEN_BACKLOG: u32 = 4096;
 /// Runs a broker until SIGTERM or SIGINT; everything is flushed when it returns.
 pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
     // Before any thread is started: they inherit the blocked signals.
-    let termination = ring::signals::termination().context("cannot take over signals")?;
-    let open_files =
-        ring::host::raise_open_files().context("cannot raise the limit of open files")?;
+    let termination = ring::signals::termination().context("cannot install the signal handlers")?;
+    let open_files = ring::host::raise_open_files().context("cannot raise the open file limit")?;
     let directory = DataDirectory::open(&config.data, config.id)?;
-    let boot = boot_of_host().context("cannot tell which boot of the host this is")?;
+    let boot = boot_of_host().context("cannot read the host's boot id from /proc")?;
     let unusable = || format!("cannot use the data directory {}", config.data.display());
     let file_system = probe_directory(&config.data).with_context(unusable)?;
     KeptTails::recover(&config.data, &boot, file_system.unbuffered)?;
@@ -70,7 +69,7 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
     }
     if disk.lost_power {
         tracing::warn!(
-            "the host was booted, or shared memory was removed, since this broker ran, which had not ended in order: what was not flushed may be gone"
+            "unclean shutdown followed by a reboot or by the removal of shared memory: unflushed records may be lost on this broker"
         );
     }
     if check::advice(&file_system).is_some() {
@@ -78,8 +77,9 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
         tracing::warn!(data = %config.data.display(), "{how}. See `millrace-broker check`");
     }
     let stored = load_image(&config.data)?.unwrap_or_default();
-    let metrics = Metrics::new().context("cannot make the metrics")?;
-    let link_metrics = LinkMetrics::new(&metrics.registry).context("cannot make the metrics")?;
+    let metrics = Metrics::new().context("cannot register the metrics")?;
+    let link_metrics =
+        LinkMetrics::new(&metrics.registry).context("cannot register the metrics")?;
     let controllers = Controllers {
         addresses: config.controllers.clone(),
         credentials: config.credentials.clone(),
@@ -101,7 +101,7 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
         // tokio panics if it has no blocking thread and cannot start one, so the first one stays.
         .thread_keep_alive(BLOCKING_THREAD_KEPT)
         .build()
-        .context("cannot start the control link")?;
+        .context("cannot start the controller client")?;
     runtime.spawn_blocking(|| ());
     if let Some(address) = config.metrics {
         let pages = Pages {
@@ -113,7 +113,7 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
             now: crate::io::ring::now,
         };
         http::start(address, pages)
-            .with_context(|| format!("cannot serve metrics at {address}"))?;
+            .with_context(|| format!("cannot serve metrics on {address} (--metrics)"))?;
     }
     let tails = keep_tails(&config, disk.id, &boot);
     let places = Places {
@@ -148,7 +148,7 @@ fn keep_tails(config: &BrokerConfig, disk: DiskId, boot: &str) -> Option<KeptTai
         KeptTails::begin(data, directory, disk, boot, config.shards, buffers, extra)
     });
     let refused = |error: &io::Error| {
-        tracing::warn!(directory = %directory.display(), %error, "no shared memory for the newest records: answers wait for the disk. See `--tail-dir`");
+        tracing::warn!(directory = %directory.display(), %error, "cannot use shared memory, so every acknowledgement waits for the disk; set --tail-dir to a tmpfs with enough free space");
     };
     begun.inspect_err(refused).ok()
 }
@@ -243,7 +243,7 @@ fn start_shards(
     let (started, outcomes) = mpsc::channel();
     let mut threads = Vec::new();
     let tails_removed =
-        tail_watch::register_counter(&metrics.registry).context("cannot make the metrics")?;
+        tail_watch::register_counter(&metrics.registry).context("cannot register the metrics")?;
     for seat in seats {
         let thread = thread::Builder::new().name(format!("shard-{}", seat.id.0));
         let shard = ShardThread {
@@ -268,9 +268,7 @@ fn start_shards(
     }
     drop(started);
     for _ in 0..threads.len() {
-        outcomes
-            .recv()
-            .context("a shard ended before it served")??;
+        outcomes.recv().context("a shard exited during startup")??;
     }
     Ok(threads)
 }
@@ -312,7 +310,7 @@ impl ShardThread {
     fn serve(self, started: &mpsc::Sender<anyhow::Result<()>>) -> anyhow::Result<()> {
         let id = self.seat.id;
         if let Err(error) = ring::host::pin_to_cpu(id.0) {
-            tracing::warn!(shard = id.0, %error, "cannot pin the shard to a core");
+            tracing::warn!(shard = id.0, %error, "cannot pin the shard to a CPU core; running unpinned");
         }
         let ring = Ring::new(RingConfig {
             receive_buffer_bytes: RECEIVE_BUFFER_BYTES,
@@ -328,12 +326,12 @@ impl ShardThread {
             .context("cannot keep the data directory locked")?;
         if id.0 == 0 && !ring.memory_is_registered() {
             tracing::warn!(
-                "memory cannot be registered under this memlock limit; writes cost more. See `millrace-broker check`"
+                "the memlock limit is too low to register buffers, so writes use more CPU; set LimitMEMLOCK=infinity or `ulimit -l unlimited`"
             );
         }
         let listen = |address| {
             let listener = ring.listen(address, LISTEN_BACKLOG);
-            listener.with_context(|| format!("cannot listen at {address}"))
+            listener.with_context(|| format!("cannot listen on {address} (--listen)"))
         };
         let listener = self.listen.map(listen).transpose()?;
         let io = RingIo::new(ring.clone());

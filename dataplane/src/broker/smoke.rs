@@ -46,21 +46,28 @@ pub fn run(bootstrap: &str) -> Result<()> {
     let worked = exchange(bootstrap, &topic);
     let deleted = Client::open(bootstrap).and_then(|mut client| delete(&mut client, &topic));
     worked.and(deleted)?;
-    println!("{bootstrap} takes a record and gives it back");
+    println!("{bootstrap}: produced and consumed a test record");
     Ok(())
 }
 
 fn exchange(bootstrap: &str, topic: &str) -> Result<()> {
     let mut client = Client::open(bootstrap)?;
-    let address = until("the topic has no leader", || leader(&mut client, topic))?;
+    let address = until("timed out waiting for a leader of the test topic", || {
+        leader(&mut client, topic)
+    })?;
     drop(client);
     let mut leader = Client::open(&address)?;
     let value = topic.as_bytes();
-    until("the record was not taken", || {
+    until("timed out producing the test record", || {
         produce(&mut leader, topic, value)
     })?;
-    let found = until("the record did not come back", || fetch(&mut leader, topic))?;
-    ensure!(found == value, "the record came back changed");
+    let found = until("timed out consuming the test record", || {
+        fetch(&mut leader, topic)
+    })?;
+    ensure!(
+        found == value,
+        "the consumed record differs from the produced one"
+    );
     Ok(())
 }
 
@@ -98,7 +105,7 @@ fn create(client: &mut Client, topic: &str) -> Result<()> {
                 topics.try_for_each(|topic| check(topic.error_code))
             },
         )
-        .context("cannot create a topic")
+        .context("cannot create the test topic")
 }
 
 fn delete(client: &mut Client, topic: &str) -> Result<()> {
@@ -119,7 +126,7 @@ fn delete(client: &mut Client, topic: &str) -> Result<()> {
                 topics.try_for_each(|topic| check(topic.error_code))
             },
         )
-        .context("cannot delete the topic")
+        .context("cannot delete the test topic")
 }
 
 /// Where the partition's leader is, once it has one.
@@ -183,7 +190,9 @@ fn produce(leader: &mut Client, topic: &str, value: &[u8]) -> Result<Option<()>>
                 .responses
                 .iter()
                 .flat_map(|topic| topic.partition_responses.iter());
-            let partition = partitions.next().context("an answer without a partition")?;
+            let partition = partitions
+                .next()
+                .context("the Produce response has no partition")?;
             Ok(led(partition.error_code)?.then_some(()))
         },
     )
@@ -220,7 +229,9 @@ fn fetch(leader: &mut Client, topic: &str) -> Result<Option<Vec<u8>>> {
                 .responses
                 .iter()
                 .flat_map(|topic| topic.partitions.iter());
-            let partition = partitions.next().context("an answer without a partition")?;
+            let partition = partitions
+                .next()
+                .context("the Fetch response has no partition")?;
             if !led(partition.error_code)? {
                 return Ok(None);
             }
@@ -237,7 +248,7 @@ fn first_value(records: &Records<'_>) -> Result<Option<Vec<u8>>> {
     batch.validate()?;
     let payload = batch.records.to_vec();
     let record = RecordIter::new(&payload).next();
-    let record = record.context("a batch without records")??;
+    let record = record.context("the fetched batch has no records")??;
     Ok(record.value.map(<[u8]>::to_vec))
 }
 
@@ -266,7 +277,9 @@ impl Client {
     fn open(address: &str) -> Result<Client> {
         let connect = || -> Result<TcpStream> {
             let mut addresses = address.to_socket_addrs()?;
-            let first = addresses.next().context("it has no address")?;
+            let first = addresses
+                .next()
+                .context("the host name resolves to no address")?;
             let stream = TcpStream::connect_timeout(&first, ANSWER_WAIT)?;
             stream.set_read_timeout(Some(ANSWER_WAIT))?;
             stream.set_write_timeout(Some(ANSWER_WAIT))?;
@@ -300,12 +313,12 @@ impl Client {
         encode(&mut writer, version)?;
         writer.end_frame(start)?;
         let answer = self.exchange(&frame);
-        let answer = answer.with_context(|| format!("no answer to {}", api.api().name))?;
+        let answer = answer.with_context(|| format!("no response to {}", api.api().name))?;
         let mut reader = Reader::new(&answer);
         let header = ResponseHeader::decode(&mut reader, api, version)?;
         ensure!(
             header.correlation_id == self.correlation_id,
-            "an answer to another request"
+            "the response has the wrong correlation id"
         );
         decode(&mut reader, version)
     }
@@ -435,7 +448,7 @@ mod tests {
         thread::scope(|scope| {
             scope.spawn(|| drop(listener.accept()));
             let error = format!("{:#}", run(&address).unwrap_err());
-            assert!(error.contains("no answer to CreateTopics"), "{error}");
+            assert!(error.contains("no response to CreateTopics"), "{error}");
         });
         drop(listener);
         let error = format!("{:#}", run(&address).unwrap_err());

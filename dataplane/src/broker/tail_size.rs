@@ -82,7 +82,7 @@ pub(super) async fn follow_readers(
         };
         let (result, now) = changed;
         if let Err(error) = result {
-            tracing::debug!(%error, "memory for recent records keeps its size");
+            tracing::debug!(%error, "cannot resize the tail cache");
         }
         goes_on = now != grown;
         grown = now;

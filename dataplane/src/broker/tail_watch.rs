@@ -19,7 +19,8 @@ const CHECK_INTERVAL_MS: u64 = 250;
 pub(super) fn register_counter(registry: &Registry) -> prometheus::Result<IntCounter> {
     let counter = IntCounter::new(
         "millrace_tail_files_removed_total",
-        "Shared-memory files that were removed while the broker used them. Their shards acknowledge only after the write until a restart.",
+        "Shared-memory files that were removed while in use. Until a restart, the affected shards acknowledge records only after writing \
+         them to disk.",
     )?;
     registry.register(Box::new(counter.clone()))?;
     Ok(counter)
@@ -44,7 +45,7 @@ async fn watch<I: Io>(shard: Rc<Shard<I>>, tail: ListedTail, removed: IntCounter
     tracing::error!(
         shard = shard.id.0,
         file = %tail.path().display(),
-        "the shared-memory file was removed: this shard acknowledges records only after it has written them, until the broker restarts. \
+        "the shared-memory file was removed; until the broker restarts, this shard acknowledges records only after writing them to disk. \
          If systemd removed the file, set RemoveIPC=no or run the broker as a system user"
     );
     // A poisoned log has given up writes, so memory may hold the only copy of records that it acknowledged.
@@ -54,6 +55,9 @@ async fn watch<I: Io>(shard: Rc<Shard<I>>, tail: ListedTail, removed: IntCounter
     }
     let unlisting = std::thread::Builder::new().name("tail-unlist".to_owned());
     if let Err(error) = unlisting.spawn(move || tail.unlist()) {
-        tracing::warn!(%error, "cannot start a thread to update the list of shared-memory files: a kill will be reported as a loss");
+        tracing::warn!(
+            %error,
+            "cannot start a thread to update the list of shared-memory files; after a crash the broker will report possible data loss"
+        );
     }
 }

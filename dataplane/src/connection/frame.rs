@@ -26,11 +26,11 @@ pub use crate::connection::frame_memory::FrameMemory;
 pub enum FrameError {
     #[error(transparent)]
     BadLength(#[from] wire::FrameError),
-    #[error("the connection ended inside a frame")]
+    #[error("the connection closed in the middle of a frame")]
     Truncated,
-    #[error("a frame took long, and others waited for its memory")]
+    #[error("a frame arrived too slowly while other connections were waiting for memory")]
     Stalled,
-    #[error("no memory for a frame of {0} bytes")]
+    #[error("cannot allocate memory for a frame of {0} bytes")]
     NoMemory(usize),
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -320,7 +320,7 @@ impl<I: Io> FrameReader<I> {
             .or_else(|| Buffer::allocate(PREFIX_BYTES));
         let mut buffer = buffer.ok_or(FrameError::NoMemory(PREFIX_BYTES))?;
         let cleared = buffer.clear();
-        assert!(cleared, "nothing views a length");
+        assert!(cleared, "the length prefix buffer is still referenced");
         let receiving = self.io.receive_into(&self.socket, buffer, PREFIX_BYTES);
         let (received, buffer) = receiving.await;
         match received? {
@@ -378,7 +378,7 @@ impl<I: Io> FrameReader<I> {
             let piece = self
                 .pieces
                 .front_mut()
-                .expect("available counts the pieces");
+                .expect("the available bytes should be buffered");
             let take = left.min(piece.len());
             piece.advance(take);
             if piece.is_empty() {
@@ -410,7 +410,7 @@ impl<I: Io> FrameReader<I> {
             let piece = self
                 .pieces
                 .front_mut()
-                .expect("available counts the pieces");
+                .expect("the available bytes should be buffered");
             if piece.len() > left {
                 pieces.push(piece.split_to(left));
                 break;
@@ -479,7 +479,7 @@ impl<I: Io> FrameReader<I> {
                 pace::give_way().await;
             }
         }
-        unreachable!("the buffer is put back in every round")
+        unreachable!("the receive buffer was not returned")
     }
 }
 

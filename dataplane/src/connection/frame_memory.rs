@@ -258,7 +258,7 @@ impl FrameMemory {
     fn try_charge_step(&self, frame: &mut LargeBuffer, bytes: usize) -> bool {
         let (charged, left) = (self.large.charged(), self.large.left());
         let fits = !frame.is_huge || left >= bytes + (charged + left) / LARGE_FRAME_HEADROOM_PART;
-        let lent = Arc::get_mut(&mut frame.lent).expect("nobody views a frame before it is whole");
+        let lent = Arc::get_mut(&mut frame.lent).expect("an incomplete frame should not be shared");
         if lent.reserve.is_some() || (fits && lent.charge.resize(lent.charge.bytes() + bytes)) {
             return true;
         }

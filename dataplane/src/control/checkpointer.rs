@@ -88,7 +88,7 @@ impl Checkpointer {
         let request = Request::ReportDiskGeneration { broker, generation };
         if door.call(request).await? == (Response::DiskChecked { is_older: true }) {
             tracing::warn!(
-                "the data directory is an older copy of the one that this broker last ran on; its replicas catch up before they lead"
+                "the data directory is an older copy of the one this broker last used; its replicas must catch up before they can lead"
             );
         }
         if self.registration.replace(Some(broker)) != Some(broker) {
@@ -167,6 +167,6 @@ fn decode(bytes: &[u8]) -> Result<ReplicaCheckpoint, String> {
         Some((crc, archive)) if crc32c::crc32c(archive) == u32::from_le_bytes(*crc) => {
             codec::decode(archive).map_err(|error| error.to_string())
         }
-        Some(_) | None => Err("its checksum does not match".to_owned()),
+        Some(_) | None => Err("checksum mismatch".to_owned()),
     }
 }

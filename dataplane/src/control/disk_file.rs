@@ -46,7 +46,10 @@ pub fn open_disk(
 ) -> io::Result<BrokerDisk> {
     let id = match read(data, DISK_FILE)? {
         Some(text) => parse_disk(&text).ok_or_else(|| {
-            let text = format!("{} is damaged", data.join(DISK_FILE).display());
+            let text = format!(
+                "{} is corrupt: it must contain 32 hexadecimal digits",
+                data.join(DISK_FILE).display()
+            );
             io::Error::new(ErrorKind::InvalidData, text)
         })?,
         None => {

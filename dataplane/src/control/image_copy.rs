@@ -120,7 +120,7 @@ impl ImageCopy {
         tracing::error!(
             term,
             index,
-            "this broker's metadata is not the cluster's, {how}: taking a snapshot"
+            "this broker's metadata has diverged ({how}); fetching a snapshot"
         );
         self.divergences += 1;
     }

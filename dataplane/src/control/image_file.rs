@@ -12,9 +12,9 @@ const FILE: &str = "metadata.image";
 /// Why a file's bytes are no image.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
-    #[error("it is too short")]
+    #[error("the file is truncated")]
     TooShort,
-    #[error("its checksum does not match")]
+    #[error("checksum mismatch")]
     WrongChecksum,
     #[error(transparent)]
     Codec(#[from] CodecError),
@@ -29,7 +29,7 @@ pub fn load_image(data: &Path) -> io::Result<Option<MetadataImage>> {
         Err(error) => return Err(error),
     };
     let unreadable = |reason| {
-        let text = format!("{} cannot be read: {reason}", data.join(FILE).display());
+        let text = format!("cannot read {}: {reason}", data.join(FILE).display());
         io::Error::new(io::ErrorKind::InvalidData, text)
     };
     decode_image(&bytes).map(Some).map_err(unreadable)
@@ -87,7 +87,7 @@ mod tests {
         let mut bytes = encode_image(&MetadataImage::default());
         for (kind, version, said) in [
             (120, 9, "a metadata image MetadataImage of version 9"),
-            (0, 1, "a program that wrote no kinds"),
+            (0, 1, "an old format without a type tag"),
             (225, 1, "a snapshot"),
         ] {
             bytes[4..6].copy_from_slice(&[kind, version]);
@@ -108,7 +108,9 @@ mod tests {
         let newest = Level::NEWEST.0;
         assert_eq!(
             refused,
-            format!("it is at feature level 99, and this program supports levels 1 to {newest}")
+            format!(
+                "the data is at feature level 99, but this program supports levels 1 to {newest}; run a release that supports that level"
+            )
         );
     }
 

@@ -209,7 +209,7 @@ impl<D: Door> Link<D> {
     /// What cannot be marked is taken for a loss of power at the next start, which costs a replica its place and no data.
     async fn mark_disk(&self, unflushed: bool) {
         if let Err(error) = self.door.mark_disk(unflushed).await {
-            tracing::error!(%error, "cannot mark the data directory");
+            tracing::error!(%error, "cannot update boot.id in the data directory, which marks an unclean shutdown");
         }
     }
 
@@ -260,7 +260,7 @@ impl<D: Door> Link<D> {
                 self.door.speak_at(level);
             },
         };
-        tracing::debug!(%reason, "following the metadata again");
+        tracing::debug!(%reason, "the metadata stream ended; reconnecting");
         self.step(Event::StreamEnded);
     }
 

@@ -343,7 +343,7 @@ impl Machine {
         if now > self.last_turn.after_ms(self.lease_ms) {
             if self.confirmation == Confirmation::Held {
                 tracing::warn!(
-                    "this process was held up for longer than its lease: asking the control plane before it appends again"
+                    "this process was paused for longer than its lease; appends are suspended until a controller confirms its registration"
                 );
             }
             self.watchdog.excuse(now);
@@ -394,7 +394,7 @@ impl Machine {
             self.effects.push(Effect::Beat(beat));
         }
         if self.behind.is_some_and(|(_, until)| until <= now) {
-            tracing::warn!("left a controller that lags behind; following another one");
+            tracing::warn!("the controller serving metadata is lagging; switching to another one");
             self.behind = None;
             self.watch_at = Some(now);
         }
@@ -451,19 +451,17 @@ impl Machine {
                 let since = *self.refused_since.get_or_insert(now);
                 if since == now {
                     tracing::warn!(
-                        "another process is registered under this broker's id; waiting for its session to end"
+                        "another process is registered with this broker id; waiting for its session to expire"
                     );
                 } else if now >= since.after_ms(REFUSED_MS_MAX) {
-                    self.give_up(
-                        now,
-                        "another process that lives is registered under this broker's id",
-                    );
+                    self.give_up(now, "another process with this broker id is still running");
                 }
                 return;
             }
             ControlError::WrongCluster(own) => {
                 let reason = format!(
-                    "this broker's data belongs to cluster {own}, and the controllers to another"
+                    "cluster id mismatch: the data directory belongs to cluster {own}, and the controllers to another; check \
+                     --controllers and --data"
                 );
                 self.give_up(now, &reason);
             }
@@ -471,7 +469,7 @@ impl Machine {
             ControlError::UnsupportedLevel(reason) => self.give_up(now, reason),
             other => {
                 if std::mem::replace(&mut self.reachable, false) {
-                    tracing::warn!(reason = %other, "cannot register with the control plane; trying again");
+                    tracing::warn!(reason = %other, "cannot register with the controller quorum; retrying");
                 }
             }
         }
@@ -479,7 +477,7 @@ impl Machine {
     }
 
     fn join(&mut self, now: Instant, epoch: BrokerEpoch) {
-        tracing::info!(epoch = epoch.0, "registered with the control plane");
+        tracing::info!(epoch = epoch.0, "registered with the controller quorum");
         self.reachable = true;
         self.refused_since = None;
         self.copy.registered(now, epoch);
@@ -505,7 +503,7 @@ impl Machine {
             Err(Failure::Refused(_) | Failure::Unreachable) => {
                 if std::mem::replace(&mut self.reachable, false) {
                     tracing::warn!(
-                        "no controller answers heartbeats; partitions led here are served on"
+                        "controller quorum unreachable; still serving the partitions this broker leads"
                     );
                 }
             }
@@ -514,7 +512,7 @@ impl Machine {
 
     fn confirm(&mut self, now: Instant, sent: Instant, beaten: Beaten) {
         if !std::mem::replace(&mut self.reachable, true) {
-            tracing::info!("the control plane answers again");
+            tracing::info!("controller quorum reachable again");
         }
         self.refused_since = None;
         self.lease_ms = u64::from(beaten.lease_ms);
@@ -540,7 +538,9 @@ impl Machine {
 
     fn join_again(&mut self, now: Instant) {
         if let Standing::Joined(_) = self.standing {
-            tracing::warn!("the control plane may not know this broker; registering again");
+            tracing::warn!(
+                "the controllers may not have this broker's registration; registering again"
+            );
             self.standing = Standing::Joining;
             self.want_confirmation(now);
             self.beat_at = None;
@@ -597,13 +597,13 @@ impl Machine {
     }
 
     fn superseded(&mut self, now: Instant) {
-        self.give_up(now, "another process has taken this broker's id over");
+        self.give_up(now, "another process has taken over this broker id");
     }
 
     /// Stops for good, because this process has no right to its partitions.
     fn give_up(&mut self, now: Instant, reason: &str) {
         if self.reason.is_none() {
-            let reason = format!("{reason}: this one (id {}) stops", self.broker);
+            let reason = format!("stopping broker {}: {reason}", self.broker);
             tracing::error!("{reason}");
             self.reason = Some(reason);
         }

@@ -36,46 +36,46 @@ impl LinkMetrics {
         };
         let lease_seconds = Gauge::new(
             "millrace_control_lease_seconds",
-            "For how long this broker may still append if it hears nothing more; 0 while it may not.",
+            "Time left on this broker's lease to append; 0 while it may not append.",
         )?;
         registry.register(Box::new(lease_seconds.clone()))?;
         let beat_seconds = Histogram::with_opts(
             HistogramOpts::new(
                 "millrace_control_heartbeat_seconds",
-                "Time from sending a heartbeat to its answer; those that nobody answered are not in it.",
+                "Round-trip time of heartbeats to the controllers. Heartbeats without a response are not counted.",
             )
             .buckets(BEAT_SECONDS.to_vec()),
         )?;
         registry.register(Box::new(beat_seconds.clone()))?;
         let divergences = IntCounter::new(
             "millrace_metadata_divergences_total",
-            "Times that this broker's metadata was found not to be the controllers' and a snapshot was taken in its place.",
+            "Times that this broker's metadata differed from the controllers' and was replaced by a snapshot.",
         )?;
         registry.register(Box::new(divergences.clone()))?;
         Ok(LinkMetrics {
             registered: gauge(
                 "millrace_control_registered",
-                "1 while the control plane has this process registered.",
+                "1 while this broker is registered with the controllers.",
             )?,
             fenced: gauge(
                 "millrace_control_fenced",
-                "1 while this broker's metadata does not show it in service, so that it leads nothing.",
+                "1 while this broker's metadata shows it as fenced. A fenced broker leads no partitions.",
             )?,
             reachable: gauge(
                 "millrace_control_reachable",
-                "1 while a controller answers this broker's heartbeats.",
+                "1 while a controller responds to this broker's heartbeats.",
             )?,
             metadata_index: gauge(
                 "millrace_metadata_index",
-                "Index in the control plane's log that the metadata of the shards has reached.",
+                "Index in the metadata log that all shards have applied.",
             )?,
             metadata_lag: gauge(
                 "millrace_metadata_lag_entries",
-                "How far behind the controllers' leader the metadata of the shards was at the last heartbeat's answer.",
+                "Metadata log entries by which this broker was behind the active controller at the last heartbeat.",
             )?,
             shards_stuck: gauge(
                 "millrace_shards_stuck",
-                "Shards that have not run for ten seconds. While there is one, this broker leaves its partitions to others.",
+                "Shards that have not run for 10 seconds. A broker with a stuck shard gives up its leaderships.",
             )?,
             ahead: gauge(
                 "millrace_metadata_ahead_of_controllers",

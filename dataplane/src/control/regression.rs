@@ -89,14 +89,17 @@ pub(super) fn check_nothing_missing(ours: &MetadataImage, theirs: &MetadataImage
         match theirs.topics.get(&known.id) {
             None => return Err(format!("they do not have topic {}", known.name)),
             Some(topic) if topic.configs != known.configs => {
-                return Err(format!("they have other configs for topic {}", known.name));
+                return Err(format!(
+                    "they have different configs for topic {}",
+                    known.name
+                ));
             }
             Some(_) => {}
         }
     }
     match ours.broker_configs == theirs.broker_configs {
         true => Ok(()),
-        false => Err("they have other broker configs".to_owned()),
+        false => Err("they have different broker configs".to_owned()),
     }
 }
 
@@ -105,7 +108,9 @@ fn check_partition(ours: &PartitionRecord, theirs: &PartitionRecord) -> Checked 
     check_grows("the leader epoch", ours.leader_epoch.0, leader_epoch)?;
     check_grows("the partition epoch", ours.partition_epoch.0, epoch)?;
     match epoch == ours.partition_epoch.0 && theirs.replicas != ours.replicas {
-        true => Err(format!("they have other replicas in epoch {epoch}")),
+        true => Err(format!(
+            "they have different replicas in partition epoch {epoch}"
+        )),
         false => Ok(()),
     }
 }
@@ -115,7 +120,7 @@ fn check_reassignment_step(ours: &PartitionRecord, theirs: &PartitionRecord) -> 
     let includes = |all: &[BrokerId], some: &[BrokerId]| some.iter().all(|id| all.contains(id));
     match includes(&ours.replicas, &theirs.replicas) || includes(&theirs.replicas, &ours.replicas) {
         true => Ok(()),
-        false => Err("they have other replicas without a reassignment".to_owned()),
+        false => Err("they have different replicas without a reassignment".to_owned()),
     }
 }
 
@@ -134,7 +139,7 @@ fn check_broker(ours: &MetadataImage, theirs: &BrokerRecord) -> Checked {
         return Ok(());
     }
     Err(format!(
-        "they have another registration of broker {}, from index {}",
+        "they have a different registration of broker {}, from index {}",
         theirs.id, theirs.epoch.0
     ))
 }

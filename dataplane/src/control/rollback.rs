@@ -169,8 +169,8 @@ impl GuardedImage {
         };
         halt.report_at = now.after_ms(REPORT_PAUSE_MS);
         tracing::error!(
-            "this broker is ahead of the controllers, which were probably restored from an older copy: its metadata is at term \
-             {term}, index {index}, but {}. It accepts no writes and deletes nothing. To go on, stop the controllers and run \
+            "this broker is ahead of the controllers, which were probably restored from an older copy: its metadata is at term {term}, \
+             index {index}, but {}. The broker rejects writes and deletes nothing. To recover, stop the controllers and run \
              `millrace-controller restore` with the metadata.image files of all brokers (docs/backup-and-restore.md)",
             halt.evidence
         );
@@ -229,7 +229,9 @@ impl GuardedImage {
 
     fn take_snapshot(&mut self, theirs: MetadataImage) -> Result<Outcome, String> {
         if theirs.index < self.newest().image().index {
-            tracing::debug!("the controller knows less than this broker");
+            tracing::debug!(
+                "ignoring a metadata snapshot that is older than this broker's metadata"
+            );
             return match &self.halt {
                 Some(halt) => Err(halt.evidence.clone()),
                 None => Ok(Outcome::watch_after(WATCH_PAUSE_MS)),

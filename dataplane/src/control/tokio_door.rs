@@ -190,7 +190,7 @@ async fn learn_controllers(clients: [Rc<ControlClient>; 2], data: PathBuf, mut k
                 known = controllers;
                 let stored = aside(move || store_controllers(&data, &to_store)).await;
                 if let Err(error) = stored {
-                    tracing::warn!(%error, "cannot remember the controllers");
+                    tracing::warn!(%error, "cannot store the controller addresses in the data directory");
                 }
             }
         }

@@ -24,7 +24,7 @@ impl Watchdog {
     /// A shard says that it runs.
     pub(super) fn heard(&mut self, shard: ShardId, now: Instant) {
         if let Watched::Stuck = self.0[shard.0] {
-            tracing::info!(shard = shard.0, "the shard runs again");
+            tracing::info!(shard = shard.0, "the shard is responding again");
         }
         self.0[shard.0] = Watched::Runs { heard: now };
     }
@@ -48,7 +48,7 @@ impl Watchdog {
                 *watched = Watched::Stuck;
                 tracing::error!(
                     shard,
-                    "the shard is stuck: this broker leaves its partitions to others until it runs again"
+                    "the shard is stuck; suspending heartbeats so that other brokers take over leadership until it responds"
                 );
             }
         }

@@ -62,7 +62,7 @@ pub(crate) async fn follow_metadata<I: Io>(coordinator: Rc<Coordinator<I>>) {
                 report_at = Some(next_report);
                 tracing::warn!(%error, "cannot load consumer groups from the controllers; their clients get COORDINATOR_LOAD_IN_PROGRESS");
             } else {
-                tracing::debug!(%error, "cannot take over consumer groups yet");
+                tracing::debug!(%error, "cannot load consumer groups yet; retrying");
             }
             shard.io.sleep_until(now.after_ms(CLAIM_PAUSE_MS)).await;
         }

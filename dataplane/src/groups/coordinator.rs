@@ -266,7 +266,7 @@ impl<I: Io> Coordinator<I> {
             self.insert(name, Group::Classic(group), epoch);
         }
         let output = self.step_known(name, action);
-        output.expect("it is there")
+        output.expect("the group should exist")
     }
 
     fn insert(&self, name: &str, group: Group, epoch: i32) {
@@ -391,7 +391,7 @@ impl<I: Io> Coordinator<I> {
     /// This process did not run for a while, so nobody could send heartbeats to it: members have their sessions once more.
     fn forgive(self: &Rc<Self>, now: Instant) {
         tracing::warn!(
-            "this process was held up: members of groups have their whole sessions again"
+            "this process was paused; resetting the session timeouts of all group members"
         );
         for name in self.names(|_| true) {
             let config = self.consumer_config(&name);

@@ -203,7 +203,7 @@ impl Members {
         }
         self.leader.get_or_insert_with(|| id.clone());
         let before = self.by_id.insert(id, member);
-        assert!(before.is_none(), "an id is given once");
+        assert!(before.is_none(), "duplicate member id");
     }
 
     /// Another one leads if it was the leader.

@@ -43,11 +43,13 @@ async fn add<I: Io>(
 ) -> Result<(), (ErrorCode, String)> {
     quorum::check_cluster(shard, request.cluster_id)?;
     let invalid = |text: &str| (ErrorCode::InvalidRequest, text.to_owned());
-    let node = u64::try_from(request.voter_id).map_err(|_| invalid("no such voter id"))?;
+    let node = u64::try_from(request.voter_id)
+        .map_err(|_| invalid("The voter id must not be negative."))?;
     let disk = quorum::disk_of(request.voter_directory_id)
-        .map_err(|()| invalid("no controller has this directory id"))?;
+        .map_err(|()| invalid("No controller has this directory id."))?;
     let listener = request.listeners.iter().next();
-    let listener = listener.ok_or_else(|| invalid("an endpoint of the controller is missing"))?;
+    let listener =
+        listener.ok_or_else(|| invalid("The request has no listener for the controller."))?;
     let address = match listener.host.contains(':') {
         true => format!("[{}]:{}", listener.host, listener.port),
         false => format!("{}:{}", listener.host, listener.port),
@@ -55,7 +57,7 @@ async fn add<I: Io>(
     let told = |error: ControlError| (control_error_code(&error), error.to_string());
     let votes = quorum::votes(shard, node, disk).await.map_err(told)?;
     if votes == [true; 2] {
-        let text = format!("controller {node} votes already");
+        let text = format!("Controller {node} is already a voter.");
         return Err((ErrorCode::DuplicateVoter, text));
     }
     let time_ms = u64::try_from(request.timeout_ms).unwrap_or(0);

@@ -113,7 +113,9 @@ pub(super) fn merge<T, E: Into<Refusal>>(
     let mut answers = answers.into_iter();
     let results = verdicts.into_iter().map(|verdict| {
         verdict?;
-        let answer = answers.next().expect("every item asked for has an answer");
+        let answer = answers
+            .next()
+            .expect("every requested item should have a result");
         answer.map_err(Into::into)
     });
     results.collect()

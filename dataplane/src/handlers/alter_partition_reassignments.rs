@@ -228,7 +228,7 @@ fn why_invalid(image: &MetadataImage, replicas: &[BrokerId]) -> String {
         (None, Some(id)) => format!("{ASSIGNMENT} the broker {id} more than once."),
         (None, None) => match replicas.iter().find(|id| cordon::is_cordoned(image, **id)) {
             Some(id) => cordon::assignment_error(*id),
-            None => "Too many replicas: those that are to go count until the others are in sync."
+            None => "Too many replicas: the replicas being removed count toward the limit until the new ones are in sync."
                 .to_owned(),
         },
     }

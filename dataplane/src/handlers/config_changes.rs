@@ -75,7 +75,7 @@ pub(super) async fn alter<I: Io>(
             check_min_isr(&operations)?;
         }
         if kind == config_resources::GROUP && image.feature_level < Level::GROUP_CONFIGS {
-            let text = "Groups have settings once every broker and controller knows of them, and the feature level was raised.";
+            let text = "Group configs require feature level 6. Upgrade all brokers and controllers, then raise the feature level.";
             return Err(Refusal::new(ErrorCode::UnsupportedVersion, text));
         }
         Ok(ConfigChange {

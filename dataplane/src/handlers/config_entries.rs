@@ -179,7 +179,7 @@ fn of_process<'a>(
             "connections.max.idle.ms" => Some((&*process.connections_idle_ms).into()),
             "log.dirs" => Some((&*process.log_directory).into()),
             "process.roles" => Some("broker".into()),
-            other => unreachable!("{other} has no value"),
+            other => unreachable!("no value for broker config {other}"),
         }
     };
     PROCESS_KEYS.iter().map(move |key| {

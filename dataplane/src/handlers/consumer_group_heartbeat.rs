@@ -101,7 +101,7 @@ fn explanation(error: ErrorCode, joins: bool) -> Option<&'static str> {
     match error {
         ErrorCode::UnknownMemberId => Some("The member is not in the group."),
         ErrorCode::FencedMemberEpoch => Some(
-            "The member epoch is not the current one. The member must give up its partitions and join again.",
+            "The member epoch is not the current one. The member must abandon its partitions and rejoin.",
         ),
         ErrorCode::FencedInstanceId => Some("Another member has taken over this instance id."),
         ErrorCode::UnreleasedInstanceId => {
@@ -115,7 +115,7 @@ fn explanation(error: ErrorCode, joins: bool) -> Option<&'static str> {
              or group.consumer.migration.policy or group.consumer.max.size forbids it.",
         ),
         ErrorCode::GroupMaxSizeReached => Some(
-            "The group has group.consumer.max.size members, or there is no room to store this member and its subscription.",
+            "The group has reached group.consumer.max.size, or the coordinator has no capacity to store this member and its subscription.",
         ),
         _ => None,
     }

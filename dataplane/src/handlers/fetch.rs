@@ -364,7 +364,7 @@ async fn encode<I: Io>(
         if !session.wants(target, &outcome) {
             continue;
         }
-        count_bytes_out(shard, target, outcome.bytes());
+        count_read(shard, target, &outcome);
         records.append(&mut outcome.records.slices);
         answer.charges.extend(outcome.records.charge.take());
         let mut partition = partition_data(isolation_level, target.partition, &outcome);
@@ -436,8 +436,15 @@ impl Session<'_> {
     }
 }
 
-fn count_bytes_out<I: Io>(shard: &Shard<I>, target: &FetchTarget, bytes: usize) {
-    if bytes == 0 {
+/// Empty reads are not counted, which saves a topic lookup for each idle partition.
+fn count_read<I: Io>(shard: &Shard<I>, target: &FetchTarget, outcome: &ReadOutcome) {
+    let bytes = outcome.bytes();
+    // The lookup of an unknown name would hash all of it, however long it is.
+    let failed = outcome.error != ErrorCode::None
+        && outcome.error != ErrorCode::UnknownLeaderEpoch
+        && !is_led_by_another(outcome)
+        && target.topic.may_exist();
+    if bytes == 0 && !failed {
         return;
     }
     let route = match &target.topic {
@@ -446,6 +453,10 @@ fn count_bytes_out<I: Io>(shard: &Shard<I>, target: &FetchTarget, bytes: usize) 
     };
     if let Some(route) = route {
         route.metrics.bytes_out.inc_by(bytes as u64);
+        route.metrics.fetches.count();
+        if failed {
+            route.metrics.fetches.count_failure();
+        }
     }
 }
 

@@ -189,7 +189,7 @@ impl<'a> Allocation<'a> {
             Ok(_) => Err(ErrorCode::UnsupportedVersion),
             // Whatever is in the way, no majority or a registration that is being renewed, passes.
             Err(error) => {
-                tracing::warn!(%error, "no producer ids from the control plane");
+                tracing::warn!(%error, "cannot allocate producer ids from the controllers");
                 Err(ErrorCode::CoordinatorLoadInProgress)
             }
         }

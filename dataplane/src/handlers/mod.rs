@@ -55,7 +55,7 @@ mod leader_hints;
 mod new_topics;
 mod partitions;
 mod quorum;
-pub(crate) mod served;
+pub mod served;
 
 use self::fetch::sessions::FetchSessions;
 use self::init_producer_id::ProducerIdBlock;

@@ -24,7 +24,7 @@ pub(super) fn topic_id(mut random: impl FnMut() -> u64) -> TopicId {
 pub(super) fn default_partitions(image: &MetadataImage, broker: BrokerId) -> i32 {
     let configs = configs_of_broker(image, broker);
     let value = broker_value(&configs, "num.partitions").parse();
-    value.expect("a value that checks is a number")
+    value.expect("a validated config value should be a number")
 }
 
 /// This broker's own `default.replication.factor`, or -1 for the controller to fill in the default of all brokers.

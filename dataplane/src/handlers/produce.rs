@@ -206,7 +206,10 @@ pub(crate) fn begin<'a, I: Io>(
                             prepared: &mut prepared,
                         };
                         match begin_partition(shard, frame, route, &partition, begun) {
-                            Ok(state) => state,
+                            Ok(state) => {
+                                route.metrics.produces.count();
+                                state
+                            }
                             Err(blocked) => {
                                 pending.prepared = Some(Box::new(prepared));
                                 return Err(blocked);
@@ -490,6 +493,10 @@ impl<I: Io> PendingProduce<I> {
         }
         let failed = |partition: &PendingPartition<I>| matches!(&partition.state, PendingState::Here(AppendState::Done(outcome)) if outcome.error != ErrorCode::None);
         if self.partitions.iter().any(failed) {
+            self.count_failures(self.partitions.iter().map(|it| match &it.state {
+                PendingState::Here(AppendState::Done(outcome)) => outcome.error as i16,
+                PendingState::Here(_) | PendingState::OnOtherShard(_) => 0,
+            }));
             return Err(RequestError::UnacknowledgedFailed);
         }
         Ok(false)
@@ -531,7 +538,11 @@ impl<I: Io> PendingProduce<I> {
                 partition_response(partition.index, outcome)
             })
             .collect();
-        let elsewhere = self.to.version >= LEADER_HINT_VERSION && outcomes.iter().any(is_elsewhere);
+        let mut elsewhere = false;
+        if outcomes.iter().any(|it| it.error_code != 0) {
+            self.count_failures(outcomes.iter().map(|it| it.error_code));
+            elsewhere = self.to.version >= LEADER_HINT_VERSION && outcomes.iter().any(is_elsewhere);
+        }
         let image = elsewhere.then(|| shard.image());
         let node_endpoints = image.as_deref().map_or_else(Vec::new, |image| {
             self.name_leaders(LeaderHints::new(image, shard.broker), &mut outcomes)
@@ -568,6 +579,19 @@ impl<I: Io> PendingProduce<I> {
 }
 
 impl<I: Io> PendingProduce<I> {
+    /// Takes the error code of each partition, in the order of the request.
+    #[cold]
+    fn count_failures(&self, mut codes: impl Iterator<Item = i16>) {
+        for topic in &self.topics {
+            for code in codes.by_ref().take(topic.partitions) {
+                let failed = code != 0 && code != ErrorCode::NotLeaderOrFollower as i16;
+                if let (true, TopicName::Known(route)) = (failed, &topic.name) {
+                    route.metrics.produces.count_failure();
+                }
+            }
+        }
+    }
+
     /// Says with each partition that is not here who leads it, and returns where these brokers are.
     #[cold]
     fn name_leaders<'a>(
@@ -630,9 +654,7 @@ impl<I: Io> PendingState<I> {
     fn outcome(&self) -> ProduceOutcome {
         match self {
             PendingState::Here(state) => state.outcome(),
-            PendingState::OnOtherShard(call) => {
-                call.take().expect("a request is answered once it is ready")
-            }
+            PendingState::OnOtherShard(call) => call.take().expect("the reply should be ready"),
         }
     }
 }

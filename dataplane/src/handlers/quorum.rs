@@ -83,7 +83,7 @@ pub(super) fn check_cluster<I: Io>(
     match named {
         Some(named) if named != own => Err((
             ErrorCode::InconsistentClusterId,
-            format!("this is cluster {own}"),
+            format!("The cluster id in the request does not match this cluster's id, {own}."),
         )),
         _ => Ok(()),
     }

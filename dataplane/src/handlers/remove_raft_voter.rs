@@ -44,7 +44,10 @@ async fn remove<I: Io>(
     quorum::check_cluster(shard, request.cluster_id)?;
     let told = |error: ControlError| (control_error_code(&error), error.to_string());
     let unknown = || {
-        let text = format!("controller {} has no vote with this disk", request.voter_id);
+        let text = format!(
+            "Controller {} with this directory id is not a voter.",
+            request.voter_id
+        );
         (ErrorCode::VoterNotFound, text)
     };
     let node = u64::try_from(request.voter_id).map_err(|_| unknown())?;

@@ -6,7 +6,7 @@ use wire::{APIS, ApiKey};
 
 /// The versions of an API that are answered.
 #[inline]
-pub(crate) fn versions(api: ApiKey) -> Versions {
+pub fn versions(api: ApiKey) -> Versions {
     match api {
         ApiKey::Produce => produce::VERSIONS,
         ApiKey::Fetch => fetch::VERSIONS,

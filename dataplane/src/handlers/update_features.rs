@@ -93,7 +93,9 @@ fn wanted(current: Level, update: &FeatureUpdateKey<'_>, version: i16) -> Result
     };
     let lowers = level < current || (version >= 1 && update.upgrade_type != UPGRADE);
     match lowers {
-        true => refuse("It can only be raised, because what was written since could not be read."),
+        true => refuse(
+            "The feature cannot be downgraded, because data written at the current level would become unreadable.",
+        ),
         false => Ok(level),
     }
 }

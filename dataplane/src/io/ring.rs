@@ -155,7 +155,7 @@ impl Io for RingIo {
         let descriptor = socket.into_descriptor().ok();
         RingHandoff {
             descriptor: descriptor
-                .expect("a socket is handed off by its only holder, before it is used"),
+                .expect("a socket must be unshared and unused when it is handed off"),
             unread: Slice::default(),
         }
     }

@@ -71,7 +71,7 @@ impl Backlog {
 
     pub(super) fn set_memory_check(&self, check: MemoryCheck) {
         let is_first = self.memory_check.set(check).is_ok();
-        assert!(is_first, "a shard has one memory check");
+        assert!(is_first, "the shard's memory check is already set");
     }
 
     /// Runs the check if its last result has expired. When it fails, the batches in the queue are left to their own writes.

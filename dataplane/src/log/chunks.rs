@@ -126,10 +126,13 @@ impl ChunkCache {
         let index = chunks
             .iter()
             .position(|chunk| chunk.key == key && chunk.buffer.is_none());
-        let index = index.expect("a chunk that is being read keeps its place");
+        let index = index.expect("a chunk being read should stay in the cache");
         match held {
             Some(held) => {
-                assert!(held.len() <= buffer.len(), "what is held was read");
+                assert!(
+                    held.len() <= buffer.len(),
+                    "the cached range exceeds the bytes read"
+                );
                 chunks[index].held = held;
                 chunks[index].buffer = Some(buffer);
             }
@@ -173,7 +176,7 @@ impl ChunkCache {
         let (oldest, _) =
             free.min_by_key(|(_, chunk)| (chunk.is_awaited(forgotten), chunk.last_use))?;
         let mut buffer = chunks.swap_remove(oldest).buffer?;
-        assert!(buffer.clear(), "nobody else can view a buffer meanwhile");
+        assert!(buffer.clear(), "the evicted buffer is still referenced");
         Some(buffer)
     }
 }

@@ -11,13 +11,13 @@ use std::path::Path;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum CodecError {
-    #[error("it is a file of another kind")]
+    #[error("wrong magic number for this type of file")]
     WrongMagic,
-    #[error("it is of version {found}, and this program knows versions 1 to {newest}")]
+    #[error("unsupported format version {found}; this broker supports versions 1 to {newest}")]
     UnknownVersion { found: u16, newest: u16 },
-    #[error("the checksum does not match")]
+    #[error("checksum mismatch")]
     WrongCrc,
-    #[error("the file ends too early or says something impossible")]
+    #[error("the file is truncated or malformed")]
     Malformed,
 }
 
@@ -27,7 +27,7 @@ impl CodecError {
         match self {
             CodecError::WrongCrc | CodecError::Malformed => Ok(self),
             CodecError::WrongMagic | CodecError::UnknownVersion { .. } => {
-                let text = format!("{} cannot be read: {self}", path.display());
+                let text = format!("cannot read {}: {self}", path.display());
                 Err(io::Error::new(io::ErrorKind::InvalidData, text))
             }
         }

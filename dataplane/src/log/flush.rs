@@ -193,7 +193,7 @@ impl<I: Io> Log<I> {
                 let written = log.0.progress.written();
                 match log.sync_dirty_segments().await {
                     Ok(()) => log.0.progress.advance_flushed(written),
-                    Err(error) => log.poison("a flush", &error),
+                    Err(error) => log.poison("flush the log", &error),
                 }
             }
             log.0.flush_runs.set(false);

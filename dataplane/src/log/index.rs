@@ -79,7 +79,7 @@ impl Index {
     ) {
         assert!(
             base_offset >= self.next_offset,
-            "batches are indexed in order"
+            "batches must be indexed in offset order"
         );
         let due = self.entries.last().is_none_or(|last| {
             self.covered_bytes - u64::from(last.position) > u64::from(interval_bytes)

@@ -57,7 +57,7 @@ impl Progress {
     pub(super) fn new(log_start: Offset, log_end: Offset, high_watermark: Offset) -> Progress {
         assert!(
             log_start <= high_watermark && high_watermark <= log_end,
-            "a log does not end before it starts, and consumers see a part of it"
+            "the high watermark must be between the log start and end offsets"
         );
         Progress {
             log_start: Cell::new(log_start),
@@ -115,19 +115,25 @@ impl Progress {
     }
 
     pub(super) fn appended(&self, log_end: Offset) {
-        assert!(log_end > self.log_end.get(), "an append moves the end");
+        assert!(
+            log_end > self.log_end.get(),
+            "an append must advance the log end offset"
+        );
         self.log_end.set(log_end);
     }
 
     pub(super) fn advance_kept(&self, kept: Offset) {
-        assert!(kept <= self.log_end.get(), "only what was appended is kept");
+        assert!(
+            kept <= self.log_end.get(),
+            "the buffered offset exceeds the log end offset"
+        );
         self.kept.set(self.kept.get().max(kept));
     }
 
     pub(super) fn advance_written(&self, written: Offset) {
         assert!(
             written <= self.log_end.get(),
-            "only what was appended is written"
+            "the written offset exceeds the log end offset"
         );
         self.written.set(self.written.get().max(written));
     }
@@ -135,7 +141,7 @@ impl Progress {
     pub(super) fn advance_flushed(&self, flushed: Offset) {
         assert!(
             flushed <= self.written.get(),
-            "only what was written is flushed"
+            "the flushed offset exceeds the written offset"
         );
         self.flushed.set(self.flushed.get().max(flushed));
     }
@@ -143,7 +149,7 @@ impl Progress {
     pub(super) fn advance_log_start(&self, log_start: Offset) {
         assert!(
             log_start <= self.high_watermark.get(),
-            "only what consumers could read is deleted"
+            "the log start offset exceeds the high watermark"
         );
         self.log_start.set(self.log_start.get().max(log_start));
     }
@@ -151,7 +157,7 @@ impl Progress {
     pub(super) fn set_high_watermark(&self, high_watermark: Offset) {
         assert!(
             high_watermark >= self.high_watermark.get() && high_watermark <= self.log_end.get(),
-            "consumers see more and more of what there is"
+            "the high watermark must not decrease or exceed the log end offset"
         );
         self.high_watermark.set(high_watermark);
     }

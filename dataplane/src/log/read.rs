@@ -233,7 +233,7 @@ impl<I: Io> Log<I> {
 
     /// A corrupt range is indexed like one batch that may hold the segment's largest timestamp. Such an index is not stored.
     async fn rebuild_index(&self, segment: &Rc<Segment<I>>) -> Result<Index, ReadError> {
-        tracing::warn!(segment = %segment.path().display(), "the index is missing or damaged: built anew");
+        tracing::warn!(segment = %segment.path().display(), "the segment index is missing or corrupt; rebuilding it");
         let generation = self.0.corruption.generation();
         let mut verifier = Verifier::new(self, segment, segment.end());
         let mut index = Index::new(segment.base);
@@ -276,7 +276,7 @@ impl<I: Io> Log<I> {
         }
         let path = segment.index_path();
         if let Err(error) = self.0.io.replace_file(&path, index.encode()).await {
-            tracing::warn!(path = %path.display(), %error, "cannot store the index");
+            tracing::warn!(path = %path.display(), %error, "cannot write the rebuilt segment index");
         }
     }
 }

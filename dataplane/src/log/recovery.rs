@@ -127,10 +127,10 @@ async fn recover_segments<I: Io>(
             return Ok(recovered);
         }
         let directory = directory.display();
-        tracing::warn!(%directory, "the segments do not reach the checkpoint: checking all of them");
+        tracing::warn!(%directory, "the segments end before the checkpoint; recovering all segments");
     }
     let recovered = attempt(None).run(&bases).await?;
-    let mut recovered = recovered.expect("only a checkpoint can be contradicted");
+    let mut recovered = recovered.expect("recovery without a checkpoint should not be rejected");
     recovered.high_watermark = checkpoint
         .map_or(recovered.log_start, |known| known.high_watermark)
         .clamp(recovered.log_start, recovered.log_end);
@@ -180,7 +180,7 @@ pub(super) async fn read_checkpoint<I: Io>(
         Ok(checkpoint) => Ok(Some(checkpoint)),
         Err(error) => {
             let error = error.damage_of(&path)?;
-            tracing::warn!(directory = %directory.display(), %error, "the checkpoint is damaged: checking all segments");
+            tracing::warn!(directory = %directory.display(), %error, "the checkpoint is corrupt; recovering all segments");
             Ok(None)
         }
     }
@@ -547,7 +547,7 @@ impl<'a, I: Io> Recovery<'a, I> {
         let are_zeros = |bytes: &[u8]| bytes.iter().fold(0, |all, byte| all | byte) == 0;
         if !are_zeros(&next[..next.len().min(TERMINATOR_BYTES)]) {
             let directory = self.directory.display();
-            tracing::warn!(%directory, segment = %base, position = end, "the log ends in a batch that is not whole: cut");
+            tracing::warn!(%directory, segment = %base, position = end, "the log ends in an incomplete or corrupt batch; truncating it");
         }
         Ok(if may_stay && are_zeros(&next) {
             left
@@ -574,7 +574,10 @@ impl<'a, I: Io> Recovery<'a, I> {
     async fn set_aside(&self, bases: &[Offset]) -> io::Result<()> {
         for base in bases {
             let path = segment_path(self.directory, *base);
-            tracing::error!(segment = %path.display(), "the segment does not follow the one before: set aside");
+            tracing::error!(
+                segment = %path.display(),
+                "the segment is not contiguous with the previous one; renaming it to *.log.set-aside"
+            );
             self.io
                 .rename(&path, &path.with_extension("log.set-aside"))
                 .await?;
@@ -620,7 +623,11 @@ impl<'a, I: Io> Recovery<'a, I> {
         let mut cuts = self.cuts.iter();
         let as_left = cuts.all(|cut| cut.file_bytes == self.end_of_file(cut));
         self.begin_active(log_start);
-        let active = Rc::clone(self.segments.back().expect("one was just begun"));
+        let active = Rc::clone(
+            self.segments
+                .back()
+                .expect("the active segment was just created"),
+        );
         let mut cuts = self.cuts.iter();
         let found = cuts.find(|cut| Rc::ptr_eq(&cut.segment, &active));
         let file_bytes = found.map_or(0, |cut| self.end_of_file(cut));

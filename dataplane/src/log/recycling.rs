@@ -137,7 +137,7 @@ impl<I: Io> Log<I> {
         match self.zero_blocks(file, blocks).await {
             Ok(()) => recycling.ready.borrow_mut().push(freed),
             Err(error) => {
-                tracing::debug!(file = %freed.path.display(), %error, "not recycled");
+                tracing::debug!(file = %freed.path.display(), %error, "cannot recycle the segment file");
                 self.give_back(freed).await;
             }
         }

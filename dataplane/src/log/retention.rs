@@ -86,7 +86,7 @@ impl<I: Io> Log<I> {
                 if self.0.doomed.borrow().len() == 1 && self.is_empty_on_disk() {
                     return Ok(());
                 }
-                tracing::debug!(segment = %segment.base, "freed without a checkpoint");
+                tracing::debug!(segment = %segment.base, "cannot write the checkpoint; deleting the segment without it");
             }
             let _pass = self.0.replacing.enter().await;
             if self.0.deleted.get() {

@@ -113,7 +113,7 @@ impl<I: Io> Scanner<I> {
     pub(super) async fn bytes(&mut self, position: u64, bytes: usize) -> io::Result<Option<Slice>> {
         assert!(
             bytes <= BATCH_BYTES_MAX,
-            "the caller bounds what it asks for"
+            "the read exceeds the maximum batch size"
         );
         if position
             .checked_add(bytes as u64)

@@ -260,7 +260,9 @@ async fn free_little_by_little<I: Io>(
     if io.links(file).await? > 0 {
         return Ok(());
     }
-    let directory = path.parent().expect("its path was made of one");
+    let directory = path
+        .parent()
+        .expect("a segment path should have a parent directory");
     io.sync_directory(directory).await?;
     for steps_left in (0..bytes.div_ceil(FREED_BYTES_AT_ONCE)).rev() {
         io.truncate(file, steps_left * FREED_BYTES_AT_ONCE).await?;

@@ -71,7 +71,10 @@ impl<I: Io> Log<I> {
         if self.0.progress.lacks(supply) {
             if supply == Supply::Stalled {
                 let directory = self.0.directory.display();
-                tracing::error!(%directory, %error, "{what} is refused: the partition takes no records until it goes well again");
+                tracing::error!(
+                    %directory, %error,
+                    "cannot {what}; appends are paused. Free disk space or memory, or raise the open files limit (ulimit -n)"
+                );
             }
             self.0.changed.notify();
             self.0.owner.hindered();
@@ -95,7 +98,7 @@ impl<I: Io> Log<I> {
         self.0.shortage.since.set(None);
         if self.0.progress.go_on() {
             let directory = self.0.directory.display();
-            tracing::info!(%directory, "the partition takes records again");
+            tracing::info!(%directory, "appends to the partition have resumed");
         }
     }
 

@@ -57,7 +57,7 @@ impl<I: Io> Log<I> {
                 Ok(()) => log.went_well(),
                 // A disk that is full now may have room when the space is needed.
                 Err(error) if !needed && is_shortage(&error) => {}
-                Err(error) => log.refused("making space", &error),
+                Err(error) => log.refused("allocate segment space", &error),
             }
             log.write_what_is_ready();
         });
@@ -197,7 +197,7 @@ impl<I: Io> Log<I> {
                 Ok(()) => {}
                 // The space reads as zeros without.
                 Err(error) if is_shortage(&error) => {}
-                Err(error) => return log.poison("zeroing new space", &error),
+                Err(error) => return log.poison("zero new segment space", &error),
             }
             log.write_what_is_ready();
         });

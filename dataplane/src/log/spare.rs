@@ -52,7 +52,7 @@ impl SpareSegments {
     pub fn new(directory: PathBuf, wanted: usize, bytes: u64) -> SpareSegments {
         assert!(
             bytes.is_multiple_of(BLOCK_BYTES as u64),
-            "a file is written in whole blocks"
+            "the spare segment size is not block-aligned"
         );
         SpareSegments {
             directory,
@@ -97,7 +97,7 @@ impl SpareSegments {
                 Ok(()) => break,
                 // Somebody has removed it: there may be another, and without any a log makes its own.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    tracing::warn!(file = %spare.display(), "a prepared segment is missing");
+                    tracing::warn!(file = %spare.display(), "a spare segment file is missing");
                 }
                 Err(error) => {
                     self.ready.borrow_mut().push(spare);
@@ -192,7 +192,7 @@ pub async fn replenish<I: Io>(io: I, shared: Rc<LogShared>) {
         };
         if let Err(error) = step {
             let directory = spares.directory.display();
-            tracing::warn!(%directory, %error, "cannot prepare a segment ahead of need");
+            tracing::warn!(%directory, %error, "cannot preallocate a spare segment; retrying");
             io.sleep_until(io.now().after_ms(RETRY_MS)).await;
             continue;
         }
@@ -235,7 +235,7 @@ pub async fn remove_unused<I: Io>(io: I, directory: PathBuf, shards: usize) {
     for name in names.iter().filter(gone) {
         let path = directory.join(name);
         if let Err(error) = remove_directory(&io, &path).await {
-            tracing::warn!(directory = %path.display(), %error, "cannot remove prepared segments that nobody uses");
+            tracing::warn!(directory = %path.display(), %error, "cannot remove unused spare segments");
         }
     }
 }
@@ -267,7 +267,7 @@ fn number_and_state(name: &str) -> Option<(u64, &str)> {
 }
 
 fn say_foreign(path: &Path) {
-    tracing::warn!(file = %path.display(), "not a prepared segment that this version knows: left alone");
+    tracing::warn!(file = %path.display(), "ignoring an unrecognized file in the spare segment directory");
 }
 
 /// Writes zeros over the whole file. It gets the name of one that may be taken only once they are on stable storage.

@@ -114,7 +114,7 @@ impl<I: Io> Tail<I> {
     pub(super) fn new(partial: Vec<u8>, name: Option<Rc<LogName>>) -> Tail<I> {
         assert!(
             partial.len() < BLOCK_BYTES,
-            "a partial block is less than a block"
+            "the partial block must be shorter than a block"
         );
         Tail {
             buffers: VecDeque::new(),
@@ -192,7 +192,9 @@ impl<I: Io> Tail<I> {
                 self.begin_run(segment, fresh);
                 room = self.open_room(segment);
             }
-            let (run, buffer) = self.newest().expect("one was just found to have room");
+            let (run, buffer) = self
+                .newest()
+                .expect("a write buffer with free space should exist");
             let begin = buffer.len();
             while let Some(part) = next
                 && room > 0
@@ -215,7 +217,7 @@ impl<I: Io> Tail<I> {
             let bytes = &segment.segment.bytes;
             bytes.set(bytes.get() + taken as u64);
         }
-        let (run, _) = self.newest().expect("a batch has bytes");
+        let (run, _) = self.newest().expect("a batch should not be empty");
         run.next_offset = next_offset;
         buffers_before - fresh.len()
     }
@@ -296,14 +298,17 @@ impl<I: Io> Tail<I> {
         for next in index + 1..self.runs.len().min(index + buffers_max) {
             let end = self.end_to_write(next);
             let run = &mut self.runs[next];
-            let last = self.pieces.back().expect("there is one that is joined");
+            let last = self
+                .pieces
+                .back()
+                .expect("the write should have a previous piece");
             let blocks = run.base..end;
             if !Rc::ptr_eq(&run.segment, &last.segment) || !prepared(&run.segment, &blocks) {
                 return;
             }
             assert!(
                 last.blocks.end == blocks.start && run.submitted == 0,
-                "a run begins where the full one before it ends"
+                "the buffers of a write must be contiguous"
             );
             run.submitted = run.bytes;
             self.pieces.push_back(Piece {
@@ -570,21 +575,26 @@ impl<I: Io> Tail<I> {
             buffer.slice(end - carried..end)
         });
         if self.room_for_run(segment) == 0 {
-            let buffer = fresh.pop().expect("the caller gathered enough buffers");
+            let buffer = fresh
+                .pop()
+                .expect("enough write buffers should have been reserved");
             if let Some(name) = &self.name {
                 name.begin_buffer(buffer.notes(), segment.segment.base);
             }
             self.buffers.push_back(buffer);
         }
         let number = self.first_buffer + self.buffers.len() as u64 - 1;
-        let buffer = self.buffers.back_mut().expect("there is one with room");
+        let buffer = self
+            .buffers
+            .back_mut()
+            .expect("a write buffer with free space should exist");
         let start = buffer.len();
         match partial {
             Some(partial) => buffer.extend_from_slice(&partial),
             None => {
                 assert!(
                     self.partial.len() == carried || position == 0,
-                    "the partial block is the log's last"
+                    "the partial block does not match the end of the log"
                 );
                 buffer.extend_from_slice(&self.partial[..carried]);
             }
@@ -653,7 +663,7 @@ impl<I: Io> Tail<I> {
             let run = &runs[(piece.run - self.first_run) as usize];
             assert!(
                 piece.to <= run.bytes && piece.from <= piece.to,
-                "a piece lies in its run"
+                "the write range is out of its buffer's bounds"
             );
             let buffer = &mut buffers[(run.buffer - self.first_buffer) as usize];
             let at = |position: u64| run.start + (position - run.base) as usize;
@@ -663,7 +673,7 @@ impl<I: Io> Tail<I> {
             buffer.append(zeros, |behind| behind.fill(0));
             buffer.write_lease(range)
         });
-        let first = leases.next().expect("a write has a piece");
+        let first = leases.next().expect("a write should not be empty");
         let leases = leases.fold(WriteLeases::from(first), WriteLeases::followed_by);
         Next::Write(Write {
             pieces,

@@ -76,7 +76,7 @@ impl<I: Io> Log<I> {
         self.0.truncating.set(false);
         self.tell_owner();
         if let Err(LogError::Io(error)) = &changed {
-            self.poison("cutting the log", error);
+            self.poison("truncate the log", error);
         }
         self.0.owner.hindered();
         self.0.changed.notify();

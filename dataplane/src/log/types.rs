@@ -127,21 +127,21 @@ pub struct Appended {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
-    #[error("no memory for the batch now; wait for room and try again")]
+    #[error("the write buffer is full; retry later")]
     Busy,
-    #[error("the log took no more after a failed write")]
+    #[error("the log is offline after an I/O error")]
     Poisoned,
-    #[error("the log waits for descriptors, memory or room on the disk")]
+    #[error("the log is stalled: out of disk space, memory or file descriptors")]
     Stalled,
-    #[error("the log is closed, or led elsewhere")]
+    #[error("the log is closed, or this broker is not the leader")]
     Closed,
-    #[error("the batch is larger than a log takes")]
+    #[error("the batch exceeds the maximum batch size")]
     TooLarge,
-    #[error("a batch must have at least one record and a sane length")]
+    #[error("the batch has no records or an invalid length")]
     Invalid,
-    #[error("the batch does not follow the log's last one in offset and epoch")]
+    #[error("the batch's offset or leader epoch is out of order")]
     OutOfOrder,
-    #[error("sequence {found} came where {expected} was due")]
+    #[error("out-of-order sequence number {found}, expected {expected}")]
     OutOfOrderSequence { expected: i32, found: i32 },
     #[error("producer epoch {found} is older than {current}")]
     InvalidProducerEpoch { current: i16, found: i16 },
@@ -149,19 +149,19 @@ pub enum AppendError {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WaitError {
-    #[error("a write or a flush failed")]
+    #[error("the log is offline after an I/O error")]
     Poisoned,
-    #[error("the log waits for descriptors, memory or room on the disk")]
+    #[error("the log is stalled: out of disk space, memory or file descriptors")]
     Stalled,
     #[error("the leader epoch changed")]
     LeaderEpochChanged,
-    #[error("fewer replicas than wanted have it")]
+    #[error("not enough in-sync replicas")]
     TooFewReplicas,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    #[error("offset {from} is outside {log_start}..={log_end}")]
+    #[error("offset {from} is out of range ({log_start} to {log_end})")]
     OffsetOutOfRange {
         from: Offset,
         log_start: Offset,
@@ -172,16 +172,16 @@ pub enum ReadError {
     NotKnownYet,
     #[error("the batch at offset {0} is corrupt")]
     Damaged(Offset),
-    #[error("reading a segment failed: {0}")]
+    #[error("cannot read a segment: {0}")]
     Io(#[from] io::Error),
 }
 
 /// Opening, closing, flushing and deleting.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    #[error("a write or a flush failed")]
+    #[error("the log is offline after an I/O error")]
     Poisoned,
-    #[error("the log waits for descriptors, memory or room on the disk")]
+    #[error("the log is stalled: out of disk space, memory or file descriptors")]
     Stalled,
     #[error("the log is closed")]
     Closed,

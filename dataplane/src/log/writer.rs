@@ -71,7 +71,7 @@ impl<I: Io> Log<I> {
             .file
             .borrow()
             .clone()
-            .expect("the file was open when the write was chosen");
+            .expect("the segment file should be open for a scheduled write");
         self.prepare_ahead(&segment, blocks.end);
         let bytes = (blocks.end - blocks.start) as usize;
         let load = &self.0.shared.load;
@@ -107,7 +107,7 @@ impl<I: Io> Log<I> {
             }
             Err(error) => {
                 self.0.tail.borrow_mut().failed(pieces);
-                self.refused("a write", &error);
+                self.refused("write to the segment", &error);
             }
         }
         self.shorten_backlog();
@@ -138,7 +138,10 @@ impl<I: Io> Log<I> {
             return;
         }
         let directory = self.0.directory.display();
-        tracing::error!(%directory, %error, "{what} failed: the partition takes no more records");
+        tracing::error!(
+            %directory, %error,
+            "cannot {what}; the log is offline and rejects appends. Check the disk, then restart the broker"
+        );
         self.0.tail.borrow_mut().abandon();
         self.0.progress.poison();
         self.shorten_backlog();
@@ -162,7 +165,7 @@ impl<I: Io> Log<I> {
             self.0.io.spawn(async move {
                 while let Err(error) = log.seal(&segment).await {
                     if !is_shortage(&error) {
-                        log.poison("closing a segment", &error);
+                        log.poison("close the segment", &error);
                         break;
                     }
                     if log.0.closed.get() {

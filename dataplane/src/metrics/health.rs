@@ -66,13 +66,13 @@ impl HealthFamilies {
         Ok(HealthFamilies {
             events: family(
                 "millrace_replica_events_total",
-                "Problems that this broker found with its replicas or their followers.",
+                "Problems that this broker found with its replicas or their followers: incomplete, stalled, corrupt, diverged, replication_failed, repair_failed or hand_over.",
                 "event",
                 &EVENTS,
             )?,
             isr_removals: family(
                 "millrace_isr_removals_total",
-                "Replicas removed from the ISR of a partition that this broker leads.",
+                "Replicas removed from the ISR of a partition that this broker leads, by cause: fenced, shutdown, reassigned, lagging or unhealthy.",
                 "cause",
                 &CAUSES,
             )?,

@@ -4,12 +4,15 @@
 
 pub mod corruption;
 pub mod health;
+pub(crate) mod page;
 pub mod partitions;
 pub mod replicas;
+pub mod requests;
 
 use self::corruption::CorruptionFamilies;
 use self::partitions::PartitionFamilies;
 use self::replicas::{ReplicaFamilies, ReplicaShare};
+use self::requests::{RequestCounts, RequestFamilies};
 use control_api::process::ProcessCollector;
 use prometheus::core::{AtomicU64, GenericLocalCounter};
 use prometheus::local::LocalHistogram;
@@ -65,6 +68,8 @@ pub struct Metrics {
     topic_bytes_in: IntCounterVec,
     topic_bytes_out: IntCounterVec,
     topic_messages_in: IntCounterVec,
+    topic_produces: RequestFamilies,
+    topic_fetches: RequestFamilies,
     pub partitions: PartitionFamilies,
     pub replicas: ReplicaFamilies,
     pub corruption: CorruptionFamilies,
@@ -105,7 +110,7 @@ impl Metrics {
         let request_seconds = HistogramVec::new(
             HistogramOpts::new(
                 "millrace_request_seconds",
-                "Time of requests by API and stage. The stage total spans from the last byte received to the last byte sent, and the others add up to it.",
+                "Request latency by API and stage. The stage total runs from the last byte received to the last byte sent; the other stages add up to it.",
             )
             .buckets(LATENCY_SECONDS.to_vec()),
             &["api", "stage"],
@@ -114,25 +119,25 @@ impl Metrics {
         let offset_commit_seconds = Histogram::with_opts(
             HistogramOpts::new(
                 "millrace_offset_commit_seconds",
-                "Time of what consumer groups commit together: from when their coordinator allows it until the controllers have it on stable storage.",
+                "Time from the coordinator accepting an offset commit until the controllers have flushed it.",
             )
             .buckets(LATENCY_SECONDS.to_vec()),
         )?;
         registry.register(Box::new(offset_commit_seconds.clone()))?;
         let offset_commits = IntCounter::new(
             "millrace_offset_commits_total",
-            "Offsets that consumer groups have committed, one for each partition.",
+            "Offsets committed by consumer groups, counted once for each partition.",
         )?;
         registry.register(Box::new(offset_commits.clone()))?;
         let group_store_failures = IntCounter::new(
             "millrace_group_store_failures_total",
-            "Changes of consumer group members that the controllers refused or did not acknowledge.",
+            "Consumer group membership changes that the controllers rejected or did not acknowledge.",
         )?;
         registry.register(Box::new(group_store_failures.clone()))?;
         let shard_busy = GaugeVec::new(
             Opts::new(
                 "millrace_shard_busy_ratio",
-                "Share of the last second that a shard's thread was not waiting, 0 to 1.",
+                "Fraction of the last second in which the shard's thread was busy, from 0 to 1.",
             ),
             &["shard"],
         )?;
@@ -147,7 +152,7 @@ impl Metrics {
             shard_busy,
             requests: counters(
                 "kafka_network_requestmetrics_requests_total",
-                "Requests answered, by API.",
+                "Requests that got a response, by API.",
                 &["request"],
             )?,
             topic_bytes_in: counters(
@@ -165,6 +170,8 @@ impl Metrics {
                 "Records appended by producers.",
                 &["topic"],
             )?,
+            topic_produces: RequestFamilies::produce(&registry)?,
+            topic_fetches: RequestFamilies::fetch(&registry)?,
             partitions,
             replicas: ReplicaFamilies::new(&registry)?,
             corruption: CorruptionFamilies::new(&registry)?,
@@ -175,52 +182,52 @@ impl Metrics {
             )?,
             ring_enters: counters(
                 "millrace_ring_enters_total",
-                "io_uring_enter calls since the start.",
+                "io_uring_enter system calls.",
                 &["shard"],
             )?,
             segments_recycled: counters(
                 "millrace_segments_recycled_total",
-                "Segments that were begun in the file of one that retention had freed.",
+                "New segments that reused the file of a segment deleted by retention.",
                 &["shard"],
             )?,
             spare_segments: gauges(
                 "millrace_spare_segments",
-                "Segment files that are prepared and wait for their use.",
+                "Preallocated segment files that are ready for use.",
                 &["shard"],
             )?,
             tail_bytes: gauges(
                 "millrace_tail_bytes",
-                "Memory for recent records, as far as it has grown.",
+                "Current size of the tail, the memory that buffers writes and caches recent records.",
                 &["shard"],
             )?,
             kept_bytes: gauges(
                 "millrace_kept_bytes",
-                "Bytes of records that only memory has, where that outlives the process.",
+                "Bytes of records that are in shared memory and not yet written to disk. They survive a crash of the process.",
                 &["shard"],
             )?,
             kept_bytes_max: gauges(
                 "millrace_kept_bytes_max",
-                "Bytes of records that are answered before the disk has them. 0: memory ends with the process, so every answer waits for the disk.",
+                "Most bytes that the shard acknowledges before writing them to disk. 0 means no shared memory: every acknowledgement waits for the write.",
                 &["shard"],
             )?,
             acked_unflushed_bytes: gauges(
                 "millrace_acked_unflushed_bytes",
-                "Bytes of records that acks=1 and write.caching may have acknowledged, and that a loss of power would take from this broker. Estimated from their number.",
+                "Estimated bytes acknowledged under acks=1 or write.caching and not yet flushed. A power failure would remove them from this broker.",
                 &["shard"],
             )?,
             shard_allocations: counters(
                 "millrace_shard_allocations_total",
-                "Memory allocations of a shard's thread since the start. A produce request on the steady path needs none.",
+                "Heap allocations by the shard's thread. Steady produce traffic needs none.",
                 &["shard"],
             )?,
             poisoned_partitions: gauges(
                 "millrace_partitions_poisoned",
-                "Partitions that take no more appends because a write or a flush failed.",
+                "Partitions that reject appends until a restart because a write or flush failed.",
                 &["shard"],
             )?,
             stalled_partitions: gauges(
                 "millrace_partitions_stalled",
-                "Partitions that take no appends until the system has what their writes lack: descriptors, memory or room on the disk.",
+                "Partitions whose appends are paused for lack of disk space, file descriptors or memory.",
                 &["shard"],
             )?,
             registry,
@@ -236,6 +243,8 @@ pub struct TopicMetrics {
     pub bytes_in: LocalCounter,
     pub bytes_out: LocalCounter,
     pub messages_in: LocalCounter,
+    pub produces: RequestCounts,
+    pub fetches: RequestCounts,
 }
 
 /// One shard's part of the metrics.
@@ -289,13 +298,26 @@ impl ShardMetrics {
                 .topic_messages_in
                 .with_label_values(&[name])
                 .local(),
+            produces: RequestCounts::default(),
+            fetches: RequestCounts::default(),
         })
+    }
+
+    /// Publishes what was counted for a topic since the last call.
+    pub fn flush_topic(&self, name: &str, topic: &TopicMetrics) {
+        topic.bytes_in.flush();
+        topic.bytes_out.flush();
+        topic.messages_in.flush();
+        self.families.topic_produces.flush(name, &topic.produces);
+        self.families.topic_fetches.flush(name, &topic.fetches);
     }
 
     /// Takes a deleted topic out of what is shown.
     pub fn forget_topic(&self, name: &str) {
         let families = &self.families;
         families.partitions.forget_topic(name);
+        families.topic_produces.forget(name);
+        families.topic_fetches.forget(name);
         // Another shard may have removed the same labels already.
         for family in [
             &families.topic_bytes_in,
@@ -348,13 +370,5 @@ impl ShardMetrics {
                 .for_each(LocalHistogram::flush);
             api.requests.get().inspect(|requests| requests.flush());
         }
-    }
-}
-
-impl TopicMetrics {
-    pub fn flush(&self) {
-        self.bytes_in.flush();
-        self.bytes_out.flush();
-        self.messages_in.flush();
     }
 }

@@ -1,29 +1,66 @@
-//! What is shown of every partition: four numbers each, written by its shard once a second and made into metrics when they are scraped.
+//! What is shown of every partition: a few numbers each, written by its shard once a second and made into metrics when they are scraped.
 //!
 //! A gauge of the library's own carries its description and labels, 600 bytes each; a broker may hold very many partitions, so here
 //! each has its numbers alone. The table is locked when partitions come and go and while it is scraped, never on the path of a record.
 
+use control_api::scrapers::partition_metrics;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::{Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Name and help of each number, in the order of [`PartitionOffsets`].
-const FAMILIES: [(&str, &str); 4] = [
+/// The families that a scrape with `offsets=controller` takes from a controller instead.
+pub(super) const OFFSET_FAMILIES: [&str; 2] = [
+    "kafka_topic_partition_current_offset",
+    "kafka_topic_partition_oldest_offset",
+];
+
+/// A replica's value in a family, if it has a series there.
+type Value = fn(&PartitionMetrics) -> Option<i64>;
+
+/// Name, help and value. What describes the partition and not the replica comes only from the leader, so that sums are right.
+const FAMILIES: [(&str, &str, Value); 8] = [
     (
-        "kafka_topic_partition_current_offset",
-        "The offset that the next record gets.",
+        OFFSET_FAMILIES[0],
+        "High watermark of the partition. Only on its leader, and not with offsets=controller.",
+        |it| it.on_leader(load(&it.high_watermark)),
     ),
     (
-        "kafka_topic_partition_oldest_offset",
-        "The first offset still stored.",
+        OFFSET_FAMILIES[1],
+        "Log start offset of the partition. Only on its leader, and not with offsets=controller.",
+        |it| it.on_leader(load(&it.log_start)),
+    ),
+    (
+        "kafka_cluster_partition_replicascount",
+        "Replicas assigned to the partition. Only on its leader.",
+        |it| it.on_leader(load(&it.replicas)),
+    ),
+    (
+        "kafka_cluster_partition_atminisr",
+        "1 if the partition's ISR has exactly min.insync.replicas members. Only on its leader.",
+        |it| it.on_leader(i64::from(load(&it.in_sync_surplus) == 0)),
+    ),
+    (
+        "kafka_cluster_partition_underminisr",
+        "1 if the partition's ISR is smaller than min.insync.replicas. Only on its leader.",
+        |it| it.on_leader(i64::from(load(&it.in_sync_surplus) < 0)),
     ),
     (
         "millrace_partition_high_watermark",
-        "Consumers read below this offset.",
+        "High watermark as this replica knows it. Consumers read below this offset.",
+        |it| Some(load(&it.high_watermark)),
     ),
-    ("kafka_log_log_size", "Bytes of record batches stored."),
+    (
+        "kafka_log_log_logendoffset",
+        "Log end offset of this replica.",
+        |it| Some(load(&it.log_end)),
+    ),
+    (
+        "kafka_log_log_size",
+        "Bytes of record batches that this replica stores.",
+        |it| Some(load(&it.log_bytes)),
+    ),
 ];
 
 /// What a partition's log says of itself.
@@ -37,20 +74,46 @@ pub struct PartitionOffsets {
 
 /// One partition's numbers. Its shard writes them.
 #[derive(Default)]
-pub struct PartitionMetrics([AtomicI64; FAMILIES.len()]);
+pub struct PartitionMetrics {
+    log_end: AtomicI64,
+    log_start: AtomicI64,
+    high_watermark: AtomicI64,
+    log_bytes: AtomicI64,
+    /// 0 unless this broker leads the partition.
+    replicas: AtomicI64,
+    /// The size of the ISR minus `min.insync.replicas`.
+    in_sync_surplus: AtomicI64,
+}
 
 impl PartitionMetrics {
     pub fn set(&self, offsets: PartitionOffsets) {
-        let values = [
-            offsets.log_end,
-            offsets.log_start,
-            offsets.high_watermark,
-            offsets.log_bytes,
-        ];
-        for (number, value) in self.0.iter().zip(values) {
+        for (number, value) in [
+            (&self.log_end, offsets.log_end),
+            (&self.log_start, offsets.log_start),
+            (&self.high_watermark, offsets.high_watermark),
+            (&self.log_bytes, offsets.log_bytes),
+        ] {
             number.store(value, Ordering::Relaxed);
         }
     }
+
+    pub fn set_leader(&self, replicas: usize, in_sync: usize, in_sync_min: usize) {
+        let surplus = in_sync as i64 - in_sync_min as i64;
+        self.in_sync_surplus.store(surplus, Ordering::Relaxed);
+        self.replicas.store(replicas as i64, Ordering::Relaxed);
+    }
+
+    pub fn set_follower(&self) {
+        self.replicas.store(0, Ordering::Relaxed);
+    }
+
+    fn on_leader(&self, value: i64) -> Option<i64> {
+        (load(&self.replicas) > 0).then_some(value)
+    }
+}
+
+fn load(number: &AtomicI64) -> i64 {
+    number.load(Ordering::Relaxed)
 }
 
 type Table = BTreeMap<String, BTreeMap<i32, Arc<PartitionMetrics>>>;
@@ -58,19 +121,19 @@ type Table = BTreeMap<String, BTreeMap<i32, Arc<PartitionMetrics>>>;
 /// The partitions of all shards. Clones share the table.
 #[derive(Clone)]
 pub struct PartitionFamilies {
-    descriptions: Arc<[Desc; FAMILIES.len()]>,
+    descriptions: Arc<[Desc]>,
     table: Arc<Mutex<Table>>,
 }
 
 impl PartitionFamilies {
     pub fn new() -> prometheus::Result<PartitionFamilies> {
-        let describe = |(name, help): (&str, &str)| {
+        let describe = |(name, help, _): (&str, &str, Value)| {
             let labels = vec!["topic".to_owned(), "partition".to_owned()];
             Desc::new(name.to_owned(), help.to_owned(), labels, HashMap::new())
         };
-        let [end, start, high_watermark, bytes] = FAMILIES.map(describe);
+        let descriptions = FAMILIES.into_iter().map(describe);
         Ok(PartitionFamilies {
-            descriptions: Arc::new([end?, start?, high_watermark?, bytes?]),
+            descriptions: descriptions.collect::<prometheus::Result<_>>()?,
             table: Arc::default(),
         })
     }
@@ -109,30 +172,33 @@ impl Collector for PartitionFamilies {
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
-        self.with_table(|table| {
-            let family = |(number, (name, help)): (usize, &(&str, &str))| {
-                let mut family = MetricFamily::default();
-                family.set_name((*name).to_owned());
-                family.set_help((*help).to_owned());
-                family.set_field_type(MetricType::GAUGE);
-                family.set_metric(metrics(table, number));
-                family
-            };
-            FAMILIES.iter().enumerate().map(family).collect()
-        })
+        if !partition_metrics() {
+            return Vec::new();
+        }
+        // A copy, so that a shard that opens a partition does not wait for the whole scrape.
+        let table = self.with_table(|table| table.clone());
+        let family = |(name, help, value): (&str, &str, Value)| {
+            let mut family = MetricFamily::default();
+            family.set_name(name.to_owned());
+            family.set_help(help.to_owned());
+            family.set_field_type(MetricType::GAUGE);
+            family.set_metric(metrics(&table, value));
+            family
+        };
+        FAMILIES.into_iter().map(family).collect()
     }
 }
 
-/// One number of every partition.
-fn metrics(table: &Table, number: usize) -> Vec<Metric> {
+/// One number of every partition that has it.
+fn metrics(table: &Table, value: Value) -> Vec<Metric> {
     let all = table.iter().flat_map(|(topic, partitions)| {
         partitions
             .iter()
-            .map(move |(partition, metrics)| (topic, partition, &metrics.0[number]))
+            .filter_map(move |(partition, metrics)| Some((topic, partition, value(metrics)?)))
     });
     all.map(|(topic, partition, value)| {
         let mut gauge = Gauge::default();
-        gauge.set_value(value.load(Ordering::Relaxed) as f64);
+        gauge.set_value(value as f64);
         // In order of the labels' names, as the library's own families have them.
         let labels = vec![
             label("partition", partition.to_string()),
@@ -176,11 +242,16 @@ mod tests {
             high_watermark: 6,
             log_bytes: 99,
         });
+        assert!(!shown().contains("kafka_topic_partition"));
+        families.add("t", 3).set_leader(3, 1, 2);
         families.add("other", 0);
         let text = shown();
         for line in [
             "# TYPE kafka_topic_partition_current_offset gauge",
-            "kafka_topic_partition_current_offset{partition=\"3\",topic=\"t\"} 7",
+            "kafka_topic_partition_current_offset{partition=\"3\",topic=\"t\"} 6",
+            "kafka_log_log_logendoffset{partition=\"3\",topic=\"t\"} 7",
+            "kafka_cluster_partition_underminisr{partition=\"3\",topic=\"t\"} 1",
+            "kafka_cluster_partition_atminisr{partition=\"3\",topic=\"t\"} 0",
             "kafka_topic_partition_oldest_offset{partition=\"3\",topic=\"t\"} 2",
             "millrace_partition_high_watermark{partition=\"3\",topic=\"t\"} 6",
             "kafka_log_log_size{partition=\"3\",topic=\"t\"} 99",

@@ -22,18 +22,21 @@ const GAUGES: usize = 6;
 const COUNTS: [(&str, &str); GAUGES] = [
     ("partitioncount", "Replicas on this broker."),
     ("leadercount", "Partitions that this broker leads."),
-    ("offlinereplicacount", "Replicas whose logs cannot be used."),
+    (
+        "offlinereplicacount",
+        "Replicas on this broker whose log cannot be opened or has failed.",
+    ),
     (
         "underreplicatedpartitions",
-        "Partitions led here whose ISR is smaller than their replication factor. Replicas that a reassignment is adding do not count.",
+        "Partitions that this broker leads whose ISR is smaller than their replication factor. Replicas that a reassignment is adding do not count.",
     ),
     (
         "underminisrpartitioncount",
-        "Partitions led here that have fewer replicas in sync than min.insync.replicas.",
+        "Partitions that this broker leads whose ISR is smaller than min.insync.replicas.",
     ),
     (
         "atminisrpartitioncount",
-        "Partitions led here that have no more replicas in sync than min.insync.replicas.",
+        "Partitions that this broker leads whose ISR has exactly min.insync.replicas members.",
     ),
 ];
 
@@ -65,17 +68,17 @@ impl ReplicaFamilies {
         };
         let cuts_below_watermark = IntCounter::new(
             "millrace_replica_cuts_below_watermark_total",
-            "Times that a follower here removed records which consumers may have read, because its leader lacks them.",
+            "Times that a follower on this broker truncated committed records because its leader lacks them.",
         )?;
         registry.register(Box::new(cuts_below_watermark.clone()))?;
         let labels = ["follower", "shard"];
         let bytes = Opts::new(
             "millrace_replica_lag_bytes",
-            "What a broker has yet to store of the partitions led here. What is not known to be there is counted.",
+            "Bytes that the follower has not yet confirmed, over all partitions that this shard leads.",
         );
         let seconds = Opts::new(
             "millrace_replica_lag_seconds",
-            "For how long a broker has not been as far as its leader in the partition led here in which it is furthest behind.",
+            "Longest time since the follower was caught up, over all partitions that this shard leads.",
         );
         let lag_bytes = IntGaugeVec::new(bytes, &labels)?;
         registry.register(Box::new(lag_bytes.clone()))?;
@@ -91,11 +94,11 @@ impl ReplicaFamilies {
             counts: [a?, b?, c?, d?, e?, f?],
             in_sync_shrinks: counter(
                 "isrshrinks_total",
-                "Times that the in-sync set of a partition led here lost a replica.",
+                "Times that the ISR shrank for a partition that this broker leads.",
             )?,
             in_sync_expands: counter(
                 "isrexpands_total",
-                "Times that the in-sync set of a partition led here got another replica.",
+                "Times that the ISR expanded for a partition that this broker leads.",
             )?,
             cuts_below_watermark,
             health: HealthFamilies::new(registry)?,

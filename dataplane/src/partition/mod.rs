@@ -599,6 +599,10 @@ impl<I: Io> Partition<I> {
         self.log.is_stalled()
     }
 
+    pub(crate) fn metrics(&self) -> &PartitionMetrics {
+        &self.metrics
+    }
+
     /// Makes the log's offsets and size visible.
     pub fn publish_metrics(&self) {
         self.metrics.set(PartitionOffsets {

@@ -166,7 +166,7 @@ async fn read_one<I: Io>(
         }
         // The log reports each corrupt range once.
         if let crate::log::ReadError::Io(_) = &error {
-            tracing::error!(partition = %partition.identity(), %error, "a read failed");
+            tracing::error!(partition = %partition.identity(), %error, "cannot read from the log");
         }
         errors::read_error_code(&error)
     })?;

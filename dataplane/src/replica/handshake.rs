@@ -90,7 +90,7 @@ pub struct Welcome {
 pub enum HandshakeError {
     #[error("cannot resolve {0}: {1}")]
     Resolve(String, io::Error),
-    #[error("the broker has no known address")]
+    #[error("the peer has no known address")]
     NoAddress,
     #[error("cannot connect to {0}: {1}")]
     Connect(SocketAddr, io::Error),
@@ -98,24 +98,25 @@ pub enum HandshakeError {
     Io(#[from] io::Error),
     #[error("invalid handshake: {0}")]
     Protocol(#[from] ProtocolError),
-    #[error("the peer closed the connection during the handshake; its log says why")]
+    #[error("the peer closed the connection during the handshake; see its log")]
     Ended,
-    #[error("the peer did not finish the handshake in time")]
+    #[error("the handshake timed out")]
     TimedOut,
-    #[error("the peer does not know this cluster's secret")]
+    #[error("authentication failed: the peer has a different cluster secret")]
     Secret,
     #[error("TLS authentication failed: {0}")]
     Tls(String),
     #[error(
-        "one broker authenticates by certificate and the other does not: give all brokers the same credentials and release"
+        "only one of the two brokers authenticates with a TLS certificate: use the same kind of credentials and the same release on all \
+         brokers"
     )]
     Method,
     #[error(
-        "the follower is another broker, belongs to another cluster or is not registered yet, or the leader was superseded"
+        "handshake rejected: the follower has a different broker id or cluster id or is not registered yet, or the leader was superseded"
     )]
     Other,
     #[error(
-        "the peer is on another machine, and this broker has no credentials: give --secret-file or --tls-cert"
+        "the peer is on another host, and this broker has no credentials: set --secret-file or --tls-cert"
     )]
     Unprotected,
 }

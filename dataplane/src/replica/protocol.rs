@@ -113,9 +113,9 @@ pub enum Refusal {
 pub enum ProtocolError {
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    #[error("a frame of unknown kind {0}")]
+    #[error("unknown frame type {0}")]
     Kind(u8),
-    #[error("a number that makes no sense here")]
+    #[error("invalid field value")]
     Value,
 }
 
@@ -169,7 +169,7 @@ impl<'b> FrameWriter<'b> {
 
     fn end(self) {
         let content = self.bytes.len() - self.start - 4 + self.spliced;
-        let length = u32::try_from(content).expect("frames are bounded far below 4 GiB");
+        let length = u32::try_from(content).expect("the frame length should fit in a u32");
         self.bytes[self.start..self.start + 4].copy_from_slice(&length.to_be_bytes());
     }
 }

@@ -39,7 +39,7 @@ pub enum StreamError {
     Io(#[from] io::Error),
     #[error("the peer closed the connection")]
     Closed,
-    #[error("nothing arrived from the peer for {0} s")]
+    #[error("no data from the peer for {0} s")]
     Silent(u64),
     #[error("a newer connection or process has replaced this one")]
     Replaced,
@@ -167,7 +167,7 @@ impl<I: Io> Receiver<I> {
                 self.close(slot);
                 Ok(())
             }
-            ToFollower::Open { .. } => unreachable!("opened above"),
+            ToFollower::Open { .. } => unreachable!("Open is handled earlier"),
         }
     }
 
@@ -222,7 +222,7 @@ impl<I: Io> Receiver<I> {
             return Err(Refusal::NotYet);
         }
         let end = if restart || to < partition.log_start() {
-            tracing::info!(partition = %identity, %to, "the log does not connect to the leader's; starting it again");
+            tracing::info!(partition = %identity, %to, "the log does not overlap the leader's; discarding it and replicating from scratch");
             partition.begin_at(to).await
         } else {
             partition.truncate(to).await
@@ -255,7 +255,11 @@ impl<I: Io> Receiver<I> {
         }
         if self.kept.borrow_mut().insert(followed.key) {
             let seen = partition.high_watermark();
-            tracing::error!(partition = %partition.identity(), %to, %seen, "the leader's log lacks records that were acknowledged: they are kept here, and this replica does not follow until `unclean.leader.election.enable=true` on the topic gives them up");
+            tracing::error!(
+                partition = %partition.identity(), %to, high_watermark = %seen,
+                "the leader lacks acknowledged records that this replica holds; the replica keeps them and stops replicating. Set \
+                 `unclean.leader.election.enable=true` on the topic to discard them"
+            );
         }
         Err(Refusal::Failed)
     }
@@ -367,7 +371,7 @@ impl<I: Io> Followed<I> {
             if matches!(error, LogError::Stalled) {
                 return Refusal::Failed;
             }
-            tracing::error!(partition = %self.partition.identity(), %error, "cannot cut the log to the leader's");
+            tracing::error!(partition = %self.partition.identity(), %error, "cannot truncate the log to match the leader");
             Refusal::Failed
         })
     }
@@ -417,7 +421,7 @@ impl<I: Io> Followed<I> {
                 // The log has said so once, and the shard reports it.
                 Err(AppendError::Stalled) => return Err(Refusal::Failed),
                 Err(error) => {
-                    tracing::warn!(partition = %self.partition.identity(), %error, "a leader's batch was not appended");
+                    tracing::warn!(partition = %self.partition.identity(), %error, "cannot append a batch from the leader");
                     return Err(Refusal::Failed);
                 }
             }

@@ -602,7 +602,10 @@ impl<I: Io> Sender<I> {
         (self.shard.metrics.families.replicas.health).count(ReplicaEvent::HandOver);
         if let Some(suppressed) = self.failure_lines.allow(self.io.now()) {
             let (partition, follower) = (fed.partition.identity(), self.follower);
-            tracing::warn!(%partition, %follower, suppressed, "the follower has records that this new leader lacks; asking the controller to let it lead");
+            tracing::warn!(
+                %partition, %follower, suppressed,
+                "the follower has records that this new leader lacks; asking the controller to transfer leadership to it"
+            );
         }
     }
 

@@ -434,7 +434,7 @@ impl<I: Io> Broker<I> {
 fn lag_ms_max(image: &MetadataImage, broker: BrokerId) -> u64 {
     let configs = configs_of_broker(image, broker);
     let value = broker_value(&configs, "replica.lag.time.max.ms").parse();
-    let wanted: u64 = value.expect("a value that checks is a number");
+    let wanted: u64 = value.expect("a validated config value should be a number");
     // Of a follower of a busy log it is known only that it has what there was at the look before.
     wanted.max(2 * REPLICA_REVIEW_MS)
 }

@@ -72,9 +72,9 @@ impl Peer {
 
 impl fmt::Display for Peer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} at {}", self.address, self.listener)?;
+        write!(f, "{} on listener {}", self.address, self.listener)?;
         match self.software() {
-            Some(Software { name, version }) => write!(f, " with {name} {version}"),
+            Some(Software { name, version }) => write!(f, " using {name} {version}"),
             None => Ok(()),
         }
     }

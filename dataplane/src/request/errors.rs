@@ -11,18 +11,18 @@ pub enum RequestError {
     Malformed(#[from] DecodeError),
     #[error(transparent)]
     Frame(#[from] FrameError),
-    #[error("API key {0} is not known or not served")]
+    #[error("unknown or unsupported API key {0}")]
     UnknownApi(i16),
     /// Another broker's, which does not talk Kafka from here on.
-    #[error("the connection becomes a stream between brokers")]
+    #[error("the connection is an inter-broker replication stream")]
     Stream(Vec<u8>),
     #[error("version {version} of {api:?} is not supported")]
     UnsupportedVersion { api: ApiKey, version: i16 },
-    #[error("a request of {0} bytes that carries no records")]
+    #[error("a request of {0} bytes exceeds the size limit for requests other than Produce")]
     TooLarge(usize),
-    #[error("the answer could not be encoded: {0}")]
+    #[error("cannot encode the response: {0}")]
     Encode(#[from] EncodeError),
-    #[error("a request with acks=0 failed, and only a closed connection can tell the producer")]
+    #[error("a produce request with acks=0 failed; closing the connection to notify the producer")]
     UnacknowledgedFailed,
 }
 

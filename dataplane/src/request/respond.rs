@@ -104,10 +104,10 @@ fn place(
         while missing > 0 {
             let slice = records
                 .next()
-                .expect("the records of every external field are given");
+                .expect("records should be supplied for every external field");
             assert!(
                 slice.len() <= missing,
-                "slices do not cross from one partition's records to the next"
+                "a slice spans the records of two partitions"
             );
             missing -= slice.len();
             gather.parts.push(GatherPart::Shared(slice));

@@ -46,7 +46,7 @@ pub(super) async fn run<I: Io>(
 fn configured_max<I: Io>(shard: &Shard<I>) -> usize {
     let configs = configs_of_broker(&shard.image(), shard.broker);
     let value = broker_value(&configs, "max.connections").parse();
-    value.expect("a value that checks is a number")
+    value.expect("a validated config value should be a number")
 }
 
 /// Open connections of all shards.

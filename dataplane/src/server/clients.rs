@@ -153,7 +153,7 @@ impl<I: Io> Registry<I> {
         let now = io.now();
         for connection in self.open.borrow().values() {
             if now >= connection.look_at.get() && connection.is_idle(io, now, idle_ms_max) {
-                tracing::debug!("a connection has been idle for too long");
+                tracing::debug!("closing an idle connection");
                 io.shutdown(&connection.socket);
             }
         }
@@ -174,7 +174,7 @@ impl<I: Io> Registry<I> {
         if let Some((bytes, hoarder)) = stalled.max_by_key(|(bytes, _)| *bytes) {
             tracing::info!(
                 bytes,
-                "ended a connection whose client takes nothing of an answer while others wait for its memory"
+                "disconnected a client that is too slow to read its response while other fetches wait for memory"
             );
             io.shutdown(&hoarder.socket);
         }

@@ -44,7 +44,11 @@ pub(super) async fn close_partitions<I: Io>(shard: &Rc<Shard<I>>) -> bool {
         let tick = shard.io.sleep_until(shard.io.now().after_ms(PROGRESS_MS));
         if !select::first(ended.changed_since(seen), tick).await {
             let shard = shard.id.0;
-            tracing::info!(shard, "closing: {} of {all} partitions done", closed.get());
+            tracing::info!(
+                shard,
+                "shutting down: closed {} of {all} partitions",
+                closed.get()
+            );
         }
     }
 }

@@ -37,7 +37,7 @@ pub(super) fn start<I: Io>(clients: &Rc<Clients<I>>, socket: I::Socket, address:
     if clients.connections.count() >= CONNECTIONS_MAX {
         tracing::warn!(
             limit = CONNECTIONS_MAX,
-            "closed a new connection because this shard has as many as it takes"
+            "rejected a connection: this shard is at its connection limit"
         );
         return;
     }
@@ -70,7 +70,7 @@ async fn read<I: Io>(client: Rc<Client<I>>) {
             client.clients.evicted(&client.peer, &error)
         }
         // A client's mistake or a lost connection: nothing for an operator to act on.
-        Err(error) => tracing::debug!(client = %client.peer, %error, "connection ended"),
+        Err(error) => tracing::debug!(client = %client.peer, %error, "connection closed"),
     }
     client.outbox.finish();
 }
@@ -158,7 +158,7 @@ async fn write<I: Io>(client: Rc<Client<I>>, kept: KeptMemory, id: u64) {
     while let Some(first) = outbox.pop().await {
         let sent = send_answers(&client, &kept, first, &mut message);
         if let Err(error) = sent.await {
-            tracing::debug!(client = %client.peer, %error, "an answer could not be sent");
+            tracing::debug!(client = %client.peer, %error, "cannot send a response");
             break;
         }
     }

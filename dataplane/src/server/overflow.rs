@@ -77,7 +77,7 @@ impl<I: Io> Overflow<I> {
             self.warned.set(Some(now));
             tracing::warn!(
                 limit,
-                "closed new connections: there are as many as `max.connections` and the limit of open files beside the logs allow"
+                "rejecting connections: the connection limit is reached; raise `max.connections` or the open files limit (ulimit -n)"
             );
         }
     }

@@ -79,7 +79,7 @@ fn publish_metrics<I: Io>(clients: &Clients<I>) {
         .routes
         .borrow()
         .iter()
-        .for_each(|route| route.metrics.flush());
+        .for_each(|route| metrics.flush_topic(route.name(), &route.metrics));
     metrics.flush();
 }
 

@@ -43,10 +43,10 @@ pub(crate) async fn set<I: Io>(shard: Rc<Shard<I>>, wanted: bool) {
                 Ok(()) => return,
                 Err(error) => error.to_string(),
             },
-            Ok(_) => "the controllers are of another version".to_owned(),
+            Ok(_) => "unexpected response; the controllers may run a different version".to_owned(),
             Err(error) => error.to_string(),
         };
-        tracing::warn!(%refused, "--write-caching is not in force yet");
+        tracing::warn!(error = %refused, "cannot apply --write-caching yet; retrying");
         let pause = shard.io.now().after_ms(PAUSE_MS);
         shard.io.sleep_until(pause).await;
     }

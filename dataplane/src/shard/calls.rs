@@ -132,7 +132,7 @@ impl<R> Calls<R> {
             if slot.generation != id.generation {
                 return;
             }
-            assert!(slot.awaited, "a call has one reply");
+            assert!(slot.awaited, "duplicate reply to a cross-shard call");
             slot.awaited = false;
             self.open.subtract();
             slot.reply = Some(reply);

@@ -54,7 +54,7 @@ pub(super) async fn verify<I: Io>(shard: &Shard<I>, key: PartitionKey, partition
                 log_end = %partition.log_end(),
                 last_high_watermark = committed.offset,
                 suppressed,
-                "the log has lost records; they are copied back if another replica has them"
+                "the log has lost records; they will be restored from another replica if one has them"
             );
         }
         health.incomplete.borrow_mut().insert(key, committed);
@@ -305,7 +305,7 @@ fn log_change<I: Io>(
         (
             now.stalled && !before.stalled,
             Counted::Stalled,
-            "the replica is stalled: its disk is full or does not respond; an in-sync replica takes over if there is one",
+            "the replica is stalled: its disk is full or unresponsive; an in-sync replica takes over if there is one",
         ),
         (
             now.corrupt && !before.corrupt,

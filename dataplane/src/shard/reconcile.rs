@@ -382,7 +382,10 @@ async fn open_in_time<I: Io>(
         match opened {
             Err(LogError::Io(error)) if is_shortage(&error) && !shard.stopping.get() => {
                 if !std::mem::replace(&mut refused, true) {
-                    tracing::error!(partition = %identity, %error, "cannot open the partition's log yet");
+                    tracing::error!(
+                        partition = %identity, %error,
+                        "cannot open the partition's log yet: out of disk space, memory or file descriptors; retrying"
+                    );
                     refused_first();
                     shard.changed.notify();
                 }
@@ -484,7 +487,7 @@ async fn leave<I: Io>(
         }
     };
     if let Err(error) = left {
-        tracing::error!(directory = %directory.display(), ?fate, %error, "cannot send away the partition's files");
+        tracing::error!(directory = %directory.display(), ?fate, %error, "cannot delete the partition's files or move them to stray/");
     }
     let left = shard.held.borrow_mut().remove(&key);
     let Some(Held::Leaving(Some(since))) = left else {

@@ -21,17 +21,20 @@ pub(crate) fn publish<I: Io>(shard: &Shard<I>) {
         };
         counts.partitions += 1;
         counts.offline += i64::from(is_offline);
+        let Held::Open(partition) = held else {
+            continue;
+        };
         let route = shard.partitions.topic_with_id(key.topic);
         let route = route.filter(|_| leads);
         if let Some(route) = &route
             && let Some(record) = route.record.partitions.get(key.partition as usize)
         {
-            let partition = shard.open_partition(*key);
-            counts.add_led(
-                route,
-                record,
-                partition.map_or(0, |it| it.adding_replica_count()),
-            );
+            counts.add_led(route, record, partition.adding_replica_count());
+            let (replicas, in_sync) = (record.replicas.len(), record.in_sync.len());
+            let wanted = in_sync_min(&route.config, record);
+            partition.metrics().set_leader(replicas, in_sync, wanted);
+        } else {
+            partition.metrics().set_follower();
         }
     }
     let families = &shard.metrics.families.replicas;

@@ -94,7 +94,10 @@ pub(crate) async fn set_aside<I: Io>(io: &I, data: &Path, partition: &Path) -> i
         io.rename(partition, &place).await.map(|()| place)
     });
     let place = place.await?;
-    tracing::warn!(from = %partition.display(), to = %place.display(), "set aside a partition that the metadata does not have");
+    tracing::warn!(
+        from = %partition.display(), to = %place.display(),
+        "moved a partition that the metadata does not assign to this broker to stray/"
+    );
     make_last(io, data, &stray).await?;
     leave_directory(io, topic).await
 }
@@ -118,10 +121,10 @@ pub(crate) async fn take_back<I: Io>(io: &I, data: &Path, partition: &Path) -> i
         io.rename(&stray.join(name), partition).await.map(|()| true)
     });
     if !is_back.await? {
-        tracing::warn!(directory = %partition.display(), "a partition was set aside and is there all the same: what is there counts");
+        tracing::warn!(directory = %partition.display(), "the partition exists both here and in stray/; ignoring the copy in stray/");
         return Ok(());
     }
-    tracing::warn!(directory = %partition.display(), "took back a partition that was set aside");
+    tracing::warn!(directory = %partition.display(), "restored a partition from stray/");
     make_last(io, data, topic).await?;
     leave_directory(io, &stray).await
 }
@@ -179,7 +182,7 @@ async fn list<I: Io>(io: &I, directory: &Path) -> Vec<String> {
         Ok(names) => names,
         Err(error) => {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(directory = %directory.display(), %error, "cannot look for partitions of topics that are gone");
+                tracing::warn!(directory = %directory.display(), %error, "cannot list the directory to look for stray partitions");
             }
             Vec::new()
         }

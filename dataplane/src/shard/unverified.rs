@@ -20,7 +20,10 @@ pub(crate) async fn record<I: Io>(shard: &Shard<I>) -> bool {
     };
     let created = created.await;
     if let Err(error) = &created {
-        tracing::error!(path = %path.display(), %error, "cannot create the file; the next start counts as unclean");
+        tracing::error!(
+            path = %path.display(), %error,
+            "cannot create the marker file; the next start will be treated as an unclean restart"
+        );
     }
     created.is_ok()
 }

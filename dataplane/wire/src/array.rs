@@ -86,7 +86,7 @@ impl<'a, T: Field<'a> + Clone> Iterator for Iter<'a, T> {
                     return None;
                 }
                 self.next += 1;
-                Some(T::read(reader, *form).expect("the same bytes were decoded before"))
+                Some(T::read(reader, *form).expect("bytes that decoded once should decode again"))
             }
         }
     }
@@ -269,7 +269,7 @@ impl<'a, T: Field<'a>> Array<'a, T> {
                 let mut reader = reader.clone();
                 for _ in 0..*count {
                     let element = T::read(&mut reader, *read_form)
-                        .expect("the same bytes were decoded before");
+                        .expect("bytes that decoded once should decode again");
                     element.write(writer, form)?;
                 }
                 Ok(())

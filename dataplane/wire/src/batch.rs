@@ -16,24 +16,24 @@ const MAGIC: i8 = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum BatchError {
     /// A batch that ends before its header or its length says.
-    #[error("a batch of {wanted} bytes where {left} are left")]
+    #[error("truncated batch: {wanted} bytes needed, {left} left")]
     TooShort { wanted: usize, left: usize },
     /// A length that not even the header fits in.
-    #[error("a batch length of {0}")]
+    #[error("invalid batch length {0}")]
     WrongLength(i32),
-    #[error("magic {0} where only 2 is served")]
+    #[error("unsupported magic {0}; only message format 2 is supported")]
     WrongMagic(i8),
-    #[error("CRC-32C {computed:#010x} where the batch says {stored:#010x}")]
+    #[error("CRC-32C mismatch: computed {computed:#010x}, stored {stored:#010x}")]
     WrongCrc { stored: u32, computed: u32 },
     /// No records, or offsets that do not match their number.
-    #[error("{count} records with a last offset delta of {last_offset_delta}")]
+    #[error("invalid record count {count} for last offset delta {last_offset_delta}")]
     WrongCount { count: i32, last_offset_delta: i32 },
-    #[error("compression codec {0}")]
+    #[error("unknown compression codec {0}")]
     UnknownCompression(u8),
     /// Only brokers write control records.
-    #[error("a control batch from a client")]
+    #[error("clients must not write control batches")]
     ControlBatch,
-    #[error("a base sequence of {0} from an idempotent producer")]
+    #[error("invalid base sequence {0} from an idempotent producer")]
     NegativeSequence(i32),
     #[error(transparent)]
     Record(#[from] RecordError),
@@ -201,7 +201,7 @@ pub fn stamp_offset_and_epoch(batch: &mut [u8], base_offset: i64, leader_epoch: 
 pub fn stamp_log_append_time(batch: &mut [u8], timestamp: i64) {
     assert!(
         batch.len() >= BATCH_HEADER_BYTES,
-        "a batch has a whole header"
+        "the batch is shorter than its header"
     );
     // The bit lies in the low byte of the attributes.
     batch[22] |= LOG_APPEND_TIME as u8;

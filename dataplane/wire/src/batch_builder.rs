@@ -106,7 +106,7 @@ impl BatchBuilder {
         let mut header = self.header;
         header.attributes.0 |= compression as i16;
         let length = BATCH_HEADER_BYTES - 12 + payload.len();
-        header.batch_length = i32::try_from(length).expect("a batch is shorter than 2 GiB");
+        header.batch_length = i32::try_from(length).expect("the batch length should fit in an i32");
         let mut bytes = header.to_bytes().to_vec();
         bytes.extend_from_slice(payload);
         let crc = crc32c::crc32c(&bytes[21..]);

@@ -8,11 +8,11 @@ pub const FRAME_LENGTH_BYTES: usize = 4;
 /// Why a connection cannot go on: without a length that holds there is no next frame to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum FrameError {
-    #[error("a frame of {0} bytes")]
+    #[error("negative frame length {0}")]
     NegativeLength(i32),
-    #[error("an empty frame")]
+    #[error("empty frame")]
     Empty,
-    #[error("a frame of {length} bytes where {max} are allowed")]
+    #[error("frame of {length} bytes exceeds the limit of {max}")]
     TooLong { length: usize, max: usize },
 }
 

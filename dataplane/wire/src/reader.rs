@@ -14,19 +14,19 @@ use crate::Records;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum DecodeError {
     /// A length or a fixed-size field reaches past the end of the frame.
-    #[error("{wanted} bytes wanted where {left} are left")]
+    #[error("truncated message: {wanted} bytes needed, {left} left")]
     Truncated { wanted: usize, left: usize },
     /// A length below zero where null is not allowed, or below -1.
-    #[error("a length of {0}")]
+    #[error("invalid length {0}")]
     NegativeLength(i32),
     /// Null where the message's version has no null.
     #[error("null in `{0}`, which is not nullable in this version")]
     UnexpectedNull(&'static str),
     /// An array that claims more elements than the rest of the frame could hold.
-    #[error("an array of {count} elements where {left} bytes are left")]
+    #[error("array of {count} elements does not fit in the remaining {left} bytes")]
     TooManyElements { count: usize, left: usize },
     /// More elements in all arrays together than the reader was told to take.
-    #[error("an array of {count} elements where {left} may be taken")]
+    #[error("array of {count} elements exceeds the remaining limit of {left} elements")]
     ElementsLimited { count: usize, left: usize },
     /// A variable-length integer that does not fit its type.
     #[error("a variable-length integer is too long")]
@@ -34,13 +34,13 @@ pub enum DecodeError {
     #[error("a string is not UTF-8")]
     InvalidUtf8,
     /// A tagged field whose content is not as long as its size says.
-    #[error("tagged field {tag} does not fill its size")]
+    #[error("tagged field {tag} does not match its declared size")]
     TaggedFieldSize { tag: u32 },
     /// A version outside the range in the API table.
     #[error("version {0} is not supported")]
     UnsupportedVersion(i16),
     /// The [`Scratch`] holds a string of another frame or version.
-    #[error("a scratch space was used for two decodings")]
+    #[error("the scratch buffer was reused for another message")]
     ScratchReused,
 }
 

@@ -11,19 +11,19 @@ use thiserror::Error;
 /// Why bytes are not records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum RecordError {
-    #[error("a record ends early")]
+    #[error("truncated record")]
     Truncated,
     #[error("a variable-length integer is too long")]
     OverlongVarint,
-    #[error("a length of {0} in a record")]
+    #[error("invalid length {0} in a record")]
     WrongLength(i32),
-    #[error("a record does not fill its length")]
+    #[error("a record is shorter than its declared length")]
     LeftOver,
     #[error("a header key is not UTF-8")]
     InvalidUtf8,
-    #[error("{counted} records counted where at least {found} are")]
+    #[error("record count mismatch: {counted} declared, {found} found")]
     WrongCount { counted: i32, found: i32 },
-    #[error("an offset delta of {found} where {due} is due")]
+    #[error("invalid offset delta {found}, expected {due}")]
     WrongOffset { due: i32, found: i64 },
 }
 
@@ -95,7 +95,7 @@ impl<'a> Iterator for Headers<'a> {
 
     fn next(&mut self) -> Option<Header<'a>> {
         self.count = self.count.checked_sub(1)?;
-        Some(read_header(&mut self.bytes).expect("the same bytes were decoded before"))
+        Some(read_header(&mut self.bytes).expect("bytes that decoded once should decode again"))
     }
 }
 

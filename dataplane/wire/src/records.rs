@@ -80,11 +80,11 @@ impl<'a> Records<'a> {
     /// # Panics
     /// If the range does not lie within `0..self.len()`, as slicing does.
     pub fn slice(&self, range: Range<usize>) -> Records<'a> {
+        assert!(range.start <= range.end, "the range starts after its end");
         assert!(
-            range.start <= range.end,
-            "a range that ends before it starts"
+            range.end <= self.len,
+            "the range ends past the end of the records"
         );
-        assert!(range.end <= self.len, "a range past the end of the records");
         let len = range.end - range.start;
         let Source::Pieces {
             mut first,

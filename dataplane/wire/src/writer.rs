@@ -17,13 +17,13 @@ pub enum EncodeError {
     #[error("version {0} is not supported")]
     UnsupportedVersion(i16),
     /// A field that this version does not carry, set to something that must not be dropped.
-    #[error("`{0}` is set, but this version cannot carry it")]
+    #[error("`{0}` is set, but this version does not support it")]
     FieldNotCarried(&'static str),
     /// Null where the message's version has no null.
     #[error("null in `{0}`, which is not nullable in this version")]
     UnexpectedNull(&'static str),
     /// A string, an array or a frame longer than its length field can say.
-    #[error("a length of {0} does not fit its field")]
+    #[error("length {0} is too large for its field")]
     TooLong(usize),
 }
 
@@ -153,7 +153,7 @@ impl<'b> Writer<'b> {
         content(self)?;
         assert!(
             self.splices.len() == splices,
-            "records never lie in a tagged field"
+            "a tagged field must not contain records"
         );
         let len = self.bytes.len() - start;
         let size = u32::try_from(len).map_err(|_| EncodeError::TooLong(len))?;

@@ -13,14 +13,14 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
 const USAGE: &str = "usage: scripts/sim [--seed S | --seeds A..B] [--steps N=20 | --minutes M] [--factor F=3] [--faults KINDS] [--keep-going] [--twice] [--log]
-  --steps   how many things go wrong, one after the other
-  --minutes for how long of the cluster's time things go wrong
-  --factor  how many replicas each partition has, up to 3
-  --faults  the optional kinds that seeds draw from: all, none, or a list such as restore,bit-flip of retention, recycling,
+  --steps   number of faults to inject, one after another
+  --minutes simulated minutes during which faults are injected
+  --factor  replication factor, up to 3
+  --faults  optional fault kinds to draw from: all, none, or a list such as restore,bit-flip of retention, recycling,
             delete-records, unclean-election, restore, bit-flip, missing-file, hung-disk, full-disk and silent-connection
   --keep-going  runs the remaining seeds after one has failed
   --twice   runs each seed a second time and fails if anything differs
-  --log     prints what brokers and controllers log, each line with its time and the number of its host";
+  --log     prints what brokers and controllers log, with the simulated time and host number on each line";
 
 struct Options {
     seeds: Range<u64>,
@@ -120,7 +120,7 @@ fn main() -> ExitCode {
         let outcome = std::panic::catch_unwind(|| {
             let outcome = once();
             if twice {
-                assert_eq!(outcome, once(), "one seed came to two runs");
+                assert_eq!(outcome, once(), "two runs of the same seed differ");
             }
             outcome
         });
@@ -147,7 +147,7 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     println!(
-        "{count} seeds, {history}: no violation in {} s of their time, {acknowledged} records acknowledged",
+        "{count} seeds, {history}: no violation in {} s of simulated time, {acknowledged} records acknowledged",
         virtual_ms / 1_000
     );
     ExitCode::SUCCESS

@@ -322,9 +322,9 @@ fn a_checkpoint_of_a_later_version_or_another_kind_is_refused_and_named_and_stay
         (
             4,
             &[9, 0][..],
-            "it is of version 9, and this program knows versions 1 to ",
+            "unsupported format version 9; this broker supports versions 1 to ",
         ),
-        (0, &b"ELSE"[..], "it is a file of another kind"),
+        (0, &b"ELSE"[..], "wrong magic number for this type of file"),
     ] {
         let world = simulation(4);
         several_segments(&world, true);
@@ -346,7 +346,7 @@ fn a_checkpoint_of_a_later_version_or_another_kind_is_refused_and_named_and_stay
         });
         let refused = refused.unwrap();
         assert!(
-            refused.starts_with(&format!("{CHECKPOINT} cannot be read: {said}")),
+            refused.starts_with(&format!("cannot read {CHECKPOINT}: {said}")),
             "{refused}"
         );
         assert_eq!(world.paths(HOST), before);
@@ -373,7 +373,7 @@ fn an_index_of_a_later_version_is_refused_and_named_by_whoever_reads_there() {
         let refused = read.map(|_| ()).unwrap_err().to_string();
         assert!(
             refused.contains(&format!(
-                "{} cannot be read: it is of version 9",
+                "cannot read {}: unsupported format version 9",
                 index.display()
             )),
             "{refused}"

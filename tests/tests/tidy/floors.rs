@@ -69,7 +69,6 @@ const FLOORS: [Floors; 2] = [
             "history",
             "identity",
             "config",
-            "config_file",
             "member",
             "descriptors",
             "limits",

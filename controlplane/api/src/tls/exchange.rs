@@ -50,7 +50,7 @@ impl KeyExchange {
         while !records.is_empty() {
             let read = self.0.read_tls(&mut records);
             if read.map_err(|error| error.to_string())? == 0 {
-                return Err("it closed the TLS session".to_owned());
+                return Err("the peer closed the TLS session".to_owned());
             }
             self.0.process_new_packets().map_err(describe)?;
         }

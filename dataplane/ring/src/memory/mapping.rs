@@ -115,7 +115,7 @@ impl Mapping {
 
     /// Of all pages that the range touches.
     fn advise(&self, range: Range<usize>, advice: libc::c_int) -> io::Result<()> {
-        assert!(range.end <= self.bytes, "advice stays inside its mapping");
+        assert!(range.end <= self.bytes, "madvise range is out of bounds");
         let start = range.start - range.start % super::BLOCK_BYTES;
         // SAFETY: advice on our own mapping. Only that of `discard` changes bytes, for which its caller answers.
         match unsafe { libc::madvise(self.at(start).as_ptr().cast(), range.end - start, advice) } {
@@ -125,7 +125,10 @@ impl Mapping {
     }
 
     pub(super) fn at(&self, offset: usize) -> NonNull<u8> {
-        assert!(offset <= self.bytes, "an address stays inside its mapping");
+        assert!(
+            offset <= self.bytes,
+            "offset is out of the mapping's bounds"
+        );
         // SAFETY: the offset is inside the mapping or one past its end.
         unsafe { self.address.add(offset) }
     }
@@ -135,6 +138,6 @@ impl Drop for Mapping {
     fn drop(&mut self) {
         // SAFETY: exactly this range was mapped, and the owner of the last handle is the one who drops it.
         let result = unsafe { libc::munmap(self.around.0.as_ptr().cast(), self.around.1) };
-        assert!(result == 0, "unmapping our own mapping cannot fail");
+        assert!(result == 0, "munmap failed");
     }
 }

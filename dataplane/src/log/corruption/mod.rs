@@ -124,7 +124,10 @@ impl Corruption {
         } else if ranges.len() >= CORRUPT_RANGES_MAX {
             if !self.overflowed.replace(true) {
                 let partition = self.name.borrow();
-                tracing::error!(%partition, "more than {CORRUPT_RANGES_MAX} corrupt ranges; further ones are reported once these are gone");
+                tracing::error!(
+                    %partition,
+                    "more than {CORRUPT_RANGES_MAX} corrupt ranges; further ones are reported after these are repaired or deleted"
+                );
             }
             return false;
         }

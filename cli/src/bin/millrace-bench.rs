@@ -1,0 +1,5 @@
+//! The `millrace-bench` executable.
+
+fn main() -> std::process::ExitCode {
+    millrace::bench::main()
+}

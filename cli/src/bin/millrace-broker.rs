@@ -1,0 +1,8 @@
+//! The `millrace-broker` executable.
+
+#[global_allocator]
+static ALLOCATOR: ring::allocations::Counting = ring::allocations::Counting;
+
+fn main() -> std::process::ExitCode {
+    millrace::broker::main()
+}

@@ -1,0 +1,5 @@
+//! The `millrace-controller` executable.
+
+fn main() -> std::process::ExitCode {
+    millrace::controller::main()
+}

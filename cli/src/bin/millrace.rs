@@ -1,0 +1,5 @@
+//! The `millrace` executable.
+
+fn main() -> std::process::ExitCode {
+    millrace::program::main()
+}

@@ -1,0 +1,70 @@
+//! The errors of a request, and which of them a retry can resolve.
+
+use anyhow::Result;
+use bench::topic::Refusal;
+use std::fmt;
+use wire::ErrorCode;
+
+/// The context of an error in connecting to a broker or in exchanging a request with it.
+#[derive(Debug)]
+pub(super) struct Unreachable(pub(super) String);
+
+impl fmt::Display for Unreachable {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "cannot reach the broker at {}", self.0)
+    }
+}
+
+/// Turns the error code of a response into an error, explained by the broker's message or by ours.
+pub(crate) fn check(code: i16, message: Option<&str>) -> Result<()> {
+    if code == 0 {
+        return Ok(());
+    }
+    let error = anyhow::Error::new(Refusal(code));
+    let message = message.map(|text| text.trim_end_matches('.'));
+    match explanation(code).or(message.filter(|text| !text.is_empty())) {
+        Some(text) => Err(error.context(text.to_owned())),
+        None => Err(error),
+    }
+}
+
+fn explanation(code: i16) -> Option<&'static str> {
+    Some(match ErrorCode::from_i16(code)? {
+        ErrorCode::UnknownTopicOrPartition => "the topic or partition does not exist",
+        ErrorCode::GroupIdNotFound => "the group does not exist",
+        ErrorCode::NonEmptyGroup | ErrorCode::UnknownMemberId => {
+            "the group has active members; stop them first"
+        }
+        ErrorCode::MessageTooLarge => "a record is larger than the topic's max.message.bytes",
+        ErrorCode::NotEnoughReplicas | ErrorCode::NotEnoughReplicasAfterAppend => {
+            "fewer replicas than min.insync.replicas are in sync; see `millrace cluster status`"
+        }
+        _ => return None,
+    })
+}
+
+/// The Kafka error code behind an error, if a broker returned one.
+pub(crate) fn code_of(error: &anyhow::Error) -> Option<ErrorCode> {
+    ErrorCode::from_i16(error.downcast_ref::<Refusal>()?.0)
+}
+
+pub(super) fn is_retriable(error: &anyhow::Error) -> bool {
+    error.is::<Unreachable>()
+        || matches!(
+            code_of(error),
+            Some(
+                // A leader can learn of a new partition later than the broker that named it.
+                ErrorCode::UnknownTopicOrPartition
+                    | ErrorCode::LeaderNotAvailable
+                    | ErrorCode::NotLeaderOrFollower
+                    | ErrorCode::OffsetNotAvailable
+                    | ErrorCode::RequestTimedOut
+                    | ErrorCode::KafkaStorageError
+                    | ErrorCode::NotEnoughReplicas
+                    | ErrorCode::NotEnoughReplicasAfterAppend
+                    | ErrorCode::CoordinatorLoadInProgress
+                    | ErrorCode::CoordinatorNotAvailable
+                    | ErrorCode::NotCoordinator
+            )
+        )
+}

@@ -1,0 +1,146 @@
+//! The Kafka client behind `millrace topic`, `group` and `cluster`. It needs only a bootstrap address, keeps one connection for each
+//! broker, and sends one request at a time.
+
+pub(crate) mod configs;
+pub(crate) mod error;
+pub(crate) mod groups;
+pub(crate) mod metadata;
+pub(crate) mod offsets;
+pub(crate) mod options;
+
+use anyhow::{Context, Result, anyhow};
+use bench::clock::now;
+use bench::connection::Connection;
+use error::{Unreachable, is_retriable};
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::net::ToSocketAddrs;
+use std::time::Duration;
+use wire::{ApiKey, EncodeError, Reader, Writer};
+
+/// The time that a broker may take for a request. The connection waits longer than this.
+pub(crate) const REQUEST_TIMEOUT_MS: i32 = 15_000;
+/// Long enough for a leader election.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(15);
+/// A request to a silent host can use up the whole time, and the next one goes to the new leader.
+const ATTEMPTS_MIN: u32 = 2;
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+pub(crate) struct Client {
+    /// The bootstrap addresses, then the brokers that metadata has named.
+    addresses: Vec<String>,
+    connections: HashMap<String, Connection>,
+}
+
+impl Client {
+    /// Fails at once if no bootstrap broker is reachable.
+    async fn connect(bootstrap: Vec<String>) -> Result<Self> {
+        let mut client = Client {
+            addresses: bootstrap,
+            connections: HashMap::new(),
+        };
+        match client.any_broker().await {
+            Ok(_) => Ok(client),
+            Err(error) => Err(anyhow!(
+                "{error:#}; check --bootstrap, or start a local cluster with `millrace dev`"
+            )),
+        }
+    }
+
+    /// The address of a reachable broker.
+    pub(crate) async fn any_broker(&mut self) -> Result<String> {
+        let mut addresses = self.addresses.clone();
+        addresses.sort_by_key(|address| !self.connections.contains_key(address));
+        let mut failure = anyhow!("no broker address is known");
+        for address in addresses {
+            match self.connection(&address).await {
+                Ok(_) => return Ok(address),
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
+    }
+
+    pub(crate) async fn connection(&mut self, address: &str) -> Result<&mut Connection> {
+        match self.connections.entry(address.to_owned()) {
+            Entry::Occupied(entry) => Ok(entry.into_mut()),
+            Entry::Vacant(entry) => {
+                let connection = open(address).await;
+                Ok(entry.insert(connection.context(Unreachable(address.to_owned()))?))
+            }
+        }
+    }
+
+    /// Sends one request in the highest version up to `version_max` that the broker supports.
+    pub(crate) async fn call<R>(
+        &mut self,
+        address: &str,
+        (api, version_max): (ApiKey, i16),
+        encode: impl FnOnce(&mut Writer<'_>, i16) -> Result<(), EncodeError>,
+        decode: impl FnOnce(&mut Reader<'_>, i16) -> Result<R>,
+    ) -> Result<R> {
+        let connection = self.connection(address).await?;
+        let version = connection.versions.agreed_at_most(api, version_max)?;
+        let exchange = connection.call(
+            api,
+            version,
+            |writer| encode(writer, version),
+            |reader| Ok(decode(reader, version)),
+        );
+        match exchange.await {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                self.connections.remove(address);
+                match error.is::<EncodeError>() {
+                    true => Err(error),
+                    false => Err(error.context(Unreachable(address.to_owned()))),
+                }
+            }
+        }
+    }
+
+    /// Like `call`, for a request that any broker serves.
+    pub(crate) async fn call_any<R>(
+        &mut self,
+        api: (ApiKey, i16),
+        encode: impl FnOnce(&mut Writer<'_>, i16) -> Result<(), EncodeError>,
+        decode: impl FnOnce(&mut Reader<'_>, i16) -> Result<R>,
+    ) -> Result<R> {
+        let address = self.any_broker().await?;
+        self.call(&address, api, encode, decode).await
+    }
+}
+
+/// Repeats an attempt while it fails for a transient reason. Each attempt must look up its leader or coordinator again.
+pub(crate) async fn retry<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    let deadline = now() + RETRY_TIME_MAX;
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        match attempt().await {
+            Err(error) if is_retriable(&error) && (now() < deadline || attempts < ATTEMPTS_MIN) => {
+            }
+            result => return result,
+        }
+        monoio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Tries every address of the host: `localhost` often resolves to `::1` first.
+async fn open(address: &str) -> Result<Connection> {
+    let mut failure = anyhow!("the host has no address");
+    for resolved in address.to_socket_addrs()? {
+        match Connection::open(&resolved.to_string()).await {
+            Ok(connection) => return Ok(connection),
+            Err(error) => failure = anyhow!("{}", error.root_cause()),
+        }
+    }
+    Err(failure)
+}
+
+pub(crate) fn address_of(host: &str, port: i32) -> String {
+    match host.contains(':') && !host.starts_with('[') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
+    }
+}

@@ -1,0 +1,39 @@
+//! `millrace-controller`: runs a controller, or administers a cluster through its controllers.
+
+mod admin;
+mod args;
+mod credentials;
+mod serve;
+
+use self::args::{Command, CommandLine};
+use crate::server_args::Server;
+use anyhow::Context;
+use clap::CommandFactory;
+use control_api::logging::LogFormat;
+use std::process::ExitCode;
+
+const LOG_FILTER_DEFAULT: &str = "warn,controlplane=info,control_api::tls=info,openraft=error";
+
+/// The command line's definition, for man pages and reference pages.
+pub fn command() -> clap::Command {
+    CommandLine::command()
+}
+
+pub fn main() -> ExitCode {
+    let command = match Server::Controller.parse::<CommandLine>() {
+        Ok(command_line) => command_line.command,
+        Err(status) => return status,
+    };
+    let log_format = match &command {
+        Command::Serve(args) => args.monitoring.log_format,
+        _ => LogFormat::Text,
+    };
+    control_api::logging::init(LOG_FILTER_DEFAULT, log_format);
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build();
+    let ended = runtime
+        .context("cannot start the async runtime")
+        .and_then(|runtime| runtime.block_on(admin::run(command)));
+    ended.unwrap_or_else(|error| Server::Controller.fail(&format!("{error:#}"), log_format))
+}

@@ -1,0 +1,223 @@
+//! Runs a subcommand of `millrace-controller` and prints its result.
+
+use super::args::{
+    AskArgs, BrokersArgs, BrokersCommand, Command, ConfigsArgs, ConfigsCommand, GroupsArgs,
+    GroupsCommand, MoveArgs, QuorumCommand, TopicsArgs, TopicsCommand,
+};
+use super::serve;
+use control_api::client::ControlClient;
+use control_api::handshake::{Party, Role};
+use control_api::ids::BrokerId;
+use control_api::level::Level;
+use control_api::message::QuorumChange;
+use control_api::parse::Addresses;
+use control_api::printable::printable_lines;
+use controlplane::operator::{self, Answer, Form, Move, Question};
+use serde_json::json;
+use std::process::ExitCode;
+use std::time::Duration;
+
+pub(super) async fn run(command: Command) -> anyhow::Result<ExitCode> {
+    let (question, args) = match command {
+        Command::Serve(args) => return serve::run(*args).await.map(|()| ExitCode::SUCCESS),
+        Command::Dump(args) => {
+            let form = form(args.json);
+            operator::dump(&args.path, form, &mut std::io::stdout().lock())?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        Command::Restore {
+            data,
+            metadata,
+            offsets_from,
+        } => {
+            println!(
+                "{}",
+                controlplane::restore::restore(&data, &metadata, offsets_from.as_deref()).await?
+            );
+            return Ok(ExitCode::SUCCESS);
+        }
+        Command::Status(args) => (Question::Status, args),
+        Command::Brokers(BrokersArgs { command, ask }) => match command {
+            None => (Question::Brokers, ask),
+            Some(BrokersCommand::Remove { id, ask }) => {
+                let done = operator::remove_broker(&client(ask)?, BrokerId(id)).await?;
+                print!("{done}");
+                return Ok(ExitCode::SUCCESS);
+            }
+            Some(BrokersCommand::Cordon { id, ask }) => return cordon(id, true, ask).await,
+            Some(BrokersCommand::Uncordon { id, ask }) => return cordon(id, false, ask).await,
+            Some(BrokersCommand::Drain { id, wait, ask }) => {
+                let wanted = Move::Drain(BrokerId(id));
+                let json = ask.json;
+                let moved = move_replicas(&client(ask)?, &wanted, &wait).await?;
+                match json {
+                    true => println!("{:#}", json!({ "broker": id, "moved": moved })),
+                    false => {
+                        println!("broker {id} has no replicas left; {moved} partitions were moved")
+                    }
+                }
+                return Ok(ExitCode::SUCCESS);
+            }
+        },
+        Command::Topics(TopicsArgs { command, ask }) => match command {
+            None => (Question::Topics, ask),
+            Some(command) => return topics(command).await,
+        },
+        Command::Configs(ConfigsArgs { command, ask }) => return configs(command, ask).await,
+        Command::Groups(GroupsArgs { command, ask }) => match command {
+            None => (Question::Groups, ask),
+            Some(command) => return groups(command).await,
+        },
+        Command::Quorum(command) => return quorum(command).await,
+        Command::Features(args) => {
+            let raise = args.raise.map(Level);
+            (Question::Features { raise }, args.ask)
+        }
+    };
+    let (controllers, form) = (Addresses::concat(&args.controllers), form(args.json));
+    let client = client(args)?;
+    Ok(show(
+        operator::ask(question, &client, &controllers, form).await?,
+    ))
+}
+
+/// Its exit status says whether all is well.
+fn show(answer: Answer) -> ExitCode {
+    print!("{}", printable_lines(&answer.text));
+    match answer.healthy {
+        true => ExitCode::SUCCESS,
+        false => ExitCode::FAILURE,
+    }
+}
+
+async fn cordon(id: i32, cordoned: bool, ask: AskArgs) -> anyhow::Result<ExitCode> {
+    operator::set_cordoned(&client(ask)?, BrokerId(id), cordoned).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn topics(command: TopicsCommand) -> anyhow::Result<ExitCode> {
+    let (name, ask) = match command {
+        TopicsCommand::Describe { name, ask } => (name, ask),
+        TopicsCommand::Reassign {
+            name,
+            brokers,
+            replicas,
+            wait,
+            ask,
+        } => {
+            let wanted = Move::Topic {
+                name: name.clone(),
+                brokers: brokers.into_iter().map(BrokerId).collect(),
+                replicas: replicas.map(usize::from),
+            };
+            let form = form(ask.json);
+            let client = client(ask)?;
+            move_replicas(&client, &wanted, &wait).await?;
+            show(operator::describe_topic(&client, &name, form).await?);
+            return Ok(ExitCode::SUCCESS);
+        }
+    };
+    let form = form(ask.json);
+    Ok(show(
+        operator::describe_topic(&client(ask)?, &name, form).await?,
+    ))
+}
+
+/// With its progress on stderr.
+async fn move_replicas(
+    client: &ControlClient,
+    wanted: &Move,
+    wait: &MoveArgs,
+) -> anyhow::Result<usize> {
+    let time = Duration::from_secs(wait.wait_seconds);
+    operator::move_replicas(client, wanted, time, |text| eprintln!("{text}")).await
+}
+
+async fn groups(command: GroupsCommand) -> anyhow::Result<ExitCode> {
+    let answer = match command {
+        GroupsCommand::Describe { name, ask } => {
+            let form = form(ask.json);
+            operator::describe_group(&client(ask)?, &name, form).await?
+        }
+        GroupsCommand::ResetOffsets {
+            name,
+            topics,
+            target,
+            execute,
+            ask,
+        } => {
+            let (target, form) = (target.target(), form(ask.json));
+            let client = client(ask)?;
+            operator::reset_group(&client, &name, &topics, target, execute, form).await?
+        }
+        GroupsCommand::Delete { names, ask } => {
+            operator::delete_groups(&client(ask)?, &names).await?;
+            return Ok(ExitCode::SUCCESS);
+        }
+    };
+    Ok(show(answer))
+}
+
+async fn configs(command: Option<ConfigsCommand>, ask: AskArgs) -> anyhow::Result<ExitCode> {
+    match command {
+        None => {
+            let form = form(ask.json);
+            Ok(show(operator::configs(&client(ask)?, form).await?))
+        }
+        Some(ConfigsCommand::Set { settings, ask }) => {
+            operator::set_configs(&client(ask)?, &settings).await?;
+            Ok(ExitCode::SUCCESS)
+        }
+    }
+}
+
+async fn quorum(command: QuorumCommand) -> anyhow::Result<ExitCode> {
+    let (change, wait, args) = match command {
+        QuorumCommand::Status(args) => {
+            let form = form(args.json);
+            let table = operator::quorum(&client(args)?, form).await?;
+            print!("{table}");
+            return Ok(ExitCode::SUCCESS);
+        }
+        QuorumCommand::Add {
+            controller: (node, address),
+            wait,
+            ask,
+        } => {
+            let disk = None;
+            let change = QuorumChange::Add {
+                node,
+                disk,
+                address,
+            };
+            (change, wait, ask)
+        }
+        QuorumCommand::Remove { id, wait, ask } => {
+            let (node, disk) = (id, None);
+            (QuorumChange::Remove { node, disk }, wait, ask)
+        }
+        QuorumCommand::Transfer { id, wait, ask } => {
+            (QuorumChange::Transfer { node: id }, wait, ask)
+        }
+    };
+    let time = Duration::from_secs(wait.wait_seconds);
+    operator::change_quorum(&client(args)?, change, time).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn client(args: AskArgs) -> anyhow::Result<ControlClient> {
+    let credentials = args.credentials.load()?;
+    let controllers = Addresses::concat(&args.controllers);
+    let addresses = controllers.iter().map(String::as_str);
+    let checked = credentials.check_addresses(addresses);
+    checked.map_err(anyhow::Error::msg)?;
+    let party = Party::client(credentials, String::new());
+    Ok(ControlClient::new(controllers, party, Role::Operator))
+}
+
+fn form(json: bool) -> Form {
+    match json {
+        true => Form::Json,
+        false => Form::Table,
+    }
+}

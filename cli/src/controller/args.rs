@@ -1,0 +1,283 @@
+//! The subcommands and flags of `millrace-controller`. The doc comments are its help text.
+
+use super::credentials::CredentialArgs;
+use super::serve::ServeArgs;
+use clap::{Args, Parser, Subcommand};
+use control_api::parse::{self, Addresses, SECONDS};
+use controlplane::config::parse_node;
+use controlplane::operator::TargetArgs;
+use std::path::PathBuf;
+
+#[derive(Parser)]
+#[command(
+    name = "millrace-controller",
+    version = control_api::process::BUILD,
+    about = "Run a Millrace controller, or administer a cluster through its controllers"
+)]
+pub(super) struct CommandLine {
+    #[command(subcommand)]
+    pub(super) command: Command,
+}
+
+#[derive(Subcommand)]
+pub(super) enum Command {
+    /// Run a controller until SIGTERM or SIGINT
+    Serve(Box<ServeArgs>),
+    /// Show the health of each controller and its Raft groups. Exits with 0 only if all are healthy
+    Status(AskArgs),
+    /// List the registered brokers, or cordon, drain or remove one
+    #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+    Brokers(BrokersArgs),
+    /// List the topics, describe one, or reassign its replicas
+    #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+    Topics(TopicsArgs),
+    /// Show or change the cluster-wide broker configs
+    #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+    Configs(ConfigsArgs),
+    /// List the consumer groups, describe or delete one, or reset its offsets
+    #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+    Groups(GroupsArgs),
+    /// Show or change the voters and the leader of the controller quorum
+    #[command(subcommand)]
+    Quorum(QuorumCommand),
+    /// Show the cluster's feature level and the levels that each server supports, or raise the level
+    Features(FeaturesArgs),
+    /// Print the snapshots and Raft logs of a stopped controller, one line for each entry
+    Dump(DumpArgs),
+    /// Update a stopped controller that was restored from a backup with the brokers' newer metadata
+    Restore {
+        /// Data directory of the controller
+        #[arg(long, value_name = "DIR", value_parser = parse::path())]
+        data: PathBuf,
+        /// The metadata.image file of every broker. Give each controller the same files
+        #[arg(long, value_name = "FILE", num_args = 1.., required = true, value_parser = parse::path())]
+        metadata: Vec<PathBuf>,
+        /// A copy of one controller's directory, whose committed offsets every controller gets. Required for several voters
+        #[arg(long, value_name = "DIR", value_parser = parse::path())]
+        offsets_from: Option<PathBuf>,
+    },
+}
+
+#[derive(Args)]
+pub(super) struct BrokersArgs {
+    #[command(subcommand)]
+    pub(super) command: Option<BrokersCommand>,
+    #[command(flatten)]
+    pub(super) ask: AskArgs,
+}
+
+#[derive(Subcommand)]
+pub(super) enum BrokersCommand {
+    /// Unregister a stopped broker. Partitions that have no other replica stay offline unless it returns
+    Remove {
+        /// Id of the broker
+        id: i32,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+    /// Stop placing new replicas on a broker. It keeps the replicas that it has
+    Cordon {
+        /// Id of the broker
+        id: i32,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+    /// Allow new replicas on a cordoned or drained broker again
+    Uncordon {
+        /// Id of the broker
+        id: i32,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+    /// Cordon a broker, move all its replicas to other brokers and wait until it can be removed
+    Drain {
+        /// Id of the broker
+        id: i32,
+        #[command(flatten)]
+        wait: MoveArgs,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+}
+
+#[derive(Args)]
+pub(super) struct TopicsArgs {
+    #[command(subcommand)]
+    pub(super) command: Option<TopicsCommand>,
+    #[command(flatten)]
+    pub(super) ask: AskArgs,
+}
+
+#[derive(Subcommand)]
+pub(super) enum TopicsCommand {
+    /// Show a topic's configs and partitions. Exits with 0 only if every replica is in sync
+    Describe {
+        /// Name of the topic
+        name: String,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+    /// Reassign a topic to the given brokers, moving as few replicas as possible, and wait until all are in sync
+    Reassign {
+        /// Name of the topic
+        name: String,
+        /// Ids of the brokers that may hold the replicas
+        #[arg(long, value_name = "ID,...", value_delimiter = ',', required = true)]
+        #[arg(value_parser = parse::number(0..=i32::MAX))]
+        brokers: Vec<i32>,
+        /// New replication factor [default: unchanged]
+        #[arg(long, value_name = "N", value_parser = parse::number(1..=u16::MAX))]
+        replicas: Option<u16>,
+        #[command(flatten)]
+        wait: MoveArgs,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+}
+
+#[derive(Args)]
+pub(super) struct GroupsArgs {
+    #[command(subcommand)]
+    pub(super) command: Option<GroupsCommand>,
+    #[command(flatten)]
+    pub(super) ask: AskArgs,
+}
+
+#[derive(Subcommand)]
+pub(super) enum GroupsCommand {
+    /// Show a group's members, and its committed offset and lag for each partition
+    Describe {
+        /// Name of the group
+        name: String,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+    /// Reset the committed offsets of an empty group. Without --execute, only show the new offsets
+    ResetOffsets {
+        /// Name of the group
+        name: String,
+        /// Reset all partitions of this topic. May be repeated [default: every partition with a committed offset]
+        #[arg(long = "topic", value_name = "TOPIC")]
+        topics: Vec<String>,
+        #[command(flatten)]
+        target: TargetArgs,
+        /// Commit the new offsets
+        #[arg(long)]
+        execute: bool,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+    /// Delete empty groups and their committed offsets
+    Delete {
+        /// Names of the groups
+        #[arg(required = true)]
+        names: Vec<String>,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+}
+
+#[derive(Args)]
+pub(super) struct MoveArgs {
+    /// How long to wait, in seconds or with a unit. After a timeout the reassignment continues, and you can repeat the command
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse::duration(SECONDS, 1..=u64::MAX))]
+    pub(super) wait_seconds: u64,
+}
+
+#[derive(Args)]
+pub(super) struct ConfigsArgs {
+    #[command(subcommand)]
+    pub(super) command: Option<ConfigsCommand>,
+    #[command(flatten)]
+    pub(super) ask: AskArgs,
+}
+
+#[derive(Subcommand)]
+pub(super) enum ConfigsCommand {
+    /// Change configs for all brokers, without a restart
+    Set {
+        /// A Kafka broker config and its new value. NAME= restores the default
+        #[arg(value_name = "NAME=VALUE", required = true, value_parser = parse_setting)]
+        settings: Vec<(String, String)>,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+}
+
+#[derive(Subcommand)]
+pub(super) enum QuorumCommand {
+    /// Show each controller's role in both Raft groups, as their leaders see it
+    Status(AskArgs),
+    /// Make a running controller a voter: a new one, one with an empty disk, or one with a new address
+    Add {
+        /// Id and address of the controller. ID=HOST:PORT also works
+        #[arg(value_name = "ID@HOST:PORT", value_parser = parse_node)]
+        controller: (u64, String),
+        #[command(flatten)]
+        wait: WaitArgs,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+    /// Remove a controller from the quorum. If it is running, it exits
+    Remove {
+        /// Id of the controller
+        id: u64,
+        #[command(flatten)]
+        wait: WaitArgs,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+    /// Transfer the leadership of both Raft groups to a controller
+    Transfer {
+        /// Id of the controller
+        id: u64,
+        #[command(flatten)]
+        wait: WaitArgs,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+}
+
+#[derive(Args)]
+pub(super) struct WaitArgs {
+    /// How long to wait, in seconds or with a unit. After a timeout the finished steps stay, and you can repeat the command
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = parse::duration(SECONDS, 1..=86_400_u64))]
+    pub(super) wait_seconds: u64,
+}
+
+#[derive(Args)]
+pub(super) struct DumpArgs {
+    /// A controller's data directory, or its `meta` or `offsets` subdirectory
+    #[arg(value_parser = parse::path())]
+    pub(super) path: PathBuf,
+    /// Print one JSON object per line
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+#[derive(Args)]
+pub(super) struct FeaturesArgs {
+    /// Raise the cluster's feature level. This cannot be undone
+    #[arg(long, value_name = "LEVEL")]
+    pub(super) raise: Option<u16>,
+    #[command(flatten)]
+    pub(super) ask: AskArgs,
+}
+
+#[derive(Args)]
+pub(super) struct AskArgs {
+    /// Addresses of the controllers
+    #[arg(long, env = "MILLRACE_CONTROLLERS", value_name = "HOST:PORT,...")]
+    #[arg(required = true, value_parser = parse::addresses)]
+    pub(super) controllers: Vec<Addresses>,
+    /// Print JSON instead of a table
+    #[arg(long)]
+    pub(super) json: bool,
+    #[command(flatten)]
+    pub(super) credentials: CredentialArgs,
+}
+
+fn parse_setting(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((name.trim().to_owned(), value.to_owned()))
+}

@@ -1,0 +1,142 @@
+//! `millrace dev`: a cluster of real processes on loopback. `scripts/run`, `start`, `stop` and `kill` are wrappers around it.
+//!
+//! ```text
+//! DIR/cluster.env    the cluster's parameters      DIR/broker-I, DIR/controller-I    each process's data
+//! DIR/secret         the shared secret             DIR/pids/, DIR/logs/              one file for each process
+//! ```
+
+mod http;
+mod layout;
+mod process;
+mod startup;
+mod status_line;
+
+use crate::output;
+use anyhow::{Context, Result, bail, ensure};
+use bench::clock::now;
+use clap::{Args, Subcommand};
+use layout::{Cluster, Kind, Member};
+use rustix::process::Signal;
+use std::path::PathBuf;
+use std::thread::sleep;
+use std::time::Duration;
+
+const START_TIME_MAX: Duration = Duration::from_secs(60);
+const READY_TIME_MAX: Duration = Duration::from_secs(10);
+const POLL_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Args)]
+#[command(args_conflicts_with_subcommands = true, args_override_self = true)]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    directory: Directory,
+    #[command(flatten)]
+    options: startup::Options,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Stop the cluster cleanly: brokers first, then controllers. The data stays
+    Stop(Directory),
+    /// Start one stopped or killed process on its existing data, and wait until it is ready
+    Start {
+        #[command(flatten)]
+        target: Target,
+        /// Return as soon as the process is launched
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Send SIGKILL to one process, and wait until it has exited
+    Kill(Target),
+}
+
+#[derive(Args)]
+struct Directory {
+    /// The directory for the cluster's data, logs and pid files
+    #[arg(long, value_name = "DIR", default_value = ".millrace")]
+    data: PathBuf,
+}
+
+#[derive(Args)]
+struct Target {
+    /// The kind of process
+    kind: Kind,
+    /// The id of the process, starting at 1
+    id: u16,
+    #[command(flatten)]
+    directory: Directory,
+}
+
+impl Target {
+    fn load(&self) -> Result<(Cluster, Member)> {
+        let cluster = Cluster::load(&self.directory.data)?;
+        let (kind, id) = (self.kind, self.id);
+        let member = Member { kind, id };
+        ensure!(
+            cluster.members_of(kind).contains(&member),
+            "the cluster in {} has no {member}",
+            cluster.data.display()
+        );
+        Ok((cluster, member))
+    }
+}
+
+pub(crate) fn run(arguments: Arguments) -> Result<()> {
+    match arguments.command {
+        None => startup::run(&arguments.directory.data, &arguments.options),
+        Some(Command::Stop(directory)) => stop(&Cluster::load(&directory.data)?),
+        Some(Command::Start { target, no_wait }) => start(&target, !no_wait),
+        Some(Command::Kill(target)) => kill(&target),
+    }
+}
+
+fn stop(cluster: &Cluster) -> Result<()> {
+    if !process::any_running(cluster) {
+        return output::write(format!("nothing runs in {}\n", cluster.data.display()).as_bytes());
+    }
+    process::stop_all(cluster)?;
+    output::write(b"stopped\n")
+}
+
+fn start(target: &Target, wait: bool) -> Result<()> {
+    let (cluster, member) = target.load()?;
+    if let Some(pid) = process::running_pid(&cluster, member) {
+        bail!("{member} already runs (pid {})", pid.as_raw_nonzero());
+    }
+    let mut process = process::spawn(&cluster, member)?;
+    if !wait {
+        return Ok(());
+    }
+    let port = cluster.metrics_port(member);
+    let deadline = now() + START_TIME_MAX;
+    while http::get(port, "/healthz").is_none() {
+        process.check_alive(&cluster)?;
+        if now() >= deadline {
+            process::show_log(&cluster, member);
+            bail!("{member} did not respond within {START_TIME_MAX:?}");
+        }
+        sleep(POLL_PAUSE);
+    }
+    // Readiness depends on the other processes, which may be down on purpose. It is not a failure.
+    let deadline = now() + READY_TIME_MAX;
+    while http::get(port, "/readyz").is_none() {
+        if now() >= deadline {
+            return output::write(format!("{member} is alive but not ready yet\n").as_bytes());
+        }
+        sleep(POLL_PAUSE);
+    }
+    Ok(())
+}
+
+fn kill(target: &Target) -> Result<()> {
+    let (cluster, member) = target.load()?;
+    process::running_pid(&cluster, member).with_context(|| format!("{member} does not run"))?;
+    process::signal(&cluster, member, Signal::KILL)?;
+    ensure!(
+        process::wait_for_exit(&cluster, member),
+        "{member} has not exited after SIGKILL; it may be blocked on its disk"
+    );
+    Ok(())
+}

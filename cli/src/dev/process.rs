@@ -1,0 +1,191 @@
+//! Starts, recognizes, signals and stops the processes of a local cluster.
+
+use super::layout::{Cluster, Kind, Member, replace_file};
+use crate::output;
+use anyhow::{Context, Result, bail, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bench::clock::now;
+use rustix::io::Errno;
+use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit};
+use std::fs::{self, File};
+use std::io::{Read, Seek, SeekFrom};
+use std::os::unix::ffi::OsStrExt;
+use std::process::{Child, Command, Stdio};
+use std::thread::sleep;
+use std::time::Duration;
+
+const STOP_TIME_MAX: Duration = Duration::from_secs(30);
+const STOP_POLL_PAUSE: Duration = Duration::from_millis(50);
+const LOG_LINES_SHOWN: usize = 20;
+const LOG_BYTES_READ: u64 = 64 << 10;
+
+/// A process that this command started. It keeps running when the command exits.
+pub(super) struct Process {
+    member: Member,
+    child: Child,
+}
+
+impl Process {
+    /// Also reaps the process.
+    pub(super) fn has_exited(&mut self) -> bool {
+        !matches!(self.child.try_wait(), Ok(None))
+    }
+
+    /// Fails, and shows the end of the log, if the process has exited.
+    pub(super) fn check_alive(&mut self, cluster: &Cluster) -> Result<()> {
+        if self.has_exited() {
+            show_log(cluster, self.member);
+            bail!("{} ended while starting", self.member);
+        }
+        Ok(())
+    }
+}
+
+/// Starts a member in its own session, so that Ctrl-C reaches only this command, which stops the members in order.
+pub(super) fn spawn(cluster: &Cluster, member: Member) -> Result<Process> {
+    for name in ["pids", "logs"] {
+        let directory = cluster.data.join(name);
+        fs::create_dir_all(&directory)
+            .with_context(|| format!("cannot create {}", directory.display()))?;
+    }
+    create_secret(cluster)?;
+    raise_limits();
+    let path = cluster.log_file(member);
+    let log = File::options().create(true).append(true).open(&path);
+    let log = log.with_context(|| format!("cannot open {}", path.display()))?;
+    let child = command(cluster, member)
+        .stdin(Stdio::null())
+        .stdout(log.try_clone()?)
+        .stderr(log)
+        .spawn()
+        .with_context(|| format!("cannot start {member} with `setsid` (from util-linux)"))?;
+    let pid = format!("{}\n", child.id());
+    replace_file(&cluster.pid_file(member), &pid, 0o666)?;
+    Ok(Process { member, child })
+}
+
+fn command(cluster: &Cluster, member: Member) -> Command {
+    let (id, address) = (member.id.to_string(), cluster.address(member));
+    let mut command = Command::new("setsid");
+    command.arg(cluster.program(member.kind));
+    match member.kind {
+        Kind::Broker => {
+            command.args(["--id", &id, "--listen", &address, "--advertise", &address]);
+            command.args(["--controllers", &cluster.controller_addresses()]);
+            if let Some(shards) = cluster.shards {
+                command.args(["--shards", &shards.to_string()]);
+            }
+        }
+        Kind::Controller => {
+            let peer = |peer: Member| format!("{}={}", peer.id, cluster.address(peer));
+            let peers = cluster.members_of(Kind::Controller).into_iter().map(peer);
+            command.args(["serve", "--id", &id, "--listen", &address]);
+            command.args(["--peers", &peers.collect::<Vec<_>>().join(",")]);
+        }
+    }
+    let metrics = format!("127.0.0.1:{}", cluster.metrics_port(member));
+    command.arg("--secret-file").arg(cluster.secret_file());
+    command.args(["--metrics", &metrics]);
+    command.arg("--data").arg(cluster.data_of(member));
+    command
+}
+
+fn create_secret(cluster: &Cluster) -> Result<()> {
+    let path = cluster.secret_file();
+    if fs::metadata(&path).is_ok_and(|file| file.len() > 0) {
+        return Ok(());
+    }
+    let secret = BASE64_STANDARD.encode(rand::random::<[u8; 32]>());
+    replace_file(&path, &format!("{secret}\n"), 0o600)
+}
+
+/// Each connection needs a file descriptor, and registered buffers are locked memory. The children inherit the limits.
+fn raise_limits() {
+    for resource in [Resource::Nofile, Resource::Memlock] {
+        let mut limit = getrlimit(resource);
+        limit.current = limit.maximum;
+        if let Err(error) = setrlimit(resource, limit) {
+            output::warn(format!("cannot raise the {resource:?} limit: {error}"));
+        }
+    }
+}
+
+/// A pid file can outlive its process and the pid can be reused, so the command line must name the member's data directory.
+pub(super) fn running_pid(cluster: &Cluster, member: Member) -> Option<Pid> {
+    let text = fs::read_to_string(cluster.pid_file(member)).ok()?;
+    let pid: i32 = text.trim().parse().ok()?;
+    let command_line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let data = cluster.data_of(member);
+    let mut words = command_line.split(|byte| *byte == 0);
+    words.find(|word| *word == data.as_os_str().as_bytes())?;
+    Pid::from_raw(pid)
+}
+
+pub(super) fn any_running(cluster: &Cluster) -> bool {
+    let mut members = cluster.members().into_iter();
+    members.any(|member| running_pid(cluster, member).is_some())
+}
+
+/// Does nothing if the member is not running.
+pub(super) fn signal(cluster: &Cluster, member: Member, signal: Signal) -> Result<()> {
+    match running_pid(cluster, member).map(|pid| kill_process(pid, signal)) {
+        None | Some(Ok(()) | Err(Errno::SRCH)) => Ok(()),
+        Some(Err(error)) => Err(error).with_context(|| format!("cannot signal {member}")),
+    }
+}
+
+/// Returns whether the member exited in time, and removes its pid file if so.
+pub(super) fn wait_for_exit(cluster: &Cluster, member: Member) -> bool {
+    let deadline = now() + STOP_TIME_MAX;
+    while running_pid(cluster, member).is_some() {
+        if now() >= deadline {
+            return false;
+        }
+        sleep(STOP_POLL_PAUSE);
+    }
+    // A stale pid file is harmless: `running_pid` does not trust it.
+    let _ = fs::remove_file(cluster.pid_file(member));
+    true
+}
+
+/// Stops the brokers first, because a controlled shutdown needs the controllers. Fails if a process had to be killed.
+pub(super) fn stop_all(cluster: &Cluster) -> Result<()> {
+    let mut killed = Vec::new();
+    for kind in [Kind::Broker, Kind::Controller] {
+        for member in cluster.members_of(kind) {
+            signal(cluster, member, Signal::TERM)?;
+        }
+        for member in cluster.members_of(kind) {
+            if !wait_for_exit(cluster, member) {
+                signal(cluster, member, Signal::KILL)?;
+                wait_for_exit(cluster, member);
+                killed.push(member.to_string());
+            }
+        }
+    }
+    ensure!(
+        killed.is_empty(),
+        "{} did not stop within {} s: killed",
+        killed.join(", "),
+        STOP_TIME_MAX.as_secs()
+    );
+    Ok(())
+}
+
+/// Prints the end of a member's log on stderr.
+pub(super) fn show_log(cluster: &Cluster, member: Member) {
+    let path = cluster.log_file(member);
+    output::warn(format!("--- last lines of {}:", path.display()));
+    let mut bytes = Vec::new();
+    let read = File::open(&path).and_then(|mut file| {
+        let start = file.metadata()?.len().saturating_sub(LOG_BYTES_READ);
+        file.seek(SeekFrom::Start(start))?;
+        file.take(LOG_BYTES_READ).read_to_end(&mut bytes)
+    });
+    if let Err(error) = read {
+        return output::warn(format!("cannot read the log: {error}"));
+    }
+    let text = String::from_utf8_lossy(&bytes);
+    let skipped = text.lines().count().saturating_sub(LOG_LINES_SHOWN);
+    text.lines().skip(skipped).for_each(output::warn);
+}

@@ -1,0 +1,100 @@
+//! `millrace group list` and `describe`.
+
+use crate::client::error::check;
+use crate::client::groups::Member;
+use crate::client::offsets::TopicPartition;
+use crate::client::{Client, retry};
+use crate::output::Format;
+use anyhow::{Context, Result};
+use controlplane::operator::{Table, lag_of};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use wire::ApiKey;
+use wire::messages::list_groups::{ListGroupsRequest, ListGroupsResponse};
+
+pub(super) async fn list(client: &mut Client, format: Format) -> Result<()> {
+    let rows = retry(async || list_rows(client).await).await;
+    let mut table = Table::new(&["group", "state", "type", "coordinator"]);
+    for row in rows.context("cannot list the groups")?.into_values() {
+        table.row(row);
+    }
+    format.table(&table)
+}
+
+/// Each broker lists the groups that it coordinates.
+async fn list_rows(client: &mut Client) -> Result<BTreeMap<String, [Value; 4]>> {
+    let mut rows = BTreeMap::new();
+    let request = ListGroupsRequest::default();
+    for (id, address) in client.metadata(Some(&[])).await?.brokers {
+        let response = client.call(
+            &address,
+            (ApiKey::ListGroups, 5),
+            |out, version| request.encode(out, version),
+            |reader, version| {
+                let response = ListGroupsResponse::decode(reader, version)?;
+                for group in response.groups.iter() {
+                    let (name, state, kind) = (group.group_id, group.group_state, group.group_type);
+                    let row = [json!(name), json!(state), json!(kind), json!(id)];
+                    rows.insert(name.to_owned(), row);
+                }
+                check(response.error_code, None)
+            },
+        );
+        response.await?;
+    }
+    Ok(rows)
+}
+
+pub(super) async fn describe(client: &mut Client, name: &str, format: Format) -> Result<()> {
+    let group = client.describe_group(name).await?.with_context(|| {
+        format!("group {name} does not exist; `millrace group list` shows the groups")
+    })?;
+    let committed = client.committed(name).await?;
+    let mut owners: BTreeMap<TopicPartition, Option<&Member>> =
+        committed.keys().map(|key| (key.clone(), None)).collect();
+    let mut members = Table::new(&["member", "client_id", "host", "partitions"]);
+    for member in &group.members {
+        let assignment = member.assignment.iter();
+        owners.extend(assignment.map(|key| (key.clone(), Some(member))));
+        members.row([
+            json!(member.id),
+            json!(member.client_id),
+            json!(member.host),
+            json!(member.assignment.len()),
+        ]);
+    }
+    let keys: Vec<TopicPartition> = owners.keys().cloned().collect();
+    let ranges = client.log_ranges(&keys).await?;
+
+    let mut partitions = Table::new(&["topic", "partition", "committed", "end", "lag", "member"]);
+    let mut total_lag = 0_i64;
+    for (key, owner) in &owners {
+        let (offset, log) = (committed.get(key), ranges.get(key));
+        let lag = offset.zip(log).map(|(at, log)| lag_of(*at, log.clone()));
+        total_lag = total_lag.saturating_add(lag.unwrap_or(0));
+        partitions.row([
+            json!(key.0),
+            json!(key.1),
+            json!(offset),
+            json!(log.map(|log| log.end)),
+            json!(lag),
+            json!(owner.map(|member| &member.id)),
+        ]);
+    }
+    let mut summary = Table::new(&["group", "state", "type", "assignor", "total_lag"]);
+    summary.row([
+        json!(name),
+        json!(group.state),
+        json!(group.kind),
+        json!(Some(&group.assignor).filter(|name| !name.is_empty())),
+        json!(total_lag),
+    ]);
+    let mut text = format!("{}\n{}", summary.text(), partitions.text());
+    if !group.members.is_empty() {
+        text += &format!("\n{}", members.text());
+    }
+    let mut object = summary.json()[0].take();
+    object["partitions"] = partitions.json();
+    object["members"] = members.json();
+    format.print(&text, &object)
+}

@@ -1,0 +1,44 @@
+//! `millrace group`: its subcommands and their dispatch.
+
+mod change;
+mod inspect;
+
+use crate::client::options::ClientOptions;
+use clap::{Args, Subcommand};
+
+#[derive(Args)]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    client: ClientOptions,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// List the consumer groups
+    List,
+    /// Show a group's members, committed offsets and lag
+    Describe {
+        /// The group to describe
+        group: String,
+    },
+    /// Delete groups that have no members, and their committed offsets
+    Delete {
+        /// The groups to delete
+        #[arg(required = true, value_name = "GROUP")]
+        groups: Vec<String>,
+    },
+    /// Reset the committed offsets of a group that has no members. Without --execute, only show the new offsets
+    ResetOffsets(change::Reset),
+}
+
+pub(crate) fn run(arguments: Arguments) -> anyhow::Result<()> {
+    let Arguments { command, client } = arguments;
+    client.run(async |client, format| match &command {
+        Command::List => inspect::list(client, format).await,
+        Command::Describe { group } => inspect::describe(client, group, format).await,
+        Command::Delete { groups } => change::delete(client, groups, format).await,
+        Command::ResetOffsets(options) => change::reset(client, options, format).await,
+    })
+}

@@ -1,0 +1,14 @@
+//! The command lines of all Millrace programs. Each file in `bin/` calls the `main` of one public module.
+
+pub mod bench;
+pub mod broker;
+mod client;
+mod cluster;
+pub mod controller;
+pub mod server_args;
+mod dev;
+mod generate;
+mod group;
+mod output;
+pub mod program;
+mod topic;

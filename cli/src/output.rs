@@ -1,0 +1,83 @@
+//! Writes results to stdout and diagnostics to stderr. Unlike `println!`, nothing here panics when the reader has gone.
+
+use anyhow::{Context, Result, ensure};
+use control_api::printable::Printable;
+use controlplane::operator::Table;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use serde_json::Value;
+use std::fmt::{self, Display};
+use std::io::{ErrorKind, Write, stderr, stdout};
+
+/// The reader of stdout has exited, as `head` does. The command ends quietly.
+#[derive(Debug)]
+pub(crate) struct StdoutClosed;
+
+impl Display for StdoutClosed {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("stdout is closed")
+    }
+}
+
+impl std::error::Error for StdoutClosed {}
+
+/// How a command prints its result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Format {
+    Text,
+    Json,
+}
+
+impl Format {
+    /// Prints one of two forms of the same result. The caller has escaped `text`.
+    pub(crate) fn print(self, text: &str, json: &Value) -> Result<()> {
+        match self {
+            Format::Text => write(text.as_bytes()),
+            Format::Json => write(format!("{json:#}\n").as_bytes()),
+        }
+    }
+
+    pub(crate) fn table(self, table: &Table) -> Result<()> {
+        self.print(&table.text(), &table.json())
+    }
+
+    /// Prints the table of a command that acts on several names, and fails if any of them failed, even if stdout is closed.
+    pub(crate) fn outcomes(self, table: &Table, failures: &[anyhow::Error]) -> Result<()> {
+        let printed = match self == Format::Text && table.json()[0].is_null() {
+            true => Ok(()),
+            false => self.table(table),
+        };
+        match failures.split_last() {
+            None => printed,
+            Some((last, others)) => {
+                others.iter().for_each(report);
+                Err(anyhow::anyhow!("{last:#}"))
+            }
+        }
+    }
+}
+
+pub(crate) fn write(bytes: &[u8]) -> Result<()> {
+    let mut stdout = stdout().lock();
+    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(StdoutClosed.into()),
+        written => written.context("cannot write to stdout"),
+    }
+}
+
+/// Detects a closed pipe without writing to it, so that an idle consumer exits with its reader.
+pub(crate) fn check_open() -> Result<()> {
+    let stdout = stdout();
+    let mut watched = [PollFd::new(&stdout, PollFlags::empty())];
+    let events = poll(&mut watched, Some(&Timespec::default()));
+    ensure!(events.unwrap_or(0) == 0, StdoutClosed);
+    Ok(())
+}
+
+/// Prints a line on stderr. If that fails, there is nowhere left to report it.
+pub(crate) fn warn(text: impl Display) {
+    let _ = writeln!(stderr(), "{text}");
+}
+
+pub(crate) fn report(error: &anyhow::Error) {
+    warn(format!("millrace: {}", Printable(&format!("{error:#}"))));
+}

@@ -1,0 +1,198 @@
+//! What both servers do with their command line: merge flags, environment variables and the TOML file, and report an error on one line.
+//!
+//! Each key of the file becomes a flag, unless that flag or its variable is given. So one parser checks a value wherever it comes from.
+
+mod file;
+pub mod kafka_keys;
+
+use clap::builder::{BoolishValueParser, Resettable};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, Args, Command, Id, Parser};
+use control_api::logging::LogFormat;
+use control_api::printable::Printable;
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Server {
+    Broker,
+    Controller,
+}
+
+// The settings that both servers have. A doc comment here would become the help text of the command.
+#[derive(Args, Clone, Copy)]
+pub(crate) struct MonitoringArgs {
+    /// Format of the log on standard error. MILLRACE_LOG sets the log level
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_LOG_FORMAT",
+        value_name = "FORMAT"
+    )]
+    #[arg(value_enum, ignore_case = true, default_value = "text")]
+    pub(crate) log_format: LogFormat,
+    /// Export metrics with a partition label. Turn this off to keep scrapes small with many partitions
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_PARTITION_METRICS",
+        value_name = "BOOL"
+    )]
+    #[arg(action = ArgAction::Set, value_parser = BoolishValueParser::new(), default_value = "true")]
+    pub(crate) partition_metrics: bool,
+}
+
+/// A value from the TOML file that is in effect.
+struct FileSetting {
+    /// The flag's name, without the leading dashes.
+    flag: String,
+    value: String,
+    origin: String,
+}
+
+impl Server {
+    /// Parses the process's arguments. On an error, or after printing help, returns the exit status.
+    pub(crate) fn parse<T: Parser>(self) -> Result<T, ExitCode> {
+        // Adds a feature level in a form that no other program reads, so that tests can try an upgrade.
+        if std::env::var_os("MILLRACE_TRY_LATER_LEVEL").is_some() {
+            control_api::level::try_later_level(true);
+        }
+        let command = T::command();
+        let mut arguments = attach_booleans(std::env::args_os(), &command);
+        let from_file = self.file_settings(&command, &arguments);
+        let from_file = from_file.map_err(|error| self.fail(&error, LogFormat::Text))?;
+        let position = match self {
+            Server::Broker => 1,
+            Server::Controller => 2,
+        };
+        for FileSetting { flag, value, .. } in &from_file {
+            arguments.insert(position, format!("--{flag}={value}").into());
+        }
+        T::try_parse_from(arguments).map_err(|error| {
+            if !error.use_stderr() {
+                error.exit();
+            }
+            if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+                eprint!("{error}");
+                return ExitCode::FAILURE;
+            }
+            let origin = origin(&error, &command, &from_file).unwrap_or_default();
+            let message = format!("{origin}{} (see --help)", describe(&error));
+            self.fail(&message, LogFormat::Text)
+        })
+    }
+
+    /// Reports the error that ends the process, on one line.
+    pub(crate) fn fail(self, message: &str, format: LogFormat) -> ExitCode {
+        let program = match self {
+            Server::Broker => "millrace-broker",
+            Server::Controller => "millrace-controller",
+        };
+        if format == LogFormat::Json && tracing::enabled!(tracing::Level::ERROR) {
+            tracing::error!("{program}: {message}");
+        } else {
+            eprintln!("{program}: {}", Printable(&message.replace('\n', " ")));
+        }
+        ExitCode::FAILURE
+    }
+
+    /// The settings of the `--config` file that no flag or variable overrides.
+    fn file_settings(
+        self,
+        command: &Command,
+        arguments: &[OsString],
+    ) -> Result<Vec<FileSetting>, String> {
+        // Required settings may be in the file.
+        let optional = |arg: Arg| {
+            arg.required(false)
+                .required_unless_present(Resettable::<Id>::Reset)
+        };
+        let lenient = match self {
+            Server::Broker => command.clone(),
+            Server::Controller => command
+                .clone()
+                .mut_subcommand("serve", |serve| serve.mut_args(optional)),
+        };
+        // The strict parse reports the same error.
+        let Ok(matches) = lenient.try_get_matches_from(arguments) else {
+            return Ok(Vec::new());
+        };
+        let (command, matches) = match (self, matches.subcommand()) {
+            (Server::Broker, None | Some(("check", _))) => (command, &matches),
+            (Server::Controller, Some((name @ "serve", matches))) => {
+                (command.find_subcommand(name).unwrap_or(command), matches)
+            }
+            _ => return Ok(Vec::new()),
+        };
+        let Some(path) = matches.get_one::<PathBuf>("config") else {
+            return Ok(Vec::new());
+        };
+        let mut settings = Vec::new();
+        for (arg, key, value) in file::read(path, self, command)? {
+            let source = matches.value_source(arg.get_id().as_str());
+            if matches!(source, None | Some(ValueSource::DefaultValue)) {
+                settings.push(FileSetting {
+                    flag: key.replace('_', "-"),
+                    value,
+                    origin: format!("{}: `{key}`: ", path.display()),
+                });
+            }
+        }
+        Ok(settings)
+    }
+}
+
+/// A clap error on one line, with its list of arguments and its tips, and without the usage text.
+pub fn describe(error: &clap::Error) -> String {
+    let text = error.to_string();
+    let lines = text.trim_start_matches("error: ").lines().map(str::trim);
+    let is_footer = |line: &str| line.starts_with("Usage:") || line.starts_with("For more info");
+    let lines = lines.take_while(|line| !is_footer(line));
+    let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
+    lines.join(" ").replace(" tip: ", "; ")
+}
+
+/// The file or variable that a rejected value came from, as the prefix of a message.
+fn origin(error: &clap::Error, command: &Command, from_file: &[FileSetting]) -> Option<String> {
+    let ContextValue::String(usage) = error.get(ContextKind::InvalidArg)? else {
+        return None;
+    };
+    let flag = usage.strip_prefix("--")?.split([' ', '[']).next()?;
+    if let Some(setting) = from_file.iter().find(|setting| setting.flag == flag) {
+        return Some(setting.origin.clone());
+    }
+    let ContextValue::String(value) = error.get(ContextKind::InvalidValue)? else {
+        return None;
+    };
+    let commands = command.get_subcommands().chain([command]);
+    let mut variables = commands
+        .flat_map(|command| command.get_arguments())
+        .filter(|arg| arg.get_long() == Some(flag))
+        .filter_map(|arg| arg.get_env());
+    let variable = variables.find(|name| std::env::var(name).is_ok_and(|set| set == *value))?;
+    Some(format!("{}: ", variable.display()))
+}
+
+/// Rewrites `--switch true` to `--switch=true`. A flag whose value is optional needs the sign, because a subcommand may follow it.
+fn attach_booleans(given: impl Iterator<Item = OsString>, command: &Command) -> Vec<OsString> {
+    let switches = command
+        .get_arguments()
+        .filter(|arg| arg.is_require_equals_set());
+    let switches: Vec<OsString> = switches
+        .filter_map(|arg| Some(format!("--{}", arg.get_long()?).into()))
+        .collect();
+    let mut arguments: Vec<OsString> = Vec::new();
+    for argument in given {
+        let is_boolean = argument == "true" || argument == "false";
+        match arguments.last_mut() {
+            Some(last) if is_boolean && switches.contains(last) => {
+                last.push("=");
+                last.push(argument);
+            }
+            _ => arguments.push(argument),
+        }
+    }
+    arguments
+}

@@ -1,0 +1,124 @@
+//! Reads a server's TOML file. Each key is the name of a flag, with underscores or dashes.
+
+use super::{Server, kafka_keys};
+use clap::{Arg, Command};
+use control_api::parse;
+use std::path::Path;
+use toml::{Table, Value};
+
+/// How similar an unknown key must be to a setting for that setting to be suggested.
+const SIMILARITY_MIN: f64 = 0.85;
+
+/// Each setting of the file: its flag, its key as written, and its value as the flag takes it.
+pub(super) fn read<'a>(
+    path: &Path,
+    server: Server,
+    command: &'a Command,
+) -> Result<Vec<(&'a Arg, String, String)>, String> {
+    let shown = path.display();
+    let bytes = std::fs::read(path)
+        .map_err(|error| format!("cannot read the configuration file {shown}: {error}"))?;
+    let text = String::from_utf8(parse::without_bom(&bytes))
+        .map_err(|_| format!("{shown} is not valid UTF-8: save the file as UTF-8"))?;
+    let table = text.parse::<Table>();
+    let table =
+        table.map_err(|error| format!("{shown}, {}", syntax(&text, &error, server, command)))?;
+    let mut found = Vec::new();
+    for (key, value) in table {
+        let Some(arg) = setting(command, &key) else {
+            return Err(format!(
+                "{shown}: {}",
+                unknown(&key, &value, server, command)
+            ));
+        };
+        let value = flag_value(arg, &value).map_err(|why| format!("{shown}: `{key}` {why}"))?;
+        found.extend(value.map(|value| (arg, key, value)));
+    }
+    Ok(found)
+}
+
+fn settings(command: &Command) -> impl Iterator<Item = &Arg> {
+    let arguments = command.get_arguments();
+    arguments.filter(|arg| arg.get_long() != Some("config"))
+}
+
+fn setting<'a>(command: &'a Command, key: &str) -> Option<&'a Arg> {
+    let flag = key.replace('_', "-");
+    settings(command).find(|arg| arg.get_long() == Some(flag.as_str()))
+}
+
+/// `None` for an empty list, which is the same as leaving the key out.
+fn flag_value(arg: &Arg, value: &Value) -> Result<Option<String>, &'static str> {
+    let names = arg.get_value_names().unwrap_or_default();
+    let is_list = names.iter().any(|name| name.as_str().ends_with(",..."));
+    match value {
+        Value::String(text) => Ok(Some(text.clone())),
+        Value::Integer(number) => Ok(Some(number.to_string())),
+        Value::Boolean(boolean) => Ok(Some(boolean.to_string())),
+        Value::Array(items) if is_list => {
+            let items: Option<Vec<&str>> = items.iter().map(Value::as_str).collect();
+            let items = items.ok_or("must be a list of strings")?;
+            Ok((!items.is_empty()).then(|| items.join(",")))
+        }
+        Value::Array(_) => Err("takes one value, not a list"),
+        Value::Float(_) | Value::Datetime(_) | Value::Table(_) => {
+            Err("must be a whole number, true, false or a string in quotes")
+        }
+    }
+}
+
+/// Names the line. Lines copied from server.properties usually fail here, because their strings have no quotes.
+fn syntax(text: &str, error: &toml::de::Error, server: Server, command: &Command) -> String {
+    let start = error.span().map_or(0, |span| span.start);
+    let before = text.bytes().take(start);
+    let index = before.filter(|byte| *byte == b'\n').count();
+    let line = text.lines().nth(index).unwrap_or_default();
+    let key = line.split(['=', ':']).next().unwrap_or_default().trim();
+    // The value is not shown: a line of server.properties may hold a password.
+    let advice = kafka_keys::advice(key, server).filter(|_| setting(command, key).is_none());
+    let problem = advice.or_else(|| pasted(line)).unwrap_or_else(|| {
+        format!(
+            "invalid TOML: {}. Write each setting once, as `key = value`, with strings in quotes",
+            error.message().trim()
+        )
+    });
+    format!("line {}: {problem}", index + 1)
+}
+
+/// Names a character that web pages and word processors put in place of a space or a quote.
+fn pasted(line: &str) -> Option<String> {
+    let is_space = |it: char| it == '\u{200b}' || (it.is_whitespace() && !it.is_ascii());
+    let found = line
+        .chars()
+        .find(|it| is_space(*it) || ('\u{2018}'..='\u{201f}').contains(it))?;
+    let code = u32::from(found);
+    Some(format!(
+        "invalid TOML: replace the character U+{code:04X} with a plain space or a straight quote"
+    ))
+}
+
+fn unknown(key: &str, value: &Value, server: Server, command: &Command) -> String {
+    // TOML reads `log.dirs = ".."` as nested tables.
+    let (mut dotted, mut inner) = (key.to_owned(), value);
+    while let Some((part, next)) = inner.as_table().and_then(|table| table.iter().next()) {
+        (dotted, inner) = (format!("{dotted}.{part}"), next);
+    }
+    if let Some(advice) = kafka_keys::advice(&dotted, server) {
+        return advice;
+    }
+    let typed = dotted.to_lowercase().replace(['.', '-'], "_");
+    let typed = typed.trim_start_matches("millrace_");
+    let keys = settings(command).filter_map(|arg| Some(arg.get_long()?.replace('-', "_")));
+    let keys: Vec<String> = keys.collect();
+    let similar = keys
+        .iter()
+        .map(|key| (strsim::jaro_winkler(typed, key), key))
+        .filter(|(similarity, _)| *similarity >= SIMILARITY_MIN)
+        .max_by(|a, b| a.0.total_cmp(&b.0));
+    let hint = match similar {
+        Some((_, key)) => format!("did you mean `{key}`?"),
+        None if value.is_table() => "the file has no sections or dotted keys".to_owned(),
+        None => format!("the settings are {}", keys.join(", ")),
+    };
+    format!("unknown setting `{dotted}`: {hint}")
+}

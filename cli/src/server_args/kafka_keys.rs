@@ -1,0 +1,89 @@
+//! What to do instead of writing a key of Kafka's server.properties in a TOML file.
+
+use super::Server;
+use control_api::kafka_settings::{Change, kafka_settings};
+use control_api::topic_config::{BROKER_KEYS, topic_key};
+
+/// Kafka's key, and the key that replaces it in a broker's file and in a controller's file. An empty string means none.
+pub const EQUIVALENTS: &[(&str, &str, &str)] = &[
+    ("advertised.listeners", "advertise", "advertise"),
+    ("auto.leader.rebalance.enable", "", "leader_balance_seconds"),
+    ("broker.id", "id", "id"),
+    ("broker.rack", "rack", ""),
+    ("broker.session.timeout.ms", "", "session_ms"),
+    ("connections.max.idle.ms", "connections_max_idle_ms", ""),
+    ("controller.quorum.bootstrap.servers", "controllers", "join"),
+    ("controller.quorum.election.timeout.ms", "", "election_ms"),
+    ("controller.quorum.voters", "controllers", "peers"),
+    (
+        "leader.imbalance.check.interval.seconds",
+        "",
+        "leader_balance_seconds",
+    ),
+    ("listeners", "listen", "listen"),
+    ("log.dir", "data", "data"),
+    ("log.dirs", "data", "data"),
+    ("metadata.log.dir", "", "data"),
+    (
+        "metadata.log.max.record.bytes.between.snapshots",
+        "",
+        "snapshot_log_bytes",
+    ),
+    ("node.id", "id", "id"),
+    ("num.io.threads", "shards", ""),
+    ("num.network.threads", "shards", ""),
+    ("offsets.retention.minutes", "", "offsets_retention_minutes"),
+    ("zookeeper.connect", "controllers", "peers"),
+];
+
+/// `None` if Kafka has no such key. Underscores and dashes count as dots.
+pub(super) fn advice(key: &str, server: Server) -> Option<String> {
+    let name = key.to_lowercase().replace(['_', '-'], ".");
+    let advice = equivalent(&name, server)
+        .or_else(|| dynamic(&name))
+        .or_else(|| unsupported(&name).map(str::to_owned))?;
+    Some(format!("`{key}` is a Kafka setting: {advice}"))
+}
+
+fn equivalent(name: &str, server: Server) -> Option<String> {
+    let (_, broker, controller) = *EQUIVALENTS.iter().find(|row| row.0 == name)?;
+    Some(match (server, broker, controller) {
+        (Server::Broker, "", key) => format!("set `{key}` in the controllers' files instead"),
+        (Server::Controller, key, "") => format!("set `{key}` in the brokers' files instead"),
+        (Server::Broker, key, _) | (Server::Controller, _, key) => format!("use `{key}` instead"),
+    })
+}
+
+/// Settings that the controllers store for the whole cluster.
+fn dynamic(name: &str) -> Option<String> {
+    let topic_default = topic_key(name).filter(|key| key.acts);
+    let name = match name {
+        "log.retention.hours" | "log.retention.minutes" => "log.retention.ms",
+        "log.roll.hours" => "log.roll.ms",
+        "log.roll.jitter.hours" => "log.roll.jitter.ms",
+        _ => topic_default.and_then(|key| key.broker_key).unwrap_or(name),
+    };
+    let is_dynamic = BROKER_KEYS.iter().any(|key| key.name == name)
+        || name.ends_with(".replication.throttled.rate");
+    is_dynamic.then(|| {
+        format!("remove it, and run `millrace-controller configs set {name}=VALUE` once the cluster is up")
+    })
+}
+
+fn unsupported(name: &str) -> Option<&'static str> {
+    if name == "process.roles" {
+        return Some("remove it; millrace-broker and millrace-controller are separate programs");
+    }
+    let security = ["ssl.", "sasl.", "security.", "listener.", "authorizer."];
+    if security.iter().any(|prefix| name.starts_with(prefix)) {
+        return Some(
+            "remove it; clients connect in plaintext, and `secret_file`, `tls_cert`, `tls_key` and `tls_ca` secure the connections between servers",
+        );
+    }
+    let setting = kafka_settings().iter().find(|it| it.key.name == name)?;
+    Some(match setting.change {
+        Change::Constant | Change::Controller => "remove it; Millrace chooses this value itself",
+        Change::Refused => "remove it; Millrace does not support it",
+        Change::Fixed | Change::Kept | Change::Hidden => "remove it; Millrace has no equivalent",
+    })
+}

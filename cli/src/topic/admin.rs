@@ -1,0 +1,175 @@
+//! `millrace topic create`, `alter` and `delete`. These requests are not idempotent, so they are never retried.
+
+use super::parse_pair;
+use crate::client::error::{check, code_of};
+use crate::client::{Client, REQUEST_TIMEOUT_MS};
+use crate::output::Format;
+use anyhow::{Context, Result};
+use clap::{ArgGroup, Args, value_parser};
+use controlplane::operator::Table;
+use serde_json::json;
+use wire::messages::create_partitions::{
+    CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic,
+};
+use wire::messages::create_topics::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse,
+};
+use wire::messages::delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
+use wire::{ApiKey, Array, ErrorCode};
+
+#[derive(Args)]
+pub(super) struct Create {
+    /// The topics to create
+    #[arg(required = true, value_name = "TOPIC")]
+    topics: Vec<String>,
+    /// The number of partitions [default: the cluster's num.partitions]
+    #[arg(short, long, value_name = "N", value_parser = value_parser!(i32).range(1..))]
+    partitions: Option<i32>,
+    /// The replication factor [default: the cluster's default.replication.factor]
+    #[arg(short, long, alias = "replication-factor", value_name = "N", value_parser = value_parser!(i16).range(1..))]
+    replicas: Option<i16>,
+    /// A topic config, such as retention.ms=3600000; repeatable
+    #[arg(short, long, value_name = "KEY=VALUE", value_parser = parse_pair)]
+    config: Vec<(String, String)>,
+    /// Succeed if a topic already exists, and leave it unchanged
+    #[arg(long)]
+    if_not_exists: bool,
+}
+
+#[derive(Args)]
+#[command(group = ArgGroup::new("change").required(true).multiple(true))]
+pub(super) struct Alter {
+    /// The topic to change
+    topic: String,
+    /// Increase the number of partitions to N. Keys then map to different partitions
+    #[arg(short, long, group = "change", value_name = "N", value_parser = value_parser!(i32).range(1..))]
+    partitions: Option<i32>,
+    /// Set a topic config; repeatable
+    #[arg(long, group = "change", value_name = "KEY=VALUE", value_parser = parse_pair)]
+    set: Vec<(String, String)>,
+    /// Restore the default of a topic config; repeatable
+    #[arg(long, group = "change", value_name = "KEY")]
+    unset: Vec<String>,
+}
+
+pub(super) async fn create(client: &mut Client, options: &Create, format: Format) -> Result<()> {
+    let mut table = Table::new(&["topic", "status"]);
+    let mut failures = Vec::new();
+    for name in &options.topics {
+        match create_one(client, name, options).await {
+            Ok(()) => table.row([json!(name), json!("created")]),
+            Err(error)
+                if options.if_not_exists
+                    && code_of(&error) == Some(ErrorCode::TopicAlreadyExists) =>
+            {
+                table.row([json!(name), json!("exists")]);
+            }
+            Err(error) => failures.push(error.context(format!("cannot create topic {name}"))),
+        }
+    }
+    format.outcomes(&table, &failures)
+}
+
+async fn create_one(client: &mut Client, name: &str, options: &Create) -> Result<()> {
+    let configs = options.config.iter();
+    let configs: Vec<_> = configs
+        .map(|(key, value)| CreatableTopicConfig {
+            name: key,
+            value: Some(value.as_str()),
+        })
+        .collect();
+    let topics = [CreatableTopic {
+        name,
+        num_partitions: options.partitions.unwrap_or(-1),
+        replication_factor: options.replicas.unwrap_or(-1),
+        assignments: Array::default(),
+        configs: Array::from(&configs),
+    }];
+    let request = CreateTopicsRequest {
+        topics: Array::from(&topics),
+        timeout_ms: REQUEST_TIMEOUT_MS,
+        validate_only: false,
+    };
+    let response = client.call_any(
+        (ApiKey::CreateTopics, 5),
+        |out, version| request.encode(out, version),
+        |reader, version| {
+            let mut results = CreateTopicsResponse::decode(reader, version)?.topics.iter();
+            results.try_for_each(|result| check(result.error_code, result.error_message))
+        },
+    );
+    response.await
+}
+
+pub(super) async fn alter(client: &mut Client, options: &Alter, format: Format) -> Result<()> {
+    let name = options.topic.as_str();
+    let set = options.set.iter();
+    let set = set.map(|(key, value)| (key.as_str(), Some(value.as_str())));
+    let unset = options.unset.iter().map(|key| (key.as_str(), None));
+    let changes: Vec<_> = set.chain(unset).collect();
+    // Configs first: they can be changed back, and added partitions cannot be removed.
+    if !changes.is_empty() {
+        let altered = client.alter_topic_configs(name, &changes).await;
+        altered.with_context(|| format!("cannot change the configs of topic {name}"))?;
+    }
+    if let Some(count) = options.partitions {
+        let added = add_partitions(client, name, count).await;
+        added.with_context(|| match changes.is_empty() {
+            true => format!("cannot add partitions to topic {name}"),
+            false => format!("changed the configs of topic {name}, but cannot add partitions"),
+        })?;
+    }
+    let mut table = Table::new(&["topic", "status"]);
+    table.row([json!(name), json!("altered")]);
+    format.table(&table)
+}
+
+async fn add_partitions(client: &mut Client, name: &str, count: i32) -> Result<()> {
+    let topics = [CreatePartitionsTopic {
+        name,
+        count,
+        assignments: None,
+    }];
+    let request = CreatePartitionsRequest {
+        topics: Array::from(&topics),
+        timeout_ms: REQUEST_TIMEOUT_MS,
+        validate_only: false,
+    };
+    let response = client.call_any(
+        (ApiKey::CreatePartitions, 3),
+        |out, version| request.encode(out, version),
+        |reader, version| {
+            let response = CreatePartitionsResponse::decode(reader, version)?;
+            let mut results = response.results.iter();
+            results.try_for_each(|added| check(added.error_code, added.error_message))
+        },
+    );
+    response.await
+}
+
+pub(super) async fn delete(client: &mut Client, topics: &[String], format: Format) -> Result<()> {
+    let mut table = Table::new(&["topic", "status"]);
+    let mut failures = Vec::new();
+    for name in topics {
+        let names = [name.as_str()];
+        let request = DeleteTopicsRequest {
+            topic_names: Array::from(&names),
+            timeout_ms: REQUEST_TIMEOUT_MS,
+            ..Default::default()
+        };
+        let response = client.call_any(
+            (ApiKey::DeleteTopics, 5),
+            |out, version| request.encode(out, version),
+            |reader, version| {
+                let response = DeleteTopicsResponse::decode(reader, version)?;
+                let mut results = response.responses.iter();
+                results.try_for_each(|topic| check(topic.error_code, topic.error_message))
+            },
+        );
+        match response.await {
+            Ok(()) => table.row([json!(name), json!("deleted")]),
+            Err(error) => failures.push(error.context(format!("cannot delete topic {name}"))),
+        }
+    }
+    format.outcomes(&table, &failures)
+}

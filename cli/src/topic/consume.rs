@@ -1,0 +1,263 @@
+//! `millrace topic consume`: fetches from each leader in turn and prints the records.
+
+use super::printer::Printer;
+use crate::client::error::check;
+use crate::client::metadata::Metadata;
+use crate::client::offsets::Offsets;
+use crate::client::{Client, retry};
+use crate::output::{self, Format};
+use anyhow::{Context, Result, ensure};
+use clap::{Args, value_parser};
+use std::collections::BTreeMap;
+use wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
+use wire::{ApiKey, Array, BatchError, ErrorCode, Reader, RecordIter, Records};
+
+const PARTITION_BYTES_MAX: i32 = 1 << 20;
+const FETCH_BYTES_MAX: i32 = 16 << 20;
+/// How long one idle round over all leaders takes.
+const IDLE_ROUND_MS: usize = 300;
+
+#[derive(Args)]
+pub(super) struct Consume {
+    /// The topic to read. With --json, each line is an object with partition, offset, timestamp, key, value and headers
+    topic: String,
+    /// Where to begin in each partition: `start`, `end`, an offset, or -N for the last N records
+    #[arg(short, long, default_value = "start", allow_negative_numbers = true, value_parser = parse_start)]
+    offset: Start,
+    /// Read only these partitions, separated by commas [default: all]
+    #[arg(short, long, value_delimiter = ',', value_parser = value_parser!(i32).range(0..))]
+    partition: Vec<i32>,
+    /// Exit after N records
+    #[arg(short = 'n', long, value_name = "N")]
+    count: Option<u64>,
+    /// Exit after the records that exist now, instead of waiting for more
+    #[arg(short = 'e', long)]
+    until_end: bool,
+    /// Resume from this group's committed offsets, and commit what is printed. The group must have no members
+    #[arg(short, long)]
+    group: Option<String>,
+    /// Print the key and SEPARATOR before each value
+    #[arg(short = 'K', long, value_name = "SEPARATOR")]
+    key_separator: Option<String>,
+}
+
+#[derive(Clone, Copy)]
+enum Start {
+    At(i64),
+    BeforeEnd(i64),
+}
+
+fn parse_start(text: &str) -> Result<Start, &'static str> {
+    match (text, text.parse::<i64>()) {
+        ("start" | "earliest" | "beginning", _) => Ok(Start::At(0)),
+        ("end" | "latest", _) => Ok(Start::BeforeEnd(0)),
+        (_, Ok(offset @ 0..)) => Ok(Start::At(offset)),
+        (_, Ok(back)) => Ok(Start::BeforeEnd(back.saturating_neg())),
+        (_, Err(_)) => Err("expected start, end, an offset or -N"),
+    }
+}
+
+struct Consumer<'a> {
+    topic: &'a str,
+    printer: Printer<'a>,
+    /// For each partition, the next offset to print and the offset to stop at.
+    positions: BTreeMap<i32, (i64, i64)>,
+    records_left: u64,
+    /// `None` after a failure, until it is fetched again.
+    metadata: Option<Metadata>,
+}
+
+pub(super) async fn run(client: &mut Client, options: &Consume, format: Format) -> Result<()> {
+    let topic = options.topic.as_str();
+    let mut consumer = Consumer {
+        topic,
+        printer: Printer::new(topic, format, options.key_separator.as_deref()),
+        positions: starting_positions(client, options).await?,
+        records_left: options.count.unwrap_or(u64::MAX),
+        metadata: None,
+    };
+    let mut idle = false;
+    loop {
+        let before = consumer.positions.clone();
+        let fetched = retry(async || consumer.fetch_round(client, idle).await).await;
+        consumer.printer.flush()?;
+        fetched.with_context(|| format!("cannot consume topic {topic}"))?;
+        idle = consumer.positions == before;
+        let finished = consumer.records_left == 0 || consumer.unfinished().next().is_none();
+        if let Some(group) = options.group.as_ref().filter(|_| finished || !idle) {
+            let positions = consumer.positions.iter();
+            let offsets = positions.map(|(index, (next, _))| ((topic.to_owned(), *index), *next));
+            client.commit(group, &offsets.collect::<Offsets>()).await?;
+        }
+        if finished {
+            return Ok(());
+        }
+        output::check_open()?;
+    }
+}
+
+async fn starting_positions(
+    client: &mut Client,
+    options: &Consume,
+) -> Result<BTreeMap<i32, (i64, i64)>> {
+    let topic = options.topic.as_str();
+    let mut committed = Offsets::new();
+    if let Some(group) = &options.group {
+        client.require_no_members(group).await?;
+        committed = client.committed(group).await?;
+    }
+    let partitions = retry(async || {
+        let metadata = client.metadata(Some(&[topic])).await?;
+        let mut indexes = options.partition.clone();
+        if indexes.is_empty() {
+            indexes.extend(metadata.topic(topic)?.keys());
+        }
+        indexes.sort_unstable();
+        indexes.dedup();
+        let mut partitions = Vec::new();
+        for index in indexes {
+            metadata.leader(topic, index)?;
+            partitions.push((topic.to_owned(), index));
+        }
+        Ok(partitions)
+    });
+    let partitions = partitions.await?;
+    let ranges = client.log_ranges(&partitions).await?;
+    let mut positions = BTreeMap::new();
+    for partition in &partitions {
+        let (index, range) = (partition.1, ranges.get(partition));
+        let log = range.with_context(|| format!("partition {topic}-{index} has no leader"))?;
+        let next = match (committed.get(partition).copied(), options.offset) {
+            (Some(offset), _) | (None, Start::At(offset)) => offset,
+            (None, Start::BeforeEnd(records)) => log.end.saturating_sub(records),
+        };
+        let stop = if options.until_end { log.end } else { i64::MAX };
+        positions.insert(index, (next.max(log.start).min(log.end), stop));
+    }
+    Ok(positions)
+}
+
+impl Consumer<'_> {
+    /// The partitions that have more to print, with their next offsets.
+    fn unfinished(&self) -> impl Iterator<Item = (i32, i64)> {
+        let positions = self.positions.iter();
+        positions.filter_map(|(&index, &(next, stop))| (next < stop).then_some((index, next)))
+    }
+
+    /// One fetch from each leader. Only an idle consumer lets a leader wait, so that an idle leader cannot slow down a busy one.
+    async fn fetch_round(&mut self, client: &mut Client, idle: bool) -> Result<()> {
+        let metadata = match self.metadata.take() {
+            Some(metadata) => metadata,
+            None => client.metadata(Some(&[self.topic])).await?,
+        };
+        let mut by_leader: BTreeMap<&str, Vec<FetchPartition>> = BTreeMap::new();
+        for (partition, fetch_offset) in self.unfinished() {
+            let leader = metadata.leader(self.topic, partition)?;
+            by_leader.entry(leader).or_default().push(FetchPartition {
+                partition,
+                fetch_offset,
+                partition_max_bytes: PARTITION_BYTES_MAX,
+                ..Default::default()
+            });
+        }
+        for (leader, partitions) in &by_leader {
+            let topics = [FetchTopic {
+                topic: self.topic,
+                partitions: Array::from(partitions),
+                ..Default::default()
+            }];
+            let wait_ms = IDLE_ROUND_MS.div_ceil(by_leader.len()) as i32;
+            let request = FetchRequest {
+                max_wait_ms: if idle { wait_ms } else { 0 },
+                min_bytes: 1,
+                max_bytes: FETCH_BYTES_MAX,
+                topics: Array::from(&topics),
+                ..Default::default()
+            };
+            let response = client.call(
+                leader,
+                (ApiKey::Fetch, 12),
+                |out, version| request.encode(out, version),
+                |reader, version| self.print_response(reader, version),
+            );
+            for index in response.await? {
+                self.skip_deleted(client, index).await?;
+            }
+        }
+        self.metadata = Some(metadata);
+        Ok(())
+    }
+
+    /// Returns the partitions whose position is out of range.
+    fn print_response(&mut self, reader: &mut Reader<'_>, version: i16) -> Result<Vec<i32>> {
+        let response = FetchResponse::decode(reader, version)?;
+        check(response.error_code, None)?;
+        let mut out_of_range = Vec::new();
+        let topics = response.responses.iter();
+        for data in topics.flat_map(|topic| topic.partitions.iter()) {
+            let index = data.partition_index;
+            if data.error_code == ErrorCode::OffsetOutOfRange.code() {
+                out_of_range.push(index);
+                continue;
+            }
+            check(data.error_code, None)
+                .and_then(|()| self.print_records(index, data.records.unwrap_or_default()))
+                .with_context(|| format!("partition {index}"))?;
+        }
+        Ok(out_of_range)
+    }
+
+    fn print_records(&mut self, index: i32, records: Records<'_>) -> Result<()> {
+        let position = self.positions.get_mut(&index);
+        let (next, stop) = position.context("the partition was not requested")?;
+        for batch in records.batches() {
+            let batch = match batch {
+                // A broker may cut the last batch at the byte limit.
+                Err(BatchError::TooShort { .. }) => break,
+                batch => batch?,
+            };
+            batch.check_crc()?;
+            let header = &batch.header;
+            if !header.attributes.is_control() {
+                for record in RecordIter::new(&bench::codec::records(&batch)?) {
+                    let record = record?;
+                    let offset = header
+                        .base_offset
+                        .saturating_add(record.offset_delta.into());
+                    if self.records_left == 0 {
+                        return Ok(());
+                    }
+                    if (*next..*stop).contains(&offset) {
+                        self.printer.print((index, offset), header, record)?;
+                        self.records_left -= 1;
+                        *next = offset + 1;
+                    }
+                }
+            }
+            *next = header.last_offset().saturating_add(1).min(*stop).max(*next);
+        }
+        Ok(())
+    }
+
+    /// Continues at the log start if retention has overtaken the consumer.
+    async fn skip_deleted(&mut self, client: &mut Client, index: i32) -> Result<()> {
+        let partition = [(self.topic.to_owned(), index)];
+        let log = client.log_ranges(&partition).await?.into_values().next();
+        let (Some(log), Some((next, _))) = (log, self.positions.get_mut(&index)) else {
+            return Ok(());
+        };
+        ensure!(
+            *next <= log.end,
+            "partition {index} now ends at offset {}, before offset {next}: it was truncated or recreated",
+            log.end
+        );
+        if *next < log.start {
+            output::warn(format!(
+                "millrace: offsets {next} to {} of partition {index} were deleted before they were read",
+                log.start - 1
+            ));
+            *next = log.start;
+        }
+        Ok(())
+    }
+}

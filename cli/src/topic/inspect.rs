@@ -1,0 +1,71 @@
+//! `millrace topic list` and `describe`.
+
+use crate::client::Client;
+use crate::output::Format;
+use anyhow::Result;
+use clap::Args;
+use controlplane::operator::Table;
+use serde_json::json;
+
+#[derive(Args)]
+pub(super) struct Describe {
+    /// The topic to describe
+    topic: String,
+    /// Also show the configs that have their default value
+    #[arg(long)]
+    all_configs: bool,
+}
+
+pub(super) async fn list(client: &mut Client, format: Format) -> Result<()> {
+    let mut table = Table::new(&["topic", "partitions", "replicas"]);
+    for (name, partitions) in client.metadata(None).await?.topics {
+        let replicas = partitions.values().next().map(|first| first.replicas.len());
+        table.row([json!(name), json!(partitions.len()), json!(replicas)]);
+    }
+    format.table(&table)
+}
+
+pub(super) async fn describe(
+    client: &mut Client,
+    options: &Describe,
+    format: Format,
+) -> Result<()> {
+    let name = options.topic.as_str();
+    let metadata = client.metadata(Some(&[name])).await?;
+    let found = metadata.topic(name)?;
+    let keys: Vec<_> = found.keys().map(|it| (name.to_owned(), *it)).collect();
+    let ranges = client.log_ranges(&keys).await?;
+    let mut partitions = Table::new(&[
+        "partition",
+        "leader",
+        "replicas",
+        "isr",
+        "start_offset",
+        "end_offset",
+    ]);
+    for (key, partition) in keys.iter().zip(found.values()) {
+        let range = ranges.get(key);
+        partitions.row([
+            json!(key.1),
+            json!(partition.leader),
+            json!(partition.replicas),
+            json!(partition.isr),
+            json!(range.map(|range| range.start)),
+            json!(range.map(|range| range.end)),
+        ]);
+    }
+    let mut configs = Table::new(&["config", "value", "source"]);
+    for config in client.topic_configs(name).await? {
+        if options.all_configs || config.source != "default" {
+            configs.row([
+                json!(config.name),
+                json!(config.value),
+                json!(config.source),
+            ]);
+        }
+    }
+    format.print(
+        &format!("{}\n{}", partitions.text(), configs.text()),
+        &json!({"topic": name, "partitions": partitions.json(), "configs": configs.json()}),
+    )
+}

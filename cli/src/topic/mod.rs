@@ -1,0 +1,62 @@
+//! `millrace topic`: its subcommands and their dispatch.
+
+mod admin;
+mod consume;
+mod inspect;
+mod partitioner;
+mod printer;
+mod produce;
+mod producer;
+
+use crate::client::options::ClientOptions;
+use clap::{Args, Subcommand};
+
+#[derive(Args)]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    client: ClientOptions,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Create topics
+    Create(admin::Create),
+    /// List the topics
+    List,
+    /// Show a topic's partitions, offsets and configs
+    Describe(inspect::Describe),
+    /// Change a topic's configs, or add partitions
+    Alter(admin::Alter),
+    /// Delete topics and all their records
+    Delete {
+        /// The topics to delete
+        #[arg(required = true, value_name = "TOPIC")]
+        topics: Vec<String>,
+    },
+    /// Produce each line of stdin as a record, with acks=all and idempotence
+    Produce(produce::Produce),
+    /// Print a topic's records, one on each line, and wait for more
+    Consume(consume::Consume),
+}
+
+pub(crate) fn run(arguments: Arguments) -> anyhow::Result<()> {
+    let Arguments { command, client } = arguments;
+    client.run(async |client, format| match &command {
+        Command::Create(options) => admin::create(client, options, format).await,
+        Command::List => inspect::list(client, format).await,
+        Command::Describe(options) => inspect::describe(client, options, format).await,
+        Command::Alter(options) => admin::alter(client, options, format).await,
+        Command::Delete { topics } => admin::delete(client, topics, format).await,
+        Command::Produce(options) => produce::run(client, options, format).await,
+        Command::Consume(options) => consume::run(client, options, format).await,
+    })
+}
+
+fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
+    match text.split_once('=') {
+        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+        _ => Err("expected KEY=VALUE"),
+    }
+}

@@ -1,0 +1,173 @@
+# Alert rules for Millrace. docs/troubleshooting.md has a section for each alert.
+# After a change, run: promtool test rules alerts_test.yml
+groups:
+  - name: millrace-availability
+    rules:
+      - alert: MillraceBrokerDown
+        expr: up{job="millrace-broker"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Broker {{ $labels.instance }} does not respond to scrapes."
+          runbook: docs/troubleshooting.md#millracebrokerdown
+      - alert: MillraceControllerDown
+        expr: up{job="millrace-controller"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Controller {{ $labels.instance }} does not respond to scrapes."
+          runbook: docs/troubleshooting.md#millracecontrollerdown
+      - alert: MillraceNoQuorumLeader
+        expr: max by (cluster, group) (millrace_raft_leader_with_majority) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The Raft group {{ $labels.group }} has no leader with a majority."
+          runbook: docs/troubleshooting.md#millracenoquorumleader
+      - alert: MillraceControllersUnreachable
+        expr: millrace_control_reachable == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Broker {{ $labels.instance }} cannot reach the controllers."
+          runbook: docs/troubleshooting.md#millracecontrollersunreachable
+      - alert: MillraceBrokerFenced
+        expr: max by (cluster) (kafka_controller_kafkacontroller_fencedbrokercount) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} brokers are fenced."
+          runbook: docs/troubleshooting.md#millracebrokerfenced
+      - alert: MillraceBrokerAheadOfControllers
+        expr: millrace_metadata_ahead_of_controllers > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Broker {{ $labels.instance }} has halted because the controllers have lost metadata."
+          runbook: docs/troubleshooting.md#millracebrokeraheadofcontrollers
+      - alert: MillraceShardStuck
+        expr: millrace_shards_stuck > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Broker {{ $labels.instance }} has {{ $value }} stuck shards."
+          runbook: docs/troubleshooting.md#millraceshardstuck
+      - alert: MillraceOfflinePartitions
+        expr: max by (cluster) (kafka_controller_kafkacontroller_offlinepartitionscount) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions have no leader."
+          runbook: docs/troubleshooting.md#millraceofflinepartitions
+  - name: millrace-replication
+    rules:
+      - alert: MillraceUnderMinIsr
+        expr: sum by (cluster) (kafka_server_replicamanager_underminisrpartitioncount) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions are below min.insync.replicas and reject acks=all."
+          runbook: docs/troubleshooting.md#millraceunderminisr
+      - alert: MillraceUnderReplicated
+        expr: sum by (cluster) (kafka_server_replicamanager_underreplicatedpartitions) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} partitions are under-replicated."
+          runbook: docs/troubleshooting.md#millraceunderreplicated
+      - alert: MillraceReplicationFailing
+        expr: sum by (cluster, instance, peer) (increase(millrace_replication_connection_failures_total{cause!="closed"}[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replication connections between {{ $labels.instance }} and broker {{ $labels.peer }} keep failing."
+          runbook: docs/troubleshooting.md#millracereplicationfailing
+      - alert: MillraceUncleanElection
+        expr: sum by (cluster) (increase(kafka_controller_controllerstats_uncleanleaderelections_total[30m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "An unclean leader election may have lost acknowledged records."
+          runbook: docs/troubleshooting.md#millraceuncleanelection
+      - alert: MillraceReplicaDiverged
+        expr: increase(millrace_replica_events_total{event="diverged"}[30m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A replica on {{ $labels.instance }} has committed records that its leader lacks."
+          runbook: docs/troubleshooting.md#millracereplicadiverged
+  - name: millrace-storage
+    rules:
+      - alert: MillraceReplicaOffline
+        expr: kafka_server_replicamanager_offlinereplicacount > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} replicas on {{ $labels.instance }} have failed."
+          runbook: docs/troubleshooting.md#millracereplicaoffline
+      - alert: MillraceWritesStalled
+        expr: sum by (cluster, instance) (millrace_partitions_stalled) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions on {{ $labels.instance }} cannot write."
+          runbook: docs/troubleshooting.md#millracewritesstalled
+      - alert: MillraceCorruptData
+        expr: sum by (cluster, instance) (millrace_corrupt_ranges) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Broker {{ $labels.instance }} has {{ $value }} corrupt offset ranges that are not repaired."
+          runbook: docs/troubleshooting.md#millracecorruptdata
+      - alert: MillraceSharedMemoryRemoved
+        expr: millrace_tail_files_removed_total > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The shared-memory files of broker {{ $labels.instance }} were removed."
+          runbook: docs/troubleshooting.md#millracesharedmemoryremoved
+      - alert: MillraceSnapshotsFailing
+        expr: increase(millrace_raft_snapshot_failures_total[10m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Controller {{ $labels.instance }} cannot write or install Raft snapshots."
+          runbook: docs/troubleshooting.md#millracesnapshotsfailing
+  - name: millrace-capacity
+    rules:
+      - alert: MillraceShardSaturated
+        expr: avg_over_time(millrace_shard_busy_ratio[5m]) > 0.9
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Shard {{ $labels.shard }} of {{ $labels.instance }} is more than 90% busy."
+          runbook: docs/troubleshooting.md#millraceshardsaturated
+      - alert: MillraceProduceLatencyHigh
+        expr: >-
+          histogram_quantile(0.99, sum by (cluster, instance, le) (rate(millrace_request_seconds_bucket{api="Produce",stage="total"}[5m]))) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The 99th percentile of produce latency on {{ $labels.instance }} is above one second."
+          runbook: docs/troubleshooting.md#millraceproducelatencyhigh
+      - alert: MillraceFileDescriptorsLow
+        expr: process_open_fds{job=~"millrace-.*"} / process_max_fds > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses more than 80% of its file descriptors."
+          runbook: docs/troubleshooting.md#millracefiledescriptorslow
+      - alert: MillraceConsumerLagGrowing
+        expr: >-
+          max by (cluster, consumergroup, topic) (kafka_consumergroup_lag_sum{job="millrace-controller"}) > 10000
+          and max by (cluster, consumergroup, topic) (deriv(kafka_consumergroup_lag_sum[10m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.consumergroup }} is falling behind on topic {{ $labels.topic }}."
+          runbook: docs/troubleshooting.md#millraceconsumerlaggrowing
+      - alert: MillraceOffsetStoreNearlyFull
+        expr: >-
+          max by (cluster) (millrace_controller_committed_offsets / millrace_controller_committed_offsets_max) > 0.8
+          or max by (cluster) (millrace_controller_offset_groups / millrace_controller_offset_groups_max) > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 80% of the limit on committed offsets or on groups is used."
+          runbook: docs/troubleshooting.md#millraceoffsetstorenearlyfull

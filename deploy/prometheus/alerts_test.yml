@@ -1,0 +1,260 @@
+# Each test has a bad and a good cluster. The alert must fire for the bad one only, and not before its delay.
+rule_files:
+  - alerts.yml
+evaluation_interval: 1m
+tests:
+  - name: MillraceBrokerDown
+    interval: 1m
+    input_series:
+      - {series: 'up{job="millrace-broker",cluster="bad",instance="1"}', values: 0x30}
+      - {series: 'up{job="millrace-broker",cluster="good",instance="2"}', values: 1x30}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: MillraceBrokerDown, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceBrokerDown",cluster="bad"}', value: 1}]
+  - name: MillraceControllerDown
+    interval: 1m
+    input_series:
+      - {series: 'up{job="millrace-controller",cluster="bad",instance="1"}', values: 0x30}
+      - {series: 'up{job="millrace-controller",cluster="good",instance="2"}', values: 1x30}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: MillraceControllerDown, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceControllerDown",cluster="bad"}', value: 1}]
+  - name: MillraceNoQuorumLeader
+    interval: 1m
+    input_series:
+      - {series: 'millrace_raft_leader_with_majority{group="meta",cluster="bad",instance="1"}', values: 0x30}
+      - {series: 'millrace_raft_leader_with_majority{group="meta",cluster="good",instance="2"}', values: 1x30}
+      - {series: 'millrace_raft_leader_with_majority{group="meta",cluster="good",instance="3"}', values: 0x30}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: MillraceNoQuorumLeader, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceNoQuorumLeader",cluster="bad"}', value: 1}]
+  - name: MillraceControllersUnreachable
+    interval: 1m
+    input_series:
+      - {series: 'millrace_control_reachable{cluster="bad",instance="1"}', values: 0x30}
+      - {series: 'millrace_control_reachable{cluster="good",instance="2"}', values: 1x30}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: MillraceControllersUnreachable, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceControllersUnreachable",cluster="bad"}', value: 1}]
+  - name: MillraceBrokerFenced
+    interval: 1m
+    input_series:
+      - {series: 'kafka_controller_kafkacontroller_fencedbrokercount{cluster="bad",instance="1"}', values: 1x30}
+      - {series: 'kafka_controller_kafkacontroller_fencedbrokercount{cluster="good",instance="2"}', values: 0x30}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: MillraceBrokerFenced, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceBrokerFenced",cluster="bad"}', value: 1}]
+  - name: MillraceBrokerAheadOfControllers
+    interval: 1m
+    input_series:
+      - {series: 'millrace_metadata_ahead_of_controllers{cluster="bad",instance="1"}', values: 1x30}
+      - {series: 'millrace_metadata_ahead_of_controllers{cluster="good",instance="2"}', values: 0x30}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceBrokerAheadOfControllers",cluster="bad"}', value: 1}]
+  - name: MillraceShardStuck
+    interval: 1m
+    input_series:
+      - {series: 'millrace_shards_stuck{cluster="bad",instance="1"}', values: 1x30}
+      - {series: 'millrace_shards_stuck{cluster="good",instance="2"}', values: 0x30}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: MillraceShardStuck, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceShardStuck",cluster="bad"}', value: 1}]
+  - name: MillraceOfflinePartitions
+    interval: 1m
+    input_series:
+      - {series: 'kafka_controller_kafkacontroller_offlinepartitionscount{cluster="bad",instance="1"}', values: 1x30}
+      - {series: 'kafka_controller_kafkacontroller_offlinepartitionscount{cluster="good",instance="2"}', values: 0x30}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: MillraceOfflinePartitions, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceOfflinePartitions",cluster="bad"}', value: 1}]
+  - name: MillraceUnderMinIsr
+    interval: 1m
+    input_series:
+      - {series: 'kafka_server_replicamanager_underminisrpartitioncount{cluster="bad",instance="1"}', values: 1x30}
+      - {series: 'kafka_server_replicamanager_underminisrpartitioncount{cluster="good",instance="2"}', values: 0x30}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: MillraceUnderMinIsr, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceUnderMinIsr",cluster="bad"}', value: 1}]
+  - name: MillraceUnderReplicated
+    interval: 1m
+    input_series:
+      - {series: 'kafka_server_replicamanager_underreplicatedpartitions{cluster="bad",instance="1"}', values: 1x30}
+      - {series: 'kafka_server_replicamanager_underreplicatedpartitions{cluster="good",instance="2"}', values: 0x30}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: MillraceUnderReplicated, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceUnderReplicated",cluster="bad"}', value: 1}]
+  - name: MillraceReplicationFailing
+    interval: 1m
+    input_series:
+      - {series: 'millrace_replication_connection_failures_total{peer="3",cause="connect",cluster="bad",instance="1"}', values: 0+1x30}
+      - {series: 'millrace_replication_connection_failures_total{peer="3",cause="connect",cluster="good",instance="2"}', values: 5x30}
+      - {series: 'millrace_replication_connection_failures_total{peer="3",cause="closed",cluster="good",instance="2"}', values: 0+1x30}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: MillraceReplicationFailing, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceReplicationFailing",cluster="bad"}', value: 1}]
+  - name: MillraceUncleanElection
+    interval: 1m
+    input_series:
+      - {series: 'kafka_controller_controllerstats_uncleanleaderelections_total{cluster="bad",instance="1"}', values: 0x3 1x26}
+      - {series: 'kafka_controller_controllerstats_uncleanleaderelections_total{cluster="good",instance="2"}', values: 5x30}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceUncleanElection",cluster="bad"}', value: 1}]
+  - name: MillraceReplicaDiverged
+    interval: 1m
+    input_series:
+      - {series: 'millrace_replica_events_total{event="diverged",cluster="bad",instance="1"}', values: 0x3 1x26}
+      - {series: 'millrace_replica_events_total{event="diverged",cluster="good",instance="2"}', values: 5x30}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceReplicaDiverged",cluster="bad"}', value: 1}]
+  - name: MillraceReplicaOffline
+    interval: 1m
+    input_series:
+      - {series: 'kafka_server_replicamanager_offlinereplicacount{cluster="bad",instance="1"}', values: 1x30}
+      - {series: 'kafka_server_replicamanager_offlinereplicacount{cluster="good",instance="2"}', values: 0x30}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: MillraceReplicaOffline, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceReplicaOffline",cluster="bad"}', value: 1}]
+  - name: MillraceWritesStalled
+    interval: 1m
+    input_series:
+      - {series: 'millrace_partitions_stalled{cluster="bad",instance="1"}', values: 1x30}
+      - {series: 'millrace_partitions_stalled{cluster="good",instance="2"}', values: 0x30}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: MillraceWritesStalled, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceWritesStalled",cluster="bad"}', value: 1}]
+  - name: MillraceCorruptData
+    interval: 1m
+    input_series:
+      - {series: 'millrace_corrupt_ranges{cluster="bad",instance="1"}', values: 1x30}
+      - {series: 'millrace_corrupt_ranges{cluster="good",instance="2"}', values: 1x2 0x27}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: MillraceCorruptData, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceCorruptData",cluster="bad"}', value: 1}]
+  - name: MillraceSharedMemoryRemoved
+    interval: 1m
+    input_series:
+      - {series: 'millrace_tail_files_removed_total{cluster="bad",instance="1"}', values: 1x30}
+      - {series: 'millrace_tail_files_removed_total{cluster="good",instance="2"}', values: 0x30}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceSharedMemoryRemoved",cluster="bad"}', value: 1}]
+  - name: MillraceSnapshotsFailing
+    interval: 1m
+    input_series:
+      - {series: 'millrace_raft_snapshot_failures_total{cluster="bad",instance="1"}', values: 0+1x30}
+      - {series: 'millrace_raft_snapshot_failures_total{cluster="good",instance="2"}', values: 5x30}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: MillraceSnapshotsFailing, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceSnapshotsFailing",cluster="bad"}', value: 1}]
+  - name: MillraceShardSaturated
+    interval: 1m
+    input_series:
+      - {series: 'millrace_shard_busy_ratio{cluster="bad",instance="1"}', values: 0.95x30}
+      - {series: 'millrace_shard_busy_ratio{cluster="good",instance="2"}', values: 0.8x30}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: MillraceShardSaturated, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceShardSaturated",cluster="bad"}', value: 1}]
+  - name: MillraceProduceLatencyHigh
+    interval: 1m
+    input_series:
+      - {series: 'millrace_request_seconds_bucket{api="Produce",stage="total",le="1",cluster="bad",instance="1"}', values: 0+90x30}
+      - {series: 'millrace_request_seconds_bucket{api="Produce",stage="total",le="1",cluster="good",instance="2"}', values: 0+100x30}
+      - {series: 'millrace_request_seconds_bucket{api="Produce",stage="total",le="2.5",cluster="bad",instance="1"}', values: 0+100x30}
+      - {series: 'millrace_request_seconds_bucket{api="Produce",stage="total",le="2.5",cluster="good",instance="2"}', values: 0+100x30}
+      - {series: 'millrace_request_seconds_bucket{api="Produce",stage="total",le="+Inf",cluster="bad",instance="1"}', values: 0+100x30}
+      - {series: 'millrace_request_seconds_bucket{api="Produce",stage="total",le="+Inf",cluster="good",instance="2"}', values: 0+100x30}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: MillraceProduceLatencyHigh, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceProduceLatencyHigh",cluster="bad"}', value: 1}]
+  - name: MillraceFileDescriptorsLow
+    interval: 1m
+    input_series:
+      - {series: 'process_open_fds{job="millrace-broker",cluster="bad",instance="1"}', values: 90x30}
+      - {series: 'process_open_fds{job="millrace-broker",cluster="good",instance="2"}', values: 70x30}
+      - {series: 'process_max_fds{job="millrace-broker",cluster="bad",instance="1"}', values: 100x30}
+      - {series: 'process_max_fds{job="millrace-broker",cluster="good",instance="2"}', values: 100x30}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: MillraceFileDescriptorsLow, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceFileDescriptorsLow",cluster="bad"}', value: 1}]
+  - name: MillraceConsumerLagGrowing
+    interval: 1m
+    input_series:
+      - {series: 'kafka_consumergroup_lag_sum{job="millrace-controller",consumergroup="g",topic="t",cluster="bad",instance="1"}', values: 20000+100x30}
+      - {series: 'kafka_consumergroup_lag_sum{job="millrace-controller",consumergroup="g",topic="t",cluster="good",instance="2"}', values: 90000-100x30}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: MillraceConsumerLagGrowing, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceConsumerLagGrowing",cluster="bad"}', value: 1}]
+  - name: MillraceOffsetStoreNearlyFull
+    interval: 1m
+    input_series:
+      - {series: 'millrace_controller_committed_offsets{cluster="bad",instance="1"}', values: 90x30}
+      - {series: 'millrace_controller_committed_offsets{cluster="good",instance="2"}', values: 70x30}
+      - {series: 'millrace_controller_committed_offsets_max{cluster="bad",instance="1"}', values: 100x30}
+      - {series: 'millrace_controller_committed_offsets_max{cluster="good",instance="2"}', values: 100x30}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: MillraceOffsetStoreNearlyFull, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceOffsetStoreNearlyFull",cluster="bad"}', value: 1}]

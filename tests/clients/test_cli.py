@@ -1,0 +1,192 @@
+"""`millrace topic`, `group` and `cluster` against three brokers, checked with librdkafka."""
+
+import json
+import os
+import pty
+import subprocess
+
+import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient
+
+from cluster import free_port, running_cluster, wait_until
+from millrace_command import SECONDS_MAX, error, output, program, result, run
+
+CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def cluster():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("MILLRACE_SHARDS", "1")
+        with running_cluster(controllers=1, brokers=3) as started:
+            patch.setenv("MILLRACE_BOOTSTRAP", started.bootstrap)
+            yield started
+
+
+def lines(numbers):
+    return "".join(f"{number}\n" for number in numbers).encode()
+
+
+def records(topic, *options):
+    return [json.loads(line) for line in output("topic", "consume", topic, "--until-end", "--json", *options).splitlines()]
+
+
+def configs(topic):
+    return {row["config"]: row["value"] for row in result("topic", "describe", topic)["configs"] if row["source"] == "topic"}
+
+
+def test_a_topic_is_created_altered_and_deleted(cluster, topic):
+    assert result("topic", "create", topic, "-p", 2, "-r", 2, "-c", "retention.ms=70000") == [{"topic": topic, "status": "created"}]
+    assert {"topic": topic, "partitions": 2, "replicas": 2} in result("topic", "list")
+    assert configs(topic) == {"retention.ms": "70000"}
+    assert "TOPIC_ALREADY_EXISTS" in error("topic", "create", topic)
+    assert result("topic", "create", topic, "--if-not-exists")[0]["status"] == "exists"
+
+    output("topic", "alter", topic, "--partitions", 3, "--set", "write.caching=true", "--unset", "retention.ms")
+    assert configs(topic) == {"write.caching": "true"}
+    expected = AdminClient({"bootstrap.servers": cluster.bootstrap}).list_topics(topic, SECONDS_MAX).topics[topic].partitions
+    described = result("topic", "describe", topic)["partitions"]
+    assert [(row["leader"], row["replicas"]) for row in described] == [(expected[i].leader, expected[i].replicas) for i in range(3)]
+
+    assert "cannot delete topic missing" in error("topic", "delete", "missing", topic)
+    assert f"topic {topic} does not exist" in error("topic", "describe", topic)
+
+
+def test_errors_name_their_cause(cluster, topic):
+    output("topic", "create", topic, "-c", "max.message.bytes=1000")
+    for arguments, cause in [
+        (["topic", "create"], "<TOPIC>"),
+        (["topic", "create", "other", "-c", "no.such=1"], "no.such"),
+        (["topic", "create", "other", "-r", 4], "INVALID_REPLICATION_FACTOR"),
+        (["topic", "alter", topic], "--partitions"),
+        (["topic", "produce", "missing"], "topic missing does not exist"),
+        (["topic", "produce", topic, "-p", 1], "has no partition 1"),
+        (["topic", "produce", topic], "max.message.bytes"),
+        (["topic", "consume", topic, "-p", 1], "has no partition 1"),
+        (["group", "describe", "missing"], "group missing does not exist"),
+        (["group", "delete", "missing"], "the group does not exist"),
+        (["topic", "list", "-b", "host:port"], "expected HOST:PORT"),
+        (["topic", "list", "-b", f"127.0.0.1:{free_port(0, 1)}"], "check --bootstrap"),
+    ]:
+        assert cause in error(*arguments, stdin=b"x" * 2000), arguments
+    # Batches stay below the topic's limit, and a dead bootstrap address is skipped.
+    bootstrap = f"127.0.0.1:{free_port(0, 1)}, PLAINTEXT://localhost:{cluster.port}"
+    output("topic", "produce", topic, "-b", bootstrap, stdin=lines(range(200)))
+    assert output("topic", "consume", topic, "-e") == lines(range(200))
+
+
+def test_keys_go_to_the_partitions_that_kafka_clients_choose(cluster, topic):
+    output("topic", "create", topic, "-p", 7)
+    keys = ["ü" * (number % 3) + "k" * (number % 9) + str(number) for number in range(100)]
+    output("topic", "produce", topic, "-K", "::", stdin=lines(f"{key}::ours" for key in keys))
+    producer = Producer({"bootstrap.servers": cluster.bootstrap, "partitioner": "murmur2_random"})
+    for key in keys:
+        producer.produce(topic, "theirs", key)
+    assert producer.flush(SECONDS_MAX) == 0
+    found = records(topic)
+    ours, theirs = ({it["key"]: it["partition"] for it in found if it["value"] == value} for value in ["ours", "theirs"])
+    assert len(found) == 2 * len(keys)
+    assert ours == theirs
+
+
+def test_compressed_batches_are_exchanged_with_another_client(cluster, topic):
+    output("topic", "create", topic)
+    values = [b"%d" % number * 50 for number in range(20)]
+    for codec in CODECS:
+        output("topic", "produce", topic, "-z", codec, "-H", "from=cli", stdin=b"\n".join(values))
+        producer = Producer({"bootstrap.servers": cluster.bootstrap, "compression.type": codec})
+        for value in values:
+            producer.produce(topic, value)
+        assert producer.flush(SECONDS_MAX) == 0
+    expected = values * 2 * len(CODECS)
+    assert output("topic", "consume", topic, "-e").splitlines() == expected
+    # Both ends of the range are inside a compressed batch.
+    assert output("topic", "consume", topic, "-o", 45, "-n", 3).splitlines() == expected[45:48]
+    assert output("topic", "consume", topic, "-o", -2, "-e").splitlines() == expected[-2:]
+    consumer = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": topic, "enable.auto.commit": False})
+    consumer.assign([TopicPartition(topic, 0, 0)])
+    read = consumer.consume(len(expected), SECONDS_MAX)
+    consumer.close()
+    assert [message.value() for message in read] == expected
+    assert read[0].headers() == [("from", b"cli")]
+
+
+def test_bytes_are_exact_in_a_pipe_and_escaped_for_people(topic):
+    output("topic", "create", topic)
+    output("topic", "produce", topic, stdin=b"\x1b[2J\n\xff\n")
+    group = f"{topic}\x1b[2J\n"
+    assert output("topic", "consume", topic, "-e", "-g", group) == b"\x1b[2J\n\xff\n"
+    assert [it["value"] for it in records(topic)] == ["\x1b[2J", {"base64": "/w=="}]
+    assert rb"\u001b[2J\n" in output("group", "list")
+    assert group in [row["group"] for row in result("group", "list")]
+    ours, theirs = pty.openpty()
+    with open(ours, "rb", buffering=0) as screen, open(theirs, "wb") as terminal:
+        subprocess.run([program(), "topic", "consume", topic, "-n", "1"], stdout=terminal, check=True, timeout=SECONDS_MAX)
+        assert screen.readline().startswith(rb"\u001b[2J")
+
+
+@pytest.mark.parametrize("command", ["topic list", "completions bash", "topic consume {}", "topic consume {} -o end"])
+def test_a_closed_stdout_ends_a_command_quietly(topic, command):
+    output("topic", "create", topic)
+    output("topic", "produce", topic, stdin=b"one\n")
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "wb") as closed:
+        done = subprocess.run([program(), *command.format(topic).split()], stdout=closed, stderr=subprocess.PIPE, timeout=SECONDS_MAX)
+    assert (done.returncode, done.stderr) == (0, b"")
+
+
+def test_a_group_resumes_and_is_reset_and_deleted(topic):
+    output("topic", "create", topic)
+    output("topic", "produce", topic, stdin=lines(range(10)))
+    assert output("topic", "consume", topic, "-g", topic, "-n", 4) == lines(range(4))
+    assert result("group", "describe", topic)["total_lag"] == 6
+    for target, new in [("--to-earliest", 0), ("--to-latest", 10), ("--to-offset=99", 10), ("--shift-by=-1", 3), ("--to-time=0", 0)]:
+        assert result("group", "reset-offsets", topic, target) == [{"topic": topic, "partition": 0, "committed": 4, "new": new}]
+    output("group", "reset-offsets", topic, "--topic", topic, "--to-offset", 7, "--execute")
+    assert output("topic", "consume", topic, "-g", topic, "-e") == lines(range(7, 10))
+    output("group", "delete", topic)
+    assert topic not in [row["group"] for row in result("group", "list")]
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_a_group_with_members_is_described_and_not_changed(cluster, topic, protocol):
+    output("topic", "create", topic, "-p", 3)
+    consumer = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": topic, "group.protocol": protocol, "client.id": "reader"})
+    try:
+        consumer.subscribe([topic])
+        wait_until(lambda: consumer.poll(0.1) or len(consumer.assignment()) == 3, "the assignment")
+        group = result("group", "describe", topic)
+        [member] = group["members"]
+        assert (group["type"], member["client_id"], member["partitions"]) == (protocol, "reader", 3)
+        assert [row["member"] for row in group["partitions"]] == [member["member"]] * 3
+        assert "active members" in error("group", "reset-offsets", topic, "--topic", topic, "--to-latest", "--execute")
+        assert "active members" in error("group", "delete", topic)
+    finally:
+        consumer.close()
+
+
+def test_producer_and_consumer_follow_a_new_leader_and_status_reports_the_failure(cluster, topic):
+    output("topic", "create", topic, "-p", 3)
+    status = result("cluster", "status")
+    assert [row["state"] for row in status["brokers"]] == ["active"] * 3
+    assert [row["role"] for row in status["controllers"]] == ["leader"]
+    partition = next(row["partition"] for row in result("topic", "describe", topic)["partitions"] if row["leader"] == 1)
+    producer = subprocess.Popen([program(), "topic", "produce", topic, "-p", str(partition)], stdin=subprocess.PIPE, bufsize=0)
+    consumer = subprocess.Popen([program(), "topic", "consume", topic, "-n", "2"], stdout=subprocess.PIPE, bufsize=0)
+    try:
+        producer.stdin.write(b"before\n")
+        assert consumer.stdout.readline() == b"before\n"
+        # It is also their only bootstrap address.
+        cluster.kill("broker", 1)
+        producer.communicate(b"after\n", SECONDS_MAX)
+        assert consumer.communicate(timeout=SECONDS_MAX)[0] == b"after\n"
+        assert (producer.returncode, consumer.returncode) == (0, 0)
+    finally:
+        producer.kill()
+        consumer.kill()
+    done = run("cluster", "status", "--json", "-b", f"127.0.0.1:{cluster.port + 1}")
+    assert done.returncode == 1
+    assert "broker 1 is fenced" in json.loads(done.stdout)["problems"]
+    cluster.start("broker", 1)

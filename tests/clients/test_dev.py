@@ -1,0 +1,72 @@
+"""`millrace dev` in the foreground, its errors, and the scripts that wrap it."""
+
+import shlex
+import signal
+import socket
+import subprocess
+
+import pytest
+
+from cluster import Cluster, script
+from millrace_command import SECONDS_MAX, error, output, program
+
+
+@pytest.fixture
+def local():
+    cluster = Cluster(controllers=1)
+    yield cluster
+    if (cluster.data / "cluster.env").exists():
+        cluster.stop()
+    cluster.remove()
+
+
+def flags(cluster):
+    return ["--data", str(cluster.data), "--port", str(cluster.port), "--controllers", "1", "--shards", "1"]
+
+
+def test_ctrl_c_stops_the_cluster_and_the_directory_remembers_it(local):
+    with subprocess.Popen([program(), "dev", *flags(local)], stdout=subprocess.PIPE, text=True) as dev:
+        try:
+            assert dev.stdout.readline() == f"bootstrap: {local.bootstrap}\n"
+            assert "already runs" in error("dev", "--data", local.data)
+            assert "broker 1 already runs" in error("dev", "start", "broker", 1, "--data", local.data)
+            assert "has no broker 2" in error("dev", "kill", "broker", 2, "--data", local.data)
+            output("dev", "kill", "broker", 1, "--data", local.data)
+            output("dev", "start", "broker", 1, "--data", local.data)
+        finally:
+            dev.send_signal(signal.SIGINT)
+        assert dev.communicate(timeout=SECONDS_MAX)[0].endswith("stopped\n")
+    assert dev.returncode == 0
+    assert local.http("broker", 1, "/healthz") is None and local.http("controller", 1, "/healthz") is None
+    assert (local.data / "secret").stat().st_mode & 0o777 == 0o600
+    assert output("dev", "stop", "--data", local.data).startswith(b"nothing runs")
+    assert f"was made with --port {local.port}" in error("dev", "--data", local.data, "--port", local.port + 1)
+
+
+def test_a_port_in_use_is_named_and_not_remembered(local):
+    with socket.create_server(("127.0.0.1", local.port + 1000)):
+        assert f"127.0.0.1:{local.port + 1000} is in use" in error("dev", *flags(local))
+    assert "no cluster in" in error("dev", "stop", "--data", local.data)
+
+
+def test_a_process_that_fails_to_start_shows_its_log(local, monkeypatch):
+    monkeypatch.setenv("MILLRACE_CONTROLLER_SESSION_MS", "never")
+    said = error("dev", *flags(local))
+    assert "controller 1 ended while starting" in said and "never" in said
+    assert local.http("broker", 1, "/healthz") is None
+
+
+def test_the_scripts_run_a_directory_that_has_only_the_servers(local, tmp_path, monkeypatch):
+    servers = tmp_path / "older release"
+    servers.mkdir()
+    for name in ["millrace-broker", "millrace-controller"]:
+        (servers / name).write_text(f'#!/bin/sh\ntouch "$0.ran"\nexec {shlex.quote(str(program().with_name(name)))} "$@"\n')
+        (servers / name).chmod(0o755)
+    monkeypatch.setenv("MILLRACE_BIN", str(servers))
+    assert script("run", "--detach", "--shards", 2, *flags(local)) == f"bootstrap: {local.bootstrap}\n"
+    local.kill("broker")
+    (servers / "millrace-broker.ran").unlink()
+    local.start("broker")
+    assert (servers / "millrace-broker.ran").exists()
+    sourced = subprocess.check_output(["bash", "-c", 'source "$0"; echo "$shards $bin"', local.data / "cluster.env"], text=True)
+    assert sourced == f"1 {servers.resolve()}\n"

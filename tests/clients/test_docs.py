@@ -1,0 +1,59 @@
+"""The manual: links and source paths resolve, every page can be reached, and the README stays short."""
+
+import re
+from collections import Counter
+from pathlib import Path
+
+from cluster import ROOT
+
+README = ROOT / "README.md"
+README_WORDS_MAX = 700
+PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("deploy/**/*.md")])
+
+
+def prose(page: Path) -> str:
+    """The page without its fenced code blocks."""
+    return re.sub(r"^ *```.*?^ *```", "", page.read_text(), flags=re.MULTILINE | re.DOTALL)
+
+
+def anchors(page: Path) -> set[str]:
+    """The anchors that GitHub gives the page's headings. It numbers repeated ones."""
+    headings = re.findall(r"^#+ +(.*)$", prose(page), re.MULTILINE)
+    slugs = Counter(re.sub(r"[^\w\- ]", "", heading.strip().lower()).replace(" ", "-") for heading in headings)
+    return {f"{slug}-{number}" if number else slug for slug, count in slugs.items() for number in range(count)}
+
+
+def links(page: Path) -> list[tuple[Path, str]]:
+    """The file and the anchor of each relative link."""
+    targets = re.findall(r"\]\(([^)\s]+)\)", re.sub(r"`[^`\n]*`", "", prose(page)))
+    parts = [target.partition("#") for target in targets if not re.match(r"[a-z]+:", target)]
+    return [((page.parent / path).resolve() if path else page.resolve(), anchor) for path, _, anchor in parts]
+
+
+def test_relative_links_and_anchors_resolve():
+    broken = [
+        f"{page.relative_to(ROOT)}: {file}#{anchor}"
+        for page in PAGES
+        for file, anchor in links(page)
+        if not file.exists() or (anchor and file.suffix == ".md" and anchor not in anchors(file))
+    ]
+    assert not broken, "\n".join(broken)
+
+
+def test_every_page_is_listed_in_the_readme_or_the_internals_index():
+    listed = {file for index in (README, ROOT / "docs/internals/README.md") for file, _ in links(index)}
+    assert [page for page in ROOT.glob("docs/**/*.md") if page.resolve() not in listed] == []
+
+
+def test_source_files_named_in_the_internals_exist():
+    missing = [
+        f"{page.name}: {path}"
+        for page in ROOT.glob("docs/internals/*.md")
+        for path in re.findall(r"[\w/]+\.rs\b", page.read_text())
+        if not (ROOT / path).exists() and not (ROOT / "dataplane/src" / path).exists()
+    ]
+    assert missing == []
+
+
+def test_the_readme_is_short():
+    assert len(README.read_text().split()) <= README_WORDS_MAX

@@ -1,0 +1,50 @@
+"""Runs the commands of the README and the getting-started page as written, each page in its own network and pid namespace.
+
+Every `sh` block runs, unless the line before it is `<!-- not run: REASON -->`. A `text` block that directly follows is its expected
+output: each line must appear, where any run of spaces matches any other and `...` matches anything."""
+
+import os
+import re
+import subprocess
+
+import pytest
+
+import hosts
+from cluster import ROOT, forget_memory
+from millrace_command import program
+
+BLOCK = re.compile(r"^(<!-- not run: [^\n]+ -->\n+)?```sh\n(.*?)^```\n(?:\s*^```text\n(.*?)^```\n)?", re.MULTILINE | re.DOTALL)
+END_OF_BLOCK = "--- end of block ---"
+ISOLATED = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
+SECONDS_MAX = 240
+
+
+def pattern_of(line):
+    return ".*".join(r"\s+".join(map(re.escape, part.split())) for part in line.split("..."))
+
+
+@pytest.mark.skipif(hosts.missing() is not None, reason=str(hosts.missing()))
+@pytest.mark.parametrize("page", ["README.md", "docs/getting-started.md"])
+def test_the_commands_of_a_page_work(page, tmp_path):
+    blocks = [(commands, expected) for left_out, commands, expected in BLOCK.findall((ROOT / page).read_text()) if not left_out]
+    assert any("millrace dev" in commands for commands, _ in blocks)
+    script = "ip link set lo up\n" + "".join(f"{commands}echo '{END_OF_BLOCK}'\n" for commands, _ in blocks)
+    environment = {"PATH": f"{program().parent}:{os.environ['PATH']}", "HOME": str(tmp_path), "MILLRACE_SHARDS": "1"}
+    try:
+        done = subprocess.run(
+            [*ISOLATED, "bash", "-euo", "pipefail", "-c", script],
+            cwd=tmp_path,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=SECONDS_MAX,
+        )
+    finally:
+        for directory in tmp_path.iterdir():
+            forget_memory(directory)
+    assert done.returncode == 0, done.stdout
+    for (commands, expected), printed in zip(blocks, done.stdout.split(END_OF_BLOCK)[:-1], strict=True):
+        for line in expected.splitlines():
+            assert re.search(pattern_of(line), printed), f"{commands}did not print `{line}`:\n{printed}"
