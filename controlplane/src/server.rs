@@ -201,6 +201,11 @@ async fn requests(
                 // A refusal may be what tells a program that it is too old, so that one reads it.
                 let level = match &response {
                     Response::Error(_) => Level::FIRST,
+                    // Operator commands from before level 9 send the same request and cannot read sections. At level 9 the older
+                    // version still holds the whole image.
+                    Response::Status(_) if link.level.get() == Level::SECTIONS => {
+                        Level::REPLICA_REPORTS
+                    }
                     _ => link.level.get(),
                 };
                 let mut bytes = frame::encode(level, KIND_RESPONSE, frame.group, &response);
