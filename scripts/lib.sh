@@ -111,8 +111,10 @@ exec_dev() {
   local data=$DATA_DEFAULT previous="" word bin=""
   for word in "$@"; do
     if [[ $previous == --data ]]; then data=$word; fi
+    if [[ $word == --data=* ]]; then data=${word#--data=}; fi
     previous=$word
   done
+  if [[ $data == \~/* && ! -e $data ]]; then data=$HOME/${data#*/}; fi
   [[ -f $data/cluster.env ]] || fail "no cluster in $data"
   # shellcheck source=/dev/null
   bin=$(source "$data/cluster.env" && echo "$bin")

@@ -7,13 +7,13 @@ import subprocess
 
 import pytest
 
-from cluster import Cluster, script
-from millrace_command import SECONDS_MAX, error, output, program
+from cluster import Cluster, script, wait_until
+from millrace_command import SECONDS_MAX, error, output, program, run
 
 
 @pytest.fixture
 def local():
-    cluster = Cluster(controllers=1)
+    cluster = Cluster(controllers=1, brokers=2)
     yield cluster
     if (cluster.data / "cluster.env").exists():
         cluster.stop()
@@ -25,7 +25,7 @@ def flags(cluster):
 
 
 def test_ctrl_c_stops_the_cluster_and_the_directory_remembers_it(local):
-    with subprocess.Popen([program(), "dev", *flags(local)], stdout=subprocess.PIPE, text=True) as dev:
+    with subprocess.Popen([program(), "dev", *flags(local)], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as dev:
         try:
             assert dev.stdout.readline() == f"bootstrap: {local.bootstrap}\n"
             assert "already runs" in error("dev", "--data", local.data)
@@ -35,12 +35,46 @@ def test_ctrl_c_stops_the_cluster_and_the_directory_remembers_it(local):
             output("dev", "start", "broker", 1, "--data", local.data)
         finally:
             dev.send_signal(signal.SIGINT)
-        assert dev.communicate(timeout=SECONDS_MAX)[0].endswith("stopped\n")
+        printed, said = dev.communicate(timeout=SECONDS_MAX)
+    assert printed.endswith("stopped\n")
+    assert "broker 1 ended (signal: 9" in said
     assert dev.returncode == 0
     assert local.http("broker", 1, "/healthz") is None and local.http("controller", 1, "/healthz") is None
     assert (local.data / "secret").stat().st_mode & 0o777 == 0o600
     assert output("dev", "stop", "--data", local.data).startswith(b"nothing runs")
     assert f"was made with --port {local.port}" in error("dev", "--data", local.data, "--port", local.port + 1)
+
+
+def test_sigterm_during_the_start_leaves_no_process(local):
+    with subprocess.Popen([program(), "dev", *flags(local)], stdout=subprocess.PIPE, text=True) as dev:
+        wait_until((local.data / "secret").exists, "the first process", every=0)
+        dev.terminate()
+        assert dev.communicate(timeout=SECONDS_MAX)[0].endswith("stopped\n")
+    assert dev.returncode == 0
+    assert subprocess.run(["pgrep", "-f", f"{local.data}/"]).returncode == 1
+
+
+def test_a_restart_with_fewer_brokers_warns_and_the_directory_may_start_with_a_tilde(local, monkeypatch, tmp_path):
+    monkeypatch.setenv("HOME", str(local.data.parent))
+    monkeypatch.chdir(tmp_path)
+    data = f"--data=~/{local.data.name}"
+    output("dev", "--detach", *flags(local), "--brokers", 2, data)
+    assert script("stop", data) == "stopped\n"
+    done = run("dev", "--detach", "--brokers", 1, data)
+    assert done.returncode == 0 and b"starting 1 of the 2 brokers" in done.stderr
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_start_fails_if_the_process_ends_before_it_is_ready(local):
+    output("dev", "--detach", *flags(local))
+    local.stop()
+    command = [program(), "dev", "start", "broker", "1", "--data", local.data]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as start:
+        # Without a controller, the broker is alive and never ready.
+        wait_until(lambda: local.http("broker", 1, "/healthz"), "the broker", every=0.5)
+        local.kill("broker")
+        assert "broker 1 ended while starting" in start.communicate(timeout=SECONDS_MAX)[1]
+    assert start.returncode == 1
 
 
 def test_a_port_in_use_is_named_and_not_remembered(local):

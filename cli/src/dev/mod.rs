@@ -55,7 +55,7 @@ enum Command {
 #[derive(Args)]
 struct Directory {
     /// The directory for the cluster's data, logs and pid files
-    #[arg(long, value_name = "DIR", default_value = ".millrace")]
+    #[arg(long, value_name = "DIR", default_value = ".millrace", value_parser = control_api::parse::path())]
     data: PathBuf,
 }
 
@@ -122,6 +122,7 @@ fn start(target: &Target, wait: bool) -> Result<()> {
     // Readiness depends on the other processes, which may be down on purpose. It is not a failure.
     let deadline = now() + READY_TIME_MAX;
     while http::get(port, "/readyz").is_none() {
+        process.check_alive(&cluster)?;
         if now() >= deadline {
             return output::write(format!("{member} is alive but not ready yet\n").as_bytes());
         }

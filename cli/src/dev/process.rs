@@ -14,6 +14,8 @@ use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
+const EXEC_TIME_MAX: Duration = Duration::from_secs(2);
+const EXEC_POLL_PAUSE: Duration = Duration::from_millis(1);
 const STOP_TIME_MAX: Duration = Duration::from_secs(30);
 const STOP_POLL_PAUSE: Duration = Duration::from_millis(50);
 const LOG_LINES_SHOWN: usize = 20;
@@ -29,6 +31,27 @@ impl Process {
     /// Also reaps the process.
     pub(super) fn has_exited(&mut self) -> bool {
         !matches!(self.child.try_wait(), Ok(None))
+    }
+
+    /// A line for the user, if the process has crashed or was killed.
+    pub(super) fn failure(&mut self, cluster: &Cluster) -> Option<String> {
+        let status = self.child.try_wait().ok()??;
+        let (member, log) = (self.member, cluster.log_file(self.member));
+        (!status.success()).then(|| format!("{member} ended ({status}); see {}", log.display()))
+    }
+
+    /// The command line in /proc is empty during an exec. Until `setsid` has become the server, `running_pid` could miss the process,
+    /// and a stop would leave it running.
+    fn wait_for_exec(&mut self) {
+        let path = format!("/proc/{}/cmdline", self.child.id());
+        let deadline = now() + EXEC_TIME_MAX;
+        while !self.has_exited() && now() < deadline {
+            let command_line = fs::read(&path).unwrap_or_default();
+            if !command_line.is_empty() && !command_line.starts_with(b"setsid\0") {
+                return;
+            }
+            sleep(EXEC_POLL_PAUSE);
+        }
     }
 
     /// Fails, and shows the end of the log, if the process has exited.
@@ -61,7 +84,9 @@ pub(super) fn spawn(cluster: &Cluster, member: Member) -> Result<Process> {
         .with_context(|| format!("cannot start {member} with `setsid` (from util-linux)"))?;
     let pid = format!("{}\n", child.id());
     replace_file(&cluster.pid_file(member), &pid, 0o666)?;
-    Ok(Process { member, child })
+    let mut process = Process { member, child };
+    process.wait_for_exec();
+    Ok(process)
 }
 
 fn command(cluster: &Cluster, member: Member) -> Command {

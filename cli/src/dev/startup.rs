@@ -41,7 +41,7 @@ pub(super) struct Options {
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=1024))]
     shards: Option<u16>,
     /// The directory that contains millrace-broker and millrace-controller [default: the directory of this program]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = control_api::parse::path())]
     bin_dir: Option<PathBuf>,
 }
 
@@ -98,6 +98,13 @@ impl Options {
                 "{} was made with {flag} {stored}; choose another --data",
                 cluster.data.display()
             );
+        }
+        if let Some(fewer) = self.brokers.filter(|asked| *asked < cluster.brokers) {
+            output::warn(format!(
+                "millrace: starting {fewer} of the {all} brokers in {}; partitions may stay offline until a restart with --brokers {all}",
+                cluster.data.display(),
+                all = cluster.brokers
+            ));
         }
         cluster.port = self.port.unwrap_or(cluster.port);
         cluster.controllers = self.controllers.unwrap_or(cluster.controllers);

@@ -27,7 +27,14 @@ pub(super) fn show(cluster: &Cluster, processes: &mut Vec<Process>, interrupted:
     let mut previous = Traffic::sample(cluster);
     while !interrupted.load(Ordering::Relaxed) && process::any_running(cluster) {
         sleep(POLL_PAUSE);
-        processes.retain_mut(|process| !process.has_exited());
+        processes.retain_mut(|process| {
+            let exited = process.has_exited();
+            if exited && let Some(failure) = process.failure(cluster) {
+                let _ = output::write(start.as_bytes());
+                output::warn(format!("millrace: {failure}"));
+            }
+            !exited
+        });
         if now() - previous.time >= Duration::from_secs(seconds) {
             let current = Traffic::sample(cluster);
             let line = line(cluster, current.megabytes_per_second(&previous));
