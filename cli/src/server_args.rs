@@ -5,7 +5,7 @@
 mod file;
 pub mod kafka_keys;
 
-use clap::builder::{BoolishValueParser, Resettable};
+use clap::builder::{BoolishValueParser, Resettable, TypedValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, Args, Command, Id, Parser};
@@ -185,7 +185,8 @@ fn attach_booleans(given: impl Iterator<Item = OsString>, command: &Command) -> 
         .collect();
     let mut arguments: Vec<OsString> = Vec::new();
     for argument in given {
-        let is_boolean = argument == "true" || argument == "false";
+        let parsed = BoolishValueParser::new().parse_ref(command, None, &argument);
+        let is_boolean = parsed.is_ok();
         match arguments.last_mut() {
             Some(last) if is_boolean && switches.contains(last) => {
                 last.push("=");

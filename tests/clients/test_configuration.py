@@ -95,7 +95,7 @@ def test_a_cluster_runs_on_settings_in_kafkas_forms(tmp_path):
     """
     (tmp_path / "controller.toml").write_text(controller_settings, encoding="utf-16")
     (tmp_path / "broker.toml").write_text(broker_settings, encoding="utf-8-sig", newline="\r\n")
-    broker_command = [*BROKER, "--config", "~/broker.toml", "--shards", "1", "--write-caching", "true"]
+    broker_command = [*BROKER, "--config", "~/broker.toml", "--shards", "1", "--write-caching", "yes"]
     with (
         serving([*CONTROLLER, "--log-format", "json"], tmp_path, MILLRACE_CONTROLLER_CONFIG="controller.toml", **tls) as controller,
         serving(broker_command, tmp_path, MILLRACE_ID="2", **tls) as broker,
@@ -123,6 +123,7 @@ def test_a_cluster_runs_on_settings_in_kafkas_forms(tmp_path):
         (CONTROLLER, ["--id", "--listen", "--metrics", "--data", "--peers"]),
         (["millrace-controller", "topics", "describe", "--controllers", "127.0.0.1:1"], ["<NAME>"]),
         ([*BROKER, "smoke"], ["--bootstrap"]),
+        ([*BROKER, "--id", "-1"], ["--id", "between 1 and"]),
         ([*BROKER, "--advertize", "a:1"], ["--advertise"]),
         ([*BROKER, "--advertise", "SSL://a:1"], ["--advertise", "not supported"]),
         ([*CONTROLLER, "--peers", "a:1"], ["--peers", "ID@HOST:PORT"]),
@@ -145,6 +146,7 @@ def test_a_missing_or_invalid_argument_is_named(tmp_path, command, words):
         (CONTROLLER, "offsets_retention_minutes = 7d", "strings in quotes"),
         (CONTROLLER, 'session_ms = "1h"', "`session_ms`: invalid value '1h'"),
         (BROKER, "id =\u00a01", "U+00A0"),
+        (BROKER, 'log_level = "debug"', "MILLRACE_LOG"),
         (BROKER, "shard = 1", "did you mean `shards`?"),
         (BROKER, "[server]\nshards = 1", "no sections"),
         (BROKER, 'data = ["a", "b"]', "`data` takes one value"),
@@ -165,6 +167,25 @@ def test_an_invalid_variable_is_named(tmp_path):
 def test_check_rejects_the_settings_that_a_start_rejects(tmp_path, flags):
     command = [*BROKER, "--id", "1", "--controllers", "127.0.0.1:1", "--data", "data", *flags.split()]
     assert error_of([*command, "check"], tmp_path) == error_of(command, tmp_path)
+
+
+@pytest.mark.parametrize("name", ["metadata.image", "disk.id", "lock/file"])
+def test_check_rejects_a_data_directory_that_a_start_rejects(tmp_path, name):
+    file = tmp_path / "data" / name
+    file.parent.mkdir(parents=True)
+    file.write_text("corrupt")
+    command = [*BROKER, "--id", "1", "--controllers", "127.0.0.1:1", "--data", "data", "--tail-dir", "none"]
+    command += ["--listen", f"127.0.0.1:{free_port(1, 1)}"]
+    assert f"data/{name.split('/')[0]}" in error_of([*command, "check"], tmp_path)
+    assert run(command, tmp_path).returncode == 1
+
+
+def test_check_rejects_one_port_for_clients_and_metrics(tmp_path):
+    address = f"127.0.0.1:{free_port(1, 1)}"
+    command = [*BROKER, "--id", "1", "--controllers", "127.0.0.1:1", "--data", "data", "--tail-dir", "none"]
+    command += ["--listen", address, "--metrics", address]
+    assert "--listen also uses port" in error_of([*command, "check"], tmp_path)
+    assert run(command, tmp_path).stderr.count(f"cannot listen on {address}") == 1
 
 
 def test_check_uses_the_brokers_tail_size_and_leaves_no_directory(tmp_path):

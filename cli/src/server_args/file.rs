@@ -108,6 +108,9 @@ fn unknown(key: &str, value: &Value, server: Server, command: &Command) -> Strin
     }
     let typed = dotted.to_lowercase().replace(['.', '-'], "_");
     let typed = typed.trim_start_matches("millrace_");
+    if ["log", "log_level", "loglevel"].contains(&typed) {
+        return format!("unknown setting `{dotted}`: the variable MILLRACE_LOG sets the log level");
+    }
     let keys = settings(command).filter_map(|arg| Some(arg.get_long()?.replace('-', "_")));
     let keys: Vec<String> = keys.collect();
     let similar = keys

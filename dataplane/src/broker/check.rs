@@ -3,12 +3,16 @@
 use crate::broker::config::{BrokerConfig, Settings};
 use crate::broker::data_directory;
 use crate::broker::kept_tails::try_memory;
+use crate::control::disk_file::{DISK_FILE, parse_disk};
+use crate::control::load_image;
 use crate::limits::CONNECTIONS_MAX;
 use anyhow::{Context, bail};
+use ring::RingError;
 use ring::directory::{FileSystem, probe_directory};
 use ring::host::{HostReport, probe};
 use std::fmt::Display;
-use std::io::ErrorKind;
+use std::fs::{self, OpenOptions};
+use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
@@ -64,7 +68,7 @@ pub fn run(settings: &Settings) -> anyhow::Result<()> {
         None => {
             findings.push(Finding::new("settings", "valid", None));
             findings.push(port("listen", config.listen));
-            findings.extend(config.metrics.map(|address| port("metrics", address)));
+            findings.extend(config.metrics.map(|it| metrics_port(it, config.listen)));
         }
     }
     for finding in &findings {
@@ -84,6 +88,9 @@ fn kernel(report: &HostReport) -> Finding {
     let version = &report.kernel;
     match &report.ring {
         Ok(()) => Finding::new("kernel", version, None),
+        Err(error @ RingError::Other { source, .. }) if source.kind() == ErrorKind::OutOfMemory => {
+            Finding::fatal("memory", error, "lower --tail-mib or --shards")
+        }
         Err(error) => {
             let advice =
                 "the broker needs io_uring; check the kernel version and any seccomp profile";
@@ -150,7 +157,7 @@ fn disk(data: &Path, id: Option<i32>) -> Finding {
     let probed = probe_directory(data);
     // A directory that root left behind would stop a broker that runs as another user.
     for directory in created {
-        let _ = std::fs::remove_dir(directory);
+        let _ = fs::remove_dir(directory);
     }
     let found = match probed {
         Ok(found) => found,
@@ -162,11 +169,48 @@ fn disk(data: &Path, id: Option<i32>) -> Finding {
     if let Some(Err(error)) = id.map(|id| data_directory::check_owner(data, id)) {
         return Finding::fatal(what, format!("{error:#}"), "correct --id or --data");
     }
+    if let Err(error) = open_stored_files(data) {
+        let is_denied = |it: &io::Error| it.kind() == ErrorKind::PermissionDenied;
+        let advice = match error.downcast_ref().is_some_and(is_denied) {
+            true => "make the broker's user the owner of the directory and all its files",
+            false => "restore the file, or replace this broker's disk (docs/deployment.md)",
+        };
+        return Finding::fatal(what, format!("{error:#}"), advice);
+    }
     let advice = match data_directory::is_locked(data) {
         true => Some("a running broker has locked it; stop that broker before starting this one"),
         false => advice(&found),
     };
     Finding::new(what, format!("{shown}: {}", describe(&found)), advice)
+}
+
+/// Opens the files that a start opens before it serves, and changes none of them.
+fn open_stored_files(data: &Path) -> anyhow::Result<()> {
+    let (lock, disk) = (data.join("lock"), data.join(DISK_FILE));
+    if lock.exists() {
+        let opened = OpenOptions::new().write(true).open(&lock);
+        opened.with_context(|| format!("cannot write to {}", lock.display()))?;
+    }
+    if disk.exists() {
+        let shown = disk.display();
+        let text = fs::read_to_string(&disk).with_context(|| format!("cannot read {shown}"))?;
+        parse_disk(&text).with_context(|| format!("{shown} is corrupt"))?;
+    }
+    load_image(data).context("cannot load the stored metadata")?;
+    Ok(())
+}
+
+fn metrics_port(metrics: SocketAddr, listen: SocketAddr) -> Finding {
+    let covers = |wide: SocketAddr, other: SocketAddr| {
+        wide.ip().is_unspecified() && (wide.is_ipv6() || other.is_ipv4())
+    };
+    let same_host =
+        metrics.ip() == listen.ip() || covers(metrics, listen) || covers(listen, metrics);
+    if same_host && metrics.port() == listen.port() && metrics.port() != 0 {
+        let state = format!("--listen also uses port {}", listen.port());
+        return Finding::fatal("metrics", state, "give --metrics a port of its own");
+    }
+    port("metrics", metrics)
 }
 
 fn port(flag: &'static str, address: SocketAddr) -> Finding {
@@ -177,7 +221,10 @@ fn port(flag: &'static str, address: SocketAddr) -> Finding {
             Finding::new(flag, format!("{address} is in use"), Some(&advice))
         }
         Err(error) => {
-            let advice = format!("set --{flag} to an address of this host");
+            let advice = match error.kind() {
+                ErrorKind::PermissionDenied => format!("set --{flag} to a port above 1023"),
+                _ => format!("set --{flag} to an address of this host"),
+            };
             Finding::fatal(
                 flag,
                 format!("cannot listen on {address}: {error}"),

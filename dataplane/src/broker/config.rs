@@ -15,6 +15,7 @@ use std::path::PathBuf;
 pub struct Settings {
     /// Id of this broker, 1 or higher and unique among the brokers [required]
     #[arg(long, global = true, env = "MILLRACE_ID", value_parser = parse::number(1..=i32::MAX))]
+    #[arg(allow_negative_numbers = true)]
     pub id: Option<i32>,
     /// Address to listen on for clients and other brokers
     #[arg(long, global = true, env = "MILLRACE_LISTEN", value_name = "HOST:PORT")]

@@ -331,7 +331,7 @@ impl ShardThread {
         }
         let listen = |address| {
             let listener = ring.listen(address, LISTEN_BACKLOG);
-            listener.with_context(|| format!("cannot listen on {address} (--listen)"))
+            listener.context("--listen")
         };
         let listener = self.listen.map(listen).transpose()?;
         let io = RingIo::new(ring.clone());
