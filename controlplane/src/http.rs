@@ -46,6 +46,8 @@ fn render(node: &Node, source: OffsetSource) -> prometheus::Result<String> {
         topics::render(&mut page, &image, &ends, source);
         let lags = |offsets: &OffsetsState| lags::render(&mut page, &image, &ends, offsets);
         node.offsets.shared.read(lags);
+    } else {
+        node.log_ends.clear();
     }
     Ok(page)
 }

@@ -11,10 +11,10 @@ use control_api::image::MetadataImage;
 use control_api::scrapers::{Family, escape_label, partition_metrics};
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, Once, PoisonError};
 
 /// The most series in a per-partition family. A larger family is left out.
-pub(crate) const PARTITIONS_MAX: usize = 50_000;
+const PARTITIONS_MAX: usize = 50_000;
 
 const MEMBERS: Family = Family::gauge(
     "kafka_consumergroup_members",
@@ -34,7 +34,7 @@ const LAG: Family = Family::gauge(
 );
 const LAG_SUM: Family = Family::gauge(
     "kafka_consumergroup_lag_sum",
-    "Sum of the group's lag over the partitions of the topic.",
+    "Sum of the group's lag over the partitions of the topic. Absent until their leaders have reported their offsets.",
 );
 
 /// From log start offset to high watermark, by topic and partition.
@@ -48,6 +48,8 @@ pub struct LogEnds(Mutex<KnownEnds>);
 struct Sum {
     offset: i64,
     lag: i64,
+    /// A partition has a leader that has not reported yet, so `lag` is too low.
+    is_partial: bool,
 }
 
 impl LogEnds {
@@ -64,12 +66,33 @@ impl LogEnds {
         }
     }
 
+    /// Forgets everything, so that this controller exports no outdated offsets if it leads again.
+    pub(crate) fn clear(&self) {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clear();
+    }
+
     /// Forgets deleted topics and returns a copy, so that a scrape does not hold the lock.
     pub(crate) fn known(&self, image: &MetadataImage) -> KnownEnds {
         let mut ends = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         ends.retain(|(topic, _), _| image.topics.contains_key(topic));
         ends.clone()
     }
+}
+
+/// Whether to export per-partition families of `count` series. Logs once if there are too many.
+pub(crate) fn exports_partitions(count: usize, what: &str, warning: &Once) -> bool {
+    if partition_metrics() && count > PARTITIONS_MAX {
+        warning.call_once(|| {
+            tracing::warn!(
+                count,
+                "the cluster has more than {PARTITIONS_MAX} {what}, so /metrics leaves out their per-partition series (docs/monitoring.md)"
+            );
+        });
+    }
+    partition_metrics() && count <= PARTITIONS_MAX
 }
 
 /// Appends the text that Prometheus reads. A partition whose end is not known yet has an offset and no lag.
@@ -79,15 +102,17 @@ pub(crate) fn render(
     ends: &KnownEnds,
     offsets: &OffsetsState,
 ) {
-    let shows_each = partition_metrics() && offsets.offset_count() <= PARTITIONS_MAX;
+    static WARNING: Once = Once::new();
+    let shows_each = exports_partitions(offsets.offset_count(), "committed offsets", &WARNING);
     let (mut groups, mut topics, mut partitions) = (Vec::new(), Vec::new(), Vec::new());
     offsets.each_group(|group, members, committed| {
         let group = format!("consumergroup=\"{}\"", escape_label(group));
         let mut sums: BTreeMap<&str, Sum> = BTreeMap::new();
         for ((topic, partition), offset) in committed {
-            let Some(name) = image.topics.get(&topic).map(|record| &record.name) else {
+            let Some(record) = image.topics.get(&topic) else {
                 continue;
             };
+            let name = &record.name;
             // Clients commit -1 to say that they have no position.
             if offset < 0 {
                 continue;
@@ -97,6 +122,8 @@ pub(crate) fn render(
             let sum = sums.entry(name).or_default();
             sum.offset = sum.offset.saturating_add(offset);
             sum.lag = sum.lag.saturating_add(lag.unwrap_or(0));
+            let metadata = record.partitions.get(partition as usize);
+            sum.is_partial |= lag.is_none() && metadata.is_some_and(|it| it.leader.is_some());
             if shows_each {
                 // Names of topics need no escapes.
                 let labels = format!("{group},partition=\"{partition}\",topic=\"{name}\"");
@@ -114,7 +141,8 @@ pub(crate) fn render(
     OFFSET.write(page, partitions.iter().map(|(at, offset, _)| (at, offset)));
     OFFSET_SUM.write(page, topics.iter().map(|(at, sum)| (at, sum.offset)));
     LAG.write(page, lags);
-    LAG_SUM.write(page, topics.iter().map(|(at, sum)| (at, sum.lag)));
+    let complete = topics.iter().filter(|(_, sum)| !sum.is_partial);
+    LAG_SUM.write(page, complete.map(|(at, sum)| (at, sum.lag)));
     MEMBERS.write(page, groups);
 }
 

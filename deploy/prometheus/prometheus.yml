@@ -31,3 +31,13 @@ scrape_configs:
         labels:
           cluster: millrace
     relabel_configs: *strimzi
+    # The leading controller exports kafka_exporter's series. Label them with the cluster instead of that controller, so that a
+    # dashboard's selected instance stays valid after a failover.
+    metric_relabel_configs:
+      - source_labels: [__name__, cluster]
+        regex: &exporter "kafka_(?:brokers|broker_info|topic_.+|consumergroup_.+);(.+)"
+        target_label: instance
+      - source_labels: [__name__, cluster]
+        regex: *exporter
+        target_label: kubernetes_pod_name
+        replacement: "${1}-kafka-exporter"

@@ -1,8 +1,9 @@
-"""Runs the queries of Grafana dashboards against a real Prometheus that scrapes a loaded cluster, then kills two brokers.
+"""Runs the queries of Grafana dashboards against a real Prometheus that scrapes a loaded cluster, then kills servers.
 
     tests/.venv/bin/python tests/clients/dashboards.py [--port P] [DASHBOARD.json ...]
 
-Millrace's own dashboard is always checked. Exits with 1 if a query or a variable returns nothing, or if the wrong alerts fire.
+Millrace's own dashboard is always checked. Exits with 1 if a query or a variable returns nothing, if the wrong alerts fire without two
+brokers, or if kafka_exporter's series change their labels when another controller takes over.
 """
 
 import argparse
@@ -161,6 +162,15 @@ def check_alerts(prometheus: Prometheus, cluster: Cluster) -> bool:
     return not before and after == EXPECTED_ALERTS
 
 
+def check_failover(prometheus: Prometheus, cluster: Cluster) -> bool:
+    before = prometheus.query("kafka_brokers")
+    cluster.kill("controller", cluster.raft_leader("offsets"))
+    since = time.time() + 1
+    after = wait_until(lambda: prometheus.query(f"kafka_brokers and timestamp(kafka_brokers) > {since}"), "a new leader", every=1)
+    print(f"instance before and after a controller failover: {[it['instance'] for it in before + after]}")
+    return before == after
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--port", type=int, help="the first broker's port; Prometheus listens 9 above it")
@@ -175,7 +185,7 @@ def main() -> int:
             with load(cluster.bootstrap):
                 time.sleep(LOAD_SECONDS)
                 results = [check(prometheus, file) for file in [ROOT / "deploy/grafana/millrace.json", *arguments.dashboards]]
-            results.append(check_alerts(prometheus, cluster))
+            results += [check_alerts(prometheus, cluster), check_failover(prometheus, cluster)]
     finally:
         cluster.stop()
         cluster.remove()

@@ -131,6 +131,14 @@ def test_offsets_are_still_counted_once_after_a_failover(cluster):
     wait_for_sums(cluster, "/metrics", expected)
 
 
+def test_a_new_controller_exports_no_lag_until_it_knows_the_offsets(cluster):
+    lag = "kafka_consumergroup_lag_sum"
+    wait_for_sums(cluster, "/metrics", {lag: 30})
+    leader = next(process for process in cluster.processes if lag in cluster.http(*process, "/metrics"))
+    cluster.stop(*leader, signal.SIGKILL)
+    assert wait_until(lambda: sums(pages(cluster, kind="controller"), [lag]), "the lag") == {lag: 30}
+
+
 def test_partition_series_can_be_switched_off(cluster):
     for process in list(cluster.processes):
         cluster.stop(*process, signal.SIGKILL)

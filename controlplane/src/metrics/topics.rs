@@ -2,9 +2,10 @@
 //!
 //! Only the controller that exports consumer lag exports these, so that one scrape target has both.
 
-use crate::lags::{KnownEnds, PARTITIONS_MAX};
+use crate::lags::{KnownEnds, exports_partitions};
 use control_api::image::{MetadataImage, PartitionRecord};
-use control_api::scrapers::{Family, OffsetSource, escape_label, partition_metrics};
+use control_api::scrapers::{Family, OffsetSource, escape_label};
+use std::sync::Once;
 
 const BROKERS: Family = Family::gauge("kafka_brokers", "Brokers that are not fenced.");
 const BROKER_INFO: Family = Family::gauge(
@@ -79,7 +80,8 @@ pub(crate) fn render(
     PARTITIONS.write(page, counts);
 
     let total: usize = topics().map(|topic| topic.partitions.len()).sum();
-    if !partition_metrics() || total > PARTITIONS_MAX {
+    static WARNING: Once = Once::new();
+    if !exports_partitions(total, "partitions", &WARNING) {
         return;
     }
     let mut partitions = Vec::with_capacity(total);

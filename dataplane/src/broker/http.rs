@@ -1,5 +1,5 @@
-//! `/metrics`, `/healthz` and `/readyz` over HTTP, on a thread of their own: to render the page of very many partitions takes long, and
-//! neither a shard nor a heartbeat may wait for it.
+//! Serves `/metrics`, `/healthz` and `/readyz` on one thread, and renders `/metrics` on another. The page of many partitions takes long to
+//! render, and no shard, heartbeat or health probe may wait for it.
 
 use crate::control::LinkMetrics;
 use crate::io::Instant;
@@ -7,9 +7,9 @@ use crate::limits::SCRAPERS_MAX;
 use crate::metrics::page;
 use crate::partition::lease::Lease;
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::StatusCode;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use control_api::scrapers::{self, Scrape};
 use prometheus::Registry;
@@ -19,6 +19,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use tokio::net::TcpListener;
+use tokio::sync::{mpsc, oneshot};
+
+/// A scrape, and where its response goes.
+type Job = (Scrape, oneshot::Sender<Response>);
 
 /// What the pages are made of.
 #[derive(Clone)]
@@ -41,26 +45,45 @@ pub fn start(address: SocketAddr, pages: Pages) -> io::Result<SocketAddr> {
         .build()?;
     let listener = runtime.block_on(TcpListener::bind(address))?;
     let address = listener.local_addr()?;
+    let (renderer, jobs) = mpsc::channel(1);
+    let rendered = pages.clone();
     let thread = thread::Builder::new().name("metrics".to_owned());
-    thread.spawn(move || runtime.block_on(serve(listener, pages)))?;
+    thread.spawn(move || render(&rendered, jobs))?;
+    let thread = thread::Builder::new().name("http".to_owned());
+    thread.spawn(move || runtime.block_on(serve(listener, pages, renderer)))?;
     Ok(address)
 }
 
 /// Serves until the listener fails.
-async fn serve(listener: TcpListener, pages: Pages) {
+async fn serve(listener: TcpListener, pages: Pages, renderer: mpsc::Sender<Job>) {
     let router = Router::new()
         .route("/metrics", get(metrics))
         .route("/healthz", get(health))
         .route("/readyz", get(ready))
+        .layer(Extension(renderer))
         .with_state(pages);
     if let Err(error) = scrapers::serve(listener, SCRAPERS_MAX, router).await {
         tracing::error!(%error, "the metrics listener failed; restart the broker to serve metrics again");
     }
 }
 
-async fn metrics(State(pages): State<Pages>, scrape: Scrape) -> Response {
-    pages.link.show_lease(&pages.lease, (pages.now)());
-    scrape.respond(page::render(&pages.registry, scrape.offsets))
+/// Renders one page at a time, which bounds the memory and CPU that scrapers can use.
+fn render(pages: &Pages, mut jobs: mpsc::Receiver<Job>) {
+    while let Some((scrape, reply)) = jobs.blocking_recv() {
+        pages.link.show_lease(&pages.lease, (pages.now)());
+        // The scraper may have disconnected.
+        let _ = reply.send(scrape.respond(page::render(&pages.registry, scrape.offsets)));
+    }
+}
+
+async fn metrics(Extension(renderer): Extension<mpsc::Sender<Job>>, scrape: Scrape) -> Response {
+    let (reply, response) = oneshot::channel();
+    // A failed send drops `reply`, which ends the wait below.
+    let _ = renderer.send((scrape, reply)).await;
+    response.await.unwrap_or_else(|_| {
+        let text = "cannot render the metrics: the metrics thread has exited\n";
+        (StatusCode::INTERNAL_SERVER_ERROR, text).into_response()
+    })
 }
 
 /// Whoever supervises the process may start another when this fails.
@@ -126,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scrape_holds_up_nothing_of_the_thread_that_started_it() {
+    fn a_slow_scrape_delays_neither_the_starting_thread_nor_a_health_probe() {
         let registry = Registry::new();
         let (begun, has_begun) = channel();
         let (let_go, go_on) = channel();
@@ -146,8 +169,8 @@ mod tests {
             .enable_all()
             .build()
             .unwrap();
-        let address = start(([127, 0, 0, 1], 0).into(), pages);
-        let mut scrape = TcpStream::connect(address.unwrap()).unwrap();
+        let address = start(([127, 0, 0, 1], 0).into(), pages).unwrap();
+        let mut scrape = TcpStream::connect(address).unwrap();
         lease.set_end(Instant(1_250_000_000));
         let request = b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
         scrape.write_all(request).unwrap();
@@ -155,6 +178,11 @@ mod tests {
             while has_begun.try_recv().is_err() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
+            let mut probe = TcpStream::connect(address).unwrap();
+            probe.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").unwrap();
+            let mut health = String::new();
+            probe.read_to_string(&mut health).unwrap();
+            assert!(health.ends_with("ok\n"), "{health}");
             let_go.send(()).unwrap();
         });
         let mut page = String::new();
