@@ -1,4 +1,4 @@
-//! Load generator and host ceilings. `millrace-bench` is its command line; nothing else in the project depends on it.
+//! Load generator and host ceilings. `millrace-bench` is its command line. The `millrace` command reuses its connection, codecs and clock.
 //!
 //! A command that loads a server runs on one thread and one monoio runtime. In a closed loop every connection keeps a window of requests in
 //! flight, which finds the peak; in an open loop records are sent at a fixed rate, which finds the latency.
@@ -12,6 +12,7 @@
 //!    stamp  filler  codec  keys  idempotence what records and batches are made of
 //!    meter  run  report  process             what is counted, shown and written
 //!    window  connection  versions            which requests are in flight; frames; which versions both sides speak
+//!    client_id                               the name that brokers see
 //!    one_record                              a single record, for smoke and failover
 //! offsets  groups                            commits of many groups, and what is asked of their coordinators
 //! failover                                   the time that a killed process is missed
@@ -24,6 +25,7 @@
 
 pub mod answers;
 pub mod bounds;
+pub mod client_id;
 pub mod clock;
 pub mod codec;
 pub mod compare;

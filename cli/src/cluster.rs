@@ -29,6 +29,7 @@ pub(crate) struct Arguments {
 enum Command {
     /// Show the brokers, the controllers and the partition counts. Exit with status 1 if a broker is fenced, a controller is
     /// unreachable, or a partition is offline or under-replicated
+    #[command(aliases = ["health", "info"])]
     Status,
 }
 

@@ -1,7 +1,7 @@
 //! Writes results to stdout and diagnostics to stderr. Unlike `println!`, nothing here panics when the reader has gone.
 
 use anyhow::{Context, Result, ensure};
-use control_api::printable::Printable;
+use control_api::printable::{Printable, printable_lines};
 use controlplane::operator::Table;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::Value;
@@ -32,7 +32,7 @@ impl Format {
     pub(crate) fn print(self, text: &str, json: &Value) -> Result<()> {
         match self {
             Format::Text => write(text.as_bytes()),
-            Format::Json => write(format!("{json:#}\n").as_bytes()),
+            Format::Json => write(printable_lines(&format!("{json:#}\n")).as_bytes()),
         }
     }
 

@@ -3,12 +3,15 @@
 import json
 import os
 import pty
+import signal
 import subprocess
+from contextlib import contextmanager
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
+import raw_members
 from cluster import free_port, running_cluster, wait_until
 from millrace_command import SECONDS_MAX, error, output, program, result, run
 
@@ -34,6 +37,22 @@ def records(topic, *options):
 
 def configs(topic):
     return {row["config"]: row["value"] for row in result("topic", "describe", topic)["configs"] if row["source"] == "topic"}
+
+
+@contextmanager
+def consuming(topic, *options, stdout=subprocess.PIPE):
+    command = [program(), "topic", "consume", topic, *map(str, options)]
+    with subprocess.Popen(command, stdout=stdout, stderr=subprocess.PIPE, bufsize=0) as consumer:
+        try:
+            yield consumer
+        finally:
+            consumer.kill()
+
+
+def shares(group):
+    """The number of partitions of each member."""
+    done = run("group", "describe", group, "--json")
+    return [member["partitions"] for member in json.loads(done.stdout)["members"]] if done.returncode == 0 else []
 
 
 def test_a_topic_is_created_altered_and_deleted(cluster, topic):
@@ -70,10 +89,34 @@ def test_errors_name_their_cause(cluster, topic):
         (["topic", "list", "-b", f"127.0.0.1:{free_port(0, 1)}"], "check --bootstrap"),
     ]:
         assert cause in error(*arguments, stdin=b"x" * 2000), arguments
+    dead = [f"127.0.0.1:{free_port(0, 1)}", f"localhost:{free_port(0, 1)}"]
+    said = error("topic", "list", "-b", ",".join(dead))
+    assert all(address in said for address in dead)
     # Batches stay below the topic's limit, and a dead bootstrap address is skipped.
-    bootstrap = f"127.0.0.1:{free_port(0, 1)}, PLAINTEXT://localhost:{cluster.port}"
+    bootstrap = f"127.0.0.1:{free_port(0, 1)}, PLAINTEXT://localhost:{cluster.port},"
     output("topic", "produce", topic, "-b", bootstrap, stdin=lines(range(200)))
     assert output("topic", "consume", topic, "-e") == lines(range(200))
+
+
+def test_the_spellings_of_rpk_and_kcat_are_accepted(cluster, topic):
+    output("topic", "create", topic, "--topic-config", "retention.ms=70000", "--brokers", cluster.bootstrap)
+    output("topic", "alter-config", topic, "--delete", "retention.ms")
+    assert topic.encode() in output("topic", "ls")
+    assert result("cluster", "health").keys() == result("cluster", "status").keys()
+    output("topic", "produce", topic, "-K", r"\t", "-H", "from:a:b", stdin=b"key\tvalue\r\n")
+    [record] = records(topic, "--num", 1, "-o", "oldest")
+    assert (record["key"], record["value"], record["headers"]) == ("key", "value\r", [{"key": "from", "value": "a:b"}])
+    assert output("topic", "consume", topic, "-e", "-K", r"\t") == b"key\tvalue\r\n"
+
+
+def test_a_waiting_consumer_reads_partitions_that_are_added(topic):
+    output("topic", "create", topic)
+    output("topic", "produce", topic, stdin=b"old\n")
+    with consuming(topic, "-n", 2) as consumer:
+        assert consumer.stdout.readline() == b"old\n"
+        output("topic", "alter", topic, "--partitions", 2)
+        output("topic", "produce", topic, "-p", 1, stdin=b"new\n")
+        assert consumer.communicate(timeout=SECONDS_MAX) == (b"new\n", b"")
 
 
 def test_keys_go_to_the_partitions_that_kafka_clients_choose(cluster, topic):
@@ -115,11 +158,12 @@ def test_compressed_batches_are_exchanged_with_another_client(cluster, topic):
 def test_bytes_are_exact_in_a_pipe_and_escaped_for_people(topic):
     output("topic", "create", topic)
     output("topic", "produce", topic, stdin=b"\x1b[2J\n\xff\n")
-    group = f"{topic}\x1b[2J\n"
+    group = f"{topic}\x1b[2J\n\x9b"
     assert output("topic", "consume", topic, "-e", "-g", group) == b"\x1b[2J\n\xff\n"
     assert [it["value"] for it in records(topic)] == ["\x1b[2J", {"base64": "/w=="}]
     assert rb"\u001b[2J\n" in output("group", "list")
     assert group in [row["group"] for row in result("group", "list")]
+    assert "\x9b" not in output("group", "list", "--json").decode()
     ours, theirs = pty.openpty()
     with open(ours, "rb", buffering=0) as screen, open(theirs, "wb") as terminal:
         subprocess.run([program(), "topic", "consume", topic, "-n", "1"], stdout=terminal, check=True, timeout=SECONDS_MAX)
@@ -150,6 +194,58 @@ def test_a_group_resumes_and_is_reset_and_deleted(topic):
     assert topic not in [row["group"] for row in result("group", "list")]
 
 
+def test_consumers_of_a_group_share_the_partitions_and_leave_on_ctrl_c(topic):
+    def produce(numbers):
+        output("topic", "produce", topic, "-K", ":", stdin=lines(f"{number}:{number}" for number in numbers))
+        wait_until(lambda: result("group", "describe", topic)["total_lag"] == 0, "the commits")
+
+    def interrupt(consumer):
+        consumer.send_signal(signal.SIGINT)
+        printed, said = consumer.communicate(timeout=SECONDS_MAX)
+        assert (consumer.returncode, said) == (0, b"")
+        return [int(line) for line in printed.split()]
+
+    output("topic", "create", topic, "-p", 4)
+    with consuming(topic, "-g", topic) as first, consuming(topic, "-g", topic) as second:
+        wait_until(lambda: shares(topic) == [2, 2], "both members")
+        wait_until(lambda: all(row["lag"] == 0 for row in result("group", "describe", topic)["partitions"]), "the first commits")
+        produce(range(100))
+        of_first = interrupt(first)
+        assert len(shares(topic)) == 1
+        produce(range(100, 200))
+        of_second = interrupt(second)
+    assert 0 < len(of_first) < 100
+    assert sorted(of_first + of_second) == list(range(200))
+    assert result("group", "describe", topic)["state"] == "Empty"
+
+
+def test_a_removed_member_rejoins_and_does_not_repeat_its_records(cluster, topic):
+    output("topic", "create", topic)
+    # More than a pipe holds, so the consumer blocks before its first commit.
+    produced = lines(range(40_000))
+    output("topic", "produce", topic, stdin=produced)
+    with consuming(topic, "-g", topic, "-e") as consumer:
+        start = consumer.stdout.read(1)
+        [member] = result("group", "describe", topic)["members"]
+        # The same as a session timeout, without the wait.
+        with raw_members.coordinator(cluster, topic) as connection:
+            impostor = raw_members.Consumer(connection, topic)
+            impostor.id = member["member"]
+            assert impostor.beat(-1) == 0
+        printed, said = consumer.communicate(timeout=SECONDS_MAX)
+    assert (consumer.returncode, start + printed) == (0, produced)
+    assert b"rejoining" in said
+    assert result("group", "describe", topic)["total_lag"] == 0
+
+
+def test_records_that_could_not_be_written_are_not_committed(topic):
+    output("topic", "create", topic)
+    output("topic", "produce", topic, stdin=lines(range(40_000)))
+    with open("/dev/full", "wb") as full, consuming(topic, "-g", topic, stdout=full) as consumer:
+        assert consumer.wait(SECONDS_MAX) == 1
+    assert output("topic", "consume", topic, "-g", topic, "-n", 1) == b"0\n"
+
+
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
 def test_a_group_with_members_is_described_and_not_changed(cluster, topic, protocol):
     output("topic", "create", topic, "-p", 3)
@@ -163,6 +259,7 @@ def test_a_group_with_members_is_described_and_not_changed(cluster, topic, proto
         assert [row["member"] for row in group["partitions"]] == [member["member"]] * 3
         assert "active members" in error("group", "reset-offsets", topic, "--topic", topic, "--to-latest", "--execute")
         assert "active members" in error("group", "delete", topic)
+        assert "active members" in error("topic", "consume", topic, "-g", topic, "-p", 0)
     finally:
         consumer.close()
 

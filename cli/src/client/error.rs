@@ -22,7 +22,13 @@ pub(crate) fn check(code: i16, message: Option<&str>) -> Result<()> {
     }
     let error = anyhow::Error::new(Refusal(code));
     let message = message.map(|text| text.trim_end_matches('.'));
-    match explanation(code).or(message.filter(|text| !text.is_empty())) {
+    let message = message.filter(|text| !text.is_empty());
+    let text = match ErrorCode::from_i16(code) {
+        // It also means that a group cannot change its protocol, which only the broker's message tells.
+        Some(ErrorCode::GroupIdNotFound) => message.or(explanation(code)),
+        _ => explanation(code).or(message),
+    };
+    match text {
         Some(text) => Err(error.context(text.to_owned())),
         None => Err(error),
     }
@@ -35,7 +41,13 @@ fn explanation(code: i16) -> Option<&'static str> {
         ErrorCode::NonEmptyGroup | ErrorCode::UnknownMemberId => {
             "the group has active members; stop them first"
         }
-        ErrorCode::MessageTooLarge => "a record is larger than the topic's max.message.bytes",
+        ErrorCode::MessageTooLarge => {
+            "a record is larger than the topic's max.message.bytes, or than Millrace's limit of 16 MiB"
+        }
+        ErrorCode::InvalidGroupId => "the group's name is empty or too long",
+        ErrorCode::CoordinatorNotAvailable => {
+            "no coordinator is available; see `millrace cluster status`"
+        }
         ErrorCode::NotEnoughReplicas | ErrorCode::NotEnoughReplicasAfterAppend => {
             "fewer replicas than min.insync.replicas are in sync; see `millrace cluster status`"
         }
@@ -58,6 +70,7 @@ pub(super) fn is_retriable(error: &anyhow::Error) -> bool {
                     | ErrorCode::LeaderNotAvailable
                     | ErrorCode::NotLeaderOrFollower
                     | ErrorCode::OffsetNotAvailable
+                    | ErrorCode::ReplicaNotAvailable
                     | ErrorCode::RequestTimedOut
                     | ErrorCode::KafkaStorageError
                     | ErrorCode::NotEnoughReplicas

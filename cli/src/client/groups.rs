@@ -1,4 +1,4 @@
-//! Requests to a group's coordinator: its members and its committed offsets. This client never joins a group.
+//! Requests to a group's coordinator: its members and its committed offsets.
 
 use super::error::{check, code_of};
 use super::offsets::{Offsets, TopicPartition};
@@ -95,7 +95,11 @@ impl Client {
 
     /// Only a group without members accepts commits from outside.
     pub(crate) async fn require_no_members(&mut self, group: &str) -> Result<()> {
-        let described = self.describe_group(group).await?;
+        let described = match self.describe_group(group).await {
+            // A broker without DescribeGroups stores offsets, but has no members.
+            Err(error) if code_of(&error) == Some(ErrorCode::UnsupportedVersion) => None,
+            described => described?,
+        };
         ensure!(
             described.is_none_or(|group| group.members.is_empty()),
             "group {group} has active members; stop them first"
@@ -119,7 +123,14 @@ impl Client {
         fetched.with_context(|| format!("cannot read the offsets of group {group}"))
     }
 
-    pub(crate) async fn commit(&mut self, group: &str, offsets: &Offsets) -> Result<()> {
+    /// `member` is the id and the epoch of a member, or `None` for a commit from outside the group.
+    pub(crate) async fn commit(
+        &mut self,
+        group: &str,
+        member: Option<(&str, i32)>,
+        offsets: &Offsets,
+    ) -> Result<()> {
+        let (member_id, epoch) = member.unwrap_or(("", -1));
         let mut by_topic: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for ((topic, index), offset) in offsets {
             let partition = OffsetCommitRequestPartition {
@@ -139,12 +150,14 @@ impl Client {
             .collect();
         let request = OffsetCommitRequest {
             group_id: group,
+            member_id,
+            generation_id_or_member_epoch: epoch,
             topics: Array::from(&topics),
             ..Default::default()
         };
         let committed = self.call_coordinator(
             group,
-            (ApiKey::OffsetCommit, 8),
+            (ApiKey::OffsetCommit, 9),
             |out, version| request.encode(out, version),
             |reader, version| {
                 let topics = OffsetCommitResponse::decode(reader, version)?.topics.iter();

@@ -4,6 +4,7 @@
 pub(crate) mod configs;
 pub(crate) mod error;
 pub(crate) mod groups;
+pub(crate) mod membership;
 pub(crate) mod metadata;
 pub(crate) mod offsets;
 pub(crate) mod options;
@@ -11,12 +12,13 @@ pub(crate) mod options;
 use anyhow::{Context, Result, anyhow};
 use bench::clock::now;
 use bench::connection::Connection;
+use bench::topic::Refusal;
 use error::{Unreachable, is_retriable};
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::net::ToSocketAddrs;
 use std::time::Duration;
-use wire::{ApiKey, EncodeError, Reader, Writer};
+use wire::{ApiKey, EncodeError, ErrorCode, Reader, Writer};
 
 /// The time that a broker may take for a request. The connection waits longer than this.
 pub(crate) const REQUEST_TIMEOUT_MS: i32 = 15_000;
@@ -47,21 +49,26 @@ impl Client {
         }
     }
 
-    /// The address of a reachable broker.
-    pub(crate) async fn any_broker(&mut self) -> Result<String> {
+    /// The address of a reachable broker. The error names every address that was tried.
+    async fn any_broker(&mut self) -> Result<String> {
         let mut addresses = self.addresses.clone();
         addresses.sort_by_key(|address| !self.connections.contains_key(address));
-        let mut failure = anyhow!("no broker address is known");
+        let mut failure: Option<anyhow::Error> = None;
         for address in addresses {
             match self.connection(&address).await {
                 Ok(_) => return Ok(address),
-                Err(error) => failure = error,
+                Err(error) => {
+                    failure = Some(match failure {
+                        Some(earlier) => error.context(format!("{earlier:#}")),
+                        None => error,
+                    });
+                }
             }
         }
-        Err(failure)
+        Err(failure.unwrap_or_else(|| anyhow!("no broker address is known")))
     }
 
-    pub(crate) async fn connection(&mut self, address: &str) -> Result<&mut Connection> {
+    async fn connection(&mut self, address: &str) -> Result<&mut Connection> {
         match self.connections.entry(address.to_owned()) {
             Entry::Occupied(entry) => Ok(entry.into_mut()),
             Entry::Vacant(entry) => {
@@ -80,7 +87,10 @@ impl Client {
         decode: impl FnOnce(&mut Reader<'_>, i16) -> Result<R>,
     ) -> Result<R> {
         let connection = self.connection(address).await?;
-        let version = connection.versions.agreed_at_most(api, version_max)?;
+        let version = connection.versions.agreed_at_most(api, version_max);
+        let unsupported = Refusal(ErrorCode::UnsupportedVersion.code());
+        let version =
+            version.map_err(|why| anyhow::Error::new(unsupported).context(why.to_string()))?;
         let exchange = connection.call(
             api,
             version,

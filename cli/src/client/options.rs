@@ -4,6 +4,7 @@ use super::Client;
 use crate::output::Format;
 use anyhow::{Context, Result};
 use clap::Args;
+use control_api::parse::{Addresses, items};
 
 const PORT_DEFAULT: u16 = 9092;
 
@@ -14,14 +15,13 @@ pub(crate) struct ClientOptions {
         short,
         long,
         global = true,
-        alias = "bootstrap-server",
+        aliases = ["bootstrap-server", "brokers"],
         env = "MILLRACE_BOOTSTRAP",
         value_name = "HOST:PORT",
         default_value = "127.0.0.1:9092",
-        value_delimiter = ',',
-        value_parser = parse_address
+        value_parser = parse_addresses
     )]
-    bootstrap: Vec<String>,
+    bootstrap: Vec<Addresses>,
     /// Print JSON instead of text
     #[arg(long, global = true)]
     json: bool,
@@ -37,20 +37,30 @@ impl ClientOptions {
             true => Format::Json,
             false => Format::Text,
         };
+        bench::client_id::set("millrace");
         let builder = monoio::RuntimeBuilder::<monoio::LegacyDriver>::new();
         let runtime = builder.enable_timer().build();
         let mut runtime = runtime.context("cannot start the runtime")?;
         runtime.block_on(async {
-            let mut client = Client::connect(self.bootstrap).await?;
+            let mut client = Client::connect(Addresses::concat(&self.bootstrap)).await?;
             command(&mut client, format).await
         })
     }
 }
 
-/// Accepts what Kafka's clients accept: spaces around an address, a `PLAINTEXT://` prefix, and a host without a port.
+fn parse_addresses(text: &str) -> Result<Addresses, String> {
+    let addresses = items(text).map(parse_address);
+    let addresses = addresses.collect::<Result<Vec<_>, _>>()?;
+    match addresses.is_empty() {
+        true => Err("expected HOST:PORT".to_owned()),
+        false => Ok(Addresses(addresses)),
+    }
+}
+
+/// Accepts what Kafka's clients accept: a `PLAINTEXT://` prefix, and a host without a port.
 fn parse_address(text: &str) -> Result<String, String> {
-    let address = match text.trim().split_once("://") {
-        None => text.trim(),
+    let address = match text.split_once("://") {
+        None => text,
         Some((scheme, address)) if scheme.eq_ignore_ascii_case("plaintext") => address,
         Some((scheme, _)) => return Err(format!("{scheme} is not supported, only PLAINTEXT")),
     };

@@ -84,7 +84,7 @@ pub(super) async fn reset(client: &mut Client, options: &Reset, format: Format) 
         offsets.insert(key, new);
     }
     if options.execute {
-        client.commit(group, &offsets).await?;
+        client.commit(group, None, &offsets).await?;
     }
     format.table(&table)?;
     if !options.execute {

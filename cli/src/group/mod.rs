@@ -17,6 +17,7 @@ pub(crate) struct Arguments {
 #[derive(Subcommand)]
 enum Command {
     /// List the consumer groups
+    #[command(alias = "ls")]
     List,
     /// Show a group's members, committed offsets and lag
     Describe {

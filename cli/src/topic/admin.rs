@@ -29,7 +29,7 @@ pub(super) struct Create {
     #[arg(short, long, alias = "replication-factor", value_name = "N", value_parser = value_parser!(i16).range(1..))]
     replicas: Option<i16>,
     /// A topic config, such as retention.ms=3600000; repeatable
-    #[arg(short, long, value_name = "KEY=VALUE", value_parser = parse_pair)]
+    #[arg(short, long, alias = "topic-config", value_name = "KEY=VALUE", value_parser = parse_pair)]
     config: Vec<(String, String)>,
     /// Succeed if a topic already exists, and leave it unchanged
     #[arg(long)]
@@ -48,7 +48,7 @@ pub(super) struct Alter {
     #[arg(long, group = "change", value_name = "KEY=VALUE", value_parser = parse_pair)]
     set: Vec<(String, String)>,
     /// Restore the default of a topic config; repeatable
-    #[arg(long, group = "change", value_name = "KEY")]
+    #[arg(long, alias = "delete", group = "change", value_name = "KEY")]
     unset: Vec<String>,
 }
 

@@ -1,14 +1,19 @@
 //! `millrace topic consume`: fetches from each leader in turn and prints the records.
 
+use super::parse_separator;
 use super::printer::Printer;
+use super::progress::{GroupProgress, NEW_PARTITION, Positions};
 use crate::client::error::check;
 use crate::client::metadata::Metadata;
 use crate::client::offsets::Offsets;
 use crate::client::{Client, retry};
 use crate::output::{self, Format};
 use anyhow::{Context, Result, ensure};
+use bench::clock::now;
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, value_parser};
 use std::collections::BTreeMap;
+use std::time::Duration;
 use wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use wire::{ApiKey, Array, BatchError, ErrorCode, Reader, RecordIter, Records};
 
@@ -16,28 +21,31 @@ const PARTITION_BYTES_MAX: i32 = 1 << 20;
 const FETCH_BYTES_MAX: i32 = 16 << 20;
 /// How long one idle round over all leaders takes.
 const IDLE_ROUND_MS: usize = 300;
+/// Only metadata shows that a partition was added.
+const METADATA_AGE_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
 pub(super) struct Consume {
     /// The topic to read. With --json, each line is an object with partition, offset, timestamp, key, value and headers
     topic: String,
-    /// Where to begin in each partition: `start`, `end`, an offset, or -N for the last N records
+    /// Where to begin in each partition: `start`, `end`, an offset, or -N for the last N records. A group's committed offset takes precedence
     #[arg(short, long, default_value = "start", allow_negative_numbers = true, value_parser = parse_start)]
     offset: Start,
     /// Read only these partitions, separated by commas [default: all]
     #[arg(short, long, value_delimiter = ',', value_parser = value_parser!(i32).range(0..))]
     partition: Vec<i32>,
     /// Exit after N records
-    #[arg(short = 'n', long, value_name = "N")]
+    #[arg(short = 'n', long, alias = "num", value_name = "N")]
     count: Option<u64>,
-    /// Exit after the records that exist now, instead of waiting for more
+    /// Exit after the records that exist now, instead of waiting for more. In a group, exit once its members have read them
     #[arg(short = 'e', long)]
     until_end: bool,
-    /// Resume from this group's committed offsets, and commit what is printed. The group must have no members
-    #[arg(short, long)]
+    /// Join this consumer group, share the partitions with its members, and commit what is printed. With --partition, use the group's
+    /// offsets without joining; it must then have no members
+    #[arg(short, long, value_parser = NonEmptyStringValueParser::new())]
     group: Option<String>,
-    /// Print the key and SEPARATOR before each value
-    #[arg(short = 'K', long, value_name = "SEPARATOR")]
+    /// Print the key and SEPARATOR before each value; `\t` is a tab
+    #[arg(short = 'K', long, value_name = "SEPARATOR", value_parser = parse_separator)]
     key_separator: Option<String>,
 }
 
@@ -49,8 +57,9 @@ enum Start {
 
 fn parse_start(text: &str) -> Result<Start, &'static str> {
     match (text, text.parse::<i64>()) {
-        ("start" | "earliest" | "beginning", _) => Ok(Start::At(0)),
-        ("end" | "latest", _) => Ok(Start::BeforeEnd(0)),
+        ("start" | "earliest" | "beginning" | "oldest", _) => Ok(Start::At(0)),
+        ("end" | "latest" | "newest", _) => Ok(Start::BeforeEnd(0)),
+        (":end", _) => Err("use --until-end to stop at the end"),
         (_, Ok(offset @ 0..)) => Ok(Start::At(offset)),
         (_, Ok(back)) => Ok(Start::BeforeEnd(back.saturating_neg())),
         (_, Err(_)) => Err("expected start, end, an offset or -N"),
@@ -60,8 +69,10 @@ fn parse_start(text: &str) -> Result<Start, &'static str> {
 struct Consumer<'a> {
     topic: &'a str,
     printer: Printer<'a>,
-    /// For each partition, the next offset to print and the offset to stop at.
-    positions: BTreeMap<i32, (i64, i64)>,
+    positions: Positions,
+    /// Whether partitions that are added later are read too.
+    reads_new_partitions: bool,
+    group: Option<GroupProgress<'a>>,
     records_left: u64,
     /// `None` after a failure, until it is fetched again.
     metadata: Option<Metadata>,
@@ -69,41 +80,33 @@ struct Consumer<'a> {
 
 pub(super) async fn run(client: &mut Client, options: &Consume, format: Format) -> Result<()> {
     let topic = options.topic.as_str();
+    let positions = starting_positions(client, options).await?;
+    let all_partitions = options.partition.is_empty();
+    let group = options.group.as_deref();
+    let group = group.map(|group| GroupProgress::new(group, topic, all_partitions));
     let mut consumer = Consumer {
         topic,
         printer: Printer::new(topic, format, options.key_separator.as_deref()),
-        positions: starting_positions(client, options).await?,
+        positions,
+        reads_new_partitions: all_partitions && !options.until_end,
+        group: group.transpose()?,
         records_left: options.count.unwrap_or(u64::MAX),
         metadata: None,
     };
-    let mut idle = false;
-    loop {
-        let before = consumer.positions.clone();
-        let fetched = retry(async || consumer.fetch_round(client, idle).await).await;
-        consumer.printer.flush()?;
-        fetched.with_context(|| format!("cannot consume topic {topic}"))?;
-        idle = consumer.positions == before;
-        let finished = consumer.records_left == 0 || consumer.unfinished().next().is_none();
-        if let Some(group) = options.group.as_ref().filter(|_| finished || !idle) {
-            let positions = consumer.positions.iter();
-            let offsets = positions.map(|(index, (next, _))| ((topic.to_owned(), *index), *next));
-            client.commit(group, &offsets.collect::<Offsets>()).await?;
-        }
-        if finished {
-            return Ok(());
-        }
-        output::check_open()?;
+    let result = consumer.consume(client, options.until_end).await;
+    if let Some(group) = &consumer.group {
+        group.leave(client).await;
     }
+    result
 }
 
-async fn starting_positions(
-    client: &mut Client,
-    options: &Consume,
-) -> Result<BTreeMap<i32, (i64, i64)>> {
+async fn starting_positions(client: &mut Client, options: &Consume) -> Result<Positions> {
     let topic = options.topic.as_str();
     let mut committed = Offsets::new();
     if let Some(group) = &options.group {
-        client.require_no_members(group).await?;
+        if !options.partition.is_empty() {
+            client.require_no_members(group).await?;
+        }
         committed = client.committed(group).await?;
     }
     let partitions = retry(async || {
@@ -138,6 +141,36 @@ async fn starting_positions(
 }
 
 impl Consumer<'_> {
+    async fn consume(&mut self, client: &mut Client, until_end: bool) -> Result<()> {
+        let mut idle = false;
+        let mut metadata_expiry = now() + METADATA_AGE_MAX;
+        loop {
+            if let Some(group) = &mut self.group {
+                group
+                    .heartbeat(client, &mut self.positions, until_end)
+                    .await?;
+            }
+            if self.reads_new_partitions && now() >= metadata_expiry {
+                self.metadata = None;
+                metadata_expiry = now() + METADATA_AGE_MAX;
+            }
+            let before = self.positions.clone();
+            let fetched = retry(async || self.fetch_round(client, idle).await).await;
+            self.printer.flush()?;
+            fetched.with_context(|| format!("cannot consume topic {}", self.topic))?;
+            idle = self.positions == before;
+            let mut finished = self.records_left == 0 || self.unfinished().next().is_none();
+            if let Some(group) = &mut self.group {
+                let committed = group.commit(client, &self.positions).await?;
+                finished = committed && (finished || group.is_interrupted());
+            }
+            if finished {
+                return Ok(());
+            }
+            output::check_open()?;
+        }
+    }
+
     /// The partitions that have more to print, with their next offsets.
     fn unfinished(&self) -> impl Iterator<Item = (i32, i64)> {
         let positions = self.positions.iter();
@@ -150,8 +183,16 @@ impl Consumer<'_> {
             Some(metadata) => metadata,
             None => client.metadata(Some(&[self.topic])).await?,
         };
+        if self.reads_new_partitions {
+            for index in metadata.topic(self.topic)?.keys() {
+                self.positions.entry(*index).or_insert(NEW_PARTITION);
+            }
+        }
         let mut by_leader: BTreeMap<&str, Vec<FetchPartition>> = BTreeMap::new();
         for (partition, fetch_offset) in self.unfinished() {
+            if self.group.as_ref().is_some_and(|it| !it.owns(partition)) {
+                continue;
+            }
             let leader = metadata.leader(self.topic, partition)?;
             by_leader.entry(leader).or_default().push(FetchPartition {
                 partition,
@@ -159,6 +200,9 @@ impl Consumer<'_> {
                 partition_max_bytes: PARTITION_BYTES_MAX,
                 ..Default::default()
             });
+        }
+        if idle && by_leader.is_empty() {
+            monoio::time::sleep(Duration::from_millis(IDLE_ROUND_MS as u64)).await;
         }
         for (leader, partitions) in &by_leader {
             let topics = [FetchTopic {

@@ -7,6 +7,7 @@ mod partitioner;
 mod printer;
 mod produce;
 mod producer;
+mod progress;
 
 use crate::client::options::ClientOptions;
 use clap::{Args, Subcommand};
@@ -24,10 +25,12 @@ enum Command {
     /// Create topics
     Create(admin::Create),
     /// List the topics
+    #[command(alias = "ls")]
     List,
     /// Show a topic's partitions, offsets and configs
     Describe(inspect::Describe),
     /// Change a topic's configs, or add partitions
+    #[command(alias = "alter-config")]
     Alter(admin::Alter),
     /// Delete topics and all their records
     Delete {
@@ -35,7 +38,7 @@ enum Command {
         #[arg(required = true, value_name = "TOPIC")]
         topics: Vec<String>,
     },
-    /// Produce each line of stdin as a record, with acks=all and idempotence
+    /// Produce each line of stdin as a record, with acks=all and idempotence. Only the newline is removed, so a CR before it stays
     Produce(produce::Produce),
     /// Print a topic's records, one on each line, and wait for more
     Consume(consume::Consume),
@@ -58,5 +61,13 @@ fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err("expected KEY=VALUE"),
+    }
+}
+
+/// A tab is hard to type in a shell, so `\t` stands for one, as in kcat.
+fn parse_separator(text: &str) -> Result<String, &'static str> {
+    match text.is_empty() {
+        true => Err("the separator is empty"),
+        false => Ok(text.replace("\\t", "\t")),
     }
 }

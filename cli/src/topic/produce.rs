@@ -1,12 +1,11 @@
 //! `millrace topic produce`: turns the lines of stdin into records.
 
-use super::parse_pair;
 use super::producer::Producer;
+use super::{parse_pair, parse_separator};
 use crate::client::Client;
 use crate::output::Format;
 use anyhow::{Context, Result, ensure};
 use bench::codec::Codec;
-use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, value_parser};
 use serde_json::json;
 use std::io::{BufRead, BufReader, Read};
@@ -21,18 +20,26 @@ pub(super) struct Produce {
     /// The key of every record. A key chooses the partition as in Kafka's Java producer
     #[arg(short, long)]
     key: Option<String>,
-    /// Split each line into key and value at the first SEPARATOR. A line without it has no key
-    #[arg(short = 'K', long, value_name = "SEPARATOR", conflicts_with = "key", value_parser = NonEmptyStringValueParser::new())]
+    /// Split each line into key and value at the first SEPARATOR; `\t` is a tab. A line without it has no key
+    #[arg(short = 'K', long, value_name = "SEPARATOR", conflicts_with = "key", value_parser = parse_separator)]
     key_separator: Option<String>,
     /// Write every record to this partition
     #[arg(short, long, value_parser = value_parser!(i32).range(0..))]
     partition: Option<i32>,
     /// A header for every record; repeatable
-    #[arg(short = 'H', long, value_name = "KEY=VALUE", value_parser = parse_pair)]
+    #[arg(short = 'H', long, value_name = "KEY=VALUE", value_parser = parse_header)]
     header: Vec<(String, String)>,
     /// The codec that compresses the batches
     #[arg(short = 'z', long, value_name = "CODEC", default_value = "none")]
     compression: Codec,
+}
+
+/// Also accepts rpk's KEY:VALUE.
+fn parse_header(text: &str) -> Result<(String, String), &'static str> {
+    match text.contains('=') {
+        true => parse_pair(text),
+        false => parse_pair(&text.replacen(':', "=", 1)),
+    }
 }
 
 impl Produce {

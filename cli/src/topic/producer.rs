@@ -9,6 +9,7 @@ use bench::clock::wall_clock_ms;
 use bench::idempotence::{ProducerId, sequence_after};
 use rand::seq::IteratorRandom;
 use std::collections::BTreeMap;
+use wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use wire::messages::produce::{
     PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData,
 };
@@ -49,7 +50,7 @@ impl<'a> Producer<'a> {
         fixed_partition: Option<i32>,
         compression: Compression,
     ) -> Result<Self> {
-        let metadata = client.metadata(Some(&[topic])).await?;
+        let metadata = retry(async || client.metadata(Some(&[topic])).await).await?;
         let partitions = i32::try_from(metadata.topic(topic)?.len())?;
         let highest = fixed_partition.unwrap_or(0);
         ensure!(
@@ -59,11 +60,8 @@ impl<'a> Producer<'a> {
         let configs = client.topic_configs(topic).await?;
         let limit = configs.iter().find(|it| it.name == "max.message.bytes");
         let limit = limit.and_then(|config| config.value.as_ref()?.parse::<usize>().ok());
-        let id = retry(async || {
-            let address = client.any_broker().await?;
-            ProducerId::ask(client.connection(&address).await?).await
-        });
-        let id = id.await?;
+        let id = retry(async || init_producer_id(client).await).await;
+        let id = id.context("cannot get a producer id")?;
         let mut producer = Producer {
             client,
             topic,
@@ -209,4 +207,24 @@ impl<'a> Producer<'a> {
         let chosen = available.choose(&mut rand::rng());
         self.sticky_partition = chosen.unwrap_or(0);
     }
+}
+
+async fn init_producer_id(client: &mut Client) -> Result<ProducerId> {
+    let request = InitProducerIdRequest {
+        transactional_id: None,
+        ..Default::default()
+    };
+    let response = client.call_any(
+        (ApiKey::InitProducerId, 4),
+        |out, version| request.encode(out, version),
+        |reader, version| {
+            let response = InitProducerIdResponse::decode(reader, version)?;
+            check(response.error_code, None)?;
+            Ok(ProducerId {
+                id: response.producer_id,
+                epoch: response.producer_epoch,
+            })
+        },
+    );
+    response.await
 }
