@@ -1,4 +1,4 @@
-"""Builds the packages and runs every command of docs/deployment.md on hosts with a real systemd, so the units' sandbox is in force."""
+"""Builds the packages and runs every command of the deployment and backup pages on hosts with a real systemd and the units' sandbox."""
 
 import contextlib
 import json
@@ -21,14 +21,15 @@ RECORDS = [str(number) for number in range(1, 101)]
 
 
 class Deployment:
-    """The page's shell commands by heading, and the hosts that run them."""
+    """The pages' shell commands by heading, and the hosts that run them."""
 
     def __init__(self, network, directory, packages, cleanup):
         self.network, self.directory, self.packages, self.cleanup = network, directory, packages, cleanup
         self.commands = {}
-        for section in re.split(r"^#+ ", (ROOT / "docs/deployment.md").read_text(), flags=re.MULTILINE):
+        pages = "".join((ROOT / "docs" / page).read_text() for page in ("deployment.md", "backup-and-restore.md"))
+        for section in re.split(r"^#+ ", pages, flags=re.MULTILINE):
             if blocks := re.findall(r"```sh\n(.*?) *```", section, flags=re.DOTALL):
-                self.commands[section.partition("\n")[0]] = "".join(map(textwrap.dedent, blocks))
+                self.commands[section.partition("\n")[0]] = [textwrap.dedent(block) for block in blocks]
         self.unused = set(self.commands) - {VARIABLES}
         self.hosts, self.variables = {}, {}
 
@@ -48,14 +49,15 @@ class Deployment:
     def shell(self, host, script):
         return host.run(self.variables.get(host, "") + script)
 
-    def follow(self, heading, *targets):
+    def follow(self, heading, *targets, between=""):
+        """`between` stands for what the page describes in words between two blocks of commands."""
         self.unused.discard(heading)
-        return "".join(self.shell(host, self.commands[heading]) for host in targets)
+        return "".join(self.shell(host, between.join(self.commands[heading])) for host in targets)
 
     def configure(self, secret, *targets):
         for host in targets:
             (host.home / "millrace.secret").write_text(secret)
-            self.variables[host] = self.commands[VARIABLES].replace("ID=1\n", f"ID={host.number}\n")
+            self.variables[host] = self.commands[VARIABLES][0].replace("ID=1\n", f"ID={host.number}\n")
         self.follow("3. Write the settings", *targets)
 
     def in_sync(self, host):
@@ -92,6 +94,11 @@ def check_installed_files(host):
     assert "complete " in host.run("source /usr/share/bash-completion/completions/millrace && complete -p millrace")
     notices = host.run("cat /usr/share/doc/millrace/THIRD-PARTY-NOTICES")
     assert re.search(r"^openraft \S+: ", notices, flags=re.MULTILINE) and "Permission is hereby granted" in notices
+    assert ".invalid" not in host.run("dpkg-query --show --showformat='${Maintainer}' millrace")
+    manual = host.directory / "upper/usr/share/doc/millrace"
+    for page in manual.glob("**/*.md"):
+        for target in re.findall(r"\]\(([\w./-]+)[#)]", page.read_text()):
+            assert (page.parent / target).exists(), f"the installed {page.name} links to {target}"
     for kind, command in (("broker", "millrace-broker"), ("controller", "millrace-controller serve")):
         flags = set(re.findall(r"^ {2,6}--([a-z-]+)", host.run(f"{command} --help"), flags=re.MULTILINE)) - {"config"}
         keys = re.findall(r"^#?(\w+) = ", host.run(f"cat /etc/millrace/{kind}.toml"), flags=re.MULTILINE)
@@ -116,6 +123,27 @@ def check_sandbox_and_crash(host):
     assert log.count("broker started") == 2
     assert not re.search(r"shared memory|cannot pin|not permitted", log.partition("Started")[2], flags=re.IGNORECASE), log
     assert host.run("kcat -C -b 127.0.0.1:9092 -t greetings -o beginning -e") == "hello\n"
+
+
+def check_backup_and_restore(deployment, targets):
+    """A topic that is newer than the backups is still there after every controller is lost."""
+    for host in targets:
+        deployment.follow("Back up the controllers", host)
+        deployment.follow(HEALTHY, host)
+    deployment.shell(targets[0], "millrace topic create newer")
+    for service in ("broker", "controller"):
+        for host in targets:
+            host.run(f"systemctl stop millrace-{service}")
+    for host in targets:
+        host.run("rm -r /var/lib/millrace/controller")
+        shutil.copy(host.directory / "root/var/lib/millrace/broker/metadata.image", deployment.packages / f"{host.number}.image")
+    shutil.copy(targets[-1].home / f"controller-{targets[-1].number}.tar.gz", deployment.packages / "newest.tar.gz")
+    collect = "mkdir images newest-backup; cp /packages/*.image images; tar -xzf /packages/newest.tar.gz -C newest-backup\n"
+    deployment.follow("All controllers are lost", *targets, between=collect)
+    for host in targets:
+        host.run("systemctl start millrace-controller millrace-broker")
+    assert deployment.in_sync(targets[0]) == [[1, 2, 3]] * 3
+    deployment.shell(targets[0], "millrace topic describe newer")
 
 
 def test_the_deployment_page_works_as_written(deployment):
@@ -146,8 +174,12 @@ def test_the_deployment_page_works_as_written(deployment):
     deployment.follow("Replace a failed host", spare)
     assert deployment.in_sync(spare) == [[1, 2, 3]] * 3
 
-    deployment.follow("Replace a broker's disk", two)
+    left_behind = two.run("systemctl kill --signal KILL millrace-broker; ls /run/millrace").split()
+    deployment.follow("Replace a broker's disk", two, between="rm -r /var/lib/millrace/*\n")
     assert deployment.in_sync(two) == [[1, 2, 3]] * 3
+    assert left_behind and not set(left_behind) & set(two.run("ls /run/millrace").split())
+
+    check_backup_and_restore(deployment, [spare, two, three])
 
     before = broker_pid(three)
     deployment.follow("Upgrade the package", three)
