@@ -24,6 +24,7 @@ pub(super) fn problems(answers: &Answers) -> Vec<String> {
         problems.extend(behind(&nodes, group));
     }
     problems.extend(voters_differ(&nodes));
+    problems.extend(non_members(&nodes));
     problems.extend(cluster_ids(&nodes));
     if let Some(newest) = newest(answers) {
         problems.extend(fenced_brokers(newest));
@@ -96,6 +97,19 @@ fn voters_differ(nodes: &[&NodeStatus]) -> Option<String> {
     (meta != offsets).then(|| {
         format!("half changed: the voters are {meta:?} for meta but {offsets:?} for offsets; repeat the last `quorum` command")
     })
+}
+
+/// Controllers that respond but do not vote, so the quorum survives fewer failures than their number suggests.
+fn non_members(nodes: &[&NodeStatus]) -> Vec<String> {
+    let leaders = GROUPS.iter().filter_map(|group| leader(nodes, group));
+    let voters = leaders.flat_map(|status| &status.voters);
+    let voters: Vec<u64> = voters.map(|(id, _)| *id).collect();
+    let ids = nodes.iter().map(|node| node.node);
+    ids.filter(|id| !voters.is_empty() && !voters.contains(id))
+        .map(|id| {
+            format!("not a voter: controller {id} is not in the quorum; run `quorum add {id}=HOST:PORT`, or stop it")
+        })
+        .collect()
 }
 
 fn leader<'a>(nodes: &[&'a NodeStatus], group: &str) -> Option<&'a RaftGroupStatus> {
@@ -244,6 +258,11 @@ mod tests {
             status(answers, 0).groups[1].voters.pop();
         };
         assert_eq!(found(half), ["half changed"]);
+        let one_voter = |answers: &mut Answers| {
+            let groups = &mut status(answers, 0).groups;
+            groups.iter_mut().for_each(|group| group.voters.truncate(1));
+        };
+        assert_eq!(found(one_voter), ["not a voter", "not a voter"]);
         let strange = |answers: &mut Answers| status(answers, 1).image.cluster_id = "d".into();
         assert_eq!(found(strange), ["several clusters"]);
         let new = |answers: &mut Answers| {

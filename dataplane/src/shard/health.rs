@@ -184,6 +184,8 @@ impl Reporter {
                 Held::Opening(_) if shard.is_registered() => {
                     let since = opening_since.get(key).copied().unwrap_or(now);
                     self.opening_since.insert(*key, since);
+                    // A log that waits behind thousands of others is not stalled while those get opened.
+                    let since = since.max(shard.opening_turns.last_opened.get());
                     condition.stalled = now >= since.after_ms(OPENING_MS_MAX);
                 }
                 Held::Opening(_) | Held::Failed | Held::Leaving(_) => {}

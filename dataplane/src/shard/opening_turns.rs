@@ -21,6 +21,8 @@ pub(super) struct OpeningTurns {
     apart_nanos: Cell<u64>,
     next: Cell<Instant>,
     paused_until: Cell<Instant>,
+    /// When a log was last opened successfully.
+    pub(super) last_opened: Cell<Instant>,
 }
 
 impl OpeningTurns {
@@ -30,6 +32,7 @@ impl OpeningTurns {
             apart_nanos: Cell::new(0),
             next: Cell::default(),
             paused_until: Cell::default(),
+            last_opened: Cell::default(),
         }
     }
 

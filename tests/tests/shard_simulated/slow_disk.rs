@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use control_api::ids::TopicId;
 use dataplane::io::Io;
 use dataplane::limits::{
     FRAME_BYTES_HELD_MAX, LARGE_FRAME_BYTES_MAX, MOVED_FRAME_BYTES_MAX, PINNED_BYTES_MAX,
@@ -17,7 +18,7 @@ use wire::{Array, BatchBuilder, Records, RequestHeader, Writer};
 
 use super::broker::TAIL_BUFFERS;
 use super::client::{Client, PRODUCE_VERSION};
-use super::{PARTITIONS, PORT, TOPIC, World, control};
+use super::{BROKER, PARTITIONS, PORT, TOPIC, World, control};
 
 const SHARDS: usize = 2;
 /// So that nothing is written while the producers send.
@@ -194,4 +195,41 @@ fn batches_that_wait_for_memory_keep_no_other_partition_waiting() {
         clients.sleep_until(clients.now().after_ms(1_000)).await;
         assert_eq!(log_end(other), 4 + 2);
     });
+}
+
+#[test]
+fn logs_that_wait_for_their_turn_to_be_opened_are_not_reported_as_stalled() {
+    const LOGS: usize = 160;
+    let world = World::new(1, 1);
+    let (_io, process) = world.boot_process("broker", PORT);
+    let clients = world.simulation.boot("clients");
+    world.pass(&clients, 1_000);
+    world.simulation.slow_disk("broker", 400);
+    let replicas = vec![vec![BROKER]; LOGS];
+    control::create(
+        &mut world.control.borrow_mut(),
+        "wide",
+        TopicId([3; 16]),
+        replicas,
+    );
+    let shard = Rc::clone(&process.shards.borrow()[0].shard);
+    let mut seconds = 0;
+    while shard.open_partitions().len() < LOGS + PARTITIONS as usize {
+        world.pass(&clients, 1_000);
+        seconds += 1;
+    }
+    assert!(
+        seconds > 7,
+        "the last log waited long enough to look stalled: {seconds} s"
+    );
+    let families = shard.metrics.families.registry.gather();
+    let events = families
+        .iter()
+        .find(|it| it.name() == "millrace_replica_events_total");
+    let counts = events
+        .unwrap()
+        .get_metric()
+        .iter()
+        .map(|it| it.get_counter().get_value());
+    assert_eq!(counts.sum::<f64>(), 0.0);
 }
