@@ -29,9 +29,6 @@ const ANSWER_WAIT: Duration = Duration::from_secs(30);
 const FRAME_BYTES_MAX: usize = 512 << 20;
 const RECEIVE_BYTES: usize = 256 << 10;
 
-/// How this program names itself to brokers.
-pub const CLIENT_ID: &str = "millrace-bench";
-
 pub struct Connection {
     pub frames: Frames,
     pub sender: Sender,
@@ -74,7 +71,7 @@ impl Connection {
     /// Before anything else, as every client does.
     async fn ask_versions(&mut self) -> Result<()> {
         let request = ApiVersionsRequest {
-            client_software_name: CLIENT_ID,
+            client_software_name: crate::client_id::get(),
             client_software_version: env!("CARGO_PKG_VERSION"),
             ..Default::default()
         };
@@ -141,7 +138,7 @@ pub fn encode_request(
         api_key: api as i16,
         api_version: version,
         correlation_id,
-        client_id: Some(CLIENT_ID),
+        client_id: Some(crate::client_id::get()),
     };
     let mut writer = Writer::new(request);
     let start = writer.start_frame();

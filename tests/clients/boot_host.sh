@@ -14,8 +14,8 @@ for name in bin sbin lib lib64; do ln -s "usr/$name" "$name"; done
 
 # The machine's programs and package database are visible. Changes to them go to DIRECTORY.
 for path in usr etc var/lib/dpkg; do
-  mkdir -p "$path" "$directory"/{upper,work}/"$path"
-  mount -t overlay overlay -o "lowerdir=/$path,upperdir=$directory/upper/$path,workdir=$directory/work/$path" "$path"
+  mkdir -p "$path" "$directory"/{upper,scratch}/"$path"
+  mount -t overlay overlay -o "lowerdir=/$path,upperdir=$directory/upper/$path,workdir=$directory/scratch/$path" "$path"
 done
 mount --bind -o ro "$packages" packages
 

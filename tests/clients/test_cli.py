@@ -219,6 +219,13 @@ def test_consumers_of_a_group_share_the_partitions_and_leave_on_ctrl_c(topic):
     assert result("group", "describe", topic)["state"] == "Empty"
 
 
+def test_the_client_id_is_millrace(topic):
+    output("topic", "create", topic)
+    with consuming(topic, "-g", topic):
+        wait_until(lambda: shares(topic), "the member")
+        assert result("group", "describe", topic)["members"][0]["client_id"] == "millrace"
+
+
 def test_a_removed_member_rejoins_and_does_not_repeat_its_records(cluster, topic):
     output("topic", "create", topic)
     # More than a pipe holds, so the consumer blocks before its first commit.
