@@ -128,7 +128,7 @@ pub fn listen_address(text: &str) -> Result<String, String> {
 
 /// The content of a text file without its byte order mark. UTF-16, which PowerShell writes, is converted to UTF-8.
 pub fn without_bom(bytes: &[u8]) -> Vec<u8> {
-    let (rest, decode): (&[u8], fn([u8; 2]) -> u16) = match bytes {
+    let (rest, decode): (_, fn(_) -> u16) = match bytes {
         [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
         _ => return bytes.strip_prefix(BOM).unwrap_or(bytes).to_vec(),
