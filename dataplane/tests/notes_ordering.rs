@@ -1,17 +1,19 @@
 //! The notes of a tail buffer under loom: whichever of a killed process's stores have happened, the next one is told nothing untrue.
 //!
-//! `log/notes.rs` is compiled here with loom's atomics. The kill is a thread that copies the notes at any moment, and finds all that the
+//! `log/memory/notes.rs` is compiled here with loom's atomics. The kill is a thread that copies the notes at any moment, and finds all that the
 //! memory model allows.
 
 #![allow(clippy::unwrap_used, reason = "a test's helpers fail with the test")]
 
 #[allow(dead_code, unreachable_pub, reason = "it is a part of the library")]
-#[path = "../src/log/notes.rs"]
+#[path = "../src/log/memory/notes.rs"]
 mod notes;
 
-mod types {
-    pub(crate) use dataplane::log::Offset;
-    pub(crate) use loom::sync::atomic::AtomicU64 as Note;
+mod log {
+    pub(crate) mod types {
+        pub(crate) use dataplane::log::Offset;
+        pub(crate) use loom::sync::atomic::AtomicU64 as Note;
+    }
 }
 
 use std::collections::BTreeSet;
@@ -21,8 +23,8 @@ use std::sync::{Arc, Mutex};
 
 use dataplane::io::{self, BLOCK_BYTES};
 
+use self::log::types::{Note, Offset};
 use self::notes::{LogName, Unwritten};
-use self::types::{Note, Offset};
 
 const BUFFER_BYTES: usize = 2 * BLOCK_BYTES;
 const POSITION: u64 = 5 * BLOCK_BYTES as u64;

@@ -47,6 +47,7 @@ impl Scene {
             shards: 2,
             spares: 0,
             tail_buffers: broker::TAIL_BUFFERS,
+            journal: None,
             is_busy: true,
         };
         let io = self.simulation.boot("broker");

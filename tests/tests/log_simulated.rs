@@ -12,6 +12,10 @@ mod crashes;
 mod files;
 #[path = "log_simulated/gaps.rs"]
 mod gaps;
+#[path = "log_simulated/journal.rs"]
+mod journal;
+#[path = "log_simulated/journal_histories.rs"]
+mod journal_histories;
 #[path = "log_simulated/losses.rs"]
 mod losses;
 #[path = "log_simulated/recycling.rs"]

@@ -81,6 +81,7 @@ fn options(shards: usize) -> BrokerOptions {
         shards,
         spares: 0,
         tail_buffers: TAIL_BUFFERS,
+        journal: None,
         is_busy: true,
     }
 }

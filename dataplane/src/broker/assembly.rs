@@ -4,8 +4,10 @@
 //! simulator runs all of them on one.
 
 use crate::control::{LinkMetrics, LinkParts};
-use crate::io::Io;
-use crate::log::limits::{CHUNKS_MAX, CHUNKS_MIN};
+use crate::io::{BLOCK_BYTES, Io};
+use crate::limits::TAIL_BUFFER_BYTES;
+use crate::log::journal::{self, JournalConfig};
+use crate::log::limits::{BATCH_BYTES_MAX, CHUNKS_MAX, CHUNKS_MIN, JOURNAL_SLOTS_MAX};
 use crate::log::{KeptMemory, LogShared, SpareSegments, spare};
 use crate::metrics::Metrics;
 use crate::partition::interruption::EarlyBatches;
@@ -40,6 +42,8 @@ pub struct Shape {
     /// Segment files that are kept prepared, over all shards, and how much of each is.
     pub spare_segments: usize,
     pub spare_segment_bytes: u64,
+    /// The journal of shard 0. Those of the others differ only in the shard.
+    pub journal: Option<JournalConfig>,
     pub connections_max: usize,
     pub connections_idle_ms_max: Option<u64>,
     /// What is to become this broker's own default of `write.caching`; `None` leaves it as it is.
@@ -191,6 +195,20 @@ impl<I: Io> ShardSeat<I> {
         if id.0 == 0 {
             io.spawn(spare::remove_unused(io.clone(), spares, shape.shards));
         }
+        if let Some(first) = &shape.journal {
+            let config = JournalConfig {
+                shard: id.0,
+                ..first.clone()
+            };
+            journal::start(&io, &log_shared, config);
+            if id.0 == 0 {
+                io.spawn(journal::remove_unused(
+                    io.clone(),
+                    first.clone(),
+                    shape.shards,
+                ));
+            }
+        }
         let shard = ShardParts {
             id,
             broker: shape.broker,
@@ -235,6 +253,16 @@ fn thread_shortages(metrics: &Metrics) -> IntCounter {
     let registered = metrics.registry.register(Box::new(counter.clone()));
     registered.expect("the metric should be registered only once");
     counter
+}
+
+/// How many of a shard's buffers its journal may hold. Responses may pin half of the others, and the largest batch must fit beside it.
+pub(super) fn journal_slots(buffers: usize) -> usize {
+    let tail = buffers - chunk_buffers(buffers);
+    let largest_batch = BATCH_BYTES_MAX.div_ceil(TAIL_BUFFER_BYTES - BLOCK_BYTES) + 1;
+    // One more holds zeros, and one a write-back.
+    (tail * 7 / 16)
+        .min(tail - largest_batch - 2)
+        .min(JOURNAL_SLOTS_MAX)
 }
 
 /// How many of a shard's buffers hold old bytes on their way to consumers.

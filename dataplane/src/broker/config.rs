@@ -76,6 +76,10 @@ pub struct Settings {
     #[arg(long, global = true, env = "MILLRACE_TAIL_DIR", value_name = "DIR")]
     #[arg(value_parser = parse::path(), default_value = "/dev/shm")]
     pub tail_dir: PathBuf,
+    /// Directory for the write-ahead journals, for example on a faster disk. With `none`, every partition flushes its own files
+    /// [default: `journal` in the data directory]
+    #[arg(long, global = true, env = "MILLRACE_JOURNAL_DIR", value_name = "DIR", value_parser = parse::path())]
+    pub journal_dir: Option<PathBuf>,
     /// Number of preallocated segment files to keep ready, over all shards
     #[arg(long, global = true, env = "MILLRACE_SPARE_SEGMENTS", value_name = "N")]
     #[arg(value_parser = parse::number(0..=usize::MAX), default_value = "0")]
@@ -131,6 +135,8 @@ pub struct BrokerConfig {
     pub tail_bytes_extra: usize,
     /// `None`: it ends with the process.
     pub tail_dir: Option<PathBuf>,
+    /// `None`: there is no journal.
+    pub journal_dir: Option<PathBuf>,
     pub spare_segments: usize,
     pub spare_segment_bytes: u64,
     /// `None`: they may be idle for ever.
@@ -140,7 +146,7 @@ pub struct BrokerConfig {
     pub rack: Option<String>,
 }
 
-const NO_TAIL_DIR: &str = "none";
+const NO_DIRECTORY: &str = "none";
 const TAIL_MIB_DEFAULT: usize = 128;
 /// Room for the largest batch a log takes and the ones that are being written before it.
 const TAIL_MIB_PER_SHARD_MIN: usize = 32;
@@ -202,12 +208,24 @@ impl Settings {
                 Some(_) => 0,
                 None => super::tail_size::bytes_max().saturating_sub(tail_mib << 20),
             },
-            tail_dir: (self.tail_dir.as_os_str() != NO_TAIL_DIR).then(|| self.tail_dir.clone()),
+            tail_dir: (self.tail_dir.as_os_str() != NO_DIRECTORY).then(|| self.tail_dir.clone()),
+            journal_dir: self.journal_dir()?,
             spare_segments: self.spare_segments,
             spare_segment_bytes: self.spare_segment_mib << 20,
             connections_idle_ms_max: u64::try_from(self.connections_max_idle_ms).ok(),
             write_caching: self.write_caching,
             rack: self.rack.clone(),
+        })
+    }
+
+    fn journal_dir(&self) -> anyhow::Result<Option<PathBuf>> {
+        Ok(match &self.journal_dir {
+            None => self.data.as_ref().map(|data| data.join("journal")),
+            Some(directory) if directory.as_os_str() == NO_DIRECTORY => None,
+            // The next process must find it from any working directory.
+            Some(directory) => {
+                Some(std::path::absolute(directory).context("cannot resolve --journal-dir")?)
+            }
         })
     }
 

@@ -23,8 +23,9 @@ use crate::control::disk_file::{format_disk, mark_lost};
 use crate::io::BLOCK_BYTES;
 use crate::io::ring::RingIo;
 use crate::limits::TAIL_BUFFER_BYTES;
+use crate::log::Remains;
 use crate::log::notes::words_of;
-use crate::log::replay::{Remains, replay};
+use crate::log::replay::replay;
 
 const FORMAT: &str = "millrace-tail 1";
 const WRITTEN_BY_OTHERS: u32 = 0o002;
@@ -55,11 +56,13 @@ struct TailFile {
 }
 
 impl KeptTails {
-    /// Writes to the logs what a killed process left, before any of them is opened, and before anybody asks what the disk has lost.
+    /// Writes to the logs what an earlier process left in shared memory and journals, before any of them is opened, and before anybody asks what the disk has lost.
     pub(super) fn recover(data: &Path, boot: &str, unbuffered_files: bool) -> anyhow::Result<()> {
         let paths = data.join(PATHS_FILE);
         let text = match fs::read_to_string(&paths) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return replay_all(data, &[], unbuffered_files);
+            }
             text => text.with_context(|| format!("cannot read {}", paths.display()))?,
         };
         let is_keeping = is_keeping(data).context("cannot read the lock file")?;
@@ -149,32 +152,7 @@ impl KeptTails {
 
     /// Writes to the logs what they lack, which is nothing after an orderly stop unless writes have failed, and removes the files.
     pub(super) fn end(self, unbuffered_files: bool) -> anyhow::Result<()> {
-        let ring = Ring::new(RingConfig {
-            pool_buffers: 1,
-            unbuffered_files,
-            register_memory: false,
-            ..RingConfig::default()
-        })?;
-        let io = RingIo::new(ring.clone());
-        let mut bytes = 0;
-        for tail in &self.files {
-            let remains = Remains {
-                buffer_bytes: tail.buffer_bytes,
-                buffers: tail.buffers,
-                read: |position, target: &mut [u8]| tail.file.read_exact_at(target, position),
-            };
-            let replayed = ring.block_on(replay(&io, &self.data, &remains));
-            bytes += replayed.with_context(|| {
-                let path = tail.path.display();
-                format!(
-                    "cannot write the acknowledged records in shared-memory file {path} to the logs (free disk space, or remove that file \
-                     to discard them)"
-                )
-            })?;
-        }
-        if bytes > 0 {
-            tracing::info!(bytes, "recovered unwritten records from shared memory");
-        }
+        replay_all(&self.data, &self.files, unbuffered_files)?;
         self.remove();
         Ok(())
     }
@@ -197,6 +175,32 @@ impl KeptTails {
         }
         lock_guard::remove(&self.data);
     }
+}
+
+fn replay_all(data: &Path, files: &[TailFile], unbuffered_files: bool) -> anyhow::Result<()> {
+    let ring = Ring::new(RingConfig {
+        pool_buffers: 1,
+        unbuffered_files,
+        register_memory: false,
+        ..RingConfig::default()
+    })?;
+    let io = RingIo::new(ring.clone());
+    let memories = Vec::from_iter(files.iter().map(|tail| Remains {
+        buffer_bytes: tail.buffer_bytes,
+        buffers: tail.buffers,
+        read: |position, target: &mut [u8]| tail.file.read_exact_at(target, position),
+    }));
+    let bytes = ring.block_on(replay(&io, data, &memories)).context(
+        "cannot write the acknowledged records in the journal or in shared memory to the logs (free disk space, or move the file or \
+         partition directory named below away to give up its records)",
+    )?;
+    if bytes > 0 {
+        tracing::info!(
+            bytes,
+            "recovered unwritten records from the journal or from shared memory"
+        );
+    }
+    Ok(())
 }
 
 impl ListedTail {

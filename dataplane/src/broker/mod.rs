@@ -19,11 +19,13 @@ use self::http::Pages;
 use crate::broker::config::BrokerConfig;
 use crate::broker::data_directory::DataDirectory;
 use crate::broker::kept_tails::{KeptTails, ListedTail};
-use crate::control::disk_file::{BOOT_FILE, boot_of_host, open_disk};
+use crate::control::disk_file::{BOOT_FILE, boot_of_host, format_disk, open_disk};
 use crate::control::{Controllers, Link, LinkMetrics, TokioDoor, load_image};
 use crate::io::Io;
 use crate::io::ring::RingIo;
 use crate::limits::*;
+use crate::log::journal::JournalConfig;
+use crate::log::limits::{JOURNAL_ACTIVE_LOGS_MIN, STAGED_MS_MAX};
 use crate::metrics::Metrics;
 use crate::partition::routes::ShardId;
 use crate::shard::mesh::Sender;
@@ -60,6 +62,7 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
     let boot = boot_of_host().context("cannot read the host's boot id from /proc")?;
     let unusable = || format!("cannot use the data directory {}", config.data.display());
     let file_system = probe_directory(&config.data).with_context(unusable)?;
+    check_journal_dir(&config, file_system.unbuffered)?;
     KeptTails::recover(&config.data, &boot, file_system.unbuffered)?;
     let unverified = config.data.join(UNVERIFIED_FILE);
     let is_unclean_restart = config.data.join(BOOT_FILE).exists() || unverified.exists();
@@ -87,7 +90,12 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
         data: config.data.clone(),
         boot: boot.clone(),
     };
-    let shape = shape(&config, connections_max(open_files), is_unclean_restart);
+    let shape = shape(
+        &config,
+        disk.id,
+        connections_max(open_files),
+        is_unclean_restart,
+    );
     let registration = registration(&config, &stored, disk)?;
     let Assembly {
         shards,
@@ -140,6 +148,28 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Creates a journal directory outside the data directory, and refuses one that cannot be written like it.
+fn check_journal_dir(config: &BrokerConfig, is_unbuffered: bool) -> anyhow::Result<()> {
+    let Some(directory) = (config.journal_dir.as_ref()).filter(|it| !it.starts_with(&config.data))
+    else {
+        return Ok(());
+    };
+    let unusable = || {
+        format!(
+            "cannot use the journal directory {} (--journal-dir)",
+            directory.display()
+        )
+    };
+    std::fs::create_dir_all(directory).with_context(unusable)?;
+    let file_system = probe_directory(directory).with_context(unusable)?;
+    anyhow::ensure!(
+        file_system.unbuffered || !is_unbuffered,
+        "{}: its file system does not support O_DIRECT",
+        unusable()
+    );
+    Ok(())
+}
+
 /// Where the newest records survive this process, if there is shared memory for them.
 fn keep_tails(config: &BrokerConfig, disk: DiskId, boot: &str) -> Option<KeptTails> {
     let (data, directory) = (&config.data, config.tail_dir.as_ref()?);
@@ -153,7 +183,12 @@ fn keep_tails(config: &BrokerConfig, disk: DiskId, boot: &str) -> Option<KeptTai
     begun.inspect_err(refused).ok()
 }
 
-fn shape(config: &BrokerConfig, connections_max: usize, is_unclean_restart: bool) -> Shape {
+fn shape(
+    config: &BrokerConfig,
+    disk: DiskId,
+    connections_max: usize,
+    is_unclean_restart: bool,
+) -> Shape {
     Shape {
         broker: BrokerId(config.id),
         data: config.data.clone(),
@@ -161,6 +196,15 @@ fn shape(config: &BrokerConfig, connections_max: usize, is_unclean_restart: bool
         buffers: buffers_of_shard(config),
         spare_segments: config.spare_segments,
         spare_segment_bytes: config.spare_segment_bytes,
+        journal: config.journal_dir.clone().map(|directory| JournalConfig {
+            data: config.data.clone(),
+            directory,
+            prefix: format_disk(disk).trim().to_owned(),
+            shard: 0,
+            slots: assembly::journal_slots(buffers_of_shard(config)),
+            active_logs_min: JOURNAL_ACTIVE_LOGS_MIN,
+            staged_ms_max: STAGED_MS_MAX,
+        }),
         connections_max,
         connections_idle_ms_max: config.connections_idle_ms_max,
         write_caching: config.write_caching,

@@ -12,7 +12,7 @@ use super::kept_tails::ListedTail;
 use crate::io::Io;
 use crate::shard::Shard;
 
-/// For an idle shard. A busy one also checks before it acknowledges (`log/backlog.rs`).
+/// For an idle shard. A busy one also checks before it acknowledges (`log/memory/backlog.rs`).
 const CHECK_INTERVAL_MS: u64 = 250;
 
 /// Registers the counter of removed files, which all shards share.

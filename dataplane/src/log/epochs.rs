@@ -5,10 +5,8 @@
 
 use control_api::ids::LeaderEpoch;
 
-use super::Log;
-use super::limits::EPOCHS_MAX;
-use super::types::Offset;
-use crate::io::Io;
+use crate::log::limits::EPOCHS_MAX;
+use crate::log::types::Offset;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochStart {
@@ -18,11 +16,11 @@ pub struct EpochStart {
 
 /// Epochs rise, starts never fall.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Epochs(Vec<EpochStart>);
+pub(crate) struct Epochs(Vec<EpochStart>);
 
 impl Epochs {
     /// Entries that do not rise are dropped.
-    pub(super) fn from_entries(entries: &[EpochStart]) -> Epochs {
+    pub(crate) fn from_entries(entries: &[EpochStart]) -> Epochs {
         let mut epochs = Epochs::default();
         entries
             .iter()
@@ -30,22 +28,22 @@ impl Epochs {
         epochs
     }
 
-    pub(super) fn entries(&self) -> &[EpochStart] {
+    pub(crate) fn entries(&self) -> &[EpochStart] {
         &self.0
     }
 
-    pub(super) fn latest(&self) -> Option<LeaderEpoch> {
+    pub(crate) fn latest(&self) -> Option<LeaderEpoch> {
         self.0.last().map(|entry| entry.epoch)
     }
 
     /// The epoch that `offset` belongs to.
-    pub(super) fn at(&self, offset: Offset) -> Option<LeaderEpoch> {
+    pub(crate) fn at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let after = self.0.partition_point(|entry| entry.start <= offset);
         Some(self.0[after.checked_sub(1)?].epoch)
     }
 
     /// Notes that `epoch` begins at `start`, unless it or a later one has begun. Epochs in which nothing was appended give way.
-    pub(super) fn begin(&mut self, epoch: LeaderEpoch, start: Offset) {
+    pub(crate) fn begin(&mut self, epoch: LeaderEpoch, start: Offset) {
         if self.latest().is_some_and(|latest| latest >= epoch) {
             return;
         }
@@ -59,7 +57,7 @@ impl Epochs {
     }
 
     /// The log now begins at `log_start`: the epoch that covers it begins there, older ones are gone.
-    pub(super) fn forget_before(&mut self, log_start: Offset) {
+    pub(crate) fn forget_before(&mut self, log_start: Offset) {
         let covering = self
             .0
             .iter()
@@ -72,12 +70,12 @@ impl Epochs {
     }
 
     /// The log now ends at `log_end`: epochs that began there or later never were.
-    pub(super) fn truncate(&mut self, log_end: Offset) {
+    pub(crate) fn truncate(&mut self, log_end: Offset) {
         self.0.retain(|entry| entry.start < log_end);
     }
 
     /// The largest epoch up to `epoch` and where it ended, or `None` when `epoch` is newer than all or nothing is known.
-    pub(super) fn end_of(
+    pub(crate) fn end_of(
         &self,
         epoch: LeaderEpoch,
         log_end: Offset,
@@ -89,33 +87,6 @@ impl Epochs {
         let higher = self.0.iter().find(|entry| entry.epoch > epoch)?;
         let floor = self.0.iter().rev().find(|entry| entry.epoch <= epoch);
         Some((floor.map_or(epoch, |entry| entry.epoch), higher.start))
-    }
-}
-
-impl<I: Io> Log<I> {
-    /// The newest leader epoch that began in this log.
-    pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
-        self.0.epochs.borrow().latest()
-    }
-
-    /// Every leader epoch that it knows, oldest first.
-    pub fn epochs(&self) -> Vec<EpochStart> {
-        self.0.epochs.borrow().entries().to_vec()
-    }
-
-    /// A leader takes over: `epoch` begins at the log's end, unless it or a later one has begun.
-    pub fn begin_epoch(&self, epoch: LeaderEpoch) {
-        self.0.epochs.borrow_mut().begin(epoch, self.log_end());
-    }
-
-    /// The largest known epoch up to `epoch` and its end, for OffsetForLeaderEpoch (KIP-101, KIP-279).
-    pub fn offset_for_leader_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
-        self.0.epochs.borrow().end_of(epoch, self.log_end())
-    }
-
-    /// The leader epoch of the record at `offset`, or that it will get.
-    pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
-        self.0.epochs.borrow().at(offset)
     }
 }
 

@@ -1,18 +1,17 @@
 //! Detects a hung disk: file operations of a log that are pending and make no progress.
 //!
-//! An operation only changes two counters. The clock is read by the caller of [`Log::is_io_hung`], and only time between polls that follow
+//! An operation only changes two counters. The clock is read by the caller of [`IoWatch::is_hung`], and only time between polls that follow
 //! each other closely is counted, so a process that was paused does not blame its disk.
 
 use std::cell::Cell;
 use std::future::Future;
 
-use super::Log;
-use super::limits::{HUNG_BESIDE_PROGRESS_MS, HUNG_MS, HUNG_POLL_GAP_MS_MAX};
-use crate::io::{Instant, Io};
+use crate::io::Instant;
+use crate::log::limits::{HUNG_BESIDE_PROGRESS_MS, HUNG_MS, HUNG_POLL_GAP_MS_MAX};
 
 /// Each kind is timed separately: on a frozen file system, reads complete while writes do not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Operation {
+pub(crate) enum Operation {
     Write,
     Flush,
     /// Creating a file or changing its length.
@@ -28,7 +27,7 @@ const OPERATIONS: [Operation; 4] = [
 ];
 
 #[derive(Default)]
-pub(super) struct IoWatch {
+pub(crate) struct IoWatch {
     timers: [Timer; OPERATIONS.len()],
     polled: Cell<Instant>,
 }
@@ -55,25 +54,29 @@ impl Drop for Pending<'_> {
 
 impl IoWatch {
     /// For an operation that is never dropped. [`IoWatch::complete`] must follow.
-    pub(super) fn begin(&self, kind: Operation) {
+    pub(crate) fn begin(&self, kind: Operation) {
         let pending = &self.timers[kind as usize].pending;
         pending.set(pending.get() + 1);
     }
 
-    pub(super) fn complete(&self, kind: Operation) {
+    pub(crate) fn complete(&self, kind: Operation) {
         let timer = &self.timers[kind as usize];
         timer.pending.set(timer.pending.get() - 1);
         timer.is_running.set(false);
     }
 
     /// Runs one file operation. A failure counts as progress; an operation that is dropped does not.
-    pub(super) async fn during<T>(&self, kind: Operation, operation: impl Future<Output = T>) -> T {
+    pub(crate) async fn during<T>(&self, kind: Operation, operation: impl Future<Output = T>) -> T {
         let timer = &self.timers[kind as usize];
         self.begin(kind);
         let _pending = Pending(timer);
         let output = operation.await;
         timer.is_running.set(false);
         output
+    }
+
+    pub(crate) async fn allocating<T>(&self, step: impl Future<Output = T>) -> T {
+        self.during(Operation::Allocate, step).await
     }
 }
 
@@ -89,24 +92,23 @@ impl Timer {
     }
 }
 
-impl<I: Io> Log<I> {
-    /// Whether a file operation that this log waits for makes no progress. Must be called at least once a second.
-    pub fn is_io_hung(&self, now: Instant) -> bool {
-        let (watch, shared) = (&self.0.io_watch, &self.0.shared);
-        let elapsed_ms =
-            (now.0 / 1_000_000).saturating_sub(watch.polled.replace(now).0 / 1_000_000);
+impl IoWatch {
+    /// Whether a pending operation makes no progress. `completions` counts those of a kind in the whole shard, and `is_queued` says that a
+    /// write waits behind those of other logs. Must be called at least once a second.
+    pub(crate) fn is_hung(
+        &self,
+        now: Instant,
+        is_queued: bool,
+        completions: impl Fn(Operation) -> u64,
+    ) -> bool {
+        let elapsed_ms = (now.0 / 1_000_000).saturating_sub(self.polled.replace(now).0 / 1_000_000);
         let elapsed_ms = elapsed_ms.min(HUNG_POLL_GAP_MS_MAX);
         let mut is_hung = false;
-        for (kind, timer) in OPERATIONS.into_iter().zip(&watch.timers) {
-            let completions = match kind {
-                Operation::Read => shared.chunks.changed().generation(),
-                Operation::Write | Operation::Flush | Operation::Allocate => {
-                    shared.load.writes_ended()
-                }
-            };
+        for (kind, timer) in OPERATIONS.into_iter().zip(&self.timers) {
+            let completions = completions(kind);
             // A log that is queued behind the writes of other logs is as stuck as they are.
             let is_queued = kind == Operation::Write
-                && self.0.waits_for_turn.get()
+                && is_queued
                 && (!timer.is_running.get() || timer.shard_completions.get() == completions);
             is_hung |= timer.poll(
                 timer.pending.get() > 0 || is_queued,

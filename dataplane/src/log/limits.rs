@@ -39,6 +39,39 @@ pub const GATHERED_BYTES: usize = 256 * 1024;
 pub const GATHERING_MS_MAX: u64 = 100;
 pub const GATHERING_PARTS_OF_FLUSH: u64 = 10;
 
+/// Larger batches bypass the journal: a write of their own is efficient, and a second copy is not.
+pub const JOURNAL_ENTRY_BYTES_MAX: usize = LARGE_WRITE_BYTES;
+
+/// So does a log that appends this many bytes within one interval.
+pub const JOURNAL_BYPASS_BYTES: usize = 512 * 1024;
+pub const JOURNAL_INTERVAL_MS: u64 = 100;
+
+/// The journal is used while at least this many other logs append within one interval. With fewer, it would save few writes.
+pub const JOURNAL_ACTIVE_LOGS_MIN: usize = 4;
+
+/// A shard with this many logs prepares its journal before it is needed.
+pub const JOURNAL_PREPARED_LOGS_MIN: usize = 64;
+
+/// The most buffers in the journal of one shard, which bounds the time of a replay, and in one journal write.
+pub const JOURNAL_SLOTS_MAX: usize = 1024;
+pub const JOURNAL_WRITE_SLOTS_MAX: usize = 8;
+
+/// A log is written back once it has staged this much, or its oldest staged batch is this old.
+pub const STAGED_BYTES_MAX: usize = 192 * 1024;
+pub const STAGED_BATCHES_MAX: usize = 1024;
+pub const STAGED_MS_MAX: u64 = 30_000;
+
+/// Write-backs that one shard has in flight: few while the journal has space, so that they do not delay its writes.
+pub const WRITE_BACKS_CALM_MAX: usize = 4;
+pub const WRITE_BACKS_MAX: usize = SHARD_WRITES_IN_FLIGHT_MAX;
+
+/// Write-backs that are due only to their age start at least this far apart.
+pub const WRITE_BACK_AGED_APART_MS: u64 = 5;
+
+/// Segment files that a replay completes at the same time, and the most that it reads of one at once.
+pub const REPLAY_FILES_AT_ONCE: usize = 32;
+pub const REPLAY_WINDOW_BYTES: usize = 256 * 1024;
+
 /// Space that is prepared ahead of the writes grows from the first to the second of these.
 pub const EXTENT_BYTES_MIN: u64 = 64 * 1024;
 pub const EXTENT_BYTES_MAX: u64 = 32 * 1024 * 1024;

@@ -10,17 +10,17 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::limits::{PRODUCER_BATCHES, PRODUCERS_MAX};
-use super::types::{AppendError, Offset};
+use crate::log::limits::{PRODUCER_BATCHES, PRODUCERS_MAX};
+use crate::log::types::{AppendError, Offset};
 
 /// One batch as its producer numbers it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ProducerBatch {
-    pub(super) first_sequence: i32,
-    pub(super) last_sequence: i32,
-    pub(super) base_offset: Offset,
-    pub(super) last_offset: Offset,
-    pub(super) log_append_time_ms: i64,
+pub(crate) struct ProducerBatch {
+    pub(crate) first_sequence: i32,
+    pub(crate) last_sequence: i32,
+    pub(crate) base_offset: Offset,
+    pub(crate) last_offset: Offset,
+    pub(crate) log_append_time_ms: i64,
 }
 
 impl ProducerBatch {
@@ -36,14 +36,14 @@ impl ProducerBatch {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Producer {
-    pub(super) epoch: i16,
+pub(crate) struct Producer {
+    pub(crate) epoch: i16,
     /// When this producer last appended.
-    pub(super) last_ms: i64,
+    pub(crate) last_ms: i64,
     /// How many records it has appended without a gap in their sequences, up to [`ROW_MAX`].
-    pub(super) in_row: u32,
+    pub(crate) in_row: u32,
     /// Oldest first, at most [`PRODUCER_BATCHES`].
-    pub(super) batches: VecDeque<ProducerBatch>,
+    pub(crate) batches: VecDeque<ProducerBatch>,
 }
 
 /// Sequences run from 0 to 2^31-1 and then begin again at 0.
@@ -54,7 +54,7 @@ const ROW_MAX: i64 = 1 << 30;
 
 /// A batch that was appended before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Repeated {
+pub(crate) enum Repeated {
     This(ProducerBatch),
     /// Somewhere before this one.
     Before(ProducerBatch),
@@ -62,14 +62,24 @@ pub(super) enum Repeated {
 
 /// What a producer's batch carries in its header.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sequenced {
-    pub(super) producer_id: i64,
-    pub(super) epoch: i16,
-    pub(super) first_sequence: i32,
-    pub(super) last_offset_delta: i32,
+pub(crate) struct Sequenced {
+    pub(crate) producer_id: i64,
+    pub(crate) epoch: i16,
+    pub(crate) first_sequence: i32,
+    pub(crate) last_offset_delta: i32,
 }
 
 impl Sequenced {
+    /// `None` unless an idempotent producer sent the batch. Control batches carry no sequence.
+    pub(crate) fn of(header: &wire::BatchHeader) -> Option<Sequenced> {
+        (header.producer_id >= 0 && header.base_sequence >= 0).then_some(Sequenced {
+            producer_id: header.producer_id,
+            epoch: header.producer_epoch,
+            first_sequence: header.base_sequence,
+            last_offset_delta: header.last_offset_delta,
+        })
+    }
+
     fn last_sequence(&self) -> i32 {
         ((i64::from(self.first_sequence) + i64::from(self.last_offset_delta)) % SEQUENCES) as i32
     }
@@ -81,7 +91,7 @@ impl Sequenced {
 
 impl Producer {
     /// As far as the batches that are remembered tell.
-    pub(super) fn row_of<'a>(batches: impl IntoIterator<Item = &'a ProducerBatch>) -> u32 {
+    pub(crate) fn row_of<'a>(batches: impl IntoIterator<Item = &'a ProducerBatch>) -> u32 {
         let row = batches
             .into_iter()
             .fold((None, 0), |(last, in_row), batch| {
@@ -149,13 +159,13 @@ pub struct ActiveProducer {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Producers {
+pub(crate) struct Producers {
     states: BTreeMap<i64, Producer>,
 }
 
 impl Producers {
     /// `Ok(None)`: the batch may be appended. `Ok(Some(_))`: it has been before.
-    pub(super) fn check(&self, batch: &Sequenced) -> Result<Option<Repeated>, AppendError> {
+    pub(crate) fn check(&self, batch: &Sequenced) -> Result<Option<Repeated>, AppendError> {
         let Some(producer) = self.states.get(&batch.producer_id) else {
             return Ok(None);
         };
@@ -193,7 +203,7 @@ impl Producers {
     }
 
     /// Notes a batch that was appended.
-    pub(super) fn append(
+    pub(crate) fn append(
         &mut self,
         batch: &Sequenced,
         base_offset: Offset,
@@ -231,35 +241,35 @@ impl Producers {
     }
 
     /// The producers whose remembered batches all start at or behind `offset`.
-    pub(super) fn only_from(&self, offset: Offset) -> BTreeSet<i64> {
+    pub(crate) fn only_from(&self, offset: Offset) -> BTreeSet<i64> {
         let is_behind = |it: &Producer| it.batches.iter().all(|it| it.base_offset >= offset);
         let behind = self.iter().filter(|(_, producer)| is_behind(producer));
         behind.map(|(id, _)| id).collect()
     }
 
     /// Forgets the batches from `offset` on. `first_removed` has the first of them for the producers of [`Producers::only_from`].
-    pub(super) fn rewind(&mut self, offset: Offset, first_removed: &BTreeMap<i64, Sequenced>) {
+    pub(crate) fn rewind(&mut self, offset: Offset, first_removed: &BTreeMap<i64, Sequenced>) {
         (self.states).retain(|id, producer| producer.rewind(offset, first_removed.get(id)));
     }
 
-    pub(super) fn expire(&mut self, now_ms: i64, expiration_ms: i64) {
+    pub(crate) fn expire(&mut self, now_ms: i64, expiration_ms: i64) {
         self.states
             .retain(|_, producer| now_ms.saturating_sub(producer.last_ms) < expiration_ms);
     }
 
-    pub(super) fn knows(&self, producer_id: i64) -> bool {
+    pub(crate) fn knows(&self, producer_id: i64) -> bool {
         self.states.contains_key(&producer_id)
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.states.len()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (i64, &Producer)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (i64, &Producer)> {
         self.states.iter().map(|(id, producer)| (*id, producer))
     }
 
-    pub(super) fn active(&self) -> Vec<ActiveProducer> {
+    pub(crate) fn active(&self) -> Vec<ActiveProducer> {
         let active = self.iter().map(|(id, producer)| ActiveProducer {
             id,
             epoch: producer.epoch,
@@ -273,7 +283,7 @@ impl Producers {
     }
 
     /// Puts back what a checkpoint stored.
-    pub(super) fn restore(&mut self, producer_id: i64, producer: Producer) {
+    pub(crate) fn restore(&mut self, producer_id: i64, producer: Producer) {
         self.states.insert(producer_id, producer);
     }
 

@@ -1,14 +1,18 @@
 //! How far a log has come.
 //!
 //! ```text
-//! log start <= flushed <= written <= kept <= log end
+//! log start <= synced <= written <= kept <= log end
+//!              synced <= flushed <= kept
 //! log start <= high watermark <= log end: what its owner lets consumers see
 //! ```
-//! What is kept survives the death of the process: written, or in memory that does too.
+//! `written` and `synced` describe the segment files. Everything before `flushed` survives a power loss, in a synced segment or in the
+//! journal. Everything before `kept` survives the death of the process.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::ops::Range;
 
-use super::types::Offset;
+use crate::log::types::Offset;
 
 /// Whether the log's writer has what it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,13 +44,16 @@ pub trait LogOwner {
     fn hindered(&self);
 }
 
-pub(super) struct Progress {
+pub(crate) struct Progress {
     log_start: Cell<Offset>,
     log_end: Cell<Offset>,
     written: Cell<Offset>,
     /// What is only in memory, which survives the process.
     kept: Cell<Offset>,
+    synced: Cell<Offset>,
     flushed: Cell<Offset>,
+    /// Offsets that the journal holds, and that follow some which are not flushed yet.
+    journaled: RefCell<VecDeque<Range<Offset>>>,
     high_watermark: Cell<Offset>,
     poisoned: Cell<bool>,
     supply: Cell<Supply>,
@@ -54,7 +61,7 @@ pub(super) struct Progress {
 
 impl Progress {
     /// Everything up to `log_end` is flushed.
-    pub(super) fn new(log_start: Offset, log_end: Offset, high_watermark: Offset) -> Progress {
+    pub(crate) fn new(log_start: Offset, log_end: Offset, high_watermark: Offset) -> Progress {
         assert!(
             log_start <= high_watermark && high_watermark <= log_end,
             "the high watermark must be between the log start and end offsets"
@@ -64,7 +71,9 @@ impl Progress {
             log_end: Cell::new(log_end),
             written: Cell::new(log_end),
             kept: Cell::new(log_end),
+            synced: Cell::new(log_end),
             flushed: Cell::new(log_end),
+            journaled: RefCell::default(),
             high_watermark: Cell::new(high_watermark),
             poisoned: Cell::new(false),
             supply: Cell::new(Supply::Enough),
@@ -72,49 +81,55 @@ impl Progress {
     }
 
     /// The log was cut, and everything up to `log_end` is flushed.
-    pub(super) fn cut_to(&self, log_start: Offset, log_end: Offset) {
+    pub(crate) fn cut_to(&self, log_start: Offset, log_end: Offset) {
         self.log_start.set(log_start);
         self.log_end.set(log_end);
         self.written.set(log_end);
         self.kept.set(log_end);
+        self.synced.set(log_end);
         self.flushed.set(log_end);
+        self.journaled.take();
         let high_watermark = self.high_watermark.get().clamp(log_start, log_end);
         self.high_watermark.set(high_watermark);
     }
 
-    pub(super) fn log_start(&self) -> Offset {
+    pub(crate) fn log_start(&self) -> Offset {
         self.log_start.get()
     }
 
-    pub(super) fn log_end(&self) -> Offset {
+    pub(crate) fn log_end(&self) -> Offset {
         self.log_end.get()
     }
 
-    pub(super) fn written(&self) -> Offset {
+    pub(crate) fn written(&self) -> Offset {
         self.written.get()
     }
 
-    pub(super) fn kept(&self) -> Offset {
-        self.kept.get().max(self.written.get())
+    pub(crate) fn kept(&self) -> Offset {
+        self.kept.get().max(self.written()).max(self.flushed())
     }
 
-    pub(super) fn flushed(&self) -> Offset {
+    pub(crate) fn synced(&self) -> Offset {
+        self.synced.get()
+    }
+
+    pub(crate) fn flushed(&self) -> Offset {
         self.flushed.get()
     }
 
-    pub(super) fn high_watermark(&self) -> Offset {
+    pub(crate) fn high_watermark(&self) -> Offset {
         self.high_watermark.get()
     }
 
-    pub(super) fn is_poisoned(&self) -> bool {
+    pub(crate) fn is_poisoned(&self) -> bool {
         self.poisoned.get()
     }
 
-    pub(super) fn supply(&self) -> Supply {
+    pub(crate) fn supply(&self) -> Supply {
         self.supply.get()
     }
 
-    pub(super) fn appended(&self, log_end: Offset) {
+    pub(crate) fn appended(&self, log_end: Offset) {
         assert!(
             log_end > self.log_end.get(),
             "an append must advance the log end offset"
@@ -122,7 +137,7 @@ impl Progress {
         self.log_end.set(log_end);
     }
 
-    pub(super) fn advance_kept(&self, kept: Offset) {
+    pub(crate) fn advance_kept(&self, kept: Offset) {
         assert!(
             kept <= self.log_end.get(),
             "the buffered offset exceeds the log end offset"
@@ -130,7 +145,7 @@ impl Progress {
         self.kept.set(self.kept.get().max(kept));
     }
 
-    pub(super) fn advance_written(&self, written: Offset) {
+    pub(crate) fn advance_written(&self, written: Offset) {
         assert!(
             written <= self.log_end.get(),
             "the written offset exceeds the log end offset"
@@ -138,15 +153,38 @@ impl Progress {
         self.written.set(self.written.get().max(written));
     }
 
-    pub(super) fn advance_flushed(&self, flushed: Offset) {
+    pub(crate) fn advance_synced(&self, synced: Offset) {
         assert!(
-            flushed <= self.written.get(),
-            "the flushed offset exceeds the written offset"
+            synced <= self.written.get(),
+            "the synced offset exceeds the written offset"
         );
-        self.flushed.set(self.flushed.get().max(flushed));
+        self.synced.set(self.synced.get().max(synced));
+        self.advance_flushed(synced);
     }
 
-    pub(super) fn advance_log_start(&self, log_start: Offset) {
+    /// The journal holds these offsets durably. They count as flushed once all earlier ones do.
+    pub(crate) fn journaled(&self, offsets: Range<Offset>) {
+        if offsets.start <= self.flushed() {
+            return self.advance_flushed(offsets.end);
+        }
+        let mut journaled = self.journaled.borrow_mut();
+        match journaled.back_mut() {
+            Some(last) if last.end == offsets.start => last.end = offsets.end,
+            _ => journaled.push_back(offsets),
+        }
+    }
+
+    fn advance_flushed(&self, end: Offset) {
+        let mut flushed = self.flushed().max(end);
+        let mut journaled = self.journaled.borrow_mut();
+        while let Some(next) = journaled.front().filter(|next| next.start <= flushed) {
+            flushed = flushed.max(next.end);
+            journaled.pop_front();
+        }
+        self.flushed.set(flushed);
+    }
+
+    pub(crate) fn advance_log_start(&self, log_start: Offset) {
         assert!(
             log_start <= self.high_watermark.get(),
             "the log start offset exceeds the high watermark"
@@ -154,7 +192,7 @@ impl Progress {
         self.log_start.set(self.log_start.get().max(log_start));
     }
 
-    pub(super) fn set_high_watermark(&self, high_watermark: Offset) {
+    pub(crate) fn set_high_watermark(&self, high_watermark: Offset) {
         assert!(
             high_watermark >= self.high_watermark.get() && high_watermark <= self.log_end.get(),
             "the high watermark must not decrease or exceed the log end offset"
@@ -163,12 +201,12 @@ impl Progress {
     }
 
     /// No append from now on.
-    pub(super) fn poison(&self) {
+    pub(crate) fn poison(&self) {
         self.poisoned.set(true);
     }
 
     /// The writer has no better supply than this until [`Progress::go_on`]; true if that is news.
-    pub(super) fn lacks(&self, supply: Supply) -> bool {
+    pub(crate) fn lacks(&self, supply: Supply) -> bool {
         let worse = supply > self.supply.get();
         if worse {
             self.supply.set(supply);
@@ -177,7 +215,34 @@ impl Progress {
     }
 
     /// True if it was stalled.
-    pub(super) fn go_on(&self) -> bool {
+    pub(crate) fn go_on(&self) -> bool {
         self.supply.replace(Supply::Enough) == Supply::Stalled
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flushed_is_the_prefix_that_segments_and_the_journal_cover_together() {
+        let progress = Progress::new(Offset(0), Offset(0), Offset(0));
+        progress.appended(Offset(10));
+        progress.journaled(Offset(0)..Offset(1));
+        progress.journaled(Offset(3)..Offset(4));
+        progress.journaled(Offset(4)..Offset(5));
+        progress.journaled(Offset(8)..Offset(9));
+        assert_eq!(
+            (progress.flushed(), progress.kept()),
+            (Offset(1), Offset(1))
+        );
+        progress.advance_written(Offset(8));
+        progress.advance_synced(Offset(3));
+        assert_eq!(progress.flushed(), Offset(5));
+        progress.advance_synced(Offset(8));
+        assert_eq!(
+            (progress.flushed(), progress.synced()),
+            (Offset(9), Offset(8))
+        );
     }
 }

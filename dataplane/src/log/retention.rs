@@ -3,9 +3,12 @@
 
 use std::rc::Rc;
 
-use super::segment::Segment;
-use super::{Log, LogError, Offset, start_marker};
 use crate::io::Io;
+use crate::log::format::start_marker;
+use crate::log::handle::Log;
+use crate::log::segments::segment::Segment;
+use crate::log::segments::set::Segments;
+use crate::log::types::{LogConfig, LogError, Offset};
 use crate::task::select::until;
 
 const SEAL_WAIT_MS: u64 = 1000;
@@ -20,12 +23,16 @@ impl<I: Io> Log<I> {
             .borrow_mut()
             .expire(now_ms, config.producer_expiration_ms);
         // A truncation replaces the segments, and may begin at any await.
-        let must_wait = || self.0.closed.get() || self.is_being_cut();
+        let must_wait = || self.0.state.is_closed() || self.is_being_cut();
         if must_wait() {
             return Ok(0);
         }
-        self.give_back_unwanted().await;
-        self.learn_ages().await;
+        self.0.allocator.give_back_unwanted().await;
+        if config.retention_ms >= 0 {
+            for segment in self.0.state.segments.snapshot() {
+                segment.load_changed_ms(&self.0.state.io).await;
+            }
+        }
         if !must_wait()
             && let Some(rolled) = self.roll_if_all_is_due(now_ms)
         {
@@ -37,67 +44,62 @@ impl<I: Io> Log<I> {
         let closed = self.segments() - 1;
         let due = self.count_due(now_ms, closed).min(self.count_sealed());
         if due > 0 {
-            self.doom(due);
+            self.expire(due);
         }
-        self.free_doomed().await?;
+        self.free_expired().await?;
         Ok(due)
     }
 
     /// Gives up what lies before `to`, for good once this returns. Files that hold nothing else go when retention comes by.
     pub async fn delete_before(&self, to: Offset) -> Result<(), LogError> {
         self.cut_has_ended().await;
-        self.poisoned()?;
+        self.0.state.check_not_poisoned()?;
         let to = to.min(self.high_watermark());
         if to > self.log_start() {
-            self.0.progress.advance_log_start(to);
-            self.0.epochs.borrow_mut().forget_before(to);
+            self.0.state.progress.advance_log_start(to);
+            self.0.state.epochs.borrow_mut().forget_before(to);
         }
         // Whoever asked before may not have waited for this.
-        if to <= self.0.checkpointed.get().0.max(Offset(0)) {
+        if to <= self.0.checkpointer.stored_start().max(Offset(0)) {
             return Ok(());
         }
         self.store_checkpoint(false).await
     }
 
     /// Moves the log start behind the oldest segments. No reader finds them any more.
-    fn doom(&self, due: usize) {
-        let mut segments = self.0.segments.borrow_mut();
-        let doomed = segments.drain(..due);
-        let mut warm = self.0.warm.borrow_mut();
-        for segment in doomed {
-            warm.retain(|known| !Rc::ptr_eq(known, &segment));
-            self.0.doomed.borrow_mut().push_back(segment);
-        }
-        let log_start = segments[0].base;
-        self.0.progress.advance_log_start(log_start);
-        self.0.epochs.borrow_mut().forget_before(log_start);
+    fn expire(&self, due: usize) {
+        let log_start = self.0.state.segments.expire(due);
+        self.0.state.progress.advance_log_start(log_start);
+        self.0.state.epochs.borrow_mut().forget_before(log_start);
     }
 
     /// Removes the files of what is below the log start. The disk may forget their names in any order, so that a power loss could leave
     /// a gap: a checkpoint tells recovery the log start first. Where none can be stored, on a full disk or of a poisoned log, the files
     /// go one by one from the oldest on, each for good before the next; but not the last one of all, which alone says then what offset
     /// comes next.
-    async fn free_doomed(&self) -> Result<(), LogError> {
+    async fn free_expired(&self) -> Result<(), LogError> {
+        let segments = &self.0.state.segments;
+        let oldest = || segments.with_expired(|expired| expired.front().cloned());
         loop {
-            let Some(segment) = self.0.doomed.borrow().front().cloned() else {
+            let Some(segment) = oldest() else {
                 return Ok(());
             };
             if !self.start_is_stored(&segment) && self.store_checkpoint(false).await.is_err() {
-                if self.0.doomed.borrow().len() == 1 && self.is_empty_on_disk() {
+                if segments.with_expired(Segments::len) == 1 && self.is_empty_on_disk() {
                     return Ok(());
                 }
                 tracing::debug!(segment = %segment.base, "cannot write the checkpoint; deleting the segment without it");
             }
-            let _pass = self.0.replacing.enter().await;
-            if self.0.deleted.get() {
+            let _pass = self.0.state.file_lock.enter().await;
+            if self.0.state.is_deleted() {
                 return Ok(());
             }
             // After a truncation its file is gone, and its name may belong to a new segment.
-            if !(self.0.doomed.borrow().front()).is_some_and(|it| Rc::ptr_eq(it, &segment)) {
+            if !oldest().is_some_and(|it| Rc::ptr_eq(&it, &segment)) {
                 continue;
             }
             // An empty file needs no block. If even that cannot be made before the segment is freed, it can afterwards.
-            let (io, directory) = (&self.0.io, &self.0.directory);
+            let (io, directory) = (&self.0.state.io, &self.0.state.directory);
             let mark = async || {
                 let created = start_marker::create(io, directory, segment.next.get());
                 created.await.is_ok()
@@ -108,73 +110,73 @@ impl<I: Io> Log<I> {
                 mark().await;
             }
             if !self.start_is_stored(&segment) {
-                self.0.io.sync_directory(&self.0.directory).await?;
+                self.0
+                    .state
+                    .io
+                    .sync_directory(&self.0.state.directory)
+                    .await?;
             }
-            let mut doomed = self.0.doomed.borrow_mut();
-            doomed.retain(|known| !Rc::ptr_eq(known, &segment));
+            segments.forget_expired(&segment);
         }
     }
 
     async fn free(&self, segment: &Rc<Segment<I>>) -> Result<(), LogError> {
-        // The caller's, and the one in the list of the doomed.
+        // The caller's, and the one in the list of expired segments.
         const HANDLES: usize = 2;
-        if self.start_is_stored(segment) && self.recycle(segment, HANDLES).await {
+        if self.start_is_stored(segment) && self.0.allocator.recycle(segment, HANDLES).await {
             return Ok(());
         }
-        let spares = &self.0.shared.spares;
-        Ok(segment.free(&self.0.io, spares, HANDLES).await?)
+        Ok(self.0.allocator.free(segment, HANDLES).await?)
     }
 
     /// Whether nothing lies on the disk for good that comes behind the log start.
     fn is_empty_on_disk(&self) -> bool {
-        self.0.progress.flushed() <= self.log_start()
+        self.synced() <= self.log_start()
     }
 
     /// Whether recovery would know that the log begins behind this segment.
     fn start_is_stored(&self, segment: &Segment<I>) -> bool {
-        segment.next.get() <= self.0.checkpointed.get().0
+        segment.next.get() <= self.0.checkpointer.stored_start()
     }
 
     /// Where everything is due, the active segment is closed first, so that it can go with the others, as in Kafka.
     fn roll_if_all_is_due(&self, now_ms: i64) -> Option<Rc<Segment<I>>> {
-        let active = self.0.active();
+        let active = self.0.state.segments.active();
         let may_roll = !self.is_poisoned() && !self.is_stalled() && active.bytes() > 0;
         let all = self.segments();
         if !may_roll || self.count_due(now_ms, all) < all {
             return None;
         }
-        self.0.roll();
-        // With its last write completed long ago, nothing else would seal it.
-        self.seal_what_is_complete();
+        self.0.writer.roll_and_seal();
         Some(Rc::clone(&active.segment))
     }
 
     /// Waits for a sealing that was begun; one that takes its time is left to the next pass.
     async fn sealed_soon(&self, segment: &Segment<I>) {
-        let io = &self.0.io;
-        let sealed = async {
-            loop {
-                let generation = self.0.changed.generation();
-                if segment.sealed.get() || self.is_poisoned() {
-                    return;
-                }
-                self.0.changed.changed_since(generation).await;
-            }
-        };
+        let io = &self.0.state.io;
+        let sealed = self
+            .0
+            .state
+            .until(|| segment.sealed.get() || self.is_poisoned());
         let _ = until(io, io.now().after_ms(SEAL_WAIT_MS), sealed).await;
     }
 
     /// The oldest segments that nobody writes any more.
     fn count_sealed(&self) -> usize {
-        let segments = self.0.segments.borrow();
-        let sealed = segments.iter().take_while(|segment| segment.sealed.get());
-        sealed.count()
+        let segments = &self.0.state.segments;
+        segments.with_live(|live| live.iter().take_while(|it| it.sealed.get()).count())
     }
 
     /// How many of the `among` oldest segments are due; only those whose records consumers could read.
     fn count_due(&self, now_ms: i64, among: usize) -> usize {
-        let retention_bytes = self.config().retention_bytes;
-        let segments = self.0.segments.borrow();
+        let LogConfig {
+            retention_bytes,
+            retention_ms,
+            ..
+        } = self.config();
+        let is_aged =
+            |newest_ms: i64| retention_ms >= 0 && now_ms.saturating_sub(newest_ms) > retention_ms;
+        let segments = self.0.state.segments.snapshot();
         let mut excess = match u64::try_from(retention_bytes) {
             Ok(kept) => self.bytes().saturating_sub(kept),
             Err(_) => 0,
@@ -188,7 +190,7 @@ impl<I: Io> Log<I> {
                 excess = excess.saturating_sub(bytes);
                 let is_deleted = segment.next.get() <= self.log_start();
                 segment.next.get() <= self.high_watermark()
-                    && (too_large || is_deleted || self.is_aged(segment, now_ms))
+                    && (too_large || is_deleted || segment.newest_ms().is_some_and(is_aged))
             })
             .count()
     }

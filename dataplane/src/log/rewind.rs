@@ -4,22 +4,22 @@ use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 
-use super::checkpoint::{Checkpoint, RecoveryPoint};
-use super::limits::SEGMENTS_MAX;
-use super::producers::{Producers, Sequenced};
-use super::scan::Scanner;
-use super::segment::Segment;
-use super::types::Offset;
-use super::{Log, sequenced_header};
 use crate::io::Io;
+use crate::log::format::checkpoint::{Checkpoint, RecoveryPoint};
+use crate::log::handle::Log;
+use crate::log::limits::SEGMENTS_MAX;
+use crate::log::producers::{Producers, Sequenced};
+use crate::log::segments::scan::Scanner;
+use crate::log::segments::segment::Segment;
+use crate::log::types::Offset;
 
 impl<I: Io> Log<I> {
     /// The checkpoint of the log without the batches from `point` on. Everything is flushed, and nothing is appended meanwhile.
     pub(super) async fn checkpoint_at(&self, point: RecoveryPoint) -> io::Result<Checkpoint> {
-        let segments = self.0.segments.borrow().clone();
+        let segments = self.0.state.segments.snapshot();
         let (closed, removed): (Vec<_>, Vec<_>) =
             (segments.into_iter()).partition(|segment| segment.base < point.segment);
-        let mut epochs = self.0.epochs.borrow().clone();
+        let mut epochs = self.0.state.epochs.borrow().clone();
         epochs.truncate(point.offset);
         let mut producers = self.0.producers.borrow().clone();
         let first_removed = self.first_removed(&producers, &removed, point).await?;
@@ -51,12 +51,12 @@ impl<I: Io> Log<I> {
             if wanted.is_empty() {
                 break;
             }
-            let mut scanner = Scanner::open(&self.0.io, segment.path()).await?;
+            let mut scanner = Scanner::open(&self.0.state.io, segment.path()).await?;
             while !wanted.is_empty()
                 && let Some(header) = scanner.header(position, next..=next).await?
                 && let Ok(bytes) = header.batch_bytes()
             {
-                if let Some(batch) = sequenced_header(&header)
+                if let Some(batch) = Sequenced::of(&header)
                     && wanted.remove(&batch.producer_id)
                 {
                     found.insert(batch.producer_id, batch);

@@ -1,30 +1,46 @@
-//! What the logs of one shard share: memory for recent and for old bytes, and segment files prepared ahead of need.
+//! What the logs of one shard share: the journal, memory for recent and for old bytes, and segment files prepared ahead of need.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use super::backlog::{Backlog, MemoryCheck};
-use super::cache::TailCache;
-use super::chunks::ChunkCache;
-use super::load::WriteLoad;
-use super::notes::LogName;
-use super::spare::SpareSegments;
 use crate::io::{Buffer, Instant};
+use crate::log::journal::handle::Journal;
+use crate::log::memory::backlog::{Backlog, MemoryCheck};
+use crate::log::memory::cache::TailCache;
+use crate::log::memory::chunks::ChunkCache;
+use crate::log::memory::notes::LogName;
+use crate::log::segments::spare::SpareSegments;
+use crate::log::write::load::WriteLoad;
 
 pub struct LogShared {
-    pub(super) tails: TailCache,
-    pub(super) chunks: ChunkCache,
+    pub(crate) tails: TailCache,
+    pub(crate) chunks: ChunkCache,
     pub spares: SpareSegments,
-    pub(super) load: WriteLoad,
+    pub(crate) load: WriteLoad,
+    pub journal: Journal,
     kept: Option<KeptMemory>,
     recycled: Cell<u64>,
+    counts: Cell<WriteCounts>,
+}
+
+/// What the logs of a shard have appended and written. Bytes written over bytes appended is the write amplification.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WriteCounts {
+    pub appended_bytes: u64,
+    /// These include the zeros that are written ahead of the batches.
+    pub segment_writes: u64,
+    pub segment_bytes: u64,
+    pub journal_writes: u64,
+    pub journal_bytes: u64,
+    /// Appends that waited for space in the journal.
+    pub journal_waits: u64,
 }
 
 /// Buffers that survive the process, with notes of what they hold.
 pub struct KeptMemory {
     data: PathBuf,
-    pub(super) backlog: Backlog,
+    pub(crate) backlog: Backlog,
 }
 
 impl KeptMemory {
@@ -51,11 +67,13 @@ impl LogShared {
             load: WriteLoad::default(),
             kept,
             recycled: Cell::new(0),
+            journal: Journal::default(),
+            counts: Cell::default(),
         })
     }
 
     /// `None` where nothing is kept.
-    pub(super) fn name_of(&self, directory: &Path) -> Option<Rc<LogName>> {
+    pub(crate) fn name_of(&self, directory: &Path) -> Option<Rc<LogName>> {
         LogName::new(&self.kept.as_ref()?.data, directory).map(Rc::new)
     }
 
@@ -92,7 +110,19 @@ impl LogShared {
         self.recycled.take()
     }
 
-    pub(super) fn note_recycled(&self) {
+    /// The counts since the last call.
+    pub fn take_write_counts(&self) -> WriteCounts {
+        self.counts.take()
+    }
+
+    #[inline]
+    pub(crate) fn count(&self, update: impl FnOnce(&mut WriteCounts)) {
+        let mut counts = self.counts.get();
+        update(&mut counts);
+        self.counts.set(counts);
+    }
+
+    pub(crate) fn note_recycled(&self) {
         self.recycled.set(self.recycled.get() + 1);
     }
 
@@ -105,7 +135,7 @@ impl LogShared {
         }
     }
 
-    pub(super) fn backlog(&self) -> Option<&Backlog> {
+    pub(crate) fn backlog(&self) -> Option<&Backlog> {
         self.kept.as_ref().map(|kept| &kept.backlog)
     }
 }

@@ -1,7 +1,7 @@
 //! Cuts a log's end off, where a follower's log departed from its leader's (KIP-101).
 //!
 //! ```text
-//! wait until nothing is on its way to the files
+//! wait until nothing is on its way to the files, and void the log's journal entries
 //! store the checkpoint that the log will have after the cut (rewind.rs)
 //! files from the newest on:   index, segment, each gone for good before the next
 //! the segment that is cut:    index replaced, then the file cut and flushed
@@ -14,17 +14,16 @@ use std::future::Future;
 use std::io;
 use std::rc::Rc;
 
-use super::checkpoint::{Checkpoint, RecoveryPoint};
-use super::flush::CHECKPOINT_FILE;
-use super::gate::Pass;
-use super::limits::READ_AT_OPEN_BYTES_MAX;
-use super::recovery::{self, Recovered};
-use super::segment::{Segment, ignore_missing};
-use super::shortage::{is_shortage, never_passes};
-use super::tail::Tail;
-use super::types::Offset;
-use super::{Log, LogError, ReadError, witness};
 use crate::io::{Io, OpenMode};
+use crate::log::format::checkpoint::{Checkpoint, RecoveryPoint};
+use crate::log::gate::Pass;
+use crate::log::handle::Log;
+use crate::log::limits::READ_AT_OPEN_BYTES_MAX;
+use crate::log::recovery::loader;
+use crate::log::recovery::witness;
+use crate::log::segments::segment::{Segment, ignore_missing};
+use crate::log::state::Lifecycle;
+use crate::log::types::{LogError, Offset, ReadError, is_shortage, never_passes};
 
 impl<I: Io> Log<I> {
     /// Removes every batch that ends behind `to`; returns where the log ends then: at `to`, or before the batch or the gap that `to` lies in.
@@ -33,7 +32,7 @@ impl<I: Io> Log<I> {
     pub async fn truncate(&self, to: Offset) -> Result<Offset, LogError> {
         if to >= self.log_end() {
             // Nothing was appended in an epoch that begins here, and the leader may have batches of older ones.
-            self.0.epochs.borrow_mut().truncate(self.log_end());
+            self.0.state.epochs.borrow_mut().truncate(self.log_end());
             return Ok(self.log_end());
         }
         self.alone(self.truncate_quiet(to)).await
@@ -51,15 +50,12 @@ impl<I: Io> Log<I> {
 
     /// Whether batches are being removed from its end.
     pub fn is_being_cut(&self) -> bool {
-        self.0.truncating.get()
+        self.0.state.is_truncating()
     }
 
     /// For who cuts it next, closes it, or removes its files.
     pub async fn cut_has_ended(&self) {
-        while self.is_being_cut() {
-            let generation = self.0.changed.generation();
-            self.0.changed.changed_since(generation).await;
-        }
+        self.0.state.until(|| !self.is_being_cut()).await;
     }
 
     /// Nothing is appended while the log's files are changed.
@@ -67,49 +63,52 @@ impl<I: Io> Log<I> {
         &self,
         change: impl Future<Output = Result<Offset, LogError>>,
     ) -> Result<Offset, LogError> {
-        if self.0.closed.get() {
+        if self.0.state.is_closed() {
             return Err(LogError::Closed);
         }
-        self.0.truncating.set(true);
+        self.0.state.lifecycle.set(Lifecycle::Truncating);
         let changed = change.await;
-        self.forget_truncated_corruption();
-        self.0.truncating.set(false);
+        self.0.reader.forget_truncated_corruption();
+        self.0.state.end_truncation();
         self.tell_owner();
         if let Err(LogError::Io(error)) = &changed {
-            self.poison("truncate the log", error);
+            self.0.writer.poison("truncate the log", error);
         }
-        self.0.owner.hindered();
-        self.0.changed.notify();
+        self.0.state.owner.hindered();
+        self.0.state.changed.notify();
         changed
     }
 
     /// Waits until nothing is on its way to the files, and keeps checkpoints and retention out.
     async fn exclude_writers(&self) -> Result<Pass, LogError> {
         self.flush().await?;
-        self.quiet().await;
-        let guard = self.0.replacing.enter().await;
-        self.poisoned()?;
-        // Everything is written. After a kill, bytes that the truncation removes must not count as lost.
-        self.0.tail.borrow().forget();
-        let (io, directory) = (&self.0.io, &self.0.directory);
+        self.0.writer.quiesce().await;
+        let guard = self.0.state.file_lock.enter().await;
+        self.0.state.check_not_poisoned()?;
+        // Everything is synced. After a crash, what the truncation removes must neither come back nor count as lost.
+        let cancel = async || self.0.writer.cancel_replay().await;
+        self.0.state.despite_shortage(cancel).await?;
+        let (io, directory) = (&self.0.state.io, &self.0.state.directory);
         let forget = async || {
             let names = io.list(directory).await?;
             witness::remove_except(io, directory, &names, None).await
         };
-        self.despite_shortage(forget).await?;
+        self.0.state.despite_shortage(forget).await?;
         Ok(guard)
     }
 
     /// All segments are gone before the new start is stored: recovery would take one behind it for a part of the log.
     async fn restart_at(&self, at: Offset) -> Result<Offset, LogError> {
         let forget = async || self.forget_all_but_the_start().await;
-        self.despite_shortage(forget).await?;
+        self.0.state.despite_shortage(forget).await?;
         let remove = async || self.remove_behind(None).await;
-        self.despite_shortage(remove).await?;
+        self.0.state.despite_shortage(remove).await?;
         let start = Checkpoint::of_start(at, at);
-        let store = async || self.replace_checkpoint(&start).await;
-        self.despite_shortage(store).await?;
-        self.despite_shortage(async || self.open_again().await)
+        let store = async || self.0.checkpointer.replace(&start).await;
+        self.0.state.despite_shortage(store).await?;
+        self.0
+            .state
+            .despite_shortage(async || self.open_again().await)
             .await?;
         Ok(self.log_end())
     }
@@ -120,7 +119,7 @@ impl<I: Io> Log<I> {
             return self.restart_at(self.log_start()).await;
         }
         let locate = async || self.first_removed_batch(to).await.map_err(unreadable);
-        let (segment, point) = self.despite_shortage(locate).await?;
+        let (segment, point) = self.0.state.despite_shortage(locate).await?;
         if point.offset <= self.log_start() {
             return self.restart_at(self.log_start()).await;
         }
@@ -130,20 +129,23 @@ impl<I: Io> Log<I> {
             .as_ref()
             .map(|it| it.prefix(point.position));
         let rewind = async || self.rewind_checkpoint(point).await;
-        self.despite_shortage(rewind).await?;
+        self.0.state.despite_shortage(rewind).await?;
         let remove = async || self.remove_behind(Some(&segment)).await;
-        self.despite_shortage(remove).await?;
+        self.0.state.despite_shortage(remove).await?;
         let cut = async || self.cut_segment(&segment, point.position).await;
-        self.despite_shortage(cut).await?;
+        self.0.state.despite_shortage(cut).await?;
         if let Some(index) = index.filter(|it| it.covered_bytes() > READ_AT_OPEN_BYTES_MAX) {
             // Without it recovery walks the whole segment, and finds the same.
             let _ = (self
                 .0
+                .state
                 .io
                 .replace_file(&segment.index_path(), index.encode()))
             .await;
         }
-        self.despite_shortage(async || self.open_again().await)
+        self.0
+            .state
+            .despite_shortage(async || self.open_again().await)
             .await?;
         Ok(self.log_end())
     }
@@ -153,21 +155,21 @@ impl<I: Io> Log<I> {
         &self,
         to: Offset,
     ) -> Result<(Rc<Segment<I>>, RecoveryPoint), ReadError> {
-        let place = self.locate(to).await?;
+        let place = self.0.reader.locate(to).await?;
         let (segment, position) = (place.segment, place.position);
         let point = RecoveryPoint {
             offset: place.offset,
             segment: segment.base,
             position,
         };
-        self.load_index(&segment).await?;
+        self.0.reader.load_index(&segment).await?;
         Ok((segment, point))
     }
 
     /// A checkpoint behind the cut must go: it would be believed once the log is that long again. One before it is replaced only to
     /// spare recovery work, so a full disk does not hold up that truncation.
     async fn rewind_checkpoint(&self, point: RecoveryPoint) -> io::Result<()> {
-        let must_go = self.0.checkpointed.get().1 > point.offset;
+        let must_go = self.0.checkpointer.stored_end() > point.offset;
         if self.config().has_gaps {
             // The offset at which the log will end is unknown.
             return self.forget_all_but_the_start().await;
@@ -176,7 +178,7 @@ impl<I: Io> Log<I> {
             return Ok(());
         }
         let checkpoint = self.checkpoint_at(point).await?;
-        match self.replace_checkpoint(&checkpoint).await {
+        match self.0.checkpointer.replace(&checkpoint).await {
             Err(error) if !must_go && is_shortage(&error) => Ok(()),
             stored => stored,
         }
@@ -185,36 +187,33 @@ impl<I: Io> Log<I> {
     /// Stores a checkpoint that says only where the log starts.
     async fn forget_all_but_the_start(&self) -> io::Result<()> {
         let log_start = self.log_start();
-        let bases: Vec<Offset> = self.0.segments.borrow().iter().map(|it| it.base).collect();
+        let bases: Vec<Offset> = (self.0.state.segments.snapshot().iter())
+            .map(|it| it.base)
+            .collect();
         let first = bases.into_iter().rfind(|base| *base <= log_start);
         let start = Checkpoint::of_start(log_start, first.unwrap_or(log_start));
-        self.replace_checkpoint(&start).await
-    }
-
-    async fn replace_checkpoint(&self, checkpoint: &Checkpoint) -> io::Result<()> {
-        let path = self.0.directory.join(CHECKPOINT_FILE);
-        self.0.io.replace_file(&path, checkpoint.encode()).await
+        self.0.checkpointer.replace(&start).await
     }
 
     async fn remove_behind(&self, kept: Option<&Rc<Segment<I>>>) -> io::Result<()> {
-        let io = &self.0.io;
-        self.0.active().file.replace(None);
-        let segments = self.0.segments.borrow().clone();
-        let deleted = self.0.doomed.borrow().clone();
+        let io = &self.0.state.io;
+        self.0.state.segments.active().file.replace(None);
+        let segments = self.0.state.segments.snapshot();
+        let deleted = self.0.state.segments.with_expired(Clone::clone);
         let behind = deleted.iter().chain(&segments).rev();
         let is_kept = |segment: &Rc<Segment<I>>| kept.is_some_and(|kept| Rc::ptr_eq(segment, kept));
         for segment in behind.take_while(|segment| !is_kept(segment)) {
             ignore_missing(io.remove_file(&segment.index_path()).await)?;
             ignore_missing(io.remove_file(segment.path()).await)?;
-            io.sync_directory(&self.0.directory).await?;
+            io.sync_directory(&self.0.state.directory).await?;
         }
         Ok(())
     }
 
     async fn cut_segment(&self, segment: &Segment<I>, position: u64) -> io::Result<()> {
-        let io = &self.0.io;
+        let io = &self.0.state.io;
         ignore_missing(io.remove_file(&segment.index_path()).await)?;
-        io.sync_directory(&self.0.directory).await?;
+        io.sync_directory(&self.0.state.directory).await?;
         let file = match io.open(segment.path(), OpenMode::Direct).await {
             // Its first write never began.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -225,41 +224,20 @@ impl<I: Io> Log<I> {
     }
 
     async fn open_again(&self) -> io::Result<()> {
-        let log = &*self.0;
-        self.forget_recycled().await;
-        let mut config = log.config.get();
+        let (parts, state) = (&*self.0, &*self.0.state);
+        parts.allocator.forget_recycled().await;
+        let mut config = self.config();
         config.flushed_before = Offset(0);
-        let recovered = recovery::recover(&log.io, &log.directory, config).await?;
-        let Recovered {
-            log_start,
-            log_end,
-            loss,
-            segments,
-            active,
-            epochs,
-            producers,
-            partial,
-            checkpointed,
-            bytes_since_checkpoint,
-            ..
-        } = recovered;
-        log.segments.replace(segments);
-        log.active.replace(active);
-        log.tail
-            .replace(Tail::new(partial, log.shared.name_of(&log.directory)));
-        log.spare.borrow_mut().clear();
-        log.producers.replace(producers);
-        log.epochs.replace(epochs);
-        log.read_ends.take();
-        log.warm.take();
-        log.unsealed.take();
-        log.doomed.take();
-        log.loss.set(loss);
-        log.dirty.take();
-        log.checkpointed.set(checkpointed);
-        log.bytes_since_checkpoint.set(bytes_since_checkpoint);
-        log.progress.cut_to(log_start, log_end);
-        log.start_clock(&log.active().segment);
+        let found = loader::recover(&state.io, &state.directory, config).await?;
+        found.active.segment.start_clock(&state.io, &self.config());
+        state.segments.reset(found.segments, found.active);
+        state.epochs.replace(found.epochs);
+        state.progress.cut_to(found.log_start, found.log_end);
+        parts.writer.reset(found.partial);
+        parts.reader.forget_positions();
+        (parts.checkpointer).reset(found.checkpointed, found.bytes_since_checkpoint);
+        parts.producers.replace(found.producers);
+        parts.loss.set(found.loss);
         Ok(())
     }
 }

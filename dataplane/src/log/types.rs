@@ -1,13 +1,14 @@
 //! The log's vocabulary: offsets, settings, and what can go wrong.
 
 use std::fmt;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::ops::RangeInclusive;
 
 use control_api::ids::LeaderEpoch;
+use wire::BatchHeader;
 
 /// A word of a buffer's notes. The test of their ordering puts loom's in its place.
-pub(super) type Note = std::sync::atomic::AtomicU64;
+pub(crate) type Note = std::sync::atomic::AtomicU64;
 
 /// A record's place in its partition, counted from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -50,7 +51,7 @@ pub struct LogConfig {
 
 impl LogConfig {
     /// The offsets that a batch may begin with where `next` is the one behind those before it.
-    pub(super) fn offsets_due(&self, next: Offset) -> RangeInclusive<Offset> {
+    pub(crate) fn offsets_due(&self, next: Offset) -> RangeInclusive<Offset> {
         let gap_max = if self.has_gaps {
             i64::from(i32::MAX)
         } else {
@@ -202,11 +203,70 @@ impl From<WaitError> for LogError {
 }
 
 /// Rounded down to whole blocks.
-pub(super) fn block_floor(position: u64) -> u64 {
+pub(crate) fn block_floor(position: u64) -> u64 {
     position - position % crate::io::BLOCK_BYTES as u64
 }
 
 /// Rounded up to whole blocks.
-pub(super) fn block_ceil(position: u64) -> u64 {
+pub(crate) fn block_ceil(position: u64) -> u64 {
     position.next_multiple_of(crate::io::BLOCK_BYTES as u64)
+}
+
+/// The place between two batches of a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Boundary {
+    pub(crate) position: u64,
+    /// No batch before it has this offset, and no batch after it has a lower one.
+    pub(crate) offset: Offset,
+}
+
+impl Boundary {
+    /// The end of a batch of `bytes` bytes that starts here.
+    pub(crate) fn after(self, header: &BatchHeader, bytes: u64) -> Boundary {
+        Boundary {
+            position: self.position + bytes,
+            offset: Offset(header.last_offset().saturating_add(1)),
+        }
+    }
+}
+
+/// ENFILE and EMFILE of Linux, which have no name in the standard library.
+const DESCRIPTORS_USED_UP: [i32; 2] = [23, 24];
+
+/// Whether an operation was refused because the system is short of something that may come back.
+pub fn is_shortage(error: &io::Error) -> bool {
+    let passes = matches!(
+        error.kind(),
+        ErrorKind::StorageFull
+            | ErrorKind::QuotaExceeded
+            | ErrorKind::OutOfMemory
+            | ErrorKind::WouldBlock
+    );
+    let code = error.raw_os_error();
+    passes || code.is_some_and(|code| DESCRIPTORS_USED_UP.contains(&code))
+}
+
+/// An error that no later attempt makes good, whatever its cause.
+pub(crate) fn never_passes(error: io::Error) -> io::Error {
+    io::Error::other(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_comes_back_is_told_from_what_is_broken() {
+        // EAGAIN, ENOMEM, ENFILE, EMFILE, ENOSPC, EDQUOT.
+        for code in [11, 12, 23, 24, 28, 122] {
+            assert!(is_shortage(&io::Error::from_raw_os_error(code)), "{code}");
+            let final_error = never_passes(io::Error::from_raw_os_error(code));
+            assert!(!is_shortage(&final_error), "{code}");
+        }
+        // EIO, ENOENT, EBADF, EROFS, EFBIG.
+        for code in [5, 2, 9, 30, 27] {
+            assert!(!is_shortage(&io::Error::from_raw_os_error(code)), "{code}");
+        }
+        assert!(!is_shortage(&ErrorKind::WriteZero.into()));
+    }
 }

@@ -71,7 +71,7 @@ impl CorruptionFamilies {
     }
 }
 
-fn register<F: Collector + Clone + 'static>(
+pub(super) fn register<F: Collector + Clone + 'static>(
     registry: &Registry,
     family: F,
 ) -> prometheus::Result<F> {

@@ -8,11 +8,13 @@ pub(crate) mod page;
 pub mod partitions;
 pub mod replicas;
 pub mod requests;
+mod writes;
 
 use self::corruption::CorruptionFamilies;
 use self::partitions::PartitionFamilies;
 use self::replicas::{ReplicaFamilies, ReplicaShare};
 use self::requests::{RequestCounts, RequestFamilies};
+use self::writes::WriteFamilies;
 use control_api::process::ProcessCollector;
 use prometheus::core::{AtomicU64, GenericLocalCounter};
 use prometheus::local::LocalHistogram;
@@ -73,6 +75,7 @@ pub struct Metrics {
     pub partitions: PartitionFamilies,
     pub replicas: ReplicaFamilies,
     pub corruption: CorruptionFamilies,
+    pub writes: WriteFamilies,
     pub connections: IntGaugeVec,
     pub shard_busy: GaugeVec,
     pub ring_enters: IntCounterVec,
@@ -175,6 +178,7 @@ impl Metrics {
             partitions,
             replicas: ReplicaFamilies::new(&registry)?,
             corruption: CorruptionFamilies::new(&registry)?,
+            writes: WriteFamilies::new(&registry)?,
             connections: gauges(
                 "millrace_connections_open",
                 "Open client connections.",

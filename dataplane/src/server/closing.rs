@@ -2,6 +2,7 @@
 
 use crate::io::Io;
 use crate::limits::CLOSES_AT_ONCE;
+use crate::log::journal;
 use crate::shard::Shard;
 use crate::task::event::Event;
 use crate::task::select;
@@ -51,4 +52,13 @@ pub(super) async fn close_partitions<I: Io>(shard: &Rc<Shard<I>>) -> bool {
             );
         }
     }
+}
+
+/// Returns whether that succeeded. If not, the next process replays the journal.
+pub(super) async fn close_journal<I: Io>(shard: &Shard<I>) -> bool {
+    let stopped = journal::stop(&shard.io, &shard.log_shared).await;
+    if let Err(error) = &stopped {
+        tracing::error!(shard = shard.id.0, %error, "cannot close the journal cleanly");
+    }
+    stopped.is_ok()
 }

@@ -105,6 +105,7 @@ impl<I: Io> Server<I> {
         }
         shard.stopping.set(true);
         let clean = closing::close_partitions(shard).await;
+        let clean = closing::close_journal(shard).await && clean;
         let clean = clean && unverified::record(shard).await;
         watermarks::publish(shard).await;
         shard.metrics.flush();

@@ -73,6 +73,7 @@ fn publish_metrics<I: Io>(clients: &Clients<I>) {
     }
     let recycled = families.segments_recycled.with_label_values(&[&label]);
     recycled.inc_by(shard.log_shared.take_recycled_count());
+    publish_writes(shard, &label);
     standing::publish(shard);
     shard
         .partitions
@@ -81,6 +82,29 @@ fn publish_metrics<I: Io>(clients: &Clients<I>) {
         .iter()
         .for_each(|route| metrics.flush_topic(route.name(), &route.metrics));
     metrics.flush();
+}
+
+fn publish_writes<I: Io>(shard: &Shard<I>, label: &str) {
+    let (families, journal) = (&shard.metrics.families.writes, &shard.log_shared.journal);
+    let counts = shard.log_shared.take_write_counts();
+    for (family, count) in [
+        (&families.appended_bytes, counts.appended_bytes),
+        (&families.segment_writes, counts.segment_writes),
+        (&families.segment_bytes, counts.segment_bytes),
+        (&families.journal_writes, counts.journal_writes),
+        (&families.journal_bytes, counts.journal_bytes),
+        (&families.journal_waits, counts.journal_waits),
+    ] {
+        family.with_label_values(&[label]).inc_by(count);
+    }
+    let (used, size) = journal.occupancy();
+    for (family, value) in [
+        (&families.journal_used_bytes, used),
+        (&families.journal_size_bytes, size),
+        (&families.journal_failed, journal.has_failed().into()),
+    ] {
+        family.with_label_values(&[label]).set(value as i64);
+    }
 }
 
 async fn checkpoint<I: Io>(shard: &Shard<I>, tick: u64) {

@@ -13,6 +13,7 @@ use crate::shard::message::{Changed, Metadata};
 use crate::shard::{health, standing, strays};
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
+use control_api::level::Level;
 use control_api::partitions::in_sync_needed;
 use control_api::topic_config::{
     RACK_AWARE_SELECTOR, TimestampType, TopicConfig, broker_configs, broker_value,
@@ -30,6 +31,9 @@ pub fn take<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
     if shard.health.registration.replace(metadata.registration) != metadata.registration {
         // Reports may have been waiting for it.
         shard.hindered.notify();
+    }
+    if metadata.image.feature_level >= Level::JOURNAL {
+        shard.log_shared.journal.allow();
     }
     apply(shard, metadata);
     pace_openings(shard);

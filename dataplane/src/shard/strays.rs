@@ -8,13 +8,12 @@
 
 use crate::io::Io;
 use crate::log::ignore_missing;
+use crate::log::replay::TOPICS;
 use crate::partition::routes::PartitionKey;
 use control_api::ids::TopicId;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Where topics are, below the data directory.
-const TOPICS: &str = "topics";
 const STRAY: &str = "stray";
 
 /// The directory of a topic. Its id keeps it apart from an earlier topic of the same name, and a long name is cut to what a file

@@ -16,6 +16,7 @@ use dataplane::broker::assembly::{Assembly, Shape};
 use dataplane::control::{Link, LinkMetrics};
 use dataplane::io::Io;
 use dataplane::limits::CONNECTIONS_MAX;
+use dataplane::log::journal::JournalConfig;
 use dataplane::metrics::Metrics;
 use dataplane::shard::Shard;
 use dataplane::shard::mesh::Sender;
@@ -59,8 +60,31 @@ pub struct BrokerOptions {
     /// Segments that each shard prepares.
     pub spares: usize,
     pub tail_buffers: usize,
+    pub journal: Option<JournalOptions>,
     /// Whether a shard has other things to do at times.
     pub is_busy: bool,
+}
+
+/// A journal that is small and eager, so that a short history fills it and writes it back many times.
+#[derive(Clone, Copy, Debug)]
+pub struct JournalOptions {
+    pub slots: usize,
+    pub active_logs_min: usize,
+    pub staged_ms_max: u64,
+}
+
+impl JournalOptions {
+    pub fn config(self) -> JournalConfig {
+        JournalConfig {
+            data: DATA.into(),
+            directory: Path::new(DATA).join("journal"),
+            prefix: "disk".to_owned(),
+            shard: 0,
+            slots: self.slots,
+            active_logs_min: self.active_logs_min,
+            staged_ms_max: self.staged_ms_max,
+        }
+    }
 }
 
 /// The shards of one process, once they have been started, and the inbox of each.
@@ -168,6 +192,7 @@ async fn run(
         buffers: options.tail_buffers + OLD_BUFFERS,
         spare_segments: options.spares * options.shards,
         spare_segment_bytes: SPARE_BYTES,
+        journal: options.journal.map(JournalOptions::config),
         connections_max: CONNECTIONS_MAX,
         connections_idle_ms_max: Some(CONNECTIONS_IDLE_MS_MAX),
         write_caching: None,

@@ -8,6 +8,8 @@ pub enum Effect {
     RecordDeletedBySize,
     RecordDeletedByAge,
     SegmentRecycled,
+    JournalWritten,
+    JournalFull,
     DeleteRecordsAcknowledged,
     /// A replica's log start was found inside a batch at the end of a history.
     LogStartInsideBatch,

@@ -22,9 +22,11 @@ pub enum Kind {
     /// A disk stays full for long enough that its broker should give up leadership.
     FullDisk,
     SilentConnection,
+    /// Brokers have a small journal, and restart with another number of shards.
+    Journal,
 }
 
-const NAMES: [(Kind, &str); 10] = [
+const NAMES: [(Kind, &str); 11] = [
     (Kind::Retention, "retention"),
     (Kind::Recycling, "recycling"),
     (Kind::DeleteRecords, "delete-records"),
@@ -35,6 +37,7 @@ const NAMES: [(Kind, &str); 10] = [
     (Kind::HungDisk, "hung-disk"),
     (Kind::FullDisk, "full-disk"),
     (Kind::SilentConnection, "silent-connection"),
+    (Kind::Journal, "journal"),
 ];
 
 /// Recycling takes megabytes of records, so fewer seeds draw it.

@@ -42,7 +42,7 @@ use control_api::image::PartitionRecord;
 use dataplane::io::Io;
 
 use crate::sim::{CrashKind, SimIo, SimOptions, Simulation};
-use broker::{BrokerOptions, OLD_BUFFERS, PORT, Process, TAIL_BUFFERS};
+use broker::{BrokerOptions, JournalOptions, OLD_BUFFERS, PORT, Process, TAIL_BUFFERS};
 use by_id::Place;
 use control::ControlPlane;
 use coverage::{Coverage, Effect};
@@ -71,6 +71,8 @@ pub struct Cluster {
     brokers: i32,
     shards: usize,
     tail_buffers: usize,
+    /// With a journal, each process also draws its number of shards.
+    journal: Option<JournalOptions>,
     /// The processes that live.
     running: BTreeMap<BrokerId, SimIo>,
 }
@@ -78,6 +80,15 @@ pub struct Cluster {
 impl Cluster {
     /// Controllers that lead, and brokers 1 to `brokers`, none of which runs yet.
     pub fn new(options: SimOptions, brokers: i32, shards: usize) -> Cluster {
+        Cluster::with_journal(options, brokers, shards, None)
+    }
+
+    pub fn with_journal(
+        options: SimOptions,
+        brokers: i32,
+        shards: usize,
+        journal: Option<JournalOptions>,
+    ) -> Cluster {
         let simulation = Simulation::new(options);
         let control = Rc::new(RefCell::new(ControlPlane::new()));
         let controllers = simulation.boot("controllers");
@@ -99,6 +110,7 @@ impl Cluster {
             brokers,
             shards,
             tail_buffers: TAIL_BUFFERS.min(options.buffers - OLD_BUFFERS),
+            journal,
             running: BTreeMap::new(),
         };
         cluster.brokers().for_each(|id| cluster.boot(id));
@@ -121,12 +133,16 @@ impl Cluster {
         {
             self.replaced_with_failed_logs.push(before.incarnation);
         }
-        self.count_recycled(id);
+        self.count_storage_effects(id);
         let io = self.simulation.boot(&host(id));
         let options = BrokerOptions {
             id,
             port: port(id),
-            shards: self.shards,
+            shards: match self.journal {
+                Some(_) => 1 + self.draw(self.shards as u64 + 1) as usize,
+                None => self.shards,
+            },
+            journal: self.journal,
             spares: 0,
             tail_buffers: self.tail_buffers,
             is_busy: true,
@@ -210,15 +226,24 @@ impl Cluster {
         (!choices.is_empty()).then(|| choices.swap_remove(index))
     }
 
-    /// Adds the segments that the broker's latest process has recycled to the coverage. Called once for each process.
-    fn count_recycled(&self, id: BrokerId) {
+    /// Adds what the broker's latest process has recycled and journaled to the coverage. Called once for each process.
+    fn count_storage_effects(&self, id: BrokerId) {
         let Some(process) = self.processes.borrow().get(&id).cloned() else {
             return;
         };
         for running in process.shards.borrow().iter() {
-            let family = &running.shard.metrics.families.segments_recycled;
-            let recycled = family.with_label_values(&[&running.shard.id.0.to_string()]);
-            self.coverage.add(Effect::SegmentRecycled, recycled.get());
+            let (families, shard) = (
+                &running.shard.metrics.families,
+                running.shard.id.0.to_string(),
+            );
+            for (effect, family) in [
+                (Effect::SegmentRecycled, &families.segments_recycled),
+                (Effect::JournalWritten, &families.writes.journal_writes),
+                (Effect::JournalFull, &families.writes.journal_waits),
+            ] {
+                self.coverage
+                    .add(effect, family.with_label_values(&[&shard]).get());
+            }
         }
     }
 

@@ -8,7 +8,7 @@ use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 
-use super::broker::{OLD_BUFFERS, TAIL_BUFFERS};
+use super::broker::{JournalOptions, OLD_BUFFERS, TAIL_BUFFERS};
 use super::by_id::Place;
 use super::checks::deleted::Deleted;
 use super::checks::elections::Elections;
@@ -36,6 +36,9 @@ const TIGHT_BUFFERS_MIN: usize = 5;
 const RECYCLING_PAUSE_MS_MAX: u64 = 200;
 /// A process recycles only the segments that it wrote itself, so faults wait until recycling is under way.
 const RECYCLING_WARM_UP_MS: u64 = 6_000;
+
+/// A journal is written back after this long at the latest.
+const STAGED_MS_MAX: u64 = 2_000;
 
 /// Whoever is dead is missed by then.
 const MISSED_MS: u64 = 3_000;
@@ -83,7 +86,12 @@ pub fn run(seed: u64, length: Length, factor: i16, allowed: Kinds) -> Outcome {
         buffers: OLD_BUFFERS + tail_buffers,
         ..SimOptions::seeded(seed)
     };
-    let mut cluster = Cluster::new(options, brokers, shards);
+    let journal = kinds.has(Kind::Journal).then(|| JournalOptions {
+        slots: (2 + (seed / 7 % 8) as usize).min(tail_buffers - TIGHT_BUFFERS_MIN + 2),
+        active_logs_min: 1 + (seed / 3 % 2) as usize,
+        staged_ms_max: STAGED_MS_MAX >> (seed / 11 % 4),
+    });
+    let mut cluster = Cluster::with_journal(options, brokers, shards, journal);
     cluster.control.borrow_mut().loses_one_in = LOSES_ONE_IN;
     if cluster.clients.random_u64().is_multiple_of(2) {
         make_leaders_impatient(&cluster);
@@ -133,7 +141,9 @@ pub fn run(seed: u64, length: Length, factor: i16, allowed: Kinds) -> Outcome {
     }
     troubles.end_all(&cluster);
     recover(&mut cluster, &work, &mut troubles);
-    cluster.brokers().for_each(|id| cluster.count_recycled(id));
+    cluster
+        .brokers()
+        .for_each(|id| cluster.count_storage_effects(id));
     cluster.coverage.merge(&work.records.coverage);
     // It knows the work, which knows the control plane.
     cluster.control.borrow_mut().witness = None;
@@ -247,6 +257,9 @@ fn recover(cluster: &mut Cluster, work: &Rc<Work>, troubles: &mut Troubles) {
         let looking = look_through(work, &mut customer, &place, RECOVERY_MS_MAX);
         let end = work.records.end(&place);
         assert!(cluster.run(looking), "{place} is not there up to {end}");
+    }
+    if work.habits.kinds.has(Kind::Journal) {
+        cluster.pass(STAGED_MS_MAX);
     }
     replicas::check(cluster, work);
 }

@@ -17,9 +17,9 @@ use dataplane::io::{
     Buffer, FilePosition, Gather, GatherPart, Instant, Io, OpenMode, Slice, VolumeBytes,
     WriteDurability, WriteLease, WriteLeases,
 };
-use dataplane::log::KeptMemory;
 use dataplane::log::notes::words_of;
-use dataplane::log::replay::{Remains, replay};
+use dataplane::log::replay::replay;
+use dataplane::log::{KeptMemory, Remains};
 use ring::memory::Pool;
 
 use super::executor::{EventKey, Threads};
@@ -117,23 +117,22 @@ impl SimIo {
         }))
     }
 
-    /// Writes to the logs what earlier processes left in memory; returns where logs are whose memory survives too.
+    /// Writes to the logs what earlier processes left in memory and journals; returns where logs are whose memory survives too.
     pub async fn replay(&self, data: &Path) -> Option<KeptMemory> {
         let Incarnation { host, life } = self.0.incarnation;
         let memory = self.0.shared.world.borrow().hosts[host].memory.clone();
-        for (_, pool) in memory.iter().filter(|(of, _)| *of != life) {
-            let remains = Remains {
-                buffer_bytes: pool.buffer_bytes(),
-                buffers: pool.count(),
-                read: |position: u64, target: &mut [u8]| {
-                    pool.read_at(position as usize, target);
-                    Ok(())
-                },
-            };
-            // A file system that is full, or fails, is asked again, as whoever starts a broker would.
-            while replay(self, data, &remains).await.is_err() {
-                self.sleep_until(self.now().after_ms(100)).await;
-            }
+        let earlier = memory.iter().filter(|(of, _)| *of != life);
+        let memories = Vec::from_iter(earlier.map(|(_, pool)| Remains {
+            buffer_bytes: pool.buffer_bytes(),
+            buffers: pool.count(),
+            read: |position: u64, target: &mut [u8]| {
+                pool.read_at(position as usize, target);
+                Ok(())
+            },
+        }));
+        // A file system that is full, or fails, is asked again, as whoever starts a broker would.
+        while replay(self, data, &memories).await.is_err() {
+            self.sleep_until(self.now().after_ms(100)).await;
         }
         let mut world = self.0.shared.world.borrow_mut();
         world.hosts[host].memory.retain(|(of, _)| *of == life);

@@ -34,7 +34,7 @@ const FLOORS: [Floors; 2] = [
             "limits",
             "io",
         ],
-        whole: &["log"],
+        whole: &[],
     },
     Floors {
         source: "controlplane/src",

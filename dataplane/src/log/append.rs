@@ -1,0 +1,159 @@
+//! Appends: gives a batch its offsets and leader epoch, checks its producer's sequence, and hands it to the writer.
+
+use control_api::ids::LeaderEpoch;
+use wire::{BATCH_HEADER_BYTES, Batch, TimestampType};
+
+use crate::io::Io;
+use crate::log::format::stamp::{Stamp, stamped_header};
+use crate::log::handle::Log;
+use crate::log::limits::{BATCH_BYTES_MAX, SEGMENT_BYTES_MAX};
+use crate::log::producers::{Repeated, Sequenced};
+use crate::log::types::{AppendError, Appended, Offset};
+
+impl<I: Io> Log<I> {
+    /// As the leader in `epoch`: takes a batch that was validated, gives it the next offsets and copies it once. Nothing changes on an
+    /// error; after [`AppendError::Busy`], await [`Log::room`] and try again.
+    pub fn append_as_leader(
+        &self,
+        batch: &Batch<'_>,
+        epoch: LeaderEpoch,
+    ) -> Result<Appended, AppendError> {
+        let state = &*self.0.state;
+        state.may_append()?;
+        if let Some(known) = self.appended_before(batch)? {
+            return Ok(known);
+        }
+        let now_ms = state.io.wall_clock_ms();
+        let stamp = Stamp {
+            base_offset: state.progress.log_end(),
+            epoch,
+            log_append_time: state.config.get().log_append_time.then_some(now_ms),
+        };
+        self.append_stamped(batch, stamp, now_ms)
+    }
+
+    /// As a follower: takes a batch of the leader's log as it is, with its offsets and epoch, and copies it once. It begins at the log's
+    /// end, or behind it in a log that may have gaps.
+    pub fn append_as_follower(&self, batch: &Batch<'_>) -> Result<Appended, AppendError> {
+        let state = &*self.0.state;
+        state.may_append()?;
+        let header = &batch.header;
+        let stamp = Stamp {
+            base_offset: Offset(header.base_offset),
+            epoch: LeaderEpoch(header.partition_leader_epoch),
+            log_append_time: (header.attributes.timestamp_type() == TimestampType::LogAppendTime)
+                .then_some(header.max_timestamp),
+        };
+        let newest = state.epochs.borrow().latest();
+        let due = state.config.get().offsets_due(state.progress.log_end());
+        if !due.contains(&stamp.base_offset) || newest.is_some_and(|newest| stamp.epoch < newest) {
+            return Err(AppendError::OutOfOrder);
+        }
+        let taken = self.append_stamped(batch, stamp, state.io.wall_clock_ms())?;
+        state
+            .epochs
+            .borrow_mut()
+            .begin(stamp.epoch, stamp.base_offset);
+        Ok(taken)
+    }
+
+    #[inline]
+    fn append_stamped(
+        &self,
+        batch: &Batch<'_>,
+        stamp: Stamp,
+        now_ms: i64,
+    ) -> Result<Appended, AppendError> {
+        let state = &*self.0.state;
+        let header = &batch.header;
+        let bytes = batch.bytes.len();
+        if bytes > BATCH_BYTES_MAX {
+            return Err(AppendError::TooLarge);
+        }
+        if bytes < BATCH_HEADER_BYTES || header.last_offset_delta < 0 {
+            return Err(AppendError::Invalid);
+        }
+        let Stamp {
+            base_offset,
+            epoch,
+            log_append_time,
+        } = stamp;
+        let next_offset = base_offset
+            .0
+            .checked_add(i64::from(header.last_offset_delta) + 1);
+        let next_offset = Offset(next_offset.ok_or(AppendError::Invalid)?);
+        let max_timestamp = log_append_time.unwrap_or(batch.max_timestamp);
+        let rolls = self.must_roll(bytes, next_offset, max_timestamp, now_ms);
+        let stamped = stamped_header(batch, &stamp);
+        let parts = std::iter::once(&stamped[..]).chain(batch.records.pieces());
+        let active = self.0.writer.append(parts, bytes, next_offset, rolls)?;
+
+        // Nothing below can fail.
+        let interval = state.config.get().index_interval_bytes;
+        (active.segment).add_batch(
+            base_offset..next_offset,
+            bytes,
+            max_timestamp,
+            now_ms,
+            interval,
+        );
+        self.0.checkpointer.note_appended(bytes);
+        let log_append_time_ms = log_append_time.unwrap_or(-1);
+        if let Some(batch) = Sequenced::of(&batch.header) {
+            self.0
+                .producers
+                .borrow_mut()
+                .append(&batch, base_offset, log_append_time_ms, now_ms);
+        }
+        Ok(Appended {
+            base_offset,
+            next_offset,
+            leader_epoch: epoch,
+            log_append_time_ms,
+            duplicate: false,
+            forgotten: false,
+        })
+    }
+
+    /// Where a batch stands that an idempotent producer sends again (KIP-98).
+    pub fn appended_before(&self, batch: &Batch<'_>) -> Result<Option<Appended>, AppendError> {
+        let Some(batch) = Sequenced::of(&batch.header) else {
+            return Ok(None);
+        };
+        let repeated = self.0.producers.borrow().check(&batch)?;
+        Ok(repeated.map(|repeated| {
+            let (known, next_offset, forgotten) = match repeated {
+                Repeated::This(known) => (known, Offset(known.last_offset.0 + 1), false),
+                Repeated::Before(known) => (known, known.base_offset, true),
+            };
+            Appended {
+                base_offset: known.base_offset,
+                next_offset,
+                // Of one that was deleted since, nobody needs to know.
+                leader_epoch: self.epoch_at(known.base_offset).unwrap_or_default(),
+                log_append_time_ms: known.log_append_time_ms,
+                duplicate: true,
+                forgotten,
+            }
+        }))
+    }
+
+    /// Waits until there may be memory for a batch of `bytes` bytes, or until the log takes no more batches.
+    pub async fn room(&self, bytes: usize) {
+        self.0.writer.room(bytes).await;
+    }
+
+    fn must_roll(
+        &self,
+        bytes: usize,
+        next_offset: Offset,
+        max_timestamp: i64,
+        now_ms: i64,
+    ) -> bool {
+        let (config, active) = (self.config(), self.0.state.segments.active());
+        active.bytes() > 0
+            && (active.bytes() + bytes as u64 > config.segment_bytes.min(SEGMENT_BYTES_MAX)
+                || next_offset.0 - active.segment.base.0 > i64::from(i32::MAX)
+                || (active.segment).is_past_segment_ms(config.segment_ms, max_timestamp, now_ms))
+    }
+}

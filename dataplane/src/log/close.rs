@@ -1,0 +1,66 @@
+//! Closes a log, or deletes it.
+
+use crate::io::Io;
+use crate::log::handle::Log;
+use crate::log::limits::KEPT_ZEROS_MAX;
+use crate::log::segments::segment::ignore_missing;
+use crate::log::state::Lifecycle;
+use crate::log::types::LogError;
+
+impl<I: Io> Log<I> {
+    /// Takes no more, flushes, and stores what the next opening would otherwise have to read, unless that is little.
+    pub async fn close(&self) -> Result<(), LogError> {
+        let (state, writer) = (&*self.0.state, &self.0.writer);
+        state.close();
+        self.cut_has_ended().await;
+        let flushed = self.flush().await;
+        writer.quiesce().await;
+        writer.leave_journal().await;
+        flushed?;
+        state.check_not_poisoned()?;
+        let active = state.segments.active();
+        let unindexed = active.bytes() - active.segment.index_stored_bytes.get();
+        let read_at_open = self.bytes_since_checkpoint().max(unindexed);
+        let needs_checkpoint = self.0.checkpointer.is_wanted(read_at_open);
+        // Recovery truncates a longer file too, so this need not be durable.
+        if active.allocated.get() > active.bytes() + KEPT_ZEROS_MAX {
+            let file = active.open(&state.io).await?;
+            state.io.truncate(&file, active.bytes()).await?;
+            if needs_checkpoint {
+                state.io.sync(&file).await?;
+            }
+        }
+        active.file.replace(None);
+        match needs_checkpoint {
+            true => self.store_checkpoint(true).await,
+            false => Ok(()),
+        }
+    }
+
+    /// Takes no more and removes every file of the partition.
+    pub async fn delete(&self) -> Result<(), LogError> {
+        let (state, writer, allocator) = (&*self.0.state, &self.0.writer, &self.0.allocator);
+        state.close();
+        self.cut_has_ended().await;
+        writer.quiesce().await;
+        let _pass = state.file_lock.enter().await;
+        state.lifecycle.set(Lifecycle::Deleted);
+        writer.forget_segments();
+        writer.leave_journal().await;
+        for segment in state.segments.take_expired() {
+            allocator.free(&segment, 1).await?;
+        }
+        let active = state.segments.active();
+        active.file.replace(None);
+        // The log keeps its own references, for whoever still asks it something.
+        for segment in state.segments.snapshot() {
+            let handles = 2 + usize::from(active.is(&segment));
+            allocator.free(&segment, handles).await?;
+        }
+        let (io, directory) = (&state.io, &state.directory);
+        for name in io.list(directory).await? {
+            ignore_missing(io.remove_file(&directory.join(name)).await)?;
+        }
+        Ok(ignore_missing(io.remove_directory(directory).await)?)
+    }
+}

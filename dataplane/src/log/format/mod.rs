@@ -1,0 +1,7 @@
+//! The stored forms of a log: checkpoints, indexes, markers and batch headers.
+
+pub(crate) mod checkpoint;
+pub(crate) mod codec;
+pub(crate) mod index;
+pub(crate) mod stamp;
+pub(crate) mod start_marker;

@@ -1,0 +1,68 @@
+//! A second copy of the log start, in the name of an empty file.
+//!
+//! The checkpoint holds the first copy. The marker stands in when the checkpoint is damaged, so that an empty log keeps its next offset,
+//! and when a full disk has no room for a checkpoint: an empty file needs no block.
+
+use std::io;
+use std::path::Path;
+
+use crate::io::{Io, OpenMode};
+use crate::log::segments::segment::ignore_missing;
+use crate::log::types::Offset;
+
+pub(crate) fn name(start: Offset) -> String {
+    format!("{:020}.start", start.0)
+}
+
+/// The log starts that the files of a partition's directory record.
+pub(crate) fn offsets(names: &[String]) -> impl Iterator<Item = Offset> {
+    let digits = names.iter().filter_map(|name| name.strip_suffix(".start"));
+    digits.filter_map(|digits| digits.parse().ok().map(Offset))
+}
+
+/// The marker is durable once the directory is synced.
+pub(crate) async fn create<I: Io>(io: &I, directory: &Path, start: Offset) -> io::Result<()> {
+    let path = directory.join(name(start));
+    io.open(&path, OpenMode::DirectCreate).await.map(drop)
+}
+
+pub(crate) async fn advance<I: Io>(
+    io: &I,
+    directory: &Path,
+    from: Offset,
+    to: Offset,
+) -> io::Result<()> {
+    if to <= from.max(Offset(0)) {
+        return Ok(());
+    }
+    let (old, new) = (directory.join(name(from)), directory.join(name(to)));
+    match io.rename(&old, &new).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => create(io, directory, to).await,
+        renamed => renamed,
+    }
+}
+
+/// Leaves one marker, for the start that recovery found. A higher one would delete records if the checkpoint were damaged later.
+pub(crate) async fn reset<I: Io>(
+    io: &I,
+    directory: &Path,
+    names: &[String],
+    start: Offset,
+) -> io::Result<()> {
+    // A log opens without its marker if the disk is full; the next checkpoint that moves the start makes one.
+    let is_new = start > Offset(0)
+        && !names.contains(&name(start))
+        && create(io, directory, start).await.is_ok();
+    if is_new {
+        io.sync_directory(directory).await?;
+    }
+    let mut must_sync = false;
+    for stale in offsets(names).filter(|offset| *offset != start) {
+        ignore_missing(io.remove_file(&directory.join(name(stale))).await)?;
+        must_sync |= stale > start;
+    }
+    if must_sync {
+        io.sync_directory(directory).await?;
+    }
+    Ok(())
+}

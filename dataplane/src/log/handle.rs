@@ -1,0 +1,381 @@
+//! [`Log`]: puts the parts of a log together, and is their interface to the rest of the broker.
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::rc::Rc;
+
+use control_api::ids::LeaderEpoch;
+use wire::Records;
+
+use crate::io::{Instant, Io};
+use crate::log::checkpointer::Checkpointer;
+use crate::log::epochs::EpochStart;
+use crate::log::producers::{ActiveProducer, Producers};
+use crate::log::progress::{LogOwner, Progress, Supply};
+use crate::log::read::batches::Read;
+use crate::log::read::corruption::repair::RepairError;
+use crate::log::read::corruption::scrub::ScrubCursor;
+use crate::log::read::lookup::FoundRecord;
+use crate::log::read::reader::Reader;
+use crate::log::recovery::loader;
+use crate::log::recovery::loss::{self, Loss};
+use crate::log::segments::allocator::SegmentAllocator;
+use crate::log::segments::set::SegmentSet;
+use crate::log::shared::LogShared;
+use crate::log::state::{Lifecycle, LogState};
+use crate::log::types::{Bound, Level, LogConfig, LogError, Offset, ReadError, WaitError};
+use crate::log::write::writer::Writer;
+
+/// Clones are the same log.
+pub struct Log<I: Io>(pub(super) Rc<Parts<I>>);
+
+impl<I: Io> Clone for Log<I> {
+    fn clone(&self) -> Log<I> {
+        Log(Rc::clone(&self.0))
+    }
+}
+
+pub(super) struct Parts<I: Io> {
+    pub(super) state: Rc<LogState<I>>,
+    pub(super) allocator: Rc<SegmentAllocator<I>>,
+    pub(super) writer: Rc<Writer<I>>,
+    pub(super) reader: Rc<Reader<I>>,
+    pub(super) checkpointer: Checkpointer<I>,
+    pub(super) producers: RefCell<Producers>,
+    pub(super) loss: Cell<Option<Loss>>,
+    opened_clean: bool,
+}
+
+impl<I: Io> Log<I> {
+    /// Opens or creates the log in `directory` and recovers what a crash left.
+    pub async fn open(
+        io: I,
+        shared: Rc<LogShared>,
+        directory: &Path,
+        config: LogConfig,
+        owner: Rc<dyn LogOwner>,
+    ) -> Result<Log<I>, LogError> {
+        shared.journal.check_open(directory)?;
+        let found = loader::recover(&io, directory, config).await?;
+        // The journal may have failed meanwhile.
+        shared.journal.check_open(directory)?;
+        found.active.segment.start_clock(&io, &config);
+        let state = Rc::new(LogState {
+            io,
+            shared,
+            directory: directory.to_path_buf(),
+            config: Cell::new(config),
+            lifecycle: Cell::new(Lifecycle::Open),
+            owner,
+            progress: Progress::new(found.log_start, found.log_end, found.high_watermark),
+            segments: SegmentSet::new(found.segments, found.active),
+            epochs: RefCell::new(found.epochs),
+            io_watch: Default::default(),
+            changed: Default::default(),
+            file_lock: Rc::default(),
+        });
+        let allocator = SegmentAllocator::new(Rc::clone(&state));
+        let writer = Writer::new(Rc::clone(&state), Rc::clone(&allocator), found.partial);
+        let checkpointer = Checkpointer::new(Rc::clone(&state), Rc::clone(&writer));
+        checkpointer.reset(found.checkpointed, found.bytes_since_checkpoint);
+        state.tell_owner();
+        Ok(Log(Rc::new(Parts {
+            reader: Reader::new(Rc::clone(&state), Rc::clone(&writer)),
+            state,
+            allocator,
+            writer,
+            checkpointer,
+            producers: RefCell::new(found.producers),
+            loss: Cell::new(found.loss),
+            opened_clean: found.clean,
+        })))
+    }
+
+    /// Whether the log ends where an orderly close recorded that it does. A log that is quick to read is closed without that record.
+    pub fn opened_clean(&self) -> bool {
+        self.0.opened_clean
+    }
+
+    pub fn config(&self) -> LogConfig {
+        self.0.state.config.get()
+    }
+
+    /// What is already on its way is finished under the old settings.
+    pub fn set_config(&self, config: LogConfig) {
+        self.0.state.config.set(config);
+        self.0.writer.settle_durability();
+    }
+
+    // Offsets.
+
+    fn progress(&self) -> &Progress {
+        &self.0.state.progress
+    }
+
+    pub fn log_start(&self) -> Offset {
+        self.progress().log_start()
+    }
+
+    /// One past the last appended offset.
+    pub fn log_end(&self) -> Offset {
+        self.progress().log_end()
+    }
+
+    /// Everything before it survives the death of the process.
+    pub fn kept(&self) -> Offset {
+        self.progress().kept()
+    }
+
+    /// Everything before it survives a power loss.
+    pub fn flushed(&self) -> Offset {
+        self.progress().flushed()
+    }
+
+    /// Everything before it is in the segment files, durably.
+    pub fn synced(&self) -> Offset {
+        self.progress().synced()
+    }
+
+    pub fn high_watermark(&self) -> Offset {
+        self.progress().high_watermark()
+    }
+
+    /// Everything before `offset` was committed under an earlier process.
+    pub fn raise_high_watermark(&self, offset: Offset) {
+        let offset = offset.clamp(self.high_watermark(), self.log_end());
+        self.progress().set_high_watermark(offset);
+    }
+
+    /// Lets the owner recompute the high watermark, for example after a follower's acknowledgement.
+    pub fn tell_owner(&self) {
+        self.0.state.tell_owner();
+    }
+
+    // Durability.
+
+    /// Whether everything before `end` has reached `level`.
+    pub fn has_reached(&self, end: Offset, level: Level) -> bool {
+        end <= match level {
+            Level::Kept => self.kept(),
+            Level::Flushed => self.flushed(),
+            Level::Visible => self.high_watermark(),
+            Level::FlushedAndVisible => self.high_watermark().min(self.flushed()),
+        }
+    }
+
+    /// Resolves once everything before `end` has reached `level`, or the log is stalled.
+    pub async fn wait(&self, end: Offset, level: Level) -> Result<(), WaitError> {
+        self.0
+            .state
+            .wait_until(|| self.has_reached(end, level))
+            .await
+    }
+
+    /// An error if the log is poisoned, or its supply is as bad as `given_up_at`.
+    pub fn may_be_reached(&self, given_up_at: Supply) -> Result<(), WaitError> {
+        self.0.state.may_be_reached(given_up_at)
+    }
+
+    /// Writes everything appended so far to the segment files, durably.
+    pub async fn flush(&self) -> Result<(), LogError> {
+        self.0.writer.sync_until(self.log_end()).await
+    }
+
+    /// Whether `flush.messages` records are unflushed up to `end`, so that its producer must wait for a flush. Starts that flush.
+    pub fn flush_if_due(&self, end: Offset) -> bool {
+        let config = self.config();
+        let unflushed = u64::try_from(end.0 - self.flushed().0).unwrap_or(0);
+        let is_due = unflushed >= config.flush_messages.max(1);
+        // Without write caching every write is a flush.
+        if is_due && config.write_caching {
+            let writer = Rc::clone(&self.0.writer);
+            // The producer's own wait sees a failure.
+            (self.0.state.io).spawn(async move { drop(writer.sync_until(end).await) });
+        }
+        is_due
+    }
+
+    /// Stores what recovery would otherwise have to read. Does nothing if nothing changed.
+    pub async fn checkpoint(&self) -> Result<(), LogError> {
+        if self.0.checkpointer.is_current() {
+            return Ok(());
+        }
+        self.store_checkpoint(false).await
+    }
+
+    pub(super) async fn store_checkpoint(&self, clean: bool) -> Result<(), LogError> {
+        self.0.checkpointer.store(&self.0.producers, clean).await
+    }
+
+    /// Whether another checkpoint is worth its flushes: opening would have to read much, or could not tell where the log starts.
+    pub fn wants_checkpoint(&self) -> bool {
+        self.0.checkpointer.is_wanted(self.bytes_since_checkpoint())
+    }
+
+    pub fn bytes_since_checkpoint(&self) -> u64 {
+        self.0.checkpointer.uncovered_bytes()
+    }
+
+    // Health.
+
+    pub fn is_poisoned(&self) -> bool {
+        self.progress().is_poisoned()
+    }
+
+    /// Whether the log waits for disk space, memory or file descriptors, and takes nothing until then.
+    pub fn is_stalled(&self) -> bool {
+        self.progress().supply() == Supply::Stalled
+    }
+
+    /// Whether a file operation that the log depends on makes no progress. Must be called at least once a second.
+    pub fn is_io_hung(&self, now: Instant) -> bool {
+        self.0.writer.is_io_hung(now)
+    }
+
+    /// Whether producers keep the disk of the log's shard busy.
+    pub fn is_disk_busy(&self) -> bool {
+        self.0.state.shared.load.is_busy(self.0.state.io.now())
+    }
+
+    /// Which records recovery found missing.
+    pub fn loss(&self) -> Option<Loss> {
+        self.0.loss.get()
+    }
+
+    /// The log counts as complete from now on.
+    pub async fn clear_loss(&self) -> Result<(), LogError> {
+        if self.loss().is_none() {
+            return Ok(());
+        }
+        // The stored checkpoint may describe the records that were lost.
+        self.store_checkpoint(false).await?;
+        loss::clear(&self.0.state.io, &self.0.state.directory).await?;
+        self.0.loss.set(None);
+        Ok(())
+    }
+
+    // Leader epochs and producers.
+
+    pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
+        self.0.state.epochs.borrow().latest()
+    }
+
+    /// Every leader epoch that it knows, oldest first.
+    pub fn epochs(&self) -> Vec<EpochStart> {
+        self.0.state.epochs.borrow().entries().to_vec()
+    }
+
+    /// A leader takes over: `epoch` begins at the log's end, unless it or a later one has begun.
+    pub fn begin_epoch(&self, epoch: LeaderEpoch) {
+        self.0
+            .state
+            .epochs
+            .borrow_mut()
+            .begin(epoch, self.log_end());
+    }
+
+    /// The largest known epoch up to `epoch` and its end, for OffsetForLeaderEpoch (KIP-101, KIP-279).
+    pub fn offset_for_leader_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
+        self.0.state.epochs.borrow().end_of(epoch, self.log_end())
+    }
+
+    /// The leader epoch of the record at `offset`, or that it will get.
+    pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        self.0.state.epochs.borrow().at(offset)
+    }
+
+    pub fn knows_producer(&self, id: i64) -> bool {
+        self.0.producers.borrow().knows(id)
+    }
+
+    /// The idempotent producers that it remembers.
+    pub fn producers(&self) -> Vec<ActiveProducer> {
+        self.0.producers.borrow().active()
+    }
+
+    // Segments.
+
+    pub fn segments(&self) -> usize {
+        self.0.state.segments.count()
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.0.state.segments.bytes()
+    }
+
+    /// About how much is stored from an offset on.
+    pub fn bytes_from(&self, offset: Offset) -> u64 {
+        self.0.state.segments.bytes_from(offset)
+    }
+
+    /// Whether the offset's segment is the next that retention deletes.
+    pub fn is_in_oldest_segment(&self, offset: Offset) -> bool {
+        let segments = &self.0.state.segments;
+        segments.with_live(|live| live.get(1).is_some_and(|second| offset < second.base))
+    }
+
+    /// Whether the next segment is expected soon, so that retention should not let the log wait.
+    pub fn fills_segments(&self) -> bool {
+        self.0.allocator.fills_segments()
+    }
+
+    // Reading. `Reader` documents these.
+
+    pub async fn read(
+        &self,
+        from: Offset,
+        bytes_max: usize,
+        at_least_one: bool,
+        bound: Bound,
+    ) -> Result<Read, ReadError> {
+        self.0
+            .reader
+            .read(from, bytes_max, at_least_one, bound)
+            .await
+    }
+
+    pub async fn offset_for_timestamp(
+        &self,
+        timestamp: i64,
+    ) -> Result<Option<FoundRecord>, ReadError> {
+        self.0.reader.offset_for_timestamp(timestamp).await
+    }
+
+    pub async fn max_timestamp(&self) -> Result<Option<FoundRecord>, ReadError> {
+        self.0.reader.max_timestamp().await
+    }
+
+    pub async fn max_timestamp_to_log_end(&self) -> Result<Option<FoundRecord>, ReadError> {
+        self.0.reader.max_timestamp_to_log_end().await
+    }
+
+    pub fn set_name(&self, name: String) {
+        self.0.reader.set_name(name);
+    }
+
+    pub fn corrupt_ranges(&self) -> Vec<Range<Offset>> {
+        self.0.reader.corrupt_ranges()
+    }
+
+    pub fn take_corruptions_found(&self) -> u64 {
+        self.0.reader.take_corruptions_found()
+    }
+
+    pub fn forget_deleted_corruption(&self) {
+        self.0.reader.forget_deleted_corruption();
+    }
+
+    pub async fn scrub(&self, cursor: &mut ScrubCursor, bytes_max: u64) -> Result<u64, ReadError> {
+        self.0.reader.scrub(cursor, bytes_max).await
+    }
+
+    pub async fn recheck_corrupt_ranges(&self, bytes_max: u64) -> io::Result<()> {
+        self.0.reader.recheck_corrupt_ranges(bytes_max).await
+    }
+
+    pub async fn repair(&self, records: &Records<'_>) -> Result<u64, RepairError> {
+        self.0.reader.repair(records).await
+    }
+}

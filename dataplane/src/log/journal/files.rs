@@ -1,0 +1,166 @@
+//! The files of a shard's journal.
+//!
+//! ```text
+//! JOURNAL_DIR/<prefix>-<shard>.journal   written with zeros once, so that no later write changes metadata. It stays for the next process
+//! DATA/journal-<shard>.active            the marker: while it exists, the journal may hold records that no segment has
+//! ```
+//! The marker also reserves as much space as the journal has. A replay gives that up first, so it can run on a full disk.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Io, OpenMode, WriteDurability};
+use crate::log::journal::format::{Header, Marker};
+use crate::log::segments::scan::read_exactly;
+
+/// The journal and its reserve may take at most this part of the free space.
+const FREE_SPACE_PARTS: u64 = 4;
+const ZEROS_BYTES: usize = 1 << 20;
+
+/// The most that a marker needs: a path and a few fields.
+pub(crate) const MARKER_BYTES_MAX: usize = 2 * BLOCK_BYTES;
+
+#[derive(Clone, Debug)]
+pub struct JournalConfig {
+    pub data: PathBuf,
+    pub directory: PathBuf,
+    /// Tells the journals of several brokers in one directory apart.
+    pub prefix: String,
+    pub shard: usize,
+    /// The size of the journal in pooled buffers, which it holds while they are in use. At least 2.
+    pub slots: usize,
+    /// The journal is used while this many logs have small appends.
+    pub active_logs_min: usize,
+    /// A batch is written back after this long even if the journal has space.
+    pub staged_ms_max: u64,
+}
+
+impl JournalConfig {
+    pub(super) fn path(&self) -> PathBuf {
+        self.directory
+            .join(format!("{}-{}.journal", self.prefix, self.shard))
+    }
+
+    pub(super) fn marker_path(&self) -> PathBuf {
+        self.data.join(format!("journal-{}.active", self.shard))
+    }
+}
+
+pub(crate) fn is_marker(name: &str) -> bool {
+    let shard = name
+        .strip_prefix("journal-")
+        .and_then(|rest| rest.strip_suffix(".active"));
+    shard.is_some_and(|shard| shard.parse::<usize>().is_ok())
+}
+
+/// Makes an empty journal and marks it as in use.
+pub(super) async fn prepare<I: Io>(
+    io: &I,
+    config: &JournalConfig,
+) -> io::Result<(I::File, Header)> {
+    let (path, marker_path) = (config.path(), config.marker_path());
+    let bytes = (BLOCK_BYTES + config.slots * io.buffer_bytes()) as u64;
+    // An earlier attempt may have left one, which would not match the new header.
+    remove_marker(io, &config.data, &marker_path).await?;
+    io.create_directories(&config.directory).await?;
+    let file = io.open(&path, OpenMode::DirectCreate).await?;
+    let is_zeroed = io.file_bytes(&file).await? == bytes
+        && Header::decode(&read_exactly(io, &file, 0, BLOCK_BYTES).await?).is_ok();
+    if !is_zeroed && let Err(error) = fill_with_zeros(io, &config.directory, &file, bytes).await {
+        let _ = io.truncate(&file, 0).await;
+        return Err(error);
+    }
+    let mut salt = [0; 8];
+    io.fill_nonce(&mut salt)?;
+    let header = Header {
+        salt: u64::from_le_bytes(salt),
+        slot_bytes: io.buffer_bytes(),
+        first_entry: 0,
+    };
+    write_header(io, &file, header).await?;
+    io.sync_directory(&config.directory).await?;
+    if let Some(parent) = config
+        .directory
+        .parent()
+        .filter(|parent| *parent != config.data)
+    {
+        // A parent that may not be read is not one in which the directory was just made.
+        let _ = io.sync_directory(parent).await;
+    }
+    let marker = Marker {
+        salt: header.salt,
+        journal: path
+            .strip_prefix(&config.data)
+            .unwrap_or(&path)
+            .to_path_buf(),
+    };
+    io.replace_file(&marker_path, marker.encode()).await?;
+    // The journal works without the reserve, and some file systems cannot allocate.
+    if let Ok(marker) = io.open(&marker_path, OpenMode::Direct).await {
+        let _ = io
+            .allocate(&marker, FilePosition(MARKER_BYTES_MAX as u64), bytes)
+            .await;
+    }
+    Ok((file, header))
+}
+
+async fn fill_with_zeros<I: Io>(
+    io: &I,
+    directory: &Path,
+    file: &I::File,
+    bytes: u64,
+) -> io::Result<()> {
+    io.truncate(file, 0).await?;
+    let volume = io.volume_bytes(directory).await;
+    if volume.is_some_and(|volume| volume.usable / FREE_SPACE_PARTS < 2 * bytes) {
+        let text = format!(
+            "it needs {} MiB of free disk space",
+            (2 * bytes * FREE_SPACE_PARTS).div_ceil(1 << 20)
+        );
+        return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+    }
+    match io.allocate(file, FilePosition(0), bytes).await {
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
+        allocated => allocated?,
+    }
+    let mut zeros = Buffer::allocate(ZEROS_BYTES).ok_or(io::ErrorKind::OutOfMemory)?;
+    zeros.append(ZEROS_BYTES, |fresh| fresh.fill(0));
+    for at in (0..bytes).step_by(ZEROS_BYTES) {
+        let lease = zeros.write_lease(0..ZEROS_BYTES.min((bytes - at) as usize));
+        io.write(file, FilePosition(at), lease, WriteDurability::Written)
+            .await?;
+    }
+    io.sync(file).await
+}
+
+pub(super) async fn write_header<I: Io>(io: &I, file: &I::File, header: Header) -> io::Result<()> {
+    let mut block = Buffer::allocate(BLOCK_BYTES).ok_or(io::ErrorKind::OutOfMemory)?;
+    block.extend_from_slice(&header.encode());
+    block.append(block.remaining(), |padding| padding.fill(0));
+    let lease = block.write_lease(0..BLOCK_BYTES);
+    io.write(file, FilePosition(0), lease, WriteDurability::Synced)
+        .await
+}
+
+/// From now on no process reads the marker's journal.
+pub(crate) async fn remove_marker<I: Io>(io: &I, data: &Path, marker: &Path) -> io::Result<()> {
+    match io.remove_file(marker).await {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => io.sync_directory(data).await,
+    }
+}
+
+/// Removes this broker's journals of the shards from `shards` on. All journals must have been replayed.
+pub async fn remove_unused<I: Io>(io: I, config: JournalConfig, shards: usize) {
+    let shard_of = |name: &str| -> Option<usize> {
+        let rest = name.strip_prefix(&config.prefix)?.strip_prefix('-')?;
+        rest.strip_suffix(".journal")?.parse().ok()
+    };
+    let names = io.list(&config.directory).await.unwrap_or_default();
+    for name in names.iter().filter(|name| shard_of(name) >= Some(shards)) {
+        let path = config.directory.join(name);
+        if let Err(error) = io.remove_file(&path).await {
+            tracing::warn!(file = %path.display(), %error, "cannot remove an unused journal");
+        }
+    }
+}

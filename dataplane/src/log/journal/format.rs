@@ -1,0 +1,283 @@
+//! The stored forms of the journal: its header, its entries, and the marker that says it is in use.
+//!
+//! ```text
+//! journal  | header block | slot 0 | slot 1 | ...        a slot is as long as a pooled buffer
+//! header   "MRJN" | version | salt u64 | slot bytes u32 | first live entry u64 | crc32c
+//! entry    crc32c | bytes u32 | number u64 | lag u32 | segment i64 | position u32 | name bytes u16 | name | batch
+//! marker   bytes u32 | "MRJM" | version | salt u64 | the journal's path | crc32c | reserved space
+//! ```
+//! Each write begins at a block and is padded with zeros, so no block with an acknowledged entry is written again. An entry's CRC starts with
+//! the salt, which each process draws anew: neither an earlier process's entries nor a record's value can pass for one. Entries of an earlier
+//! lap have numbers below the first live one. `lag` counts the earlier entries that were not durable yet, which tells a corrupt entry from a
+//! torn write. An entry without a batch is a void: it cancels the earlier entries of its log.
+
+use std::ffi::OsString;
+use std::ops::Range;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::PathBuf;
+
+use crate::io::{BLOCK_BYTES, Buffer};
+use crate::log::format::codec::{CodecError, Decoder, Encoder};
+use crate::log::types::Offset;
+
+const HEADER_MAGIC: u32 = u32::from_be_bytes(*b"MRJN");
+const MARKER_MAGIC: u32 = u32::from_be_bytes(*b"MRJM");
+const VERSION: u16 = 1;
+
+/// Less than a sector, so a write of it is never torn.
+const HEADER_BYTES: usize = 30;
+const ENTRY_HEADER_BYTES: usize = 34;
+const CRC_BYTES: usize = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Header {
+    pub(crate) salt: u64,
+    pub(crate) slot_bytes: usize,
+    /// No segment needs an earlier entry.
+    pub(crate) first_entry: u64,
+}
+
+impl Header {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut encoder = Encoder::new(HEADER_MAGIC, VERSION, HEADER_BYTES);
+        encoder.u64(self.salt);
+        encoder.u32(self.slot_bytes as u32);
+        encoder.u64(self.first_entry);
+        encoder.finish()
+    }
+
+    pub(crate) fn decode(block: &[u8]) -> Result<Header, CodecError> {
+        let bytes = block.get(..HEADER_BYTES).ok_or(CodecError::Malformed)?;
+        let (mut decoder, _) = Decoder::new(bytes, HEADER_MAGIC, VERSION)?;
+        let header = Header {
+            salt: decoder.u64()?,
+            slot_bytes: decoder.u32()? as usize,
+            first_entry: decoder.u64()?,
+        };
+        let is_valid = header.slot_bytes > 0 && header.slot_bytes.is_multiple_of(BLOCK_BYTES);
+        is_valid.then_some(header).ok_or(CodecError::Malformed)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Marker {
+    pub(crate) salt: u64,
+    /// Relative to the data directory if the journal is inside it, so that a copy of the directory uses its own.
+    pub(crate) journal: PathBuf,
+}
+
+impl Marker {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let path = self.journal.as_os_str().as_bytes();
+        let mut encoder = Encoder::new(MARKER_MAGIC, VERSION, BLOCK_BYTES);
+        encoder.u64(self.salt);
+        encoder.u32(path.len() as u32);
+        path.iter().for_each(|byte| encoder.u8(*byte));
+        let frame = encoder.finish();
+        [&(frame.len() as u32).to_le_bytes()[..], &frame].concat()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Marker, CodecError> {
+        let (length, rest) = bytes.split_first_chunk().ok_or(CodecError::Malformed)?;
+        let frame = rest.get(..u32::from_le_bytes(*length) as usize);
+        let (mut decoder, _) =
+            Decoder::new(frame.ok_or(CodecError::Malformed)?, MARKER_MAGIC, VERSION)?;
+        let salt = decoder.u64()?;
+        let path: Result<Vec<u8>, _> = (0..decoder.count(1)?).map(|_| decoder.u8()).collect();
+        let journal = PathBuf::from(OsString::from_vec(path?));
+        decoder.end()?;
+        Ok(Marker { salt, journal })
+    }
+}
+
+/// Where the batch of an entry belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Place<'a> {
+    /// The log's directory, below the data directory.
+    pub(crate) log: &'a str,
+    pub(crate) segment: Offset,
+    pub(crate) position: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Entry<'a> {
+    pub(crate) number: u64,
+    /// All entries before this one were durable when the entry was made.
+    pub(crate) durable: u64,
+    pub(crate) place: Place<'a>,
+    /// Where the batch lies in the slot. Empty for a void.
+    pub(crate) batch: Range<usize>,
+}
+
+pub(crate) fn entry_bytes(log: &str, batch_bytes: usize) -> usize {
+    ENTRY_HEADER_BYTES + log.len() + batch_bytes
+}
+
+fn seed(salt: u64) -> u32 {
+    crc32c::crc32c(&salt.to_le_bytes())
+}
+
+/// Appends an entry whose batch consists of `parts`, and returns where the batch lies.
+#[inline]
+pub(crate) fn append_entry<'a>(
+    slot: &mut Buffer,
+    salt: u64,
+    numbers: Range<u64>,
+    place: Place<'_>,
+    parts: impl Iterator<Item = &'a [u8]>,
+    batch_bytes: usize,
+) -> Range<usize> {
+    let (durable, number) = (numbers.start, numbers.end);
+    let bytes = entry_bytes(place.log, batch_bytes);
+    slot.append(bytes, |entry| {
+        let mut filled = CRC_BYTES;
+        let mut put = |field: &[u8]| {
+            entry[filled..filled + field.len()].copy_from_slice(field);
+            filled += field.len();
+        };
+        put(&(bytes as u32).to_le_bytes());
+        put(&number.to_le_bytes());
+        put(&((number - durable) as u32).to_le_bytes());
+        put(&place.segment.0.to_le_bytes());
+        put(&(place.position as u32).to_le_bytes());
+        put(&(place.log.len() as u16).to_le_bytes());
+        put(place.log.as_bytes());
+        parts.for_each(put);
+        assert_eq!(filled, bytes, "the batch must be as long as announced");
+        let crc = crc32c::crc32c_append(seed(salt), &entry[CRC_BYTES..]);
+        entry[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
+    });
+    slot.len() - batch_bytes..slot.len()
+}
+
+/// The intact, live entries of one slot.
+pub(crate) fn entries(slot: &[u8], header: Header) -> impl Iterator<Item = Entry<'_>> {
+    let mut position = 0;
+    std::iter::from_fn(move || {
+        while position < slot.len() {
+            if let Some(entry) = parse_entry(slot, position, header) {
+                position = entry.batch.end;
+                return Some(entry);
+            }
+            position = (position + 1).next_multiple_of(BLOCK_BYTES);
+        }
+        None
+    })
+    .filter(move |entry| entry.number >= header.first_entry)
+}
+
+fn parse_entry(slot: &[u8], start: usize, header: Header) -> Option<Entry<'_>> {
+    fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
+        let (field, after) = rest.split_first_chunk()?;
+        *rest = after;
+        Some(*field)
+    }
+    let rest = &mut &slot[start..];
+    let crc = u32::from_le_bytes(take(rest)?);
+    let end = start + u32::from_le_bytes(take(rest)?) as usize;
+    let number = u64::from_le_bytes(take(rest)?);
+    let durable = number.checked_sub(u32::from_le_bytes(take(rest)?).into())?;
+    let segment = Offset(i64::from_le_bytes(take(rest)?));
+    let position = u32::from_le_bytes(take(rest)?).into();
+    let name_bytes = usize::from(u16::from_le_bytes(take(rest)?));
+    let batch = start + ENTRY_HEADER_BYTES + name_bytes..end;
+    let covered = slot
+        .get(start + CRC_BYTES..end)
+        .filter(|_| batch.start <= end)?;
+    if crc32c::crc32c_append(seed(header.salt), covered) != crc {
+        return None;
+    }
+    let log = str::from_utf8(&rest[..name_bytes]).ok()?;
+    Some(Entry {
+        number,
+        durable,
+        place: Place {
+            log,
+            segment,
+            position,
+        },
+        batch,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::format::codec::golden;
+
+    const HEADER: Header = Header {
+        salt: 0x0123_4567_89ab_cdef,
+        slot_bytes: 2 * BLOCK_BYTES,
+        first_entry: 7,
+    };
+    const PLACE: Place<'_> = Place {
+        log: "topics/orders/3",
+        segment: Offset(1_000),
+        position: 70_000,
+    };
+
+    /// Entries 6 and 7 in the first block, and the void 8 in the second.
+    fn slot() -> Vec<u8> {
+        let mut slot = Buffer::allocate(HEADER.slot_bytes).unwrap();
+        for number in [6, 7] {
+            let parts = [&b"head"[..], b"records"].into_iter();
+            append_entry(&mut slot, HEADER.salt, 6..number, PLACE, parts, 11);
+        }
+        slot.append(BLOCK_BYTES - slot.len(), |padding| padding.fill(0));
+        append_entry(&mut slot, HEADER.salt, 8..8, PLACE, std::iter::empty(), 0);
+        slot.as_slice().to_vec()
+    }
+
+    fn numbers(slot: &[u8], header: Header) -> Vec<u64> {
+        entries(slot, header).map(|entry| entry.number).collect()
+    }
+
+    #[test]
+    fn the_stored_forms_of_version_1_are_read_and_written() {
+        let stored = golden("journal-slot.1", slot);
+        assert_eq!(stored, slot());
+        let found: Vec<_> = entries(&stored, HEADER).collect();
+        let read = |entry: &Entry<'_>| {
+            (
+                entry.number,
+                entry.durable,
+                stored[entry.batch.clone()].to_vec(),
+            )
+        };
+        assert_eq!(
+            Vec::from_iter(found.iter().map(read)),
+            [(7, 6, b"headrecords".to_vec()), (8, 8, Vec::new())]
+        );
+        assert!(found.iter().all(|entry| entry.place == PLACE));
+
+        let stored = golden("journal-header.1", || HEADER.encode());
+        assert_eq!(
+            (Header::decode(&stored), &stored),
+            (Ok(HEADER), &HEADER.encode())
+        );
+        let marker = Marker {
+            salt: HEADER.salt,
+            journal: "journal/disk-0.journal".into(),
+        };
+        let stored = golden("journal-marker.1", || marker.encode());
+        assert_eq!(
+            (Marker::decode(&stored), stored),
+            (Ok(marker.clone()), marker.encode())
+        );
+    }
+
+    #[test]
+    fn entries_with_another_salt_are_not_read() {
+        assert_eq!(numbers(&slot(), Header { salt: 1, ..HEADER }), []);
+    }
+
+    #[test]
+    fn a_flipped_bit_costs_the_rest_of_its_write_and_no_later_one() {
+        let entry = entry_bytes(PLACE.log, 11);
+        for bit in 8 * entry..16 * entry {
+            let mut slot = slot();
+            slot[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(numbers(&slot, HEADER), [8], "bit {bit}");
+        }
+    }
+}

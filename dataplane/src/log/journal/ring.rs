@@ -1,0 +1,220 @@
+//! The live part of the journal: a queue of buffers, each the image of one slot of the file. It does no I/O.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::rc::Rc;
+
+use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Slice, WriteLeases};
+use crate::log::journal::format::{Header, Place, append_entry, entry_bytes};
+use crate::log::limits::JOURNAL_WRITE_SLOTS_MAX;
+use crate::log::memory::notes::LogName;
+use crate::log::types::Offset;
+
+pub(super) struct Ring {
+    /// As it is stored.
+    header: Header,
+    /// Slots in the file.
+    capacity: usize,
+    /// Marks the buffers, where they survive the process.
+    name: Option<Rc<LogName>>,
+    slots: VecDeque<Slot>,
+    /// How many slots were begun before those in the queue.
+    first_slot: u64,
+    /// The first slot that may have bytes which no write has taken.
+    unsubmitted_slot: u64,
+    next_entry: u64,
+    /// All entries before this one are durable.
+    durable: u64,
+}
+
+struct Slot {
+    buffer: Buffer,
+    submitted: usize,
+    /// One past its last entry.
+    end_entry: u64,
+}
+
+/// Blocks of consecutive slots that are written together.
+pub(super) struct Write {
+    first_slot: u64,
+    parts: Vec<Range<usize>>,
+    end_entry: u64,
+}
+
+impl Ring {
+    pub(super) fn new(header: Header, capacity: usize, name: Option<Rc<LogName>>) -> Ring {
+        Ring {
+            header,
+            capacity,
+            name,
+            slots: VecDeque::new(),
+            first_slot: 0,
+            unsubmitted_slot: 0,
+            next_entry: header.first_entry,
+            durable: header.first_entry,
+        }
+    }
+
+    pub(super) fn header(&self) -> Header {
+        self.header
+    }
+
+    pub(super) fn capacity(&self) -> usize {
+        self.capacity
+    }
+
+    /// Batches leave the last slots to voids, which must not wait for a log that cannot be written back.
+    pub(super) fn batch_slots(&self) -> usize {
+        self.capacity - self.capacity.div_ceil(16)
+    }
+
+    pub(super) fn live_slots(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// How many slots were ever begun.
+    pub(super) fn head(&self) -> u64 {
+        self.first_slot + self.slots.len() as u64
+    }
+
+    pub(super) fn durable(&self) -> u64 {
+        self.durable
+    }
+
+    /// Whether the newest slot has room for an entry.
+    #[inline]
+    pub(super) fn fits(&self, bytes: usize) -> bool {
+        self.slots
+            .back()
+            .is_some_and(|slot| slot.buffer.remaining() >= bytes)
+    }
+
+    /// Whether an entry can be added without using more than `slots_max` slots.
+    #[inline]
+    pub(super) fn has_space(&self, bytes: usize, slots_max: usize) -> bool {
+        self.slots.len() + usize::from(!self.fits(bytes)) <= slots_max
+    }
+
+    /// Returns the entry's number and its batch. `fresh` is called if a slot has to be begun.
+    #[inline]
+    pub(super) fn append<'a>(
+        &mut self,
+        place: Place<'_>,
+        parts: impl Iterator<Item = &'a [u8]>,
+        bytes: usize,
+        fresh: impl FnOnce() -> Buffer,
+    ) -> (u64, Slice) {
+        if !self.fits(entry_bytes(place.log, bytes)) {
+            assert!(
+                self.slots.len() < self.capacity,
+                "the journal must have a free slot"
+            );
+            let buffer = fresh();
+            if let Some(name) = &self.name {
+                name.begin_buffer(buffer.notes(), Offset(0));
+            }
+            self.slots.push_back(Slot {
+                buffer,
+                submitted: 0,
+                end_entry: 0,
+            });
+        }
+        let slot = self.slots.back_mut().expect("a slot was just begun");
+        let number = self.next_entry;
+        self.next_entry += 1;
+        slot.end_entry = self.next_entry;
+        let batch = append_entry(
+            &mut slot.buffer,
+            self.header.salt,
+            self.durable..number,
+            place,
+            parts,
+            bytes,
+        );
+        (number, slot.buffer.slice(batch))
+    }
+
+    /// Whether the entries that no write has taken span more than one slot.
+    pub(super) fn has_full_slot(&self) -> bool {
+        let first = self.slots.iter().skip(self.index_of(self.unsubmitted_slot));
+        first
+            .filter(|slot| slot.submitted < slot.buffer.len())
+            .count()
+            > 1
+    }
+
+    /// Pads and takes the oldest bytes that no write has taken, up to the end of the file.
+    pub(super) fn next_write(&mut self) -> Option<Write> {
+        let is_open =
+            |index: &usize| self.slots[*index].submitted < self.slots[*index].buffer.len();
+        let first = (self.index_of(self.unsubmitted_slot)..self.slots.len()).find(is_open)?;
+        let first_slot = self.first_slot + first as u64;
+        let until_wrap = self.capacity - (first_slot % self.capacity as u64) as usize;
+        let end = self
+            .slots
+            .len()
+            .min(first + until_wrap.min(JOURNAL_WRITE_SLOTS_MAX));
+        let pad = |(index, slot): (usize, &mut Slot)| {
+            let buffer = &mut slot.buffer;
+            let padded = match index + 1 < end {
+                true => buffer.capacity(),
+                false => buffer.len().next_multiple_of(BLOCK_BYTES),
+            };
+            buffer.append(padded - buffer.len(), |padding| padding.fill(0));
+            std::mem::replace(&mut slot.submitted, padded)..padded
+        };
+        let parts = (first..)
+            .zip(self.slots.range_mut(first..end))
+            .map(pad)
+            .collect();
+        self.unsubmitted_slot = self.first_slot + end as u64 - 1;
+        Some(Write {
+            first_slot,
+            parts,
+            end_entry: self.slots[end - 1].end_entry,
+        })
+    }
+
+    /// The position and the memory of a write, which may be tried more than once.
+    pub(super) fn lease(&mut self, write: &Write) -> (FilePosition, WriteLeases) {
+        let first = self.index_of(write.first_slot);
+        let slots = self.slots.range_mut(first..).zip(&write.parts);
+        let mut leases = slots.map(|(slot, part)| slot.buffer.write_lease(part.clone()));
+        let head = WriteLeases::from(leases.next().expect("a write should not be empty"));
+        let leases = leases.fold(head, WriteLeases::followed_by);
+        let slot = (write.first_slot % self.capacity as u64) as usize;
+        let position = BLOCK_BYTES + slot * self.header.slot_bytes + write.parts[0].start;
+        (FilePosition(position as u64), leases)
+    }
+
+    /// Returns how many entries became durable.
+    pub(super) fn complete(&mut self, write: &Write) -> usize {
+        (write.end_entry - std::mem::replace(&mut self.durable, write.end_entry)) as usize
+    }
+
+    pub(super) fn has_entries_after(&self, write: &Write) -> bool {
+        write.end_entry < self.next_entry
+    }
+
+    pub(super) fn has_unwritten(&self) -> bool {
+        self.durable < self.next_entry
+    }
+
+    /// The slots that hold only entries before `first_entry`.
+    pub(super) fn slots_before(&self, first_entry: u64) -> usize {
+        self.slots
+            .partition_point(|slot| slot.end_entry <= first_entry)
+    }
+
+    /// The stored header now names `first_entry`, so earlier slots can be overwritten.
+    pub(super) fn reclaim(&mut self, first_entry: u64) {
+        let count = self.slots_before(first_entry);
+        self.slots.drain(..count);
+        self.first_slot += count as u64;
+        self.header.first_entry = first_entry;
+    }
+
+    fn index_of(&self, slot: u64) -> usize {
+        slot.saturating_sub(self.first_slot) as usize
+    }
+}

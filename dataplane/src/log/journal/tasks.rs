@@ -1,0 +1,280 @@
+//! The two tasks of a shard's journal. One writes entries. The other starts write-backs and reclaims the space that they free.
+
+use std::io;
+use std::rc::{Rc, Weak};
+
+use crate::io::{BLOCK_BYTES, Instant, Io, WriteDurability};
+use crate::log::io_watch::Operation;
+use crate::log::journal::files::{self, JournalConfig};
+use crate::log::journal::format::Header;
+use crate::log::journal::handle::{Journal, Mode};
+use crate::log::journal::ring::{Ring, Write};
+use crate::log::limits::SHORTAGE_RETRY_MS;
+use crate::log::shared::LogShared;
+use crate::log::types::is_shortage;
+use crate::task::event::Event;
+use crate::task::select;
+
+const PREPARE_RETRY_MS: u64 = 10_000;
+
+/// The header is written at least this often while it is out of date, and when this part of the journal can be reclaimed.
+const RECLAIM_MS_MAX: u64 = 1_000;
+const RECLAIM_PARTS: usize = 16;
+
+/// Write-back stops waiting for its turn when this part of the space for batches is left.
+const URGENT_PARTS: usize = 8;
+
+/// Gives the logs of a shard a journal, which is prepared once it is allowed and needed. Call it before a log is opened.
+pub fn start<I: Io>(io: &I, shared: &Rc<LogShared>, config: JournalConfig) {
+    assert!(config.slots >= 2, "a journal needs at least two slots");
+    let is_first = shared.journal.config.set(config.clone()).is_ok();
+    assert!(is_first, "the shard's journal is already started");
+    let (task_io, shared) = (io.clone(), Rc::clone(shared));
+    io.spawn(async move {
+        let Some(file) = prepare(&task_io, &shared, &config).await else {
+            return;
+        };
+        let tasks = Rc::new(Tasks {
+            io: task_io,
+            shared,
+            file,
+        });
+        let maintenance = Rc::clone(&tasks);
+        tasks.io.spawn(async move { maintenance.maintain().await });
+        tasks.write_entries().await;
+    });
+}
+
+/// Call it after all logs are closed. If their segments have everything, the next process has nothing to replay.
+pub async fn stop<I: Io>(io: &I, shared: &LogShared) -> io::Result<()> {
+    let journal = &shared.journal;
+    let is_open = matches!(journal.mode.get(), Mode::Open | Mode::Suspended);
+    journal.set_mode(Mode::Closed);
+    let is_drained = journal.pins.borrow().first_entry().is_none();
+    match journal.config.get() {
+        Some(config) if is_open && is_drained => {
+            files::remove_marker(io, &config.data, &config.marker_path()).await
+        }
+        _ => Ok(()),
+    }
+}
+
+/// `None` if the shard stops first.
+async fn prepare<I: Io>(io: &I, shared: &LogShared, config: &JournalConfig) -> Option<I::File> {
+    let journal = &shared.journal;
+    let is_closed = || journal.mode.get() == Mode::Closed;
+    journal
+        .until(|| journal.should_be_prepared() || is_closed())
+        .await;
+    let mut has_warned = false;
+    while !is_closed() {
+        match files::prepare(io, config).await {
+            Ok((file, header)) => {
+                let name = shared.name_of(&config.marker_path());
+                journal
+                    .ring
+                    .replace(Some(Ring::new(header, config.slots, name)));
+                journal.set_mode(Mode::Open);
+                return Some(file);
+            }
+            Err(error) if !std::mem::replace(&mut has_warned, true) => tracing::warn!(
+                file = %config.path().display(), %error,
+                "cannot prepare the journal, so each partition writes its own segment, which is slow with many partitions; retrying"
+            ),
+            Err(_) => {}
+        }
+        io.sleep_until(io.now().after_ms(PREPARE_RETRY_MS)).await;
+    }
+    None
+}
+
+struct Tasks<I: Io> {
+    io: I,
+    shared: Rc<LogShared>,
+    file: I::File,
+}
+
+impl<I: Io> Tasks<I> {
+    fn journal(&self) -> &Journal {
+        &self.shared.journal
+    }
+
+    fn is_running(&self) -> bool {
+        matches!(self.journal().mode.get(), Mode::Open | Mode::Suspended)
+    }
+
+    /// One write is in flight at a time, and whatever is added meanwhile goes into the next one.
+    async fn write_entries(&self) {
+        let journal = self.journal();
+        while self.is_running() {
+            let generation = journal.has_work.generation();
+            let deadline = journal.deadline.get();
+            if !deadline.is_some_and(|due| due <= self.io.now() || journal.ring().has_full_slot()) {
+                self.wait(&journal.has_work, generation, deadline).await;
+                continue;
+            }
+            journal.deadline.set(None);
+            let Some(write) = journal.ring_mut().next_write() else {
+                continue;
+            };
+            if journal.ring().has_entries_after(&write) {
+                journal.write_by(None);
+            }
+            self.write(&write).await;
+        }
+        self.settle_unwritten(usize::MAX, false);
+    }
+
+    async fn write(&self, write: &Write) {
+        let journal = self.journal();
+        while self.is_running() {
+            let (at, leases) = journal.ring_mut().lease(write);
+            let bytes = leases.bytes();
+            let writing = self
+                .io
+                .write(&self.file, at, leases, WriteDurability::Synced);
+            if self.attempt(writing, bytes).await {
+                let entries = journal.ring_mut().complete(write);
+                let batch_bytes = journal.ring().batch_slots() * self.io.buffer_bytes();
+                (journal.pins.borrow_mut()).note_filled(bytes as f64 / batch_bytes as f64);
+                journal.set_mode(Mode::Open);
+                self.settle_unwritten(entries, true);
+                journal.changed.notify();
+                return;
+            }
+            // The segments may still be writable, and logs that find they are not will stall and hand their partitions over.
+            journal.set_mode(Mode::Suspended);
+            let unwritten = journal.unwritten.borrow();
+            let users: Vec<_> = (unwritten.iter())
+                .filter_map(|it| it.batch.as_ref()?.0.upgrade())
+                .collect();
+            drop(unwritten);
+            users.into_iter().for_each(|user| user.start_write_back());
+            self.io
+                .sleep_until(self.io.now().after_ms(SHORTAGE_RETRY_MS))
+                .await;
+        }
+    }
+
+    /// Whether a write succeeded. Any error but a shortage fails the journal and every log of the shard.
+    async fn attempt(&self, writing: impl Future<Output = io::Result<()>>, bytes: usize) -> bool {
+        let journal = self.journal();
+        let result = journal.io_watch.during(Operation::Write, writing).await;
+        journal.writes_ended.set(journal.writes_ended.get() + 1);
+        self.shared.count(|counts| {
+            counts.journal_writes += 1;
+            counts.journal_bytes += bytes as u64;
+        });
+        let Err(error) = result else {
+            return true;
+        };
+        if !is_shortage(&error) && self.is_running() {
+            let file = journal
+                .config
+                .get()
+                .map(JournalConfig::path)
+                .unwrap_or_default();
+            tracing::error!(
+                file = %file.display(), %error,
+                "cannot write to the journal; all partitions of this shard go offline. Check the disk, then restart the broker"
+            );
+            journal.set_mode(Mode::Failed);
+            let users = journal.users.take();
+            (users.iter().filter_map(Weak::upgrade)).for_each(|user| user.journal_failed(&error));
+        }
+        false
+    }
+
+    /// The oldest `count` unwritten entries are durable, or never will be.
+    fn settle_unwritten(&self, count: usize, is_durable: bool) {
+        let mut bytes = 0;
+        let next = || self.journal().unwritten.borrow_mut().pop_front();
+        for entry in std::iter::from_fn(next).take(count) {
+            bytes += entry.bytes as u64;
+            if let Some((user, offsets)) = entry.batch.filter(|_| is_durable)
+                && let Some(user) = user.upgrade()
+            {
+                user.entry_is_durable(offsets);
+            }
+        }
+        if let Some(backlog) = self.shared.backlog() {
+            backlog.written(bytes);
+        }
+    }
+
+    async fn maintain(&self) {
+        let journal = self.journal();
+        let mut reclaim_by = Instant::default();
+        while self.is_running() {
+            let (generation, now) = (journal.changed.generation(), self.io.now());
+            self.start_write_backs(now);
+            let reclaimable = self.reclaimable();
+            if let Some((first_entry, is_pressing)) = reclaimable
+                && (is_pressing || now >= reclaim_by)
+            {
+                reclaim_by = now.after_ms(RECLAIM_MS_MAX);
+                self.reclaim(first_entry).await;
+                continue;
+            }
+            let aged_at = journal.pins.borrow().aged_at();
+            let deadlines = aged_at.into_iter().chain(reclaimable.map(|_| reclaim_by));
+            self.wait(&journal.changed, generation, deadlines.min())
+                .await;
+        }
+    }
+
+    fn start_write_backs(&self, now: Instant) {
+        let journal = self.journal();
+        let (head, slots) = (journal.ring().head(), journal.ring().batch_slots());
+        // A pin lies in the slot before its head, so it holds at least one.
+        let urgent_before = (head + 2).saturating_sub((slots - slots / URGENT_PARTS) as u64);
+        let next = || journal.pins.borrow_mut().next_due(urgent_before, now);
+        std::iter::from_fn(next).for_each(|user| user.start_write_back());
+    }
+
+    /// The first entry that is still needed, if the header names an earlier one, and whether the space is needed soon.
+    fn reclaimable(&self) -> Option<(u64, bool)> {
+        let (ring, pins) = (self.journal().ring(), self.journal().pins.borrow());
+        let first_entry = pins
+            .first_entry()
+            .map_or(ring.durable(), |entry| entry.min(ring.durable()));
+        let slots = ring.slots_before(first_entry);
+        let is_pressing = slots > ring.capacity() / RECLAIM_PARTS
+            || slots > 0 && ring.live_slots() >= ring.batch_slots();
+        (first_entry > ring.header().first_entry).then_some((first_entry, is_pressing))
+    }
+
+    async fn reclaim(&self, first_entry: u64) {
+        let journal = self.journal();
+        let header = Header {
+            first_entry,
+            ..journal.ring().header()
+        };
+        if self
+            .attempt(
+                files::write_header(&self.io, &self.file, header),
+                BLOCK_BYTES,
+            )
+            .await
+        {
+            journal.ring_mut().reclaim(first_entry);
+            if !journal.ring().has_unwritten() {
+                journal.set_mode(Mode::Open);
+            }
+            journal.changed.notify();
+        } else {
+            journal.set_mode(Mode::Suspended);
+            self.io
+                .sleep_until(self.io.now().after_ms(SHORTAGE_RETRY_MS))
+                .await;
+        }
+    }
+
+    async fn wait(&self, event: &Event, generation: u64, deadline: Option<Instant>) {
+        let changed = event.changed_since(generation);
+        match deadline {
+            Some(deadline) => drop(select::until(&self.io, deadline, changed).await),
+            None => changed.await,
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! Records in memory: unwritten and recent bytes of each log, and chunks of older ones.
+
+pub(crate) mod backlog;
+pub(crate) mod cache;
+pub(crate) mod chunks;
+pub mod notes;
+pub(crate) mod staged;
+pub(crate) mod tail;

@@ -1,0 +1,70 @@
+//! The state of one log's read path: where recent reads ended, and the corrupt ranges that are known.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use crate::io::Io;
+use crate::log::limits::READ_ENDS_MAX;
+use crate::log::read::corruption::ranges::Corruption;
+use crate::log::state::LogState;
+use crate::log::types::Offset;
+use crate::log::write::writer::Writer;
+
+pub(crate) struct Reader<I: Io> {
+    pub(super) state: Rc<LogState<I>>,
+    /// It has the bytes that are not in the files yet.
+    pub(super) writer: Rc<Writer<I>>,
+    pub(super) read_ends: RefCell<ReadEnds>,
+    pub(super) corruption: Corruption,
+}
+
+impl<I: Io> Reader<I> {
+    pub(crate) fn new(state: Rc<LogState<I>>, writer: Rc<Writer<I>>) -> Rc<Reader<I>> {
+        Rc::new(Reader {
+            state,
+            writer,
+            read_ends: RefCell::default(),
+            corruption: Corruption::default(),
+        })
+    }
+
+    /// After a truncation, other batches may lie at the remembered positions.
+    pub(crate) fn forget_positions(&self) {
+        self.read_ends.take();
+    }
+}
+
+/// Where the last reads ended, so that the next ones begin there without a search.
+#[derive(Default)]
+pub(super) struct ReadEnds {
+    known: [Option<ReadEnd>; READ_ENDS_MAX],
+    next: usize,
+}
+
+#[derive(Clone, Copy)]
+struct ReadEnd {
+    offset: Offset,
+    segment: Offset,
+    position: u64,
+}
+
+impl ReadEnds {
+    pub(super) fn note(&mut self, offset: Offset, segment: Offset, position: u64) {
+        if self.find(offset, segment).is_none() {
+            self.known[self.next] = Some(ReadEnd {
+                offset,
+                segment,
+                position,
+            });
+            self.next = (self.next + 1) % READ_ENDS_MAX;
+        }
+    }
+
+    pub(super) fn find(&self, offset: Offset, segment: Offset) -> Option<u64> {
+        self.known
+            .iter()
+            .flatten()
+            .find(|place| place.offset == offset && place.segment == segment)
+            .map(|place| place.position)
+    }
+}

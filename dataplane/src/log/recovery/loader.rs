@@ -1,0 +1,688 @@
+//! Opens a partition's directory and finds out where its log ends.
+//!
+//! Behind the checkpoint's recovery point everything was flushed: segments are taken as the checkpoint lists them, or their headers
+//! are walked where no index covers them. Past it each batch is checked: a plausible header, an offset that is due, a leader epoch
+//! that does not fall, and the CRC. The first that fails ends the log: the file is cut there, physically, so that nothing behind it
+//! can come back, and later segments are set aside by renaming (Kafka deletes them). A few zeros at the file's end stay for the next
+//! batches: to make them anew for a thousand logs keeps the disk busy for a second. Without a usable checkpoint everything is checked
+//! from the first segment on, so no good batch is lost.
+//!
+//! A log that ends below its checkpoint, lacks a segment, or has a valid batch behind an invalid one has lost records. That is marked
+//! before any file is changed (`loss.rs`), and the bytes that are cut off are saved.
+//!
+//! The checkpoint also says where the log starts. Files of what ends below may still be there, any of them, because a disk forgets
+//! names in whatever order it likes: they are removed before anything is concluded from a gap.
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::Path;
+use std::rc::Rc;
+
+use control_api::ids::LeaderEpoch;
+use wire::{BatchHeader, TimestampType};
+
+use crate::io::{Io, OpenMode};
+use crate::log::epochs::Epochs;
+use crate::log::format::checkpoint::{CHECKPOINT_FILE, Checkpoint};
+use crate::log::format::index::Index;
+use crate::log::format::start_marker;
+use crate::log::limits::{CHECKPOINT_BYTES_MAX, KEPT_ZEROS_MAX, TERMINATOR_BYTES};
+use crate::log::producers::{Producers, Sequenced};
+use crate::log::recovery::loss::{self, Loss};
+use crate::log::recovery::witness::{self, Witness};
+use crate::log::segments::active::ActiveSegment;
+use crate::log::segments::scan::Scanner;
+use crate::log::segments::segment::{Segment, base_of, ignore_missing, segment_path};
+use crate::log::types::{LogConfig, Offset, block_floor, is_shortage};
+
+pub(crate) struct Recovered<I: Io> {
+    pub(crate) clean: bool,
+    /// Found now, or by an earlier recovery.
+    pub(crate) loss: Option<Loss>,
+    pub(crate) log_start: Offset,
+    pub(crate) log_end: Offset,
+    /// What consumers could see at least.
+    pub(crate) high_watermark: Offset,
+    pub(crate) segments: VecDeque<Rc<Segment<I>>>,
+    /// The last of them.
+    pub(crate) active: Rc<ActiveSegment<I>>,
+    pub(crate) epochs: Epochs,
+    pub(crate) producers: Producers,
+    /// The bytes of the block that the log ends in.
+    pub(crate) partial: Vec<u8>,
+    /// Log start and end as the stored checkpoint has them.
+    pub(crate) checkpointed: (Offset, Offset),
+    /// Bytes behind it.
+    pub(crate) bytes_since_checkpoint: u64,
+}
+
+pub(crate) async fn recover<I: Io>(
+    io: &I,
+    directory: &Path,
+    config: LogConfig,
+) -> io::Result<Recovered<I>> {
+    let mut is_missing = false;
+    let names = match io.list(directory).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            io.create_directories(directory).await?;
+            is_missing = config.existed_before;
+            Vec::new()
+        }
+        names => names?,
+    };
+    if is_missing {
+        Loss::Suffix.mark(io, directory).await?;
+    }
+    if names.is_empty() {
+        make_directory_last(io, directory).await?;
+    }
+    let checkpoint = read_checkpoint(io, directory).await?;
+    remove_leftovers(io, directory, &names).await?;
+    let checkpoint = checkpoint.as_ref();
+    let witness = Witness::stored(&names).max();
+    let witness = witness.filter(|it| !it.is_covered_by(checkpoint));
+    let is_short = match witness {
+        Some(witness) => witness.is_lost(io, directory, &names, checkpoint).await?,
+        None => false,
+    };
+    if is_short {
+        Loss::Suffix.mark(io, directory).await?;
+    }
+    let loss = Loss::marked(&names).or((is_missing || is_short).then_some(Loss::Suffix));
+    let recovered = recover_segments(io, directory, config, &names, checkpoint, loss).await?;
+    // The witnessed bytes can end inside a batch that was never complete, and that is cut off now.
+    let (segment, end) = (recovered.active.segment.base, recovered.active.bytes());
+    let first = recovered.segments.front().map_or(segment, |it| it.base);
+    let is_in_log = |it: &Witness| it.ends_by(segment, end) && !it.ends_by(first, 0);
+    let witness = witness.filter(|it| !is_short && is_in_log(it));
+    witness::remove_except(io, directory, &names, witness).await?;
+    start_marker::reset(io, directory, &names, recovered.log_start).await?;
+    Ok(recovered)
+}
+
+async fn recover_segments<I: Io>(
+    io: &I,
+    directory: &Path,
+    config: LogConfig,
+    names: &[String],
+    checkpoint: Option<&Checkpoint>,
+    loss: Option<Loss>,
+) -> io::Result<Recovered<I>> {
+    let mut bases: Vec<Offset> = names.iter().filter_map(|name| base_of(name)).collect();
+    bases.sort_unstable();
+    let log_start = checkpoint.map(|known| known.log_start);
+    let log_start = log_start.or_else(|| start_marker::offsets(names).max());
+    let log_start = log_start.unwrap_or_default();
+    let attempt = |from| Recovery {
+        loss,
+        names,
+        flushed: checkpoint.map_or(log_start, |it| it.recovery.offset),
+        ..Recovery::new(io, directory, config, log_start, from)
+    };
+    if checkpoint.is_some() {
+        if let Some(recovered) = attempt(checkpoint).run(&bases).await? {
+            return Ok(recovered);
+        }
+        let directory = directory.display();
+        tracing::warn!(%directory, "the segments end before the checkpoint; recovering all segments");
+    }
+    let recovered = attempt(None).run(&bases).await?;
+    let mut recovered = recovered.expect("recovery without a checkpoint should not be rejected");
+    recovered.high_watermark = checkpoint
+        .map_or(recovered.log_start, |known| known.high_watermark)
+        .clamp(recovered.log_start, recovered.log_end);
+    Ok(recovered)
+}
+
+/// Small files that were being replaced, those that waited to be recycled, and indexes whose segments are gone.
+async fn remove_leftovers<I: Io>(io: &I, directory: &Path, names: &[String]) -> io::Result<()> {
+    let is_leftover = |name: &&String| {
+        let index = name.strip_suffix(".index");
+        let segment = index.map(|base| format!("{base}.log"));
+        name.ends_with(".tmp") || segment.is_some_and(|segment| !names.contains(&segment))
+    };
+    for name in names.iter().filter(is_leftover) {
+        ignore_missing(io.remove_file(&directory.join(name)).await)?;
+    }
+    Ok(())
+}
+
+/// A new directory's name, and those of the directories around it, survive the loss of power from here on.
+async fn make_directory_last<I: Io>(io: &I, directory: &Path) -> io::Result<()> {
+    for parent in directory
+        .ancestors()
+        .skip(1)
+        .filter(|parent| !parent.as_os_str().is_empty())
+    {
+        match io.sync_directory(parent).await {
+            // One that we may not open is not one that we made a name in.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => break,
+            result => result?,
+        }
+    }
+    Ok(())
+}
+
+pub(crate) async fn read_checkpoint<I: Io>(
+    io: &I,
+    directory: &Path,
+) -> io::Result<Option<Checkpoint>> {
+    let path = directory.join(CHECKPOINT_FILE);
+    let bytes = match io.read_file(&path, CHECKPOINT_BYTES_MAX).await {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    match Checkpoint::decode(&bytes) {
+        Ok(checkpoint) => Ok(Some(checkpoint)),
+        Err(error) => {
+            let error = error.damage_of(&path)?;
+            tracing::warn!(directory = %directory.display(), %error, "the checkpoint is corrupt; recovering all segments");
+            Ok(None)
+        }
+    }
+}
+
+/// One attempt, with a checkpoint or without.
+struct Recovery<'a, I: Io> {
+    io: &'a I,
+    directory: &'a Path,
+    config: LogConfig,
+    /// What is known of it: everything before was deleted.
+    log_start: Offset,
+    /// The log was once flushed up to here.
+    flushed: Offset,
+    loss: Option<Loss>,
+    /// The files of the directory.
+    names: &'a [String],
+    /// A valid batch lies behind the point where the log ends.
+    has_stranded_batch: bool,
+    checkpoint: Option<&'a Checkpoint>,
+    segments: VecDeque<Rc<Segment<I>>>,
+    epochs: Epochs,
+    producers: Producers,
+    partial: Vec<u8>,
+    /// What is to be done to the files once the attempt has succeeded.
+    cuts: Vec<Cut<I>>,
+    /// Segments that end below the log start.
+    deleted: Vec<Offset>,
+    reached_checkpoint: bool,
+    bytes_since_checkpoint: u64,
+}
+
+struct Cut<I: Io> {
+    segment: Rc<Segment<I>>,
+    file_bytes: u64,
+    /// At its end, that may stay.
+    zeros: u64,
+    /// Batches were found that no checkpoint knew, so nobody knows whether they are flushed.
+    grown: bool,
+}
+
+impl<'a, I: Io> Recovery<'a, I> {
+    fn new(
+        io: &'a I,
+        directory: &'a Path,
+        config: LogConfig,
+        log_start: Offset,
+        checkpoint: Option<&'a Checkpoint>,
+    ) -> Self {
+        Recovery {
+            io,
+            directory,
+            config,
+            log_start,
+            flushed: log_start,
+            loss: None,
+            names: &[],
+            has_stranded_batch: false,
+            checkpoint,
+            segments: VecDeque::new(),
+            epochs: checkpoint
+                .map(Checkpoint::epochs_of_records)
+                .unwrap_or_default(),
+            producers: checkpoint
+                .map(|known| known.producers.clone())
+                .unwrap_or_default(),
+            partial: Vec::new(),
+            cuts: Vec::new(),
+            deleted: Vec::new(),
+            reached_checkpoint: false,
+            bytes_since_checkpoint: 0,
+        }
+    }
+
+    /// `None` when the files contradict the checkpoint. Changes no file before it is sure.
+    async fn run(mut self, bases: &[Offset]) -> io::Result<Option<Recovered<I>>> {
+        // The one that may hold the log start; those before it end there at the latest.
+        let first = bases.partition_point(|base| *base <= self.log_start);
+        let mut taken = first.saturating_sub(1);
+        self.deleted.extend(&bases[..taken]);
+        for base in &bases[taken..] {
+            if !self.follows(*base) {
+                break;
+            }
+            if !self.take_listed(*base).await? && !self.scan(*base).await? {
+                return Ok(None);
+            }
+            taken += 1;
+            self.drop_deleted();
+        }
+        // A log without records may have no file at all.
+        let empty = self
+            .checkpoint
+            .is_some_and(|known| known.recovery.position == 0);
+        if self.checkpoint.is_some()
+            && !self.reached_checkpoint
+            && !(empty && self.reaches_empty_active())
+        {
+            return Ok(None);
+        }
+        self.note_loss(taken < bases.len()).await?;
+        self.set_aside(&bases[taken..]).await?;
+        self.remove_deleted().await?;
+        self.cut().await?;
+        self.finish().await.map(Some)
+    }
+
+    /// Marks what is missing, and saves the bytes that are about to be cut off.
+    async fn note_loss(&mut self, has_stranded_segment: bool) -> io::Result<()> {
+        let (first, last) = (self.segments.front(), self.segments.back());
+        let log_end = last.map_or(self.log_start, |last| last.next.get());
+        let lacks_suffix =
+            has_stranded_segment || self.has_stranded_batch || log_end < self.flushed;
+        let lacks_prefix = !self.config.has_gaps
+            && first.is_some_and(|it| {
+                it.base > self.log_start && !self.names.contains(&start_marker::name(it.base))
+            });
+        let found = match (lacks_prefix, lacks_suffix) {
+            (true, _) => Loss::Prefix,
+            (false, true) => Loss::Suffix,
+            (false, false) => return Ok(()),
+        };
+        self.loss = self.loss.max(Some(found));
+        found.mark(self.io, self.directory).await?;
+        match self
+            .cuts
+            .last()
+            .filter(|cut| lacks_suffix && cut.zeros == 0)
+        {
+            Some(cut) => {
+                loss::quarantine_rest(self.io, cut.segment.path(), cut.segment.bytes.get()).await
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a segment is the next one behind those that were found. Where there may be gaps, the checkpoint says which one is.
+    fn follows(&self, base: Offset) -> bool {
+        let Some(previous) = self.segments.back() else {
+            return true;
+        };
+        let listed = self.checkpoint.and_then(|known| {
+            let bases = known.segments.iter().map(|listed| listed.base);
+            bases
+                .chain([known.recovery.segment])
+                .find(|base| *base > previous.base)
+        });
+        match listed.filter(|_| self.config.has_gaps) {
+            Some(listed) => base == listed,
+            None => self.config.offsets_due(previous.next.get()).contains(&base),
+        }
+    }
+
+    /// The segment that was found last may end below the log start too.
+    fn drop_deleted(&mut self) {
+        let log_start = self.log_start;
+        let ends_below =
+            |last: &&Rc<Segment<I>>| last.base < log_start && last.next.get() <= log_start;
+        if let Some(last) = self.segments.back().filter(ends_below).cloned() {
+            self.deleted.push(last.base);
+            self.segments.pop_back();
+            self.cuts.retain(|cut| !Rc::ptr_eq(&cut.segment, &last));
+        }
+    }
+
+    /// Takes a closed segment as the checkpoint lists it, if its file is as long as it says.
+    async fn take_listed(&mut self, base: Offset) -> io::Result<bool> {
+        let Some(checkpoint) = self.checkpoint else {
+            return Ok(false);
+        };
+        let Ok(index) = checkpoint
+            .segments
+            .binary_search_by_key(&base, |listed| listed.base)
+        else {
+            return Ok(false);
+        };
+        let listed = &checkpoint.segments[index];
+        let scanner = Scanner::open(self.io, &segment_path(self.directory, base)).await?;
+        if base >= checkpoint.recovery.segment || scanner.file_bytes() != listed.bytes {
+            return Ok(false);
+        }
+        self.segments
+            .push_back(Rc::new(Segment::closed(self.directory, listed)));
+        Ok(true)
+    }
+
+    /// Walks a segment to its end. `false` when it contradicts the checkpoint.
+    async fn scan(&mut self, base: Offset) -> io::Result<bool> {
+        let path = segment_path(self.directory, base);
+        let mut scanner = Scanner::open(self.io, &path).await?;
+        let checked_from = self.checked_from(base);
+        let stored = Segment::<I>::new(self.directory, base)
+            .load_index(self.io, checked_from.min(scanner.file_bytes()))
+            .await?;
+        let stored_bytes = stored.as_ref().map_or(0, Index::covered_bytes);
+        let mut index = stored.unwrap_or_else(|| Index::new(base));
+        let interval = self.config.index_interval_bytes;
+        loop {
+            let position = index.covered_bytes();
+            if let Some(checkpoint) = self
+                .checkpoint
+                .filter(|known| known.recovery.segment == base)
+                && position >= checked_from
+                && !self.reached_checkpoint
+            {
+                if position != checked_from || index.next_offset() != checkpoint.recovery.offset {
+                    return Ok(false);
+                }
+                self.reached_checkpoint = true;
+            }
+            let due = self.config.offsets_due(index.next_offset());
+            let Some(header) = scanner.header(position, due).await? else {
+                break;
+            };
+            if position >= checked_from {
+                if !self.is_ours(&header)
+                    || !(scanner.is_whole(position, &header).await?
+                        || self.is_rotten(&mut scanner, position, &header).await?)
+                    || self
+                        .has_corrupt_epoch(&mut scanner, position, &header)
+                        .await?
+                {
+                    break;
+                }
+                self.note(&header);
+            }
+            let Ok(bytes) = header.batch_bytes() else {
+                break;
+            };
+            let next_offset = Offset(header.last_offset() + 1);
+            index.append(
+                Offset(header.base_offset),
+                next_offset,
+                bytes,
+                header.max_timestamp,
+                interval,
+            );
+        }
+        let end = index.covered_bytes();
+        if checked_from < u64::MAX && end < checked_from {
+            return Ok(false);
+        }
+        self.has_stranded_batch |= scanner.has_batch_behind(end, index.next_offset()).await?;
+        scanner.stop_reading_ahead();
+        self.partial = scanner
+            .bytes(block_floor(end), (end - block_floor(end)) as usize)
+            .await?
+            .map_or_else(Vec::new, |bytes| bytes.to_vec());
+        let zeros = self.zeros_to_keep(&mut scanner, base, end).await?;
+        let first_timestamp = scanner
+            .header(0, self.config.offsets_due(base))
+            .await?
+            .filter(|_| end > 0)
+            .map(|header| header.max_timestamp);
+        let segment = Rc::new(Segment::scanned(self.directory, index, first_timestamp));
+        segment.index_stored_bytes.set(stored_bytes);
+        let grown = end > checked_from;
+        self.bytes_since_checkpoint += end.saturating_sub(checked_from);
+        self.cuts.push(Cut {
+            segment: Rc::clone(&segment),
+            file_bytes: scanner.file_bytes(),
+            zeros,
+            grown,
+        });
+        self.segments.push_back(segment);
+        Ok(true)
+    }
+
+    /// The position of a segment from which on batches are checked.
+    fn checked_from(&self, base: Offset) -> u64 {
+        match self.checkpoint.map(|known| known.recovery) {
+            Some(recovery) if base < recovery.segment => u64::MAX,
+            Some(recovery) if base == recovery.segment => recovery.position,
+            _ => 0,
+        }
+    }
+
+    fn is_ours(&self, header: &BatchHeader) -> bool {
+        let epoch = LeaderEpoch(header.partition_leader_epoch);
+        self.epochs.latest().is_none_or(|latest| epoch >= latest)
+    }
+
+    /// Whether a batch that fails its CRC check was once flushed, and the log goes on behind it. It then stays, so that the intact
+    /// batches behind it do too; reads report it as corrupt, and it is repaired in place.
+    async fn is_rotten(
+        &self,
+        scanner: &mut Scanner<I>,
+        position: u64,
+        header: &BatchHeader,
+    ) -> io::Result<bool> {
+        let next = Offset(header.last_offset() + 1);
+        let (Ok(bytes), true) = (header.batch_bytes(), next <= self.config.flushed_before) else {
+            return Ok(false);
+        };
+        let end = position + bytes as u64;
+        if end == scanner.file_bytes() {
+            return Ok(self.names.iter().any(|name| base_of(name) == Some(next)));
+        }
+        Ok(scanner.header(end, next..=next).await?.is_some())
+    }
+
+    /// No CRC covers a leader epoch. A batch that raises it is corrupt if the next one carries on with an earlier epoch.
+    async fn has_corrupt_epoch(
+        &self,
+        scanner: &mut Scanner<I>,
+        position: u64,
+        header: &BatchHeader,
+    ) -> io::Result<bool> {
+        let epoch = header.partition_leader_epoch;
+        let (Ok(bytes), false) = (
+            header.batch_bytes(),
+            self.epochs.latest() == Some(LeaderEpoch(epoch)),
+        ) else {
+            return Ok(false);
+        };
+        let (position, due) = (position + bytes as u64, Offset(header.last_offset() + 1));
+        match scanner
+            .header(position, self.config.offsets_due(due))
+            .await?
+        {
+            Some(next) if next.partition_leader_epoch < epoch && self.is_ours(&next) => {
+                scanner.is_whole(position, &next).await
+            }
+            Some(_) | None => Ok(false),
+        }
+    }
+
+    fn note(&mut self, header: &BatchHeader) {
+        self.epochs.begin(
+            LeaderEpoch(header.partition_leader_epoch),
+            Offset(header.base_offset),
+        );
+        if let Some(batch) = Sequenced::of(header) {
+            let append_time = match header.attributes.timestamp_type() {
+                TimestampType::CreateTime => -1,
+                TimestampType::LogAppendTime => header.max_timestamp,
+            };
+            self.producers.append(
+                &batch,
+                Offset(header.base_offset),
+                append_time,
+                self.io.wall_clock_ms(),
+            );
+        }
+    }
+
+    /// After a crash zeros follow the last batch; anything else was a write that did not complete. How many of them can stay, as all that
+    /// there is was looked at: a recycled file has more behind them. None in a file without batches, whose name may not last yet.
+    async fn zeros_to_keep(
+        &self,
+        scanner: &mut Scanner<I>,
+        base: Offset,
+        end: u64,
+    ) -> io::Result<u64> {
+        let left = scanner.file_bytes() - end;
+        let may_stay = left <= KEPT_ZEROS_MAX && end > 0;
+        let looked_at = if may_stay {
+            left
+        } else {
+            left.min(TERMINATOR_BYTES as u64)
+        };
+        let next = scanner.bytes(end, looked_at as usize).await?;
+        let next = next.unwrap_or_default();
+        let are_zeros = |bytes: &[u8]| bytes.iter().fold(0, |all, byte| all | byte) == 0;
+        if !are_zeros(&next[..next.len().min(TERMINATOR_BYTES)]) {
+            let directory = self.directory.display();
+            tracing::warn!(%directory, segment = %base, position = end, "the log ends in an incomplete or corrupt batch; truncating it");
+        }
+        Ok(if may_stay && are_zeros(&next) {
+            left
+        } else {
+            0
+        })
+    }
+
+    /// Where a scanned file ends from now on. Nothing is written any more to one that others follow.
+    fn end_of_file(&self, cut: &Cut<I>) -> u64 {
+        let last = self.segments.back();
+        let goes_on = last.is_some_and(|last| Rc::ptr_eq(last, &cut.segment));
+        cut.segment.bytes.get() + if goes_on { cut.zeros } else { 0 }
+    }
+
+    /// An active segment whose first write never began has no file.
+    fn reaches_empty_active(&self) -> bool {
+        let end = self.segments.back().map(|last| last.next.get());
+        self.checkpoint
+            .is_some_and(|known| end.is_none_or(|end| end == known.recovery.offset))
+    }
+
+    /// Segments that do not follow: kept under another name, for an operator to look at.
+    async fn set_aside(&self, bases: &[Offset]) -> io::Result<()> {
+        for base in bases {
+            let path = segment_path(self.directory, *base);
+            tracing::error!(
+                segment = %path.display(),
+                "the segment is not contiguous with the previous one; renaming it to *.log.set-aside"
+            );
+            self.io
+                .rename(&path, &path.with_extension("log.set-aside"))
+                .await?;
+            ignore_missing(self.io.remove_file(&path.with_extension("index")).await)?;
+        }
+        if !bases.is_empty() {
+            // One that came back would follow once the log is that long again.
+            self.io.sync_directory(self.directory).await?;
+        }
+        Ok(())
+    }
+
+    /// A deletion that a crash interrupted, or undid.
+    async fn remove_deleted(&self) -> io::Result<()> {
+        for base in &self.deleted {
+            let path = segment_path(self.directory, *base);
+            ignore_missing(self.io.remove_file(&path.with_extension("index")).await)?;
+            ignore_missing(self.io.remove_file(&path).await)?;
+        }
+        Ok(())
+    }
+
+    /// Ends each scanned file where it has to end. Afterwards all that was found is flushed.
+    async fn cut(&self) -> io::Result<()> {
+        for cut in &self.cuts {
+            let end = self.end_of_file(cut);
+            if cut.file_bytes == end && !cut.grown {
+                continue;
+            }
+            let file = self.io.open(cut.segment.path(), OpenMode::Direct).await?;
+            if cut.file_bytes != end {
+                self.io.truncate(&file, end).await?;
+            }
+            self.io.sync(&file).await?;
+        }
+        Ok(())
+    }
+
+    async fn finish(mut self) -> io::Result<Recovered<I>> {
+        let first = self.segments.front().map(|first| first.base);
+        let log_start = self.log_start.max(first.unwrap_or_default());
+        self.seal_closed().await?;
+        let mut cuts = self.cuts.iter();
+        let as_left = cuts.all(|cut| cut.file_bytes == self.end_of_file(cut));
+        self.begin_active(log_start);
+        let active = Rc::clone(
+            self.segments
+                .back()
+                .expect("the active segment was just created"),
+        );
+        let mut cuts = self.cuts.iter();
+        let found = cuts.find(|cut| Rc::ptr_eq(&cut.segment, &active));
+        let file_bytes = found.map_or(0, |cut| self.end_of_file(cut));
+        let log_end = active.next.get();
+        self.epochs.truncate(log_end);
+        self.epochs.forget_before(log_start);
+        let clean = self
+            .checkpoint
+            .is_some_and(|known| known.clean && known.recovery.offset == log_end);
+        Ok(Recovered {
+            clean: clean && as_left,
+            loss: self.loss,
+            log_start,
+            log_end,
+            high_watermark: self
+                .checkpoint
+                .map_or(log_start, |known| known.high_watermark)
+                .clamp(log_start, log_end),
+            segments: self.segments,
+            active: Rc::new(ActiveSegment::of(active, file_bytes)),
+            epochs: self.epochs,
+            producers: self.producers,
+            partial: self.partial,
+            checkpointed: self.checkpoint.map_or((Offset(-1), Offset(-1)), |known| {
+                (known.log_start, known.recovery.offset)
+            }),
+            bytes_since_checkpoint: self.bytes_since_checkpoint,
+        })
+    }
+
+    /// Scanned segments that others follow are as good as sealed; only their indexes are missing.
+    async fn seal_closed(&self) -> io::Result<()> {
+        let closed = self.segments.len().saturating_sub(1);
+        for segment in self
+            .segments
+            .iter()
+            .take(closed)
+            .filter(|segment| !segment.sealed.get())
+        {
+            match segment.store_index(self.io).await {
+                // A full disk keeps no log closed. Who reads the segment builds its index anew.
+                Err(error) if is_shortage(&error) => {}
+                stored => stored?,
+            }
+            segment.seal();
+        }
+        Ok(())
+    }
+
+    /// The last segment found goes on; a new one begins where there is none or where it is a closed one.
+    fn begin_active(&mut self, log_start: Offset) {
+        let last = self.segments.back();
+        if last.is_some_and(|last| !last.sealed.get()) {
+            return;
+        }
+        let base = last.map_or(log_start, |last| last.next.get());
+        self.partial.clear();
+        self.segments
+            .push_back(Rc::new(Segment::new(self.directory, base)));
+    }
+}

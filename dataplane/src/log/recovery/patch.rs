@@ -1,0 +1,92 @@
+//! Works out which blocks of a segment file a replay has to change. It does no I/O.
+//!
+//! Only the replayed bytes are changed, because batches that bypassed the journal may lie between and after them. Zeros are put after the
+//! last of them only if the file lacked it: then nothing after it was ever reported as written.
+
+use std::ops::Range;
+
+use crate::io::Slice;
+use crate::log::limits::{REPLAY_WINDOW_BYTES, TERMINATOR_BYTES};
+use crate::log::types::{Offset, block_ceil, block_floor};
+
+/// Bytes that belong at a position of a segment.
+pub(crate) struct Extent {
+    pub(crate) segment: Offset,
+    pub(crate) position: u64,
+    pub(crate) bytes: Slice,
+}
+
+impl Extent {
+    pub(crate) fn end(&self) -> u64 {
+        self.position + self.bytes.len() as u64
+    }
+
+    /// The part of the extent that lies in a window, and where.
+    fn within(&self, window: &Range<u64>) -> Option<(&[u8], Range<usize>)> {
+        let (start, end) = (self.position.max(window.start), self.end().min(window.end));
+        let from = |origin: u64| (start - origin) as usize..(end - origin) as usize;
+        (start < end).then(|| (&self.bytes[from(self.position)], from(window.start)))
+    }
+}
+
+pub(crate) struct Patch<'a> {
+    /// Of one segment, by position. Where they overlap, they agree.
+    extents: &'a [Extent],
+    last: &'a Extent,
+    lacks_last: bool,
+}
+
+impl<'a> Patch<'a> {
+    pub(crate) fn new(extents: &'a [Extent]) -> Option<Patch<'a>> {
+        let last = extents.iter().max_by_key(|extent| extent.end())?;
+        Some(Patch {
+            extents,
+            last,
+            lacks_last: false,
+        })
+    }
+
+    pub(crate) fn span(&self) -> Range<u64> {
+        self.extents[0].position..self.last.end()
+    }
+
+    /// The blocks to pass to [`Patch::apply`], in this order.
+    pub(crate) fn windows(&self) -> Vec<Range<u64>> {
+        let mut merged: Vec<Range<u64>> = Vec::new();
+        for extent in self.extents {
+            let blocks =
+                block_floor(extent.position)..block_ceil(extent.end() + TERMINATOR_BYTES as u64);
+            match merged.last_mut() {
+                Some(last) if blocks.start <= last.end => last.end = last.end.max(blocks.end),
+                _ => merged.push(blocks),
+            }
+        }
+        let split = |blocks: Range<u64>| {
+            let starts = blocks.clone().step_by(REPLAY_WINDOW_BYTES);
+            starts.map(move |start| start..blocks.end.min(start + REPLAY_WINDOW_BYTES as u64))
+        };
+        merged.into_iter().flat_map(split).collect()
+    }
+
+    /// Completes the file's `content` of a window. Returns how many bytes of extents were missing, or `None` if nothing changed.
+    pub(crate) fn apply(&mut self, window: &Range<u64>, content: &mut [u8]) -> Option<u64> {
+        self.lacks_last |=
+            (self.last.within(window)).is_some_and(|(bytes, at)| content[at] != *bytes);
+        let mut missing = None;
+        for (bytes, at) in self
+            .extents
+            .iter()
+            .filter_map(|extent| extent.within(window))
+        {
+            if content[at.clone()] != *bytes {
+                content[at].copy_from_slice(bytes);
+                *missing.get_or_insert(0) += bytes.len() as u64;
+            }
+        }
+        if self.lacks_last && window.end > self.last.end() {
+            content[self.last.end().saturating_sub(window.start) as usize..].fill(0);
+            missing.get_or_insert(0);
+        }
+        missing
+    }
+}

@@ -1,0 +1,244 @@
+//! Writes to the segments what an earlier process had only in its journals or in shared memory, before any log is opened.
+//!
+//! The bytes go where that process would have put them, so the loader finds the log as if they had always been there, and checks them like
+//! any others. A replay may be interrupted and repeated. It does not depend on the number of shards.
+//!
+//! Shared memory also shows what each log's files held at the very end, which `witness.rs` keeps for the loader.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use crate::io::{Buffer, FilePosition, Io, OpenMode, WriteDurability};
+use crate::log::journal::files::{is_marker, remove_marker};
+use crate::log::limits::{REPLAY_FILES_AT_ONCE, REPLAY_WINDOW_BYTES};
+use crate::log::recovery::journals;
+use crate::log::recovery::loader::read_checkpoint;
+use crate::log::recovery::loss::Loss;
+use crate::log::recovery::patch::{Extent, Patch};
+use crate::log::recovery::shared_memory::Remains;
+use crate::log::recovery::witness::{self, Witness, is_segment_lost};
+use crate::log::segments::segment::segment_path;
+use crate::task::event::Event;
+
+/// Below the data directory, this holds a directory for each topic, and that one for each partition.
+pub const TOPICS: &str = "topics";
+
+/// Returns how many bytes the segments lacked. An error leaves the rest for the next attempt.
+pub async fn replay<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
+    io: &I,
+    data: &Path,
+    memories: &[Remains<R>],
+) -> io::Result<u64> {
+    let mut logs: BTreeMap<PathBuf, Vec<Extent>> = BTreeMap::new();
+    for remains in memories {
+        for (run, buffer) in remains.unwritten()? {
+            let extent = remains.extent(&run, buffer)?;
+            logs.entry(data.join(run.directory))
+                .or_default()
+                .push(extent);
+        }
+    }
+    let mut markers = list(io, data).await?;
+    markers.retain(|name| is_marker(name));
+    let mut is_damaged = false;
+    for name in &markers {
+        let mut in_memory = Vec::new();
+        for remains in memories {
+            in_memory.extend(remains.journal_slots(name)?);
+        }
+        let marker = data.join(name);
+        let contents = journals::read(io, data, &marker, in_memory).await;
+        let contents = contents.map_err(|error| naming(&marker, &error))?;
+        for (log, extents) in contents.logs {
+            logs.entry(data.join(log)).or_default().extend(extents);
+        }
+        if let Some(damage) = contents.damage {
+            tracing::error!(
+                "cannot replay all of a journal: {damage}. Every replica on this broker is reported as possibly incomplete"
+            );
+            is_damaged = true;
+        }
+    }
+    let bytes = complete_logs(io, logs.into_iter().collect()).await?;
+    if is_damaged {
+        mark_all_incomplete(io, data).await?;
+    }
+    for remains in memories {
+        store_witnesses(io, data, remains).await?;
+    }
+    for name in markers {
+        remove_marker(io, data, &data.join(name)).await?;
+    }
+    Ok(bytes)
+}
+
+/// The logs that several tasks take turns at.
+#[derive(Default)]
+struct Work {
+    logs: RefCell<Vec<(PathBuf, Vec<Extent>)>>,
+    tasks: Cell<usize>,
+    bytes: Cell<u64>,
+    error: RefCell<Option<io::Error>>,
+    ended: Event,
+}
+
+async fn complete_logs<I: Io>(io: &I, logs: Vec<(PathBuf, Vec<Extent>)>) -> io::Result<u64> {
+    let work = Rc::new(Work::default());
+    work.tasks.set(logs.len().min(REPLAY_FILES_AT_ONCE));
+    work.logs.replace(logs);
+    for _ in 0..work.tasks.get() {
+        let (task_io, work) = (io.clone(), Rc::clone(&work));
+        io.spawn(async move {
+            let (mut buffer, next) = (None, || work.logs.borrow_mut().pop());
+            while let Some((directory, extents)) = next() {
+                match complete_log(&task_io, &directory, extents, &mut buffer).await {
+                    Ok(bytes) => work.bytes.set(work.bytes.get() + bytes),
+                    Err(error) => drop(work.error.replace(Some(naming(&directory, &error)))),
+                }
+            }
+            work.tasks.set(work.tasks.get() - 1);
+            work.ended.notify();
+        });
+    }
+    while work.tasks.get() > 0 {
+        work.ended.changed_since(work.ended.generation()).await;
+    }
+    work.error.take().map_or(Ok(work.bytes.get()), Err)
+}
+
+async fn complete_log<I: Io>(
+    io: &I,
+    directory: &Path,
+    mut extents: Vec<Extent>,
+    reused: &mut Option<Buffer>,
+) -> io::Result<u64> {
+    extents.sort_by_key(|extent| (extent.segment, extent.position));
+    let mut bytes = 0;
+    for extents in extents.chunk_by(|one, next| one.segment == next.segment) {
+        let Some(mut patch) = Patch::new(extents) else {
+            continue;
+        };
+        let Some(file) = open_segment(io, directory, &extents[0], patch.span().end).await? else {
+            continue;
+        };
+        for window in patch.windows() {
+            let (at, length) = (
+                FilePosition(window.start),
+                (window.end - window.start) as usize,
+            );
+            let buffer = reused.take().and_then(|mut it| it.clear().then_some(it));
+            let buffer = buffer.or_else(|| Buffer::allocate(REPLAY_WINDOW_BYTES));
+            let (read, mut buffer) = io
+                .read(&file, at, buffer.ok_or(io::ErrorKind::OutOfMemory)?, length)
+                .await;
+            let mut content = buffer.as_slice()[..read?].to_vec();
+            content.resize(length, 0);
+            if let Some(missing) = patch.apply(&window, &mut content) {
+                assert!(buffer.clear(), "nothing else refers to the buffer");
+                buffer.extend_from_slice(&content);
+                io.write(
+                    &file,
+                    at,
+                    buffer.write_lease(0..length),
+                    WriteDurability::Written,
+                )
+                .await?;
+                bytes += missing;
+            }
+            *reused = Some(buffer);
+        }
+        // Also if nothing was missing: the earlier process may have written it without a flush.
+        io.sync(&file).await?;
+        if patch.span().start == 0 {
+            io.sync_directory(directory).await?;
+        }
+    }
+    Ok(bytes)
+}
+
+/// Creates the file if its first write never began. `None` if the segment or its log was deleted, or is lost.
+async fn open_segment<I: Io>(
+    io: &I,
+    directory: &Path,
+    first: &Extent,
+    end: u64,
+) -> io::Result<Option<I::File>> {
+    let path = segment_path(directory, first.segment);
+    match io.open(&path, OpenMode::Direct).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        file => return file.map(Some),
+    }
+    let names = match io.list(directory).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        names => names?,
+    };
+    let checkpoint = match read_checkpoint(io, directory).await {
+        // The loader refuses this log, and says why.
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => None,
+        checkpoint => checkpoint?,
+    };
+    if !is_segment_lost(first.segment, end, &names, checkpoint.as_ref()) {
+        return Ok(None);
+    }
+    if first.position > 0 {
+        return Loss::Suffix.mark(io, directory).await.map(|()| None);
+    }
+    io.open(&path, OpenMode::DirectCreate).await.map(Some)
+}
+
+/// Nothing says which logs had entries in a journal that is gone.
+async fn mark_all_incomplete<I: Io>(io: &I, data: &Path) -> io::Result<()> {
+    let topics = data.join(TOPICS);
+    for topic in list(io, &topics).await? {
+        let topic = topics.join(topic);
+        let partitions = list(io, &topic).await?;
+        for partition in partitions.iter().filter(|name| name.parse::<u32>().is_ok()) {
+            Loss::Suffix.mark(io, &topic.join(partition)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Nothing for what is not a directory that this process may read.
+async fn list<I: Io>(io: &I, directory: &Path) -> io::Result<Vec<String>> {
+    use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
+    match io.list(directory).await {
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory | PermissionDenied) => {
+            Ok(Vec::new())
+        }
+        names => names,
+    }
+}
+
+fn naming(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+async fn store_witnesses<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
+    io: &I,
+    data: &Path,
+    remains: &Remains<R>,
+) -> io::Result<()> {
+    let written = remains.fully_written()?;
+    for runs in written.chunk_by(|(one, _), (other, _)| one.directory == other.directory) {
+        let (run, buffer) = &runs[runs.len() - 1];
+        let skipped = run.bytes.saturating_sub(witness::BYTES_MAX);
+        let expected = remains.copy(buffer + (run.start + skipped) as u64, run.bytes - skipped)?;
+        let directory = data.join(&run.directory);
+        let witness = Witness::of(run.segment, run.position + run.bytes as u64, &expected);
+        // A log without a directory has left this broker or is reported anyway, and one that cannot be read fails when it is opened.
+        if witness.store(io, &directory).await.is_err()
+            && let Ok(names) = io.list(&directory).await
+            && let Ok(checkpoint) = read_checkpoint(io, &directory).await
+            && let Ok(true) = witness
+                .is_lost(io, &directory, &names, checkpoint.as_ref())
+                .await
+        {
+            Loss::Suffix.mark(io, &directory).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,100 @@
+//! The write side of a segment: the newest one's, and that of a closed one until its last write has completed and it is sealed.
+//!
+//! Readers know nothing of it. `space.rs` keeps zeros ahead of the batches, `submit.rs` writes and `seal.rs` seals.
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::rc::Rc;
+
+use crate::io::{Instant, Io, OpenMode};
+use crate::log::limits::EXTENT_BYTES_MIN;
+use crate::log::segments::segment::Segment;
+use crate::log::types::{Offset, block_ceil, block_floor};
+
+pub(crate) struct ActiveSegment<I: Io> {
+    /// What readers find of it.
+    pub(crate) segment: Rc<Segment<I>>,
+    /// Bytes that are in the file or in the log's tail. Later ones are only in the journal.
+    pub(crate) buffered: Cell<u64>,
+    /// Open from the first write to the sealing.
+    pub(crate) file: RefCell<Option<I::File>>,
+    /// The file exists up to here. Behind the batches it reads as zeros, unless it is a recycled one.
+    pub(crate) allocated: Cell<u64>,
+    /// Every block has been written up to here, with zeros if with nothing else.
+    pub(crate) zeroed: Cell<u64>,
+    pub(crate) next_extent: Cell<u64>,
+    /// When it was last made longer.
+    pub(crate) extended: Cell<Option<Instant>>,
+    /// What the zeroing task writes now: no other write may touch it.
+    pub(crate) zeroing: RefCell<Option<Range<u64>>>,
+    pub(crate) zeroing_runs: Cell<bool>,
+}
+
+impl<I: Io> ActiveSegment<I> {
+    /// A segment without batches and without a file.
+    pub(crate) fn new(directory: &Path, base: Offset) -> ActiveSegment<I> {
+        ActiveSegment::of(Rc::new(Segment::new(directory, base)), 0)
+    }
+
+    /// Goes on behind the batches of a segment. Up to the end of its file zeros follow them.
+    pub(crate) fn of(segment: Rc<Segment<I>>, file_bytes: u64) -> ActiveSegment<I> {
+        let there = block_ceil(segment.bytes.get()).max(block_floor(file_bytes));
+        ActiveSegment {
+            buffered: Cell::new(segment.bytes.get()),
+            segment,
+            file: RefCell::new(None),
+            allocated: Cell::new(there),
+            zeroed: Cell::new(there),
+            next_extent: Cell::new(EXTENT_BYTES_MIN),
+            extended: Cell::new(None),
+            zeroing: RefCell::new(None),
+            zeroing_runs: Cell::new(false),
+        }
+    }
+
+    /// Whether blocks are there and nobody else writes them.
+    pub(crate) fn may_write(&self, blocks: &Range<u64>) -> bool {
+        let zeroing = self.zeroing.borrow();
+        let free = zeroing
+            .as_ref()
+            .is_none_or(|zeroing| zeroing.end <= blocks.start || blocks.end <= zeroing.start);
+        free && self.file.borrow().is_some() && self.allocated.get() >= blocks.end
+    }
+
+    pub(crate) fn is(&self, segment: &Rc<Segment<I>>) -> bool {
+        Rc::ptr_eq(&self.segment, segment)
+    }
+
+    /// Bytes of batches, appended ones included.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.segment.bytes.get()
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        self.segment.path()
+    }
+
+    /// The file, made if absent: where the segment begins and nowhere else, or a file that was deleted would come back.
+    pub(crate) async fn create(&self, io: &I) -> io::Result<I::File> {
+        let file = io.open(self.path(), OpenMode::DirectCreate).await?;
+        self.file.replace(Some(file.clone()));
+        Ok(file)
+    }
+
+    pub(crate) async fn open(&self, io: &I) -> io::Result<I::File> {
+        if let Some(file) = self.file.borrow().as_ref() {
+            return Ok(file.clone());
+        }
+        let file = io.open(self.path(), OpenMode::Direct).await?;
+        self.file.replace(Some(file.clone()));
+        Ok(file)
+    }
+
+    /// Notes that nothing is written any more.
+    pub(crate) fn seal(&self) {
+        self.file.replace(None);
+        self.segment.seal();
+    }
+}

@@ -1,0 +1,9 @@
+//! Segment files: the set of a log, where new files come from, and how they are scanned.
+
+pub(crate) mod active;
+pub(crate) mod allocator;
+pub(crate) mod scan;
+pub(crate) mod segment;
+pub(crate) mod set;
+pub mod spare;
+pub(crate) mod split_headers;

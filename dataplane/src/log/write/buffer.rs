@@ -1,0 +1,218 @@
+//! Finds memory for a batch and copies it there: into the shard's journal, or into the log's tail.
+
+use std::cell::RefCell;
+use std::ops::Range;
+use std::rc::{Rc, Weak};
+
+use crate::io::{Buffer, Io};
+use crate::log::journal::policy::Route;
+use crate::log::limits::{BATCH_BYTES_MAX, UNWRITTEN_BUFFERS_MAX};
+use crate::log::memory::backlog::Keeper;
+use crate::log::memory::cache::{Eviction, TailOwner};
+use crate::log::segments::active::ActiveSegment;
+use crate::log::types::{AppendError, Offset};
+use crate::log::write::writer::Writer;
+use crate::task::pace::give_way;
+use crate::task::select;
+
+impl<I: Io> Writer<I> {
+    /// Copies a batch to the end of the log, into a new segment if it `rolls`, and schedules its write. Returns its segment.
+    /// After [`AppendError::Busy`] the batch is not in the log.
+    #[inline]
+    pub(crate) fn append<'a>(
+        self: &Rc<Self>,
+        parts: impl Iterator<Item = &'a [u8]>,
+        bytes: usize,
+        next_offset: Offset,
+        rolls: bool,
+    ) -> Result<Rc<ActiveSegment<I>>, AppendError> {
+        let state = &*self.state;
+        let route = self.route(bytes);
+        let has_memory = match route {
+            Route::Segment => self.reserve_in_tail(bytes, rolls),
+            Route::Journal => self.reserve_in_journal(bytes),
+            Route::Wait => false,
+        };
+        if !has_memory {
+            self.reserved.borrow_mut().clear();
+            return Err(AppendError::Busy);
+        }
+
+        let segment = if rolls {
+            self.roll()
+        } else {
+            state.segments.active()
+        };
+        let offsets = state.progress.log_end()..next_offset;
+        state.progress.appended(next_offset);
+        state
+            .shared
+            .count(|counts| counts.appended_bytes += bytes as u64);
+        self.note_activity(bytes);
+        if route == Route::Journal {
+            let is_kept = self.keep(&offsets, bytes);
+            self.stage(&segment, parts, bytes, offsets, is_kept);
+        } else {
+            self.copy_to_tail(&segment, parts, next_offset);
+            self.keep(&offsets, bytes);
+            self.schedule_write();
+        }
+        self.reserved.borrow_mut().clear();
+        if rolls {
+            // The previous segment cannot be sealed while it has staged batches.
+            self.write_back();
+        }
+        Ok(segment)
+    }
+
+    /// Waits until there may be memory for a batch of `bytes` bytes, or until the log takes no more batches.
+    pub(crate) async fn room(self: &Rc<Self>, bytes: usize) {
+        // Callers try again at once, and buffers come back only while other tasks run.
+        give_way().await;
+        let (state, bytes) = (&*self.state, bytes.min(BATCH_BYTES_MAX));
+        let has_stopped = || state.may_append().is_err();
+        if self.route(bytes) == Route::Wait {
+            state.shared.count(|counts| counts.journal_waits += 1);
+            let has_space = state
+                .shared
+                .journal
+                .until(|| self.route(bytes) != Route::Wait);
+            select::first(has_space, state.until(has_stopped)).await;
+            return;
+        }
+        if self.route(bytes) == Route::Journal {
+            return self
+                .await_buffers(|| has_stopped() || self.reserve_in_journal(bytes))
+                .await;
+        }
+        if !self.journaled.staged.borrow().is_empty() {
+            self.await_buffers(|| has_stopped() || self.drain_staged())
+                .await;
+        }
+        state
+            .until(|| has_stopped() || !self.is_backlogged(bytes))
+            .await;
+        // A roll may need one buffer more than the rest of the active one saves; without one, the log's last block may need it.
+        let is_reserved =
+            || self.reserve(bytes, None) && self.reserve(bytes, Some(&state.segments.active()));
+        self.await_buffers(|| has_stopped() || is_reserved()).await;
+    }
+
+    /// Collects free buffers until `is_enough`, and returns them to the pool for a caller that takes them before any other task runs.
+    pub(super) async fn await_buffers(&self, is_enough: impl Fn() -> bool) {
+        let state = &*self.state;
+        let _pass = state.shared.tails.gathering.enter().await;
+        let _returned = ReturnOnDrop(&self.reserved);
+        loop {
+            let generation = state.changed.generation();
+            if is_enough() {
+                return;
+            }
+            let freed = async { Some(state.io.wait_buffer().await) };
+            let changed = async {
+                state.changed.changed_since(generation).await;
+                None
+            };
+            let buffer = select::either(freed, changed).await;
+            self.reserved.borrow_mut().extend(buffer);
+        }
+    }
+
+    #[inline]
+    fn reserve_in_tail(self: &Rc<Self>, bytes: usize, rolls: bool) -> bool {
+        if !self.drain_staged() {
+            return false;
+        }
+        let active = self.state.segments.active();
+        let fits = !rolls && self.tail.borrow().has_room(&active, bytes);
+        fits || !self.is_backlogged(bytes) && self.reserve(bytes, (!rolls).then_some(&active))
+    }
+
+    fn is_backlogged(&self, bytes: usize) -> bool {
+        let unwritten = self.tail.borrow().unwritten_buffers();
+        unwritten > 0
+            && unwritten + bytes.div_ceil(self.state.io.buffer_bytes()) > UNWRITTEN_BUFFERS_MAX
+    }
+
+    /// Reserves the buffers for `bytes` more bytes of a segment, or of a new one. Keeps what it got if that is not enough.
+    pub(super) fn reserve(&self, bytes: usize, segment: Option<&Rc<ActiveSegment<I>>>) -> bool {
+        let buffer_bytes = self.state.io.buffer_bytes();
+        // Eviction may take this log's own active buffer, so the need is counted again each time.
+        self.reserve_buffers(|| {
+            self.tail
+                .borrow_mut()
+                .buffers_needed(bytes, buffer_bytes, segment)
+        })
+    }
+
+    /// Takes buffers from the pool, or evicts the oldest cached ones if it is empty.
+    pub(super) fn reserve_buffers(&self, needed: impl Fn() -> usize) -> bool {
+        while self.reserved.borrow().len() < needed() {
+            match self.state.io.take_buffer() {
+                Some(buffer) => self.reserved.borrow_mut().push(buffer),
+                None if self.state.shared.tails.evict() => {}
+                None => return false,
+            }
+        }
+        true
+    }
+
+    /// The buffers must be reserved.
+    #[inline]
+    pub(super) fn copy_to_tail<'a>(
+        self: &Rc<Self>,
+        segment: &Rc<ActiveSegment<I>>,
+        parts: impl Iterator<Item = &'a [u8]>,
+        next_offset: Offset,
+    ) {
+        let mut reserved = self.reserved.borrow_mut();
+        let begun = (self.tail.borrow_mut()).append(segment, parts, next_offset, &mut reserved);
+        for _ in 0..begun {
+            let owner: Weak<Self> = Rc::downgrade(self);
+            self.state.shared.tails.note(owner);
+        }
+    }
+
+    /// Counts a batch as kept if its memory survives the process and not too much of it waits for the disk. Returns whether it did.
+    #[inline]
+    fn keep(self: &Rc<Self>, offsets: &Range<Offset>, bytes: usize) -> bool {
+        let keeper = || -> Weak<dyn Keeper> { Rc::downgrade(self) as Weak<Self> };
+        let now = || self.state.io.now();
+        let is_kept = (self.backlog())
+            .is_some_and(|backlog| backlog.appended(keeper, offsets.end, bytes, now));
+        if is_kept {
+            self.state.progress.advance_kept(offsets.end);
+        }
+        is_kept
+    }
+}
+
+struct ReturnOnDrop<'a>(&'a RefCell<Vec<Buffer>>);
+
+impl Drop for ReturnOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.borrow_mut().clear();
+    }
+}
+
+impl<I: Io> TailOwner for Writer<I> {
+    fn evict_oldest(&self) -> Eviction {
+        match self.tail.borrow_mut().evict_oldest() {
+            None => Eviction::Empty,
+            Some(true) => Eviction::Evicted,
+            Some(false) => Eviction::Unwritten,
+        }
+    }
+}
+
+impl<I: Io> Keeper for Writer<I> {
+    fn keep_until(self: Rc<Self>, end: Offset) {
+        let state = &self.state;
+        // The log may have been truncated since.
+        state
+            .progress
+            .advance_kept(end.min(state.progress.log_end()));
+        state.tell_owner();
+        state.changed.notify();
+    }
+}

@@ -1,0 +1,91 @@
+"""Keyed load over many partitions goes through the journal, and SIGKILL loses nothing. MILLRACE_KILLS sets the number of kills."""
+
+import os
+import random
+import time
+from pathlib import Path
+
+import confluent_kafka
+import pytest
+import test_crash
+from cluster import forget_memory, running_cluster, wait_until
+from libraries import create_topic
+from test_crash import Load, check_acknowledged_are_there, check_each_once_and_in_order, number_of
+
+KILLS = int(os.environ.get("MILLRACE_KILLS", "4"))
+PARTITIONS = 64
+
+
+@pytest.fixture(autouse=True)
+def many_partitions(monkeypatch):
+    monkeypatch.setattr(test_crash, "PARTITIONS", PARTITIONS)
+
+
+def metric(cluster, name):
+    lines = (cluster.http("broker", 1, "/metrics") or "").splitlines()
+    return sum(float(line.rsplit(" ", 1)[1]) for line in lines if line.startswith(name + "{"))
+
+
+def wait_until_journaled(cluster, load):
+    wait_until(lambda: load.faults or metric(cluster, "millrace_journal_used_bytes") > 0, "records in the journal")
+    load.wait_for_more()
+
+
+def read_all(cluster, topic):
+    consumer = confluent_kafka.Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "unused", "enable.partition.eof": True})
+    consumer.assign([confluent_kafka.TopicPartition(topic, partition, 0) for partition in range(PARTITIONS)])
+    found, ended = {partition: [] for partition in range(PARTITIONS)}, set()
+    while len(ended) < PARTITIONS:
+        message = consumer.poll(60)
+        if message.error():
+            assert message.error().code() == confluent_kafka.KafkaError._PARTITION_EOF
+            ended.add(message.partition())
+        else:
+            assert message.offset() == len(found[message.partition()])
+            found[message.partition()].append(number_of(message.value()))
+    consumer.close()
+    return found
+
+
+def broker_log(cluster):
+    return (cluster.data / "logs/broker-1.log").read_text()
+
+
+def test_kills_lose_nothing_with_or_without_shared_memory(topic):
+    with running_cluster(controllers=1) as cluster:
+        create_topic(cluster.bootstrap, topic, partitions=PARTITIONS)
+        load = Load(cluster, topic, idempotent=True, pause=0.0005, padding_bytes=1000)
+        for kill in range(KILLS):
+            wait_until_journaled(cluster, load)
+            time.sleep(random.random() / 4)
+            cluster.kill("broker")
+            if kill % 2:
+                # As after a reboot: only the journal has the newest records.
+                forget_memory(cluster.data)
+            cluster.start("broker")
+        load.wait_for_more()
+        load.stop()
+        found = read_all(cluster, topic)
+        check_acknowledged_are_there(load, found)
+        check_each_once_and_in_order(load, found)
+        assert broker_log(cluster).count("recovered unwritten records") == KILLS
+        assert "cannot replay" not in broker_log(cluster)
+        cluster.stop()
+        assert not list(cluster.data.glob("broker-1/journal-*.active"))
+
+
+def test_a_journal_on_another_disk_is_used_and_its_loss_is_reported(topic, tmp_path, monkeypatch):
+    monkeypatch.setenv("MILLRACE_JOURNAL_DIR", str(tmp_path / "fast"))
+    with running_cluster(controllers=1) as cluster:
+        create_topic(cluster.bootstrap, topic, partitions=PARTITIONS)
+        load = Load(cluster, topic, idempotent=True, pause=0.0005)
+        wait_until_journaled(cluster, load)
+        load.stop()
+        cluster.kill("broker")
+        journals = list(Path(tmp_path / "fast").glob("*.journal"))
+        assert journals and not (cluster.data / "broker-1/journal").exists()
+        for journal in journals:
+            journal.unlink()
+        cluster.start("broker")
+        assert "cannot replay all of a journal" in broker_log(cluster)
+        wait_until(lambda: metric(cluster, "millrace_replica_events_total") >= PARTITIONS, "reports of incomplete replicas")

@@ -1,0 +1,388 @@
+//! The journal of a shard, one property at a time. `journal_histories.rs` mixes them.
+
+use dataplane::log::journal::{self, JournalConfig};
+use dataplane::log::{Level, LogError, Loss, WaitError};
+use millrace_tests::cluster::broker::JournalOptions;
+use millrace_tests::sim::{CrashKind, FileFault, Shortage};
+
+use super::*;
+
+const JOURNAL: &str = "/data/journal/disk-0.journal";
+const MARKER: &str = "/data/journal-0.active";
+const LOGS: usize = 40;
+
+/// Far fewer buffers than logs, and no write-back by age within a test.
+const OPTIONS: JournalOptions = JournalOptions {
+    slots: 7,
+    active_logs_min: 4,
+    staged_ms_max: 60_000,
+};
+
+pub(super) fn directory(log: usize) -> String {
+    format!("/data/topics/t/{log}")
+}
+
+struct Shard {
+    io: SimIo,
+    shared: Rc<LogShared>,
+    logs: Vec<Log<SimIo>>,
+}
+
+impl Shard {
+    /// Replays, and opens the logs with a journal that is not allowed yet.
+    fn boot(simulation: &Simulation, config: LogConfig) -> Shard {
+        let io = simulation.boot(HOST);
+        let kept = io.run(io.replay(Path::new(DATA))).unwrap();
+        let shared = LogShared::new(Vec::new(), SpareSegments::none(), kept);
+        journal::start(&io, &shared, OPTIONS.config());
+        let open = |log| {
+            io.run(open_beside(&io, &shared, &directory(log), config))
+                .unwrap()
+        };
+        let logs = (0..LOGS).map(open).collect();
+        Shard { io, shared, logs }
+    }
+
+    /// Each log has the record of round 0, which made the shard prepare its journal.
+    fn with_journal(simulation: &Simulation, config: LogConfig) -> Shard {
+        let shard = Shard::boot(simulation, config);
+        shard.shared.journal.allow();
+        shard.produce(0..1);
+        shard.pass(90);
+        assert!(shard.shared.journal.occupancy().1 > 0);
+        shard.shared.take_write_counts();
+        shard
+    }
+
+    /// In each round every log gets one record, as from a producer with keys.
+    fn try_produce(
+        &self,
+        logs: &[Log<SimIo>],
+        rounds: std::ops::Range<u64>,
+    ) -> Result<(), WaitError> {
+        let producing = async {
+            for round in rounds {
+                for log in logs {
+                    append(log, &one(&value(round, 500))).await;
+                }
+                for log in logs {
+                    log.wait(log.log_end(), Level::Flushed).await?;
+                }
+            }
+            Ok(())
+        };
+        self.io.run(producing).unwrap()
+    }
+
+    fn produce(&self, rounds: std::ops::Range<u64>) {
+        self.try_produce(&self.logs, rounds).unwrap();
+    }
+
+    fn pass(&self, ms: u64) {
+        self.io
+            .run(self.io.sleep_until(self.io.now().after_ms(ms)))
+            .unwrap();
+    }
+
+    fn assert_holds(&self, logs: std::ops::Range<usize>, rounds: u64) {
+        let expected = Vec::from_iter((0..rounds).map(|round| value(round, 500)));
+        for log in &self.logs[logs] {
+            assert!(self.io.run(values(log)).unwrap() == expected);
+        }
+    }
+
+    fn losses(&self) -> usize {
+        self.logs
+            .iter()
+            .filter(|log| log.loss() == Some(Loss::Suffix))
+            .count()
+    }
+}
+
+#[test]
+fn small_batches_of_many_logs_share_writes_and_memory() {
+    const ROUNDS: u64 = 40;
+    let simulation = simulation(1);
+    let shard = Shard::with_journal(&simulation, durable());
+    shard.produce(1..ROUNDS);
+    let counts = shard.shared.take_write_counts();
+    let batches = (ROUNDS - 1) * LOGS as u64;
+    assert!(
+        counts.journal_bytes > 2 * shard.shared.journal.occupancy().1,
+        "it has wrapped"
+    );
+    assert!(counts.journal_writes < batches / 10, "{counts:?}");
+    assert!(counts.segment_writes < batches / 6, "{counts:?}");
+    shard.assert_holds(0..LOGS, ROUNDS);
+    simulation.crash(HOST, CrashKind::PowerLost);
+    let shard = Shard::boot(&simulation, durable());
+    shard.assert_holds(0..LOGS, ROUNDS);
+    assert_eq!(shard.losses(), 0);
+}
+
+#[test]
+fn large_batches_busy_logs_and_few_logs_bypass_it() {
+    let simulation = simulation(2);
+    let shard = Shard::with_journal(&simulation, durable());
+    let journaled = |log: &Log<SimIo>, bytes| {
+        let appended = shard.io.run(append(log, &one(&value(0, bytes)))).unwrap();
+        shard
+            .io
+            .run(log.wait(appended.next_offset, Level::Flushed))
+            .unwrap()
+            .unwrap();
+        log.synced() < log.flushed()
+    };
+    shard.produce(1..2);
+    assert!(journaled(&shard.logs[0], 500));
+    assert!(!journaled(&shard.logs[0], 50_000));
+    assert!(!journaled(&shard.logs[1], 600_000));
+    assert!(!journaled(&shard.logs[1], 500));
+    shard.pass(300);
+    journaled(&shard.logs[2], 500);
+    assert!(!journaled(&shard.logs[2], 500));
+}
+
+#[test]
+fn there_is_no_journal_before_the_feature_level_allows_it() {
+    let simulation = simulation(3);
+    let shard = Shard::boot(&simulation, durable());
+    shard.produce(0..3);
+    shard.pass(500);
+    assert_eq!(simulation.file_bytes(HOST, JOURNAL), None);
+    assert_eq!(simulation.file_bytes(HOST, MARKER), None);
+}
+
+#[test]
+fn a_clean_stop_leaves_everything_in_the_segments() {
+    let simulation = simulation(4);
+    let shard = Shard::with_journal(&simulation, durable());
+    shard.produce(1..3);
+    for log in &shard.logs {
+        shard.io.run(log.close()).unwrap().unwrap();
+    }
+    shard
+        .io
+        .run(journal::stop(&shard.io, &shard.shared))
+        .unwrap()
+        .unwrap();
+    simulation.crash(HOST, CrashKind::PowerLost);
+    assert!(simulation.remove_path(HOST, JOURNAL));
+    let shard = Shard::boot(&simulation, durable());
+    shard.assert_holds(0..LOGS, 3);
+    assert_eq!(shard.losses(), 0);
+}
+
+#[test]
+fn an_idle_journal_is_written_back_and_returns_its_buffers() {
+    let simulation = simulation(5);
+    let shard = Shard::with_journal(&simulation, durable());
+    shard.produce(1..3);
+    assert!(shard.shared.journal.occupancy().0 > 0);
+    shard.pass(OPTIONS.staged_ms_max + 2_000);
+    assert!(shard.logs.iter().all(|log| log.synced() == log.log_end()));
+    assert_eq!(shard.shared.journal.occupancy().0, 0);
+}
+
+#[test]
+fn write_caching_meets_flush_ms_through_it() {
+    let simulation = Simulation::new(SimOptions {
+        keeps_memory: true,
+        buffers: 16,
+        buffer_bytes: 64 * 1024,
+        ..SimOptions::seeded(6)
+    });
+    let shard = Shard::with_journal(&simulation, cached());
+    shard.produce(1..2);
+    for log in &shard.logs {
+        try_append(log, &one(&value(2, 500))).unwrap();
+        assert_eq!((log.flushed(), log.kept()), (Offset(2), Offset(3)));
+    }
+    shard.pass(cached().flush_ms);
+    assert!(shard.logs.iter().all(|log| log.flushed() == Offset(3)));
+    assert!(shard.logs.iter().any(|log| log.synced() < Offset(3)));
+    assert_eq!(shard.shared.kept_bytes().0, 0);
+    simulation.crash(HOST, CrashKind::PowerLost);
+    Shard::boot(&simulation, cached()).assert_holds(0..LOGS, 3);
+}
+
+#[test]
+fn a_full_journal_makes_appends_wait() {
+    let simulation = simulation(7);
+    let shard = Shard::with_journal(&simulation, durable());
+    let flood = async {
+        for round in 1..30 {
+            for log in &shard.logs {
+                append(log, &one(&value(round, 500))).await;
+            }
+        }
+    };
+    shard.io.run(flood).unwrap();
+    assert!(shard.shared.take_write_counts().journal_waits > 0);
+    shard.produce(30..31);
+    simulation.crash(HOST, CrashKind::PowerLost);
+    Shard::boot(&simulation, durable()).assert_holds(0..LOGS, 31);
+}
+
+#[test]
+fn a_failed_journal_write_takes_the_shard_offline_and_is_not_retried() {
+    let simulation = simulation(8);
+    let shard = Shard::with_journal(&simulation, durable());
+    shard.produce(1..3);
+    simulation.fail_once(FileFault::WriteError, JOURNAL, 0);
+    assert_eq!(
+        shard.try_produce(&shard.logs[..1], 3..4),
+        Err(WaitError::Poisoned)
+    );
+    shard.shared.take_write_counts();
+    shard.pass(2_000);
+    assert_eq!(shard.shared.take_write_counts().journal_writes, 0);
+    assert!(shard.shared.journal.has_failed() && shard.logs.iter().all(Log::is_poisoned));
+    for log in &shard.logs {
+        assert!(shard.io.run(log.close()).unwrap().is_err());
+    }
+    shard
+        .io
+        .run(journal::stop(&shard.io, &shard.shared))
+        .unwrap()
+        .unwrap();
+    Shard::boot(&simulation, durable()).assert_holds(1..LOGS, 3);
+}
+
+#[test]
+fn a_refused_journal_write_is_retried_and_delays_nobody() {
+    let simulation = simulation(9);
+    let shard = Shard::with_journal(&simulation, durable());
+    simulation.fail_once(FileFault::Refused(Shortage::Memory), JOURNAL, 0);
+    shard.produce(1..2);
+    assert_eq!(simulation.aimed_faults(), 0);
+    assert!(shard.logs.iter().all(|log| log.synced() == Offset(2)));
+    shard.pass(150);
+    shard.produce(2..4);
+    assert!(shard.logs.iter().any(|log| log.synced() < Offset(4)));
+    simulation.crash(HOST, CrashKind::PowerLost);
+    Shard::boot(&simulation, durable()).assert_holds(0..LOGS, 4);
+}
+
+#[test]
+fn a_log_that_cannot_be_written_back_keeps_its_entries_and_stops_no_other() {
+    let simulation = simulation(10);
+    let shard = Shard::with_journal(&simulation, durable());
+    shard.produce(1..3);
+    simulation.fail_once(FileFault::WriteError, "t/0/00000000000000000000.log", 0);
+    shard.try_produce(&shard.logs[1..], 3..30).unwrap();
+    assert!(shard.logs[0].is_poisoned());
+    assert!(shard.io.run(shard.logs[0].close()).unwrap().is_err());
+    let (io, shared, path) = (shard.io.clone(), Rc::clone(&shard.shared), directory(0));
+    let reopened = Log::open(
+        io,
+        shared,
+        Path::new(&path),
+        durable(),
+        Rc::new(Leadership::default()),
+    );
+    assert!(matches!(
+        shard.io.run(reopened).unwrap(),
+        Err(LogError::Io(_))
+    ));
+    simulation.crash(HOST, CrashKind::PowerLost);
+    let shard = Shard::boot(&simulation, durable());
+    shard.assert_holds(0..1, 3);
+    shard.assert_holds(1..LOGS, 30);
+}
+
+#[test]
+fn a_missing_or_corrupt_journal_marks_every_log_as_incomplete() {
+    let damages: [fn(&Simulation) -> bool; 4] = [
+        |simulation| simulation.remove_path(HOST, JOURNAL),
+        |simulation| simulation.flip_bit(HOST, JOURNAL, 8, 0),
+        |simulation| simulation.flip_bit(HOST, JOURNAL, 4096 + 200, 0),
+        |simulation| simulation.flip_bit(HOST, MARKER, 12, 0),
+    ];
+    for (number, damage) in damages.into_iter().enumerate() {
+        let simulation = simulation(11);
+        Shard::with_journal(&simulation, durable()).produce(1..3);
+        simulation.crash(HOST, CrashKind::PowerLost);
+        assert!(damage(&simulation));
+        assert_eq!(
+            Shard::boot(&simulation, durable()).losses(),
+            LOGS,
+            "damage {number}"
+        );
+    }
+}
+
+#[test]
+fn one_corrupt_block_does_not_undo_a_truncation() {
+    for block in 0..2 {
+        let simulation = simulation(12);
+        let shard = Shard::with_journal(&simulation, durable());
+        shard.produce(1..2);
+        let before = simulation.file_bytes(HOST, JOURNAL).unwrap();
+        shard
+            .io
+            .run(shard.logs[0].truncate(Offset(1)))
+            .unwrap()
+            .unwrap();
+        simulation.crash(HOST, CrashKind::PowerLost);
+        let after = simulation.file_bytes(HOST, JOURNAL).unwrap();
+        let mut written = (4096..after.len())
+            .step_by(4096)
+            .filter(|at| before[*at..][..4096] != after[*at..][..4096]);
+        assert!(simulation.flip_bit(HOST, JOURNAL, written.nth(block).unwrap() as u64 + 10, 0));
+        Shard::boot(&simulation, durable()).assert_holds(0..1, 1);
+    }
+}
+
+#[test]
+fn a_replay_has_space_on_a_full_disk() {
+    let simulation = simulation(13);
+    let shard = Shard::boot(&simulation, durable());
+    shard.shared.journal.allow();
+    let (warm, fresh) = shard.logs.split_at(4);
+    shard.try_produce(warm, 0..1).unwrap();
+    shard.pass(90);
+    shard.try_produce(warm, 1..2).unwrap();
+    shard.try_produce(fresh, 0..2).unwrap();
+    assert!(fresh.iter().all(|log| log.synced() == Offset(0)));
+    simulation.crash(HOST, CrashKind::PowerLost);
+    let volume = |io: &SimIo| io.run(io.volume_bytes(Path::new(DATA))).unwrap().unwrap();
+    simulation.set_disk_bytes(HOST, 1 << 30);
+    let used = (1 << 30) - volume(&simulation.boot(HOST)).usable;
+    simulation.set_disk_bytes(HOST, used);
+    Shard::boot(&simulation, durable()).assert_holds(0..LOGS, 2);
+}
+
+#[test]
+fn a_hung_journal_is_noticed_by_the_logs_that_wait_for_it() {
+    let simulation = simulation(14);
+    let shard = Shard::with_journal(&simulation, durable());
+    shard.produce(1..2);
+    simulation.hang_disk(HOST, true);
+    try_append(&shard.logs[0], &one(&value(2, 500))).unwrap();
+    let poll = |_| {
+        shard.pass(500);
+        shard.logs[0].is_io_hung(shard.io.now())
+    };
+    let verdicts = Vec::from_iter((0..12).map(poll));
+    assert_eq!((verdicts[4], verdicts[11]), (false, true));
+}
+
+#[test]
+fn journals_of_shards_that_are_gone_are_removed() {
+    let simulation = simulation(15);
+    for name in ["disk-0", "disk-1", "disk-2", "other-2"] {
+        simulation.plant_file(HOST, format!("/data/journal/{name}.journal"), b"");
+    }
+    let (io, config): (_, JournalConfig) = (simulation.boot(HOST), OPTIONS.config());
+    io.run(journal::remove_unused(io.clone(), config, 2))
+        .unwrap();
+    let names = io
+        .run(io.list(Path::new("/data/journal")))
+        .unwrap()
+        .unwrap();
+    assert_eq!(
+        names,
+        ["disk-0.journal", "disk-1.journal", "other-2.journal"]
+    );
+}
