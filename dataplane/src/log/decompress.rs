@@ -295,7 +295,7 @@ impl Read for Snappy<'_> {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use super::*;
+    use crate::log::decompress::*;
     use std::io::Write;
 
     pub(crate) const CODECS: [Compression; 5] = [

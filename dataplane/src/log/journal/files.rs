@@ -96,11 +96,13 @@ pub(super) async fn prepare<I: Io>(
     };
     io.replace_file(&marker_path, marker.encode()).await?;
     // The journal works without the reserve, and some file systems cannot allocate.
-    if let Ok(marker) = io.open(&marker_path, OpenMode::Direct).await {
-        let _ = io
-            .allocate(&marker, FilePosition(MARKER_BYTES_MAX as u64), bytes)
-            .await;
-    }
+    let reserve = async {
+        let marker = io.open(&marker_path, OpenMode::Direct).await?;
+        let after_marker = FilePosition(MARKER_BYTES_MAX as u64);
+        io.allocate(&marker, after_marker, bytes).await?;
+        io.sync(&marker).await
+    };
+    let _: io::Result<()> = reserve.await;
     Ok((file, header))
 }
 
