@@ -27,6 +27,8 @@ mod metadata;
 mod moves;
 #[path = "shard_simulated/naming_much.rs"]
 mod naming_much;
+#[path = "shard_simulated/placement.rs"]
+mod placement;
 #[path = "shard_simulated/ready.rs"]
 mod ready;
 #[path = "shard_simulated/repeats.rs"]

@@ -18,6 +18,7 @@ use crate::replica::throttle::Throttles;
 use crate::server::{Server, ServerParts, write_caching};
 use crate::shard::mesh::{Receiver, Sender, inbox};
 use crate::shard::message::{ControlMessage, Message};
+use crate::shard::placement::Placement;
 use crate::shard::{Shard, ShardParts};
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
@@ -80,6 +81,7 @@ struct Common<I: Io> {
     reached: Arc<[AtomicU64]>,
     lease: Lease,
     early: EarlyBatches,
+    placement: Placement,
     replication_failures: FailureHistory,
     throttles: Throttles,
     metrics: Metrics,
@@ -97,6 +99,7 @@ impl<I: Io> Clone for Common<I> {
             reached: self.reached.clone(),
             lease: self.lease.clone(),
             early: self.early.clone(),
+            placement: self.placement.clone(),
             replication_failures: self.replication_failures.clone(),
             throttles: self.throttles.clone(),
             metrics: self.metrics.clone(),
@@ -128,6 +131,7 @@ impl<I: Io> Assembly<I> {
         let common = Common {
             loads: (0..shape.shards).map(|_| AtomicUsize::new(0)).collect(),
             reached: (0..shape.shards).map(|_| AtomicU64::new(0)).collect(),
+            placement: Placement::new(shape.shards),
             shape: Arc::new(shape),
             peers: peers.clone(),
             control: control.clone(),
@@ -219,6 +223,7 @@ impl<I: Io> ShardSeat<I> {
             reached: common.reached,
             lease: common.lease,
             early: common.early,
+            placement: common.placement,
             metrics: common.metrics,
             opening: common.opening,
             log_shared,

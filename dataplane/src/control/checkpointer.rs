@@ -9,7 +9,7 @@
 use super::door::Door;
 use super::machine::Failure;
 use crate::log::gate::Gate;
-use crate::partition::routes::{ShardId, shard_of};
+use crate::partition::routes::ShardId;
 use crate::task::event::Event;
 use control_api::codec::{self, Format};
 use control_api::ids::RegisteredBroker;
@@ -30,7 +30,7 @@ pub(super) struct Checkpointer {
     found: DiskGeneration,
     stored: Cell<DiskGeneration>,
     reported: Cell<DiskGeneration>,
-    /// By shard.
+    /// By shard. Each shard lists a replica until it knows that another shard holds it.
     watermarks: RefCell<Vec<Vec<StoredWatermark>>>,
     is_dirty: Cell<bool>,
     is_failing: Cell<bool>,
@@ -51,15 +51,11 @@ impl Checkpointer {
             None
         });
         let checkpoint = checkpoint.unwrap_or_default();
-        let mut watermarks = vec![Vec::new(); shards];
-        for entry in checkpoint.watermarks {
-            watermarks[shard_of(entry.topic, entry.partition, shards).0].push(entry);
-        }
         Checkpointer {
             found: checkpoint.generation,
             stored: Cell::new(checkpoint.generation),
             reported: Cell::new(checkpoint.generation),
-            watermarks: RefCell::new(watermarks),
+            watermarks: RefCell::new(vec![checkpoint.watermarks; shards]),
             is_dirty: Cell::new(false),
             is_failing: Cell::new(false),
             registration: Cell::new(None),
@@ -126,9 +122,12 @@ impl Checkpointer {
             broker_epoch: broker.epoch.max(stored.broker_epoch),
             sequence: stored.sequence + 1,
         };
+        let mut watermarks = self.watermarks.borrow().concat();
+        watermarks.sort_unstable_by_key(|it| (it.topic, it.partition, it.committed));
+        watermarks.dedup_by_key(|it| (it.topic, it.partition));
         let checkpoint = ReplicaCheckpoint {
             generation: self.registration.get().map_or(stored, next),
-            watermarks: self.watermarks.borrow().concat(),
+            watermarks,
         };
         let result = door.store_checkpoint(encode(&checkpoint)).await;
         let was_failing = self.is_failing.replace(result.is_err());

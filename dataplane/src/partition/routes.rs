@@ -1,7 +1,6 @@
 //! Where each partition is: the one place that decides routing.
 //!
-//! Each shard keeps its own table, built from the metadata image. A partition's shard is a pure function of its topic id, its
-//! number and the number of shards, so a restart with another number of shards moves partitions without touching their files.
+//! Each shard keeps its own table, built from the metadata image. `shard/placement.rs` says which shard holds a partition.
 
 use crate::io::Io;
 use crate::partition::Partition;
@@ -25,7 +24,7 @@ pub struct PartitionKey {
     pub partition: i32,
 }
 
-/// The shard that holds a partition. Neighbouring partitions of a topic go to different shards.
+/// A partition's shard below feature level 9, and the one on which a leader first looks for a follower. Releases depend on it.
 pub fn shard_of(topic: TopicId, partition: u32, shards: usize) -> ShardId {
     let id = &topic.0;
     // A version 4 UUID's last four bytes are random.

@@ -14,6 +14,7 @@
 //!    |<-------------------------------------- Deleted -|
 //!    |<------------- Resend: a corrupt batch's offset -|      from feature level 8 on
 //!    | Repair: the batches from there on ------------->|
+//!    |<------------ Redirect: open it on that shard ---|      from feature level 9 on, in place of Opened
 //!    |<---- Refused: the slot is over, the leader may open another
 //! ```
 //! Frames are decoded where they lie, and every length is bounded by what is left of the frame.
@@ -90,6 +91,11 @@ pub enum ToLeader {
         slot: Slot,
         from: Offset,
     },
+    /// Another shard of the follower holds the partition, and the slot is over.
+    Redirect {
+        slot: Slot,
+        shard: u32,
+    },
     Refused {
         slot: Slot,
         refusal: Refusal,
@@ -134,6 +140,7 @@ const REFUSED: u8 = 68;
 const DELETED: u8 = 69;
 const RESEND: u8 = 70;
 const OPENED_WITHOUT_PREFIX: u8 = 71;
+const REDIRECT: u8 = 72;
 
 /// Writes one frame behind what is there; `spliced` bytes of it follow from elsewhere.
 struct FrameWriter<'b> {
@@ -328,6 +335,10 @@ impl ToLeader {
                 let frame = FrameWriter::new(bytes, RESEND, 0);
                 frame.u32(slot.0).offset(*from).end();
             }
+            ToLeader::Redirect { slot, shard } => {
+                let frame = FrameWriter::new(bytes, REDIRECT, 0);
+                frame.u32(slot.0).u32(*shard).end();
+            }
             ToLeader::Refused { slot, refusal } => {
                 let frame = FrameWriter::new(bytes, REFUSED, 0);
                 frame.u32(slot.0).u32(*refusal as u32).end();
@@ -376,6 +387,10 @@ impl ToLeader {
             RESEND => ToLeader::Resend {
                 slot: slot(reader)?,
                 from: offset(reader)?,
+            },
+            REDIRECT => ToLeader::Redirect {
+                slot: slot(reader)?,
+                shard: unsigned(reader.read_i32()?)?,
             },
             REFUSED => ToLeader::Refused {
                 slot: slot(reader)?,
@@ -514,6 +529,10 @@ mod tests {
             ToLeader::Deleted {
                 slot: SLOT,
                 log_start: Offset(71),
+            },
+            ToLeader::Redirect {
+                slot: SLOT,
+                shard: 5,
             },
             ToLeader::Refused {
                 slot: SLOT,

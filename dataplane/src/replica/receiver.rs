@@ -123,7 +123,14 @@ impl<I: Io> Receiver<I> {
         } = frame
         {
             let partition = i32::try_from(partition).map_err(|_| Refusal::Failed)?;
-            return self.open(slot, PartitionKey { topic, partition }, leader_epoch);
+            let key = PartitionKey { topic, partition };
+            let holder = self.shard.placement.get(key);
+            if let Some(holder) = holder.filter(|holder| *holder != self.shard.id) {
+                let shard = holder.0 as u32;
+                self.answer(&ToLeader::Redirect { slot, shard });
+                return Ok(());
+            }
+            return self.open(slot, key, leader_epoch);
         }
         let followed = self.slots.borrow().get(&slot).cloned();
         let Some(followed) = followed else {

@@ -17,7 +17,7 @@ use super::divergence::{self, History};
 use super::eligibility::Eligibility;
 use super::leader::{Feed, REFUSED_PAUSE_MS, Step};
 use super::link::Link;
-use super::protocol::{Refusal, Slot, ToFollower, ToLeader};
+use super::protocol::{ProtocolError, Refusal, Slot, ToFollower, ToLeader};
 use super::receiver::StreamError;
 use super::throttle::{Rates, Throttle};
 use crate::io::{Gather, GatherPart, Instant, Io};
@@ -56,6 +56,9 @@ pub struct Sender<I: Io> {
     paused: RefCell<BTreeSet<(Instant, u32)>>,
     failure_lines: LogLimit,
 }
+
+/// Gives a partition to the stream to another shard of the follower.
+type Redirect<'a, I> = &'a dyn Fn(&Fed<I>, u32) -> Result<(), ProtocolError>;
 
 /// A partition in one leader epoch.
 pub struct Fed<I: Io> {
@@ -174,10 +177,10 @@ impl<I: Io> Sender<I> {
     }
 
     /// Feeds the follower over this connection until it ends.
-    pub async fn run(&self, link: &Link<I>) -> StreamError {
+    pub async fn run(&self, link: &Link<I>, redirect: Redirect<'_, I>) -> StreamError {
         self.begin_anew();
         let sending = async { Ok(self.send(link).await?) };
-        let ended = select::either(self.hear(link), sending).await;
+        let ended = select::either(self.hear(link, redirect), sending).await;
         ended.err().unwrap_or(StreamError::Closed)
     }
 
@@ -425,6 +428,13 @@ impl<I: Io> Sender<I> {
     }
 
     fn leave(&self, number: u32, fed: &Fed<I>, message: &mut Gather) {
+        if let Some(slot) = self.remove(number, fed) {
+            add(&ToFollower::Close { slot }, message);
+        }
+    }
+
+    /// Takes a partition off this stream. Returns its slot if the follower knows it.
+    fn remove(&self, number: u32, fed: &Fed<I>) -> Option<Slot> {
         fed.subscription.end();
         self.fed.borrow_mut().remove(&number);
         let mut numbers = self.numbers.borrow_mut();
@@ -433,9 +443,7 @@ impl<I: Io> Sender<I> {
         }
         drop(numbers);
         let slot = fed.slot.get();
-        if self.slots.borrow_mut().remove(&slot).is_some() {
-            add(&ToFollower::Close { slot }, message);
-        }
+        self.slots.borrow_mut().remove(&slot).map(|_| slot)
     }
 
     /// What the follower needs was deleted, or cannot be read: it is asked anew where its log ends.
@@ -452,17 +460,18 @@ impl<I: Io> Sender<I> {
     }
 
     /// Takes the follower's answers.
-    async fn hear(&self, link: &Link<I>) -> Result<(), StreamError> {
+    async fn hear(&self, link: &Link<I>, redirect: Redirect<'_, I>) -> Result<(), StreamError> {
         let frames = &mut link.reader();
         while let Some(frame) = link.receive(frames).await? {
             let parts: SmallVec<[&[u8]; 8]> = frame.parts().collect();
             let scratch = Scratch::new();
-            self.answered(ToLeader::read(&mut Reader::fragments(&parts, &scratch))?);
+            let answer = ToLeader::read(&mut Reader::fragments(&parts, &scratch))?;
+            self.answered(answer, redirect)?;
         }
         Ok(())
     }
 
-    fn answered(&self, answer: ToLeader) {
+    fn answered(&self, answer: ToLeader, redirect: Redirect<'_, I>) -> Result<(), ProtocolError> {
         match answer {
             ToLeader::Stored(slots) => {
                 for (slot, stored) in slots {
@@ -514,6 +523,14 @@ impl<I: Io> Sender<I> {
                     fed.subscription.tell();
                 }
             }
+            ToLeader::Redirect { slot, shard } => {
+                if let Some(fed) = self.with_slot(slot)
+                    && fed.is_current(self.follower)
+                {
+                    redirect(&fed, shard)?;
+                    self.remove(fed.subscription.number, &fed);
+                }
+            }
             ToLeader::Refused { slot, refusal } => {
                 if let Some(fed) = self.with_slot(slot) {
                     if matches!(refusal, Refusal::Failed | Refusal::Committed) {
@@ -529,6 +546,7 @@ impl<I: Io> Sender<I> {
                 }
             }
         }
+        Ok(())
     }
 
     /// Tells the follower where to truncate, unless the partition is to be handed to it.

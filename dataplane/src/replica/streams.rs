@@ -1,7 +1,8 @@
 //! The streams of one shard to the followers of the partitions that it leads, and the in-sync sets that it proposes.
 //!
 //! A partition's follower is on one shard of its broker, which says how many it has when it is first connected to. So there is a stream to
-//! each shard of each broker that has such a follower; each connects anew whenever it breaks.
+//! each shard of each broker that has such a follower; each connects anew whenever it breaks. A partition is first opened on the shard that
+//! `shard_of` names, and the follower redirects it if another one holds it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -20,8 +21,9 @@ use super::failures::{Cause, FailureHistory, FailureLog};
 use super::handshake::{self, Admission, HandshakeError, Hello, Welcome};
 use super::leader::{Lags, Standing};
 use super::link::{Link, Role, STABLE_MS};
+use super::protocol::ProtocolError;
 use super::receiver::StreamError;
-use super::sender::Sender;
+use super::sender::{Fed, Sender};
 use super::throttle::{Throttle, Throttles};
 use crate::io::{Instant, Io};
 use crate::limits::{REPLICA_REVIEW_MS, return_ms};
@@ -64,6 +66,8 @@ struct Broker<I: Io> {
     /// One until it has said how many.
     shards: Cell<u32>,
     senders: RefCell<Vec<Rc<Sender<I>>>>,
+    /// The shards to which it has redirected partitions.
+    redirected: RefCell<BTreeMap<PartitionKey, usize>>,
     /// Since when it lives and has replicas that lack something, and how many those were at most.
     catching_up: Cell<Option<(Instant, u64)>>,
     /// Of what its replicas that catch up get.
@@ -136,6 +140,7 @@ impl<I: Io> Streams<I> {
                 incarnation: Cell::new(None),
                 shards: Cell::new(1),
                 senders: RefCell::default(),
+                redirected: RefCell::default(),
                 catching_up: Cell::default(),
                 throttle: Rc::new(self.throttles.for_follower(id)),
             })
@@ -144,8 +149,7 @@ impl<I: Io> Streams<I> {
     }
 
     fn sender(self: &Rc<Self>, broker: &Rc<Broker<I>>, key: PartitionKey) -> Rc<Sender<I>> {
-        let shards = broker.shards.get() as usize;
-        let shard = shard_of(key.topic, key.partition as u32, shards).0;
+        let shard = broker.shard_of(key);
         let mut senders = broker.senders.borrow_mut();
         while senders.len() <= shard {
             let sender = Sender::new(self.shard.clone(), broker.id, broker.throttle.clone());
@@ -156,9 +160,27 @@ impl<I: Io> Streams<I> {
         senders[shard].clone()
     }
 
+    /// The broker's shard `from` says that its shard `to` holds the partition.
+    fn redirect(
+        self: &Rc<Self>,
+        broker: &Rc<Broker<I>>,
+        fed: &Fed<I>,
+        from: usize,
+        to: u32,
+    ) -> Result<(), ProtocolError> {
+        if to >= broker.shards.get() || to as usize == from {
+            return Err(ProtocolError::Value);
+        }
+        broker.redirected.borrow_mut().insert(fed.key, to as usize);
+        let sender = self.sender(broker, fed.key);
+        sender.feed(fed.key, fed.partition.clone());
+        Ok(())
+    }
+
     /// The broker has another number of shards than was thought: its partitions are on others of them.
     fn spread(self: &Rc<Self>, broker: &Rc<Broker<I>>, shards: u32) {
         broker.shards.set(shards);
+        broker.redirected.take();
         let senders = broker.senders.borrow().clone();
         for fed in senders.iter().flat_map(|sender| sender.take_all()) {
             if fed.is_current(broker.id) {
@@ -271,6 +293,9 @@ impl<I: Io> Streams<I> {
         let lag_ms_max = lag_ms_max(&image, self.shard.broker);
         let mut led = self.led.borrow_mut();
         led.retain(|_, led| led.partition.leads() && led.partition.epoch() == led.epoch);
+        for broker in self.brokers.borrow().values() {
+            (broker.redirected.borrow_mut()).retain(|key, _| led.contains_key(key));
+        }
         self.note_who_catches_up(led.values(), &image, now);
         let mut changes = Vec::new();
         for (key, led) in led.iter_mut() {
@@ -419,8 +444,14 @@ impl<I: Io> Streams<I> {
 impl<I: Io> Broker<I> {
     /// To the shard that has the partition, if there is a stream to it.
     fn sender_of(&self, key: PartitionKey) -> Option<Rc<Sender<I>>> {
-        let shard = shard_of(key.topic, key.partition as u32, self.shards.get() as usize).0;
-        self.senders.borrow().get(shard).cloned()
+        self.senders.borrow().get(self.shard_of(key)).cloned()
+    }
+
+    /// The shard that holds the partition, as far as this leader knows.
+    fn shard_of(&self, key: PartitionKey) -> usize {
+        let default = || shard_of(key.topic, key.partition as u32, self.shards.get() as usize).0;
+        let redirected = self.redirected.borrow().get(&key).copied();
+        redirected.unwrap_or_else(default)
     }
 
     /// Whether its replicas may join in-sync sets: none lacks anything, or one does for long.
@@ -485,9 +516,9 @@ async fn keep<I: Io>(
                 let watching = select::either(replaced, failures.watch_recovery(&io, broker.id));
                 let patience =
                     2u64.saturating_pow(silences.saturating_sub(SILENCES_WITHOUT_BACKOFF));
-                let error = link
-                    .run(patience, select::either(sender.run(&link), watching))
-                    .await;
+                let redirect = |fed: &Fed<I>, to| streams.redirect(&broker, fed, to_shard, to);
+                let sending = sender.run(&link, &redirect);
+                let error = link.run(patience, select::either(sending, watching)).await;
                 let has_lasted = |ms| io.now() >= opened.after_ms(ms);
                 silences = match error {
                     StreamError::Silent(seconds)

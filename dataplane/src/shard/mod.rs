@@ -1,7 +1,7 @@
 //! What the tasks of a shard share: its partitions, the metadata that it has come to, and the way to the other shards.
 //!
-//! A shard is one thread, one ring and a fixed set of partitions; nothing of it is shared with other threads but through the mesh. What runs
-//! on it is above: `server` takes its messages and serves its clients.
+//! A shard is one thread, one ring and a fixed set of partitions; nothing of it is shared with other threads but through the mesh and the
+//! placement table. What runs on it is above: `server` takes its messages and serves its clients.
 
 pub mod calls;
 pub mod consumer_question;
@@ -14,6 +14,7 @@ pub mod mesh;
 pub mod message;
 mod opening_turns;
 pub mod peers;
+pub mod placement;
 pub mod question;
 pub mod ready;
 pub mod reconcile;
@@ -30,6 +31,7 @@ use self::mesh::Sender;
 use self::message::{ControlMessage, Message};
 use self::opening_turns::OpeningTurns;
 use self::peers::Peers;
+use self::placement::Placement;
 use self::report::Openings;
 use crate::connection::frame_memory::FrameMemory;
 use crate::io::{Instant, Io};
@@ -68,6 +70,7 @@ pub struct ShardParts<I: Io> {
     /// Until when this process may append and acknowledge.
     pub lease: Lease,
     pub early: EarlyBatches,
+    pub placement: Placement,
     pub metrics: Metrics,
     /// Logs that are being opened, over all shards; the broker is ready once there are none.
     pub opening: Arc<AtomicUsize>,
@@ -93,6 +96,7 @@ pub struct Shard<I: Io> {
     pub partitions: Rc<Partitions<I>>,
     foreign_appends: Rc<ForeignAppends<I>>,
     pub(crate) peers: Rc<Peers<I>>,
+    pub(crate) placement: Placement,
     image: RefCell<Arc<MetadataImage>>,
     /// Whether the metadata shows this very process in service.
     registered: Cell<bool>,
@@ -137,6 +141,7 @@ impl<I: Io> Shard<I> {
             foreign_appends: ForeignAppends::new(partitions.clone()),
             partitions,
             peers: Peers::new(parts.io.clone(), parts.id, parts.peers, parts.control),
+            placement: parts.placement,
             image: RefCell::default(),
             registered: Cell::new(false),
             selects_replicas: Cell::new(false),

@@ -3,9 +3,7 @@
 use crate::io::Io;
 use crate::log::limits::SHORTAGE_RETRY_MS;
 use crate::log::{LogConfig, LogError, Offset, is_shortage};
-use crate::partition::routes::{
-    PartitionKey, PartitionSlot, Place, TopicRoute, in_sync_min, shard_of,
-};
+use crate::partition::routes::{PartitionKey, PartitionSlot, Place, TopicRoute, in_sync_min};
 use crate::partition::{Followers, Partition, PartitionIdentity};
 use crate::shard::Shard;
 use crate::shard::held::{Fate, Held};
@@ -66,6 +64,7 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
         let known = shard.partitions.topic_with_id(topic.id);
         let same = |known: Rc<TopicRoute<I>>| known.record == *topic && known.config == config;
         if !same_standing || !known.is_some_and(same) {
+            (shard.placement).assign(topic, shard.broker, image.feature_level);
             if metadata.complete {
                 give_up_moved(shard, topic, metadata.changed != Changed::Everything);
             }
@@ -94,6 +93,9 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
             false => Fate::SetAside,
         };
         leave_topic(shard, &route, fate);
+    }
+    for topic in &metadata.deleted {
+        shard.placement.forget(*topic, shard.id);
     }
     if metadata.complete && !was_complete {
         image
@@ -141,8 +143,7 @@ fn take_topic<I: Io>(shard: &Rc<Shard<I>>, topic: &TopicRecord, config: TopicCon
 
 /// Whether this shard holds a replica of the partition.
 fn belongs_here<I: Io>(shard: &Shard<I>, key: PartitionKey, record: &PartitionRecord) -> bool {
-    record.replicas.contains(&shard.broker)
-        && shard_of(key.topic, key.partition as u32, shard.peers.count()) == shard.id
+    record.replicas.contains(&shard.broker) && shard.placement.get(key) == Some(shard.id)
 }
 
 /// Removes the replicas of a topic that the metadata places on other brokers. Call it before the topic's route is replaced, and only
@@ -229,7 +230,13 @@ fn slot<I: Io>(
     record: &PartitionRecord,
     config: &TopicConfig,
 ) -> PartitionSlot<I> {
-    let place = shard_of(topic, number, shard.peers.count());
+    let key = PartitionKey {
+        topic,
+        partition: number as i32,
+    };
+    let Some(place) = shard.placement.get(key) else {
+        return PartitionSlot::Elsewhere;
+    };
     let leads = record.leader == Some(shard.broker);
     let follows = record.replicas.contains(&shard.broker);
     if place != shard.id {
@@ -239,10 +246,6 @@ fn slot<I: Io>(
             (false, false) => PartitionSlot::Elsewhere,
         };
     }
-    let key = PartitionKey {
-        topic,
-        partition: number as i32,
-    };
     let held = shard.held.borrow();
     if let Some(Held::Open(partition)) = held.get(&key)
         && health::is_in_full_isr(shard, topic, record)
@@ -524,7 +527,7 @@ async fn delete<I: Io>(shard: &Shard<I>, partition: &Partition<I>) -> Result<(),
 /// of them.
 async fn set_strays_aside<I: Io>(shard: Rc<Shard<I>>) {
     let is_stray = |key: PartitionKey| {
-        shard_of(key.topic, key.partition as u32, shard.peers.count()) == shard.id
+        shard.placement.claim(key) == shard.id
             && !is_placed_here(&shard, key)
             && !shard.held.borrow().contains_key(&key)
     };

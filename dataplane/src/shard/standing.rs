@@ -3,7 +3,7 @@
 use crate::io::Io;
 use crate::metrics::health::IsrRemoval;
 use crate::metrics::replicas::ReplicaCounts;
-use crate::partition::routes::{PartitionKey, TopicRoute, in_sync_min, shard_of};
+use crate::partition::routes::{PartitionKey, TopicRoute, in_sync_min};
 use crate::shard::Shard;
 use crate::shard::held::Held;
 use control_api::ids::BrokerId;
@@ -54,17 +54,16 @@ impl ReplicaCounts {
 /// Logs and counts the ISR changes of partitions that this shard leads now, also across a change of leader.
 pub(super) fn count_changes<I: Io>(shard: &Shard<I>, before: &TopicRecord, now: &TopicRecord) {
     let families = &shard.metrics.families.replicas;
-    let (topic, shards) = (now, shard.peers.count());
+    let topic = now;
     for (number, (before, now)) in (0..).zip(before.partitions.iter().zip(&now.partitions)) {
         let leads = now.leader == Some(shard.broker);
-        let is_ours = || shard_of(topic.id, number, shards) == shard.id;
-        if before.in_sync == now.in_sync || !leads || !is_ours() {
-            continue;
-        }
         let key = PartitionKey {
             topic: topic.id,
-            partition: number as i32,
+            partition: number,
         };
+        if before.in_sync == now.in_sync || !leads || shard.placement.get(key) != Some(shard.id) {
+            continue;
+        }
         let removed = before.in_sync.iter().filter(|id| !now.in_sync.contains(id));
         let removed: Vec<_> = removed
             .map(|id| (id, cause(shard, key, now, *id)))

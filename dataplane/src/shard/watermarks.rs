@@ -7,7 +7,7 @@ use crate::shard::held::Held;
 use crate::shard::message::ControlMessage;
 use control_api::replica_health::{LogPosition, StoredWatermark};
 
-/// Takes what the previous process stored. It arrives before any metadata.
+/// Takes what the previous process stored, for all shards: it arrives before any metadata, so no replica has a shard yet.
 pub(crate) fn load<I: Io>(shard: &Shard<I>, stored: Vec<StoredWatermark>) {
     let entries = stored.iter().map(|it| {
         let (topic, partition) = (it.topic, it.partition as i32);
@@ -32,6 +32,8 @@ fn collect<I: Io>(shard: &Shard<I>) -> Vec<StoredWatermark> {
     let mut unchecked = shard.watermarks.unchecked.borrow_mut();
     if shard.complete.get() {
         unchecked.retain(|key, _| held.contains_key(key));
+    } else {
+        unchecked.retain(|key, _| shard.placement.get(*key).is_none_or(|it| it == shard.id));
     }
     let open = held.iter().filter_map(|(key, held)| match held {
         Held::Open(partition) => Some((*key, partition.committed())),

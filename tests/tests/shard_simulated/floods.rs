@@ -19,6 +19,7 @@ use dataplane::shard::ShardParts;
 use dataplane::shard::calls::Call;
 use dataplane::shard::mesh::inbox;
 use dataplane::shard::message::Message;
+use dataplane::shard::placement::Placement;
 use dataplane::shard::question::{OpenCalls, Question, Reply};
 use dataplane::task::select;
 use millrace_tests::sim::SimIo;
@@ -36,7 +37,7 @@ use super::{PARTITIONS, TOPIC, World};
 const PRODUCE_VERSION: i16 = 12;
 
 /// Produces so many batches of one record in one request, to all partitions in turn; how many were taken, or `None` after a minute.
-async fn produce_many(io: &SimIo, client: &mut Client, batches: usize) -> Option<usize> {
+pub(super) async fn produce_many(io: &SimIo, client: &mut Client, batches: usize) -> Option<usize> {
     let now = io.wall_clock_ms();
     let mut builder = BatchBuilder::new(now);
     builder.record(now, None, Some(b"v"), &[]);
@@ -116,6 +117,7 @@ fn replies_that_find_an_inbox_full_arrive_once_there_is_room() {
         reached: (0..2).map(|_| AtomicU64::new(0)).collect(),
         lease: Lease::default(),
         early: Default::default(),
+        placement: Placement::new(2),
         metrics: Metrics::new().unwrap(),
         opening: Arc::default(),
         is_unclean_restart: false,
