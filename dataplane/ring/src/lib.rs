@@ -9,6 +9,8 @@
 //!   reactor.rs -- the turn: tasks (executor.rs), sleeps (timer.rs), other threads (wake.rs), receive_buffers.rs
 //!     |
 //!   operation.rs -- what is in flight, and who waits for it     request.rs, leases.rs, outgoing.rs -- what the kernel is told
+//!     |
+//!   zero_copy.rs -- sends whose memory the kernel keeps after their result
 //! ```
 
 pub mod allocations;
@@ -36,6 +38,7 @@ mod socket_options;
 mod task_memory;
 mod timer;
 mod wake;
+mod zero_copy;
 
 use std::fs::OpenOptions;
 use std::future::{Future, poll_fn};
@@ -55,6 +58,7 @@ pub use outgoing::Outgoing;
 pub use socket::Socket;
 pub use timer::now_nanos;
 pub use wake::RemoteWaker;
+pub use zero_copy::{Reservation, SendCounters, SendShape, ZeroCopyConfig};
 
 use memory::{Buffer, Pool};
 use reactor::Reactor;
@@ -80,6 +84,7 @@ pub struct RingConfig {
     pub register_memory: bool,
     /// Open files for unbuffered reads and writes where the file system has them; else the page cache is used.
     pub unbuffered_files: bool,
+    pub zero_copy: ZeroCopyConfig,
 }
 
 /// A file of shared memory for a pool, as long as its buffers and their notes.
@@ -135,6 +140,7 @@ impl Default for RingConfig {
             pool_file: None,
             register_memory: true,
             unbuffered_files: true,
+            zero_copy: ZeroCopyConfig::default(),
         }
     }
 }
@@ -153,6 +159,7 @@ pub struct Counters {
     pub receive_starvations: u64,
     /// Submissions that found the queue full and waited for the next turn.
     pub submissions_backlogged: u64,
+    pub sends: SendCounters,
 }
 
 /// An io_uring with its executor. Clones are handles to the same ring, all on the thread that made it.

@@ -426,6 +426,11 @@ impl Slice {
         self.bytes -= bytes;
     }
 
+    /// Identifies the buffer that this slice keeps alive.
+    pub(crate) fn buffer_address(&self) -> Option<NonNull<u8>> {
+        self.memory.as_ref().map(|memory| memory.address)
+    }
+
     /// `range` must be below the owning buffer's `len`.
     fn new(memory: &Handle, range: Range<usize>) -> Slice {
         assert!(range.start <= range.end, "slice starts after its end");

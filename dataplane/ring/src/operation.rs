@@ -28,6 +28,7 @@ use crate::request::Request;
 use crate::slots::Key;
 use crate::socket::SocketState;
 use crate::timer::now_nanos;
+use crate::zero_copy::PinnedSend;
 
 /// A request that is interrupted or refused for the moment is started this many times before that is its result: the first few at once,
 /// the others each after a pause, because what the kernel lacks comes back with time and not with trying.
@@ -48,6 +49,8 @@ pub(crate) enum InFlight {
     Accept(Rc<ListenerState>),
     /// Multishot.
     Receive(Rc<SocketState>),
+    /// Completes with a result, and usually with a notification as well.
+    ZeroCopy(PinnedSend),
     /// The read of the eventfd that other threads write to.
     RemoteWake {
         eventfd: RawFd,
@@ -66,6 +69,7 @@ impl InFlight {
             InFlight::Receive(socket) => {
                 opcode::RecvMulti::new(Fd(socket.descriptor()), GROUP).build()
             }
+            InFlight::ZeroCopy(send) => send.entry(),
             InFlight::RemoteWake { eventfd, count } => {
                 let target: *mut u64 = &mut **count;
                 opcode::Read::new(Fd(*eventfd), target.cast(), size_of::<u64>() as u32).build()

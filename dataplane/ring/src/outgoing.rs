@@ -6,9 +6,16 @@ use std::ptr;
 use io_uring::{opcode, squeue, types};
 
 use crate::memory::Slice;
+use crate::zero_copy::{SHARED_BYTES_MIN, SendShape};
 
 /// Pieces per system call; Linux's IOV_MAX.
 const PIECES_PER_SEND_MAX: usize = 1024;
+
+/// With MSG_WAITALL the kernel itself goes on after a short send, which saves a turn.
+const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
+
+/// `IORING_SEND_ZC_REPORT_USAGE`: the notification says whether the kernel copied anyway.
+const REPORT_USAGE: u16 = 1 << 3;
 
 /// Pieces of a message, built by the sender, then owned by the operation until the kernel has taken all of them.
 pub struct Outgoing {
@@ -18,6 +25,10 @@ pub struct Outgoing {
     at: usize,
     at_sent: usize,
     bytes_per_turn: Option<usize>,
+    /// A further limit on the bytes of one operation.
+    operation_bytes_max: usize,
+    shared_bytes: usize,
+    allows_zero_copy: bool,
     vectors: Vec<libc::iovec>,
     header: libc::msghdr,
 }
@@ -46,6 +57,7 @@ impl Outgoing {
     /// Appends shared bytes, which stay alive until they are sent.
     pub fn push_shared(&mut self, slice: Slice) {
         if !slice.is_empty() {
+            self.shared_bytes += slice.len();
             self.pieces.push(Piece::Shared(slice));
         }
     }
@@ -55,6 +67,19 @@ impl Outgoing {
     pub fn in_turns_of(&mut self, bytes: usize) {
         assert!(bytes > 0, "the send chunk size must not be zero");
         self.bytes_per_turn = Some(bytes);
+    }
+
+    /// Lets the ring send large shared pieces without a copy. It then keeps clones of them after the send has returned.
+    pub fn allow_zero_copy(&mut self) {
+        self.allows_zero_copy = true;
+    }
+
+    pub(crate) fn may_use_zero_copy(&self) -> bool {
+        self.allows_zero_copy && self.shared_bytes >= SHARED_BYTES_MIN
+    }
+
+    pub(crate) fn limit_operations_to(&mut self, bytes: usize) {
+        self.operation_bytes_max = bytes;
     }
 
     pub(crate) fn gives_way(&self) -> bool {
@@ -77,6 +102,9 @@ impl Outgoing {
             at: 0,
             at_sent: 0,
             bytes_per_turn: None,
+            operation_bytes_max: usize::MAX,
+            shared_bytes: 0,
+            allows_zero_copy: false,
             vectors: Vec::new(),
             header,
         }
@@ -89,6 +117,16 @@ impl Outgoing {
         self.at = 0;
         self.at_sent = 0;
         self.bytes_per_turn = None;
+        self.operation_bytes_max = usize::MAX;
+        self.shared_bytes = 0;
+        self.allows_zero_copy = false;
+    }
+
+    /// Starts over, and keeps the capacity for inline bytes.
+    pub(crate) fn clear(&mut self) {
+        let mut inline = self.finish();
+        inline.clear();
+        self.start(inline);
     }
 
     /// Drops the shared pieces and gives the inline bytes back.
@@ -119,39 +157,88 @@ impl Outgoing {
         );
     }
 
-    /// The submission for what is left. Its pointers lead into `self`, which must stay where it is until the completion.
-    pub(crate) fn entry(&mut self, socket: types::Fd) -> squeue::Entry {
-        let mut vectors = std::mem::take(&mut self.vectors);
-        vectors.clear();
-        let mut skip = self.at_sent;
-        let mut room = self.bytes_per_turn.unwrap_or(usize::MAX);
-        for piece in self.pieces[self.at..].iter().take(PIECES_PER_SEND_MAX) {
-            let bytes = &self.bytes(piece)[skip..];
-            let bytes = &bytes[..bytes.len().min(room)];
-            vectors.push(libc::iovec {
-                iov_base: bytes.as_ptr().cast_mut().cast(),
-                iov_len: bytes.len(),
-            });
-            (skip, room) = (0, room - bytes.len());
-            if room == 0 {
-                break;
+    /// What the next operation would send, and at most how many buffers its slices lie in.
+    pub(crate) fn next_shape(&self) -> (SendShape, usize) {
+        let (mut shape, mut buffers, mut previous) = (SendShape::default(), 0, None);
+        for (piece, range) in self.next_pieces() {
+            match piece {
+                Piece::Inline(_) => shape.inline_bytes += range.len(),
+                Piece::Shared(slice) => {
+                    shape.shared_bytes += range.len();
+                    shape.slices += 1;
+                    buffers += usize::from(slice.buffer_address() != previous);
+                    previous = slice.buffer_address();
+                }
             }
         }
-        self.vectors = vectors;
-        // With MSG_WAITALL the kernel itself goes on after a short send, which saves a turn.
-        let flags = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
+        (shape, buffers)
+    }
+
+    /// Appends to `part` what the next operation would send. `part` then does not depend on `self`.
+    pub(crate) fn clone_next_into(&self, part: &mut Outgoing) {
+        for (piece, range) in self.next_pieces() {
+            match piece {
+                Piece::Inline(_) => {
+                    let start = part.inline.len();
+                    part.inline.extend_from_slice(&self.bytes(piece)[range]);
+                    part.push_inline(start..part.inline.len());
+                }
+                Piece::Shared(slice) => part.push_shared(slice.slice(range)),
+            }
+        }
+    }
+
+    /// The submission for what is left. Its pointers lead into `self`, which must stay where it is until the completion.
+    pub(crate) fn entry(&mut self, socket: types::Fd) -> squeue::Entry {
+        self.fill_header();
         if let [only] = self.vectors[..]
             && let Ok(bytes) = u32::try_from(only.iov_len)
         {
             return opcode::Send::new(socket, only.iov_base.cast(), bytes)
-                .flags(flags)
+                .flags(SEND_FLAGS)
                 .build();
         }
+        opcode::SendMsg::new(socket, &self.header)
+            .flags(SEND_FLAGS as u32)
+            .build()
+    }
+
+    /// As [`Outgoing::entry`], but `self` must neither move nor change until the notification.
+    pub(crate) fn zero_copy_entry(&mut self, socket: types::Fd) -> squeue::Entry {
+        self.fill_header();
+        opcode::SendMsgZc::new(socket, &self.header)
+            .ioprio(REPORT_USAGE)
+            .flags(SEND_FLAGS as u32)
+            .build()
+    }
+
+    fn fill_header(&mut self) {
+        let mut vectors = std::mem::take(&mut self.vectors);
+        vectors.clear();
+        for (piece, range) in self.next_pieces() {
+            let bytes = &self.bytes(piece)[range];
+            vectors.push(libc::iovec {
+                iov_base: bytes.as_ptr().cast_mut().cast(),
+                iov_len: bytes.len(),
+            });
+        }
+        self.vectors = vectors;
         self.header.msg_iov = self.vectors.as_mut_ptr();
         self.header.msg_iovlen = self.vectors.len() as _;
-        opcode::SendMsg::new(socket, &self.header)
-            .flags(flags as u32)
-            .build()
+    }
+
+    /// The pieces of the next operation, each with the range of its bytes that is sent.
+    fn next_pieces(&self) -> impl Iterator<Item = (&Piece, Range<usize>)> {
+        let mut skip = self.at_sent;
+        let turn_bytes = self.bytes_per_turn.unwrap_or(usize::MAX);
+        let mut left = turn_bytes.min(self.operation_bytes_max);
+        let pieces = self.pieces[self.at..].iter().take(PIECES_PER_SEND_MAX);
+        pieces.map_while(move |piece| {
+            let start = std::mem::take(&mut skip);
+            let bytes = (self.bytes(piece).len() - start).min(left);
+            left -= bytes;
+            (bytes > 0).then_some((piece, start..start + bytes))
+        })
     }
 
     fn bytes<'a>(&'a self, piece: &'a Piece) -> &'a [u8] {

@@ -34,6 +34,7 @@ use crate::slots::{Key, Slots};
 use crate::socket::{self, SocketState};
 use crate::timer::{Alarm, Timers, cpu_nanos, now_nanos};
 use crate::wake::RemoteWaker;
+use crate::zero_copy::ZeroCopy;
 use crate::{Counters, RingConfig};
 
 /// Completions that nobody waits for: those of cancellations.
@@ -74,6 +75,7 @@ pub(crate) struct Reactor {
         reason = "a message must not move while the kernel reads it, so it lives in its box"
     )]
     spare_messages: RefCell<Vec<Box<Outgoing>>>,
+    pub(crate) zero_copy: ZeroCopy,
     pub(crate) truncates: bool,
     pub(crate) elsewhere: Elsewhere,
     pub(crate) unbuffered_files: bool,
@@ -167,6 +169,7 @@ impl Reactor {
             unread_bytes_max: config.unread_bytes_max,
             copies: socket::copies()?,
             spare_messages: RefCell::default(),
+            zero_copy: ZeroCopy::new(config.zero_copy, config.pool_buffers),
             elsewhere: Elsewhere::new().map_err(RingError::other("cannot start a thread"))?,
             truncates: probe.is_supported(opcode::Ftruncate::CODE),
             unbuffered_files: config.unbuffered_files,
@@ -222,6 +225,7 @@ impl Reactor {
             total_nanos,
             receive_starvations: self.counts.receive_starvations.get(),
             submissions_backlogged: self.counts.backlogged.get(),
+            sends: self.zero_copy.counters(),
         }
     }
 
@@ -358,6 +362,7 @@ impl Reactor {
         }
         self.reap();
         let now = now_nanos();
+        self.zero_copy.reset_stalled(now);
         // Bound first: a waker must not run while the timers are borrowed.
         while let Some(waker) = { self.timers.borrow_mut().pop_due(now) } {
             waker.wake();
@@ -372,10 +377,9 @@ impl Reactor {
         if busy {
             return Some(0);
         }
-        self.timers
-            .borrow()
-            .next_deadline()
-            .map(|deadline| deadline.saturating_sub(now_nanos()))
+        let timer = self.timers.borrow().next_deadline();
+        let deadline = timer.into_iter().chain(self.zero_copy.next_check()).min();
+        deadline.map(|deadline| deadline.saturating_sub(now_nanos()))
     }
 
     /// Whether a buffer that is free now would set something in motion. Asks the pools to tell of the next one that is.
@@ -478,6 +482,15 @@ impl Reactor {
                 socket.received(self, result, bytes, ended);
                 drop(removed);
             }
+            Some(InFlight::ZeroCopy(send)) => {
+                let (sender, number) = (Rc::clone(&send.sender), send.number);
+                drop(in_flight);
+                if self.zero_copy.complete(&sender, number, result, flags)
+                    && let Some(InFlight::ZeroCopy(send)) = self.take_operation(key)
+                {
+                    self.zero_copy.release(send);
+                }
+            }
             Some(InFlight::RemoteWake { .. }) => {
                 in_flight.remove(key);
                 drop(in_flight);
@@ -486,6 +499,10 @@ impl Reactor {
                 }
             }
         }
+    }
+
+    fn take_operation(&self, key: Key) -> Option<InFlight> {
+        self.in_flight.borrow_mut().remove(key)
     }
 
     /// Keeps a read of the eventfd in flight, so that a write to it ends the sleep.
@@ -558,6 +575,7 @@ impl Drop for Reactor {
     /// Ends every operation before the memory that the kernel uses goes away.
     fn drop(&mut self) {
         self.closing.set(true);
+        self.zero_copy.reset_all();
         self.submit(
             opcode::AsyncCancel2::new(CancelBuilder::any())
                 .build()

@@ -13,7 +13,7 @@
 //! waits in the kernel and in the peer. When many do not keep up, what they left unread is copied out of the receive buffers, as long as
 //! that does not come to too much: then a socket fails with ENOBUFS instead. One task receives and one task sends on a socket at a time.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
@@ -31,6 +31,7 @@ use crate::reactor::Reactor;
 use crate::request::Request;
 use crate::slots::Key;
 use crate::socket_options;
+use crate::zero_copy::{OPERATION_BYTES_MAX, Reservation, Sender};
 
 /// Slices, and bytes, that may wait for a reader before its socket stops receiving. A burst of completions may overshoot them once.
 const BACKLOG_SLICES_MAX: usize = 4;
@@ -87,12 +88,16 @@ impl Ring {
         Socket(Rc::new(SocketHandle {
             state: Rc::new(state),
             reactor: Rc::clone(&self.0),
+            sender: OnceCell::new(),
         }))
     }
 
     /// The plain descriptor of a socket that was in use, and what came and nobody has taken, to hand both to another thread's ring.
-    /// Nothing else may be under way on it.
+    /// Nothing else may be under way on it. It waits until the kernel has released the socket's zero-copy sends.
     pub async fn release(&self, socket: Socket) -> io::Result<(OwnedFd, Slice)> {
+        if let Some(sender) = socket.0.sender() {
+            poll_fn(|context| sender.poll_detach(context.waker())).await?;
+        }
         let state = &socket.0.state;
         poll_fn(|context| state.poll_idle(&self.0, context.waker())).await;
         if let Some(errno) = state.end.get().filter(|errno| *errno != END_OF_STREAM) {
@@ -182,7 +187,7 @@ impl Ring {
         message
     }
 
-    /// Sends all pieces in order and gives the inline bytes back.
+    /// Sends all pieces in order and gives the inline bytes back. It does not wait for zero-copy notifications.
     pub async fn send(
         &self,
         socket: &Socket,
@@ -192,6 +197,13 @@ impl Ring {
         while outcome.is_ok() && !message.is_sent() {
             if message.gives_way() {
                 give_way().await;
+            }
+            if let Some(sender) = socket.0.sender_for(&message) {
+                message.limit_operations_to(OPERATION_BYTES_MAX);
+                if let Some(bytes) = self.0.zero_copy.send(&self.0, sender, &message).await {
+                    message.advance(bytes);
+                    continue;
+                }
             }
             let descriptor = Rc::clone(&socket.0.state.descriptor);
             let (result, request) = perform(
@@ -211,13 +223,33 @@ impl Ring {
             message = returned;
             match result {
                 Ok(0) => outcome = Err(io::ErrorKind::WriteZero.into()),
-                Ok(bytes) => message.advance(bytes),
+                Ok(bytes) => {
+                    self.0.zero_copy.count_copied(bytes);
+                    message.advance(bytes);
+                }
                 Err(error) => outcome = Err(error),
             }
+        }
+        if outcome.is_err()
+            && let Some(sender) = socket.0.pinned_sender()
+        {
+            // The stream ends within a message, so the peer has no use for the rest.
+            sender.reset();
         }
         let inline = message.finish();
         self.0.keep_message(message);
         (outcome, inline)
+    }
+
+    /// If zero-copy sends on the socket are still pinned, calls `reserve` and keeps its result until they are released.
+    pub fn hold_while_pinned<R: Reservation + 'static>(
+        &self,
+        socket: &Socket,
+        reserve: impl FnOnce() -> R,
+    ) {
+        if let Some(sender) = socket.0.pinned_sender() {
+            sender.hold(Box::new(reserve()));
+        }
     }
 
     /// Bytes that the peer has taken and bytes that have come from it, together; `None` if the kernel does not say.
@@ -227,6 +259,9 @@ impl Ring {
 
     /// Ends both directions; pending operations complete with an error or the end of the stream.
     pub fn shutdown(&self, socket: &Socket) {
+        if let Some(sender) = socket.0.sender() {
+            sender.close();
+        }
         shutdown(&socket.0.state.descriptor);
     }
 }
@@ -237,10 +272,35 @@ const END_OF_STREAM: i32 = 0;
 struct SocketHandle {
     state: Rc<SocketState>,
     reactor: Rc<Reactor>,
+    /// Decided at the first large send; `None` if the connection never uses zero-copy sends.
+    sender: OnceCell<Option<Rc<Sender>>>,
+}
+
+impl SocketHandle {
+    fn sender(&self) -> Option<&Rc<Sender>> {
+        self.sender.get()?.as_ref()
+    }
+
+    fn pinned_sender(&self) -> Option<&Rc<Sender>> {
+        self.sender().filter(|sender| sender.is_pinned())
+    }
+
+    /// `None` if this message is to be copied.
+    fn sender_for(&self, message: &Outgoing) -> Option<&Rc<Sender>> {
+        if !message.may_use_zero_copy() {
+            return None;
+        }
+        let decide = || self.reactor.zero_copy.sender(&self.state.descriptor);
+        let sender = self.sender.get_or_init(decide).as_ref();
+        sender.filter(|sender| sender.is_enabled())
+    }
 }
 
 impl Drop for SocketHandle {
     fn drop(&mut self) {
+        if let Some(sender) = self.sender() {
+            sender.close();
+        }
         if let Receiving::Armed(key) = self.state.receiving.replace(Receiving::Closed) {
             self.reactor.cancel(key);
         }

@@ -27,6 +27,7 @@ use crate::limits::*;
 use crate::log::journal::JournalConfig;
 use crate::log::limits::{JOURNAL_ACTIVE_LOGS_MIN, STAGED_MS_MAX};
 use crate::metrics::Metrics;
+use crate::metrics::sends::SendReporter;
 use crate::partition::routes::ShardId;
 use crate::shard::mesh::Sender;
 use crate::shard::message::ControlMessage;
@@ -407,6 +408,7 @@ async fn report_ring(ring: Ring, io: RingIo, metrics: Metrics, shard: ShardId) {
     let shard_busy = metrics.shard_busy.with_label_values(&[&label]);
     let ring_enters = metrics.ring_enters.with_label_values(&[&label]);
     let allocations = metrics.shard_allocations.with_label_values(&[&label]);
+    let mut sends = SendReporter::new(metrics.sends.clone(), label.clone());
     let mut before = ring.counters();
     let (mut enters_shown, mut allocations_shown) = (0, 0);
     loop {
@@ -418,6 +420,7 @@ async fn report_ring(ring: Ring, io: RingIo, metrics: Metrics, shard: ShardId) {
         shard_busy.set(busy.clamp(0.0, 1.0));
         ring_enters.inc_by(now.enters - enters_shown);
         enters_shown = now.enters;
+        sends.publish(now.sends, io.now());
         let allocated = ring::allocations::of_this_thread();
         allocations.inc_by(allocated - allocations_shown);
         allocations_shown = allocated;

@@ -18,9 +18,9 @@ use std::path::Path;
 
 pub use budget::{Charge, MemoryBudget};
 
-pub use ::ring::WriteLeases;
 pub use ::ring::directory::VolumeBytes;
 pub use ::ring::memory::{Buffer, Pool, Slice, WriteLease};
+pub use ::ring::{SendCounters, WriteLeases};
 
 /// Nanoseconds since an arbitrary start; never goes back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -173,16 +173,19 @@ pub trait Io: Clone + 'static {
         buffer: Buffer,
         bytes: usize,
     ) -> impl Future<Output = (io::Result<usize>, Buffer)>;
-    /// Sends everything, in order.
+    /// Sends everything, in order. The message may be reused at once, but after a zero-copy send the buffers of its large slices stay
+    /// pinned until the peer has acknowledged them: pass their charges to [`Io::release_after_sends`].
     fn send(
         &self,
         socket: &Self::Socket,
         message: Gather,
     ) -> impl Future<Output = (io::Result<()>, Gather)>;
+    /// Empties `charges`, and releases them once nothing that was sent on the socket so far is pinned.
+    fn release_after_sends(&self, socket: &Self::Socket, charges: &mut Vec<Charge>);
     /// Lets go of an accepted socket on which nothing was received or sent yet, so that another shard can take it.
     fn hand_off(&self, socket: Self::Socket) -> Self::Handoff;
     /// Lets go of a socket that was in use, with what has come and nobody has read, or was given back: another shard reads on from there.
-    /// Nothing else may be under way on it.
+    /// Nothing else may be under way on it. It may wait until the peer has acknowledged earlier zero-copy sends.
     fn hand_off_used(
         &self,
         socket: Self::Socket,

@@ -10,11 +10,11 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use ::ring::{File, Listener, Ring, Socket};
+use ::ring::{File, Listener, Reservation, Ring, Socket};
 
 use super::resolver;
 use super::{
-    Buffer, FilePosition, Gather, GatherPart, Instant, Io, OpenMode, Slice, VolumeBytes,
+    Buffer, Charge, FilePosition, Gather, GatherPart, Instant, Io, OpenMode, Slice, VolumeBytes,
     WriteDurability, WriteLeases,
 };
 
@@ -49,6 +49,28 @@ impl RingIo {
 pub struct RingHandoff {
     descriptor: OwnedFd,
     unread: Slice,
+}
+
+/// Charges that wait for zero-copy notifications.
+struct PinnedCharges {
+    charges: Vec<Charge>,
+    shortages_seen: Cell<usize>,
+}
+
+impl PinnedCharges {
+    fn new(charges: Vec<Charge>) -> PinnedCharges {
+        PinnedCharges {
+            shortages_seen: Cell::new(charges.iter().map(Charge::shortages).sum()),
+            charges,
+        }
+    }
+}
+
+impl Reservation for PinnedCharges {
+    fn is_contended(&self) -> bool {
+        let shortages: usize = self.charges.iter().map(Charge::shortages).sum();
+        self.shortages_seen.replace(shortages) != shortages
+    }
 }
 
 impl Io for RingIo {
@@ -137,6 +159,7 @@ impl Io for RingIo {
 
     async fn send(&self, socket: &Socket, mut message: Gather) -> (io::Result<()>, Gather) {
         let mut outgoing = self.ring.message(std::mem::take(&mut message.inline));
+        outgoing.allow_zero_copy();
         for part in &message.parts {
             match part {
                 GatherPart::Inline(range) => outgoing.push_inline(range.clone()),
@@ -149,6 +172,14 @@ impl Io for RingIo {
         let (result, inline) = self.ring.send(socket, outgoing).await;
         message.inline = inline;
         (result, message)
+    }
+
+    fn release_after_sends(&self, socket: &Socket, charges: &mut Vec<Charge>) {
+        if !charges.is_empty() {
+            let reserve = || PinnedCharges::new(std::mem::take(charges));
+            self.ring.hold_while_pinned(socket, reserve);
+            charges.clear();
+        }
     }
 
     fn hand_off(&self, socket: Socket) -> RingHandoff {

@@ -8,12 +8,14 @@ pub(crate) mod page;
 pub mod partitions;
 pub mod replicas;
 pub mod requests;
+pub mod sends;
 mod writes;
 
 use self::corruption::CorruptionFamilies;
 use self::partitions::PartitionFamilies;
 use self::replicas::{ReplicaFamilies, ReplicaShare};
 use self::requests::{RequestCounts, RequestFamilies};
+use self::sends::SendFamilies;
 use self::writes::WriteFamilies;
 use control_api::process::ProcessCollector;
 use prometheus::core::{AtomicU64, GenericLocalCounter};
@@ -67,6 +69,8 @@ pub struct Metrics {
     offset_commit_seconds: Histogram,
     offset_commits: IntCounter,
     group_store_failures: IntCounter,
+    cross_shard_appends: IntCounter,
+    pub connection_moves: IntCounterVec,
     topic_bytes_in: IntCounterVec,
     topic_bytes_out: IntCounterVec,
     topic_messages_in: IntCounterVec,
@@ -76,6 +80,7 @@ pub struct Metrics {
     pub replicas: ReplicaFamilies,
     pub corruption: CorruptionFamilies,
     pub writes: WriteFamilies,
+    pub sends: SendFamilies,
     pub connections: IntGaugeVec,
     pub shard_busy: GaugeVec,
     pub ring_enters: IntCounterVec,
@@ -137,6 +142,19 @@ impl Metrics {
             "Consumer group membership changes that the controllers rejected or did not acknowledge.",
         )?;
         registry.register(Box::new(group_store_failures.clone()))?;
+        let cross_shard_appends = IntCounter::new(
+            "millrace_cross_shard_appends_total",
+            "Messages that carried batches of a Produce request from the connection's shard to the shard of their partitions.",
+        )?;
+        registry.register(Box::new(cross_shard_appends.clone()))?;
+        let connection_moves = counters(
+            "millrace_connection_moves_total",
+            "Producer connections sent to the shard that owns most of their traffic, by result: moved, or failed and closed.",
+            &["result"],
+        )?;
+        for result in ["moved", "failed"] {
+            connection_moves.with_label_values(&[result]);
+        }
         let shard_busy = GaugeVec::new(
             Opts::new(
                 "millrace_shard_busy_ratio",
@@ -152,6 +170,8 @@ impl Metrics {
             offset_commit_seconds,
             offset_commits,
             group_store_failures,
+            cross_shard_appends,
+            connection_moves,
             shard_busy,
             requests: counters(
                 "kafka_network_requestmetrics_requests_total",
@@ -179,6 +199,7 @@ impl Metrics {
             replicas: ReplicaFamilies::new(&registry)?,
             corruption: CorruptionFamilies::new(&registry)?,
             writes: WriteFamilies::new(&registry)?,
+            sends: SendFamilies::new(&registry)?,
             connections: gauges(
                 "millrace_connections_open",
                 "Open client connections.",
@@ -259,6 +280,7 @@ pub struct ShardMetrics {
     offset_commit_seconds: LocalHistogram,
     offset_commits: LocalCounter,
     group_store_failures: IntCounter,
+    pub cross_shard_appends: LocalCounter,
     pub connections_open: Cell<i64>,
     pub replicas: ReplicaShare,
 }
@@ -278,6 +300,7 @@ impl ShardMetrics {
             offset_commit_seconds: families.offset_commit_seconds.local(),
             offset_commits: families.offset_commits.local(),
             group_store_failures: families.group_store_failures.clone(),
+            cross_shard_appends: families.cross_shard_appends.local(),
             families,
             apis: (0..=KEY_MAX).map(|_| ApiMetrics::default()).collect(),
             connections_open: Cell::new(0),
@@ -367,6 +390,7 @@ impl ShardMetrics {
     pub fn flush(&self) {
         self.offset_commit_seconds.flush();
         self.offset_commits.flush();
+        self.cross_shard_appends.flush();
         for api in &self.apis {
             api.stages
                 .iter()

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use dataplane::io::{
-    Buffer, FilePosition, Gather, GatherPart, Instant, Io, OpenMode, Slice, VolumeBytes,
+    Buffer, Charge, FilePosition, Gather, Instant, Io, OpenMode, Slice, VolumeBytes,
     WriteDurability, WriteLease, WriteLeases,
 };
 use dataplane::log::notes::words_of;
@@ -26,6 +26,7 @@ use super::executor::{EventKey, Threads};
 use super::network::End;
 use super::operation::{OpenFile, Operation, Outcome};
 use super::world::{Event, Incarnation, RESEND_NANOS, Shared};
+use super::zero_copy::flatten;
 use super::{CrashKind, Stopped, trace};
 
 const RECEIVE_BUFFER_BYTES: usize = 32 * 1024;
@@ -441,8 +442,20 @@ impl Io for SimIo {
                 Err(error) => return (Err(error), message),
             }
         }
+        let end = socket.0.end();
+        self.0.shared.world.borrow_mut().network.pin(end, &message);
         self.delay(10_000).await;
         (Ok(()), message)
+    }
+
+    fn release_after_sends(&self, socket: &SimSocket, charges: &mut Vec<Charge>) {
+        match socket.0.end.get() {
+            Some(end) => {
+                let mut world = self.0.shared.world.borrow_mut();
+                world.network.notifications.hold(end, charges);
+            }
+            None => charges.clear(),
+        }
     }
 
     fn hand_off(&self, socket: SimSocket) -> SimHandoff {
@@ -671,15 +684,4 @@ impl Drop for Sleep {
             world.executor.unschedule(&key);
         }
     }
-}
-
-fn flatten(message: &Gather) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(message.bytes());
-    for part in &message.parts {
-        match part {
-            GatherPart::Inline(range) => bytes.extend_from_slice(&message.inline[range.clone()]),
-            GatherPart::Shared(slice) => bytes.extend_from_slice(slice),
-        }
-    }
-    bytes
 }

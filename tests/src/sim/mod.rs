@@ -25,6 +25,7 @@ mod operation;
 mod random;
 mod trace;
 mod world;
+mod zero_copy;
 
 #[cfg(test)]
 mod tests;
@@ -176,6 +177,18 @@ impl Simulation {
     pub fn deliver_in(&self, pieces: impl IntoIterator<Item = usize>) {
         let mut world = self.shared.world.borrow_mut();
         world.network.pieces.extend(pieces);
+    }
+
+    /// While set, no zero-copy send gets its notification, even if its connection has ended: its buffers stay pinned and charged.
+    pub fn withhold_notifications(&self, withheld: bool) {
+        let network = &mut self.shared.world.borrow_mut().network;
+        network.notifications.are_withheld = withheld;
+        network.notify();
+    }
+
+    /// Zero-copy sends that await their notification.
+    pub fn pinned_sends(&self) -> usize {
+        self.shared.world.borrow().network.notifications.pending()
     }
 
     pub fn set_disk_bytes(&self, host: &str, bytes: u64) {

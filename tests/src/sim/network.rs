@@ -12,8 +12,11 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::task::Waker;
 
+use dataplane::io::Gather;
+
 use super::random::Random;
 use super::world::Incarnation;
+use super::zero_copy::Notifications;
 
 /// Bytes of one direction between the two ends: the sender's socket buffer and the receiver's.
 const STREAM_BYTES_MAX: usize = 128 * 1024;
@@ -51,6 +54,7 @@ pub(super) struct Network {
     pub(super) deliveries: Vec<End>,
     /// How many bytes the next deliveries bring; after them it is left to chance.
     pub(super) pieces: VecDeque<usize>,
+    pub(super) notifications: Notifications,
 }
 
 struct Backlog {
@@ -189,6 +193,26 @@ impl Network {
         Some(Ok(taken))
     }
 
+    /// `message` is the last one that `end` has sent. If it suits a zero-copy send, its memory stays pinned until it has arrived.
+    pub(super) fn pin(&mut self, end: End, message: &Gather) {
+        if let Some(connection) = self.connections.get(&end.connection) {
+            let stream = &connection.incoming[1 - end.side];
+            let position = stream.arrived_bytes + stream.wire.len() as u64;
+            self.notifications.pin(end, position, message);
+            self.notify();
+        }
+    }
+
+    /// Releases the zero-copy sends that have arrived, and those of connections that are reset or closed.
+    pub(super) fn notify(&mut self) {
+        let connections = &self.connections;
+        self.notifications.deliver(|end| {
+            let connection = connections.get(&end.connection);
+            let open = connection.filter(|it| !it.reset && !it.closed[end.side]);
+            open.map_or(u64::MAX, |it| it.incoming[1 - end.side].arrived_bytes)
+        });
+    }
+
     /// How many bytes have arrived at `end`; 0 at the end of the stream; `None` when there is nothing yet, and the waker is kept.
     pub(super) fn arrived(&mut self, end: End, waker: &Waker) -> Option<io::Result<usize>> {
         let connection = match self.open_connection(end) {
@@ -252,6 +276,7 @@ impl Network {
         stream.ended = stream.finished && !more;
         self.woken.extend(stream.receiver.take());
         self.forget_if_over(end.connection);
+        self.notify();
         (bytes, more)
     }
 
@@ -279,6 +304,7 @@ impl Network {
         connection.incoming[1 - end.side].finished = true;
         self.want_delivery(end.peer());
         self.forget_if_over(end.connection);
+        self.notify();
     }
 
     /// Both sides lose the connection and what was under way.
@@ -294,6 +320,7 @@ impl Network {
             self.woken.extend(stream.receiver.take());
             self.woken.extend(stream.sender.take());
         }
+        self.notify();
     }
 
     /// Drops all further packets of the open connections between two hosts. Returns how many there are.
