@@ -613,15 +613,17 @@ impl<I: Io> Partition<I> {
         });
     }
 
-    /// Writes down how far recovery need not read, if that is much further than the last time.
-    pub async fn checkpoint_if_grown(&self) -> Result<(), LogError> {
-        if self.log.bytes_since_checkpoint() < CHECKPOINT_BYTES_MIN {
-            return Ok(());
-        }
-        self.log.checkpoint().await
+    /// Whether recovery would have to read so much that a checkpoint should not wait for its turn.
+    pub fn has_outgrown_checkpoint(&self) -> bool {
+        self.log.bytes_since_checkpoint() >= CHECKPOINT_BYTES_MIN
     }
 
-    /// Writes down how far recovery need not read, if it would have to read more than little.
+    /// Whether a checkpoint is worth its flushes.
+    pub fn wants_checkpoint(&self) -> bool {
+        self.log.wants_checkpoint()
+    }
+
+    /// Stores how far recovery need not read, if that is wanted.
     pub async fn checkpoint(&self) -> Result<(), LogError> {
         if !self.log.wants_checkpoint() {
             return Ok(());

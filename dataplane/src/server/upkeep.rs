@@ -1,6 +1,6 @@
 //! What a shard does by the clock: metrics, idle connections, checkpoints and retention.
 
-use crate::io::Io;
+use crate::io::{Instant, Io};
 use crate::limits::RETENTION_CHECK_MS;
 use crate::partition::PartitionIdentity;
 use crate::server::clients::Clients;
@@ -35,10 +35,12 @@ async fn keep_files<I: Io>(shard: Rc<Shard<I>>) {
     // By the clock, or processes that live less than a minute would all get to the same partitions.
     let first_turn = (shard.io.wall_clock_ms() / 1000).unsigned_abs();
     let mut tick = 0u64;
+    let mut next = shard.io.now().after_ms(TICK_MS);
     while !shard.stopping.get() {
-        shard.io.sleep_until(shard.io.now().after_ms(TICK_MS)).await;
+        shard.io.sleep_until(next).await;
+        next = shard.io.now().after_ms(TICK_MS);
         tick += 1;
-        checkpoint(&shard, first_turn + tick).await;
+        checkpoint(&shard, first_turn + tick, next).await;
         // Before the metadata is complete, `retention.ms` may have been raised since it was stored.
         if shard.complete.get() {
             enforce_retention(&shard, tick).await;
@@ -107,21 +109,25 @@ fn publish_writes<I: Io>(shard: &Shard<I>, label: &str) {
     }
 }
 
-async fn checkpoint<I: Io>(shard: &Shard<I>, tick: u64) {
-    for partition in shard.open_partitions() {
+/// Checkpoints are spread until `end`: a burst of their writes would use up what a throttled disk allows, and delay producers.
+async fn checkpoint<I: Io>(shard: &Shard<I>, tick: u64, end: Instant) {
+    let mut due = shard.open_partitions();
+    due.retain(|partition| match is_turn_of(partition.identity(), tick) {
+        true => partition.wants_checkpoint(),
+        false => tick.is_multiple_of(GROWN_TICKS) && partition.has_outgrown_checkpoint(),
+    });
+    while let Some(partition) = due.pop() {
         // The stop closes them.
         if shard.stopping.get() {
             return;
         }
-        let stored = if is_turn_of(partition.identity(), tick) {
-            partition.checkpoint().await
-        } else if tick.is_multiple_of(GROWN_TICKS) {
-            partition.checkpoint_if_grown().await
-        } else {
-            continue;
-        };
-        if let Err(error) = stored {
+        if let Err(error) = partition.checkpoint().await {
             tracing::error!(partition = %partition.identity(), %error, "cannot write the checkpoint");
+        }
+        if !due.is_empty() {
+            let now = shard.io.now();
+            let pause = end.nanos_since(now) / (due.len() as u64 + 1);
+            shard.io.sleep_until(now.after_nanos(pause)).await;
         }
     }
 }

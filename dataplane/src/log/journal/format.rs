@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn entries_with_another_salt_are_not_read() {
-        assert_eq!(numbers(&slot(), Header { salt: 1, ..HEADER }), []);
+        assert!(numbers(&slot(), Header { salt: 1, ..HEADER }).is_empty());
     }
 
     #[test]
