@@ -169,9 +169,16 @@ pub const CALLS_MAX: usize = 4 * 1024;
 /// Of these, batches take only so many, however fast producers are: fetches and new connections would be turned away otherwise.
 pub const APPEND_CALLS_MAX: usize = CALLS_MAX * 3 / 4;
 
-/// No batch is sent to a shard in whose inbox so many messages wait: whatever comes behind it waits for as many turns of that shard as the
-/// messages before it take.
+/// No request sends batches to a shard in whose inbox so many batches and other messages wait: whatever comes behind it waits for as many
+/// turns of that shard as the messages before it take.
 pub const INBOX_APPENDS_MAX: usize = 4 * INBOX_MESSAGES_PER_TURN_MAX;
+
+/// A connection's shard is reviewed once it has produced for this long and this many batches since the last review.
+pub const MIGRATION_WINDOW_MS: u64 = 1_000;
+pub const MIGRATION_WINDOW_BATCHES_MIN: u64 = 100;
+
+/// No connection moves to a shard that was busy for more than this fraction of the last second.
+pub const MIGRATION_BUSY_RATIO_MAX: f64 = 0.7;
 
 /// Bytes that one fetch response carries, whatever the client asks, as Kafka's `fetch.max.bytes`.
 pub const FETCH_BYTES_MAX: usize = 55 * 1024 * 1024;

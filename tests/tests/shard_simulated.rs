@@ -7,6 +7,8 @@
 
 #[path = "shard_simulated/control.rs"]
 mod control;
+#[path = "shard_simulated/cross_shard.rs"]
+mod cross_shard;
 #[path = "shard_simulated/elsewhere.rs"]
 mod elsewhere;
 #[path = "shard_simulated/fetching.rs"]

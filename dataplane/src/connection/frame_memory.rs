@@ -79,24 +79,29 @@ impl Default for FrameMemory {
 impl FrameMemory {
     /// For large frames, and for one of them beyond that.
     pub fn new(large_bytes_max: usize, reserve_bytes: usize) -> FrameMemory {
+        let large = MemoryBudget::new(large_bytes_max);
+        let reserve = MemoryBudget::new(reserve_bytes);
+        let hops = MemoryBudget::new(HOP_BYTES_MAX);
+        let [unfinished, parked, requests, recompressed] =
+            [MOVED_FRAME_BYTES_MAX; 4].map(MemoryBudget::new);
         FrameMemory {
+            line_of_large: Line::new([large.released(), reserve.released()]),
+            line_of_huge: Line::new([large.released(), reserve.released()]),
+            line_of_parked: Line::new([parked.released()]),
+            line_of_requests: Line::new([requests.released()]),
+            line_of_hops: Line::new([hops.released()]),
+            line_of_recompressed: Line::new([recompressed.released()]),
             held_bytes: Rc::default(),
-            large: MemoryBudget::new(large_bytes_max),
-            reserve: MemoryBudget::new(reserve_bytes),
+            large,
+            reserve,
             reserve_bytes,
             pinned: MemoryBudget::new(PINNED_BYTES_MAX),
-            unfinished: MemoryBudget::new(MOVED_FRAME_BYTES_MAX),
-            parked: MemoryBudget::new(MOVED_FRAME_BYTES_MAX),
-            requests: MemoryBudget::new(MOVED_FRAME_BYTES_MAX),
-            hops: MemoryBudget::new(HOP_BYTES_MAX),
-            recompressed: MemoryBudget::new(MOVED_FRAME_BYTES_MAX),
+            unfinished,
+            parked,
+            requests,
+            hops,
+            recompressed,
             small: RefCell::default(),
-            line_of_large: Line::default(),
-            line_of_huge: Line::default(),
-            line_of_parked: Line::default(),
-            line_of_requests: Line::default(),
-            line_of_hops: Line::default(),
-            line_of_recompressed: Line::default(),
             large_buffers: Pool::new(LARGE_FRAME_BUFFER_BYTES, LARGE_FRAME_BUFFERS).ok(),
             moved_buffers: Pool::new(MOVED_FRAME_BUFFER_BYTES, MOVED_FRAME_BUFFERS).ok(),
         }
@@ -289,9 +294,13 @@ impl FrameMemory {
     }
 
     fn buffer_in(&self, budget: &MemoryBudget, bytes: usize) -> Option<LargeBuffer> {
-        let charge = budget.try_charge(bytes.next_multiple_of(BLOCK_BYTES))?;
+        let charged_bytes = bytes.next_multiple_of(BLOCK_BYTES);
+        if budget.left() < charged_bytes {
+            return None;
+        }
+        // The charge comes last: dropping it after a failed allocation would wake the waiting caller, which would spin.
         let buffer = take_or_map(self.moved_buffers.as_ref(), bytes)?;
-        Some(self.own(buffer, charge))
+        Some(self.own(buffer, budget.try_charge(charged_bytes)?))
     }
 
     fn own(&self, buffer: Buffer, charge: Charge) -> LargeBuffer {

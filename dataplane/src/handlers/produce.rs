@@ -1,12 +1,16 @@
 //! Produce: checks each batch where it lies (`batch_checks.rs`), appends it, and answers once it is as safe as the client asked.
 //!
-//! [`begin`] runs in the connection's reader and appends; [`PendingProduce::settle`] runs in its writer and waits. A batch for a
-//! partition of another shard is checked here and makes one hop there, by pointer, and its outcome one hop back.
+//! [`begin`] runs in the connection's reader and appends; [`PendingProduce::settle`] runs in its writer and waits. Batches for
+//! the partitions of another shard are checked here and go there together, by pointer (`produce/remote.rs`).
 
+mod remote;
+mod traffic;
 mod walk;
 
+pub(crate) use traffic::Traffic;
 pub(crate) use walk::Walk;
 
+use self::remote::{Receipt, RemoteAppends};
 use super::leader_hints::LeaderHints;
 use crate::connection::frame::Frame;
 use crate::connection::frame_memory::SharedRecords;
@@ -25,8 +29,6 @@ use crate::request::errors::RequestError;
 use crate::request::memory::element_bytes;
 use crate::request::respond::{self, AnswerTo};
 use crate::shard::Shard;
-use crate::shard::calls::Call;
-use crate::shard::question::Question;
 use crate::task::pace;
 use control_api::ids::TopicId;
 use control_api::topic_config::is_reserved_topic;
@@ -53,6 +55,7 @@ pub struct PendingProduce<I: Io> {
     deadline: Instant,
     topics: Vec<PendingTopic<I>>,
     partitions: Vec<PendingPartition<I>>,
+    remote: RemoteAppends,
     /// Boxed, because it is rare.
     prepared: Option<Box<Prepared>>,
     /// For its own memory, if it is of some size.
@@ -137,11 +140,11 @@ impl<I: Io> Answered<I> {
     pub(crate) fn keep(&self, mut pending: Box<PendingProduce<I>>) {
         pending.topics.clear();
         pending.partitions.clear();
+        pending.remote.clear();
         (pending.prepared, pending.charge) = (None, None);
         let mut kept = self.0.borrow_mut();
-        let is_small = pending.topics.capacity().max(pending.partitions.capacity())
-            <= PRODUCE_PARTITIONS_KEPT_MAX;
-        if is_small && kept.len() < PRODUCES_KEPT_MAX {
+        let capacity = pending.topics.capacity().max(pending.partitions.capacity());
+        if capacity <= PRODUCE_PARTITIONS_KEPT_MAX && kept.len() < PRODUCES_KEPT_MAX {
             kept.push(pending);
         }
     }
@@ -166,7 +169,7 @@ struct PendingPartition<I: Io> {
 
 enum PendingState<I: Io> {
     Here(AppendState<I>),
-    OnOtherShard(Call<ProduceOutcome>),
+    OnOtherShard(Receipt),
 }
 
 /// Appends the batches of a request that `walk` has not passed to the end of `pending`'s. After [`Blocked`], it goes on behind those.
@@ -177,6 +180,25 @@ pub(crate) fn begin<'a, I: Io>(
     request: &ProduceRequest<'a>,
     walk: &mut Walk<'a>,
     now: Instant,
+    traffic: &Traffic,
+    pending: &mut PendingProduce<I>,
+) -> Result<(), Blocked<I>> {
+    let (peers, acks, deadline) = (&shard.peers, request.acks, pending.deadline);
+    let send = |remote: &mut RemoteAppends| remote.send(peers, acks, deadline);
+    send(&mut pending.remote).map_err(Blocked::Calls)?;
+    let begun = begin_batches(shard, frame, acks, walk, now, traffic, pending);
+    send(&mut pending.remote).map_err(Blocked::Calls)?;
+    begun
+}
+
+#[inline]
+fn begin_batches<I: Io>(
+    shard: &Rc<Shard<I>>,
+    frame: &Frame,
+    acks: i16,
+    walk: &mut Walk<'_>,
+    now: Instant,
+    traffic: &Traffic,
     pending: &mut PendingProduce<I>,
 ) -> Result<(), Blocked<I>> {
     let version = pending.to.version;
@@ -201,8 +223,9 @@ pub(crate) fn begin<'a, I: Io>(
                     Ok(route) => {
                         let begun = Begun {
                             version,
-                            acks: request.acks,
-                            deadline: pending.deadline,
+                            acks,
+                            traffic,
+                            remote: &mut pending.remote,
                             prepared: &mut prepared,
                         };
                         match begin_partition(shard, frame, route, &partition, begun) {
@@ -276,7 +299,8 @@ fn find_topic<I: Io>(
 struct Begun<'a> {
     version: i16,
     acks: i16,
-    deadline: Instant,
+    traffic: &'a Traffic,
+    remote: &'a mut RemoteAppends,
     prepared: &'a mut Prepared,
 }
 
@@ -291,7 +315,8 @@ fn begin_partition<I: Io>(
     let Begun {
         version,
         acks,
-        deadline,
+        traffic,
+        remote,
         prepared,
     } = begun;
     // Earlier releases let clients create these topics. They stay readable.
@@ -369,6 +394,7 @@ fn begin_partition<I: Io>(
         Place::Here(partition) => {
             match append(route, &partition, &batch, verdict, &shard.partitions) {
                 Ok(appended) => {
+                    traffic.add(shard.id, records.len());
                     let state = AppendState::of(partition, appended, acks);
                     Ok(PendingState::Here(state))
                 }
@@ -377,7 +403,7 @@ fn begin_partition<I: Io>(
             }
         }
         Place::There(other) => {
-            if !shard.peers.may_append_on(other) {
+            if !remote.is_gathering(other) && !shard.peers.may_append_on(other) {
                 return Err(Blocked::Calls(other));
             }
             let shared = match anew {
@@ -387,6 +413,7 @@ fn begin_partition<I: Io>(
             let Some(records) = shared else {
                 return Err(Blocked::FrameMemory(records.len()));
             };
+            traffic.add(other, records.bytes());
             let key = PartitionKey {
                 topic: route.id,
                 partition: data.index,
@@ -395,15 +422,8 @@ fn begin_partition<I: Io>(
                 key,
                 records,
                 verdict,
-                acks,
-                deadline,
             };
-            let ask = |call| Question::Append(call, batch);
-            match shard.peers.try_ask(other, ask) {
-                Some(_) if acks == 0 => refused(ErrorCode::None),
-                Some(call) => Ok(PendingState::OnOtherShard(call)),
-                None => Err(Blocked::Calls(other)),
-            }
+            Ok(PendingState::OnOtherShard(remote.add(other, batch)))
         }
     }
 }
@@ -444,6 +464,7 @@ impl<I: Io> PendingProduce<I> {
             deadline: context.deadline,
             topics: Vec::new(),
             partitions: Vec::new(),
+            remote: RemoteAppends::default(),
             prepared: None,
             charge: None,
         }
@@ -504,16 +525,13 @@ impl<I: Io> PendingProduce<I> {
 
     /// Whether every batch has its outcome.
     pub(crate) fn is_ready(&self) -> bool {
-        self.partitions
-            .iter()
-            .all(|partition| partition.state.is_ready())
+        let mut partitions = self.partitions.iter();
+        self.remote.is_ready() && partitions.all(|partition| partition.state.is_ready())
     }
 
     /// Whether some of its batches are another shard's.
     pub(crate) fn hops(&self) -> bool {
-        self.partitions
-            .iter()
-            .any(|partition| matches!(partition.state, PendingState::OnOtherShard(_)))
+        !self.remote.is_empty()
     }
 
     /// Waits until [`PendingProduce::is_ready`].
@@ -521,6 +539,7 @@ impl<I: Io> PendingProduce<I> {
         for partition in &mut self.partitions {
             partition.state.settle(self.deadline).await;
         }
+        self.remote.settle().await;
     }
 
     /// Appends the answer to `message`, once ready. A process that may no longer acknowledge says that it does not lead.
@@ -534,8 +553,11 @@ impl<I: Io> PendingProduce<I> {
             .partitions
             .iter()
             .map(|partition| {
-                let outcome = partition.state.outcome().unless_superseded(may_acknowledge);
-                partition_response(partition.index, outcome)
+                let outcome = match &partition.state {
+                    PendingState::Here(state) => state.outcome(),
+                    PendingState::OnOtherShard(receipt) => self.remote.outcome(*receipt),
+                };
+                partition_response(partition.index, outcome.unless_superseded(may_acknowledge))
             })
             .collect();
         let mut elsewhere = false;
@@ -634,27 +656,17 @@ impl<I: Io> PendingState<I> {
         PendingState::Here(AppendState::Done(ProduceOutcome::refused(error)))
     }
 
+    /// As far as this shard is concerned.
     fn is_ready(&self) -> bool {
         match self {
             PendingState::Here(state) => state.is_ready(),
-            PendingState::OnOtherShard(call) => call.is_ready(),
+            PendingState::OnOtherShard(_) => true,
         }
     }
 
     async fn settle(&mut self, deadline: Instant) {
-        let outcome = match self {
-            PendingState::Here(AppendState::Done(_)) => return,
-            PendingState::Here(state) => state.settle(deadline).await,
-            PendingState::OnOtherShard(call) => call.await,
-        };
-        *self = PendingState::Here(AppendState::Done(outcome));
-    }
-
-    /// Once ready.
-    fn outcome(&self) -> ProduceOutcome {
-        match self {
-            PendingState::Here(state) => state.outcome(),
-            PendingState::OnOtherShard(call) => call.take().expect("the reply should be ready"),
+        if let PendingState::Here(state @ AppendState::Waiting { .. }) = self {
+            *state = AppendState::Done(state.settle(deadline).await);
         }
     }
 }

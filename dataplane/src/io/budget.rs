@@ -3,8 +3,9 @@
 //! A charge belongs to the budget that it was taken from, however many shards it travels to with the bytes it stands for: whoever holds
 //! those holds it too, so no path on which they are dropped can forget to give it back.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use atomic_waker::AtomicWaker;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Clones are handles to the same budget.
 #[derive(Clone, Debug)]
@@ -16,6 +17,18 @@ struct Ledger {
     bytes_max: usize,
     /// How often somebody could get nothing and nothing in its place.
     shortages: AtomicUsize,
+    released: ReleaseSignal,
+}
+
+/// Wakes the tasks that wait for a resource when any thread releases some of it. Clones are handles to the same signal.
+#[derive(Clone, Debug, Default)]
+pub struct ReleaseSignal(Arc<Subscribers>);
+
+#[derive(Debug, Default)]
+struct Subscribers {
+    /// Spares a release the lock while no task waits.
+    any: AtomicBool,
+    wakers: Mutex<Vec<Arc<AtomicWaker>>>,
 }
 
 /// Bytes of a budget that are in use until this is dropped, on whichever thread.
@@ -32,7 +45,13 @@ impl MemoryBudget {
             charged: AtomicUsize::new(0),
             bytes_max,
             shortages: AtomicUsize::new(0),
+            released: ReleaseSignal::default(),
         }))
+    }
+
+    /// Fires whenever a charge shrinks or is dropped.
+    pub fn released(&self) -> ReleaseSignal {
+        self.0.released.clone()
     }
 
     pub fn charged(&self) -> usize {
@@ -82,9 +101,10 @@ impl Charge {
     /// Makes it a charge of `bytes` bytes. False, and nothing changes, if the budget has not that many more left.
     pub fn resize(&mut self, bytes: usize) -> bool {
         let charged = &self.ledger.charged;
-        if bytes <= self.bytes {
-            charged.fetch_sub(self.bytes - bytes, Ordering::Relaxed);
-        } else {
+        if bytes < self.bytes {
+            charged.fetch_sub(self.bytes - bytes, Ordering::SeqCst);
+            self.ledger.released.notify();
+        } else if bytes > self.bytes {
             let more = bytes - self.bytes;
             let taken = charged.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |charged| {
                 let charged = charged.checked_add(more)?;
@@ -102,6 +122,38 @@ impl Charge {
 impl Drop for Charge {
     fn drop(&mut self) {
         self.resize(0);
+    }
+}
+
+impl ReleaseSignal {
+    /// Wakes `waker` at the next release. The caller must check the resource after this call.
+    pub fn subscribe(&self, waker: &Arc<AtomicWaker>) {
+        let mut wakers = self.wakers();
+        if !wakers.iter().any(|known| Arc::ptr_eq(known, waker)) {
+            wakers.push(waker.clone());
+        }
+        self.0.any.store(true, Ordering::SeqCst);
+        // Either the caller's check sees a concurrent release, or that release sees the flag.
+        fence(Ordering::SeqCst);
+    }
+
+    /// Call it after the release. A release on another thread than the waiter's must be a `SeqCst` operation.
+    #[inline]
+    pub fn notify(&self) {
+        if self.0.any.load(Ordering::SeqCst) {
+            self.wake_all();
+        }
+    }
+
+    #[cold]
+    fn wake_all(&self) {
+        let mut wakers = self.wakers();
+        self.0.any.store(false, Ordering::SeqCst);
+        wakers.drain(..).for_each(|waker| waker.wake());
+    }
+
+    fn wakers(&self) -> MutexGuard<'_, Vec<Arc<AtomicWaker>>> {
+        self.0.wakers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Appends batches that another shard received and checked, and hands back their outcomes.
+//! Appends batches that another shard received and checked, and hands back their outcomes in one reply for each request.
 //!
 //! Those that find no free tail buffer wait, of each partition in the order in which they came: a partition that is flooded keeps no
 //! other one waiting.
@@ -6,39 +6,51 @@
 use crate::connection::frame_memory::SharedRecords;
 use crate::io::{Instant, Io};
 use crate::limits::FRAME_PIECES_MAX;
-use crate::partition::Partition;
 use crate::partition::append::{AppendState, ProduceOutcome, Refused, append};
 use crate::partition::batch_checks::Verdict;
 use crate::partition::partitions::Partitions;
 use crate::partition::routes::{PartitionKey, Place};
+use foldhash::HashMap;
 use std::cell::RefCell;
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use wire::{Batch, ErrorCode, Reader, Scratch};
 
-/// One batch, which was checked; it is to reach the level that `acks` asks for, no later than by the deadline where the system is short
-/// of something.
-pub struct ForeignBatch {
-    pub key: PartitionKey,
-    pub records: SharedRecords,
-    pub verdict: Verdict,
+/// The batches of one Produce request for one shard. They are to reach the level that `acks` asks for, no later than by the deadline
+/// where the system is short of something.
+pub struct ForeignRequest {
+    pub batches: Vec<ForeignBatch>,
     pub acks: i16,
     pub deadline: Instant,
 }
 
-type Reply = Box<dyn FnOnce(ProduceOutcome)>;
+/// One batch, which was checked.
+pub struct ForeignBatch {
+    pub key: PartitionKey,
+    pub records: SharedRecords,
+    pub verdict: Verdict,
+}
 
-/// A batch for which the partition has no memory yet.
-struct Blocked<I: Io> {
+/// Gathers the states of a request's batches for its one reply. Each batch that waits for memory holds a reference.
+struct Progress<I: Io> {
+    states: RefCell<Vec<AppendState<I>>>,
+    acks: i16,
+    deadline: Instant,
+    reply: Box<dyn FnOnce(Vec<ProduceOutcome>)>,
+}
+
+/// A batch for which the partition has no memory yet, or which is behind such a one.
+struct Queued<I: Io> {
     batch: ForeignBatch,
-    reply: Reply,
-    partition: Rc<Partition<I>>,
+    progress: Rc<Progress<I>>,
+    /// Its position in the request.
+    index: usize,
 }
 
 /// A shard's appends for other shards. A partition is in `blocked` while there is a task that goes through its queue.
 pub struct ForeignAppends<I: Io> {
     partitions: Rc<Partitions<I>>,
-    blocked: RefCell<HashMap<PartitionKey, VecDeque<(ForeignBatch, Reply)>>>,
+    blocked: RefCell<HashMap<PartitionKey, VecDeque<Queued<I>>>>,
 }
 
 impl<I: Io> ForeignAppends<I> {
@@ -49,46 +61,96 @@ impl<I: Io> ForeignAppends<I> {
         })
     }
 
-    /// Appends a batch, or queues it behind those that wait for memory.
+    /// Appends each batch, or queues it behind those of its partition that wait for memory. Calls `reply` once all have an outcome.
     pub(crate) fn begin(
         self: &Rc<Self>,
-        batch: ForeignBatch,
-        reply: impl FnOnce(ProduceOutcome) + 'static,
+        request: ForeignRequest,
+        reply: impl FnOnce(Vec<ProduceOutcome>) + 'static,
     ) {
-        let key = batch.key;
-        if let Some(queue) = self.blocked.borrow_mut().get_mut(&key) {
-            queue.push_back((batch, Box::new(reply)));
-            return;
+        let progress = Rc::new(Progress {
+            states: RefCell::new(Vec::with_capacity(request.batches.len())),
+            acks: request.acks,
+            deadline: request.deadline,
+            reply: Box::new(reply),
+        });
+        for (index, batch) in request.batches.into_iter().enumerate() {
+            let is_behind = self.blocked.borrow().contains_key(&batch.key);
+            let appended = (!is_behind).then(|| self.append(&batch, request.acks));
+            let state = appended.flatten().unwrap_or_else(|| {
+                self.enqueue(Queued {
+                    batch,
+                    progress: progress.clone(),
+                    index,
+                });
+                // Replaced when the batch leaves the queue.
+                AppendState::Done(ProduceOutcome::refused(ErrorCode::RequestTimedOut))
+            });
+            progress.states.borrow_mut().push(state);
         }
-        if let Err(blocked) = self.append(batch, Box::new(reply)) {
-            self.blocked.borrow_mut().insert(key, VecDeque::new());
-            self.partitions.io.spawn(self.clone().go_through(blocked));
-        }
+        self.reply_if_last(progress);
+    }
+
+    fn enqueue(self: &Rc<Self>, queued: Queued<I>) {
+        let key = queued.batch.key;
+        let mut blocked = self.blocked.borrow_mut();
+        let queue = blocked.entry(key).or_insert_with(|| {
+            self.partitions.io.spawn(self.clone().go_through(key));
+            VecDeque::new()
+        });
+        queue.push_back(queued);
     }
 
     /// Appends what is blocked and whatever comes for its partition meanwhile.
-    async fn go_through(self: Rc<Self>, mut blocked: Blocked<I>) {
-        let key = blocked.batch.key;
-        loop {
-            let bytes = blocked.batch.records.bytes();
-            blocked.partition.room(bytes).await;
-            let mut next = Some((blocked.batch, blocked.reply));
-            blocked = loop {
-                let Some((batch, reply)) = next else {
-                    self.blocked.borrow_mut().remove(&key);
-                    return;
-                };
-                if let Err(again) = self.append(batch, reply) {
-                    break again;
+    async fn go_through(self: Rc<Self>, key: PartitionKey) {
+        while let Some(queued) = self.dequeue(key) {
+            let state = loop {
+                if let Some(state) = self.append(&queued.batch, queued.progress.acks) {
+                    break state;
                 }
-                let mut all = self.blocked.borrow_mut();
-                next = all.get_mut(&key).and_then(VecDeque::pop_front);
+                if let Ok(partition) = self.partitions.held_here(key) {
+                    partition.room(queued.batch.records.bytes()).await;
+                }
             };
+            queued.progress.states.borrow_mut()[queued.index] = state;
+            self.reply_if_last(queued.progress);
         }
     }
 
-    /// Appends and arranges for the reply; gives both back when memory is missing.
-    fn append(&self, foreign: ForeignBatch, reply: Reply) -> Result<(), Blocked<I>> {
+    /// The partition stops being blocked when this returns `None`.
+    fn dequeue(&self, key: PartitionKey) -> Option<Queued<I>> {
+        let mut blocked = self.blocked.borrow_mut();
+        let next = blocked.get_mut(&key)?.pop_front();
+        if next.is_none() {
+            blocked.remove(&key);
+        }
+        next
+    }
+
+    /// Arranges for the reply, unless other batches of the request are still queued.
+    fn reply_if_last(&self, progress: Rc<Progress<I>>) {
+        let Some(progress) = Rc::into_inner(progress) else {
+            return;
+        };
+        let states = progress.states.into_inner();
+        let (deadline, reply) = (progress.deadline, progress.reply);
+        if states.iter().all(AppendState::is_ready) {
+            return reply(states.iter().map(AppendState::outcome).collect());
+        }
+        self.partitions.io.spawn(async move {
+            let mut outcomes = Vec::with_capacity(states.len());
+            for state in states {
+                outcomes.push(match state.is_ready() {
+                    true => state.outcome(),
+                    false => state.settle(deadline).await,
+                });
+            }
+            reply(outcomes);
+        });
+    }
+
+    /// `None` if the partition has no memory for the batch now.
+    fn append(&self, foreign: &ForeignBatch, acks: i16) -> Option<AppendState<I>> {
+        let refused = |error| Some(AppendState::Done(ProduceOutcome::refused(error)));
         let partitions = &self.partitions;
         let found = partitions
             .topic_with_id(foreign.key.topic)
@@ -103,8 +165,7 @@ impl<I: Io> ForeignAppends<I> {
             Err(error) => {
                 let (PartitionKey { topic, partition }, now) = (foreign.key, partitions.io.now());
                 partitions.early.refused(topic, partition, now);
-                reply(ProduceOutcome::refused(error));
-                return Ok(());
+                return refused(error);
             }
         };
         let mut parts = [&[][..]; FRAME_PIECES_MAX + 2];
@@ -125,24 +186,9 @@ impl<I: Io> ForeignAppends<I> {
             None => Err(Refused::Code(ErrorCode::CorruptMessage)),
         };
         match result {
-            Err(Refused::Busy) => {
-                return Err(Blocked {
-                    batch: foreign,
-                    reply,
-                    partition,
-                });
-            }
-            Err(Refused::Code(error)) => reply(ProduceOutcome::refused(error)),
-            Ok(appended) => match AppendState::of(partition, appended, foreign.acks) {
-                AppendState::Done(outcome) => reply(outcome),
-                waiting @ AppendState::Waiting { .. } => {
-                    let deadline = foreign.deadline;
-                    partitions.io.spawn(async move {
-                        reply(waiting.settle(deadline).await);
-                    });
-                }
-            },
+            Err(Refused::Busy) => None,
+            Err(Refused::Code(error)) => refused(error),
+            Ok(appended) => Some(AppendState::of(partition, appended, acks)),
         }
-        Ok(())
     }
 }

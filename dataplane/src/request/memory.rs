@@ -22,9 +22,10 @@ impl Default for RequestMemory {
 
 impl RequestMemory {
     pub fn new(bytes_max: usize) -> RequestMemory {
+        let budget = MemoryBudget::new(bytes_max);
         RequestMemory {
-            budget: MemoryBudget::new(bytes_max),
-            line: Line::default(),
+            line: Line::new([budget.released()]),
+            budget,
         }
     }
 

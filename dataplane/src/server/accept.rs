@@ -3,11 +3,11 @@
 use crate::io::Io;
 use crate::limits::CONNECTIONS_MAX;
 use crate::partition::routes::ShardId;
+use crate::request::context::Peer;
 use crate::server::clients::Clients;
 use crate::server::connection;
 use crate::server::overflow::Overflow;
 use crate::shard::Shard;
-use crate::shard::message::Message;
 use crate::shard::reconcile::configs_of_broker;
 use control_api::topic_config::broker_value;
 use std::net::SocketAddr;
@@ -60,19 +60,8 @@ fn place<I: Io>(clients: &Rc<Clients<I>>, socket: I::Socket, address: SocketAddr
     let least = (0..loads.len()).min_by_key(|shard| loads[*shard].load(Ordering::Relaxed));
     let least = least.map_or(shard.id, ShardId);
     if least == shard.id {
-        connection::start(clients, socket, address);
-        return;
-    }
-    loads[least.0].fetch_add(1, Ordering::Relaxed);
-    let message = Message::Connection {
-        handoff: shard.io.hand_off(socket),
-        address,
-    };
-    if let Err(back) = shard.peers.try_tell(least, message) {
-        // It has very much to do, so the client stays here.
-        loads[least.0].fetch_sub(1, Ordering::Relaxed);
-        if let Message::Connection { handoff, .. } = back {
-            connection::start(clients, shard.io.take_over(handoff), address);
-        }
+        connection::start(clients, socket, Peer::new(address));
+    } else {
+        connection::send_to(clients, least, shard.io.hand_off(socket), address, None);
     }
 }

@@ -7,10 +7,12 @@ use crate::limits::{
     IDLE_LOOKS_MIN, PRODUCERS_ACTIVE_MS, REQUEST_BYTES_NOT_COUNTED, SEND_BYTES_PER_TURN_MAX,
     SHORTAGE_DRAIN_SECONDS_MAX, SHORTAGE_STALL_TICKS_MAX,
 };
+use crate::partition::routes::ShardId;
 use crate::request::context::Peer;
 use crate::request::memory::RequestMemory;
 use crate::server::pending::{Pending, PendingRequest};
 use crate::shard::Shard;
+use crate::task::log_limit::LogLimit;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -34,6 +36,7 @@ pub struct Clients<I: Io> {
     pub(super) connections_idle_ms_max: Option<u64>,
     /// Slow senders disconnected so far, and when that is next logged.
     evictions: Cell<(u64, Instant)>,
+    pub(super) failed_migrations: LogLimit,
 }
 
 impl<I: Io> Clients<I> {
@@ -51,6 +54,7 @@ impl<I: Io> Clients<I> {
             loads,
             connections_idle_ms_max,
             evictions: Cell::default(),
+            failed_migrations: LogLimit::default(),
             shard,
         })
     }
@@ -89,6 +93,9 @@ pub(super) struct Client<I: Io> {
     pub(super) outbox: Outbox<PendingRequest<I>>,
     /// The writer is waiting for the socket.
     pub(super) is_sending: Cell<bool>,
+    pub(super) traffic: produce::Traffic,
+    /// The reader has stopped, and the connection moves to this shard once all responses are sent.
+    pub(super) moves_to: Cell<Option<ShardId>>,
 }
 
 /// The open connections of a shard.

@@ -20,8 +20,8 @@ use crate::replica::handshake::{HELLO_BYTES_MAX, Hello};
 use crate::request::context::Peer;
 use crate::request::errors::RequestError;
 use crate::server::clients::{Client, Clients, KeptMemory};
-use crate::server::dispatch;
 use crate::server::pending::{PendingRequest, Started};
+use crate::server::{dispatch, migration};
 use crate::shard::Shard;
 use crate::shard::message::Message;
 use crate::task::pace;
@@ -30,10 +30,11 @@ use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use wire::{ApiKey, EncodeError};
 
 /// Starts the two tasks of an accepted connection.
-pub(super) fn start<I: Io>(clients: &Rc<Clients<I>>, socket: I::Socket, address: SocketAddr) {
+pub(super) fn start<I: Io>(clients: &Rc<Clients<I>>, socket: I::Socket, peer: Peer) {
     if clients.connections.count() >= CONNECTIONS_MAX {
         tracing::warn!(
             limit = CONNECTIONS_MAX,
@@ -45,14 +46,55 @@ pub(super) fn start<I: Io>(clients: &Rc<Clients<I>>, socket: I::Socket, address:
     let client = Rc::new(Client {
         clients: clients.clone(),
         socket,
-        peer: Peer::new(address),
+        peer,
         outbox: Outbox::default(),
         is_sending: Cell::new(false),
+        traffic: Default::default(),
+        moves_to: Cell::new(None),
     });
     let (id, kept) = clients.connections.add(&client, io.now());
     io.spawn(read(client.clone()));
     io.spawn(write(client, kept, id));
     clients.show_count();
+}
+
+/// Gives a connection to another shard. If that shard's inbox is full, this one serves the connection.
+pub(super) fn send_to<I: Io>(
+    clients: &Rc<Clients<I>>,
+    target: ShardId,
+    handoff: I::Handoff,
+    address: SocketAddr,
+    software: Option<(String, String)>,
+) {
+    let load = &clients.loads[target.0];
+    load.fetch_add(1, Ordering::Relaxed);
+    let message = Message::Connection {
+        handoff,
+        address,
+        software,
+    };
+    let sent = clients.shard.peers.try_tell(target, message);
+    if let Err(Message::Connection {
+        handoff, software, ..
+    }) = sent
+    {
+        load.fetch_sub(1, Ordering::Relaxed);
+        take_over(clients, handoff, address, software);
+    }
+}
+
+/// Serves a connection that a shard has handed off.
+pub(super) fn take_over<I: Io>(
+    clients: &Rc<Clients<I>>,
+    handoff: I::Handoff,
+    address: SocketAddr,
+    software: Option<(String, String)>,
+) {
+    let peer = Peer::new(address);
+    if let Some((name, version)) = software {
+        peer.set_software(&name, &version);
+    }
+    start(clients, clients.shard.io.take_over(handoff), peer);
 }
 
 async fn read<I: Io>(client: Rc<Client<I>>) {
@@ -143,6 +185,11 @@ async fn read_requests<I: Io>(
             at: received.max(free_since),
         };
         free_since = dispatch::begin(client, frames, frame, started).await?;
+        if let Some(target) = migration::target(client, free_since) {
+            frames.release_buffers();
+            client.moves_to.set(Some(target));
+            break;
+        }
     }
     Ok(())
 }
@@ -159,16 +206,25 @@ async fn write<I: Io>(client: Rc<Client<I>>, kept: KeptMemory, id: u64) {
         let sent = send_answers(&client, &kept, first, &mut message);
         if let Err(error) = sent.await {
             tracing::debug!(client = %client.peer, %error, "cannot send a response");
+            client.moves_to.set(None);
             break;
         }
     }
     outbox.break_off();
-    if !outbox.has_left() {
+    let target = client.moves_to.get();
+    if !outbox.has_left() && target.is_none() {
         // The reader may still wait for the client's next request.
         clients.shard.io.shutdown(socket);
     }
     clients.connections.remove(id);
     clients.show_count();
+    if let Some(target) = target
+        && let Some(handoff) = Box::pin(migration::hand_off(&client, target)).await
+    {
+        let software = client.peer.software().cloned();
+        let software = software.map(|software| (software.name, software.version));
+        send_to(clients, target, handoff, client.peer.address, software);
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -221,7 +277,7 @@ async fn send_answers<I: Io>(
     *message = returned;
     // An idle connection keeps nothing of its last answer's memory.
     message.clear();
-    kept.borrow_mut().clear();
+    (shard.io).release_after_sends(&client.socket, &mut kept.borrow_mut());
     outbox.sent(answered.bytes);
     answered.observe_sent(shard.io.now());
     Ok(result?)

@@ -51,6 +51,10 @@ pub(super) async fn begin<I: Io>(
     }
     let (api, mut pending) = Box::pin(handle(client, started, bytes, copied.as_ref())).await?;
     drop(copied);
+    if api == ApiKey::Fetch {
+        // Its fetch session is on this shard.
+        client.traffic.pin();
+    }
     // A JoinGroup waits for other members, whose requests need the memory that it has now released. As in Kafka, the connection's
     // next request is read only after it.
     if let (ApiKey::JoinGroup, Pending::Later(later)) = (api, &mut pending) {
@@ -152,6 +156,8 @@ async fn begin_produce<I: Io>(
         }
         .wait_in(&client.outbox);
     } else {
+        // Nothing says when its batches are appended, so later ones could overtake them after a move.
+        client.traffic.pin();
         clients.answered_produces.keep(produce);
         observe_unanswered(&shard.metrics, ApiKey::Produce, started, begun);
     }
@@ -201,7 +207,8 @@ fn append_batches<I: Io>(
     let mut walk = Walk::new(&request);
     walk.catch_up(pending);
     let shard = &client.clients.shard;
-    let begun = handlers::produce::begin(shard, frame, &request, &mut walk, now, pending);
+    let traffic = &client.traffic;
+    let begun = handlers::produce::begin(shard, frame, &request, &mut walk, now, traffic, pending);
     Ok(Appending::of(begun, request.acks))
 }
 
@@ -225,7 +232,8 @@ async fn append_in_turns<I: Io>(
         pace::give_way().await;
         walk.catch_up(pending);
         let now = shard.io.now();
-        match handlers::produce::begin(shard, frame, &request, &mut walk.clone(), now, pending) {
+        let (rest, traffic) = (&mut walk.clone(), &client.traffic);
+        match handlers::produce::begin(shard, frame, &request, rest, now, traffic, pending) {
             Err(Blocked::Turn) => {}
             begun => return Ok(Appending::of(begun, request.acks)),
         }

@@ -8,6 +8,7 @@ pub mod clients;
 mod closing;
 mod connection;
 mod dispatch;
+mod migration;
 mod overflow;
 mod pending;
 mod upkeep;
@@ -84,9 +85,11 @@ impl<I: Io> Server<I> {
             match inbox.receive().await {
                 Message::Metadata(metadata) => reconcile::take(shard, &metadata),
                 Message::Watermarks(stored) => watermarks::load(shard, stored),
-                Message::Connection { handoff, address } => {
-                    connection::start(clients, shard.io.take_over(handoff), address);
-                }
+                Message::Connection {
+                    handoff,
+                    address,
+                    software,
+                } => connection::take_over(clients, handoff, address, software),
                 Message::Stream {
                     handoff,
                     address,

@@ -2,6 +2,7 @@
 //!
 //! There is a table for each kind of reply, so that whoever waits for one kind can be given no other. All of them share one limit.
 
+use crate::io::budget::ReleaseSignal;
 use crate::limits::CALLS_MAX;
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -53,7 +54,10 @@ pub struct Calls<R> {
 
 /// How many calls of a shard are open, of every kind: a reply that nobody has looked at yet keeps its slot and is not in anybody's way.
 #[derive(Clone, Default)]
-pub struct OpenCount(Rc<Cell<usize>>);
+pub struct OpenCount {
+    count: Rc<Cell<usize>>,
+    closed: ReleaseSignal,
+}
 
 struct Table<R> {
     slots: Vec<Slot<R>>,
@@ -68,15 +72,21 @@ pub struct Call<R> {
 
 impl OpenCount {
     pub fn get(&self) -> usize {
-        self.0.get()
+        self.count.get()
+    }
+
+    /// Fires whenever the count falls.
+    pub fn closed(&self) -> ReleaseSignal {
+        self.closed.clone()
     }
 
     fn add(&self) {
-        self.0.set(self.0.get() + 1);
+        self.count.set(self.count.get() + 1);
     }
 
     fn subtract(&self) {
-        self.0.set(self.0.get() - 1);
+        self.count.set(self.count.get() - 1);
+        self.closed.notify();
     }
 }
 

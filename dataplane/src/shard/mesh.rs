@@ -4,18 +4,25 @@
 //! answers to its own, accepted sockets, metadata, and answers of the control plane. Senders never block: a full inbox gives the
 //! message back and the sender waits, which stops it from reading its socket. A receiver gives way after a few messages: others may
 //! fill its inbox as fast as it empties it, and everything else on its shard would wait for ever.
+//!
+//! A message has a weight: the number of batches that it carries, or 1. Turns and the admission of batches go by weight.
 
+use crate::io::budget::ReleaseSignal;
 use crate::limits::{INBOX_MESSAGES_MAX, INBOX_MESSAGES_PER_TURN_MAX};
 use atomic_waker::AtomicWaker;
 use crossbeam_queue::ArrayQueue;
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 
 struct Inbox<M> {
-    queue: ArrayQueue<M>,
+    /// Each message with its weight.
+    queue: ArrayQueue<(M, usize)>,
+    weight: AtomicUsize,
     receiver: AtomicWaker,
+    received: ReleaseSignal,
 }
 
 /// Sends into one inbox, from any thread.
@@ -24,7 +31,7 @@ pub struct Sender<M>(Arc<Inbox<M>>);
 /// The one reader of an inbox.
 pub struct Receiver<M> {
     inbox: Arc<Inbox<M>>,
-    /// Messages since it last waited.
+    /// The weight of the messages since it last waited.
     in_a_row: Cell<usize>,
 }
 
@@ -32,7 +39,9 @@ pub struct Receiver<M> {
 pub fn inbox<M>() -> (Sender<M>, Receiver<M>) {
     let inbox = Arc::new(Inbox {
         queue: ArrayQueue::new(INBOX_MESSAGES_MAX),
+        weight: AtomicUsize::new(0),
         receiver: AtomicWaker::new(),
+        received: ReleaseSignal::default(),
     });
     let receiver = Receiver {
         inbox: inbox.clone(),
@@ -50,13 +59,22 @@ impl<M> Clone for Sender<M> {
 impl<M> Sender<M> {
     /// Puts a message last in the inbox; gives it back when the inbox is full.
     pub fn try_send(&self, message: M) -> Result<(), M> {
-        self.0.queue.push(message)?;
+        self.try_send_weighted(message, 1)
+    }
+
+    /// As [`Sender::try_send`], for a message that takes the receiver as long as `weight` ordinary ones.
+    pub fn try_send_weighted(&self, message: M, weight: usize) -> Result<(), M> {
+        self.0.weight.fetch_add(weight, Ordering::SeqCst);
+        if let Err((message, _)) = self.0.queue.push((message, weight)) {
+            self.0.weight.fetch_sub(weight, Ordering::SeqCst);
+            return Err(message);
+        }
         self.0.receiver.wake();
         Ok(())
     }
 
-    /// Puts a message last in the inbox once there is room. `pause` is a short sleep of the caller's thread: whoever empties the inbox
-    /// wakes nobody, as there may be many who wait, and an inbox is seldom full.
+    /// Puts a message last in the inbox once there is room. `pause` is a short sleep of the caller's thread: an inbox is seldom
+    /// full, and the caller need not be a shard.
     pub async fn send(&self, mut message: M, pause: impl AsyncFn()) {
         while let Err(back) = self.try_send(message) {
             message = back;
@@ -64,23 +82,28 @@ impl<M> Sender<M> {
         }
     }
 
-    /// Messages that wait in the inbox.
+    /// The weight of the messages that wait in the inbox.
     pub fn waiting(&self) -> usize {
-        self.0.queue.len()
+        self.0.weight.load(Ordering::SeqCst)
+    }
+
+    /// Fires whenever a message leaves the inbox.
+    pub fn received(&self) -> ReleaseSignal {
+        self.0.received.clone()
     }
 }
 
 impl<M> Receiver<M> {
     /// The oldest message, if there is one.
     pub fn try_receive(&self) -> Option<M> {
-        self.inbox.queue.pop()
+        self.pop().map(|(message, _)| message)
     }
 
     /// The oldest message, once there is one. Every [`INBOX_MESSAGES_PER_TURN_MAX`] messages the shard's other tasks have their turn
     /// first.
     pub async fn receive(&self) -> M {
         poll_fn(|context| {
-            if self.in_a_row.get() == INBOX_MESSAGES_PER_TURN_MAX {
+            if self.in_a_row.get() >= INBOX_MESSAGES_PER_TURN_MAX {
                 self.in_a_row.set(0);
                 context.waker().wake_by_ref();
                 return Poll::Pending;
@@ -100,9 +123,16 @@ impl<M> Receiver<M> {
     }
 
     fn next_in_a_row(&self) -> Option<M> {
-        let message = self.inbox.queue.pop()?;
-        self.in_a_row.set(self.in_a_row.get() + 1);
+        let (message, weight) = self.pop()?;
+        self.in_a_row.set(self.in_a_row.get() + weight);
         Some(message)
+    }
+
+    fn pop(&self) -> Option<(M, usize)> {
+        let (message, weight) = self.inbox.queue.pop()?;
+        self.inbox.weight.fetch_sub(weight, Ordering::SeqCst);
+        self.inbox.received.notify();
+        Some((message, weight))
     }
 }
 
@@ -156,6 +186,19 @@ mod tests {
         assert!(sending.as_mut().poll(&mut context).is_ready());
         let rest: Vec<_> = std::iter::from_fn(|| receiver.try_receive()).collect();
         assert!(rest.into_iter().eq(1..=INBOX_MESSAGES_MAX));
+    }
+
+    #[test]
+    fn a_heavy_message_counts_by_its_weight_and_ends_the_turn() {
+        let (sender, receiver) = inbox();
+        let weight = INBOX_MESSAGES_PER_TURN_MAX + 1;
+        sender.try_send_weighted(1, weight).expect("room");
+        sender.try_send(2).expect("room");
+        assert_eq!(sender.waiting(), weight + 1);
+        let mut context = Context::from_waker(Waker::noop());
+        let polls = [(); 3].map(|()| pin!(receiver.receive()).poll(&mut context));
+        assert_eq!(polls, [Poll::Ready(1), Poll::Pending, Poll::Ready(2)]);
+        assert_eq!(sender.waiting(), 0);
     }
 
     /// A receiver that never waits would keep its thread from everything else.

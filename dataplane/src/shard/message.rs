@@ -19,10 +19,12 @@ pub enum Message<I: Io> {
     Metadata(Arc<Metadata>),
     /// The high watermarks that the previous process stored; from the control link, before any metadata.
     Watermarks(Vec<StoredWatermark>),
-    /// A client's socket, from the shard that accepts.
+    /// A client's socket, from the shard that accepts or the one that has served it so far.
     Connection {
         handoff: I::Handoff,
         address: SocketAddr,
+        /// The client's software name and version, if it has sent them.
+        software: Option<(String, String)>,
     },
     /// A stream from a leader's shard to this one, and what it said first.
     Stream {

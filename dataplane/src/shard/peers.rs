@@ -4,6 +4,8 @@ use crate::io::Io;
 use crate::limits::{
     APPEND_CALLS_MAX, CALLS_MAX, INBOX_APPENDS_MAX, INBOX_FULL_PAUSE_MS, INBOX_MESSAGES_MAX,
 };
+use crate::partition::append::ProduceOutcome;
+use crate::partition::foreign_appends::ForeignRequest;
 use crate::partition::routes::ShardId;
 use crate::shard::calls::{Call, CallId};
 use crate::shard::group_question::GroupQuestion;
@@ -45,12 +47,14 @@ impl<I: Io> Peers<I> {
         shards: Vec<Sender<Message<I>>>,
         control: Sender<ControlMessage>,
     ) -> Rc<Self> {
+        let calls = OpenCalls::default();
+        let hop_line = |shard: &Sender<_>| Line::new([shard.received(), calls.closed()]);
         Rc::new(Peers {
             io,
             id,
-            calls: OpenCalls::default(),
-            ask_line: Line::default(),
-            hop_lines: shards.iter().map(|_| Line::default()).collect(),
+            ask_line: Line::new(shards.iter().map(Sender::received).chain([calls.closed()])),
+            hop_lines: shards.iter().map(hop_line).collect(),
+            calls,
             unsent_replies: shards.iter().map(|_| UnsentReplies::default()).collect(),
             shards,
             control,
@@ -104,6 +108,29 @@ impl<I: Io> Peers<I> {
     pub(crate) async fn wait_to_append_on(&self, shard: ShardId) {
         let room = || self.may_append_on(shard).then_some(());
         self.hop_lines[shard.0].until(&self.io, room).await;
+    }
+
+    /// Sends the batches in one message, and returns the call unless `acks` is 0. Gives them back if there is no capacity.
+    pub(crate) fn try_append(
+        &self,
+        shard: ShardId,
+        request: ForeignRequest,
+    ) -> Result<Option<Call<Vec<ProduceOutcome>>>, ForeignRequest> {
+        let call = match (request.acks != 0).then(|| self.calls.open()) {
+            Some(None) => return Err(request),
+            opened => opened.flatten(),
+        };
+        let (from, weight) = (self.id, request.batches.len());
+        let question = Question::Append(call.as_ref().map(Call::id), request);
+        let message = Message::Question { from, question };
+        match self.shards[shard.0].try_send_weighted(message, weight) {
+            Ok(()) => Ok(call),
+            Err(Message::Question {
+                question: Question::Append(_, request),
+                ..
+            }) => Err(request),
+            Err(_) => unreachable!("a full inbox returned another message"),
+        }
     }
 
     /// Waits until a call to that shard can be opened.

@@ -1,9 +1,10 @@
 //! What shards ask each other, and the answers: one hop there, one back, each answer in the type that its question wants.
 
 use crate::io::Instant;
+use crate::io::budget::ReleaseSignal;
 use crate::log::Offset;
 use crate::partition::append::ProduceOutcome;
-use crate::partition::foreign_appends::ForeignBatch;
+use crate::partition::foreign_appends::ForeignRequest;
 use crate::partition::read::{PartitionRead, ReadLimit, ReadOutcome};
 use crate::partition::routes::{PartitionKey, Readable};
 use crate::partition::{ActiveProducer, EpochEnd, EpochQuery, ListedOffset, OffsetQuery};
@@ -21,7 +22,8 @@ use wire::ErrorCode;
 
 /// What a shard is asked by another one, with the call that the answer is for.
 pub enum Question {
-    Append(CallId<ProduceOutcome>, ForeignBatch),
+    /// The reply has one outcome for each batch, in order. With `acks=0` there is no call.
+    Append(Option<CallId<Vec<ProduceOutcome>>>, ForeignRequest),
     /// Reads several partitions of one shard, within a common limit of bytes.
     Read {
         call: CallId<Vec<ReadOutcome>>,
@@ -127,7 +129,7 @@ macro_rules! answers {
 
 // What waits for other clients, for minutes perhaps, is counted apart: it is not to keep anybody else from asking.
 answers! {
-    Append: ProduceOutcome, appends;
+    Append: Vec<ProduceOutcome>, appends;
     Read: Vec<ReadOutcome>, reads;
     DataArrived: DataArrived, waits;
     ListOffset: ListOffsetAnswer, offsets;
@@ -156,5 +158,10 @@ impl OpenCalls {
 
     pub fn count(&self) -> usize {
         self.count.get()
+    }
+
+    /// Fires whenever [`OpenCalls::count`] falls.
+    pub fn closed(&self) -> ReleaseSignal {
+        self.count.closed()
     }
 }

@@ -12,10 +12,14 @@ use std::rc::Rc;
 pub(crate) fn serve<I: Io>(shard: &Rc<Shard<I>>, from: ShardId, question: Question) {
     match question {
         // Appends of one connection must keep their order, so each is begun in the order of arrival, before any task runs.
-        Question::Append(call, batch) => {
+        Question::Append(call, request) => {
+            shard.metrics.cross_shard_appends.inc();
             let peers = shard.peers.clone();
-            let reply = move |outcome| peers.reply(from, call, outcome);
-            shard.foreign_appends.begin(batch, reply);
+            shard.foreign_appends.begin(request, move |outcomes| {
+                if let Some(call) = call {
+                    peers.reply(from, call, outcomes);
+                }
+            });
         }
         Question::Read { call, reads, limit } => answer(shard, from, call, async move |shard| {
             read::read_partitions(&shard.partitions, &reads, limit).await

@@ -1,20 +1,27 @@
 //! A line in which tasks of one shard wait for something of which there is not enough, in the order in which they came.
 //!
-//! Only the first looks again and again, once in a millisecond, because what it waits for may come back on another thread; the others
-//! cost nothing, however many there are. Nobody who comes later goes before those who wait.
+//! Only the first task checks the resource, each time that any thread releases some of it. The others cost nothing, however many there
+//! are, and no task overtakes one that waits.
 
 use crate::io::Io;
+use crate::io::budget::ReleaseSignal;
 use crate::task::event::Event;
+use crate::task::select;
+use atomic_waker::AtomicWaker;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Poll;
 
-/// How often the first one looks.
-const LOOK_MS: u64 = 1;
+/// The first task also retries this often. No signal follows a failed allocation, and a shortage that lasts must be counted again.
+const RETRY_MS: u64 = 200;
 
-#[derive(Default)]
 pub struct Line {
     waiting: RefCell<VecDeque<Rc<Ticket>>>,
+    signals: Vec<ReleaseSignal>,
+    first: Arc<AtomicWaker>,
 }
 
 #[derive(Default)]
@@ -30,6 +37,15 @@ struct Waiting<'a> {
 }
 
 impl Line {
+    /// A queue for the resources whose releases fire `signals`.
+    pub fn new(signals: impl IntoIterator<Item = ReleaseSignal>) -> Line {
+        Line {
+            waiting: RefCell::default(),
+            signals: signals.into_iter().collect(),
+            first: Arc::default(),
+        }
+    }
+
     /// Whether somebody waits.
     pub fn is_empty(&self) -> bool {
         self.waiting.borrow().is_empty()
@@ -43,12 +59,19 @@ impl Line {
             return given;
         }
         let waiting = self.join();
+        waiting.is_first().await;
         loop {
-            waiting.is_first().await;
-            if let Some(given) = attempt() {
+            let attempts = poll_fn(|context| {
+                self.first.register(context.waker());
+                for signal in &self.signals {
+                    signal.subscribe(&self.first);
+                }
+                attempt().map_or(Poll::Pending, Poll::Ready)
+            });
+            if let Some(given) = select::until(io, io.now().after_ms(RETRY_MS), attempts).await {
+                self.first.take();
                 return given;
             }
-            io.sleep_until(io.now().after_ms(LOOK_MS)).await;
         }
     }
 

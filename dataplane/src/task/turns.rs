@@ -3,10 +3,12 @@
 use std::cell::Cell;
 
 use crate::io::Io;
+use crate::io::budget::ReleaseSignal;
 use crate::task::line::Line;
 
 pub struct Turns {
     free: Cell<usize>,
+    released: ReleaseSignal,
     line: Line,
 }
 
@@ -15,9 +17,11 @@ pub struct Turn<'a>(&'a Turns);
 
 impl Turns {
     pub fn new(at_once: usize) -> Turns {
+        let released = ReleaseSignal::default();
         Turns {
             free: Cell::new(at_once),
-            line: Line::default(),
+            line: Line::new([released.clone()]),
+            released,
         }
     }
 
@@ -34,5 +38,6 @@ impl Turns {
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
         self.0.free.set(self.0.free.get() + 1);
+        self.0.released.notify();
     }
 }

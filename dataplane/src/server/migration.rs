@@ -1,0 +1,46 @@
+//! Decides when a producer's connection moves to the shard that owns most of its traffic, and releases its socket for that.
+//!
+//! The reader stops between two requests, and the socket moves only after the writer has sent every response. All earlier batches are
+//! appended by then, so none is overtaken.
+
+use crate::io::{Instant, Io};
+use crate::limits::{CONNECTIONS_MAX, MIGRATION_BUSY_RATIO_MAX};
+use crate::partition::routes::ShardId;
+use crate::server::clients::{Client, Clients};
+use std::sync::atomic::Ordering;
+
+/// The shard that the connection should move to now.
+#[inline]
+pub(super) fn target<I: Io>(client: &Client<I>, now: Instant) -> Option<ShardId> {
+    let clients = &client.clients;
+    let owner = client.traffic.review(now)?;
+    (owner != clients.shard.id && has_capacity(clients, owner)).then_some(owner)
+}
+
+/// A busy owner is better off if other shards go on receiving and checking its batches.
+fn has_capacity<I: Io>(clients: &Clients<I>, shard: ShardId) -> bool {
+    let busy = &clients.shard.metrics.families.shard_busy;
+    busy.with_label_values(&[&shard.0.to_string()]).get() <= MIGRATION_BUSY_RATIO_MAX
+        && clients.loads[shard.0].load(Ordering::Relaxed) < CONNECTIONS_MAX / 2
+}
+
+/// Releases the socket with its unread bytes. `None` if the connection is lost instead.
+pub(super) async fn hand_off<I: Io>(client: &Client<I>, target: ShardId) -> Option<I::Handoff> {
+    let (clients, io) = (&client.clients, &client.clients.shard.io);
+    let moves = &clients.shard.metrics.families.connection_moves;
+    match io.hand_off_used(client.socket.clone()).await {
+        Ok(handoff) => {
+            moves.with_label_values(&["moved"]).inc();
+            tracing::debug!(client = %client.peer, shard = target.0, "moving a connection");
+            Some(handoff)
+        }
+        Err(error) => {
+            moves.with_label_values(&["failed"]).inc();
+            if let Some(suppressed) = clients.failed_migrations.allow(io.now()) {
+                tracing::warn!(client = %client.peer, %error, suppressed, "cannot move a connection to another shard; closing it");
+            }
+            io.shutdown(&client.socket);
+            None
+        }
+    }
+}
