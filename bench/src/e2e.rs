@@ -10,7 +10,7 @@ use futures::future::{LocalBoxFuture, try_join_all};
 use crate::clock::now;
 use crate::follow::{Delivery, Follower, Reader};
 use crate::meter::{Meter, Output};
-use crate::open::{self, Linger, OpenLoop, Rate};
+use crate::open::{self, Demand, Linger, OpenLoop, Rate};
 use crate::report::Report;
 use crate::run::{Limits, Run};
 use crate::shares;
@@ -43,13 +43,13 @@ pub fn run(arguments: Arguments) -> Result<()> {
         let topic = workload.prepare_topic().await?;
         let readers = open_readers(&arguments, &topic).await?;
         let mut open_loop = OpenLoop::prepare(workload, &topic, arguments.linger).await?;
-        let rate = arguments.records_per_second;
-        let mut settings = open_loop.settings(&topic, arguments.linger, rate);
+        let demand = Demand::Fixed(Rate::patient(arguments.records_per_second));
+        let mut settings = open_loop.settings(&topic, arguments.linger, demand);
         settings.push(("fan_out", arguments.fan_out.to_string()));
         let meter = Meter::start(arguments.output.clone())?;
         let run = Run::new(arguments.limits);
         let delivery = Delivery::new(&run, open_loop.stream);
-        let produce = open_loop.start(&run, Rate::patient(rate), arguments.limits);
+        let produce = open_loop.start(&run, demand, arguments.limits);
         let ended = meter
             .supervise(&run, all(&delivery, produce, &readers))
             .await;

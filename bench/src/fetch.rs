@@ -80,6 +80,20 @@ impl Fetcher {
     }
 }
 
+/// Sends a Fetch request for no partitions, which the broker answers at once.
+pub async fn fetch_nothing(connection: &mut Connection) -> Result<()> {
+    let version = connection.version(ApiKey::Fetch)?;
+    let request = FetchRequest {
+        session_epoch: NO_SESSION_EPOCH,
+        ..FetchRequest::default()
+    };
+    let encode = |writer: &mut Writer<'_>| request.encode(writer, version);
+    let decode = |answer: &mut Reader<'_>| each_partition(answer, version, &mut |_| Ok(()));
+    connection
+        .call(ApiKey::Fetch, version, encode, decode)
+        .await
+}
+
 fn each_partition(
     answer: &mut Reader<'_>,
     version: i16,

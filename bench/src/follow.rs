@@ -15,7 +15,7 @@ use crate::connection::Connection;
 use crate::fetch::{FetchLimits, Fetched, Fetcher};
 use crate::run::{Run, latency_histogram};
 use crate::shares::Share;
-use crate::stamp::TimedStamp;
+use crate::stamp::{TimedStamp, is_of_run};
 use crate::topic::Topic;
 
 /// How long the last records may take to be delivered, once all have been acknowledged.
@@ -137,7 +137,8 @@ fn count_batch(batch: &Batch<'_>, delivery: &Delivery<'_>) -> Result<u64> {
     let mut count = 0;
     for record in RecordIter::new(&records) {
         let stamp = record?.value.and_then(TimedStamp::read);
-        let Some(found) = stamp.filter(|found| found.stamp.stream == delivery.stream) else {
+        let Some(found) = stamp.filter(|found| is_of_run(found.stamp.stream, delivery.stream))
+        else {
             continue;
         };
         latency_us.saturating_record(at_ns.saturating_sub(found.intended_ns) / 1000);

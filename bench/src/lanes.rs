@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
 use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use wire::{ApiKey, Array, BATCH_HEADER_BYTES, BatchBuilder, Records, Writer};
+use wire::{ApiKey, Array, BATCH_HEADER_BYTES, BatchBuilder, Records, Splice, Writer};
 
 use crate::clock;
 use crate::codec::{Codec, compress};
@@ -120,19 +120,19 @@ pub fn record_room(batch_bytes: usize) -> usize {
     batch_bytes.saturating_sub(BATCH_HEADER_BYTES + RECORD_OVERHEAD_MAX)
 }
 
-/// A produce request that lacks its records, and where in it these belong.
+/// A produce request without its batches, and where each of them belongs. `batches` gives the partition and the size of each.
 pub fn encode_produce(
     topic: &Topic,
     version: i16,
-    partition: i32,
     acks: Acks,
     correlation_id: i32,
-    batch_bytes: usize,
-) -> Result<(Vec<u8>, usize)> {
-    let partitions = [PartitionProduceData {
-        index: partition,
+    batches: impl IntoIterator<Item = (i32, usize)>,
+) -> Result<(Vec<u8>, Vec<Splice>)> {
+    let partition = |(index, batch_bytes)| PartitionProduceData {
+        index,
         records: Some(Records::external(batch_bytes)),
-    }];
+    };
+    let partitions: Vec<_> = batches.into_iter().map(partition).collect();
     let topics = [TopicProduceData {
         name: &topic.name,
         topic_id: topic.id,
@@ -153,10 +153,17 @@ pub fn encode_produce(
         correlation_id,
         encode,
     )?;
-    let splice = splices
-        .first()
-        .context("internal error: the produce request has no records")?;
-    Ok((request, splice.position))
+    ensure!(
+        splices.len() == partitions.len(),
+        "internal error: the produce request has an empty batch"
+    );
+    Ok((request, splices))
+}
+
+/// Computes the CRC of a complete batch and stores it in its header.
+pub fn set_crc(batch: &mut [u8]) {
+    let crc = crc32c::crc32c(&batch[CHECKED_FROM..]);
+    batch[CRC].copy_from_slice(&crc.to_be_bytes());
 }
 
 /// What all lanes of a connection have in common.
@@ -189,8 +196,9 @@ impl Lane {
             acks,
             producer,
         } = *route;
-        let (mut request, start) =
-            encode_produce(topic, version, partition, acks, 0, load.batch.len())?;
+        let (mut request, splices) =
+            encode_produce(topic, version, acks, 0, [(partition, load.batch.len())])?;
+        let start = splices[0].position;
         request.splice(start..start, load.batch.iter().copied());
         let batch = start..start + load.batch.len();
         if let Some(producer) = producer {
@@ -224,8 +232,7 @@ impl Lane {
             batch[BASE_SEQUENCE].copy_from_slice(&sequence.to_be_bytes());
             self.next_sequence = Some(sequence_after(sequence, self.records));
         }
-        let crc = crc32c::crc32c(&batch[CHECKED_FROM..]);
-        batch[CRC].copy_from_slice(&crc.to_be_bytes());
+        set_crc(batch);
     }
 }
 

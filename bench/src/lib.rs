@@ -7,7 +7,7 @@
 //! smoke | produce | consume | e2e | ramp     one file per command
 //!    workload  topic  bounds  shares         what is sent; what is asked of the cluster; which connection serves what
 //!    lanes  produce::closed                  the closed loop and its prebuilt requests
-//!    open  timer                             the open loop
+//!    open  timer                             the open loop, and keyed producers
 //!    fetch  follow  verify                   reading: requests, the end of a topic, the check of what came back
 //!    stamp  filler  codec  keys  idempotence what records and batches are made of
 //!    meter  run  report  process             what is counted, shown and written

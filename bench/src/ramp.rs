@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::Serialize;
 
 use crate::meter::Output;
-use crate::open::{self, Linger, Overload, Rate};
+use crate::open::{self, Demand, Linger, Overload, Rate};
 use crate::report::{self, Report};
 use crate::run::Limits;
 use crate::topic::Topic;
@@ -143,7 +143,7 @@ async fn step(
         &arguments.workload,
         topic,
         arguments.linger,
-        rate,
+        Demand::Fixed(rate),
         limits,
         arguments.output.clone(),
     )

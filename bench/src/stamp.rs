@@ -27,6 +27,19 @@ pub fn random_stream() -> u64 {
     RandomState::new().build_hasher().finish().max(1)
 }
 
+/// The producers of one run have streams that differ only in these high bits.
+const PRODUCER_BITS: u32 = 16;
+
+/// The stream of one producer of the run that `run_stream` marks.
+pub fn producer_stream(run_stream: u64, producer: usize) -> u64 {
+    run_stream ^ ((producer as u64) << (u64::BITS - PRODUCER_BITS))
+}
+
+/// Whether `stream` is a [`producer_stream`] of that run.
+pub fn is_of_run(stream: u64, run_stream: u64) -> bool {
+    (stream ^ run_stream) << PRODUCER_BITS == 0
+}
+
 impl Stamp {
     pub const UNSEQUENCED: Stamp = Stamp {
         stream: 0,

@@ -36,10 +36,10 @@ pub struct Workload {
     /// Maximum batch size before compression
     #[arg(long, default_value = "64k", value_parser = units::message_bytes)]
     pub batch_bytes: usize,
-    /// Requests in flight per connection, with one batch each [default: 8, or 5 with --idempotence]
+    /// Requests in flight per connection [default: 8, or 5 with --idempotence or --keyed]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub in_flight: Option<u32>,
-    /// Number of connections; at a fixed rate, at most one per partition
+    /// Number of connections; at a fixed rate, at most one per partition. With --keyed, the number of producers
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub connections: u32,
     /// Required acknowledgements; with 0, a record counts as soon as it is written to the socket
@@ -51,9 +51,18 @@ pub struct Workload {
     /// Compression codec; at maximum throughput one compressed batch is sent repeatedly, so `consume --verify` cannot check the order
     #[arg(long, value_enum, default_value = "none")]
     pub compression: Codec,
-    /// How records are distributed over partitions
-    #[arg(long, value_enum, default_value = "round-robin")]
+    /// How records are distributed over partitions; with --keyed the default is uniform
+    #[arg(
+        long,
+        value_enum,
+        default_value = "round-robin",
+        default_value_if("keyed", "true", "uniform")
+    )]
     pub keys: Keys,
+    /// Send like stock producers with keys: each producer writes to all partitions, and a request carries a batch for every
+    /// partition of its broker that has records. Without this, a request carries one batch
+    #[arg(long)]
+    pub keyed: bool,
 }
 
 fn config(text: &str) -> Result<(String, String), String> {
@@ -75,7 +84,7 @@ impl Workload {
     }
 
     pub fn in_flight(&self) -> usize {
-        let default = if self.idempotence {
+        let default = if self.idempotence || self.keyed {
             IN_FLIGHT_MAX
         } else {
             IN_FLIGHT_DEFAULT
@@ -115,6 +124,7 @@ impl Workload {
             ("idempotence", self.idempotence.to_string()),
             ("compression", name(&self.compression)),
             ("keys", name(&self.keys)),
+            ("keyed", self.keyed.to_string()),
         ]
     }
 }

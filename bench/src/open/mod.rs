@@ -2,18 +2,23 @@
 //! sent. So a broker that stalls is charged for every record that it kept waiting, and not for the few that a closed loop would have sent.
 //!
 //! ```text
-//! schedule --> pacer --(keys)--> outbox of a connection --(full or lingered)--> producer --> broker
-//!                                    pending batches                             window
+//! schedule --> pacer --> router --> outbox of a connection --(full or lingered)--> producer --> broker
+//!              or peak                  pending batches                             window
 //! ```
+//! Keyed producers batch in the same way at maximum throughput, so there `peak` takes the place of the schedule and the pacer.
 
+pub mod batch;
 pub mod outbox;
 pub mod pacer;
+pub mod peak;
 pub mod pending;
 pub mod producer;
 pub mod requests;
+pub mod router;
 pub mod schedule;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 
 use anyhow::{Result, ensure};
 use futures::FutureExt;
@@ -21,26 +26,31 @@ use futures::future::LocalBoxFuture;
 
 pub use pacer::Overload;
 
-use crate::keys::Chooser;
+use crate::filler::Filler;
 use crate::lanes::{record_bytes_fitting, record_room};
 use crate::meter::{Meter, Output, SILENT_SECONDS_MAX};
 use crate::report::Report;
 use crate::run::{Limits, Run};
 use crate::shares;
-use crate::stamp::{TIMED_STAMP_BYTES, random_stream};
+use crate::stamp::{TIMED_STAMP_BYTES, producer_stream, random_stream};
 use crate::topic::Topic;
 use crate::workload::Workload;
+use batch::{KEY_BYTES, RecordFormat, RecordWriter};
 use outbox::Outbox;
-use pacer::{Destination, Pacer, Values};
+use pacer::Pacer;
+use pending::Pending;
 use producer::Producer;
+use router::Router;
 use schedule::Schedule;
 
 const NS_PER_MS: u64 = 1_000_000;
+/// Each keyed producer has state for each partition. This bounds their product.
+const PRODUCER_PARTITIONS_MAX: usize = 1_000_000;
 
 /// Flags of commands with an open loop, besides its rate.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Linger {
-    /// At a fixed rate, how long a partial batch waits for more records [default: 5]
+    /// At a fixed rate or with --keyed, how long a partial batch waits for more records [default: 5]
     #[arg(long, value_parser = clap::value_parser!(u64).range(0..=60_000))]
     pub linger_ms: Option<u64>,
 }
@@ -72,12 +82,22 @@ impl Rate {
     }
 }
 
+/// When records are generated.
+#[derive(Clone, Copy, Debug)]
+pub enum Demand {
+    Fixed(Rate),
+    /// Whenever the producers hold less than `buffer_bytes` of unacknowledged values each.
+    Peak {
+        buffer_bytes: usize,
+    },
+}
+
 /// Connections that are open and wait for records.
 pub struct OpenLoop<'a> {
     workload: &'a Workload,
-    partitions: Vec<i32>,
+    /// One for each of the router's outboxes.
     producers: Vec<Producer>,
-    outboxes: Vec<Outbox>,
+    router: Router,
     record_bytes: usize,
     late_ns_max: Cell<u64>,
     /// Marks the records of this run.
@@ -86,27 +106,51 @@ pub struct OpenLoop<'a> {
 
 impl<'a> OpenLoop<'a> {
     pub async fn prepare(workload: &'a Workload, topic: &Topic, linger: Linger) -> Result<Self> {
-        let record_bytes = record_bytes(workload)?;
-        // A partition is served by one connection, which keeps its records in order.
-        let connections = (workload.connections as usize).min(topic.leaders.len());
-        let mut producers = Vec::new();
-        for share in shares::shares(&topic.leaders, connections)? {
-            producers.push(Producer::open(workload, topic, &share).await?);
-        }
+        let format = RecordFormat {
+            keyed: workload.keyed,
+            value_bytes: record_bytes(workload)?,
+        };
+        let (connections, partitions) = (workload.connections as usize, topic.leaders.len());
+        // A producer serves a partition through one connection, which keeps its records in order.
+        let (clients, shares) = match workload.keyed {
+            true => (connections, shares::shares(&topic.leaders, 1)?),
+            false => (
+                1,
+                shares::shares(&topic.leaders, connections.min(partitions))?,
+            ),
+        };
+        ensure!(
+            clients * partitions <= PRODUCER_PARTITIONS_MAX,
+            "producers times partitions must be at most {PRODUCER_PARTITIONS_MAX}; lower --connections"
+        );
+        let stream = random_stream();
+        let filler = Rc::new(RefCell::new(Filler::new(format.value_bytes)));
         let linger_ns = linger.ms() * NS_PER_MS;
-        let outbox = |producer: &Producer| producer.outbox(workload.batch_bytes, linger_ns);
+        let (mut producers, mut outboxes) = (Vec::new(), Vec::new());
+        for client in 0..clients {
+            for share in &shares {
+                let records = RecordWriter {
+                    format,
+                    stream: producer_stream(stream, client),
+                    filler: Rc::clone(&filler),
+                };
+                producers.push(Producer::open(workload, topic, share, records).await?);
+                let pending = Pending::new(
+                    share.partitions.len(),
+                    format,
+                    workload.batch_bytes,
+                    linger_ns,
+                );
+                outboxes.push(Outbox::new(pending));
+            }
+        }
         Ok(Self {
             workload,
-            partitions: topic
-                .leaders
-                .iter()
-                .map(|leader| leader.partition)
-                .collect(),
-            outboxes: producers.iter().map(outbox).collect(),
             producers,
-            record_bytes,
+            router: Router::new(&shares, outboxes, workload.keys),
+            record_bytes: format.value_bytes,
             late_ns_max: Cell::new(0),
-            stream: random_stream(),
+            stream,
         })
     }
 
@@ -114,25 +158,34 @@ impl<'a> OpenLoop<'a> {
     pub fn start<'f>(
         &'f mut self,
         run: &'f Run,
-        rate: Rate,
+        demand: Demand,
         limits: Limits,
     ) -> Vec<LocalBoxFuture<'f, Result<()>>> {
-        let pacer = Pacer {
-            run,
-            schedule: Schedule {
-                records_per_second: rate.records_per_second,
-                records: limits.records(rate.records_per_second, self.record_bytes),
-            },
-            backlog_seconds_max: rate.backlog_seconds_max,
-            outboxes: &self.outboxes,
-            destinations: destinations(&self.partitions, &self.producers, &self.outboxes),
-            chooser: Chooser::new(self.workload.keys, &self.partitions, 0),
-            values: Values::new(self.record_bytes, self.stream),
-            blocked: false,
-            late_ns_max: &self.late_ns_max,
+        let source = match demand {
+            Demand::Fixed(rate) => {
+                let pacer = Pacer {
+                    run,
+                    schedule: Schedule {
+                        records_per_second: rate.records_per_second,
+                        records: limits.records(rate.records_per_second, self.record_bytes),
+                    },
+                    backlog_seconds_max: rate.backlog_seconds_max,
+                    router: &self.router,
+                    record_bytes: self.record_bytes,
+                    blocked: false,
+                    late_ns_max: &self.late_ns_max,
+                };
+                pacer.pace().boxed_local()
+            }
+            Demand::Peak { buffer_bytes } => {
+                let each = buffer_bytes.div_ceil(self.record_bytes) as u64;
+                let buffered_max = each * u64::from(self.workload.connections);
+                peak::saturate(run, &self.router, buffered_max, self.record_bytes as u64)
+                    .boxed_local()
+            }
         };
-        let mut futures = vec![pacer.pace().boxed_local()];
-        for (producer, outbox) in self.producers.drain(..).zip(&self.outboxes) {
+        let mut futures = vec![source];
+        for (producer, outbox) in self.producers.drain(..).zip(&self.router.outboxes) {
             futures.push(producer.produce(run, outbox).boxed_local());
         }
         futures
@@ -148,15 +201,18 @@ impl<'a> OpenLoop<'a> {
         &self,
         topic: &Topic,
         linger: Linger,
-        records_per_second: u64,
+        demand: Demand,
     ) -> Vec<(&'static str, String)> {
         let mut settings = self.workload.settings(topic);
         settings.extend([
-            ("connections", self.outboxes.len().to_string()),
+            ("connections", self.router.outboxes.len().to_string()),
             ("batch_bytes", self.workload.batch_bytes.to_string()),
             ("record_bytes", self.record_bytes.to_string()),
             ("linger_ms", linger.ms().to_string()),
-            ("records_per_second", records_per_second.to_string()),
+            match demand {
+                Demand::Fixed(rate) => ("records_per_second", rate.records_per_second.to_string()),
+                Demand::Peak { buffer_bytes } => ("buffer_bytes", buffer_bytes.to_string()),
+            },
         ]);
         settings
     }
@@ -167,47 +223,31 @@ pub async fn run_once(
     workload: &Workload,
     topic: &Topic,
     linger: Linger,
-    rate: Rate,
+    demand: Demand,
     limits: Limits,
     output: Output,
 ) -> Result<(Report, Result<()>)> {
     let mut open_loop = OpenLoop::prepare(workload, topic, linger).await?;
-    let settings = open_loop.settings(topic, linger, rate.records_per_second);
+    let settings = open_loop.settings(topic, linger, demand);
     let meter = Meter::start(output)?;
     let run = Run::new(limits);
-    let futures = open_loop.start(&run, rate, limits);
+    let futures = open_loop.start(&run, demand, limits);
     let ended = meter.supervise(&run, futures).await;
     let mut report = Report::new(&run, "produce", &settings, &meter.costs(), &ended);
-    report.generator_late_ms_max = Some(open_loop.late_ms_max());
+    if matches!(demand, Demand::Fixed(_)) {
+        report.generator_late_ms_max = Some(open_loop.late_ms_max());
+    }
     Ok((report, ended))
 }
 
 /// The size of a record's value, if a batch can hold one.
 pub fn record_bytes(workload: &Workload) -> Result<usize> {
     let (wanted, batch_bytes) = (workload.record_bytes, workload.batch_bytes);
-    let record_bytes = record_bytes_fitting(wanted, batch_bytes, TIMED_STAMP_BYTES)?;
+    let without_key = batch_bytes.saturating_sub(if workload.keyed { KEY_BYTES } else { 0 });
+    let record_bytes = record_bytes_fitting(wanted, without_key, TIMED_STAMP_BYTES)?;
     ensure!(
-        record_bytes <= record_room(batch_bytes),
+        record_bytes <= record_room(without_key),
         "a record of {record_bytes} bytes does not fit a batch of {batch_bytes} bytes; raise --batch-bytes or lower --record-bytes"
     );
     Ok(record_bytes)
-}
-
-fn destinations<'a>(
-    partitions: &[i32],
-    producers: &[Producer],
-    outboxes: &'a [Outbox],
-) -> Vec<Destination<'a>> {
-    let destination = |partition: &i32| {
-        let mut connections = producers.iter().zip(outboxes);
-        connections.find_map(|(producer, outbox)| {
-            let mut served = producer.partitions.iter();
-            let place = served.position(|served| served == partition)?;
-            Some(Destination { outbox, place })
-        })
-    };
-    let destinations = partitions.iter().map(destination);
-    destinations
-        .collect::<Option<_>>()
-        .expect("every partition has a connection")
 }

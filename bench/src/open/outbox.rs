@@ -4,7 +4,8 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
 
-use super::pending::{Pending, PendingBatch};
+use super::batch::PendingBatch;
+use super::pending::Pending;
 
 pub struct Outbox(RefCell<State>);
 
@@ -57,8 +58,9 @@ impl Outbox {
         .await
     }
 
-    pub fn take(&self) -> Option<(usize, PendingBatch)> {
-        self.0.borrow_mut().pending.take()
+    /// The batches of the next request; none if no batch may leave.
+    pub fn take_request(&self) -> Vec<(usize, PendingBatch)> {
+        self.0.borrow_mut().pending.take_request()
     }
 }
 
@@ -72,16 +74,21 @@ fn wake(state: &mut State) {
 mod tests {
     use futures::FutureExt;
 
+    use super::super::batch::RecordFormat;
     use super::*;
 
     #[test]
     fn what_still_lingers_leaves_when_no_record_follows() {
-        let outbox = Outbox::new(Pending::new(1, 1000, 1_000_000));
-        outbox.with(|pending| pending.append(0, 5, 0, b"value"));
+        let format = RecordFormat {
+            keyed: false,
+            value_bytes: 5,
+        };
+        let outbox = Outbox::new(Pending::new(1, format, 1000, 1_000_000));
+        outbox.with(|pending| pending.append(0, 5, 0));
         assert_eq!(outbox.ready().now_or_never(), None);
         outbox.close();
         assert_eq!(outbox.ready().now_or_never(), Some(true));
-        assert!(outbox.take().is_some());
+        assert_eq!(outbox.take_request().len(), 1);
         assert_eq!(outbox.ready().now_or_never(), Some(false));
     }
 }

@@ -9,17 +9,12 @@
 
 use std::collections::VecDeque;
 
-use wire::{BATCH_HEADER_BYTES, BatchBuilder};
+use wire::BATCH_HEADER_BYTES;
 
-/// Records that are sent together.
-#[derive(Debug)]
-pub struct PendingBatch {
-    /// Counts the batches of a partition.
-    pub number: u64,
-    pub builder: BatchBuilder,
-    /// When each record was meant to be sent.
-    pub intended_ns: Vec<u64>,
-}
+use super::batch::{PendingBatch, RecordFormat};
+
+/// A request takes no more batches once it has this size, the default `max.request.size` of Kafka's producer.
+const REQUEST_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
 struct Partition {
@@ -34,6 +29,7 @@ struct Partition {
 /// Partitions are named by their place among those of the connection.
 pub struct Pending {
     partitions: Vec<Partition>,
+    format: RecordFormat,
     batch_bytes_max: usize,
     linger_ns: u64,
     /// Partitions with a batch that may leave, each at most once.
@@ -51,9 +47,15 @@ struct Lingering {
 }
 
 impl Pending {
-    pub fn new(partitions: usize, batch_bytes_max: usize, linger_ns: u64) -> Self {
+    pub fn new(
+        partitions: usize,
+        format: RecordFormat,
+        batch_bytes_max: usize,
+        linger_ns: u64,
+    ) -> Self {
         Self {
             partitions: (0..partitions).map(|_| Partition::default()).collect(),
+            format,
             batch_bytes_max,
             linger_ns,
             ready: VecDeque::new(),
@@ -73,18 +75,7 @@ impl Pending {
         self.bytes
     }
 
-    /// The number of the batch that the partition's next record goes into.
-    pub fn next_number(&self, partition: usize) -> u64 {
-        let Partition {
-            open,
-            batches_opened,
-            ..
-        } = &self.partitions[partition];
-        open.as_ref().map_or(*batches_opened, |batch| batch.number)
-    }
-
-    /// Adds a record. All records have the same size.
-    pub fn append(&mut self, partition: usize, intended_ns: u64, timestamp_ms: i64, value: &[u8]) {
+    pub fn append(&mut self, partition: usize, intended_ns: u64, timestamp_ms: i64) {
         let place = &mut self.partitions[partition];
         let batch = place.open.get_or_insert_with(|| {
             let number = place.batches_opened;
@@ -96,15 +87,15 @@ impl Pending {
             });
             PendingBatch {
                 number,
-                builder: BatchBuilder::new(timestamp_ms),
+                timestamp_ms,
                 intended_ns: Vec::new(),
+                records_bytes: 0,
             }
         });
-        let bytes_before = batch.builder.records().len();
-        batch.builder.record(timestamp_ms, None, Some(value), &[]);
+        let added = self.format.encoded_bytes(batch.intended_ns.len());
         batch.intended_ns.push(intended_ns);
-        let bytes = batch.builder.records().len();
-        let added = bytes - bytes_before;
+        batch.records_bytes += added;
+        let bytes = batch.records_bytes;
         self.records += 1;
         self.bytes += added;
         // The next record may have a longer offset than this one.
@@ -137,8 +128,28 @@ impl Pending {
         !self.ready.is_empty()
     }
 
+    /// The batches of the next request; none if no batch may leave. As in Kafka's producer, once one batch of a keyed producer may
+    /// leave, the oldest batch of every other partition leaves with it.
+    pub fn take_request(&mut self) -> Vec<(usize, PendingBatch)> {
+        if !self.format.keyed || !self.is_ready() {
+            return Vec::from_iter(self.take());
+        }
+        self.ripen(u64::MAX);
+        // A partition with further batches goes to the back of the queue, behind this count.
+        let partitions = self.ready.len();
+        let (mut batches, mut bytes) = (Vec::new(), 0);
+        while batches.len() < partitions
+            && bytes < REQUEST_BYTES
+            && let Some((partition, batch)) = self.take()
+        {
+            bytes += BATCH_HEADER_BYTES + batch.records_bytes;
+            batches.push((partition, batch));
+        }
+        batches
+    }
+
     /// Takes a batch that may leave. Partitions that have one take turns.
-    pub fn take(&mut self) -> Option<(usize, PendingBatch)> {
+    fn take(&mut self) -> Option<(usize, PendingBatch)> {
         let partition = self.ready.pop_front()?;
         let place = &mut self.partitions[partition];
         place.ready = false;
@@ -151,7 +162,7 @@ impl Pending {
             self.make_ready(partition);
         }
         self.records -= batch.intended_ns.len() as u64;
-        self.bytes -= batch.builder.records().len();
+        self.bytes -= batch.records_bytes;
         Some((partition, batch))
     }
 
@@ -168,15 +179,24 @@ mod tests {
     use super::*;
 
     const LINGER_NS: u64 = 5;
+    const FORMAT: RecordFormat = RecordFormat {
+        keyed: false,
+        value_bytes: 10,
+    };
 
     /// Room for three records of ten bytes in a batch.
     fn pending(partitions: usize) -> Pending {
-        Pending::new(partitions, BATCH_HEADER_BYTES + 3 * 17 + 1, LINGER_NS)
+        Pending::new(
+            partitions,
+            FORMAT,
+            BATCH_HEADER_BYTES + 3 * 17 + 1,
+            LINGER_NS,
+        )
     }
 
     fn append(pending: &mut Pending, partition: usize, times: &[u64]) {
         for at in times {
-            pending.append(partition, *at, 0, &[7; 10]);
+            pending.append(partition, *at, 0);
         }
     }
 
@@ -193,7 +213,7 @@ mod tests {
         append(&mut pending, 0, &[3]);
         let (_, batch) = pending.take().unwrap();
         assert_eq!(batch.intended_ns, [1, 2, 3]);
-        assert!(batch.builder.build().len() <= BATCH_HEADER_BYTES + 3 * 17 + 1);
+        assert_eq!(batch.records_bytes, 3 * 17);
         assert_eq!((pending.records(), pending.bytes()), (0, 0));
     }
 
@@ -211,7 +231,7 @@ mod tests {
 
     #[test]
     fn without_linger_a_record_leaves_when_it_is_due() {
-        let mut pending = Pending::new(1, 1000, 0);
+        let mut pending = Pending::new(1, FORMAT, 1000, 0);
         append(&mut pending, 0, &[10]);
         pending.ripen(10);
         assert_eq!(taken(&mut pending), Some((0, 0, vec![10])));
@@ -238,7 +258,43 @@ mod tests {
         assert_eq!(taken(&mut pending), Some((0, 0, vec![1, 2, 3])));
         pending.ripen(6);
         assert_eq!(taken(&mut pending), None);
-        assert_eq!(pending.next_number(0), 1);
+        pending.ripen(9);
+        assert_eq!(taken(&mut pending), Some((0, 1, vec![4])));
+    }
+
+    fn keyed(partitions: usize, value_bytes: usize, batch_bytes: usize) -> Pending {
+        let format = RecordFormat {
+            keyed: true,
+            value_bytes,
+        };
+        Pending::new(partitions, format, batch_bytes, LINGER_NS)
+    }
+
+    fn request(pending: &mut Pending) -> Vec<usize> {
+        let batches = pending.take_request();
+        batches.iter().map(|(partition, _)| *partition).collect()
+    }
+
+    #[test]
+    fn a_keyed_request_takes_all_partitions_once_the_oldest_record_has_lingered() {
+        let mut pending = keyed(4, 10, 1000);
+        append(&mut pending, 2, &[10]);
+        append(&mut pending, 0, &[14]);
+        pending.ripen(14);
+        assert!(request(&mut pending).is_empty());
+        pending.ripen(15);
+        assert_eq!(request(&mut pending), [2, 0]);
+        assert_eq!(pending.records(), 0);
+    }
+
+    #[test]
+    fn a_keyed_request_has_one_batch_of_a_partition_and_a_bounded_size() {
+        let mut pending = keyed(4, 400_000, 500_000);
+        append(&mut pending, 0, &[1, 2]);
+        assert_eq!(request(&mut pending), [0]);
+        (1..4).for_each(|partition| append(&mut pending, partition, &[3]));
+        assert_eq!(request(&mut pending), [0, 1, 2]);
+        assert_eq!(request(&mut pending), [3]);
     }
 
     #[test]

@@ -5,8 +5,8 @@ use anyhow::{Context, Result};
 use futures::future::try_join;
 use wire::ApiKey;
 
+use super::batch::RecordWriter;
 use super::outbox::Outbox;
-use super::pending::Pending;
 use super::requests::{RequestWriter, Sent};
 use crate::answers::{check_answer, send_fence};
 use crate::bounds;
@@ -26,12 +26,16 @@ pub struct Producer {
     connection: Connection,
     fence_version: i16,
     writer: RequestWriter,
-    pub partitions: Vec<i32>,
     in_flight: usize,
 }
 
 impl Producer {
-    pub async fn open(workload: &Workload, topic: &Topic, share: &Share) -> Result<Self> {
+    pub async fn open(
+        workload: &Workload,
+        topic: &Topic,
+        share: &Share,
+        records: RecordWriter,
+    ) -> Result<Self> {
         let mut connection = Connection::open(&share.address).await?;
         bounds::wait_led(&mut connection, &topic.name, &share.partitions).await?;
         let producer = if workload.idempotence {
@@ -45,6 +49,7 @@ impl Producer {
             acks: workload.acks,
             compression: workload.compression.into(),
             partitions: share.partitions.clone(),
+            records,
             producer,
             sequences: vec![0; share.partitions.len()],
             next_correlation_id: 0,
@@ -53,17 +58,12 @@ impl Producer {
             fence_version: connection.version(ApiKey::ApiVersions)?,
             connection,
             writer,
-            partitions: share.partitions.clone(),
             // Without answers nothing but the socket's own limit holds a producer back.
             in_flight: match workload.acks {
                 Acks::None => usize::MAX,
                 Acks::Leader | Acks::All => workload.in_flight(),
             },
         })
-    }
-
-    pub fn outbox(&self, batch_bytes: usize, linger_ns: u64) -> Outbox {
-        Outbox::new(Pending::new(self.partitions.len(), batch_bytes, linger_ns))
     }
 
     /// Ends once everything that was put into the outbox has been answered.
@@ -102,10 +102,11 @@ async fn send(
         requests.clear();
         let mut count = 0;
         while count < room && requests.len() < SEND_BYTES {
-            let Some((place, batch)) = outbox.take() else {
+            let batches = outbox.take_request();
+            if batches.is_empty() {
                 break;
-            };
-            let sent = writer.write(&mut requests, place, batch)?;
+            }
+            let sent = writer.write(&mut requests, &batches)?;
             match writer.acks {
                 Acks::None => unanswered.push(sent),
                 Acks::Leader | Acks::All => window.sent(sent),

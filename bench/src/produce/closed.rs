@@ -11,6 +11,7 @@ use crate::answers::{check_answer, send_fence};
 use crate::bounds;
 use crate::clock::now;
 use crate::connection::{Connection, Frames, Sender};
+use crate::fetch::fetch_nothing;
 use crate::idempotence::ProducerId;
 use crate::keys::Chooser;
 use crate::lanes::{Acks, Lane, Load, Route};
@@ -37,7 +38,11 @@ pub(super) fn run(arguments: Arguments) -> Result<()> {
             shares::for_keys(&topic.leaders, workload.connections as usize, workload.keys)?;
         let mut producers = Vec::with_capacity(shares.len());
         for (share, seed) in shares.iter().zip(0..) {
-            producers.push(Producer::open(workload, &load, &topic, share, seed).await?);
+            let mut producer = Producer::open(workload, &load, &topic, share, seed).await?;
+            if arguments.fetch_first {
+                fetch_nothing(&mut producer.connection).await?;
+            }
+            producers.push(producer);
         }
         let meter = Meter::start(arguments.output.clone())?;
         let run = Run::new(arguments.limits);

@@ -1,12 +1,12 @@
-//! `produce --records-per-second`: producers at a fixed rate.
+//! `produce --records-per-second` and `produce --keyed`: producers that batch records as they come.
 
 use anyhow::Result;
 
 use super::Arguments;
 use crate::meter::Meter;
-use crate::open::{self, Rate};
+use crate::open::{self, Demand};
 
-pub(super) fn run(arguments: &Arguments, records_per_second: u64) -> Result<()> {
+pub(super) fn run(arguments: &Arguments, demand: Demand) -> Result<()> {
     let Arguments {
         workload,
         linger,
@@ -17,15 +17,8 @@ pub(super) fn run(arguments: &Arguments, records_per_second: u64) -> Result<()> 
     open::record_bytes(workload)?;
     crate::block_on(async {
         let topic = workload.prepare_topic().await?;
-        let (report, ended) = open::run_once(
-            workload,
-            &topic,
-            *linger,
-            Rate::patient(records_per_second),
-            *limits,
-            output.clone(),
-        )
-        .await?;
+        let (report, ended) =
+            open::run_once(workload, &topic, *linger, demand, *limits, output.clone()).await?;
         Meter::publish(output, &report, ended)
     })
 }

@@ -150,7 +150,7 @@ impl<'a> Counted<'a> {
         })
     }
 
-    /// Produces to a new topic, with a connection to each of its partitions.
+    /// Produces to a new topic, with a connection to each of its partitions. The connections stay on the shards that accepted them.
     fn run(&self, lab: &Lab, connections: u32, batches: u64) -> Result<CountedRun> {
         let number = self.runs.get() + 1;
         self.runs.set(number);
@@ -185,7 +185,7 @@ impl<'a> Counted<'a> {
     fn produce(&self, lab: &Lab, name: &str, connections: u32, batches: u64) -> Result<Outcome> {
         let bytes = batches * BATCH_BYTES;
         let words = format!(
-            "--partitions {connections} --connections {connections} --in-flight 16 --acks 1 \
+            "--partitions {connections} --connections {connections} --in-flight 16 --acks 1 --fetch-first \
              --config write.caching=true --record-bytes 200 --batch-bytes 300 --bytes {bytes}"
         );
         // Not settled: valgrind is never at rest.

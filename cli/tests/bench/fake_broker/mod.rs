@@ -108,6 +108,10 @@ impl FakeBroker {
             .collect()
     }
 
+    pub(crate) fn partitions_per_request_max(&self) -> usize {
+        self.state.lock().unwrap().partitions_per_request_max
+    }
+
     /// Makes a topic as if nothing had been written to it.
     pub(crate) fn clear(&self, topic: &str) {
         let mut state = self.state.lock().unwrap();
@@ -172,7 +176,6 @@ impl FakeBroker {
     ) -> Option<bool> {
         let request = ProduceRequest::decode(reader, version).unwrap();
         let topic = request.topic_data.iter().next().unwrap();
-        let partition = topic.partition_data.iter().next().unwrap();
         let number = {
             let mut state = self.state.lock().unwrap();
             state.produce_requests += 1;
@@ -196,30 +199,37 @@ impl FakeBroker {
             }
             _ => {}
         }
-        let records = partition.records.unwrap();
-        let header = Batch::first(&records).unwrap().header;
-        if header.producer_id >= 0 {
-            let stream = (header.producer_id, partition.index);
-            let next = state.sequences.entry(stream).or_default();
-            assert_eq!(header.base_sequence, *next, "out of sequence");
-            *next += header.records_count;
+        let count = topic.partition_data.len();
+        state.partitions_per_request_max = state.partitions_per_request_max.max(count);
+        let mut partitions: Vec<PartitionProduceResponse> = Vec::new();
+        for partition in topic.partition_data.iter() {
+            let is_repeated = partitions.iter().any(|seen| seen.index == partition.index);
+            assert!(!is_repeated, "a request has one batch per partition");
+            let records = partition.records.unwrap();
+            let header = Batch::first(&records).unwrap().header;
+            if header.producer_id >= 0 {
+                let stream = (header.producer_id, partition.index);
+                let next = state.sequences.entry(stream).or_default();
+                assert_eq!(header.base_sequence, *next, "out of sequence");
+                *next += header.records_count;
+            }
+            let log = &mut state.topics.get_mut(&name).unwrap()[partition.index as usize];
+            let base_offset = log.end;
+            for _ in 0..copies {
+                let batch = Batch::first(&records).unwrap();
+                assert_eq!(batch.validate().err(), None);
+                let mut bytes = records.to_vec();
+                stamp_offset_and_epoch(&mut bytes, log.end, 0);
+                log.batches.push((log.end, bytes));
+                log.end += i64::from(batch.header.records_count);
+            }
+            partitions.push(PartitionProduceResponse {
+                index: partition.index,
+                error_code: error as i16,
+                base_offset,
+                ..PartitionProduceResponse::default()
+            });
         }
-        let log = &mut state.topics.get_mut(&name).unwrap()[partition.index as usize];
-        let base_offset = log.end;
-        for _ in 0..copies {
-            let batch = Batch::first(&records).unwrap();
-            assert_eq!(batch.validate().err(), None);
-            let mut bytes = records.to_vec();
-            stamp_offset_and_epoch(&mut bytes, log.end, 0);
-            log.batches.push((log.end, bytes));
-            log.end += i64::from(batch.header.records_count);
-        }
-        let partitions = [PartitionProduceResponse {
-            index: partition.index,
-            error_code: error as i16,
-            base_offset,
-            ..PartitionProduceResponse::default()
-        }];
         let topics = [TopicProduceResponse {
             name: topic.name,
             topic_id: topic.topic_id,

@@ -7,6 +7,7 @@ use wire::Uuid;
 #[derive(Default)]
 pub(super) struct State {
     pub(super) produce_requests: u64,
+    pub(super) partitions_per_request_max: usize,
     pub(super) list_offsets_requests: u64,
     pub(super) fetch_requests: u64,
     pub(super) producers: i64,

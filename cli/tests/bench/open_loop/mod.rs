@@ -1,5 +1,7 @@
 //! Commands with an open loop against a broker that behaves, stalls, falls behind or breaks.
 
+mod keyed;
+
 use std::process::Output;
 
 use serde_json::Value;
