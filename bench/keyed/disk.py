@@ -1,0 +1,70 @@
+"""The block device under the temporary directory, where all servers store their data: its write counters, and a limit on its writes."""
+
+import contextlib
+import os
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from slow_disk import Throttle
+
+# The baseline performance of a general-purpose cloud volume.
+WRITES_PER_SECOND_MAX = 3000
+BYTES_PER_SECOND_MAX = 125_000_000
+SECTOR_BYTES = 512
+
+
+class Writes(NamedTuple):
+    operations: int
+    bytes: int
+
+
+def statistics_file() -> Path:
+    """It does not exist if the directory is on a file system without a device of its own, such as tmpfs."""
+    device = os.stat(tempfile.gettempdir()).st_dev
+    return Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
+
+
+def writes() -> Writes:
+    """What all processes have written to the device so far. Writes back the page cache first, so that buffered writes count too."""
+    os.sync()
+    fields = statistics_file().read_text().split()
+    return Writes(operations=int(fields[4]), bytes=int(fields[6]) * SECTOR_BYTES)
+
+
+def limits_page_cache() -> bool:
+    """cgroup v1 limits only what a process writes directly or flushes itself, and not the kernel's write-back."""
+    return not Path("/sys/fs/cgroup/blkio").is_dir()
+
+
+@contextlib.contextmanager
+def limited(pids: list[int]) -> Iterator[None]:
+    """Moves the processes into a new cgroup with the limits, and back afterwards. Raises OSError if this user may not."""
+    with contextlib.closing(Throttle(tempfile.gettempdir())) as throttle:
+        try:
+            set_limits(throttle, WRITES_PER_SECOND_MAX, BYTES_PER_SECOND_MAX)
+            for pid in pids:
+                throttle.add(pid)
+            yield
+        finally:
+            for pid in pids:
+                with contextlib.suppress(ProcessLookupError):
+                    (own_cgroup(throttle) / "cgroup.procs").write_text(str(pid))
+            set_limits(throttle, None, None)
+
+
+def set_limits(throttle: Throttle, writes_per_second: int | None, bytes_per_second: int | None) -> None:
+    throttle.limit(bytes_per_second)
+    if throttle.is_v1:
+        (throttle.group / "blkio.throttle.write_iops_device").write_text(f"{throttle.device} {writes_per_second or 0}")
+    else:
+        (throttle.group / "io.max").write_text(f"{throttle.device} wiops={writes_per_second or 'max'}")
+
+
+def own_cgroup(throttle: Throttle) -> Path:
+    """The cgroup of this process, in which the servers started."""
+    wanted = "blkio" if throttle.is_v1 else ""
+    entries = (line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines())
+    path = next(path for _, controllers, path in entries if wanted in controllers.split(","))
+    return Path(throttle.group.parent, path.lstrip("/"))
