@@ -1,7 +1,8 @@
 """Compares Millrace with Apache Kafka in alternating runs, using stock clients at their defaults (`scripts/bench --against-kafka`).
 
-Servers run on one core and clients on another. Kafka acknowledges from its page cache. Millrace is measured twice: at its defaults, where it
-acknowledges after the flush, and with `write.caching`, where, as with Kafka, an acknowledged record survives a crash of the broker process."""
+Servers run on one core and clients on another. Each server is measured twice. Millrace at its defaults and Kafka with `flush.messages=1`
+acknowledge after the flush. Kafka at its defaults and Millrace with `write.caching` acknowledge from memory that survives a crash of the
+broker process."""
 
 import argparse
 import contextlib
@@ -28,6 +29,8 @@ PARTITIONS = 8
 RECORD_BYTES = 1000
 MB = 1e6
 WARM_UP_SECONDS = 60
+WARM_UP_MEGABYTES = 200
+CLIENTS = ("java", "librdkafka", "millrace-bench")
 TICKS = os.sysconf("SC_CLK_TCK")
 # Shares of what Kafka takes at most from the same client.
 LOADS = (0.3, 0.7)
@@ -71,20 +74,42 @@ def cpu_seconds(pid):
 
 
 class Java:
-    """Kafka's own performance tools, which are its Java client."""
+    """Kafka's own performance tools, which are its Java client. They all run in one JVM, so that the warm-up lasts."""
 
     name = "Java client"
+    END = "end-of-tool-output"
+
+    def __enter__(self):
+        self.errors = tempfile.TemporaryFile("w+")
+        command = real.java(str(ROOT / "bench" / "ToolRunner.java"), self.END, options=real.AS_INSTALLED)
+        self.jvm = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self.errors, text=True)
+        return self
+
+    def __exit__(self, *_):
+        self.jvm.kill()
+        self.jvm.wait()
+        self.errors.close()
+
+    def tool(self, name, *arguments):
+        print(TOOLS + name, *arguments, file=self.jvm.stdin, flush=True)
+        output = ""
+        for line in self.jvm.stdout:
+            if line.strip() == self.END:
+                return output
+            output += line
+        self.errors.seek(0)
+        raise RuntimeError(f"{name} failed:\n{output}{self.errors.read()[-3000:]}")
 
     def produce(self, bootstrap, records, per_second=-1):
-        said = tool("ProducerPerformance", "--bootstrap-server", bootstrap, "--topic", TOPIC, "--num-records", records,
-                    "--record-size", RECORD_BYTES, "--throughput", per_second, "--warmup-records", int(records * WARM_UP_SHARE))
+        said = self.tool("ProducerPerformance", "--bootstrap-server", bootstrap, "--topic", TOPIC, "--num-records", records,
+                         "--record-size", RECORD_BYTES, "--throughput", per_second, "--warmup-records", int(records * WARM_UP_SHARE))
         # "... records sent, 81234.5 records/sec (77.47 MB/sec), 3.1 ms avg latency, ..., 2 ms 50th, 9 ms 95th, 12 ms 99th, 20 ms 99.9th."
         words = said.strip().splitlines()[-1].replace(",", " ").split()
         latency = {name: float(words[words.index(name) - 2]) for name in ("50th", "99th", "99.9th.")}
         return float(words[words.index("records/sec") - 1]), list(latency.values())
 
     def consume(self, bootstrap, records):
-        said = tool("ConsumerPerformance", "--bootstrap-server", bootstrap, "--topic", TOPIC, "--num-records", records)
+        said = self.tool("ConsumerPerformance", "--bootstrap-server", bootstrap, "--topic", TOPIC, "--num-records", records)
         # The last column: records a second once the group has formed.
         return float(said.strip().splitlines()[-1].split(",")[-1]), []
 
@@ -122,12 +147,6 @@ class Librdkafka:
     def consume(self, bootstrap, records):
         command = ["kcat", "-C", "-q", "-b", bootstrap, "-t", TOPIC, "-o", "beginning", "-c", str(records)]
         subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
-
-
-def tool(name, *arguments):
-    done = subprocess.run(real.java(TOOLS + name, *arguments, options=real.AS_INSTALLED), capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
 
 
 class Measured:
@@ -219,13 +238,16 @@ def measure_generated(measured, servers, rounds, seconds):
                     measured.note(what, server, *generate(server, topic, arguments, seconds))
 
 
-def warm_up(server, records):
-    """Kafka is slow until it has been compiled."""
-    end = time.monotonic() + WARM_UP_SECONDS
-    while time.monotonic() < end:
-        with server.topic():
-            Java().produce(server.bootstrap, records)
-            Java().consume(server.bootstrap, records)
+def warm_up(servers, java, records, seconds):
+    """Kafka and the Java client are slow until the JVM has compiled them. Every server gets at least one turn."""
+    end = time.monotonic() + seconds
+    while True:
+        for server in servers:
+            with server.topic():
+                java.produce(server.bootstrap, records)
+                java.consume(server.bootstrap, records)
+        if time.monotonic() >= end:
+            return
 
 
 def main():
@@ -233,6 +255,8 @@ def main():
     options.add_argument("--rounds", type=int, default=5)
     options.add_argument("--megabytes", type=int, default=1000, help="megabytes per run at maximum throughput")
     options.add_argument("--seconds", type=int, default=10, help="seconds per run at a fixed rate")
+    options.add_argument("--warm-up-seconds", type=int, default=WARM_UP_SECONDS, help="seconds of load on Kafka and the Java client at the start")
+    options.add_argument("--only", action="append", choices=CLIENTS, help="measure only with this client; may be repeated")
     options.add_argument("--out", type=Path, default=ROOT / "bench-results")
     options = options.parse_args()
     cores = sorted(os.sched_getaffinity(0))
@@ -243,12 +267,17 @@ def main():
         pids = [ours.pid("broker"), ours.pid("controller")]
         servers = [
             Server(f"Kafka {real.VERSION}", kafka.bootstrap, [kafka.process.pid]),
+            Server(f"Kafka {real.VERSION}, `flush.messages=1`", kafka.bootstrap, [kafka.process.pid], {"flush.messages": "1"}),
             Server("Millrace, flushed", ours.bootstrap, pids),
             Server("Millrace, `write.caching`", ours.bootstrap, pids, {"write.caching": "true"}),
         ]
-        warm_up(servers[0], options.megabytes * 1000)
-        measured = measure(servers, [Java(), Librdkafka()], options.rounds, options.megabytes, options.seconds)
-        measure_generated(measured, servers, options.rounds, options.seconds)
+        chosen = options.only or CLIENTS
+        with Java() as java:
+            warm_up(servers[:2], java, min(options.megabytes, WARM_UP_MEGABYTES) * 1000, options.warm_up_seconds)
+            clients = [client for name, client in (("java", java), ("librdkafka", Librdkafka())) if name in chosen]
+            measured = measure(servers, clients, options.rounds, options.megabytes, options.seconds)
+        if "millrace-bench" in chosen:
+            measure_generated(measured, servers, options.rounds, options.seconds)
     options.out.mkdir(exist_ok=True)
     (options.out / "against-kafka.json").write_text(json.dumps(measured.runs, indent=1))
     print("\n".join(measured.table()))
