@@ -71,6 +71,11 @@ impl Times {
         }
     }
 
+    /// The lower bound of the randomized election timeout.
+    pub(crate) fn election_min(self) -> Duration {
+        self.election * 3 / 4
+    }
+
     /// An error is one clear line for the operator.
     pub fn check(self) -> anyhow::Result<()> {
         let Times {

@@ -40,7 +40,8 @@ pub(crate) async fn look(node: &Node, broker: RegisteredBroker, machine: IpAddr)
             return;
         }
         if is_refused {
-            return sessions.presume_dead(broker);
+            sessions.presume_dead(broker);
+            return node.broker_exited.notify_one();
         }
     }
 }

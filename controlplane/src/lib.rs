@@ -31,6 +31,7 @@ mod peer;
 pub mod proposal;
 pub mod quorum;
 pub mod raft;
+mod raft_timers;
 mod replica_reports;
 mod requests;
 pub mod restore;

@@ -15,7 +15,7 @@ use control_api::handshake::Role;
 use control_api::message::{ControlError, Response};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 pub struct Node {
@@ -29,6 +29,8 @@ pub struct Node {
     pub identity: Arc<Identity>,
     /// A place for each image that is on its way to somebody.
     pub images: Semaphore,
+    /// Notified when a broker's process has exited, so that it is fenced at once.
+    pub(crate) broker_exited: Notify,
     sessions: Mutex<Sessions>,
     started: Instant,
 }
@@ -49,6 +51,7 @@ impl Node {
             client: client.at(identity.level.clone()),
             identity,
             images: Semaphore::new(IMAGES_IN_FLIGHT_MAX),
+            broker_exited: Notify::new(),
             sessions: Mutex::new(Sessions::new(config.times.session)),
             started: Instant::now(),
             config,

@@ -6,7 +6,7 @@ use crate::group::{Group, GroupFiles};
 use crate::identity::Identity;
 use crate::member::{disk_text, member};
 use crate::node::Node;
-use crate::{descriptors, http, levels, quorum, server, supervise};
+use crate::{descriptors, http, levels, quorum, raft_timers, server, supervise};
 use anyhow::Context;
 use control_api::frame::{META_GROUP, OFFSETS_GROUP};
 use control_api::process::BUILD;
@@ -74,6 +74,7 @@ impl RunningNode {
             metrics_listener,
             shares.http_connections,
         ));
+        tasks.spawn(raft_timers::run(node.clone()));
         tasks.spawn(supervise::learn_cluster_id(node.clone()));
         tasks.spawn(quorum::form(node.clone()));
         tasks.spawn(quorum::keep(node.clone()));

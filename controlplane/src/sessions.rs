@@ -13,6 +13,7 @@ use std::time::Duration;
 
 /// Looks for silent brokers that lie further apart than this mean that the leader was held up.
 const LOOKS_APART_MAX: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 pub struct Sessions {
@@ -187,6 +188,13 @@ impl Sessions {
         .collect()
     }
 
+    /// When to call [`Self::dead`] next: as the first session expires, and often enough to detect a pause of this process.
+    pub fn next_check(&self, now: Duration) -> Duration {
+        let expiries = self.sessions.values().map(|one| one.last + self.limit);
+        let ahead = expiries.filter(|expiry| *expiry > now);
+        ahead.fold(now + CHECK_INTERVAL_MAX, Duration::min)
+    }
+
     /// How long ago each broker was heard from, or granted its session.
     pub fn silences_ms(&self, now: Duration) -> Vec<(BrokerId, u64)> {
         let sessions = self.sessions.iter();
@@ -284,6 +292,19 @@ mod tests {
                 epoch: EPOCH
             }]
         );
+    }
+
+    #[test]
+    fn scheduled_checks_find_a_silent_broker_exactly_at_its_expiry() {
+        let heard = Duration::from_millis(37);
+        let mut sessions = Sessions::new(LIMIT);
+        let mut now = Duration::from_millis(50);
+        sessions.renew(ID, EPOCH, PROCESS, heard);
+        while sessions.dead(&image(), now).is_empty() {
+            now = sessions.next_check(now);
+        }
+        assert_eq!(now, heard + LIMIT);
+        assert_eq!(sessions.next_check(now), now + CHECK_INTERVAL_MAX);
     }
 
     #[test]

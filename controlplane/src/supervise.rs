@@ -15,14 +15,15 @@ use crate::raft::{LogId, Raft, group_name};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{Request, Response};
+use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-/// How often the leader looks for silent brokers.
-const SESSION_LOOK: Duration = Duration::from_millis(20);
+/// How often an elected leader checks whether it has applied the log and has a majority.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SNAPSHOT_LOOK: Duration = Duration::from_millis(200);
 const CLEAR_UP_LOOK: Duration = Duration::from_secs(2);
 /// Offsets go at most so much later than they expire: a tenth of what they are kept for, but not more often looked for than is cheap.
@@ -57,18 +58,25 @@ pub(crate) async fn learn_cluster_id(node: Arc<Node>) {
 
 /// While this node leads `meta`: gives the cluster its id and fences brokers whose session ended.
 pub(crate) async fn lead_brokers(node: Arc<Node>) {
+    let mut server = node.meta.raft.server_metrics();
     loop {
-        sleep(SESSION_LOOK).await;
         let Some(term) = node.meta.led_term() else {
+            let elected = server.borrow_watched().state == ServerState::Leader;
+            if elected {
+                sleep(LEADER_POLL_INTERVAL).await;
+            } else if server.changed().await.is_err() {
+                return;
+            }
             continue;
         };
         let now = node.now();
-        let (named, dead) = node.meta.shared.read(|state| {
+        let (named, dead, next_check) = node.meta.shared.read(|state| {
             let mut sessions = node.sessions();
             sessions.lead(term, state.image(), now);
             (
                 !state.image().cluster_id.is_empty(),
                 sessions.dead(state.image(), now),
+                sessions.next_check(now),
             )
         });
         if !named {
@@ -76,6 +84,10 @@ pub(crate) async fn lead_brokers(node: Arc<Node>) {
         }
         for broker in dead {
             fence(&node, broker).await;
+        }
+        tokio::select! {
+            () = sleep(next_check.saturating_sub(node.now())) => {}
+            () = node.broker_exited.notified() => {}
         }
     }
 }

@@ -8,6 +8,7 @@
 mod certificates;
 mod cluster;
 mod hostile;
+mod idle;
 mod keeping;
 mod levels;
 mod memory;

@@ -13,8 +13,8 @@ pub(crate) struct Memory {
     log: LogStore,
     /// What was lost, once something was: the node must not go on.
     lost: watch::Sender<Option<String>>,
-    /// When a leader last sent anything.
-    heard: watch::Sender<Instant>,
+    /// When a leader last sent anything, and its term. It starts as the time of the start, without a term.
+    heard: watch::Sender<(Instant, Option<u64>)>,
 }
 
 impl Memory {
@@ -22,7 +22,7 @@ impl Memory {
         Memory {
             log,
             lost: watch::Sender::new(None),
-            heard: watch::Sender::new(Instant::now()),
+            heard: watch::Sender::new((Instant::now(), None)),
         }
     }
 
@@ -45,7 +45,8 @@ impl Memory {
                 Err(io::Error::other(text))
             }
             _ => {
-                self.heard.send_replace(Instant::now());
+                self.heard
+                    .send_replace((Instant::now(), Some(append.term())));
                 Ok(())
             }
         }
@@ -53,7 +54,13 @@ impl Memory {
 
     /// For how long no leader has sent anything.
     pub(crate) fn silence(&self) -> Duration {
-        self.heard.borrow().elapsed()
+        self.heard.borrow().0.elapsed()
+    }
+
+    /// When the last append arrived, unless it came from a leader before `term`: a deposed leader must not delay an election.
+    pub(crate) fn last_append_since(&self, term: u64) -> Option<Instant> {
+        let (at, sender_term) = *self.heard.borrow();
+        (sender_term >= Some(term)).then_some(at)
     }
 
     /// Returns once something was found to be lost.
