@@ -75,24 +75,7 @@ impl Trace {
     }
 }
 
-/// FNV-1a over eight bytes at a time, in four rows beside each other: contents belong to the trace, and there are many of them.
+/// Every byte that is written or sent passes through here. `crc32c` is optimized even in debug builds.
 pub(super) fn hash_bytes(bytes: &[u8]) -> u64 {
-    const PRIME: u64 = 0x0000_0100_0000_01B3;
-    let mix = |hash: u64, word: u64| {
-        let hash = (hash ^ word).wrapping_mul(PRIME);
-        hash ^ (hash >> 29)
-    };
-    let (words, rest) = bytes.as_chunks::<8>();
-    let (fours, others) = words.as_chunks::<4>();
-    let mut rows = [1, 2, 3, 4].map(|row| 0xCBF2_9CE4_8422_2325 ^ row);
-    for four in fours {
-        for (row, word) in rows.iter_mut().zip(four) {
-            *row = mix(*row, u64::from_be_bytes(*word));
-        }
-    }
-    let hash = rows.into_iter().fold(bytes.len() as u64, mix);
-    let words = others.iter().map(|word| u64::from_be_bytes(*word));
-    let hash = words.fold(hash, mix);
-    rest.iter()
-        .fold(hash, |hash, &byte| mix(hash, u64::from(byte)))
+    ((bytes.len() as u64) << 32) | u64::from(crc32c::crc32c(bytes))
 }
