@@ -180,6 +180,15 @@ def test_check_rejects_a_data_directory_that_a_start_rejects(tmp_path, name):
     assert run(command, tmp_path).returncode == 1
 
 
+@pytest.mark.parametrize("journal", ["file/journal", "/dev/shm"])
+def test_check_rejects_a_journal_directory_that_a_start_rejects(tmp_path, journal):
+    (tmp_path / "file").touch()
+    command = [*BROKER, "--id", "1", "--controllers", "127.0.0.1:1", "--data", "data", "--tail-dir", "none", "--journal-dir", journal]
+    command += ["--listen", f"127.0.0.1:{free_port(1, 1)}"]
+    assert "cannot use the journal directory" in error_of([*command, "check"], tmp_path)
+    assert "cannot use the journal directory" in error_of(command, tmp_path)
+
+
 def test_check_rejects_one_port_for_clients_and_metrics(tmp_path):
     address = f"127.0.0.1:{free_port(1, 1)}"
     command = [*BROKER, "--id", "1", "--controllers", "127.0.0.1:1", "--data", "data", "--tail-dir", "none"]

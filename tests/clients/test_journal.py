@@ -2,8 +2,8 @@
 
 import os
 import random
+import shutil
 import time
-from pathlib import Path
 
 import confluent_kafka
 import pytest
@@ -82,10 +82,13 @@ def test_a_journal_on_another_disk_is_used_and_its_loss_is_reported(topic, tmp_p
         wait_until_journaled(cluster, load)
         load.stop()
         cluster.kill("broker")
-        journals = list(Path(tmp_path / "fast").glob("*.journal"))
-        assert journals and not (cluster.data / "broker-1/journal").exists()
-        for journal in journals:
-            journal.unlink()
+        assert list((tmp_path / "fast").glob("*.journal"))
+        assert not (cluster.data / "broker-1/journal").exists()
+        shutil.rmtree(tmp_path / "fast")
+        with pytest.raises(AssertionError):
+            cluster.start("broker")
+        assert "Mount its disk" in broker_log(cluster)
+        (tmp_path / "fast").mkdir()
         cluster.start("broker")
         assert "cannot replay all of a journal" in broker_log(cluster)
         wait_until(lambda: metric(cluster, "millrace_replica_events_total") >= PARTITIONS, "reports of incomplete replicas")

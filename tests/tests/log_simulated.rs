@@ -137,7 +137,7 @@ fn value(number: u64, bytes: usize) -> Vec<u8> {
         state = state
             .wrapping_mul(0x5851_f42d_4c95_7f2d)
             .wrapping_add(number | 1);
-        value.extend((state ^ state >> 31).to_be_bytes());
+        value.extend_from_slice(&(state ^ state >> 31).to_be_bytes());
     }
     value.truncate(bytes.max(8));
     value

@@ -10,6 +10,7 @@ use anyhow::{Context, bail};
 use ring::RingError;
 use ring::directory::{FileSystem, probe_directory};
 use ring::host::{HostReport, probe};
+use ring::memory::require_tmpfs;
 use std::fmt::Display;
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -59,6 +60,7 @@ pub fn run(settings: &Settings) -> anyhow::Result<()> {
     ];
     if let Some(data) = &settings.data {
         findings.push(disk(data, settings.id));
+        findings.extend(config.external_journal_dir().map(|it| journal(it, data)));
     }
     match missing {
         Some(missing) => {
@@ -152,14 +154,7 @@ fn shared_memory(config: &BrokerConfig) -> Finding {
 /// Whether this broker can store its data in the directory, and how.
 fn disk(data: &Path, id: Option<i32>) -> Finding {
     let (what, shown) = ("data directory", data.display());
-    let is_new = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
-    let created: Vec<&Path> = data.ancestors().take_while(is_new).collect();
-    let probed = probe_directory(data);
-    // A directory that root left behind would stop a broker that runs as another user.
-    for directory in created {
-        let _ = fs::remove_dir(directory);
-    }
-    let found = match probed {
+    let found = match without_creating(data, || probe_directory(data)) {
         Ok(found) => found,
         Err(error) => {
             let advice = "set --data to a directory that the broker's user can write to";
@@ -182,6 +177,52 @@ fn disk(data: &Path, id: Option<i32>) -> Finding {
         false => advice(&found),
     };
     Finding::new(what, format!("{shown}: {}", describe(&found)), advice)
+}
+
+/// Runs a probe, and removes the directories that it created for `path`: one that root left behind would stop a broker of another user.
+fn without_creating<T>(path: &Path, probe: impl FnOnce() -> T) -> T {
+    let is_new = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
+    let created: Vec<&Path> = path.ancestors().take_while(is_new).collect();
+    let probed = probe();
+    for directory in created {
+        let _ = fs::remove_dir(directory);
+    }
+    probed
+}
+
+fn journal(directory: &Path, data: &Path) -> Finding {
+    let probe = || without_creating(directory, || journal_directory(directory, data));
+    match without_creating(data, probe) {
+        Ok(()) => Finding::new("journal", directory.display(), None),
+        Err(error) => {
+            let advice = "set --journal-dir to a writable directory on a disk, or leave it out";
+            Finding::fatal("journal", format!("{error:#}"), advice)
+        }
+    }
+}
+
+/// Creates a journal directory outside the data directory. An error if it cannot be written like the data directory, or is less durable.
+pub(super) fn journal_directory(directory: &Path, data: &Path) -> anyhow::Result<()> {
+    let unusable = || {
+        format!(
+            "cannot use the journal directory {} (--journal-dir)",
+            directory.display()
+        )
+    };
+    let found = probe_directory(directory).with_context(unusable)?;
+    let Ok(of_data) = probe_directory(data) else {
+        return Ok(());
+    };
+    if require_tmpfs(directory).is_ok() && require_tmpfs(data).is_err() {
+        bail!("{}: a tmpfs does not survive a power loss", unusable());
+    }
+    if of_data.unbuffered && !found.unbuffered {
+        bail!(
+            "{}: its file system does not support direct I/O",
+            unusable()
+        );
+    }
+    Ok(())
 }
 
 /// Opens the files that a start opens before it serves, and changes none of them.

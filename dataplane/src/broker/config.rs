@@ -8,7 +8,7 @@ use control_api::parse::{self, Addresses, MIB, MILLISECONDS};
 use control_api::secured::Credentials;
 use control_api::tls::TlsFiles;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 // All are global and optional, so that `check` takes any of them. A doc comment here would become the help text of the command.
 #[derive(Args, Debug, Clone)]
@@ -144,6 +144,14 @@ pub struct BrokerConfig {
     /// `None`: as it was.
     pub write_caching: Option<bool>,
     pub rack: Option<String>,
+}
+
+impl BrokerConfig {
+    /// The journal directory, unless it is inside the data directory.
+    pub(super) fn external_journal_dir(&self) -> Option<&Path> {
+        let is_inside = |it: &Path| !self.data.as_os_str().is_empty() && it.starts_with(&self.data);
+        self.journal_dir.as_deref().filter(|it| !is_inside(it))
+    }
 }
 
 const NO_DIRECTORY: &str = "none";

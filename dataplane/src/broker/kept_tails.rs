@@ -191,8 +191,8 @@ fn replay_all(data: &Path, files: &[TailFile], unbuffered_files: bool) -> anyhow
         read: |position, target: &mut [u8]| tail.file.read_exact_at(target, position),
     }));
     let bytes = ring.block_on(replay(&io, data, &memories)).context(
-        "cannot write the acknowledged records in the journal or in shared memory to the logs (free disk space, or move the file or \
-         partition directory named below away to give up its records)",
+        "cannot write the acknowledged records in the journal or in shared memory to the logs (free disk space or repair the disk. To give up \
+         the records, move the partition directory named below away, or empty the journal-N.active file)",
     )?;
     if bytes > 0 {
         tracing::info!(

@@ -63,8 +63,11 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
     let boot = boot_of_host().context("cannot read the host's boot id from /proc")?;
     let unusable = || format!("cannot use the data directory {}", config.data.display());
     let file_system = probe_directory(&config.data).with_context(unusable)?;
-    check_journal_dir(&config, file_system.unbuffered)?;
     KeptTails::recover(&config.data, &boot, file_system.unbuffered)?;
+    // Only now: the replay must notice a directory that is missing.
+    if let Some(directory) = config.external_journal_dir() {
+        check::journal_directory(directory, &config.data)?;
+    }
     let unverified = config.data.join(UNVERIFIED_FILE);
     let is_unclean_restart = config.data.join(BOOT_FILE).exists() || unverified.exists();
     let disk = open_disk(&config.data, &boot, draw_id).with_context(unusable)?;
@@ -149,26 +152,18 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Creates a journal directory outside the data directory, and refuses one that cannot be written like it.
-fn check_journal_dir(config: &BrokerConfig, is_unbuffered: bool) -> anyhow::Result<()> {
-    let Some(directory) = (config.journal_dir.as_ref()).filter(|it| !it.starts_with(&config.data))
-    else {
-        return Ok(());
-    };
-    let unusable = || {
-        format!(
-            "cannot use the journal directory {} (--journal-dir)",
-            directory.display()
-        )
-    };
-    std::fs::create_dir_all(directory).with_context(unusable)?;
-    let file_system = probe_directory(directory).with_context(unusable)?;
-    anyhow::ensure!(
-        file_system.unbuffered || !is_unbuffered,
-        "{}: its file system does not support O_DIRECT",
-        unusable()
-    );
-    Ok(())
+/// Names this broker's journals. In a directory of their own they also depend on the data directory's path, so that a broker which is
+/// started on a copy does not overwrite them.
+fn journal_prefix(config: &BrokerConfig, disk: DiskId) -> String {
+    let disk = format_disk(disk).trim().to_owned();
+    if config.external_journal_dir().is_none() {
+        return disk;
+    }
+    let data = config.data.canonicalize().unwrap_or(config.data.clone());
+    format!(
+        "{disk}-{:08x}",
+        crc32c::crc32c(data.as_os_str().as_encoded_bytes())
+    )
 }
 
 /// Where the newest records survive this process, if there is shared memory for them.
@@ -200,7 +195,7 @@ fn shape(
         journal: config.journal_dir.clone().map(|directory| JournalConfig {
             data: config.data.clone(),
             directory,
-            prefix: format_disk(disk).trim().to_owned(),
+            prefix: journal_prefix(config, disk),
             shard: 0,
             slots: assembly::journal_slots(buffers_of_shard(config)),
             active_logs_min: JOURNAL_ACTIVE_LOGS_MIN,

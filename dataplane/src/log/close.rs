@@ -3,6 +3,7 @@
 use crate::io::Io;
 use crate::log::handle::Log;
 use crate::log::limits::KEPT_ZEROS_MAX;
+use crate::log::recovery::loss::Loss;
 use crate::log::segments::segment::ignore_missing;
 use crate::log::state::Lifecycle;
 use crate::log::types::LogError;
@@ -35,6 +36,15 @@ impl<I: Io> Log<I> {
             true => self.store_checkpoint(true).await,
             false => Ok(()),
         }
+    }
+
+    /// For a closed log whose directory is about to be moved, where no replay will find it: records if its segments lack flushed batches.
+    pub async fn mark_if_incomplete(&self) -> Result<(), LogError> {
+        if self.synced() < self.flushed() {
+            let state = &self.0.state;
+            Loss::Suffix.mark(&state.io, &state.directory).await?;
+        }
+        Ok(())
     }
 
     /// Takes no more and removes every file of the partition.

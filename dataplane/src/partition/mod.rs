@@ -647,6 +647,16 @@ impl<I: Io> Partition<I> {
         self.log.close().await
     }
 
+    /// Closes it before its directory is moved away.
+    pub async fn close_for_move(&self) {
+        // An error on the way to a clean end costs a recovery, and what only the journal has.
+        if self.close().await.is_err()
+            && let Err(error) = self.log.mark_if_incomplete().await
+        {
+            tracing::error!(partition = %self.identity, %error, "cannot mark the partition as incomplete");
+        }
+    }
+
     /// The partition leaves this broker. Followers store nothing more, so producers that wait for them get an error at once.
     pub fn stop_leading(&self) {
         if !self.leadership.is_alone() {

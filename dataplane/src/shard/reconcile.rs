@@ -483,8 +483,7 @@ async fn leave<I: Io>(
     let left = match (held, fate) {
         (Some(Held::Open(partition)), Fate::Delete) => delete(&shard, &partition).await,
         (Some(Held::Open(partition)), Fate::SetAside) => {
-            // An error on the way to a clean end costs a recovery, nothing else.
-            let _ = partition.close().await;
+            partition.close_for_move().await;
             let moved = strays::set_aside(&shard.io, &shard.data, &directory).await;
             moved.map_err(LogError::from)
         }

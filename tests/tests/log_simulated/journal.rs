@@ -54,6 +54,19 @@ impl Shard {
         shard
     }
 
+    /// Each log has two records, and those of the returned range have no segment file yet.
+    fn with_logs_only_in_the_journal(simulation: &Simulation) -> (Shard, std::ops::Range<usize>) {
+        let shard = Shard::boot(simulation, durable());
+        shard.shared.journal.allow();
+        let (warm, fresh) = shard.logs.split_at(4);
+        shard.try_produce(warm, 0..1).unwrap();
+        shard.pass(90);
+        shard.try_produce(warm, 1..2).unwrap();
+        shard.try_produce(fresh, 0..2).unwrap();
+        assert!(fresh.iter().all(|log| log.synced() == Offset(0)));
+        (shard, 4..LOGS)
+    }
+
     /// In each round every log gets one record, as from a producer with keys.
     fn try_produce(
         &self,
@@ -97,6 +110,13 @@ impl Shard {
             .filter(|log| log.loss() == Some(Loss::Suffix))
             .count()
     }
+}
+
+fn fill_disk(simulation: &Simulation, io: &SimIo) {
+    const PLENTY: u64 = 1 << 30;
+    simulation.set_disk_bytes(HOST, PLENTY);
+    let volume = io.run(io.volume_bytes(Path::new(DATA))).unwrap().unwrap();
+    simulation.set_disk_bytes(HOST, PLENTY - volume.usable);
 }
 
 #[test]
@@ -230,23 +250,51 @@ fn a_failed_journal_write_takes_the_shard_offline_and_is_not_retried() {
     let shard = Shard::with_journal(&simulation, durable());
     shard.produce(1..3);
     simulation.fail_once(FileFault::WriteError, JOURNAL, 0);
-    assert_eq!(
-        shard.try_produce(&shard.logs[..1], 3..4),
-        Err(WaitError::Poisoned)
-    );
+    // Its own segment may still make this record durable.
+    let _ = shard.try_produce(&shard.logs[..1], 3..4);
     shard.shared.take_write_counts();
     shard.pass(2_000);
     assert_eq!(shard.shared.take_write_counts().journal_writes, 0);
     assert!(shard.shared.journal.has_failed() && shard.logs.iter().all(Log::is_poisoned));
-    for log in &shard.logs {
-        assert!(shard.io.run(log.close()).unwrap().is_err());
+    // The segments have everything, so the journal's disk may be replaced.
+    simulation.crash(HOST, CrashKind::PowerLost);
+    assert!(simulation.remove_path(HOST, JOURNAL));
+    let shard = Shard::boot(&simulation, durable());
+    shard.assert_holds(1..LOGS, 3);
+    assert_eq!(shard.losses(), 0);
+}
+
+#[test]
+fn logs_close_on_a_full_disk_although_refused_write_backs_hold_every_buffer() {
+    let simulation = simulation(16);
+    let (shard, fresh) = Shard::with_logs_only_in_the_journal(&simulation);
+    fill_disk(&simulation, &shard.io);
+    let closed = Rc::new(std::cell::Cell::new(0));
+    for log in &shard.logs[fresh.clone()] {
+        let (log, closed) = (log.clone(), Rc::clone(&closed));
+        shard.io.spawn(async move {
+            assert!(log.close().await.is_err());
+            closed.set(closed.get() + 1);
+        });
     }
-    shard
-        .io
-        .run(journal::stop(&shard.io, &shard.shared))
-        .unwrap()
-        .unwrap();
-    Shard::boot(&simulation, durable()).assert_holds(1..LOGS, 3);
+    shard.pass(5_000);
+    assert_eq!(closed.get(), fresh.len());
+    Shard::boot(&simulation, durable()).assert_holds(0..LOGS, 2);
+}
+
+#[test]
+fn a_replay_that_repairs_a_journaled_batch_leaves_the_direct_one_after_it() {
+    let simulation = simulation(17);
+    let shard = Shard::with_journal(&simulation, durable());
+    shard.produce(1..2);
+    let (log, journaled_bytes) = (&shard.logs[0], shard.logs[0].bytes());
+    shard.io.run(append(log, &one(&value(2, 50_000)))).unwrap();
+    shard.io.run(log.flush()).unwrap().unwrap();
+    simulation.crash(HOST, CrashKind::PowerLost);
+    let segment = format!("{}/00000000000000000000.log", directory(0));
+    assert!(simulation.flip_bit(HOST, segment, journaled_bytes - 10, 0));
+    let shard = Shard::boot(&simulation, durable());
+    assert_eq!(shard.io.run(values(&shard.logs[0])).unwrap().len(), 3);
 }
 
 #[test]
@@ -337,19 +385,9 @@ fn one_corrupt_block_does_not_undo_a_truncation() {
 #[test]
 fn a_replay_has_space_on_a_full_disk() {
     let simulation = simulation(13);
-    let shard = Shard::boot(&simulation, durable());
-    shard.shared.journal.allow();
-    let (warm, fresh) = shard.logs.split_at(4);
-    shard.try_produce(warm, 0..1).unwrap();
-    shard.pass(90);
-    shard.try_produce(warm, 1..2).unwrap();
-    shard.try_produce(fresh, 0..2).unwrap();
-    assert!(fresh.iter().all(|log| log.synced() == Offset(0)));
+    Shard::with_logs_only_in_the_journal(&simulation);
     simulation.crash(HOST, CrashKind::PowerLost);
-    let volume = |io: &SimIo| io.run(io.volume_bytes(Path::new(DATA))).unwrap().unwrap();
-    simulation.set_disk_bytes(HOST, 1 << 30);
-    let used = (1 << 30) - volume(&simulation.boot(HOST)).usable;
-    simulation.set_disk_bytes(HOST, used);
+    fill_disk(&simulation, &simulation.boot(HOST));
     Shard::boot(&simulation, durable()).assert_holds(0..LOGS, 2);
 }
 

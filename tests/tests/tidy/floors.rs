@@ -51,6 +51,7 @@ const FLOORS: [Floors; 2] = [
             "requests",
             "replica_reports",
             "settings",
+            "raft_timers",
             "supervise",
             "quorum",
             "levels",

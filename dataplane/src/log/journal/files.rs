@@ -4,7 +4,7 @@
 //! JOURNAL_DIR/<prefix>-<shard>.journal   written with zeros once, so that no later write changes metadata. It stays for the next process
 //! DATA/journal-<shard>.active            the marker: while it exists, the journal may hold records that no segment has
 //! ```
-//! The marker also reserves as much space as the journal has. A replay gives that up first, so it can run on a full disk.
+//! The marker also reserves as much space as the journal has. A replay gives that up first, which usually lets it run on a full disk.
 
 use std::io;
 use std::path::{Path, PathBuf};

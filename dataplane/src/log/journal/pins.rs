@@ -20,7 +20,7 @@ pub(crate) trait JournalUser {
     /// The log must write its staged batches to the segment, and then release its pins or mark them as stuck.
     fn start_write_back(self: Rc<Self>);
 
-    fn journal_failed(&self, error: &io::Error);
+    fn journal_failed(self: Rc<Self>, error: &io::Error);
 }
 
 /// Keeps the journal's space from one entry on, until a log has synced its segment up to an offset.

@@ -48,7 +48,7 @@ pub fn start<I: Io>(io: &I, shared: &Rc<LogShared>, config: JournalConfig) {
 /// Call it after all logs are closed. If their segments have everything, the next process has nothing to replay.
 pub async fn stop<I: Io>(io: &I, shared: &LogShared) -> io::Result<()> {
     let journal = &shared.journal;
-    let is_open = matches!(journal.mode.get(), Mode::Open | Mode::Suspended);
+    let is_open = !matches!(journal.mode.get(), Mode::Unprepared | Mode::Closed);
     journal.set_mode(Mode::Closed);
     let is_drained = journal.pins.borrow().first_entry().is_none();
     match journal.config.get() {
@@ -220,6 +220,23 @@ impl<I: Io> Tasks<I> {
             let deadlines = aged_at.into_iter().chain(reclaimable.map(|_| reclaim_by));
             self.wait(&journal.changed, generation, deadlines.min())
                 .await;
+        }
+        if journal.has_failed() {
+            self.retire().await;
+        }
+    }
+
+    /// Once the segments have everything, the next process does not need the failed journal.
+    async fn retire(&self) {
+        let journal = self.journal();
+        journal
+            .until(|| journal.pins.borrow().first_entry().is_none())
+            .await;
+        if let Some(config) = journal.config.get()
+            && let Err(error) =
+                files::remove_marker(&self.io, &config.data, &config.marker_path()).await
+        {
+            tracing::warn!(%error, "cannot remove the marker of the failed journal");
         }
     }
 

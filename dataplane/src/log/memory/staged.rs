@@ -4,13 +4,16 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
 
-use crate::io::{Io, Slice};
+use crate::io::{Buffer, Io, Slice};
 use crate::log::segments::active::ActiveSegment;
 use crate::log::segments::segment::Segment;
 use crate::log::types::Offset;
 
 /// A log that has been written back keeps room for this many batches.
 const CAPACITY_KEPT: usize = 64;
+
+/// More slices than this are copied into one. Each keeps a journal buffer from being reused, for as long as a slow client holds it.
+const SLICES_MAX: usize = 8;
 
 pub(crate) struct StagedBatch<I: Io> {
     pub(crate) segment: Rc<ActiveSegment<I>>,
@@ -77,15 +80,22 @@ impl<I: Io> Staged<I> {
         range: Range<u64>,
         slices: &mut Vec<Slice>,
     ) {
-        let mut position = range.start;
+        let (mut position, before) = (range.start, slices.len());
         for batch in self.batches_from(segment, position) {
             if position < batch.position || position >= range.end {
-                return;
+                break;
             }
             let end = range.end.min(batch.position + batch.bytes.len() as u64);
             let within = |position: u64| (position - batch.position) as usize;
             slices.push(batch.bytes.slice(within(position)..within(end)));
             position = end;
+        }
+        let bytes = (position - range.start) as usize;
+        if slices.len() - before > SLICES_MAX
+            && let Some(mut copy) = Buffer::allocate(bytes)
+        {
+            (slices.drain(before..)).for_each(|slice| copy.extend_from_slice(&slice));
+            slices.push(copy.slice(0..bytes));
         }
     }
 

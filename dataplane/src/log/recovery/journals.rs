@@ -50,9 +50,19 @@ pub(super) async fn read<I: Io>(
                 ));
             }
         };
-    let path = data.join(journal);
+    let (is_elsewhere, path) = (journal.is_absolute(), data.join(journal));
     let file = match io.open(&path, OpenMode::ReadDirect).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            // Its disk may only be unmounted, and a start without it would give the records up for good.
+            if let Some(directory) = path.parent().filter(|_| is_elsewhere)
+                && let Err(error) = io.list(directory).await
+            {
+                let text = format!(
+                    "cannot read the journal directory {}: {error}. Mount its disk, or create the directory to give up its records",
+                    directory.display()
+                );
+                return Err(io::Error::new(error.kind(), text));
+            }
             return damaged(format!("{} is missing", path.display()));
         }
         file => file?,

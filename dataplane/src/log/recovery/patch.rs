@@ -5,6 +5,8 @@
 
 use std::ops::Range;
 
+use wire::BatchHeader;
+
 use crate::io::Slice;
 use crate::log::limits::{REPLAY_WINDOW_BYTES, TERMINATOR_BYTES};
 use crate::log::types::{Offset, block_ceil, block_floor};
@@ -34,6 +36,7 @@ pub(crate) struct Patch<'a> {
     extents: &'a [Extent],
     last: &'a Extent,
     lacks_last: bool,
+    is_followed: bool,
 }
 
 impl<'a> Patch<'a> {
@@ -43,6 +46,7 @@ impl<'a> Patch<'a> {
             extents,
             last,
             lacks_last: false,
+            is_followed: false,
         })
     }
 
@@ -83,10 +87,19 @@ impl<'a> Patch<'a> {
                 *missing.get_or_insert(0) += bytes.len() as u64;
             }
         }
-        if self.lacks_last && window.end > self.last.end() {
+        self.is_followed |= self.has_next_batch(window, content).unwrap_or(false);
+        if self.lacks_last && !self.is_followed && window.end > self.last.end() {
             content[self.last.end().saturating_sub(window.start) as usize..].fill(0);
             missing.get_or_insert(0);
         }
         missing
+    }
+
+    /// Whether the offset that is due follows the last extent, which was then corrupt rather than unwritten.
+    fn has_next_batch(&self, window: &Range<u64>, content: &[u8]) -> Option<bool> {
+        let header = BatchHeader::parse(self.last.bytes.first_chunk()?);
+        let due = (header.base_offset).checked_add(i64::from(header.last_offset_delta) + 1)?;
+        let at = self.last.end().checked_sub(window.start)? as usize;
+        Some(i64::from_be_bytes(*content.get(at..)?.first_chunk()?) == due)
     }
 }

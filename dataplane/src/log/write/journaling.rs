@@ -13,7 +13,8 @@ use crate::log::journal::format::{Place, entry_bytes};
 use crate::log::journal::pins::JournalUser;
 use crate::log::journal::policy::Route;
 use crate::log::limits::{
-    GATHERING_MS_MAX, GATHERING_PARTS_OF_FLUSH, STAGED_BATCHES_MAX, STAGED_BYTES_MAX,
+    GATHERING_MS_MAX, GATHERING_PARTS_OF_FLUSH, SHORTAGE_STALL_MS, STAGED_BATCHES_MAX,
+    STAGED_BYTES_MAX,
 };
 use crate::log::memory::staged::StagedBatch;
 use crate::log::progress::Supply;
@@ -21,6 +22,7 @@ use crate::log::segments::active::ActiveSegment;
 use crate::log::state::Lifecycle;
 use crate::log::types::Offset;
 use crate::log::write::writer::Writer;
+use crate::task::select;
 
 /// A void is written this many times, in separate writes, so that one corrupt block cannot bring the voided entries back.
 const VOID_COPIES: usize = 2;
@@ -138,7 +140,19 @@ impl<I: Io> Writer<I> {
         let writer = Rc::clone(self);
         self.state.io.spawn(async move {
             let is_done = || writer.state.progress.is_poisoned() || writer.drain_staged();
-            writer.await_buffers(is_done).await;
+            let io = &writer.state.io;
+            // Logs that cannot write may hold every buffer. Whoever waits for this one must then give up, as on a full disk.
+            loop {
+                let deadline = io.now().after_ms(SHORTAGE_STALL_MS);
+                let waiting = select::until(io, deadline, writer.await_buffers(&is_done));
+                if waiting.await.is_some() || is_done() {
+                    break;
+                }
+                writer.reserved.borrow_mut().clear();
+                let error = io::ErrorKind::OutOfMemory.into();
+                writer.retry_or_poison("get a write buffer", &error);
+            }
+            writer.reserved.borrow_mut().clear();
             writer.journaled.awaits_buffers.set(false);
         });
     }
@@ -271,9 +285,15 @@ impl<I: Io> JournalUser for Writer<I> {
         self.write_now();
     }
 
-    fn journal_failed(&self, error: &io::Error) {
-        if !self.state.is_closed() || !self.journaled.pins.borrow().is_empty() {
-            self.poison("write to the journal", error);
+    fn journal_failed(self: Rc<Self>, error: &io::Error) {
+        if self.state.is_closed() && self.journaled.pins.borrow().is_empty() {
+            return;
         }
+        let (io, error) = (self.state.io.clone(), io::Error::other(error.to_string()));
+        io.spawn(async move {
+            // Memory may hold the only readable copy of acknowledged batches.
+            let _ = self.sync_until(self.state.progress.log_end()).await;
+            self.poison("write to the journal", &error);
+        });
     }
 }

@@ -184,7 +184,8 @@ impl<I: Io> Writer<I> {
         };
         let is_queued = self.schedule.waits_for_turn.get();
         let is_hung = self.state.io_watch.is_hung(now, is_queued, completions);
-        let uses_journal = !self.journaled.pins.borrow().is_empty();
+        // Also without pins: its next append may have to wait for space.
+        let uses_journal = self.journaled.name.is_some();
         shared.journal.is_hung(now) && uses_journal || is_hung
     }
 
