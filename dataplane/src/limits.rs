@@ -180,6 +180,9 @@ pub const MIGRATION_WINDOW_BATCHES_MIN: u64 = 100;
 /// No connection moves to a shard that was busy for more than this fraction of the last second.
 pub const MIGRATION_BUSY_RATIO_MAX: f64 = 0.7;
 
+/// A shard that was busy for this fraction of the last second gives connections to other shards.
+pub const MIGRATION_SATURATED_RATIO: f64 = 0.9;
+
 /// Bytes that one fetch response carries, whatever the client asks, as Kafka's `fetch.max.bytes`.
 pub const FETCH_BYTES_MAX: usize = 55 * 1024 * 1024;
 

@@ -37,6 +37,8 @@ pub struct Clients<I: Io> {
     /// Slow senders disconnected so far, and when that is next logged.
     evictions: Cell<(u64, Instant)>,
     pub(super) failed_migrations: LogLimit,
+    /// When this shard, if saturated, may give away its next connection.
+    pub(super) next_relief: Cell<Instant>,
 }
 
 impl<I: Io> Clients<I> {
@@ -55,6 +57,7 @@ impl<I: Io> Clients<I> {
             connections_idle_ms_max,
             evictions: Cell::default(),
             failed_migrations: LogLimit::default(),
+            next_relief: Cell::default(),
             shard,
         })
     }

@@ -4,7 +4,9 @@
 //! appended by then, so none is overtaken.
 
 use crate::io::{Instant, Io};
-use crate::limits::{CONNECTIONS_MAX, MIGRATION_BUSY_RATIO_MAX};
+use crate::limits::{
+    CONNECTIONS_MAX, MIGRATION_BUSY_RATIO_MAX, MIGRATION_SATURATED_RATIO, MIGRATION_WINDOW_MS,
+};
 use crate::partition::routes::ShardId;
 use crate::server::clients::{Client, Clients};
 use std::sync::atomic::Ordering;
@@ -14,14 +16,34 @@ use std::sync::atomic::Ordering;
 pub(super) fn target<I: Io>(client: &Client<I>, now: Instant) -> Option<ShardId> {
     let clients = &client.clients;
     let owner = client.traffic.review(now)?;
-    (owner != clients.shard.id && has_capacity(clients, owner)).then_some(owner)
+    if owner == clients.shard.id {
+        return relief(clients, now);
+    }
+    has_capacity(clients, owner).then_some(owner)
+}
+
+/// The shard that takes a connection off this one if it is saturated. One moves in each window, so that the next sees the effect.
+fn relief<I: Io>(clients: &Clients<I>, now: Instant) -> Option<ShardId> {
+    let shard = &clients.shard;
+    if now < clients.next_relief.get() || busy_ratio(clients, shard.id) < MIGRATION_SATURATED_RATIO
+    {
+        return None;
+    }
+    clients.next_relief.set(now.after_ms(MIGRATION_WINDOW_MS));
+    let all = (0..shard.peers.count()).map(ShardId);
+    all.filter(|other| has_capacity(clients, *other))
+        .min_by(|a, b| busy_ratio(clients, *a).total_cmp(&busy_ratio(clients, *b)))
 }
 
 /// A busy owner is better off if other shards go on receiving and checking its batches.
 fn has_capacity<I: Io>(clients: &Clients<I>, shard: ShardId) -> bool {
-    let busy = &clients.shard.metrics.families.shard_busy;
-    busy.with_label_values(&[&shard.0.to_string()]).get() <= MIGRATION_BUSY_RATIO_MAX
+    busy_ratio(clients, shard) <= MIGRATION_BUSY_RATIO_MAX
         && clients.loads[shard.0].load(Ordering::Relaxed) < CONNECTIONS_MAX / 2
+}
+
+fn busy_ratio<I: Io>(clients: &Clients<I>, shard: ShardId) -> f64 {
+    let busy = &clients.shard.metrics.families.shard_busy;
+    busy.with_label_values(&[&shard.0.to_string()]).get()
 }
 
 /// Releases the socket with its unread bytes. `None` if the connection is lost instead.

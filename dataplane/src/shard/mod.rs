@@ -46,11 +46,11 @@ use crate::partition::partitions::Partitions;
 use crate::partition::routes::{PartitionKey, ShardId};
 use crate::task::event::Event;
 use crate::task::select;
-use control_api::ids::BrokerId;
+use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataImage;
 use control_api::secured::SecretSource;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -97,6 +97,8 @@ pub struct Shard<I: Io> {
     foreign_appends: Rc<ForeignAppends<I>>,
     pub(crate) peers: Rc<Peers<I>>,
     pub(crate) placement: Placement,
+    /// Deleted topics of which this shard still holds partitions.
+    deleted_topics: RefCell<BTreeSet<TopicId>>,
     image: RefCell<Arc<MetadataImage>>,
     /// Whether the metadata shows this very process in service.
     registered: Cell<bool>,
@@ -142,6 +144,7 @@ impl<I: Io> Shard<I> {
             partitions,
             peers: Peers::new(parts.io.clone(), parts.id, parts.peers, parts.control),
             placement: parts.placement,
+            deleted_topics: RefCell::default(),
             image: RefCell::default(),
             registered: Cell::new(false),
             selects_replicas: Cell::new(false),

@@ -28,7 +28,7 @@ struct Table {
 #[derive(Default)]
 struct Topic {
     replicas: BTreeMap<i32, Replica>,
-    /// The shards that have seen the topic's deletion. The others may still act on earlier metadata.
+    /// The shards that have seen the topic's deletion and are done with its files. The others may still act on them.
     deleted_on: BTreeSet<ShardId>,
 }
 

@@ -95,7 +95,8 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
         leave_topic(shard, &route, fate);
     }
     for topic in &metadata.deleted {
-        shard.placement.forget(*topic, shard.id);
+        shard.deleted_topics.borrow_mut().insert(*topic);
+        forget_if_released(shard, *topic);
     }
     if metadata.complete && !was_complete {
         image
@@ -497,6 +498,7 @@ async fn leave<I: Io>(
         tracing::error!(directory = %directory.display(), ?fate, %error, "cannot delete the partition's files or move them to stray/");
     }
     let left = shard.held.borrow_mut().remove(&key);
+    forget_if_released(&shard, key.topic);
     let Some(Held::Leaving(Some(since))) = left else {
         return;
     };
@@ -510,6 +512,15 @@ async fn leave<I: Io>(
             renew_slot(&shard, &route, key);
         }
         None => shard.openings.end(since, key),
+    }
+}
+
+/// A deleted topic keeps its placement while this shard works on its files. Otherwise another shard would take them for strays.
+fn forget_if_released<I: Io>(shard: &Shard<I>, topic: TopicId) {
+    let [first, last] = [0, i32::MAX].map(|partition| PartitionKey { topic, partition });
+    let is_held = shard.held.borrow().range(first..=last).next().is_some();
+    if !is_held && shard.deleted_topics.borrow_mut().remove(&topic) {
+        shard.placement.forget(topic, shard.id);
     }
 }
 

@@ -505,12 +505,18 @@ fn only_an_operation_without_progress_is_hung() {
             sleep(&io, 60_000).await;
             assert_eq!(polls_until_hung(&io, &log, 20).await, Some(5));
             world.hang_disk(HOST, false);
-            world.slow_disk(HOST, 500);
+            // The slowest flush then takes 3.6 s, just short of a hang, and some write is pending at every poll.
+            world.slow_disk(HOST, 120);
             sleep(&io, 100).await;
-            for number in log.log_end().0 as usize / 2..BATCHES + 30 {
-                follow(&log, &batch(number)).await.unwrap();
-                assert_eq!(polls_until_hung(&io, &log, 1).await, None, "slow");
-            }
+            let (first, user) = (log.log_end(), log.clone());
+            io.spawn(async move {
+                for number in first.0 as usize / 2.. {
+                    follow(&user, &batch(number)).await.unwrap();
+                    user.flush().await.unwrap();
+                }
+            });
+            assert_eq!(polls_until_hung(&io, &log, 30).await, None, "slow");
+            assert!(log.log_end().0 > first.0 + 60);
         })
         .unwrap();
     }

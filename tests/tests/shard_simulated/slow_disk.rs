@@ -199,12 +199,12 @@ fn batches_that_wait_for_memory_keep_no_other_partition_waiting() {
 
 #[test]
 fn logs_that_wait_for_their_turn_to_be_opened_are_not_reported_as_stalled() {
-    const LOGS: usize = 160;
+    const LOGS: usize = 400;
     let world = World::new(1, 1);
     let (_io, process) = world.boot_process("broker", PORT);
     let clients = world.simulation.boot("clients");
     world.pass(&clients, 1_000);
-    world.simulation.slow_disk("broker", 400);
+    world.simulation.slow_disk("broker", 35);
     let replicas = vec![vec![BROKER]; LOGS];
     control::create(
         &mut world.control.borrow_mut(),
