@@ -33,7 +33,7 @@ impl<I: Io> Log<I> {
     }
 
     /// As a follower: takes a batch of the leader's log as it is, with its offsets and epoch, and copies it once. It begins at the log's
-    /// end, or behind it in a log that may have gaps.
+    /// end.
     pub fn append_as_follower(&self, batch: &Batch<'_>) -> Result<Appended, AppendError> {
         let state = &*self.0.state;
         state.may_append()?;
@@ -45,8 +45,8 @@ impl<I: Io> Log<I> {
                 .then_some(header.max_timestamp),
         };
         let newest = state.epochs.borrow().latest();
-        let due = state.config.get().offsets_due(state.progress.log_end());
-        if !due.contains(&stamp.base_offset) || newest.is_some_and(|newest| stamp.epoch < newest) {
+        let due = state.progress.log_end();
+        if stamp.base_offset != due || newest.is_some_and(|newest| stamp.epoch < newest) {
             return Err(AppendError::OutOfOrder);
         }
         let taken = self.append_stamped(batch, stamp, state.io.wall_clock_ms())?;
@@ -154,6 +154,6 @@ impl<I: Io> Log<I> {
         active.bytes() > 0
             && (active.bytes() + bytes as u64 > config.segment_bytes.min(SEGMENT_BYTES_MAX)
                 || next_offset.0 - active.segment.base.0 > i64::from(i32::MAX)
-                || (active.segment).is_past_segment_ms(config.segment_ms, max_timestamp, now_ms))
+                || (active.segment).is_past_segment_ms(config.roll_ms(), max_timestamp, now_ms))
     }
 }

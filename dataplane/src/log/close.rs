@@ -14,6 +14,7 @@ impl<I: Io> Log<I> {
         let (state, writer) = (&*self.0.state, &self.0.writer);
         state.close();
         self.cut_has_ended().await;
+        self.cleaner_has_stopped().await;
         let flushed = self.flush().await;
         writer.quiesce().await;
         writer.leave_journal().await;
@@ -52,6 +53,7 @@ impl<I: Io> Log<I> {
         let (state, writer, allocator) = (&*self.0.state, &self.0.writer, &self.0.allocator);
         state.close();
         self.cut_has_ended().await;
+        self.cleaner_has_stopped().await;
         writer.quiesce().await;
         let _pass = state.file_lock.enter().await;
         state.lifecycle.set(Lifecycle::Deleted);

@@ -14,6 +14,7 @@ use crate::limits::{
     DECOMPRESSED_BYTES_FREE, DECOMPRESSED_BYTES_PER_BYTE, INSPECTED_BYTES_AT_ONCE,
     SNAPPY_BLOCK_BYTES_MAX,
 };
+use crate::log::limits::BATCH_BYTES_MAX;
 
 /// What decompressing takes besides the compressed bytes, so that it can be used again.
 pub struct Decompressor {
@@ -98,6 +99,17 @@ impl Decompressor {
             work: 0,
             left: decompressed_bytes_max(records.len()),
         })
+    }
+
+    /// As [`Decompressor::begin`], for a batch that was accepted. What compaction leaves of it may exceed the ratio that producers may use.
+    pub(crate) fn begin_stored<'a>(
+        &'a mut self,
+        codec: Compression,
+        records: &'a [u8],
+    ) -> io::Result<Decompression<'a>> {
+        let mut decompression = self.begin(codec, records)?;
+        decompression.left = decompressed_bytes_max(BATCH_BYTES_MAX);
+        Ok(decompression)
     }
 }
 

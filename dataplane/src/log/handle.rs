@@ -7,15 +7,14 @@ use std::path::Path;
 use std::rc::Rc;
 
 use control_api::ids::LeaderEpoch;
-use wire::Records;
 
 use crate::io::{Instant, Io};
 use crate::log::checkpointer::Checkpointer;
+use crate::log::cleaner::status::CleanerStatus;
 use crate::log::epochs::EpochStart;
 use crate::log::producers::{ActiveProducer, Producers};
 use crate::log::progress::{LogOwner, Progress, Supply};
 use crate::log::read::batches::Read;
-use crate::log::read::corruption::repair::RepairError;
 use crate::log::read::corruption::scrub::ScrubCursor;
 use crate::log::read::lookup::FoundRecord;
 use crate::log::read::reader::Reader;
@@ -43,6 +42,7 @@ pub(super) struct Parts<I: Io> {
     pub(super) writer: Rc<Writer<I>>,
     pub(super) reader: Rc<Reader<I>>,
     pub(super) checkpointer: Checkpointer<I>,
+    pub(super) cleaner: CleanerStatus,
     pub(super) producers: RefCell<Producers>,
     pub(super) loss: Cell<Option<Loss>>,
     opened_clean: bool,
@@ -87,6 +87,7 @@ impl<I: Io> Log<I> {
             allocator,
             writer,
             checkpointer,
+            cleaner: CleanerStatus::new(found.cleaner),
             producers: RefCell::new(found.producers),
             loss: Cell::new(found.loss),
             opened_clean: found.clean,
@@ -218,6 +219,15 @@ impl<I: Io> Log<I> {
         self.0.checkpointer.uncovered_bytes()
     }
 
+    /// A job ends soon after the log was closed or a truncation began.
+    pub(super) async fn cleaner_has_stopped(&self) {
+        let is_running = &self.0.cleaner.is_running;
+        if is_running.get() {
+            self.0.state.changed.notify();
+            self.0.state.until(|| !is_running.get()).await;
+        }
+    }
+
     // Health.
 
     pub fn is_poisoned(&self) -> bool {
@@ -340,15 +350,18 @@ impl<I: Io> Log<I> {
         &self,
         timestamp: i64,
     ) -> Result<Option<FoundRecord>, ReadError> {
-        self.0.reader.offset_for_timestamp(timestamp).await
+        let reader = &self.0.reader;
+        (reader.despite_swaps(|| reader.offset_for_timestamp(timestamp))).await
     }
 
     pub async fn max_timestamp(&self) -> Result<Option<FoundRecord>, ReadError> {
-        self.0.reader.max_timestamp().await
+        let reader = &self.0.reader;
+        reader.despite_swaps(|| reader.max_timestamp()).await
     }
 
     pub async fn max_timestamp_to_log_end(&self) -> Result<Option<FoundRecord>, ReadError> {
-        self.0.reader.max_timestamp_to_log_end().await
+        let reader = &self.0.reader;
+        (reader.despite_swaps(|| reader.max_timestamp_to_log_end())).await
     }
 
     pub fn set_name(&self, name: String) {
@@ -373,9 +386,5 @@ impl<I: Io> Log<I> {
 
     pub async fn recheck_corrupt_ranges(&self, bytes_max: u64) -> io::Result<()> {
         self.0.reader.recheck_corrupt_ranges(bytes_max).await
-    }
-
-    pub async fn repair(&self, records: &Records<'_>) -> Result<u64, RepairError> {
-        self.0.reader.repair(records).await
     }
 }

@@ -173,6 +173,19 @@ pub const SHORTAGE_RETRY_MS: u64 = 100;
 /// After this long without success it takes no more batches.
 pub const SHORTAGE_STALL_MS: u64 = 2_000;
 
+/// The cleaner reads and writes this much at a time, with so many reads in flight.
+pub const CLEANER_CHUNK_BYTES: usize = 512 * 1024;
+pub const CLEANER_READS_AHEAD: usize = 3;
+
+/// It merges at most this many segments at once, because deleting them holds up checkpoints and seals.
+pub const CLEANER_MERGED_SEGMENTS_MAX: usize = 256;
+
+/// With `retention.ms`, it merges only within one of this many periods, so a record outlives its retention by at most one of them.
+pub const CLEANER_RETENTION_PERIODS: i64 = 4;
+
+/// It stops writing when less than this is free on the disk.
+pub const CLEANER_FREE_BYTES_MIN: u64 = 32 * 1024 * 1024;
+
 /// Corrupt ranges that one log records.
 pub const CORRUPT_RANGES_MAX: usize = 256;
 

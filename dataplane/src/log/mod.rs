@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! Log (handle.rs)    appends, retention, truncation, closing
+//!   cleaner/         compaction, and the repair of compacted segments
 //!   Checkpointer     the checkpoint and the active segment's index
 //!   read/            Reader: fetches, lookups by time, corrupt ranges
 //!   write/           Writer: unwritten bytes, segment writes, flushes, journal write-back
@@ -21,7 +22,9 @@
 
 mod append;
 mod checkpointer;
+mod cleaner;
 mod close;
+pub(crate) mod compress;
 pub mod decompress;
 mod epochs;
 mod format;
@@ -34,6 +37,7 @@ mod memory;
 mod producers;
 mod progress;
 mod read;
+mod record_stream;
 mod recovery;
 mod retention;
 mod rewind;
@@ -44,7 +48,10 @@ mod truncate;
 mod types;
 mod write;
 
+pub use self::cleaner::types::{CleanError, CleanerLimits, CleaningNeed, PassStats};
 pub use self::epochs::EpochStart;
+pub use self::format::filler::trim_filler;
+pub(crate) use self::format::filler::with_payload;
 pub use self::handle::Log;
 pub use self::memory::notes;
 pub use self::producers::ActiveProducer;

@@ -257,6 +257,12 @@ impl Producers {
             .retain(|_, producer| now_ms.saturating_sub(producer.last_ms) < expiration_ms);
     }
 
+    /// The base offsets of all remembered batches.
+    pub(crate) fn batch_offsets(&self) -> BTreeSet<Offset> {
+        let batches = self.states.values().flat_map(|producer| &producer.batches);
+        batches.map(|batch| batch.base_offset).collect()
+    }
+
     pub(crate) fn knows(&self, producer_id: i64) -> bool {
         self.states.contains_key(&producer_id)
     }

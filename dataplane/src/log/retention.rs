@@ -22,13 +22,14 @@ impl<I: Io> Log<I> {
             .producers
             .borrow_mut()
             .expire(now_ms, config.producer_expiration_ms);
-        // A truncation replaces the segments, and may begin at any await.
-        let must_wait = || self.0.state.is_closed() || self.is_being_cut();
+        // A truncation or the cleaner replaces the segments, and may begin at any await.
+        let must_wait =
+            || self.0.state.is_closed() || self.is_being_cut() || self.0.cleaner.is_running.get();
         if must_wait() {
             return Ok(0);
         }
         self.0.allocator.give_back_unwanted().await;
-        if config.retention_ms >= 0 {
+        if config.retention_ms >= 0 || config.compaction.is_some() {
             for segment in self.0.state.segments.snapshot() {
                 segment.load_changed_ms(&self.0.state.io).await;
             }

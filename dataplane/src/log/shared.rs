@@ -115,6 +115,11 @@ impl LogShared {
         self.counts.take()
     }
 
+    /// Changes whenever a log of the shard appends.
+    pub(crate) fn appended_bytes(&self) -> u64 {
+        self.counts.get().appended_bytes
+    }
+
     #[inline]
     pub(crate) fn count(&self, update: impl FnOnce(&mut WriteCounts)) {
         let mut counts = self.counts.get();

@@ -26,7 +26,8 @@ use crate::log::state::Lifecycle;
 use crate::log::types::{LogError, Offset, ReadError, is_shortage, never_passes};
 
 impl<I: Io> Log<I> {
-    /// Removes every batch that ends behind `to`; returns where the log ends then: at `to`, or before the batch or the gap that `to` lies in.
+    /// Removes every batch that ends behind `to`; returns where the log ends then: at `to`, before the batch that `to` lies in, or at the log
+    /// start if `to` lies in the cleaned part.
     /// Nothing is appended meanwhile. What fails between poisons the log, whose files recovery then finds in order. To be awaited to its end,
     /// as is [`Log::begin_at`]: a log that is half cut takes nothing more.
     pub async fn truncate(&self, to: Offset) -> Result<Offset, LogError> {
@@ -81,6 +82,7 @@ impl<I: Io> Log<I> {
 
     /// Waits until nothing is on its way to the files, and keeps checkpoints and retention out.
     async fn exclude_writers(&self) -> Result<Pass, LogError> {
+        self.cleaner_has_stopped().await;
         self.flush().await?;
         self.0.writer.quiesce().await;
         let guard = self.0.state.file_lock.enter().await;
@@ -116,6 +118,12 @@ impl<I: Io> Log<I> {
     async fn truncate_quiet(&self, to: Offset) -> Result<Offset, LogError> {
         let _guard = self.exclude_writers().await?;
         if to <= self.log_start() {
+            return self.restart_at(self.log_start()).await;
+        }
+        // The records that the removed ones superseded are gone, so only another replica can supply what is left.
+        if to < self.0.cleaner.planned_end() {
+            let directory = self.0.state.directory.display();
+            tracing::warn!(%directory, %to, "the truncation reaches into compacted records; discarding the log");
             return self.restart_at(self.log_start()).await;
         }
         let locate = async || self.first_removed_batch(to).await.map_err(unreadable);
@@ -170,10 +178,6 @@ impl<I: Io> Log<I> {
     /// spare recovery work, so a full disk does not hold up that truncation.
     async fn rewind_checkpoint(&self, point: RecoveryPoint) -> io::Result<()> {
         let must_go = self.0.checkpointer.stored_end() > point.offset;
-        if self.config().has_gaps {
-            // The offset at which the log will end is unknown.
-            return self.forget_all_but_the_start().await;
-        }
         if !must_go && !self.wants_checkpoint() {
             return Ok(());
         }
@@ -237,6 +241,7 @@ impl<I: Io> Log<I> {
         parts.reader.forget_positions();
         (parts.checkpointer).reset(found.checkpointed, found.bytes_since_checkpoint);
         parts.producers.replace(found.producers);
+        parts.cleaner.state.replace(found.cleaner);
         parts.loss.set(found.loss);
         Ok(())
     }

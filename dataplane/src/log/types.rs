@@ -2,9 +2,9 @@
 
 use std::fmt;
 use std::io::{self, ErrorKind};
-use std::ops::RangeInclusive;
 
 use control_api::ids::LeaderEpoch;
+use control_api::topic_config::CompactionConfig;
 use wire::BatchHeader;
 
 /// A word of a buffer's notes. The test of their ordering puts loom's in its place.
@@ -40,9 +40,8 @@ pub struct LogConfig {
     pub log_append_time: bool,
     /// `producer.id.expiration.ms`.
     pub producer_expiration_ms: i64,
-    /// Batches may be missing between others, as compaction leaves them. No topic is compacted yet. Elsewhere a batch that does not begin
-    /// where the one before ends is damaged: no CRC covers its offset.
-    pub has_gaps: bool,
+    /// `None` unless `cleanup.policy` includes `compact`.
+    pub compaction: Option<CompactionConfig>,
     /// For opening only: an earlier process had flushed everything before this offset, so a bad batch there is corrupt, not torn.
     pub flushed_before: Offset,
     /// For opening only: an earlier process had this log, so a missing directory means lost records.
@@ -50,14 +49,10 @@ pub struct LogConfig {
 }
 
 impl LogConfig {
-    /// The offsets that a batch may begin with where `next` is the one behind those before it.
-    pub(crate) fn offsets_due(&self, next: Offset) -> RangeInclusive<Offset> {
-        let gap_max = if self.has_gaps {
-            i64::from(i32::MAX)
-        } else {
-            0
-        };
-        next..=Offset(next.0.saturating_add(gap_max))
+    /// The age at which an append rolls the active segment. Only closed segments are cleaned.
+    pub(crate) fn roll_ms(&self) -> i64 {
+        let max_lag_ms = self.compaction.and_then(|it| it.max_lag_ms.try_into().ok());
+        self.segment_ms.min(max_lag_ms.unwrap_or(i64::MAX))
     }
 }
 
@@ -77,7 +72,7 @@ impl Default for LogConfig {
             max_message_bytes: 1_048_588,
             log_append_time: false,
             producer_expiration_ms: 24 * 3_600_000,
-            has_gaps: false,
+            compaction: None,
             flushed_before: Offset(0),
             existed_before: false,
         }

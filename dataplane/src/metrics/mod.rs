@@ -2,6 +2,7 @@
 //!
 //! Names follow what Kafka dashboards already query where such a name exists; our own start with `millrace_`.
 
+pub mod cleaner;
 pub mod corruption;
 pub mod health;
 pub(crate) mod page;
@@ -11,6 +12,7 @@ pub mod requests;
 pub mod sends;
 mod writes;
 
+use self::cleaner::CleanerFamilies;
 use self::corruption::CorruptionFamilies;
 use self::partitions::PartitionFamilies;
 use self::replicas::{ReplicaFamilies, ReplicaShare};
@@ -78,6 +80,7 @@ pub struct Metrics {
     topic_fetches: RequestFamilies,
     pub partitions: PartitionFamilies,
     pub replicas: ReplicaFamilies,
+    pub cleaner: CleanerFamilies,
     pub corruption: CorruptionFamilies,
     pub writes: WriteFamilies,
     pub sends: SendFamilies,
@@ -197,6 +200,7 @@ impl Metrics {
             topic_fetches: RequestFamilies::fetch(&registry)?,
             partitions,
             replicas: ReplicaFamilies::new(&registry)?,
+            cleaner: CleanerFamilies::new(&registry)?,
             corruption: CorruptionFamilies::new(&registry)?,
             writes: WriteFamilies::new(&registry)?,
             sends: SendFamilies::new(&registry)?,

@@ -6,6 +6,8 @@ mod adding_replicas;
 pub mod answer_memory;
 pub mod append;
 pub mod batch_checks;
+mod cleaned_offsets;
+mod compaction;
 mod completeness;
 mod deletion;
 mod errors;
@@ -29,6 +31,7 @@ pub mod watermark;
 
 pub use crate::log::ActiveProducer;
 
+pub use self::compaction::CleaningProgress;
 pub use self::leadership::{FetchWaiter, Followers, Leadership};
 pub use self::offsets::{EpochEnd, EpochQuery, ListedOffset, OffsetQuery};
 pub use self::truncation_guard::Permission;
@@ -40,6 +43,7 @@ use crate::log::{
     Read, ReadError, Supply, WaitError,
 };
 use crate::metrics::partitions::{PartitionFamilies, PartitionMetrics, PartitionOffsets};
+use crate::partition::cleaned_offsets::CleanedOffsets;
 use crate::partition::interruption::Interruption;
 use crate::partition::leadership::SuccessorDeletion;
 use crate::partition::news::Subscription;
@@ -89,6 +93,7 @@ pub struct Partition<I: Io> {
     elected_at: Cell<Instant>,
     /// As a leader: DeleteRecords may have been acknowledged up to here.
     deleted_before: Cell<Offset>,
+    cleaned_by: CleanedOffsets,
     metrics: Arc<PartitionMetrics>,
 }
 
@@ -123,6 +128,7 @@ impl<I: Io> Partition<I> {
             successor_deletion: Cell::new(None),
             elected_at: Cell::default(),
             deleted_before: Cell::default(),
+            cleaned_by: CleanedOffsets::default(),
             metrics,
         }))
     }
@@ -185,6 +191,7 @@ impl<I: Io> Partition<I> {
         if starts && self.leadership.epoch() > LeaderEpoch(0) {
             self.elected_at.set(self.io.now());
             self.deleted_before.set(self.log_start());
+            self.log.limit_tombstone_floor();
             let refused = ErrorCode::NotLeaderOrFollower;
             self.interruption.over(refused, self.io.now());
         }

@@ -14,6 +14,7 @@ use super::protocol::Refusal;
 use crate::io::Instant;
 use crate::limits::return_ms;
 use crate::log::Offset;
+use crate::partition::CleaningProgress;
 use crate::partition::watermark::{Stored, Watermark};
 
 /// A follower that refused is asked again after so long: its metadata, or its log, is on its way.
@@ -30,6 +31,7 @@ pub struct Feed {
     told: Offset,
     /// The log start that was sent last.
     told_start: Offset,
+    told_cleaning: Option<CleaningProgress>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +64,7 @@ impl Default for Feed {
             state: State::New,
             told: Offset(0),
             told_start: Offset(0),
+            told_cleaning: None,
         }
     }
 }
@@ -112,6 +115,7 @@ impl Feed {
         if asked {
             self.state = State::Sending { next: log_end };
             (self.told, self.told_start) = (Offset(0), Offset(0));
+            self.told_cleaning = None;
         }
         asked
     }
@@ -136,6 +140,12 @@ impl Feed {
 
     pub fn told_start(&mut self, log_start: Offset) {
         self.told_start = log_start;
+    }
+
+    /// Whether this is news to the follower. It then counts as sent.
+    pub fn tells_cleaning(&mut self, progress: CleaningProgress) -> bool {
+        matches!(self.state, State::Sending { .. })
+            && self.told_cleaning.replace(progress) != Some(progress)
     }
 
     /// It may have lost what it had, and is asked anew where its log ends.

@@ -15,6 +15,8 @@
 //!    |<------------- Resend: a corrupt batch's offset -|      from feature level 8 on
 //!    | Repair: the batches from there on ------------->|
 //!    |<------------ Redirect: open it on that shard ---|      from feature level 9 on, in place of Opened
+//!    | Cleaning: tombstone floor, cleaned offset ----->|      from feature level 9 on, once a log was compacted
+//!    |<------------------- Cleaned: its cleaned offset |
 //!    |<---- Refused: the slot is over, the leader may open another
 //! ```
 //! Frames are decoded where they lie, and every length is bounded by what is left of the frame.
@@ -24,6 +26,7 @@ use wire::{DecodeError, Reader, Records};
 
 use crate::log::limits::EPOCHS_MAX;
 use crate::log::{EpochStart, Offset};
+use crate::partition::CleaningProgress;
 use crate::partition::watermark::Stored;
 
 /// Told in the handshake; another one is refused.
@@ -60,6 +63,11 @@ pub enum ToFollower<'a> {
     Delete { slot: Slot, before: Offset },
     /// Whole batches that the follower asked for, to replace its corrupt ones.
     Repair { slot: Slot, records: Records<'a> },
+    /// How far compaction has come. It precedes the batches that were read after it.
+    Cleaning {
+        slot: Slot,
+        progress: CleaningProgress,
+    },
     /// Nothing more comes for this slot.
     Close { slot: Slot },
 }
@@ -90,6 +98,11 @@ pub enum ToLeader {
     Resend {
         slot: Slot,
         from: Offset,
+    },
+    /// The follower has durably compacted its log up to this offset.
+    Cleaned {
+        slot: Slot,
+        cleaned: Offset,
     },
     /// Another shard of the follower holds the partition, and the slot is over.
     Redirect {
@@ -133,6 +146,7 @@ const CLOSE: u8 = 5;
 const BEGIN: u8 = 6;
 const DELETE: u8 = 7;
 const REPAIR: u8 = 8;
+const CLEANING: u8 = 9;
 const OPENED: u8 = 65;
 const READY: u8 = 66;
 const STORED: u8 = 67;
@@ -141,6 +155,7 @@ const DELETED: u8 = 69;
 const RESEND: u8 = 70;
 const OPENED_WITHOUT_PREFIX: u8 = 71;
 const REDIRECT: u8 = 72;
+const CLEANED: u8 = 73;
 
 /// Writes one frame behind what is there; `spliced` bytes of it follow from elsewhere.
 struct FrameWriter<'b> {
@@ -227,6 +242,10 @@ impl ToFollower<'_> {
                     .u32(slot.0)
                     .end();
             }
+            ToFollower::Cleaning { slot, progress } => {
+                let frame = FrameWriter::new(bytes, CLEANING, 0).u32(slot.0);
+                frame.offset(progress.floor).offset(progress.cleaned).end();
+            }
             ToFollower::Close { slot } => FrameWriter::new(bytes, CLOSE, 0).u32(slot.0).end(),
         }
     }
@@ -242,6 +261,7 @@ impl<'a> ToFollower<'a> {
             | ToFollower::Progress { slot, .. }
             | ToFollower::Delete { slot, .. }
             | ToFollower::Repair { slot, .. }
+            | ToFollower::Cleaning { slot, .. }
             | ToFollower::Close { slot } => *slot,
         }
     }
@@ -281,6 +301,13 @@ impl<'a> ToFollower<'a> {
             REPAIR => ToFollower::Repair {
                 slot,
                 records: reader.read_records(reader.remaining())?,
+            },
+            CLEANING => ToFollower::Cleaning {
+                slot,
+                progress: CleaningProgress {
+                    floor: offset(reader)?,
+                    cleaned: offset(reader)?,
+                },
             },
             CLOSE => ToFollower::Close { slot },
             other => return Err(ProtocolError::Kind(other)),
@@ -335,6 +362,10 @@ impl ToLeader {
                 let frame = FrameWriter::new(bytes, RESEND, 0);
                 frame.u32(slot.0).offset(*from).end();
             }
+            ToLeader::Cleaned { slot, cleaned } => {
+                let frame = FrameWriter::new(bytes, CLEANED, 0);
+                frame.u32(slot.0).offset(*cleaned).end();
+            }
             ToLeader::Redirect { slot, shard } => {
                 let frame = FrameWriter::new(bytes, REDIRECT, 0);
                 frame.u32(slot.0).u32(*shard).end();
@@ -387,6 +418,10 @@ impl ToLeader {
             RESEND => ToLeader::Resend {
                 slot: slot(reader)?,
                 from: offset(reader)?,
+            },
+            CLEANED => ToLeader::Cleaned {
+                slot: slot(reader)?,
+                cleaned: offset(reader)?,
             },
             REDIRECT => ToLeader::Redirect {
                 slot: slot(reader)?,

@@ -19,7 +19,7 @@ use super::protocol::{ProtocolError, Refusal, STORED_MAX, Slot, ToFollower, ToLe
 use super::repair::Repair;
 use crate::connection::frame::FrameError;
 use crate::io::{Gather, GatherPart, Io};
-use crate::log::{AppendError, LogError, Offset};
+use crate::log::{AppendError, LogError, Offset, trim_filler};
 use crate::metrics::health::ReplicaEvent;
 use crate::partition::news::{News, Subscription};
 use crate::partition::routes::PartitionKey;
@@ -64,6 +64,9 @@ struct Followed<I: Io> {
     /// The leader is not told what is stored.
     is_silent: Cell<bool>,
     repair: Repair,
+    /// The leader wants to know the cleaned offset, and was last told this one.
+    reports_cleaned: Cell<bool>,
+    told_cleaned: Cell<Option<Offset>>,
     subscription: Rc<Subscription>,
 }
 
@@ -170,6 +173,15 @@ impl<I: Io> Receiver<I> {
                 }
                 Ok(())
             }
+            ToFollower::Cleaning { progress, .. } => {
+                followed.check_append()?;
+                if !followed.done(Box::pin(followed.partition.follow_cleaning(progress)).await)? {
+                    return Err(Refusal::NotYet);
+                }
+                followed.reports_cleaned.set(true);
+                followed.subscription.tell();
+                Ok(())
+            }
             ToFollower::Close { .. } => {
                 self.close(slot);
                 Ok(())
@@ -200,6 +212,8 @@ impl<I: Io> Receiver<I> {
             following: Cell::new(following),
             is_silent: Cell::new(false),
             repair: Repair::default(),
+            reports_cleaned: Cell::new(false),
+            told_cleaned: Cell::new(None),
             subscription,
         };
         self.slots.borrow_mut().insert(slot, Rc::new(followed));
@@ -324,6 +338,9 @@ impl<I: Io> Receiver<I> {
                     ToLeader::Refused { slot, refusal }.write(&mut message.inline);
                 } else {
                     stored.extend(followed.report().map(|news| (slot, news)));
+                    if let Some(cleaned) = followed.report_cleaned() {
+                        ToLeader::Cleaned { slot, cleaned }.write(&mut message.inline);
+                    }
                     if let Some(from) = self.repair_request(&followed) {
                         ToLeader::Resend { slot, from }.write(&mut message.inline);
                     }
@@ -393,6 +410,7 @@ impl<I: Io> Followed<I> {
                 (header.base_offset < log_start.0) && log_start.0 <= header.last_offset();
             match holds_start && self.partition.log_end() == log_start {
                 true => self.append_first(&batch, log_start).await?,
+                false if header.records_count == 0 => Box::pin(self.append_rest(&batch)).await?,
                 false => self.append_batch(&batch).await?,
             }
         }
@@ -411,6 +429,16 @@ impl<I: Io> Followed<I> {
         self.is_silent.set(false);
         self.subscription.tell();
         Ok(())
+    }
+
+    /// The leader may have compacted the offsets around this log's end into one filler.
+    async fn append_rest(&self, batch: &Batch<'_>) -> Result<(), Refusal> {
+        let Some(rest) = trim_filler(&batch.header, self.partition.log_end().0) else {
+            return self.append_batch(batch).await;
+        };
+        tracing::debug!(partition = %self.partition.identity(), "trimmed a filler");
+        let rest = Batch::first(&Records::from_slice(&rest)).map_err(|_| Refusal::Failed)?;
+        self.append_batch(&rest).await
     }
 
     async fn append_batch(&self, batch: &Batch<'_>) -> Result<(), Refusal> {
@@ -433,6 +461,14 @@ impl<I: Io> Followed<I> {
                 }
             }
         }
+    }
+
+    fn report_cleaned(&self) -> Option<Offset> {
+        if !self.reports_cleaned.get() || self.check_append().is_err() {
+            return None;
+        }
+        let cleaned = Some(self.partition.cleaned());
+        cleaned.filter(|_| self.told_cleaned.replace(cleaned) != cleaned)
     }
 
     /// What the leader does not know yet of this log.

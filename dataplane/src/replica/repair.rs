@@ -23,6 +23,9 @@ pub(super) struct Repair {
 impl Repair {
     /// The offset to ask the leader for now, if any.
     pub(super) fn request<I: Io>(&self, partition: &Partition<I>, io: &I) -> Option<Offset> {
+        if let Some(from) = partition.take_repair_request() {
+            return Some(from);
+        }
         let ranges = partition.corrupt_ranges();
         if ranges.is_empty() || io.now() < self.next_request.get() {
             return None;

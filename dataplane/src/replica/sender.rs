@@ -305,6 +305,12 @@ impl<I: Io> Sender<I> {
             let (slot, before) = (fed.slot.get(), log_start);
             add(&ToFollower::Delete { slot, before }, message);
         }
+        if let Some(progress) = partition.cleaning_progress()
+            && fed.change(|feed| feed.tells_cleaning(progress))
+        {
+            let slot = fed.slot.get();
+            add(&ToFollower::Cleaning { slot, progress }, message);
+        }
         let next = (fed.feed.get()).next(partition.log_end(), high_watermark, self.io.now());
         match next {
             Step::Open => {
@@ -314,6 +320,7 @@ impl<I: Io> Sender<I> {
                 slots.remove(&before);
                 slots.insert(slot, number);
                 fed.change(Feed::opening);
+                partition.note_cleaned(fed.epoch, self.follower, None);
                 let open = ToFollower::Open {
                     slot,
                     topic: fed.key.topic,
@@ -515,6 +522,11 @@ impl<I: Io> Sender<I> {
             ToLeader::Deleted { slot, log_start } => {
                 if let Some(fed) = self.with_slot(slot) {
                     fed.partition.deleted(fed.epoch, self.follower, log_start);
+                }
+            }
+            ToLeader::Cleaned { slot, cleaned } => {
+                if let Some(fed) = self.with_slot(slot) {
+                    (fed.partition).note_cleaned(fed.epoch, self.follower, Some(cleaned));
                 }
             }
             ToLeader::Resend { slot, from } => {

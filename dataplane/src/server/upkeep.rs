@@ -1,9 +1,10 @@
-//! What a shard does by the clock: metrics, idle connections, checkpoints and retention.
+//! What a shard does by the clock: metrics, idle connections, checkpoints, retention and compaction.
 
 use crate::io::{Instant, Io};
 use crate::limits::RETENTION_CHECK_MS;
 use crate::partition::PartitionIdentity;
 use crate::server::clients::Clients;
+use crate::shard::cleaner::Cleaner;
 use crate::shard::{Shard, standing};
 use std::rc::Rc;
 
@@ -20,9 +21,11 @@ pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
         shard, connections, ..
     } = &*clients;
     shard.io.spawn(keep_files(shard.clone()));
+    let cleaner = Cleaner::new(shard.clone());
     while !shard.stopping.get() {
         shard.io.sleep_until(shard.io.now().after_ms(TICK_MS)).await;
         publish_metrics(&clients);
+        cleaner.tick();
         connections.end_hoarder(&shard.io);
         if let Some(idle_ms_max) = clients.connections_idle_ms_max {
             connections.end_idle(&shard.io, idle_ms_max);

@@ -4,6 +4,7 @@
 //! placement table. What runs on it is above: `server` takes its messages and serves its clients.
 
 pub mod calls;
+pub(crate) mod cleaner;
 pub mod consumer_question;
 pub mod group_question;
 pub(crate) mod health;

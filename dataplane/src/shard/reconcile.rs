@@ -577,6 +577,7 @@ fn log_config(config: &TopicConfig) -> LogConfig {
         max_message_bytes: config.max_message_bytes as usize,
         log_append_time: config.message_timestamp_type == TimestampType::LogAppendTime,
         producer_expiration_ms: i64::from(config.producer_expiration_ms),
+        compaction: config.compaction,
         ..LogConfig::default()
     }
 }

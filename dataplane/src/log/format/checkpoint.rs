@@ -19,6 +19,7 @@ use control_api::ids::LeaderEpoch;
 
 use crate::log::epochs::{EpochStart, Epochs};
 use crate::log::format::codec::{CodecError, Decoder, Encoder};
+use crate::log::format::index::Index;
 use crate::log::limits::{EPOCHS_MAX, PRODUCER_BATCHES, PRODUCERS_MAX, SEGMENTS_MAX};
 use crate::log::producers::{Producer, ProducerBatch, Producers};
 use crate::log::types::Offset;
@@ -49,6 +50,20 @@ pub(crate) struct SegmentSummary {
     pub(crate) bytes: u64,
     pub(crate) max_timestamp: i64,
     pub(crate) max_timestamp_offset: Offset,
+}
+
+impl SegmentSummary {
+    /// Of the batches that an index covers.
+    pub(crate) fn of(index: &Index) -> SegmentSummary {
+        let (max_timestamp, max_timestamp_offset) = index.max_timestamp();
+        SegmentSummary {
+            base: index.base(),
+            next: index.next_offset(),
+            bytes: index.covered_bytes(),
+            max_timestamp,
+            max_timestamp_offset,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,9 @@
 //! The stored forms of a log: checkpoints, indexes, markers and batch headers.
 
 pub(crate) mod checkpoint;
+pub(crate) mod cleaner_state;
 pub(crate) mod codec;
+pub(crate) mod filler;
 pub(crate) mod index;
 pub(crate) mod stamp;
 pub(crate) mod start_marker;

@@ -23,7 +23,7 @@ use crate::log::read::window::Window;
 use crate::log::segments::scan::{read_exactly, read_until_error};
 use crate::log::segments::segment::Segment;
 use crate::log::types::{Bound, Boundary, Offset, ReadError, block_ceil, block_floor};
-use crate::task::pace::Pace;
+use crate::task::pace::{Pace, give_way};
 
 /// Whole batches, back to back, and the log's offsets when they were read.
 #[derive(Debug)]
@@ -36,6 +36,8 @@ pub struct Read {
     pub log_start: Offset,
     /// The last stable offset; equal to the high watermark while there are no transactions.
     pub last_stable: Offset,
+    /// It has batches, and compaction has emptied them all.
+    is_emptied: bool,
 }
 
 /// A batch's place.
@@ -62,7 +64,28 @@ impl<I: Io> BatchLocation<I> {
 impl<I: Io> Reader<I> {
     /// Batches from the one that holds `from` on, at most `bytes_max` bytes, below `bound`. With `at_least_one` the first is
     /// returned whole even if it is larger. Empty when there is nothing below the bound yet.
+    ///
+    /// Some clients stop at a response without records, so a read up to the high watermark skips empty batches to avoid one.
     pub(crate) async fn read(
+        &self,
+        mut from: Offset,
+        bytes_max: usize,
+        at_least_one: bool,
+        bound: Bound,
+    ) -> Result<Read, ReadError> {
+        loop {
+            let read = self.despite_swaps(|| self.read_once(from, bytes_max, at_least_one, bound));
+            let read = read.await?;
+            let skips = bound == Bound::HighWatermark && read.next_offset < read.high_watermark;
+            if !read.is_emptied || !skips {
+                return Ok(read);
+            }
+            from = read.next_offset;
+            give_way().await;
+        }
+    }
+
+    async fn read_once(
         &self,
         from: Offset,
         bytes_max: usize,
@@ -154,7 +177,7 @@ impl<I: Io> Reader<I> {
         let known =
             (!window.is_from_disk(start)).then(|| window.known_end(segment, start, limit, upper));
         let mut end = known.flatten().unwrap_or(place.boundary());
-        let mut pace = Pace::default();
+        let (mut pace, mut is_emptied) = (Pace::default(), end.position == start);
         while let Some((header, next)) = window.checked_header(log, segment, end) {
             if header.base_offset >= upper.0 || next.position > limit {
                 break;
@@ -166,21 +189,23 @@ impl<I: Io> Reader<I> {
                 let bytes = (next.position - end.position) as usize;
                 pace.steps(1 + bytes / CRC_BYTES_PER_STEP).await;
             }
+            is_emptied &= header.records_count == 0;
             end = next;
         }
         if end.position == start {
             return Ok(None);
         }
-        // A truncation may have put other batches at this position.
-        if self.corruption.generation() == generation {
+        // A truncation or the cleaner may have put other batches at this position.
+        if self.corruption.generation() == generation && log.segments.is_live(segment) {
             let mut read_ends = self.read_ends.borrow_mut();
             read_ends.note(end.offset, segment.base, end.position);
         }
         let (slices, bytes) = (window.slices(start..end.position), end.position - start);
-        Ok(Some(self.answer(slices, bytes as usize, end.offset)))
+        let read = self.answer(slices, bytes as usize, end.offset);
+        Ok(Some(Read { is_emptied, ..read }))
     }
 
-    /// The batch or the corrupt range that holds an offset below the log's end, or the first batch behind the gap that it lies in.
+    /// The batch or the corrupt range that holds an offset below the log's end.
     pub(crate) async fn locate(&self, offset: Offset) -> Result<BatchLocation<I>, ReadError> {
         let segment = self.state.segments.containing(offset);
         if let Some(position) = self.read_ends.borrow().find(offset, segment.base) {
@@ -223,6 +248,8 @@ impl<I: Io> Reader<I> {
         let bytes = segment.bytes.get();
         let index = match segment.load_index(&self.state.io, bytes).await? {
             Some(index) if index.covered_bytes() == bytes => index,
+            // Its files were deleted meanwhile.
+            _ if !self.state.segments.is_live(segment) => return Err(ReadError::NotKnownYet),
             _ => self.rebuild_index(segment).await?,
         };
         segment.index.replace(Some(index));
@@ -448,6 +475,7 @@ impl<I: Io> Reader<I> {
             high_watermark,
             log_start,
             last_stable: high_watermark,
+            is_emptied: false,
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::io::Io;
 use crate::log::limits::READ_ENDS_MAX;
 use crate::log::read::corruption::ranges::Corruption;
 use crate::log::state::LogState;
-use crate::log::types::Offset;
+use crate::log::types::{Offset, ReadError};
 use crate::log::write::writer::Writer;
 
 pub(crate) struct Reader<I: Io> {
@@ -28,7 +28,21 @@ impl<I: Io> Reader<I> {
         })
     }
 
-    /// After a truncation, other batches may lie at the remembered positions.
+    /// Repeats a read that fails while the cleaner replaces segments: its file may have gone.
+    pub(crate) async fn despite_swaps<T, F: Future<Output = Result<T, ReadError>>>(
+        &self,
+        read: impl Fn() -> F,
+    ) -> Result<T, ReadError> {
+        loop {
+            let swaps = self.state.segments.swaps();
+            let result = read().await;
+            if result.is_ok() || self.state.segments.swaps() == swaps {
+                return result;
+            }
+        }
+    }
+
+    /// After a truncation or a swap, other batches may lie at the remembered positions.
     pub(crate) fn forget_positions(&self) {
         self.read_ends.take();
     }

@@ -1,14 +1,16 @@
-//! Finds one record inside a batch by its timestamp: the only place where the log looks into records.
+//! Finds one record inside a batch by its timestamp.
 //!
 //! Compressed records are decompressed step by step, while other tasks have their turns. A batch that is not what its codec says,
 //! which only an older version can have stored, is answered for by its header.
 
-use wire::{BatchHeader, RecordWalk, TimestampType};
+use std::io;
 
-use crate::limits::INSPECTED_BYTES_AT_ONCE;
+use wire::BatchHeader;
+
 use crate::log::decompress::Decompressor;
+use crate::log::record_stream::RecordStream;
 use crate::log::types::Offset;
-use crate::task::pace;
+use crate::task::pace::Pace;
 
 /// The first record of a batch, from an offset on, with a timestamp of at least `timestamp`; `records` is what follows the header.
 pub(crate) async fn first_at_or_after(
@@ -20,45 +22,26 @@ pub(crate) async fn first_at_or_after(
     if header.max_timestamp < timestamp || header.last_offset() < from.0 {
         return None;
     }
-    let base = Offset(header.base_offset);
-    let whole_batch = (base.max(from), header.max_timestamp);
-    if header.attributes.timestamp_type() == TimestampType::LogAppendTime {
-        return Some(whole_batch);
-    }
-    let skipped = i32::try_from(from.0.saturating_sub(base.0).max(0)).unwrap_or(i32::MAX);
-    match find(header, records, timestamp, skipped).await {
-        Some(found) => found.map(|(delta, found)| {
-            let offset = header.base_offset.saturating_add(i64::from(delta));
-            (Offset(offset), found)
-        }),
-        None => Some(whole_batch),
-    }
+    let whole_batch = (Offset(header.base_offset).max(from), header.max_timestamp);
+    let found = find(header, records, timestamp, from).await;
+    found.unwrap_or(Some(whole_batch))
 }
 
-/// The offset delta and the time of the record, if there is one; nothing at all where the records make no sense before it.
 async fn find(
     header: &BatchHeader,
     records: &[u8],
     timestamp: i64,
-    from: i32,
-) -> Option<Option<(i32, i64)>> {
-    let codec = header.attributes.compression().ok()?;
-    let mut decompressor = Decompressor::default();
-    let mut decompression = decompressor.begin(codec, records).ok()?;
-    let mut walk = RecordWalk::seeking(header, timestamp, from);
-    let mut turn_ends = INSPECTED_BYTES_AT_ONCE;
-    while let Some(bytes) = decompression.step().ok()? {
-        let fed = walk.feed(bytes);
-        if walk.found().is_some() {
-            return Some(walk.found());
+    from: Offset,
+) -> io::Result<Option<(Offset, i64)>> {
+    let (mut decompressor, mut pace) = (Decompressor::default(), Pace::default());
+    let mut records = RecordStream::new(&mut decompressor, header, records)?;
+    while let Some(record) = records.next(|_| ()).await? {
+        if record.offset >= from && record.timestamp >= timestamp {
+            return Ok(Some((record.offset, record.timestamp)));
         }
-        fed.ok()?;
-        if decompression.work() >= turn_ends {
-            turn_ends = decompression.work() + INSPECTED_BYTES_AT_ONCE;
-            pace::give_way().await;
-        }
+        pace.step().await;
     }
-    walk.finish().ok().map(|_| None)
+    Ok(None)
 }
 
 #[cfg(test)]

@@ -23,16 +23,22 @@ use wire::{BatchHeader, TimestampType};
 
 use crate::io::{Io, OpenMode};
 use crate::log::epochs::Epochs;
-use crate::log::format::checkpoint::{CHECKPOINT_FILE, Checkpoint};
+use crate::log::format::checkpoint::Checkpoint;
+use crate::log::format::cleaner_state::CleanerState;
 use crate::log::format::index::Index;
 use crate::log::format::start_marker;
-use crate::log::limits::{CHECKPOINT_BYTES_MAX, KEPT_ZEROS_MAX, TERMINATOR_BYTES};
+use crate::log::limits::{KEPT_ZEROS_MAX, TERMINATOR_BYTES};
 use crate::log::producers::{Producers, Sequenced};
+use crate::log::recovery::cleaned;
+use crate::log::recovery::directory::{
+    SegmentFiles, load_cleaner_state, make_directory_last, read_checkpoint, remove_leftovers,
+};
 use crate::log::recovery::loss::{self, Loss};
 use crate::log::recovery::witness::{self, Witness};
 use crate::log::segments::active::ActiveSegment;
+use crate::log::segments::cleaned::CleanedName;
 use crate::log::segments::scan::Scanner;
-use crate::log::segments::segment::{Segment, base_of, ignore_missing, segment_path};
+use crate::log::segments::segment::{Segment, ignore_missing, segment_path};
 use crate::log::types::{LogConfig, Offset, block_floor, is_shortage};
 
 pub(crate) struct Recovered<I: Io> {
@@ -48,6 +54,7 @@ pub(crate) struct Recovered<I: Io> {
     pub(crate) active: Rc<ActiveSegment<I>>,
     pub(crate) epochs: Epochs,
     pub(crate) producers: Producers,
+    pub(crate) cleaner: CleanerState,
     /// The bytes of the block that the log ends in.
     pub(crate) partial: Vec<u8>,
     /// Log start and end as the stored checkpoint has them.
@@ -89,7 +96,13 @@ pub(crate) async fn recover<I: Io>(
         Loss::Suffix.mark(io, directory).await?;
     }
     let loss = Loss::marked(&names).or((is_missing || is_short).then_some(Loss::Suffix));
-    let recovered = recover_segments(io, directory, config, &names, checkpoint, loss).await?;
+    let mut recovered = recover_segments(io, directory, config, &names, checkpoint, loss).await?;
+    let last_cleaned = recovered.segments.iter().rfind(|it| it.generation > 0);
+    let files_end = last_cleaned.map_or(Offset(0), |segment| segment.next.get());
+    let offsets = recovered.log_start..recovered.log_end;
+    recovered.cleaner = load_cleaner_state(io, directory, &names, offsets, files_end).await?;
+    // Only committed records are cleaned.
+    recovered.high_watermark = recovered.high_watermark.max(recovered.cleaner.planned_end);
     // The witnessed bytes can end inside a batch that was never complete, and that is cut off now.
     let (segment, end) = (recovered.active.segment.base, recovered.active.bytes());
     let first = recovered.segments.front().map_or(segment, |it| it.base);
@@ -108,8 +121,9 @@ async fn recover_segments<I: Io>(
     checkpoint: Option<&Checkpoint>,
     loss: Option<Loss>,
 ) -> io::Result<Recovered<I>> {
-    let mut bases: Vec<Offset> = names.iter().filter_map(|name| base_of(name)).collect();
-    bases.sort_unstable();
+    let files = SegmentFiles::of(names);
+    files.remove_superseded(io, directory).await?;
+    let bases = files.bases();
     let log_start = checkpoint.map(|known| known.log_start);
     let log_start = log_start.or_else(|| start_marker::offsets(names).max());
     let log_start = log_start.unwrap_or_default();
@@ -117,7 +131,7 @@ async fn recover_segments<I: Io>(
         loss,
         names,
         flushed: checkpoint.map_or(log_start, |it| it.recovery.offset),
-        ..Recovery::new(io, directory, config, log_start, from)
+        ..Recovery::new(io, directory, &files, config, log_start, from)
     };
     if checkpoint.is_some() {
         if let Some(recovered) = attempt(checkpoint).run(&bases).await? {
@@ -134,55 +148,6 @@ async fn recover_segments<I: Io>(
     Ok(recovered)
 }
 
-/// Small files that were being replaced, those that waited to be recycled, and indexes whose segments are gone.
-async fn remove_leftovers<I: Io>(io: &I, directory: &Path, names: &[String]) -> io::Result<()> {
-    let is_leftover = |name: &&String| {
-        let index = name.strip_suffix(".index");
-        let segment = index.map(|base| format!("{base}.log"));
-        name.ends_with(".tmp") || segment.is_some_and(|segment| !names.contains(&segment))
-    };
-    for name in names.iter().filter(is_leftover) {
-        ignore_missing(io.remove_file(&directory.join(name)).await)?;
-    }
-    Ok(())
-}
-
-/// A new directory's name, and those of the directories around it, survive the loss of power from here on.
-async fn make_directory_last<I: Io>(io: &I, directory: &Path) -> io::Result<()> {
-    for parent in directory
-        .ancestors()
-        .skip(1)
-        .filter(|parent| !parent.as_os_str().is_empty())
-    {
-        match io.sync_directory(parent).await {
-            // One that we may not open is not one that we made a name in.
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => break,
-            result => result?,
-        }
-    }
-    Ok(())
-}
-
-pub(crate) async fn read_checkpoint<I: Io>(
-    io: &I,
-    directory: &Path,
-) -> io::Result<Option<Checkpoint>> {
-    let path = directory.join(CHECKPOINT_FILE);
-    let bytes = match io.read_file(&path, CHECKPOINT_BYTES_MAX).await {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
-    match Checkpoint::decode(&bytes) {
-        Ok(checkpoint) => Ok(Some(checkpoint)),
-        Err(error) => {
-            let error = error.damage_of(&path)?;
-            tracing::warn!(directory = %directory.display(), %error, "the checkpoint is corrupt; recovering all segments");
-            Ok(None)
-        }
-    }
-}
-
 /// One attempt, with a checkpoint or without.
 struct Recovery<'a, I: Io> {
     io: &'a I,
@@ -195,6 +160,7 @@ struct Recovery<'a, I: Io> {
     loss: Option<Loss>,
     /// The files of the directory.
     names: &'a [String],
+    files: &'a SegmentFiles,
     /// A valid batch lies behind the point where the log ends.
     has_stranded_batch: bool,
     checkpoint: Option<&'a Checkpoint>,
@@ -223,6 +189,7 @@ impl<'a, I: Io> Recovery<'a, I> {
     fn new(
         io: &'a I,
         directory: &'a Path,
+        files: &'a SegmentFiles,
         config: LogConfig,
         log_start: Offset,
         checkpoint: Option<&'a Checkpoint>,
@@ -235,6 +202,7 @@ impl<'a, I: Io> Recovery<'a, I> {
             flushed: log_start,
             loss: None,
             names: &[],
+            files,
             has_stranded_batch: false,
             checkpoint,
             segments: VecDeque::new(),
@@ -262,7 +230,11 @@ impl<'a, I: Io> Recovery<'a, I> {
             if !self.follows(*base) {
                 break;
             }
-            if !self.take_listed(*base).await? && !self.scan(*base).await? {
+            if let Some(name) = self.files.cleaned(*base) {
+                if !self.take_cleaned(name).await? {
+                    break;
+                }
+            } else if !self.take_listed(*base).await? && !self.scan(*base).await? {
                 return Ok(None);
             }
             taken += 1;
@@ -291,10 +263,9 @@ impl<'a, I: Io> Recovery<'a, I> {
         let log_end = last.map_or(self.log_start, |last| last.next.get());
         let lacks_suffix =
             has_stranded_segment || self.has_stranded_batch || log_end < self.flushed;
-        let lacks_prefix = !self.config.has_gaps
-            && first.is_some_and(|it| {
-                it.base > self.log_start && !self.names.contains(&start_marker::name(it.base))
-            });
+        let lacks_prefix = first.is_some_and(|it| {
+            it.base > self.log_start && !self.names.contains(&start_marker::name(it.base))
+        });
         let found = match (lacks_prefix, lacks_suffix) {
             (true, _) => Loss::Prefix,
             (false, true) => Loss::Suffix,
@@ -314,21 +285,9 @@ impl<'a, I: Io> Recovery<'a, I> {
         }
     }
 
-    /// Whether a segment is the next one behind those that were found. Where there may be gaps, the checkpoint says which one is.
+    /// Whether a segment is the next one behind those that were found.
     fn follows(&self, base: Offset) -> bool {
-        let Some(previous) = self.segments.back() else {
-            return true;
-        };
-        let listed = self.checkpoint.and_then(|known| {
-            let bases = known.segments.iter().map(|listed| listed.base);
-            bases
-                .chain([known.recovery.segment])
-                .find(|base| *base > previous.base)
-        });
-        match listed.filter(|_| self.config.has_gaps) {
-            Some(listed) => base == listed,
-            None => self.config.offsets_due(previous.next.get()).contains(&base),
-        }
+        (self.segments.back()).is_none_or(|previous| previous.next.get() == base)
     }
 
     /// The segment that was found last may end below the log start too.
@@ -341,6 +300,26 @@ impl<'a, I: Io> Recovery<'a, I> {
             self.segments.pop_back();
             self.cuts.retain(|cut| !Rc::ptr_eq(&cut.segment, &last));
         }
+    }
+
+    /// Takes a file that the cleaner wrote; false if it is incomplete.
+    async fn take_cleaned(&mut self, name: CleanedName) -> io::Result<bool> {
+        let (io, directory) = (self.io, self.directory);
+        let covering = (self.checkpoint).filter(|known| known.recovery.segment >= name.next);
+        // A truncation that empties the log first moves the recovery point to its start.
+        let is_recovery_point = |known: &Checkpoint| known.recovery.offset == name.base;
+        self.reached_checkpoint |= self.checkpoint.is_some_and(is_recovery_point);
+        let before = (covering.is_none()).then(|| (self.epochs.clone(), self.producers.clone()));
+        let accept =
+            |header: &BatchHeader| self.is_ours(header).then(|| self.note(header)).is_some();
+        let Some(segment) = cleaned::open(io, directory, name, covering, accept).await? else {
+            if let Some(before) = before {
+                (self.epochs, self.producers) = before;
+            }
+            return Ok(false);
+        };
+        self.segments.push_back(Rc::new(segment));
+        Ok(true)
     }
 
     /// Takes a closed segment as the checkpoint lists it, if its file is as long as it says.
@@ -388,7 +367,7 @@ impl<'a, I: Io> Recovery<'a, I> {
                 }
                 self.reached_checkpoint = true;
             }
-            let due = self.config.offsets_due(index.next_offset());
+            let due = index.next_offset()..=index.next_offset();
             let Some(header) = scanner.header(position, due).await? else {
                 break;
             };
@@ -428,7 +407,7 @@ impl<'a, I: Io> Recovery<'a, I> {
             .map_or_else(Vec::new, |bytes| bytes.to_vec());
         let zeros = self.zeros_to_keep(&mut scanner, base, end).await?;
         let first_timestamp = scanner
-            .header(0, self.config.offsets_due(base))
+            .header(0, base..=base)
             .await?
             .filter(|_| end > 0)
             .map(|header| header.max_timestamp);
@@ -474,7 +453,7 @@ impl<'a, I: Io> Recovery<'a, I> {
         };
         let end = position + bytes as u64;
         if end == scanner.file_bytes() {
-            return Ok(self.names.iter().any(|name| base_of(name) == Some(next)));
+            return Ok(self.files.has(next));
         }
         Ok(scanner.header(end, next..=next).await?.is_some())
     }
@@ -494,10 +473,7 @@ impl<'a, I: Io> Recovery<'a, I> {
             return Ok(false);
         };
         let (position, due) = (position + bytes as u64, Offset(header.last_offset() + 1));
-        match scanner
-            .header(position, self.config.offsets_due(due))
-            .await?
-        {
+        match scanner.header(position, due..=due).await? {
             Some(next) if next.partition_leader_epoch < epoch && self.is_ours(&next) => {
                 scanner.is_whole(position, &next).await
             }
@@ -570,7 +546,7 @@ impl<'a, I: Io> Recovery<'a, I> {
     /// Segments that do not follow: kept under another name, for an operator to look at.
     async fn set_aside(&self, bases: &[Offset]) -> io::Result<()> {
         for base in bases {
-            let path = segment_path(self.directory, *base);
+            let path = self.files.path(self.directory, *base);
             tracing::error!(
                 segment = %path.display(),
                 "the segment is not contiguous with the previous one; renaming it to *.log.set-aside"
@@ -590,7 +566,7 @@ impl<'a, I: Io> Recovery<'a, I> {
     /// A deletion that a crash interrupted, or undid.
     async fn remove_deleted(&self) -> io::Result<()> {
         for base in &self.deleted {
-            let path = segment_path(self.directory, *base);
+            let path = self.files.path(self.directory, *base);
             ignore_missing(self.io.remove_file(&path.with_extension("index")).await)?;
             ignore_missing(self.io.remove_file(&path).await)?;
         }
@@ -647,6 +623,7 @@ impl<'a, I: Io> Recovery<'a, I> {
             active: Rc::new(ActiveSegment::of(active, file_bytes)),
             epochs: self.epochs,
             producers: self.producers,
+            cleaner: CleanerState::default(),
             partial: self.partial,
             checkpointed: self.checkpoint.map_or((Offset(-1), Offset(-1)), |known| {
                 (known.log_start, known.recovery.offset)

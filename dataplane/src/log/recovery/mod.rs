@@ -1,5 +1,7 @@
 //! What happens after a crash: `replay` completes the segments, then `loader` finds where each log ends.
 
+mod cleaned;
+mod directory;
 mod journals;
 pub(crate) mod loader;
 pub(crate) mod loss;

@@ -10,6 +10,7 @@ use std::path::Path;
 use crate::io::{Io, OpenMode};
 use crate::log::format::checkpoint::Checkpoint;
 use crate::log::format::start_marker;
+use crate::log::segments::cleaned::CleanedName;
 use crate::log::segments::scan::Scanner;
 use crate::log::segments::segment::{base_of, ignore_missing, segment_path};
 use crate::log::types::Offset;
@@ -92,7 +93,7 @@ impl Witness {
     }
 }
 
-/// Whether a missing segment, which held bytes up to `end`, was the log's last and was not deleted by the log itself.
+/// Whether a missing segment, which held bytes up to `end`, was the log's last and was not deleted or replaced by the log itself.
 pub(crate) fn is_segment_lost(
     segment: Offset,
     end: u64,
@@ -106,7 +107,10 @@ pub(crate) fn is_segment_lost(
         }
         None => start_marker::offsets(names).any(|start| start > segment),
     };
-    !is_deleted && names.iter().all(|name| base_of(name) < Some(segment))
+    let mut cleaned = names.iter().filter_map(|name| CleanedName::parse(name));
+    !is_deleted
+        && names.iter().all(|name| base_of(name) < Some(segment))
+        && !cleaned.any(|it| it.contains(segment) || it.base > segment)
 }
 
 /// Removes all stored witnesses but `kept`, durably: other bytes may take their place.

@@ -2,6 +2,7 @@
 
 pub(crate) mod active;
 pub(crate) mod allocator;
+pub(crate) mod cleaned;
 pub(crate) mod scan;
 pub(crate) mod segment;
 pub(crate) mod set;

@@ -15,6 +15,7 @@ use crate::log::format::checkpoint::SegmentSummary;
 use crate::log::format::index::Index;
 use crate::log::limits::{FREED_BYTES_AT_ONCE, INDEX_FILE_BYTES_MAX};
 use crate::log::memory::chunks::{ChunkCache, ChunkKey};
+use crate::log::segments::cleaned::CleanedName;
 use crate::log::segments::split_headers::SplitHeaders;
 use crate::log::types::{Boundary, LogConfig, Offset};
 
@@ -31,6 +32,8 @@ struct SegmentClock {
 
 pub(crate) struct Segment<I: Io> {
     pub(crate) base: Offset,
+    /// How often the cleaner has rewritten its offsets. Only generation 0 is appended to.
+    pub(crate) generation: u64,
     path: PathBuf,
     /// Bytes of batches, appended ones included.
     pub(crate) bytes: Cell<u64>,
@@ -64,6 +67,7 @@ impl<I: Io> Segment<I> {
     pub(crate) fn new(directory: &Path, base: Offset) -> Segment<I> {
         Segment {
             base,
+            generation: 0,
             path: segment_path(directory, base),
             bytes: Cell::new(0),
             next: Cell::new(base),
@@ -94,6 +98,19 @@ impl<I: Io> Segment<I> {
         segment.split_headers.replace(SplitHeaders::UNKNOWN);
         segment.sealed.set(true);
         segment
+    }
+
+    /// A segment that the cleaner wrote.
+    pub(crate) fn cleaned(
+        directory: &Path,
+        name: CleanedName,
+        summary: &SegmentSummary,
+    ) -> Segment<I> {
+        Segment {
+            generation: name.generation,
+            path: directory.join(name.file_name()),
+            ..Segment::closed(directory, summary)
+        }
     }
 
     /// A segment as a scan found it.

@@ -1,6 +1,6 @@
 //! The segments of one log: the live ones, those with a cached file and index, and those that wait to be deleted.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
@@ -20,6 +20,8 @@ pub(crate) struct SegmentSet<I: Io> {
     warm: RefCell<Segments<I>>,
     /// Segments below the log start whose files still exist, oldest first.
     expired: RefCell<Segments<I>>,
+    /// How often the cleaner has replaced segments.
+    swaps: Cell<u64>,
 }
 
 impl<I: Io> SegmentSet<I> {
@@ -29,6 +31,7 @@ impl<I: Io> SegmentSet<I> {
             active: RefCell::new(active),
             warm: RefCell::default(),
             expired: RefCell::default(),
+            swaps: Cell::new(0),
         }
     }
 
@@ -95,6 +98,22 @@ impl<I: Io> SegmentSet<I> {
     pub(crate) fn roll(&self, next: Rc<ActiveSegment<I>>) -> Rc<ActiveSegment<I>> {
         self.live.borrow_mut().push_back(Rc::clone(&next.segment));
         self.active.replace(next)
+    }
+
+    /// Puts a cleaned segment in the place of the closed ones whose offsets it spans.
+    pub(crate) fn replace(&self, cleaned: Rc<Segment<I>>) {
+        let offsets = cleaned.base..cleaned.next.get();
+        let mut live = self.live.borrow_mut();
+        let [first, end] =
+            [offsets.start, offsets.end].map(|offset| live.partition_point(|it| it.base < offset));
+        live.drain(first..end);
+        live.insert(first, cleaned);
+        (self.warm.borrow_mut()).retain(|warm| !offsets.contains(&warm.base));
+        self.swaps.set(self.swaps.get() + 1);
+    }
+
+    pub(crate) fn swaps(&self) -> u64 {
+        self.swaps.get()
     }
 
     /// Marks a segment as used. The least recently used one closes its file and drops its index.

@@ -126,10 +126,9 @@ pub(crate) fn check_header<I: Io>(
 ) -> Result<u64, Cause> {
     let bytes = header.batch_bytes().map_err(|_| Cause::Header)?;
     let end = at.after(header, bytes as u64);
-    let due = state.config.get().offsets_due(at.offset);
     let is_valid = header.magic == 2
         && bytes <= BATCH_BYTES_MAX
-        && due.contains(&Offset(header.base_offset))
+        && header.base_offset == at.offset.0
         && header.last_offset_delta >= 0
         && end.position <= limit.position
         && end.offset <= limit.offset;

@@ -110,12 +110,7 @@ impl<I: Io> Reader<I> {
                 .and_then(|index| index.first_after(at.position - length));
             let known = index.map_or(limit, |known| known.min(limit));
             let fits = match at.position == known.position {
-                true => self
-                    .state
-                    .config
-                    .get()
-                    .offsets_due(at.offset)
-                    .contains(&known.offset),
+                true => at.offset == known.offset,
                 false => at.position < known.position && at.offset < known.offset,
             };
             if !fits {
@@ -147,13 +142,7 @@ impl<I: Io> Reader<I> {
     ) -> Result<Boundary, RepairError> {
         let first = Batch::first(records).map_err(|_| RepairError::InvalidBatch)?;
         let (offset, Range { start, end }) = (Offset(first.header.base_offset), range.span.clone());
-        if self
-            .state
-            .config
-            .get()
-            .offsets_due(start.offset)
-            .contains(&offset)
-        {
+        if offset == start.offset {
             return Ok(start);
         }
         if offset > self.state.progress.log_start() {

@@ -58,6 +58,20 @@ impl<I: Io> Reader<I> {
         });
     }
 
+    /// The cleaner has replaced the segments with these offsets.
+    pub(crate) fn forget_replaced(&self, offsets: Range<Offset>) {
+        self.corruption.files_changed();
+        self.forget_positions();
+        let mut ranges = self.corruption.ranges.borrow_mut();
+        let before = ranges.len();
+        ranges.retain(|range| !offsets.contains(&range.segment));
+        let changed = ranges.len() < before;
+        drop(ranges);
+        if changed {
+            self.state.owner.hindered();
+        }
+    }
+
     /// Decides about a batch that failed its checks on the read path, by reading it from the file again. Records it if it is corrupt.
     pub(crate) async fn diagnose(
         &self,

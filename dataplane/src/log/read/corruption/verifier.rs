@@ -237,9 +237,7 @@ impl<'a, I: Io> Verifier<'a, I> {
             };
             at = at.after(&header, bytes);
         }
-        let due = self.reader.state.config.get().offsets_due(at.offset);
-        Ok(at.position < limit.position
-            || at.position == limit.position && due.contains(&limit.offset))
+        Ok(at.position < limit.position || at == limit)
     }
 
     async fn header(&mut self, position: u64) -> Result<BatchHeader, Failure> {

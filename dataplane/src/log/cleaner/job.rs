@@ -1,0 +1,125 @@
+//! A job has a log's closed segments to itself, for one pass or one rebuild.
+
+use std::cell::{Cell, RefCell};
+use std::path::PathBuf;
+
+use crate::io::Io;
+use crate::log::cleaner::types::{CleanError, PassStats};
+use crate::log::format::cleaner_state::{CLEANER_FILE, CleanerState};
+use crate::log::handle::Log;
+use crate::log::segments::segment::remove_segment_file;
+use crate::log::state::{Lifecycle, LogState};
+use crate::log::types::LogError;
+
+/// A throttled job checks this often whether it was cancelled or its rate has changed.
+const THROTTLE_SLICES_PER_SECOND: u64 = 10;
+/// The job's rate while producers keep the disk busy.
+const BUSY_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Compaction,
+    Repair,
+}
+
+pub(super) struct Job<I: Io> {
+    pub(super) log: Log<I>,
+    purpose: Purpose,
+    pub(super) stats: Cell<PassStats>,
+    /// The output that was not swapped in yet, and its length.
+    pub(super) temporary: RefCell<Option<(PathBuf, u64)>>,
+}
+
+impl<I: Io> Job<I> {
+    pub(super) fn begin(
+        log: &Log<I>,
+        purpose: Purpose,
+        bytes_per_second: u64,
+    ) -> Result<Job<I>, CleanError> {
+        if log.0.cleaner.is_running.replace(true) {
+            return Err(CleanError::Cancelled);
+        }
+        log.0.cleaner.bytes_per_second.set(bytes_per_second);
+        let job = Job {
+            log: log.clone(),
+            purpose,
+            stats: Cell::default(),
+            temporary: RefCell::default(),
+        };
+        job.check().map(|()| job)
+    }
+
+    pub(super) fn state(&self) -> &LogState<I> {
+        &self.log.0.state
+    }
+
+    pub(super) fn check(&self) -> Result<(), CleanError> {
+        let is_wanted = self.purpose == Purpose::Repair || self.log.config().compaction.is_some();
+        let is_open = self.state().lifecycle.get() == Lifecycle::Open && !self.log.is_poisoned();
+        match is_wanted && is_open {
+            true => Ok(()),
+            false => Err(CleanError::Cancelled),
+        }
+    }
+
+    pub(super) fn count(&self, update: impl FnOnce(&mut PassStats)) {
+        let mut stats = self.stats.get();
+        update(&mut stats);
+        self.stats.set(stats);
+    }
+
+    /// Waits as long as reading or writing `bytes` may take.
+    pub(super) async fn throttle(&self, mut bytes: u64) -> Result<(), CleanError> {
+        let io = &self.state().io;
+        while bytes > 0 {
+            self.check()?;
+            let rate = match self.log.0.cleaner.bytes_per_second.get().max(1) {
+                rate if self.log.is_disk_busy() => rate.min(BUSY_BYTES_PER_SECOND),
+                u64::MAX => return Ok(()),
+                rate => rate,
+            };
+            let slice = bytes.min(rate.div_ceil(THROTTLE_SLICES_PER_SECOND));
+            let nanos = u128::from(slice) * 1_000_000_000 / u128::from(rate);
+            io.sleep_until(io.now().after_nanos(nanos as u64)).await;
+            bytes -= slice;
+        }
+        self.check()
+    }
+
+    /// Removes what a failed job has written.
+    pub(super) async fn finish(self) -> PassStats {
+        if let Some((path, bytes)) = self.temporary.take()
+            && let Err(error) = remove_segment_file(&self.state().io, &path, bytes).await
+        {
+            tracing::warn!(file = %path.display(), %error, "cannot remove the cleaner's temporary file; the next start removes it");
+        }
+        self.stats.get()
+    }
+}
+
+impl<I: Io> Drop for Job<I> {
+    fn drop(&mut self) {
+        self.log.0.cleaner.is_running.set(false);
+        self.state().changed.notify();
+    }
+}
+
+impl<I: Io> Log<I> {
+    /// Changes the cleaner's state on disk, and then in memory.
+    pub(super) async fn store_cleaner_state(
+        &self,
+        change: impl Fn(&mut CleanerState),
+    ) -> Result<(), LogError> {
+        let (state, current) = (&*self.0.state, &self.0.cleaner.state);
+        let _pass = state.file_lock.enter().await;
+        if state.is_closed() {
+            return Err(LogError::Closed);
+        }
+        let mut changed = current.borrow().clone();
+        change(&mut changed);
+        let path = state.directory.join(CLEANER_FILE);
+        state.io.replace_file(&path, changed.encode()).await?;
+        change(&mut current.borrow_mut());
+        Ok(())
+    }
+}

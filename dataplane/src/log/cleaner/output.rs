@@ -1,0 +1,212 @@
+//! Writes the segment that replaces one or more others to a temporary file. Runs of removed offsets become fillers.
+
+use std::io;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::rc::Rc;
+
+use wire::BatchHeader;
+
+use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Io, OpenMode, WriteDurability};
+use crate::log::cleaner::job::Job;
+use crate::log::cleaner::types::CleanError;
+use crate::log::format::filler::filler;
+use crate::log::format::index::Index;
+use crate::log::limits::{CLEANER_CHUNK_BYTES, CLEANER_FREE_BYTES_MIN, SHARD_UNFLUSHED_BYTES_MAX};
+use crate::log::segments::segment::Segment;
+use crate::log::types::{Offset, block_ceil};
+use crate::task::lasting::Started;
+
+pub(super) struct Output<'a, I: Io> {
+    job: &'a Job<I>,
+    path: PathBuf,
+    file: I::File,
+    /// The segments that it replaces, in order.
+    pub(super) inputs: Vec<Rc<Segment<I>>>,
+    pub(super) index: Index,
+    pub(super) has_records: bool,
+    /// Removed offsets whose filler is not written yet, and their leader epoch.
+    removed: Option<(Range<i64>, i32)>,
+    buffer: Buffer,
+    /// Bytes that were handed to the disk.
+    submitted: u64,
+    writing: Option<Started<(io::Result<()>, Buffer)>>,
+    /// The shard's count of appended bytes at the last write.
+    appended_bytes: u64,
+}
+
+/// A complete and synced temporary file.
+pub(super) struct Written<I: Io> {
+    pub(super) path: PathBuf,
+    pub(super) inputs: Vec<Rc<Segment<I>>>,
+    pub(super) index: Index,
+}
+
+impl<'a, I: Io> Output<'a, I> {
+    /// `expected_bytes` only sizes the buffers.
+    pub(super) async fn create(
+        job: &'a Job<I>,
+        base: Offset,
+        expected_bytes: u64,
+    ) -> Result<Self, CleanError> {
+        let state = job.state();
+        let name = format!("{:016x}.cleaning.tmp", state.io.random_u64());
+        let path = state.directory.join(name);
+        let buffer_bytes = block_ceil(expected_bytes + 1).min(CLEANER_CHUNK_BYTES as u64);
+        job.temporary.replace(Some((path.clone(), 0)));
+        Ok(Output {
+            job,
+            file: state.io.open(&path, OpenMode::DirectCreate).await?,
+            path,
+            inputs: Vec::new(),
+            index: Index::new(base),
+            has_records: false,
+            removed: None,
+            buffer: allocate(buffer_bytes as usize)?,
+            submitted: 0,
+            writing: None,
+            appended_bytes: state.shared.appended_bytes(),
+        })
+    }
+
+    /// The offset after everything that was added or removed.
+    pub(super) fn next_offset(&self) -> i64 {
+        let removed = self.removed.as_ref();
+        removed.map_or(self.index.next_offset().0, |(offsets, _)| offsets.end)
+    }
+
+    /// Everything from [`Self::next_offset`] to `end` is removed.
+    pub(super) async fn remove_until(&mut self, end: i64, epoch: i32) -> Result<(), CleanError> {
+        let start = self.next_offset();
+        match &mut self.removed {
+            _ if end <= start => {}
+            Some((offsets, known)) if *known == epoch => offsets.end = end,
+            _ => {
+                self.write_filler().await?;
+                self.removed = Some((start..end, epoch));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a batch. Offsets that were skipped before it, which only happens below the log start, count as removed.
+    pub(super) async fn push(
+        &mut self,
+        header: &BatchHeader,
+        payload: &[u8],
+    ) -> Result<(), CleanError> {
+        if header.base_offset > self.next_offset() {
+            let epoch = header.partition_leader_epoch;
+            self.remove_until(header.base_offset, epoch).await?;
+        }
+        self.write_filler().await?;
+        self.write_batch(header, payload).await
+    }
+
+    pub(super) async fn finish(mut self) -> Result<Written<I>, CleanError> {
+        self.write_filler().await?;
+        let padding = self.buffer.len().next_multiple_of(BLOCK_BYTES) - self.buffer.len();
+        self.buffer.append(padding, |fresh| fresh.fill(0));
+        if !self.buffer.is_empty() {
+            self.submit().await?;
+        }
+        if let Some(writing) = self.writing.take() {
+            writing.finish().await.0?;
+        }
+        let io = &self.job.state().io;
+        io.truncate(&self.file, self.index.covered_bytes()).await?;
+        io.sync(&self.file).await?;
+        Ok(Written {
+            path: self.path,
+            inputs: self.inputs,
+            index: self.index,
+        })
+    }
+
+    async fn write_filler(&mut self) -> Result<(), CleanError> {
+        match self.removed.take() {
+            Some((offsets, epoch)) => self.write_batch(&filler(offsets, epoch), &[]).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn write_batch(
+        &mut self,
+        header: &BatchHeader,
+        payload: &[u8],
+    ) -> Result<(), CleanError> {
+        let encoded = header.to_bytes();
+        self.index.append(
+            Offset(header.base_offset),
+            Offset(header.last_offset() + 1),
+            encoded.len() + payload.len(),
+            header.max_timestamp,
+            self.job.log.config().index_interval_bytes,
+        );
+        self.has_records |= header.records_count > 0;
+        for mut bytes in [&encoded[..], payload] {
+            while !bytes.is_empty() {
+                let (piece, rest) = bytes.split_at(bytes.len().min(self.buffer.remaining()));
+                self.buffer.extend_from_slice(piece);
+                bytes = rest;
+                if self.buffer.remaining() == 0 {
+                    self.submit().await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts to write the buffer, and continues in the one of the previous write.
+    async fn submit(&mut self) -> Result<(), CleanError> {
+        let (job, state) = (self.job, self.job.state());
+        let mut next = None;
+        if let Some(writing) = self.writing.take() {
+            let (result, mut buffer) = writing.finish().await;
+            result?;
+            next = buffer.clear().then_some(buffer);
+        }
+        let next = next.map_or_else(|| allocate(self.buffer.capacity()), Ok)?;
+        let mut buffer = std::mem::replace(&mut self.buffer, next);
+        let (at, bytes) = (self.submitted, buffer.len() as u64);
+        self.submitted += bytes;
+        job.temporary
+            .replace(Some((self.path.clone(), self.submitted)));
+
+        let interval = SHARD_UNFLUSHED_BYTES_MAX as u64;
+        let is_interval_over = at / interval != self.submitted / interval;
+        if is_interval_over {
+            self.check_free_space().await?;
+        }
+        // A producer's flush also flushes what this leaves in the device's cache.
+        let before = std::mem::replace(&mut self.appended_bytes, state.shared.appended_bytes());
+        let durability = match is_interval_over || before != self.appended_bytes {
+            true => WriteDurability::Synced,
+            false => WriteDurability::Written,
+        };
+        let (io, file) = (state.io.clone(), self.file.clone());
+        let write = async move {
+            let lease = buffer.write_lease(0..bytes as usize);
+            let result = io.write(&file, FilePosition(at), lease, durability).await;
+            (result, buffer)
+        };
+        self.writing = Some(Started::new(&state.io, write));
+        job.count(|stats| stats.written_bytes += bytes);
+        job.throttle(bytes).await
+    }
+
+    /// The last free space is left to producers.
+    async fn check_free_space(&self) -> io::Result<()> {
+        let state = self.job.state();
+        match state.io.volume_bytes(&state.directory).await {
+            Some(volume) if volume.usable < CLEANER_FREE_BYTES_MIN => {
+                Err(io::ErrorKind::StorageFull.into())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn allocate(bytes: usize) -> io::Result<Buffer> {
+    Buffer::allocate(bytes).ok_or(io::ErrorKind::OutOfMemory.into())
+}

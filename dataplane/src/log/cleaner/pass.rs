@@ -1,0 +1,240 @@
+//! One cleaning pass: maps the keys of the dirty part, then rewrites the segments from the oldest on and merges small ones.
+
+use std::collections::BTreeSet;
+use std::hash::Hasher;
+use std::ops::Range;
+use std::rc::Rc;
+
+use wire::{BATCH_HEADER_BYTES, BatchHeader};
+
+use crate::io::Io;
+use crate::log::cleaner::filter::{Filter, Filtered};
+use crate::log::cleaner::input::Input;
+use crate::log::cleaner::job::Job;
+use crate::log::cleaner::key_map::KeyMap;
+use crate::log::cleaner::output::Output;
+use crate::log::cleaner::plan::Plan;
+use crate::log::cleaner::types::CleanError;
+use crate::log::decompress::Decompressor;
+use crate::log::format::filler::emptied;
+use crate::log::limits::{CLEANER_MERGED_SEGMENTS_MAX, CLEANER_RETENTION_PERIODS};
+use crate::log::record_stream::RecordStream;
+use crate::log::segments::segment::Segment;
+use crate::log::types::Offset;
+use crate::task::pace::Pace;
+
+pub(super) async fn run<I: Io>(
+    job: &Job<I>,
+    plan: &Plan,
+    map_bytes: usize,
+) -> Result<(), CleanError> {
+    let (log, dirty, log_start) = (&job.log, &plan.dirty, job.log.log_start());
+    if let Some(corrupt) = (log.corrupt_ranges().into_iter()).find(|it| it.start < dirty.end) {
+        return Err(CleanError::Corrupt(corrupt));
+    }
+    let mut segments = Vec::from(job.state().segments.snapshot());
+    segments.retain(|it| it.next.get() > log_start && it.next.get() <= dirty.end);
+    segments.retain(|it| it.sealed.get() && it.bytes.get() > 0);
+
+    let records = (dirty.end.0 - dirty.start.0) as u64;
+    let mut map = KeyMap::new(&job.state().io, dirty.start, records, map_bytes).await?;
+    let result = async {
+        let map_end = map_keys(job, &segments, dirty.clone(), &mut map).await?;
+        segments.retain(|segment| segment.base < map_end);
+        let mut pass = Pass {
+            job,
+            log_start,
+            filter: Filter::new(&map, map_end, plan.tombstones_end),
+            producer_batches: log.0.producers.borrow().batch_offsets(),
+            unprepared_end: Some(dirty.end),
+        };
+        pass.rewrite(segments).await?;
+        Ok::<_, CleanError>((map_end, pass.filter.first_kept_tombstone))
+    };
+    let result = result.await;
+    job.count(|stats| stats.map_utilization = map.utilization());
+    map.free().await;
+
+    let (cleaned, first_tombstone) = result?;
+    let now_ms = job.state().io.wall_clock_ms();
+    job.check()?;
+    let stored = log.store_cleaner_state(|state| {
+        state.planned_end = state.planned_end.max(dirty.end);
+        state.first_tombstone = first_tombstone;
+        state.record_pass(cleaned, now_ms);
+    });
+    Ok(stored.await?)
+}
+
+/// Returns the offset up to which the keys fit.
+async fn map_keys<I: Io>(
+    job: &Job<I>,
+    segments: &[Rc<Segment<I>>],
+    dirty: Range<Offset>,
+    map: &mut KeyMap,
+) -> Result<Offset, CleanError> {
+    let (mut decompressor, mut pace) = (Decompressor::default(), Pace::default());
+    for segment in segments.iter().filter(|it| it.next.get() > dirty.start) {
+        let mut input = Input::open(job, segment, dirty.start).await?;
+        while let Some(header) = input.advance().await? {
+            if header.attributes.is_control() {
+                continue;
+            }
+            let failed = |error| CleanError::Batch(Offset(header.base_offset), error);
+            let payload = &input.batch()[BATCH_HEADER_BYTES..];
+            let mut records =
+                RecordStream::new(&mut decompressor, &header, payload).map_err(failed)?;
+            loop {
+                let mut key = map.hasher();
+                let record = records.next(|piece| key.write(piece)).await;
+                let Some(record) = record.map_err(failed)? else {
+                    break;
+                };
+                let is_dirty = record.has_key && record.offset >= dirty.start;
+                if is_dirty && !map.insert(&key, record.offset) {
+                    return Ok(record.offset);
+                }
+                pace.step().await;
+            }
+        }
+    }
+    Ok(dirty.end)
+}
+
+struct Pass<'a, I: Io> {
+    job: &'a Job<I>,
+    /// As it was stored before the pass.
+    log_start: Offset,
+    filter: Filter<'a>,
+    /// The base offsets of the batches that the producer state remembers. They stay, even empty, so that a new replica learns it too.
+    producer_batches: BTreeSet<Offset>,
+    /// The planned end, until it was stored before the first swap.
+    unprepared_end: Option<Offset>,
+}
+
+/// What the merge rules need to know of a segment, or of an output so far.
+struct Extent {
+    base: Offset,
+    bytes: u64,
+    max_timestamp: i64,
+}
+
+impl<'a, I: Io> Pass<'a, I> {
+    async fn rewrite(&mut self, segments: Vec<Rc<Segment<I>>>) -> Result<(), CleanError> {
+        let total_bytes = segments.iter().map(|it| it.bytes.get()).sum();
+        let mut segments = segments.into_iter().peekable();
+        while let Some(first) = segments.next() {
+            let extent = Extent {
+                base: first.base,
+                bytes: first.bytes.get(),
+                max_timestamp: first.max_timestamp.get().0,
+            };
+            let merges = (segments.peek()).is_some_and(|next| self.may_merge(&extent, next));
+            if !merges && !self.would_change(&first).await? {
+                continue;
+            }
+            let mut output = Output::create(self.job, first.base, total_bytes).await?;
+            self.copy(first, &mut output).await?;
+            while let Some(next) = segments.next_if(|next| self.may_extend(&output, next)) {
+                self.copy(next, &mut output).await?;
+            }
+            let written = output.finish().await?;
+            if let Some(end) = self.unprepared_end.take() {
+                self.job.prepare_swaps(end).await?;
+            }
+            self.job.swap(written).await?;
+        }
+        Ok(())
+    }
+
+    fn may_extend(&self, output: &Output<'a, I>, next: &Segment<I>) -> bool {
+        let extent = Extent {
+            base: output.index.base(),
+            // Fillers alone make no segment of their own.
+            bytes: output.index.covered_bytes() * u64::from(output.has_records),
+            max_timestamp: output.index.max_timestamp().0,
+        };
+        output.inputs.len() < CLEANER_MERGED_SEGMENTS_MAX && self.may_merge(&extent, next)
+    }
+
+    fn may_merge(&self, extent: &Extent, next: &Segment<I>) -> bool {
+        let config = self.job.log.config();
+        // Retention deletes a segment by its newest record. Merging old with new in every pass would keep the old for ever.
+        let period_ms = (config.retention_ms / CLEANER_RETENTION_PERIODS).max(1);
+        let keeps_age = config.retention_ms < 0
+            || extent.max_timestamp < 0
+            || next.max_timestamp.get().0 / period_ms <= extent.max_timestamp / period_ms;
+        keeps_age
+            && extent.bytes + next.bytes.get() <= config.segment_bytes
+            && next.next.get().0 - extent.base.0 <= i64::from(i32::MAX)
+    }
+
+    /// Reads up to the first batch that loses something.
+    async fn would_change(&mut self, segment: &Rc<Segment<I>>) -> Result<bool, CleanError> {
+        let mut input = Input::open(self.job, segment, self.log_start).await?;
+        while let Some(header) = input.advance().await? {
+            let changes = match header.records_count {
+                0 => header.producer_id >= 0 && !self.is_producer_batch(&header),
+                _ => !matches!(self.filter(&header, &input).await?, Filtered::Unchanged),
+            };
+            if changes {
+                self.filter.removed_tombstones = 0;
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn copy(
+        &mut self,
+        segment: Rc<Segment<I>>,
+        output: &mut Output<'a, I>,
+    ) -> Result<(), CleanError> {
+        let mut input = Input::open(self.job, &segment, self.log_start).await?;
+        let mut removed = 0;
+        while let Some(header) = input.advance().await? {
+            let mut kept = 0;
+            match self.filter(&header, &input).await? {
+                Filtered::Unchanged => {
+                    kept = header.records_count;
+                    let payload = &input.batch()[BATCH_HEADER_BYTES..];
+                    output.push(&header, payload).await?;
+                }
+                Filtered::Rewritten(header, payload) => {
+                    kept = header.records_count;
+                    output.push(&header, &payload).await?;
+                }
+                Filtered::Empty if self.is_producer_batch(&header) => {
+                    output.push(&emptied(header), &[]).await?;
+                }
+                Filtered::Empty => {
+                    let (end, epoch) = (header.last_offset() + 1, header.partition_leader_epoch);
+                    output.remove_until(end, epoch).await?;
+                }
+            }
+            removed += u64::from(header.records_count.abs_diff(kept));
+        }
+        drop(input);
+        output.inputs.push(segment);
+        let tombstones = std::mem::take(&mut self.filter.removed_tombstones);
+        self.job.count(|stats| {
+            stats.removed_records += removed;
+            stats.removed_tombstones += tombstones;
+        });
+        Ok(())
+    }
+
+    async fn filter(
+        &mut self,
+        header: &BatchHeader,
+        input: &Input<'_, I>,
+    ) -> Result<Filtered, CleanError> {
+        let payload = &input.batch()[BATCH_HEADER_BYTES..];
+        let filtered = self.filter.apply(header, payload).await;
+        filtered.map_err(|error| CleanError::Batch(Offset(header.base_offset), error))
+    }
+
+    fn is_producer_batch(&self, header: &BatchHeader) -> bool {
+        header.producer_id >= 0 && self.producer_batches.contains(&Offset(header.base_offset))
+    }
+}

@@ -1,0 +1,80 @@
+//! What of a log can be cleaned now, and whether that is worth a pass.
+
+use control_api::topic_config::CompactionConfig;
+
+use crate::io::Io;
+use crate::log::cleaner::types::CleaningNeed;
+use crate::log::handle::Log;
+use crate::log::segments::segment::Segment;
+use crate::log::types::Offset;
+
+pub(super) struct Plan {
+    /// The dirty offsets. Their end is a segment boundary, unless there are none.
+    pub(super) dirty: std::ops::Range<Offset>,
+    /// Tombstones below this offset are removed.
+    pub(super) tombstones_end: Offset,
+    pub(super) need: CleaningNeed,
+}
+
+impl Plan {
+    pub(super) fn of<I: Io>(log: &Log<I>, config: CompactionConfig) -> Plan {
+        let (cleaner, now_ms) = (&log.0.cleaner, log.0.state.io.wall_clock_ms());
+        let stored = cleaner.state.borrow();
+        let (start, committed) = (log.cleaned(), log.high_watermark());
+        let is_old_enough = |segment: &Segment<I>| {
+            let deadline = now_ms.saturating_sub_unsigned(config.min_lag_ms);
+            config.min_lag_ms == 0
+                || segment.base < stored.cleaned
+                || segment.newest_ms().is_some_and(|newest| newest <= deadline)
+        };
+        let (mut end, mut clean_bytes, mut dirty_bytes, mut is_overdue) = (start, 0, 0, false);
+        log.0.state.segments.with_live(|live| {
+            for segment in live {
+                let (next, bytes) = (segment.next.get(), segment.bytes.get());
+                if !segment.sealed.get() || next > committed {
+                    break;
+                }
+                if next <= start {
+                    clean_bytes += bytes;
+                    continue;
+                }
+                if !is_old_enough(segment) {
+                    break;
+                }
+                (end, dirty_bytes) = (next, dirty_bytes + bytes);
+                is_overdue |= is_past_max_lag(segment, config, now_ms);
+            }
+        });
+
+        let dirty_ratio = dirty_bytes as f64 / (clean_bytes + dirty_bytes).max(1) as f64;
+        let leader_cleaned = cleaner.leader_cleaned.get();
+        let must_clean = dirty_ratio * 1e6 > f64::from(config.min_dirty_ppm)
+            || is_overdue
+            || start < stored.planned_end
+            || start < leader_cleaned && leader_cleaned <= committed;
+        let expired_end = stored.expired_end(now_ms, config.delete_retention_ms);
+        let tombstones_end = expired_end.min(stored.floor);
+        let has_tombstone_below = |end| stored.first_tombstone.is_some_and(|first| first < end);
+        Plan {
+            dirty: start..end,
+            tombstones_end,
+            need: CleaningNeed {
+                dirty_bytes,
+                dirty_ratio,
+                is_due: dirty_bytes > 0 && must_clean || has_tombstone_below(tombstones_end),
+                waits_for_replicas: has_tombstone_below(expired_end)
+                    && !has_tombstone_below(tombstones_end),
+            },
+        }
+    }
+}
+
+/// Whether the segment's first batch is older than `max.compaction.lag.ms`. One of unknown age is, if the topic sets a limit.
+pub(super) fn is_past_max_lag<I: Io>(
+    segment: &Segment<I>,
+    config: CompactionConfig,
+    now_ms: i64,
+) -> bool {
+    let lag_ms = i64::try_from(config.max_lag_ms).unwrap_or(i64::MAX);
+    segment.is_past_segment_ms(lag_ms, now_ms, now_ms)
+}

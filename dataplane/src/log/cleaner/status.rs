@@ -1,0 +1,43 @@
+//! The cleaner's part of one log.
+
+use std::cell::{Cell, RefCell};
+
+use crate::log::cleaner::types::CleanError;
+use crate::log::format::cleaner_state::CleanerState;
+use crate::log::types::Offset;
+
+#[derive(Default)]
+pub(crate) struct CleanerStatus {
+    /// The stored state, except that the floors may be higher.
+    pub(crate) state: RefCell<CleanerState>,
+    /// A job has the closed segments. Retention skips the log; truncation and closing cancel the job and wait for it.
+    pub(crate) is_running: Cell<bool>,
+    pub(super) bytes_per_second: Cell<u64>,
+    /// How far the leader has cleaned. A follower catches up with it, whatever its dirty ratio.
+    pub(super) leader_cleaned: Cell<Offset>,
+    pub(super) repair: RepairExchange,
+}
+
+/// Between a rebuild and the stream from the leader.
+#[derive(Default)]
+pub(super) struct RepairExchange {
+    /// The offset that the leader is to be asked for next.
+    pub(super) request: Cell<Option<Offset>>,
+    pub(super) is_waiting: Cell<bool>,
+    pub(super) response: RefCell<Option<Vec<u8>>>,
+    /// Why the last rebuild failed, until that is reported.
+    pub(super) error: Cell<Option<CleanError>>,
+}
+
+impl CleanerStatus {
+    pub(crate) fn new(state: CleanerState) -> CleanerStatus {
+        CleanerStatus {
+            state: RefCell::new(state),
+            ..CleanerStatus::default()
+        }
+    }
+
+    pub(crate) fn planned_end(&self) -> Offset {
+        self.state.borrow().planned_end
+    }
+}

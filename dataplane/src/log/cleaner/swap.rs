@@ -1,0 +1,87 @@
+//! Replaces segments by the cleaner's output.
+//!
+//! ```text
+//! once per job:  a checkpoint beyond the inputs, and the planned end
+//! for each swap: the index | rename: the commit point | sync the directory | switch readers | delete the inputs | sync the directory
+//! ```
+//! After a crash the loader removes a temporary file, or the inputs of a renamed one. A read that fails because its file has gone is
+//! repeated on the new one.
+
+use std::io;
+use std::rc::Rc;
+
+use crate::io::Io;
+use crate::log::cleaner::job::Job;
+use crate::log::cleaner::output::Written;
+use crate::log::cleaner::types::CleanError;
+use crate::log::format::checkpoint::SegmentSummary;
+use crate::log::segments::cleaned::CleanedName;
+use crate::log::segments::segment::Segment;
+use crate::log::types::Offset;
+
+impl<I: Io> Job<I> {
+    /// Must precede the swaps of segments that end by `end`, or that lose records in favour of records below it.
+    pub(super) async fn prepare_swaps(&self, end: Offset) -> Result<(), CleanError> {
+        // The recovery point is a position in a segment, so that segment must not be rewritten.
+        self.log.store_checkpoint(false).await?;
+        let log = &self.log;
+        let stored =
+            log.store_cleaner_state(|state| state.planned_end = state.planned_end.max(end));
+        Ok(stored.await?)
+    }
+
+    pub(super) async fn swap(&self, written: Written<I>) -> Result<(), CleanError> {
+        let (state, io) = (self.state(), &self.state().io);
+        let Written {
+            path,
+            inputs,
+            index,
+        } = written;
+        let name = CleanedName {
+            base: index.base(),
+            next: index.next_offset(),
+            generation: 1 + inputs.iter().map(|it| it.generation).max().unwrap_or(0),
+        };
+        if inputs.last().map(|last| last.next.get()) != Some(name.next) {
+            return Err(io::Error::other("a segment ends before its last offset").into());
+        }
+        let segment = Segment::cleaned(&state.directory, name, &SegmentSummary::of(&index));
+        let _pass = state.file_lock.enter().await;
+        self.check()?;
+        io.replace_file(&segment.index_path(), index.encode())
+            .await?;
+        io.rename(&path, segment.path()).await?;
+        self.temporary.take();
+
+        let Err(error) = self.complete_swap(inputs, segment).await else {
+            return Ok(());
+        };
+        // The files no longer match the segment list. Only the loader can sort that out.
+        if state.is_closed() {
+            return Err(CleanError::Cancelled);
+        }
+        self.log.0.writer.poison("replace a segment", &error);
+        Err(error.into())
+    }
+
+    async fn complete_swap(
+        &self,
+        inputs: Vec<Rc<Segment<I>>>,
+        segment: Segment<I>,
+    ) -> io::Result<()> {
+        // This function's reference is the only one, unless a reader or the tail has another.
+        const HANDLES: usize = 1;
+        let (parts, state) = (&*self.log.0, self.state());
+        let sync_directory = async || state.io.sync_directory(&state.directory).await;
+        state.despite_shortage(sync_directory).await?;
+        let offsets = segment.base..segment.next.get();
+        state.segments.replace(Rc::new(segment));
+        parts.reader.forget_replaced(offsets);
+        for input in &inputs {
+            let free = async || parts.allocator.free(input, HANDLES).await;
+            state.despite_shortage(free).await?;
+        }
+        // The inputs must not come back after retention or a truncation has removed their replacement.
+        state.despite_shortage(sync_directory).await
+    }
+}

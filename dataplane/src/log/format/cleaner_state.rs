@@ -1,0 +1,135 @@
+//! What the cleaner stores about a log. If it is lost, the log is cleaned again, and its tombstones stay longer.
+//!
+//! ```text
+//! "MRCL" | version | cleaned i64 | planned end i64 | floor i64 | accepted floor i64 | first tombstone i64, or -1
+//!        | passes: count u32 x { cleaned offset i64, time i64 } | crc32c
+//! ```
+
+use crate::log::format::codec::{CodecError, Decoder, Encoder};
+use crate::log::types::Offset;
+
+/// Its name in the partition's directory.
+pub(crate) const CLEANER_FILE: &str = "cleaner";
+pub(crate) const CLEANER_FILE_BYTES_MAX: usize = 64 * 1024;
+
+const MAGIC: u32 = u32::from_be_bytes(*b"MRCL");
+const VERSION: u16 = 1;
+const PASS_BYTES: usize = 16;
+const PASSES_MAX: usize = 64;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CleanerState {
+    /// Below this offset each key occurs once.
+    pub(crate) cleaned: Offset,
+    /// Records may have been removed in favour of any record below this offset. All of those are committed.
+    pub(crate) planned_end: Offset,
+    /// Every assigned replica has cleaned up to here, so tombstones below it may be removed.
+    pub(crate) floor: Offset,
+    /// This log has no value whose tombstone another replica could have removed under a floor up to this one.
+    pub(crate) accepted_floor: Offset,
+    /// The oldest tombstone that the last pass kept.
+    pub(crate) first_tombstone: Option<Offset>,
+    /// How far passes had cleaned, and when. Offsets rise.
+    passes: Vec<(Offset, i64)>,
+}
+
+impl CleanerState {
+    /// The tombstones below this offset were first cleaned at least `retention_ms` ago.
+    pub(crate) fn expired_end(&self, now_ms: i64, retention_ms: u64) -> Offset {
+        let deadline = now_ms.saturating_sub_unsigned(retention_ms);
+        let expired = self.passes.iter().take_while(|(_, ms)| *ms <= deadline);
+        let end = expired.last().map_or(Offset(0), |(offset, _)| *offset);
+        end.min(self.cleaned)
+    }
+
+    pub(crate) fn record_pass(&mut self, cleaned: Offset, now_ms: i64) {
+        self.cleaned = cleaned;
+        self.accepted_floor = self.accepted_floor.max(cleaned);
+        if self.passes.last().is_none_or(|(last, _)| *last < cleaned) {
+            self.passes.push((cleaned, now_ms));
+        }
+        if self.passes.len() > PASSES_MAX {
+            // The tombstones of a forgotten pass expire with those of the next one, so the pass closest to its successor goes.
+            let delay = |at: &usize| self.passes[at + 1].1.saturating_sub(self.passes[*at].1);
+            let closest = (0..self.passes.len() - 1).min_by_key(delay);
+            self.passes.remove(closest.unwrap_or(0));
+        }
+    }
+
+    /// The log has lost everything from `end` on, and will get it again.
+    pub(crate) fn truncate(&mut self, end: Offset) {
+        self.cleaned = self.cleaned.min(end);
+        self.planned_end = self.planned_end.min(end);
+        // Another pass finds the tombstones again, and gives them a time.
+        self.passes.retain(|(offset, _)| *offset <= end);
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut encoder = Encoder::new(MAGIC, VERSION, 64 + self.passes.len() * PASS_BYTES);
+        encoder.i64(self.cleaned.0);
+        encoder.i64(self.planned_end.0);
+        encoder.i64(self.floor.0);
+        encoder.i64(self.accepted_floor.0);
+        encoder.i64(self.first_tombstone.map_or(-1, |offset| offset.0));
+        encoder.u32(self.passes.len() as u32);
+        for (offset, ms) in &self.passes {
+            encoder.i64(offset.0);
+            encoder.i64(*ms);
+        }
+        encoder.finish()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<CleanerState, CodecError> {
+        let (mut decoder, _) = Decoder::new(bytes, MAGIC, VERSION)?;
+        let mut state = CleanerState {
+            cleaned: Offset(decoder.i64()?),
+            planned_end: Offset(decoder.i64()?),
+            floor: Offset(decoder.i64()?),
+            accepted_floor: Offset(decoder.i64()?),
+            first_tombstone: Some(Offset(decoder.i64()?)).filter(|offset| offset.0 >= 0),
+            passes: Vec::new(),
+        };
+        for _ in 0..decoder.count(PASS_BYTES)? {
+            state.passes.push((Offset(decoder.i64()?), decoder.i64()?));
+        }
+        decoder.end()?;
+        match state.floor.0 >= 0 && (0..=state.planned_end.0).contains(&state.cleaned.0) {
+            true => Ok(state),
+            false => Err(CodecError::Malformed),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::format::codec::golden;
+
+    #[test]
+    fn every_version_is_still_read() {
+        let state = CleanerState {
+            cleaned: Offset(70),
+            planned_end: Offset(90),
+            floor: Offset(40),
+            accepted_floor: Offset(71),
+            first_tombstone: Some(Offset(33)),
+            passes: vec![(Offset(30), 1_000), (Offset(70), 2_000)],
+        };
+        let stored = golden("log-cleaner.1", || state.encode());
+        assert_eq!(state.encode(), stored);
+        assert_eq!(CleanerState::decode(&stored), Ok(state));
+    }
+
+    #[test]
+    fn forgetting_passes_delays_tombstones_only_a_little() {
+        let mut state = CleanerState::default();
+        for pass in 1..=1_000 {
+            state.record_pass(Offset(pass), pass * 10);
+        }
+        assert_eq!(state.passes.len(), PASSES_MAX);
+        for pass in 1..=1_000 {
+            let end = state.expired_end(pass * 10 + 500, 500).0;
+            assert!((pass - 40..=pass).contains(&end), "{end} at {pass}");
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! How far each follower has reported to have cleaned, in one leader epoch.
+
+use std::cell::{Cell, RefCell};
+
+use control_api::ids::{BrokerId, LeaderEpoch};
+
+use crate::log::Offset;
+
+#[derive(Default)]
+pub(super) struct CleanedOffsets {
+    epoch: Cell<LeaderEpoch>,
+    reports: RefCell<Vec<(BrokerId, Offset)>>,
+}
+
+impl CleanedOffsets {
+    pub(super) fn set(&self, epoch: LeaderEpoch, follower: BrokerId, cleaned: Option<Offset>) {
+        let is_same_epoch = self.epoch.replace(epoch) == epoch;
+        let mut reports = self.reports.borrow_mut();
+        reports.retain(|(broker, _)| is_same_epoch && *broker != follower);
+        reports.extend(cleaned.map(|cleaned| (follower, cleaned)));
+    }
+
+    /// 0 without a report.
+    pub(super) fn get(&self, epoch: LeaderEpoch, follower: BrokerId) -> Offset {
+        let reports = self.reports.borrow();
+        let report = reports.iter().find(|(broker, _)| *broker == follower);
+        let report = report.filter(|_| self.epoch.get() == epoch);
+        report.map_or(Offset(0), |(_, cleaned)| *cleaned)
+    }
+}

@@ -1,0 +1,240 @@
+//! The log cleaner of one shard. It works in rounds: each compacted partition that is due gets one pass, the dirtiest first.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+
+use control_api::level::Level;
+use control_api::topic_config::broker_value;
+
+use crate::io::{Instant, Io};
+use crate::log::{CleanError, CleanerLimits, CleaningNeed, PassStats};
+use crate::metrics::cleaner::CleanerMetrics;
+use crate::partition::Partition;
+use crate::partition::routes::PartitionKey;
+use crate::shard::Shard;
+use crate::shard::held::Held;
+use crate::shard::reconcile::configs_of_broker;
+use crate::task::log_limit::LogLimit;
+use crate::task::pace::Pace;
+
+/// A failed partition is retried after the first of these, and after twice as long each time up to the second.
+const RETRY_MS_MIN: u64 = 1_000;
+const RETRY_MS_MAX: u64 = 300_000;
+
+pub(crate) struct Cleaner<I: Io> {
+    shard: Rc<Shard<I>>,
+    metrics: CleanerMetrics,
+    is_running: Cell<bool>,
+    /// When it last looked for work or finished a pass.
+    last_run: Cell<Instant>,
+    /// A segment was rolled, so the next round does not wait for the backoff.
+    expects_work: Cell<bool>,
+    current: RefCell<Weak<Partition<I>>>,
+    failures: RefCell<BTreeMap<PartitionKey, Failure>>,
+    pass_lines: LogLimit,
+    failure_lines: LogLimit,
+}
+
+#[derive(Clone, Copy)]
+struct Failure {
+    pause_ms: u64,
+    retry_at: Instant,
+    dirty_bytes: u64,
+}
+
+/// A partition that is due. It does not keep one alive that has left the shard.
+type Due<I> = (PartitionKey, Weak<Partition<I>>, CleaningNeed);
+
+impl<I: Io> Cleaner<I> {
+    pub(crate) fn new(shard: Rc<Shard<I>>) -> Rc<Self> {
+        let families = &shard.metrics.families.cleaner;
+        Rc::new(Cleaner {
+            metrics: families.of_shard(&shard.id.0.to_string()),
+            is_running: Cell::new(false),
+            last_run: Cell::new(shard.io.now()),
+            expects_work: Cell::new(false),
+            current: RefCell::default(),
+            failures: RefCell::default(),
+            pass_lines: LogLimit::default(),
+            failure_lines: LogLimit::default(),
+            shard,
+        })
+    }
+
+    /// Must be called every second. Starts the rounds when the backoff is over.
+    pub(crate) fn tick(self: &Rc<Self>) {
+        let (shard, now) = (&self.shard, self.shard.io.now());
+        let (backoff_ms, limits) = self.settings();
+        if let Some(partition) = self.current.borrow().upgrade() {
+            partition.set_cleaning_rate(limits.bytes_per_second);
+        }
+        let is_due = self.expects_work.get() || now >= self.last_run.get().after_ms(backoff_ms);
+        if is_due && !self.is_running.get() && self.may_clean() {
+            if self.compacted().is_empty() {
+                self.last_run.set(now);
+                self.expects_work.set(false);
+                self.failures.take();
+                self.metrics.max_dirty_percent.set(0);
+                self.metrics.waiting_partitions.set(0);
+            } else {
+                self.is_running.set(true);
+                shard.io.spawn(Rc::clone(self).run());
+            }
+        }
+        let idle_ms = now.nanos_since(self.last_run.get()) / 1_000_000;
+        self.metrics.time_since_last_run_ms.set(idle_ms as i64);
+        self.publish_failures();
+    }
+
+    /// Before the metadata is complete, `cleanup.policy` may have changed since it was stored.
+    fn may_clean(&self) -> bool {
+        self.shard.complete.get() && !self.shard.stopping.get()
+    }
+
+    /// The backoff, and this shard's share of the broker's limits.
+    fn settings(&self) -> (u64, CleanerLimits) {
+        let configs = configs_of_broker(&self.shard.image(), self.shard.broker);
+        let number = |name| broker_value(&configs, name).trim().parse::<f64>().ok();
+        let shards = self.shard.peers.count() as f64;
+        // The casts saturate.
+        let share = |name| number(name).map(|value| (value / shards) as u64);
+        let rate = share("log.cleaner.io.max.bytes.per.second");
+        let limits = CleanerLimits {
+            map_bytes: share("log.cleaner.dedupe.buffer.size").unwrap_or(0) as usize,
+            bytes_per_second: rate.unwrap_or(u64::MAX),
+        };
+        let backoff_ms = number("log.cleaner.backoff.ms").unwrap_or(0.0);
+        (backoff_ms as u64, limits)
+    }
+
+    fn compacted(&self) -> Vec<(PartitionKey, Rc<Partition<I>>)> {
+        if self.shard.image().feature_level < Level::COMPACTION {
+            return Vec::new();
+        }
+        let held = self.shard.held.borrow();
+        let compacted = held.iter().filter_map(|(key, held)| match held {
+            Held::Open(partition) if partition.is_compacted() => Some((*key, partition.clone())),
+            _ => None,
+        });
+        compacted.collect()
+    }
+
+    async fn run(self: Rc<Self>) {
+        let mut has_cleaned = true;
+        while has_cleaned && self.may_clean() {
+            has_cleaned = false;
+            for (key, partition, need) in self.find_due().await {
+                if let Some(partition) = partition.upgrade().filter(|_| self.may_clean()) {
+                    has_cleaned |= self.clean(key, &partition, need).await;
+                }
+            }
+        }
+        self.is_running.set(false);
+    }
+
+    async fn find_due(&self) -> Vec<Due<I>> {
+        let (mut due, mut pace) = (Vec::new(), Pace::default());
+        let (mut max_ratio, mut waiting, mut has_rolled) = (0.0f64, 0, false);
+        for (key, partition) in self.compacted() {
+            partition.review_tombstone_floor();
+            has_rolled |= partition.roll_for_cleaning();
+            let need = partition.cleaning_need();
+            max_ratio = max_ratio.max(need.dirty_ratio);
+            waiting += i64::from(need.waits_for_replicas && partition.leads());
+            if need.is_due {
+                due.push((key, Rc::downgrade(&partition), need));
+            }
+            pace.steps(8).await;
+        }
+        let now = self.shard.io.now();
+        self.last_run.set(now);
+        self.expects_work.set(has_rolled);
+        (self.metrics.max_dirty_percent).set((100.0 * max_ratio) as i64);
+        self.metrics.waiting_partitions.set(waiting);
+
+        let mut failures = self.failures.borrow_mut();
+        failures.retain(|key, _| due.binary_search_by_key(key, |(key, ..)| *key).is_ok());
+        due.retain(|(key, ..)| failures.get(key).is_none_or(|it| it.retry_at <= now));
+        due.sort_by(|(.., a), (.., b)| b.dirty_ratio.total_cmp(&a.dirty_ratio));
+        due
+    }
+
+    /// Returns whether the pass completed.
+    async fn clean(
+        &self,
+        key: PartitionKey,
+        partition: &Rc<Partition<I>>,
+        need: CleaningNeed,
+    ) -> bool {
+        let io = &self.shard.io;
+        // Retention skips a log while it is being cleaned, which could otherwise be always.
+        if let Err(error) = partition.enforce_retention(io.wall_clock_ms()).await {
+            tracing::error!(partition = %partition.identity(), %error, "cannot delete old segments");
+        }
+        let began = io.now();
+        self.current.replace(Rc::downgrade(partition));
+        let result = partition.clean(self.settings().1).await;
+        self.current.take();
+        self.last_run.set(io.now());
+        match &result {
+            Ok(stats) => {
+                self.failures.borrow_mut().remove(&key);
+                self.note_pass(partition, stats, io.now().nanos_since(began) / 1_000_000);
+            }
+            Err(CleanError::Cancelled) => {}
+            Err(error) => self.note_failure(key, partition, need, error),
+        }
+        self.publish_failures();
+        result.is_ok()
+    }
+
+    fn note_pass(&self, partition: &Partition<I>, stats: &PassStats, ms: u64) {
+        let metrics = &self.metrics;
+        metrics.read_bytes.inc_by(stats.read_bytes);
+        metrics.written_bytes.inc_by(stats.written_bytes);
+        metrics.removed_records.inc_by(stats.removed_records);
+        metrics.removed_tombstones.inc_by(stats.removed_tombstones);
+        metrics.clean_time_secs.set((ms / 1000) as i64);
+        (metrics.buffer_utilization_percent).set((100.0 * stats.map_utilization) as i64);
+        metrics.passes.inc();
+        if let Some(suppressed) = self.pass_lines.allow(self.shard.io.now()) {
+            tracing::info!(
+                partition = %partition.identity(), cleaned = %partition.cleaned(), removed_records = stats.removed_records,
+                read_bytes = stats.read_bytes, written_bytes = stats.written_bytes, ms, suppressed,
+                "compacted the log"
+            );
+        }
+    }
+
+    fn note_failure(
+        &self,
+        key: PartitionKey,
+        partition: &Partition<I>,
+        need: CleaningNeed,
+        error: &CleanError,
+    ) {
+        let (now, mut failures) = (self.shard.io.now(), self.failures.borrow_mut());
+        let before = failures.get(&key).map(|failure| failure.pause_ms);
+        let pause_ms = before.map_or(RETRY_MS_MIN, |ms| RETRY_MS_MAX.min(2 * ms));
+        let failure = Failure {
+            pause_ms,
+            retry_at: now.after_ms(pause_ms),
+            dirty_bytes: need.dirty_bytes,
+        };
+        failures.insert(key, failure);
+        self.metrics.failures.inc();
+        // The first failure of each partition is always logged, because the metrics do not name it.
+        let suppressed = self.failure_lines.allow(now);
+        if before.is_none() || suppressed.is_some() {
+            tracing::error!(partition = %partition.identity(), %error, suppressed, "cannot compact the log; retrying later");
+        }
+    }
+
+    fn publish_failures(&self) {
+        let failures = self.failures.borrow();
+        let bytes: u64 = failures.values().map(|failure| failure.dirty_bytes).sum();
+        (self.metrics.uncleanable_partitions).set(failures.len() as i64);
+        self.metrics.uncleanable_bytes.set(bytes as i64);
+    }
+}
