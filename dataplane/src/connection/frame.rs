@@ -232,7 +232,8 @@ impl<I: Io> FrameReader<I> {
                 }
                 if held_bytes.is_none() {
                     self.skip(4);
-                    let frame = self.receive_large(bytes).await?;
+                    // Boxed, so that this future stays small for the many small frames.
+                    let frame = Box::pin(self.receive_large(bytes)).await?;
                     self.expects_large = self.available == 0;
                     return Ok(Some(frame));
                 }

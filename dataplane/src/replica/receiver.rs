@@ -113,6 +113,7 @@ impl<I: Io> Receiver<I> {
         Ok(())
     }
 
+    /// The rare steps are boxed, because this future is built and moved for every frame.
     async fn take(&self, frame: ToFollower<'_>) -> Result<(), Refusal> {
         let slot = frame.slot();
         if let ToFollower::Open {
@@ -138,8 +139,12 @@ impl<I: Io> Receiver<I> {
             return Ok(());
         };
         match frame {
-            ToFollower::Cut { to, .. } => self.reconcile(slot, &followed, to, false).await,
-            ToFollower::Begin { at, .. } => self.reconcile(slot, &followed, at, true).await,
+            ToFollower::Cut { to, .. } => {
+                Box::pin(self.reconcile(slot, &followed, to, false)).await
+            }
+            ToFollower::Begin { at, .. } => {
+                Box::pin(self.reconcile(slot, &followed, at, true)).await
+            }
             ToFollower::Append {
                 high_watermark,
                 records,
@@ -155,14 +160,14 @@ impl<I: Io> Receiver<I> {
                 Ok(())
             }
             ToFollower::Delete { before, .. } => {
-                let log_start = followed.delete(before).await?;
+                let log_start = Box::pin(followed.delete(before)).await?;
                 self.answer(&ToLeader::Deleted { slot, log_start });
                 Ok(())
             }
             ToFollower::Repair { records, .. } => {
                 followed.check_append()?;
                 let partition = &followed.partition;
-                if let Err(error) = followed.repair.apply(partition, &records).await {
+                if let Err(error) = Box::pin(followed.repair.apply(partition, &records)).await {
                     (self.shard.metrics.families.replicas.health).count(ReplicaEvent::RepairFailed);
                     if let Some(suppressed) = self.repair_lines.allow(self.shard.io.now()) {
                         tracing::warn!(partition = %partition.identity(), %error, suppressed, "cannot repair corrupt batches; retrying");
@@ -392,7 +397,7 @@ impl<I: Io> Followed<I> {
             let holds_start =
                 (header.base_offset < log_start.0) && log_start.0 <= header.last_offset();
             match holds_start && self.partition.log_end() == log_start {
-                true => self.append_first(&batch, log_start).await?,
+                true => Box::pin(self.append_first(&batch, log_start)).await?,
                 false => self.append_batch(&batch).await?,
             }
         }
@@ -422,7 +427,7 @@ impl<I: Io> Followed<I> {
             }
             match self.partition.append_as_follower(batch) {
                 Ok(_) => return Ok(()),
-                Err(AppendError::Busy) => self.partition.room(batch.bytes.len()).await,
+                Err(AppendError::Busy) => Box::pin(self.partition.room(batch.bytes.len())).await,
                 // The broker is stopping, or the replica is leaving it.
                 Err(AppendError::Closed) => return Err(Refusal::NotYet),
                 // The log has said so once, and the shard reports it.

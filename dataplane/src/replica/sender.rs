@@ -294,7 +294,7 @@ impl<I: Io> Sender<I> {
         fed.subscription
             .set_awaited(partition.counts_on(self.follower));
         if let Some(from) = fed.resend_from.take() {
-            return self.resend(fed, from, message).await;
+            return Box::pin(self.resend(fed, from, message)).await;
         }
         let high_watermark = partition.high_watermark();
         let log_start = partition.log_start();
@@ -361,8 +361,10 @@ impl<I: Io> Sender<I> {
                         add(&append, message);
                         let slices = read.slices.into_iter();
                         message.parts.extend(slices.map(GatherPart::Shared));
-                        // There may be more, for which others need not wait.
-                        fed.subscription.tell();
+                        if read.next_offset < partition.log_end() {
+                            // The rest follows after the other partitions have had their turn.
+                            fed.subscription.tell();
+                        }
                         if rates != Rates::default() {
                             self.throttle.record(rates, read.bytes, self.io.now());
                         }

@@ -118,7 +118,8 @@ impl<I: Io> Reader<I> {
             if let Some(read) = read.await? {
                 return Ok(read);
             }
-            if let Entry::Corrupt { .. } = self.diagnose(&place.segment, place.boundary()).await? {
+            let diagnosis = Box::pin(self.diagnose(&place.segment, place.boundary()));
+            if let Entry::Corrupt { .. } = diagnosis.await? {
                 return Err(ReadError::Damaged(from));
             }
         }
@@ -192,6 +193,15 @@ impl<I: Io> Reader<I> {
                 continues: true,
             });
         }
+        // The slow paths of a read are boxed, because its future is moved several times for each call.
+        Box::pin(self.search(segment, offset)).await
+    }
+
+    async fn search(
+        &self,
+        segment: Rc<Segment<I>>,
+        offset: Offset,
+    ) -> Result<BatchLocation<I>, ReadError> {
         self.load_index(&segment).await?;
         let mut at = segment.boundary_before(offset);
         let mut walk = Walk::new(self, &segment);
@@ -312,7 +322,7 @@ impl<I: Io> Reader<I> {
                 range: at..end.min(memory.unwrap_or(end)),
                 file_end: memory.unwrap_or(segment.bytes.get()),
             };
-            let part = match self.old_bytes(segment, old, ahead).await {
+            let part = match Box::pin(self.old_bytes(segment, old, ahead)).await {
                 Ok(part) => part,
                 Err(error) if is_transient(&error) || self.state.is_deleted() => {
                     return Err(error.into());
