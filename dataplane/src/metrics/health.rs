@@ -14,9 +14,11 @@ pub enum ReplicaEvent {
     /// This leader asked to hand its partition to a follower with a longer log.
     HandOver,
     RepairFailed,
+    /// A compacted log was emptied because it may have missed tombstones.
+    Discarded,
 }
 
-const EVENTS: [&str; 7] = [
+const EVENTS: [&str; 8] = [
     "incomplete",
     "stalled",
     "corrupt",
@@ -24,6 +26,7 @@ const EVENTS: [&str; 7] = [
     "replication_failed",
     "hand_over",
     "repair_failed",
+    "discarded",
 ];
 
 /// Values of the `cause` label.
@@ -66,7 +69,7 @@ impl HealthFamilies {
         Ok(HealthFamilies {
             events: family(
                 "millrace_replica_events_total",
-                "Problems that this broker found with its replicas or their followers: incomplete, stalled, corrupt, diverged, replication_failed, repair_failed or hand_over.",
+                "Problems that this broker found with its replicas or their followers: incomplete, stalled, corrupt, diverged, replication_failed, repair_failed, hand_over or discarded.",
                 "event",
                 &EVENTS,
             )?,

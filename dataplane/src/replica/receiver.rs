@@ -181,6 +181,7 @@ impl<I: Io> Receiver<I> {
             ToFollower::Cleaning { progress, .. } => {
                 followed.check_append()?;
                 if !followed.done(Box::pin(followed.partition.follow_cleaning(progress)).await)? {
+                    (self.shard.metrics.families.replicas.health).count(ReplicaEvent::Discarded);
                     return Err(Refusal::NotYet);
                 }
                 followed.reports_cleaned.set(true);
