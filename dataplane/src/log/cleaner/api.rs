@@ -78,7 +78,7 @@ impl<I: Io> Log<I> {
     /// For a new leader. After an unclean election, offsets below the floor may be assigned again.
     pub fn limit_tombstone_floor(&self) {
         let mut state = self.0.cleaner.state.borrow_mut();
-        state.floor = state.floor.min(self.log_end());
+        state.floor = state.floor.min(self.high_watermark());
         self.0.cleaner.leader_cleaned.take();
     }
 

@@ -25,6 +25,8 @@ pub(super) enum Purpose {
 pub(super) struct Job<I: Io> {
     pub(super) log: Log<I>,
     purpose: Purpose,
+    /// Whether it slows down while producers keep the disk busy.
+    pub(super) yields: Cell<bool>,
     pub(super) stats: Cell<PassStats>,
     /// The output that was not swapped in yet, and its length.
     pub(super) temporary: RefCell<Option<(PathBuf, u64)>>,
@@ -43,6 +45,7 @@ impl<I: Io> Job<I> {
         let job = Job {
             log: log.clone(),
             purpose,
+            yields: Cell::new(true),
             stats: Cell::default(),
             temporary: RefCell::default(),
         };
@@ -74,7 +77,9 @@ impl<I: Io> Job<I> {
         while bytes > 0 {
             self.check()?;
             let rate = match self.log.0.cleaner.bytes_per_second.get().max(1) {
-                rate if self.log.is_disk_busy() => rate.min(BUSY_BYTES_PER_SECOND),
+                rate if self.yields.get() && self.log.is_disk_busy() => {
+                    rate.min(BUSY_BYTES_PER_SECOND)
+                }
                 u64::MAX => return Ok(()),
                 rate => rate,
             };

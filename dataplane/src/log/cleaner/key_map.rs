@@ -13,6 +13,8 @@ use crate::task::pace::give_way;
 /// The table is allocated and freed in chunks of this many slots, with a yield after each.
 const CHUNK_SLOTS: usize = 1 << 14;
 const SLOTS_MIN: usize = 4;
+/// Whatever the limit says, as in Kafka.
+const BYTES_MAX: usize = i32::MAX as usize;
 
 #[derive(Clone, Copy, Default)]
 struct Slot {
@@ -41,7 +43,7 @@ impl KeyMap {
     ) -> io::Result<KeyMap> {
         let mut secret = [0; 16];
         io.fill_nonce(&mut secret)?;
-        let slots_max = (bytes_max / size_of::<Slot>()).max(SLOTS_MIN);
+        let slots_max = (bytes_max.min(BYTES_MAX) / size_of::<Slot>()).max(SLOTS_MIN);
         let needed = usize::try_from(records.saturating_mul(3) / 2).unwrap_or(usize::MAX);
         let slots = needed.saturating_add(SLOTS_MIN).min(slots_max);
         let mut chunks = Vec::new();

@@ -23,6 +23,9 @@ use crate::log::segments::segment::Segment;
 use crate::log::types::Offset;
 use crate::task::pace::Pace;
 
+/// A log that is dirtier than this is cleaned at full speed. Fast producers could otherwise outrun the cleaner until the disk is full.
+const YIELDING_DIRTY_RATIO_MAX: f64 = 0.9;
+
 pub(super) async fn run<I: Io>(
     job: &Job<I>,
     plan: &Plan,
@@ -32,6 +35,7 @@ pub(super) async fn run<I: Io>(
     if let Some(corrupt) = (log.corrupt_ranges().into_iter()).find(|it| it.start < dirty.end) {
         return Err(CleanError::Corrupt(corrupt));
     }
+    (job.yields).set(plan.need.dirty_ratio <= YIELDING_DIRTY_RATIO_MAX);
     let mut segments = Vec::from(job.state().segments.snapshot());
     segments.retain(|it| it.next.get() > log_start && it.next.get() <= dirty.end);
     segments.retain(|it| it.sealed.get() && it.bytes.get() > 0);
