@@ -8,6 +8,8 @@
 mod bad_disk;
 #[path = "cluster_simulated/bit_rot.rs"]
 mod bit_rot;
+#[path = "cluster_simulated/compaction.rs"]
+mod compaction;
 #[path = "cluster_simulated/log_start.rs"]
 mod log_start;
 #[path = "cluster_simulated/retention.rs"]

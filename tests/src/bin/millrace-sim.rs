@@ -6,18 +6,23 @@ use std::process::ExitCode;
 
 use millrace_tests::cluster::coverage::Coverage;
 use millrace_tests::cluster::kinds::Kinds;
-use millrace_tests::cluster::run::{Length, run};
+use millrace_tests::cluster::logged_effects;
+use millrace_tests::cluster::run::{Length, run_with};
 use millrace_tests::sim::speaker;
 use millrace_tests::sweep::parse_seeds;
+use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
+use tracing_subscriber::prelude::*;
 
-const USAGE: &str = "usage: scripts/sim [--seed S | --seeds A..B] [--steps N=20 | --minutes M] [--factor F=3] [--faults KINDS] [--keep-going] [--twice] [--log]
+const USAGE: &str = "usage: scripts/sim [--seed S | --seeds A..B] [--steps N=20 | --minutes M] [--factor F=3] [--faults KINDS] [--always KINDS] [--keep-going] [--twice] [--log]
   --steps   number of faults to inject, one after another
   --minutes simulated minutes during which faults are injected
   --factor  replication factor, up to 3
   --faults  optional fault kinds to draw from: all, none, or a list such as restore,bit-flip of retention, recycling,
-            delete-records, unclean-election, restore, bit-flip, missing-file, hung-disk, full-disk and silent-connection
+            delete-records, unclean-election, restore, bit-flip, missing-file, hung-disk, full-disk, silent-connection, journal
+            and compaction
+  --always  kinds that every seed has, beside those that it draws
   --keep-going  runs the remaining seeds after one has failed
   --twice   runs each seed a second time and fails if anything differs
   --log     prints what brokers and controllers log, with the simulated time and host number on each line";
@@ -27,6 +32,7 @@ struct Options {
     history: History,
     twice: bool,
     keep_going: bool,
+    shows_log: bool,
 }
 
 /// What a seed makes a history of.
@@ -35,6 +41,7 @@ struct History {
     length: Length,
     factor: i16,
     kinds: Kinds,
+    always: Kinds,
 }
 
 impl Options {
@@ -45,9 +52,11 @@ impl Options {
                 length: Length::Steps(20),
                 factor: 3,
                 kinds: Kinds::ALL,
+                always: Kinds::NONE,
             },
             twice: false,
             keep_going: false,
+            shows_log: false,
         };
         let history = &mut options.history;
         while let Some(argument) = arguments.next() {
@@ -55,7 +64,8 @@ impl Options {
                 "--twice" => options.twice = true,
                 "--keep-going" => options.keep_going = true,
                 "--faults" => history.kinds = Kinds::parse(&arguments.next()?)?,
-                "--log" => show_log(),
+                "--always" => history.always = Kinds::parse(&arguments.next()?)?,
+                "--log" => options.shows_log = true,
                 "--factor" => history.factor = arguments.next()?.parse().ok()?,
                 "--steps" => history.length = Length::Steps(arguments.next()?.parse().ok()?),
                 "--minutes" => history.length = Length::Minutes(arguments.next()?.parse().ok()?),
@@ -81,13 +91,17 @@ impl FormatTime for Speaker {
     }
 }
 
-fn show_log() {
-    tracing_subscriber::fmt()
-        .with_max_level(tracing::Level::DEBUG)
+fn subscribe(shows_log: bool) {
+    let log = tracing_subscriber::fmt::layer()
         .with_ansi(false)
         .with_timer(Speaker)
         .with_writer(std::io::stderr)
-        .init();
+        .with_filter(match shows_log {
+            true => LevelFilter::DEBUG,
+            false => LevelFilter::OFF,
+        });
+    let registry = tracing_subscriber::registry();
+    registry.with(logged_effects::layer()).with(log).init();
 }
 
 /// As arguments.
@@ -97,7 +111,11 @@ impl fmt::Display for History {
             Length::Steps(steps) => write!(f, "--steps {steps}")?,
             Length::Minutes(minutes) => write!(f, "--minutes {minutes}")?,
         }
-        write!(f, " --factor {} --faults {}", self.factor, self.kinds)
+        write!(f, " --factor {} --faults {}", self.factor, self.kinds)?;
+        match self.always {
+            Kinds::NONE => Ok(()),
+            always => write!(f, " --always {always}"),
+        }
     }
 }
 
@@ -111,12 +129,15 @@ fn main() -> ExitCode {
         history,
         twice,
         keep_going,
+        shows_log,
     } = options;
+    subscribe(shows_log);
     let count = seeds.end.saturating_sub(seeds.start);
     let (mut virtual_ms, mut acknowledged, mut failed) = (0, 0, 0);
     let coverage = Coverage::default();
     for seed in seeds {
-        let once = || run(seed, history.length, history.factor, history.kinds);
+        let kinds = history.kinds.draw(seed).union(history.always);
+        let once = || run_with(seed, history.length, history.factor, kinds);
         let outcome = std::panic::catch_unwind(|| {
             let outcome = once();
             if twice {

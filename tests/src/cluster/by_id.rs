@@ -50,6 +50,8 @@ pub struct Fetched {
     pub error: ErrorCode,
     pub log_start: i64,
     pub records: Vec<Produced>,
+    /// Where the consumer goes on: behind the last whole batch, which may be empty.
+    pub next_offset: i64,
 }
 
 impl Client {
@@ -109,10 +111,13 @@ impl Client {
         let response = FetchResponse::decode(&mut reader, FETCH_VERSION).unwrap();
         let topic = response.responses.iter().next()?;
         let data = topic.partitions.iter().next()?;
+        let records = data.records.unwrap_or_default();
+        let last = records.batches().map_while(Result::ok).last();
         Some(Fetched {
             error: ErrorCode::from_i16(data.error_code).unwrap(),
             log_start: data.log_start_offset,
-            records: records_of(data.records.unwrap_or_default(), offset),
+            records: records_of(records, offset),
+            next_offset: last.map_or(offset, |batch| batch.header.last_offset() + 1),
         })
     }
 

@@ -15,11 +15,12 @@ use wire::messages::produce::{
     PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData,
 };
 use wire::{
-    ApiKey, Array, BatchBuilder, ErrorCode, Reader, RecordIter, Records, RequestHeader,
-    ResponseHeader, Writer,
+    ApiKey, Array, BatchBuilder, ErrorCode, Reader, Records, RequestHeader, ResponseHeader, Writer,
 };
 
 use super::broker::{PORT, address};
+use super::keyed;
+use crate::batches;
 use crate::sim::{SimIo, SimSocket};
 
 pub const PRODUCE_VERSION: i16 = 12;
@@ -36,6 +37,7 @@ pub(super) const ALL: i16 = -1;
 /// A record as it was fetched.
 pub struct Produced {
     pub offset: i64,
+    /// For a tombstone, the label that stands for it.
     pub value: Vec<u8>,
     /// Of the leader that appended it.
     pub leader_epoch: i32,
@@ -462,24 +464,15 @@ pub fn answer_reader(answer: &[u8], api: ApiKey, version: i16) -> Reader<'_> {
     reader
 }
 
-/// The records at `offset` and after it, which must follow each other without a gap; the last batch may be cut.
+/// The records at `offset` and after it; the last batch may be cut.
 pub(super) fn records_of(records: Records<'_>, offset: i64) -> Vec<Produced> {
-    let mut found = Vec::new();
-    for batch in records.batches() {
-        let Ok(batch) = batch else { break };
-        batch.check_crc().unwrap();
-        let payload = batch.records.to_vec();
-        for record in RecordIter::new(&payload) {
-            let record = record.unwrap();
-            let at = batch.header.base_offset + i64::from(record.offset_delta);
-            if at >= offset {
-                found.push(Produced {
-                    offset: at,
-                    value: record.value.unwrap_or_default().to_vec(),
-                    leader_epoch: batch.header.partition_leader_epoch,
-                });
-            }
-        }
-    }
-    found
+    let batches = records.batches().map_while(Result::ok);
+    let records = batches.flat_map(|batch| batches::decode(&batch));
+    let produced = |record: batches::Record| Produced {
+        offset: record.offset,
+        value: keyed::value_of(&record),
+        leader_epoch: record.leader_epoch,
+    };
+    let wanted = records.filter(|record| record.offset >= offset);
+    wanted.map(produced).collect()
 }

@@ -41,6 +41,20 @@ pub enum Effect {
     LeaderLeftFullDisk,
     ReplicationConnectionSilenced,
     ClientConnectionSilenced,
+    CleanerPass,
+    CleanerPassFailed,
+    TombstoneRemoved,
+    /// A follower's log ended inside an empty batch of its leader.
+    FillerTrimmed,
+    /// A follower emptied its log, because it ended below the tombstone floor or had to be truncated in its cleaned part.
+    LogBelowFloorDiscarded,
+    CleanedLogTruncated,
+    /// A corrupt segment was written anew with the leader's batches.
+    CompactedSegmentRebuilt,
+    FlipInCleanerFile,
+    CleanerFileRemoved,
+    /// At the end of a history, all replicas held only the last value of each key.
+    PartitionFullyCleaned,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,6 +75,11 @@ impl Coverage {
         for (effect, count) in other.counts() {
             self.add(effect, count);
         }
+    }
+
+    /// Leaves this one empty.
+    pub fn take(&self) -> Coverage {
+        Coverage(RefCell::new(self.0.take()))
     }
 
     /// The effects that occurred, and how often.

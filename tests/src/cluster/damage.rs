@@ -73,6 +73,11 @@ impl Damage {
         self.unrepaired.is_empty()
     }
 
+    /// Whether no replica was awaiting repair when [`Damage::is_repaired`] last looked, and none was damaged since.
+    pub(super) fn is_absent(&self) -> bool {
+        self.unrepaired.is_empty()
+    }
+
     /// For the message of a failed check.
     pub(super) fn describe(&self) -> String {
         let replicas = self.unrepaired.iter();
@@ -172,11 +177,11 @@ impl Unrepaired {
         is_known
             && is_in_sync
             && intact_log(cluster, *broker, place, end).is_some()
-            && has_intact_copy(cluster, *broker, place, end)
+            && has_intact_copy(cluster, work, *broker, place, end)
     }
 }
 
-/// Flips a bit in an index or checkpoint file, or removes the file. That destroys no record.
+/// Flips a bit in an index, a checkpoint or the cleaner's file, or removes the file. That destroys no record.
 pub(super) fn damage_metadata(
     cluster: &Cluster,
     work: &Work,
@@ -184,6 +189,12 @@ pub(super) fn damage_metadata(
     broker: BrokerId,
     place: &Place,
 ) {
+    if work.records.may_be_compacted(place) && cluster.draw(3) == 0 {
+        let path = stored::directory(place).join("cleaner");
+        let effects = [Effect::FlipInCleanerFile, Effect::CleanerFileRemoved];
+        damage_file(cluster, kind, broker, &path, effects);
+        return;
+    }
     let indexes = stored::files(cluster, broker, place, "index");
     let (path, flipped, removed) = match cluster.pick(indexes).filter(|_| cluster.draw(2) == 0) {
         Some(index) => (index, Effect::FlipInIndex, Effect::IndexRemoved),
@@ -236,17 +247,24 @@ fn may_destroy(cluster: &Cluster, work: &Work, broker: BrokerId, place: &Place, 
     let may_lead_alone = cluster.is_alive(broker) || complete.contains(&broker);
     record.replicas.contains(&broker)
         && (work.habits.in_sync_min > 1 || !may_lead_alone)
-        && has_intact_copy(cluster, broker, place, end)
+        && has_intact_copy(cluster, work, broker, place, end)
 }
 
-/// Whether another replica's disk holds everything below `end`, identical to what this broker's disk holds.
-fn has_intact_copy(cluster: &Cluster, broker: BrokerId, place: &Place, end: i64) -> bool {
+/// Whether another replica's disk holds everything below `end`, in agreement with this broker's disk.
+fn has_intact_copy(
+    cluster: &Cluster,
+    work: &Work,
+    broker: BrokerId,
+    place: &Place,
+    end: i64,
+) -> bool {
     let own = StoredLog::read(cluster, broker, place);
     let own_start = stored::replica(cluster, broker, place).map_or(0, |it| it.log_start().0);
     let replicas = cluster.partition(place).map(|record| record.replicas);
     let others = replicas.into_iter().flatten().filter(|id| *id != broker);
     let mut logs = others.filter_map(|other| intact_log(cluster, other, place, end));
-    logs.any(|(start, log)| own.is_part_of(&log, start.max(own_start)..end))
+    let is_compacted = work.records.may_be_compacted(place);
+    logs.any(|(start, log)| own.agrees_with(&log, start.max(own_start)..end, is_compacted))
 }
 
 /// A replica's log start and stored log, if that has no hole up to `end`.

@@ -24,9 +24,11 @@ pub enum Kind {
     SilentConnection,
     /// Brokers have a small journal, and restart with another number of shards.
     Journal,
+    /// Most topics are compacted, and their `cleanup.policy` changes.
+    Compaction,
 }
 
-const NAMES: [(Kind, &str); 11] = [
+const NAMES: [(Kind, &str); 12] = [
     (Kind::Retention, "retention"),
     (Kind::Recycling, "recycling"),
     (Kind::DeleteRecords, "delete-records"),
@@ -38,10 +40,13 @@ const NAMES: [(Kind, &str); 11] = [
     (Kind::FullDisk, "full-disk"),
     (Kind::SilentConnection, "silent-connection"),
     (Kind::Journal, "journal"),
+    (Kind::Compaction, "compaction"),
 ];
 
 /// Recycling takes megabytes of records, so fewer seeds draw it.
 const RECYCLING_ONE_IN: u64 = 12;
+/// Compaction replaces most topics, so most seeds do without it.
+const COMPACTION_ONE_IN: u64 = 4;
 
 /// A set of kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +77,10 @@ impl Kinds {
         self.0 & 1 << kind as u16 != 0
     }
 
+    pub fn union(self, other: Kinds) -> Kinds {
+        Kinds(self.0 | other.0)
+    }
+
     pub fn iter(self) -> impl Iterator<Item = Kind> {
         let all = NAMES.into_iter().map(|(kind, _)| kind);
         all.filter(move |kind| self.has(*kind))
@@ -86,6 +95,7 @@ impl Kinds {
         let mut random = Random::new(!seed);
         let is_drawn = |kind: &Kind| match kind {
             Kind::Recycling => random.below(RECYCLING_ONE_IN) == 0,
+            Kind::Compaction => random.below(COMPACTION_ONE_IN) == 0,
             _ => random.coin(),
         };
         Kinds::of(&self.iter().filter(is_drawn).collect::<Vec<_>>())

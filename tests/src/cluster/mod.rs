@@ -3,6 +3,7 @@
 //! ```text
 //!   run.rs        one history: clients at work, while things go wrong, until all is well again
 //!     ├── workload.rs  producers, consumers, topics that come and go; operator.rs: replicas that move, leaders that are elected
+//!     │     └── keyed.rs  compacted topics and their records
 //!     ├── troubles.rs  crashes, lost power and disks, cuts, stops, clocks
 //!     │     └── scenarios.rs, damage.rs  unclean elections, restored disks, flipped bits, missing files (kinds.rs says which)
 //!     ├── checks/      what must hold, one file each
@@ -22,7 +23,9 @@ pub mod coverage;
 pub mod customer;
 mod damage;
 pub mod door;
+pub mod keyed;
 pub mod kinds;
+pub mod logged_effects;
 pub mod losses;
 mod offsets;
 pub mod operator;
@@ -39,6 +42,8 @@ use std::rc::Rc;
 
 use control_api::ids::{BrokerId, Incarnation};
 use control_api::image::PartitionRecord;
+use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
+use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 
 use crate::sim::{CrashKind, SimIo, SimOptions, Simulation};
@@ -215,6 +220,21 @@ impl Cluster {
         places
     }
 
+    /// Changes settings at the controllers directly.
+    pub fn set_configs(&self, resource: ConfigResource, configs: &[(&str, &str)]) {
+        let set = |&(name, value): &(&str, &str)| ConfigOperation::Set(name.into(), value.into());
+        let change = ConfigChange {
+            resource,
+            operations: configs.iter().map(set).collect(),
+            replace_all: false,
+        };
+        let command = MetaCommand::AlterConfigs {
+            changes: vec![change],
+            list_defaults: Default::default(),
+        };
+        self.control.borrow_mut().propose(&command);
+    }
+
     /// A random number below `end`.
     pub fn draw(&self, end: u64) -> u64 {
         self.clients.random_u64() % end
@@ -226,7 +246,7 @@ impl Cluster {
         (!choices.is_empty()).then(|| choices.swap_remove(index))
     }
 
-    /// Adds what the broker's latest process has recycled and journaled to the coverage. Called once for each process.
+    /// Adds what the broker's latest process has recycled, journaled and cleaned to the coverage. Called once for each process.
     fn count_storage_effects(&self, id: BrokerId) {
         let Some(process) = self.processes.borrow().get(&id).cloned() else {
             return;
@@ -243,6 +263,14 @@ impl Cluster {
             ] {
                 self.coverage
                     .add(effect, family.with_label_values(&[&shard]).get());
+            }
+            let cleaner = families.cleaner.of_shard(&shard);
+            for (effect, counter) in [
+                (Effect::CleanerPass, cleaner.passes),
+                (Effect::CleanerPassFailed, cleaner.failures),
+                (Effect::TombstoneRemoved, cleaner.removed_tombstones),
+            ] {
+                self.coverage.add(effect, counter.get());
             }
         }
     }

@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use control_api::ids::BrokerId;
-use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
+use control_api::message::ConfigResource;
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 
@@ -12,13 +12,13 @@ use super::broker::{JournalOptions, OLD_BUFFERS, TAIL_BUFFERS};
 use super::by_id::Place;
 use super::checks::deleted::Deleted;
 use super::checks::elections::Elections;
-use super::checks::replicas;
 use super::checks::service::Service;
+use super::checks::{compaction, replicas};
 use super::coverage::Coverage;
 use super::kinds::{Kind, Kinds};
 use super::troubles::Troubles;
 use super::workload::{self, Habits, Work, look_through};
-use super::{Cluster, operator, stored};
+use super::{Cluster, keyed, logged_effects, operator, stored};
 use crate::sim::{CrashKind, FaultPlan, SimOptions};
 
 const PRODUCERS_MAX: u64 = 5;
@@ -72,8 +72,14 @@ pub struct Outcome {
 
 /// Runs the history of a seed, with so many replicas of each partition and some of the `allowed` kinds of faults.
 pub fn run(seed: u64, length: Length, factor: i16, allowed: Kinds) -> Outcome {
-    let kinds = allowed.draw(seed);
+    run_with(seed, length, factor, allowed.draw(seed))
+}
+
+/// The same with exactly these kinds.
+pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome {
     tracing::debug!(%kinds, "drawn");
+    // A history that failed has left its counts.
+    logged_effects::take();
     let shards = 1 + (seed % 2) as usize;
     let brokers = 3 + (seed / 2 % 3) as i32;
     let is_tight = seed % TIGHT_ONE_IN == TIGHT_ONE_IN - 1 || kinds.has(Kind::Recycling);
@@ -95,6 +101,9 @@ pub fn run(seed: u64, length: Length, factor: i16, allowed: Kinds) -> Outcome {
     cluster.control.borrow_mut().loses_one_in = LOSES_ONE_IN;
     if cluster.clients.random_u64().is_multiple_of(2) {
         make_leaders_impatient(&cluster);
+    }
+    if kinds.has(Kind::Compaction) {
+        keyed::configure_cleaners(&cluster);
     }
     let producers = 1 + cluster.clients.random_u64() % PRODUCERS_MAX;
     let mut habits = draw_habits(&cluster, seed, factor, is_tight, kinds);
@@ -128,6 +137,7 @@ pub fn run(seed: u64, length: Length, factor: i16, allowed: Kinds) -> Outcome {
         troubles.begin(&mut cluster, &work);
         let pause_ms = cluster.clients.random_u64() % TROUBLES_PAUSE_MS_MAX;
         cluster.pass(pause_ms);
+        compaction::check_running(&cluster, &work, troubles.damage.is_absent());
         troubles.end_due(&cluster);
         start_some(&mut cluster, 2);
         if let Length::Minutes(_) = length
@@ -145,6 +155,7 @@ pub fn run(seed: u64, length: Length, factor: i16, allowed: Kinds) -> Outcome {
         .brokers()
         .for_each(|id| cluster.count_storage_effects(id));
     cluster.coverage.merge(&work.records.coverage);
+    cluster.coverage.merge(&logged_effects::take());
     // It knows the work, which knows the control plane.
     cluster.control.borrow_mut().witness = None;
     Outcome {
@@ -159,19 +170,8 @@ pub fn run(seed: u64, length: Length, factor: i16, allowed: Kinds) -> Outcome {
 
 /// Few troubles last for as long as a leader waits by default before it has a follower leave the in-sync set.
 fn make_leaders_impatient(cluster: &Cluster) {
-    let set = ConfigOperation::Set("replica.lag.time.max.ms".to_owned(), "1000".to_owned());
-    let change = ConfigChange {
-        resource: ConfigResource::Broker(None),
-        operations: vec![set],
-        replace_all: false,
-    };
-    cluster
-        .control
-        .borrow_mut()
-        .propose(&MetaCommand::AlterConfigs {
-            changes: vec![change],
-            list_defaults: Default::default(),
-        });
+    let lag = [("replica.lag.time.max.ms", "1000")];
+    cluster.set_configs(ConfigResource::Broker(None), &lag);
 }
 
 /// Some histories have all their records in one partition, others a few in each of many.
@@ -262,6 +262,8 @@ fn recover(cluster: &mut Cluster, work: &Rc<Work>, troubles: &mut Troubles) {
         cluster.pass(STAGED_MS_MAX);
     }
     replicas::check(cluster, work);
+    compaction::check_running(cluster, work, true);
+    compaction::check_final(cluster, work);
 }
 
 fn wait_for_replicas(cluster: &Cluster) {

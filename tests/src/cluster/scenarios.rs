@@ -76,6 +76,14 @@ pub(super) fn elect_uncleanly(cluster: &mut Cluster, work: &Work, stale: BrokerI
     others.iter().for_each(|id| cluster.boot(*id));
 }
 
+/// A replica is away while keys are deleted, and until their tombstones are older than `delete.retention.ms`.
+pub(super) fn miss_tombstones(cluster: &mut Cluster, work: &Work, away: BrokerId) {
+    stop(cluster, away);
+    cluster.pass(cluster.draw(2_000));
+    idle(cluster, work, cluster.draw(3_000));
+    cluster.boot(away);
+}
+
 /// Lets time pass while clients rest, which costs little. Retention and the detection of a bad disk take seconds.
 pub(super) fn idle(cluster: &Cluster, work: &Work, ms: u64) {
     work.rest(true);

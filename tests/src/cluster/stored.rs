@@ -11,7 +11,9 @@ use wire::{Batch, Records};
 
 use super::broker::DATA;
 use super::by_id::Place;
+use super::client::{Produced, records_of};
 use super::{Cluster, host};
+use crate::batches;
 use crate::sim::SimIo;
 
 /// No simulated producer sends a larger batch.
@@ -21,6 +23,7 @@ pub struct StoredBatch {
     pub offsets: Range<i64>,
     pub file: PathBuf,
     pub position: u64,
+    pub leader_epoch: i32,
     pub bytes: Vec<u8>,
 }
 
@@ -30,16 +33,16 @@ pub struct StoredLog(BTreeMap<i64, StoredBatch>);
 impl StoredLog {
     pub fn read(cluster: &Cluster, broker: BrokerId, place: &Place) -> StoredLog {
         let mut batches = BTreeMap::new();
-        for file in files(cluster, broker, place, "log") {
+        for (base, file) in live_segments(files(cluster, broker, place, "log")) {
             let content = cluster.simulation.file_bytes(&host(broker), &file).unwrap();
-            let base = file.file_stem().unwrap().to_string_lossy().parse();
-            let (mut next, mut position): (i64, u64) = (base.unwrap(), 0);
+            let (mut next, mut position): (i64, u64) = (base, 0);
             while let Some((found, batch)) = next_batch(&content, position as usize, next) {
                 (next, position) = (batch.header.base_offset, found as u64);
                 let stored = StoredBatch {
                     offsets: next..batch.header.last_offset() + 1,
                     file: file.clone(),
                     position,
+                    leader_epoch: batch.header.partition_leader_epoch,
                     bytes: batch.bytes.to_vec(),
                 };
                 (next, position) = (stored.offsets.end, position + stored.bytes.len() as u64);
@@ -58,13 +61,47 @@ impl StoredLog {
 
     /// Whether every one of these offsets is there.
     pub fn covers(&self, offsets: Range<i64>) -> bool {
+        self.covered_end(offsets.clone()) >= offsets.end
+    }
+
+    /// The first of these offsets that is not there, or their end.
+    pub fn covered_end(&self, offsets: Range<i64>) -> i64 {
         let mut next = offsets.start;
         for batch in self.batches(offsets.clone()) {
             if batch.offsets.start <= next {
                 next = batch.offsets.end;
             }
         }
-        next >= offsets.end
+        next.min(offsets.end)
+    }
+
+    /// The records among these offsets.
+    pub fn records(&self, offsets: Range<i64>) -> Vec<Produced> {
+        let decode = |it: &StoredBatch| records_of(Records::from_slice(&it.bytes), offsets.start);
+        let records = self.batches(offsets.clone()).flat_map(decode);
+        records.filter(|it| it.offset < offsets.end).collect()
+    }
+
+    /// As [`StoredLog::is_part_of`], unless the logs are compacted. Each replica cleans by itself, so then the other log must cover the
+    /// same offsets with the same leader epochs, and the records that both have must be equal.
+    pub fn agrees_with(&self, other: &StoredLog, offsets: Range<i64>, is_compacted: bool) -> bool {
+        if !is_compacted {
+            return self.is_part_of(other, offsets);
+        }
+        let decode = |it: &StoredBatch| batches::decode_all(&it.bytes);
+        self.batches(offsets.clone()).all(|batch| {
+            let common = batch.offsets.start.max(offsets.start)..batch.offsets.end.min(offsets.end);
+            let agrees = |copy: &StoredBatch| {
+                let has_same_records = || {
+                    let (own, copies) = (decode(batch), decode(copy));
+                    (own.iter())
+                        .all(|own| copies.iter().all(|it| it.offset != own.offset || it == own))
+                };
+                copy.bytes == batch.bytes
+                    || copy.leader_epoch == batch.leader_epoch && has_same_records()
+            };
+            other.covers(common.clone()) && other.batches(common).all(agrees)
+        })
     }
 
     /// Whether the other log has an identical copy of each batch that this one has among these offsets.
@@ -74,6 +111,26 @@ impl StoredLog {
             copy.is_some_and(|copy| copy.bytes == batch.bytes)
         })
     }
+}
+
+/// The segment files that count, with their base offsets. `<base>-<next>-<generation>.log` is the cleaner's output, and supersedes the
+/// files of earlier generations that begin in its range.
+pub fn live_segments(files: Vec<PathBuf>) -> Vec<(i64, PathBuf)> {
+    let parse = |file: &PathBuf| -> [i64; 3] {
+        let stem = file.file_stem().unwrap().to_string_lossy();
+        let mut numbers = stem.split('-').map(|number| number.parse().unwrap());
+        [(); 3].map(|()| numbers.next().unwrap_or(-1))
+    };
+    let names: Vec<[i64; 3]> = files.iter().map(parse).collect();
+    let is_superseded = |[base, _, generation]: [i64; 3]| {
+        let supersedes = |by: &[i64; 3]| (by[0]..by[1]).contains(&base) && by[2] > generation;
+        names.iter().any(supersedes)
+    };
+    let live = names
+        .iter()
+        .zip(files)
+        .filter(|(name, _)| !is_superseded(**name));
+    live.map(|(name, file)| (name[0], file)).collect()
 }
 
 /// The batch at `position` if it is valid and starts at `offset`; otherwise the first valid one behind it with a later offset. A corrupt

@@ -11,7 +11,7 @@ use super::damage::{self, Damage};
 use super::kinds::Kind;
 use super::losses::{Loss, Losses};
 use super::workload::Work;
-use super::{CLIENTS, Cluster, host, scenarios};
+use super::{CLIENTS, Cluster, host, keyed, scenarios};
 use crate::sim::{CrashKind, FileFault, SimIo};
 
 /// Brokers refuse records of more than an hour ahead.
@@ -154,6 +154,8 @@ impl Troubles {
                 scenarios::destroy_records(cluster, work, &mut self.damage, kind, target);
             }
             Kind::HungDisk | Kind::FullDisk => self.block_disk(cluster, work, kind, broker),
+            Kind::Compaction if cluster.draw(2) == 0 => keyed::change_policy(cluster, work, &place),
+            Kind::Compaction => scenarios::miss_tombstones(cluster, work, broker),
             Kind::SilentConnection => silence(cluster, broker),
             _ => {}
         }

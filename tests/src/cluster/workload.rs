@@ -17,6 +17,7 @@ use super::client::Produced;
 use super::control::ControlPlane;
 use super::coverage::Effect;
 use super::customer::{Customer, Leader};
+use super::keyed::{self, Label};
 use super::kinds::{Kind, Kinds};
 
 const RETRY_MS_MAX: u64 = 40;
@@ -178,11 +179,17 @@ fn draw_configs(
     }
     let one_of = |values: [&'static str; 3]| values[customer.draw(3) as usize];
     let kinds = habits.kinds;
+    let is_keyed = kinds.has(Kind::Compaction) && customer.draw(5) > 0;
+    if is_keyed {
+        configs.extend(keyed::draw_topic_configs(customer));
+    }
     if kinds.has(Kind::Recycling) {
         configs.extend([("segment.bytes", "1048576"), ("retention.bytes", "1500000")]);
         return configs;
     }
-    if kinds != Kinds::NONE && customer.draw(4) > 0 {
+    if is_keyed {
+        configs.push(("segment.ms", one_of(["100", "300", "1000"])));
+    } else if kinds != Kinds::NONE && customer.draw(4) > 0 {
         configs.push(("segment.ms", one_of(["300", "1000", "3000"])));
     }
     // A consumer asks for the log start by the topic's name.
@@ -281,11 +288,7 @@ pub async fn produce(work: Rc<Work>, mut customer: Customer) {
         let sequence = sequences.entry(place.clone()).or_default();
         let mut draw = || {
             let count = 1 + customer.draw(RECORDS_PER_BATCH_MAX);
-            let value = |number: u64| {
-                let mut value = format!("{producer}:{number}:").into_bytes();
-                value.resize(value.len() + draw_bytes(&work.habits, &customer), b'.');
-                value
-            };
+            let value = |number| draw_value(&work, &customer, &place, producer, number);
             let values: Vec<Vec<u8>> = (number..number + count).map(value).collect();
             number += count;
             values
@@ -309,10 +312,36 @@ pub async fn produce(work: Rc<Work>, mut customer: Customer) {
     }
 }
 
+fn draw_value(
+    work: &Work,
+    customer: &Customer,
+    place: &Place,
+    producer: i64,
+    number: u64,
+) -> Vec<u8> {
+    let mut value = format!("{producer}:{number}:").into_bytes();
+    if work.records.is_keyed(place) {
+        let (key, is_tombstone) = keyed::draw_key(customer, work.records.end(place));
+        let label = Label {
+            producer,
+            number,
+            key,
+            is_tombstone,
+        };
+        value = label.text().into_bytes();
+        if is_tombstone {
+            return value;
+        }
+    }
+    value.resize(value.len() + draw_bytes(&work.habits, customer), b'.');
+    value
+}
+
 fn note_sent(work: &Work, place: &Place, values: &[Vec<u8>]) {
     for value in values {
-        work.records
-            .log_start(place, |it| it.note_sent(value.len()));
+        let keyed = work.records.table(place, |it| it.note_sent(value));
+        let bytes = value.len() + keyed.map_or(0, |()| keyed::OVERHEAD_BYTES);
+        work.records.log_start(place, |it| it.note_sent(bytes));
     }
 }
 
@@ -409,10 +438,7 @@ async fn try_send(
     let now = customer.io.wall_clock_ms();
     let mut batch = BatchBuilder::new(now);
     batch.producer(producer, sequence.epoch, sequence.next);
-    for value in values {
-        batch.record(now, None, Some(value), &[]);
-    }
-    let batch = batch.build();
+    let batch = keyed::build_batch(batch, now, values);
     let answer = customer.ask_leader(place, async |client, leader| {
         let answer = client.produce_to(place, &batch).await;
         tracing::debug!(%place, producer, sequence.next, ?leader, ?answer, "produced");
@@ -481,9 +507,9 @@ pub async fn consume(work: Rc<Work>, mut customer: Customer) {
             _ => *end,
         };
         match fetch(&work, &mut customer, &place, from).await {
-            Some(Read::Records(records)) => {
+            Some(Read::Records(records, next)) => {
                 let last = records.last();
-                *end = last.map_or(from, |last| last.offset + 1).max(*end);
+                *end = next.max(*end);
                 let last = last.map(|last| (last.offset, last.leader_epoch));
                 position.last = position.last.max(last);
             }
@@ -521,7 +547,8 @@ async fn look_for_truncation(
 
 /// What a fetch came to.
 enum Read {
-    Records(Vec<Produced>),
+    /// With the offset to fetch next.
+    Records(Vec<Produced>, i64),
     /// The offset is before the log start.
     StartsAt(i64),
 }
@@ -552,12 +579,17 @@ async fn fetch(work: &Work, customer: &mut Customer, place: &Place, from: i64) -
                     fetched.records.is_empty() || from >= deleted.before.min(start),
                     "{place}@{from} is served after {deleted:?}: {leader:?}"
                 );
-                for (expected, record) in (from..).zip(&fetched.records) {
-                    assert_eq!(record.offset, expected, "a gap in {place}: {leader:?}");
-                }
+                let next = fetched.next_offset;
                 records.see(place, leader, &fetched.records);
+                records.check_gaps(
+                    place,
+                    leader,
+                    from..next,
+                    &fetched.records,
+                    io.wall_clock_ms(),
+                );
                 records.hear_start(place, leader, start, deleted, io.wall_clock_ms());
-                return Some(Read::Records(fetched.records));
+                return Some(Read::Records(fetched.records, next));
             }
             ErrorCode::OffsetOutOfRange if records.counts_from(place) == counts_from => {
                 if from < start {
@@ -584,9 +616,9 @@ pub async fn look_through(
     let deadline = customer.io.now().after_ms(ms_max);
     let end = work.records.end(place);
     let counts_from = work.records.counts_from(place);
-    let (mut start, mut found) = (0, Vec::new());
+    let (mut start, mut reached, mut found) = (0, 0, Vec::new());
     while customer.io.now() < deadline {
-        let next = start + found.len() as i64;
+        let next = reached;
         let read = fetch(work, customer, place, next).await;
         if work.records.counts_from(place) != counts_from {
             // What was found so far may be of another log.
@@ -594,17 +626,16 @@ pub async fn look_through(
         }
         let mut is_end = false;
         match read {
-            Some(Read::Records(records)) => {
-                is_end = records.is_empty();
+            Some(Read::Records(records, behind)) => {
+                (is_end, reached) = (behind == next, behind);
                 found.extend(records);
             }
             Some(Read::StartsAt(later)) => {
                 work.records.check_all(place, start, &found);
-                (start, found) = (later, Vec::new());
+                (start, reached, found) = (later, later, Vec::new());
             }
             None => {}
         }
-        let reached = start + found.len() as i64;
         if reached >= end && (is_end || !work.stop.get()) {
             work.records.check_all(place, start, &found);
             return true;

@@ -1,5 +1,6 @@
 //! A partition on brokers 1, 2 and 3, led by broker 1, and the steps that tests of damaged replicas share.
 
+use std::ops::Range;
 use std::path::PathBuf;
 
 use control_api::ids::{BrokerId, TopicId};
@@ -9,6 +10,7 @@ use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 use dataplane::task::select::until;
 use millrace_tests::cluster::by_id::Place;
+use millrace_tests::cluster::client::Produced;
 use millrace_tests::cluster::customer::Customer;
 use millrace_tests::cluster::stored::{self, StoredLog};
 use millrace_tests::cluster::{Cluster, host};
@@ -83,16 +85,36 @@ impl Rig {
             for value in &values {
                 batch.record(timestamp, None, Some(value), &[]);
             }
-            let batch = batch.build();
-            let base = self.retry("a produce request", async |customer, place| {
-                let answer = customer.ask_leader(place, async |client, _| {
-                    client.produce_to(place, &batch).await
-                });
-                let (error, offset) = answer.await?;
-                (error == ErrorCode::None).then_some(offset)
-            });
+            let base = self.produce(&batch.build());
             self.acknowledged.extend((base..).zip(values));
         }
+    }
+
+    /// Sends one batch until it is acknowledged, and returns its base offset.
+    pub(crate) fn produce(&mut self, batch: &[u8]) -> i64 {
+        self.retry("a produce request", async |customer, place| {
+            let answer = customer.ask_leader(place, async |client, _| {
+                client.produce_to(place, batch).await
+            });
+            let (error, offset) = answer.await?;
+            (error == ErrorCode::None).then_some(offset)
+        })
+    }
+
+    /// What the leader serves of these offsets.
+    pub(crate) fn consume(&mut self, offsets: Range<i64>) -> Vec<Produced> {
+        let (mut next, mut found) = (offsets.start, Vec::new());
+        while next < offsets.end {
+            let fetched = self.retry(&format!("a fetch of {next}"), async |customer, place| {
+                let fetched = customer.ask_leader(place, async |client, leader| {
+                    client.fetch_from(place, leader.epoch, next).await
+                });
+                fetched.await.filter(|it| it.next_offset > next)
+            });
+            next = fetched.next_offset;
+            found.extend(fetched.records);
+        }
+        found
     }
 
     /// Produces a batch that the leader stores and cannot acknowledge, because the caller has made a member of the ISR unreachable.

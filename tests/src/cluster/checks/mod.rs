@@ -1,8 +1,10 @@
 //! What must hold in a simulated cluster, whatever happens: each in a file of its own.
 
+pub mod compaction;
 pub mod deleted;
 pub mod elections;
 pub mod log_start;
 pub mod records;
 pub mod replicas;
 pub mod service;
+pub mod table;

@@ -3,20 +3,24 @@
 //!
 //! A record says who produced it and as which of his: `producer:number:...`. Producers are idempotent and number what they send, so in a
 //! partition the numbers of each grow. Where a topic allows it, an unclean election gives up what was known of a partition: only what
-//! leaders say in that epoch or later counts from then on. A record before the log start is not lost if `log_start.rs` justifies that.
+//! leaders say in that epoch or later counts from then on. A record before the log start is not lost if `log_start.rs` justifies that,
+//! nor is one that compaction has removed if `table.rs` does.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::rc::Rc;
 
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::TopicRecord;
 
 use super::log_start::{DeletedRecord, Deletion, LogStart};
+use super::table::Table;
 use crate::cluster::by_id::Place;
 use crate::cluster::client::Produced;
 use crate::cluster::coverage::Coverage;
 use crate::cluster::customer::Leader;
+use crate::cluster::keyed::Label;
 
 /// What clients were told, by topic. One that is to be deleted goes before anybody is asked to.
 #[derive(Default)]
@@ -27,6 +31,8 @@ pub struct Records {
     acknowledged: Cell<usize>,
     /// The most that any broker's clock has been ahead of the clients'.
     clock_ahead_ms: Cell<i64>,
+    /// The most that any has been behind.
+    clock_behind_ms: Cell<i64>,
     pub coverage: Coverage,
 }
 
@@ -47,6 +53,8 @@ struct Partition {
     /// The leader epoch of the last unclean election; 0 if there was none.
     counts_from: i32,
     log_start: LogStart,
+    /// If its records have keys.
+    table: Option<Table>,
 }
 
 struct Known {
@@ -76,6 +84,7 @@ impl Records {
         let partition = |_| Partition {
             may_lose,
             log_start: LogStart::new(record),
+            table: Table::new(record),
             ..Partition::default()
         };
         let name: Rc<str> = record.name.as_str().into();
@@ -158,6 +167,27 @@ impl Records {
     pub fn note_clock(&self, ahead_ms: i64) {
         self.clock_ahead_ms
             .set(self.clock_ahead_ms.get().max(ahead_ms));
+        self.clock_behind_ms
+            .set(self.clock_behind_ms.get().max(-ahead_ms));
+    }
+
+    /// The furthest that a broker's clock can have jumped.
+    pub fn clock_spread_ms(&self) -> i64 {
+        self.clock_ahead_ms.get() + self.clock_behind_ms.get()
+    }
+
+    /// The model of a partition; `None` if its records have no keys, or its topic is gone.
+    pub fn table<R>(&self, place: &Place, work: impl FnOnce(&mut Table) -> R) -> Option<R> {
+        self.with(place, |it| it.table.as_mut().map(work))?
+    }
+
+    pub fn is_keyed(&self, place: &Place) -> bool {
+        self.table(place, |_| ()).is_some()
+    }
+
+    /// Whether its `cleanup.policy` has ever included `compact`.
+    pub fn may_be_compacted(&self, place: &Place) -> bool {
+        self.table(place, |it| it.may_compact()) == Some(true)
     }
 
     /// A leader said where the log starts, in response to a request that was sent after `deleted` was acknowledged.
@@ -184,9 +214,11 @@ impl Records {
 
     /// Every known record before this log start was allowed to go.
     pub fn check_log_start(&self, place: &Place, start: i64, now_ms: i64) {
+        let cleaner_ms = now_ms + self.clock_spread_ms();
         let now_ms = now_ms + self.clock_ahead_ms.get();
         self.with(place, |partition| {
-            let may_move = partition.log_start.may_move();
+            let table = partition.table.as_ref();
+            let may_move = partition.log_start.may_move() && table.is_none_or(Table::may_delete);
             assert!(start == 0 || may_move, "{place} starts at {start}");
             let verified = partition.log_start.verified().min(start);
             for (&offset, known) in partition.known.range(verified..start) {
@@ -198,6 +230,8 @@ impl Records {
                 };
                 match partition.log_start.justify(&record) {
                     Ok(rule) => rule.into_iter().for_each(|it| self.coverage.count(it)),
+                    // A removed record does not keep its segment from expiring.
+                    Err(_) if table.is_some_and(|it| it.may_be_removed(offset, cleaner_ms)) => {}
                     Err(why) => panic!("{place} starts at {start}, so {offset} is lost: {why}"),
                 }
             }
@@ -222,6 +256,7 @@ impl Records {
                 partition.known.clear();
                 partition.end = 0;
                 partition.log_start.note_unclean_election();
+                (partition.table.iter_mut()).for_each(Table::note_unclean_election);
                 partition.counts_from = leader_epoch;
             }
             partition.may_lose
@@ -238,12 +273,14 @@ impl Records {
     ) {
         self.acknowledged.set(self.acknowledged.get() + 1);
         self.with_word_of(place, leader, |partition| {
-            let known = partition.know(place, offset, value);
+            let known = partition.know(place, offset, value, attempt.is_first);
             let before = std::mem::replace(&mut known.is_acknowledged, true);
             assert!(!before, "{place}@{offset} was acknowledged twice");
             known.leader = attempt.is_first.then_some(leader.broker);
             known.created_ms = Some(attempt.created_ms);
-            known.is_new |= attempt.is_first;
+            if let Some(table) = &mut partition.table {
+                table.note_acknowledged(offset, attempt.created_ms);
+            }
         });
     }
 
@@ -252,8 +289,56 @@ impl Records {
         self.with_word_of(place, leader, |partition| {
             for record in records {
                 let is_new = record.leader_epoch >= partition.counts_from;
-                partition.know(place, record.offset, &record.value).is_new |= is_new;
+                partition.know(place, record.offset, &record.value, is_new);
             }
+        });
+    }
+
+    /// A leader gave a consumer only `found` of these offsets.
+    pub fn check_gaps(
+        &self,
+        place: &Place,
+        leader: Leader,
+        offsets: Range<i64>,
+        found: &[Produced],
+        now_ms: i64,
+    ) {
+        let now_ms = now_ms + self.clock_spread_ms();
+        let checked = self.table(place, |it| it.check_gaps(offsets.clone(), found, now_ms));
+        // Nobody knows any more whether a deleted topic was compacted, but its records tell.
+        let may_have_keys =
+            !self.has(place) && found.iter().all(|it| Label::parse(&it.value).is_some());
+        match checked {
+            Some(result) => assert_eq!(result, Ok(()), "{place}: {leader:?}"),
+            None => assert!(
+                may_have_keys || found.iter().map(|it| it.offset).eq(offsets),
+                "a gap in {place}: {leader:?}"
+            ),
+        }
+    }
+
+    /// `found` is what a replica of a partition with keys holds of these committed offsets, all at one moment.
+    pub fn check_replica(
+        &self,
+        place: &Place,
+        broker: BrokerId,
+        offsets: Range<i64>,
+        found: &[Produced],
+        now_ms: i64,
+    ) {
+        let now_ms = now_ms + self.clock_spread_ms();
+        self.with(place, |partition| {
+            for Produced { offset, value, .. } in found {
+                let known = partition.known.get(offset);
+                assert!(
+                    known.is_none_or(|known| known.value == *value),
+                    "{place}@{offset} is another record on broker {broker}"
+                );
+            }
+            let table = partition.table.as_ref().unwrap();
+            let checked = table.check_replay(offsets.clone(), found);
+            let checked = checked.and_then(|()| table.check_gaps(offsets, found, now_ms));
+            assert_eq!(checked, Ok(()), "{place} on broker {broker}");
         });
     }
 
@@ -297,7 +382,7 @@ impl Records {
 }
 
 impl Partition {
-    fn know(&mut self, place: &Place, offset: i64, value: &[u8]) -> &mut Known {
+    fn know(&mut self, place: &Place, offset: i64, value: &[u8], is_new: bool) -> &mut Known {
         self.end = self.end.max(offset + 1);
         let new = || Known {
             value: value.to_vec(),
@@ -311,22 +396,28 @@ impl Partition {
             known.value == value,
             "{place}@{offset} was another record before"
         );
+        known.is_new |= is_new;
+        if let Some(table) = &mut self.table {
+            table.note_stored(offset, value, is_new);
+        }
         known
     }
 
     fn check_all(&self, place: &Place, start: i64, found: &[Produced]) {
         let mut numbers: BTreeMap<&[u8], u64> = BTreeMap::new();
         let mut leaders: BTreeMap<i32, BrokerId> = BTreeMap::new();
+        let may_have_gaps = self.table.as_ref().is_some_and(Table::may_compact);
         for (expected, record) in (start..).zip(found) {
-            assert_eq!(record.offset, expected, "a gap in {place}");
+            let offset = record.offset;
+            assert!(offset == expected || may_have_gaps, "a gap in {place}");
             let (producer, number) = author(&record.value);
             let last = numbers.insert(producer, number);
             // What was sent to a log that was given up may have been sent again, and that log may be back.
             assert!(
                 last.is_none_or(|last| last < number) || self.counts_from > 0,
-                "{place}@{expected} is number {number} of a producer, after {last:?}"
+                "{place}@{offset} is number {number} of a producer, after {last:?}"
             );
-            let known = self.known.get(&expected);
+            let known = self.known.get(&offset);
             if let Some(leader) = known.and_then(|known| known.leader) {
                 let epoch = record.leader_epoch;
                 let first = *leaders.entry(epoch).or_insert(leader);

@@ -1,5 +1,6 @@
 //! Once all is calm, the replicas of a partition have the same high watermark and hold the same bytes, in memory and on disk. Retention
-//! runs on each replica by itself, so each has its own log start, and that is checked like a leader's.
+//! runs on each replica by itself, so each has its own log start, and that is checked like a leader's. So does compaction: the
+//! replicas of a compacted partition need only agree where they have records, and `compaction.rs` checks the rest.
 
 use dataplane::io::Io;
 use dataplane::log::{Bound, Offset, ReadError};
@@ -35,12 +36,13 @@ fn compare(cluster: &Cluster, work: &Work, place: &Place) -> bool {
     let start = starts.max().unwrap();
     let now_ms = cluster.clients.wall_clock_ms();
     work.records.check_log_start(place, start.0, now_ms);
+    let is_compacted = work.records.may_be_compacted(place);
     let mut first = None;
     for (id, replica) in &replicas {
         let Some(bytes) = cluster.run(visible(replica, start)) else {
             return false;
         };
-        let seen = (replica.high_watermark(), bytes);
+        let seen = (replica.high_watermark(), (!is_compacted).then_some(bytes));
         let known = first.get_or_insert_with(|| seen.clone());
         assert!(*known == seen, "{place} differs on broker {id}");
     }
@@ -63,7 +65,7 @@ fn compare(cluster: &Cluster, work: &Work, place: &Place) -> bool {
             None => first = Some((log, offsets)),
             Some((known, stored)) => {
                 let common = stored.start.max(offsets.start)..stored.end.min(offsets.end);
-                let is_same = log.is_part_of(known, common);
+                let is_same = log.agrees_with(known, common, is_compacted);
                 assert!(is_same, "{place} differs on the disk of broker {id}");
             }
         }
