@@ -4,14 +4,14 @@
 
 #[path = "log_simulated/ages.rs"]
 mod ages;
+#[path = "log_simulated/cleaner/mod.rs"]
+mod cleaner;
 #[path = "log_simulated/corruption.rs"]
 mod corruption;
 #[path = "log_simulated/crashes.rs"]
 mod crashes;
 #[path = "log_simulated/files.rs"]
 mod files;
-#[path = "log_simulated/gaps.rs"]
-mod gaps;
 #[path = "log_simulated/journal.rs"]
 mod journal;
 #[path = "log_simulated/journal_histories.rs"]
