@@ -4,6 +4,7 @@
 //! written into the command: what the tables of configs allow, and the defaults that are in them. What is refused here is not
 //! proposed; its place in the answer stays.
 
+mod compaction;
 mod config_size;
 
 use self::config_size::ConfigBudget;
@@ -17,7 +18,7 @@ use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError, NewTopic};
 use control_api::topic_config::{
     WRITE_CACHING_DEFAULT, broker_configs, broker_key, broker_value, check_broker_config,
-    check_not_reserved, check_topic_config, topic_key,
+    check_compaction_lags, check_not_reserved, check_topic_config, topic_key,
 };
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -50,12 +51,14 @@ pub fn config_changes(
             budget.admit_operation(&current, operation)?;
             table.check_operation(operation, &mut list_defaults)?;
         }
+        compaction::check_changed_lags(current, &change)?;
         Ok(change)
     }));
     (changes, list_defaults, refused)
 }
 
-/// Controllers that do not know this level do not know either that replicas may lack something by a broker's default.
+/// Rejects values that programs of the cluster's feature level would not honor. Controllers that do not know `write.caching.default`
+/// do not know either that replicas may lack records because of it.
 fn check_level(level: Level, operation: &ConfigOperation) -> Result<(), ControlError> {
     match operation {
         ConfigOperation::Set(name, _)
@@ -65,7 +68,10 @@ fn check_level(level: Level, operation: &ConfigOperation) -> Result<(), ControlE
             let text = format!("{name} needs feature level {needed}");
             Err(ControlError::InvalidConfig(text))
         }
-        _ => Ok(()),
+        ConfigOperation::Set(name, value) | ConfigOperation::Append(name, value) => {
+            compaction::check_policy(level, name, value)
+        }
+        ConfigOperation::Delete(_) | ConfigOperation::Subtract(..) => Ok(()),
     }
 }
 
@@ -137,7 +143,9 @@ fn settle_topic(
     for (name, value) in &new.configs {
         budget.admit(0, value.len())?;
         Table::Topic.check(name, value)?;
+        compaction::check_policy(image.feature_level, name, value)?;
     }
+    check_compaction_lags(&new.configs).map_err(ControlError::InvalidConfig)?;
     if new.partitions == -1 {
         new.partitions = cluster_default(image, "num.partitions");
     }
@@ -236,13 +244,17 @@ mod tests {
 
     impl Cluster {
         fn new() -> Self {
+            Self::at(Level::FIRST)
+        }
+
+        fn at(feature_level: Level) -> Self {
             let mut cluster = Cluster {
                 state: MetaState::default(),
                 index: 1,
             };
             cluster.run(MetaCommand::Bootstrap {
                 cluster_id: "cluster".into(),
-                feature_level: Level::FIRST,
+                feature_level,
             });
             let registered = cluster.run(MetaCommand::RegisterBroker(BrokerRegistration {
                 id: BrokerId(1),
@@ -370,6 +382,40 @@ mod tests {
             ..of_topic(vec![set("nonsense", "1")])
         });
         assert_eq!(answer, Err(ControlError::UnknownTopic));
+    }
+
+    #[test]
+    fn compaction_needs_its_feature_level_on_every_path() {
+        for level in [Level(Level::COMPACTION.0 - 1), Level::COMPACTION] {
+            let mut cluster = Cluster::at(level);
+            let new = NewTopic {
+                configs: [("cleanup.policy".to_owned(), "delete, compact".to_owned())].into(),
+                ..topic("u", 1)
+            };
+            let (_, mut refused) = topics(cluster.state.image(), vec![new]);
+            let mut errors = vec![refused.remove(&0)];
+            for (resource, name) in [
+                (ConfigResource::Topic(TOPIC), "cleanup.policy"),
+                (ConfigResource::Broker(None), "log.cleanup.policy"),
+                (
+                    ConfigResource::Broker(Some(BrokerId(1))),
+                    "log.cleanup.policy",
+                ),
+            ] {
+                let append = ConfigOperation::Append(name.into(), " compact".into());
+                for operation in [append, set(name, "compact")] {
+                    let change = ConfigChange {
+                        resource: resource.clone(),
+                        ..of_topic(vec![operation])
+                    };
+                    errors.push(cluster.alter(change).err());
+                }
+            }
+            for error in errors {
+                assert_eq!(error.is_some(), level < Level::COMPACTION, "{error:?}");
+                assert!(error.is_none_or(|it| it.to_string().contains("features --raise 9")));
+            }
+        }
     }
 
     #[test]

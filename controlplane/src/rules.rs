@@ -44,7 +44,7 @@ pub struct Rules {
     pub places_on_stopped_brokers: bool,
     /// Whether added partitions must have the topic's replication factor.
     pub keeps_replication_factor: bool,
-    /// Whether the last item may be subtracted from a list config that is empty by default.
+    /// Whether the last item may be subtracted from a list config.
     pub empties_lists: bool,
     /// Whether a broker's own `unclean.leader.election.enable` overrides the default of all brokers.
     pub unclean_election_per_broker: bool,

@@ -51,13 +51,13 @@ def test_an_unknown_server_error_may_become_a_specific_error_but_not_a_success(s
 
 
 def test_a_rule_needs_every_part_to_match_in_full():
-    known = Difference("configs.topic_values", "'cleanup.policy'", "compact[0]", 0, 40)
+    known = Difference("configs.describe_others", "DescribeConfigs 4: type 16, 'no-such'", "results[16 no-such].error_code", 0, 42)
     assert is_covered(known)
     for part, value in {
         "scenario": "configs.broker_values",
-        "request": "'cleanup.policy' (2)",
-        "field": "uncompact[0]",
+        "request": "DescribeConfigs 4: type 16, 'no-such' (2)",
+        "field": "more_results[16 no-such].error_code",
         "kafka": 10,
-        "here": 400,
+        "here": 420,
     }.items():
         assert not is_covered(known._replace(**{part: value})), part

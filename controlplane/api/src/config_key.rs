@@ -103,8 +103,8 @@ impl ConfigKey {
                 Ok(number) if number > max => {
                     refuse(&trimmed, &format!("Value must be no more than {max}"))
                 }
-                Ok(_) => Ok(trimmed),
-                Err(_) => refuse(&value, "Not a number of type DOUBLE"),
+                Ok(number) if !number.is_nan() => Ok(trimmed),
+                Ok(_) | Err(_) => refuse(&value, "Not a number of type DOUBLE"),
             },
             Check::Replicas if trimmed.split(',').all(is_replica) => Ok(trimmed),
             Check::Replicas => refuse(
@@ -180,7 +180,7 @@ impl ConfigKey {
 }
 
 /// Without the blanks around it, which are what Java's `trim` takes for blanks.
-fn trimmed(value: &str) -> &str {
+pub(crate) fn trimmed(value: &str) -> &str {
     value.trim_matches(|character| character <= ' ')
 }
 

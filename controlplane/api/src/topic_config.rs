@@ -4,6 +4,8 @@
 //! data plane reads the typed [`TopicConfig`]. A key that Kafka knows and that would do nothing here is refused, unless
 //! clients commonly set it and leaving it aside is harmless ([`ConfigKey::acts`] is false).
 
+mod compaction;
+
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
@@ -14,6 +16,9 @@ use crate::cordon::CORDONED_LOG_DIRS;
 use crate::kafka_settings;
 use crate::message::ControlError;
 use crate::throttled_replicas::ThrottledReplicas;
+
+use compaction::includes;
+pub use compaction::{CompactionConfig, check_compaction_lags, enables_compaction};
 
 /// The largest record batch that a log takes, whatever `max.message.bytes` allows.
 pub const BATCH_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -33,17 +38,17 @@ pub const MIN_ISR: &str = "min.insync.replicas";
 const PRODUCER_EXPIRATION_MS: &str = "producer.id.expiration.ms";
 const WEEK_MS: &str = "604800000";
 const FOREVER: &str = "9223372036854775807";
-const COMPACTION: &str = "Accepted but has no effect: applies only to compacted topics.";
 const LEVEL: &str = "Accepted but has no effect: each codec uses a fixed level.";
 const THROTTLE: &str = "Replicas to which the broker's matching replication.throttled.rate applies until they are in the ISR.";
 const TIERED: &str = "Accepted but has no effect: applies only to tiered storage.";
+const POLICIES: &[&str] = &["", "compact", "delete"];
 const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 
 /// Ordered by name, as tools print them.
 pub const TOPIC_KEYS: &[ConfigKey] = &[
-    string("cleanup.policy", "delete", &["", "delete"], Some("log.cleanup.policy"))
+    string("cleanup.policy", "delete", POLICIES, Some("log.cleanup.policy"))
         .of_several()
-        .documented("With delete, retention removes old segments; with an empty value, they are never removed. Compaction is not supported."),
+        .documented("With delete, retention removes old segments. With compact, the last record of each key is kept. List both for both, or neither to keep everything."),
     level("compression.gzip.level", (1, 9), (-1, "-1"), Some("compression.gzip.level"))
         .documented(LEVEL)
         .without_effect(),
@@ -58,8 +63,7 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
         .documented(LEVEL)
         .without_effect(),
     long("delete.retention.ms", "86400000", 0, Some("log.cleaner.delete.retention.ms"))
-        .documented(COMPACTION)
-        .without_effect(),
+        .documented("In a compacted topic, the minimum time that a tombstone stays after it was first compacted."),
     boolean("errors.deadletterqueue.group.enable", "false", None)
         .documented("Accepted but has no effect: applies only to share groups.")
         .without_effect(),
@@ -83,8 +87,7 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
         .documented(TIERED)
         .without_effect(),
     long("max.compaction.lag.ms", FOREVER, 1, Some("log.cleaner.max.compaction.lag.ms"))
-        .documented(COMPACTION)
-        .without_effect(),
+        .documented("In a compacted topic, the age of an uncompacted record at which compaction starts, whatever the dirty ratio."),
     int("max.decompressed.message.bytes", "2147483639", 1, Some("max.decompressed.message.bytes"))
         .documented("The largest record accepted in a compressed batch, after decompression."),
     int("max.message.bytes", "1048588", 0, Some("message.max.bytes"))
@@ -101,11 +104,9 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
     )
     .documented("Whether a record keeps its producer's timestamp or gets the broker's."),
     double("min.cleanable.dirty.ratio", "0.5", (0.0, 1.0), Some("log.cleaner.min.cleanable.ratio"))
-        .documented(COMPACTION)
-        .without_effect(),
+        .documented("In a compacted topic, the share of uncompacted bytes at which compaction starts."),
     long("min.compaction.lag.ms", "0", 0, Some("log.cleaner.min.compaction.lag.ms"))
-        .documented(COMPACTION)
-        .without_effect(),
+        .documented("In a compacted topic, the minimum time that a record stays uncompacted."),
     int("min.insync.replicas", "1", 1, Some("min.insync.replicas"))
         .documented("Minimum ISR size at which a write with acks=all is accepted."),
     boolean("preallocate", "false", Some("log.preallocate"))
@@ -176,7 +177,21 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("Maximum number of members in a group that uses the classic protocol."),
     int("group.min.session.timeout.ms", "6000", 0, None)
         .documented("Minimum session timeout that a group member may request."),
-    string("log.cleanup.policy", "delete", &["", "delete"], None)
+    long("log.cleaner.backoff.ms", "15000", 0, None)
+        .documented("Time that the log cleaner sleeps when no partition needs compaction."),
+    long("log.cleaner.dedupe.buffer.size", "134217728", 1, None)
+        .documented("Memory for the log cleaner's key maps, divided among the broker's shards. More keys than fit take more passes."),
+    long("log.cleaner.delete.retention.ms", "86400000", 0, None)
+        .documented("Default for the topic config delete.retention.ms."),
+    double("log.cleaner.io.max.bytes.per.second", "1.7976931348623157E308", (1.0, f64::INFINITY), None)
+        .documented("Limit on the sum of the log cleaner's reads and writes on a broker."),
+    long("log.cleaner.max.compaction.lag.ms", FOREVER, 1, None)
+        .documented("Default for the topic config max.compaction.lag.ms."),
+    double("log.cleaner.min.cleanable.ratio", "0.5", (0.0, 1.0), None)
+        .documented("Default for the topic config min.cleanable.dirty.ratio."),
+    long("log.cleaner.min.compaction.lag.ms", "0", 0, None)
+        .documented("Default for the topic config min.compaction.lag.ms."),
+    string("log.cleanup.policy", "delete", POLICIES, None)
         .of_several()
         .documented("Default for the topic config cleanup.policy."),
     long("log.flush.interval.messages", FOREVER, 1, None)
@@ -334,7 +349,11 @@ pub enum TimestampType {
 /// What a topic's configuration comes to, typed for the data plane.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicConfig {
+    /// `None` unless `cleanup.policy` includes `compact`.
+    pub compaction: Option<CompactionConfig>,
     pub compression: CompressionType,
+    /// Whether `cleanup.policy` includes `delete`. Without it there are no retention limits.
+    pub deletes: bool,
     pub flush_messages: u64,
     pub flush_ms: u64,
     pub follower_throttled_replicas: ThrottledReplicas,
@@ -376,8 +395,10 @@ impl TopicConfig {
             broker_defaults,
         };
         let replicas = |name| ThrottledReplicas::parse(values.text(name));
-        let deletes = !values.text("cleanup.policy").is_empty();
+        let policy = values.text("cleanup.policy");
+        let deletes = includes(policy, "delete");
         TopicConfig {
+            compaction: includes(policy, "compact").then(|| CompactionConfig::read(&values)),
             compression: match values.text("compression.type") {
                 "uncompressed" => CompressionType::Uncompressed,
                 "gzip" => CompressionType::Gzip,
@@ -386,6 +407,7 @@ impl TopicConfig {
                 "zstd" => CompressionType::Zstd,
                 _ => CompressionType::Producer,
             },
+            deletes,
             flush_messages: values.number("flush.messages"),
             flush_ms: values.number("flush.ms"),
             follower_throttled_replicas: replicas("follower.replication.throttled.replicas"),
@@ -411,6 +433,11 @@ impl TopicConfig {
             unclean_leader_election_enable: values.number("unclean.leader.election.enable"),
             write_caching: values.number("write.caching"),
         }
+    }
+
+    /// Whether only compaction may remove records, so that DeleteRecords is rejected.
+    pub fn is_compact_only(&self) -> bool {
+        self.compaction.is_some() && !self.deletes
     }
 }
 
@@ -469,6 +496,11 @@ impl<'a> Values<'a> {
         number
     }
 
+    /// Parsed as signed, because `-0` passes the check.
+    fn duration_ms(&self, name: &str) -> u64 {
+        self.number::<i64>(name).unsigned_abs()
+    }
+
     /// A number of which one below 0 means no limit.
     fn limit(&self, name: &str) -> Option<u64> {
         u64::try_from(self.number::<i64>(name)).ok()
@@ -476,162 +508,4 @@ impl<'a> Values<'a> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn configs(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
-        let owned = pairs
-            .iter()
-            .map(|(name, value)| (name.to_string(), value.to_string()));
-        owned.collect()
-    }
-
-    #[test]
-    fn the_tables_are_sorted_documented_and_their_defaults_pass() {
-        for table in [TOPIC_KEYS, BROKER_KEYS] {
-            assert!(table.is_sorted_by(|a, b| a.name < b.name));
-            for key in table {
-                assert_eq!(key.read(key.default), Ok(key.default), "{}", key.name);
-                assert!(!key.documentation.is_empty(), "{}", key.name);
-            }
-        }
-    }
-
-    #[test]
-    fn a_topic_key_and_the_broker_key_behind_it_agree() {
-        for key in TOPIC_KEYS.iter().filter(|key| key.acts) {
-            let Some(name) = key.broker_key else { continue };
-            let behind = broker_key(name).unwrap_or_else(|| panic!("{name} is missing"));
-            assert_eq!(
-                (key.kind, key.default),
-                (behind.kind, behind.default),
-                "{name}"
-            );
-        }
-    }
-
-    #[test]
-    fn bad_values_are_refused_in_kafkas_words() {
-        let cases = [
-            ("no.such.key", "1", "Unknown topic config name: no.such.key"),
-            (
-                "retention.ms",
-                "abc",
-                "Invalid value abc for configuration retention.ms: Not a number of type LONG",
-            ),
-            (
-                "retention.ms",
-                "-2",
-                "Invalid value -2 for configuration retention.ms: Value must be at least -1",
-            ),
-            (
-                "segment.bytes",
-                "1",
-                "Invalid value 1 for configuration segment.bytes: Value must be at least 1048576",
-            ),
-            (
-                "segment.bytes",
-                "2147483648",
-                "Invalid value 2147483648 for configuration segment.bytes: Not a number of type INT",
-            ),
-            (
-                "write.caching",
-                "yes",
-                "Invalid value yes for configuration write.caching: Expected value to be either true or false",
-            ),
-            (
-                "cleanup.policy",
-                "compact",
-                "Invalid value compact for configuration cleanup.policy: String must be one of: delete",
-            ),
-        ];
-        for (name, value, text) in cases {
-            assert_eq!(check_topic_config(name, value), Err(text.to_owned()));
-        }
-    }
-
-    #[test]
-    fn values_are_read_as_kafka_reads_them() {
-        let cases = [
-            ("preallocate", " TRUE\t", "true"),
-            ("write.caching", "False", "false"),
-            ("retention.ms", " 5 ", "5"),
-            ("retention.ms", "+5", "5"),
-            ("retention.bytes", "-2", "-2"),
-            ("cleanup.policy", " delete ", "delete"),
-            ("cleanup.policy", "delete,delete", "delete,delete"),
-            ("message.timestamp.type", "LogAppendTime ", "LogAppendTime"),
-            ("max.message.bytes", "2147483647", "2147483647"),
-        ];
-        for (name, value, read) in cases {
-            assert_eq!(
-                topic_key(name).unwrap().read(value),
-                Ok(read),
-                "{name}={value}"
-            );
-        }
-        let given = cases.map(|(name, value, _)| (name, value));
-        let config = TopicConfig::resolve(&configs(&given), &configs(&[]));
-        assert_eq!(
-            (config.write_caching, config.retention_ms),
-            (false, Some(5))
-        );
-        assert_eq!(
-            (config.retention_bytes, config.max_message_bytes),
-            (None, 16 << 20)
-        );
-        assert_eq!(config.message_timestamp_type, TimestampType::LogAppendTime);
-        for (name, value) in [
-            ("write.caching", "t rue"),
-            ("write.caching", ""),
-            ("retention.ms", ""),
-            ("retention.ms", " "),
-            ("retention.ms", "5 5"),
-            ("retention.ms", "1e3"),
-            ("retention.ms", "0x10"),
-            ("retention.ms", "5L"),
-            ("retention.ms", "\u{a0}5"),
-            ("retention.ms", "9223372036854775808"),
-            ("segment.bytes", "-9223372036854775808"),
-            ("compression.type", "PRODUCER"),
-            ("cleanup.policy", "delete, "),
-            ("compression.gzip.level", "0"),
-            ("remote.storage.enable", "true"),
-            ("max.message.bytes", "2147483648"),
-        ] {
-            assert!(check_topic_config(name, value).is_err(), "{name}={value}");
-        }
-        assert_eq!(check_broker_config("message.max.bytes", "41943040"), Ok(()));
-    }
-
-    #[test]
-    fn an_override_goes_before_the_broker_and_the_broker_before_the_default() {
-        let of_broker = configs(&[("log.retention.ms", "5"), ("log.segment.bytes", "2097152")]);
-        let own = configs(&[("retention.ms", "-1"), ("write.caching", "true")]);
-        let config = TopicConfig::resolve(&own, &of_broker);
-        assert_eq!(config.retention_ms, None);
-        assert_eq!(config.segment_bytes, 2 << 20);
-        assert_eq!(config.max_message_bytes, 1_048_588);
-        assert!(config.write_caching);
-    }
-
-    #[test]
-    fn a_stored_value_that_does_not_check_gives_way_to_the_default() {
-        let config = TopicConfig::resolve(&configs(&[("segment.bytes", "soon")]), &configs(&[]));
-        assert_eq!(config, TopicConfig::default());
-    }
-
-    #[test]
-    fn one_brokers_value_goes_before_that_of_all() {
-        let merged = broker_configs(
-            Some(&configs(&[("num.partitions", "3")])),
-            Some(&configs(&[
-                ("num.partitions", "2"),
-                ("log.retention.ms", "9"),
-            ])),
-        );
-        assert_eq!(broker_value(&merged, "num.partitions"), "3");
-        assert_eq!(broker_value(&merged, "log.retention.ms"), "9");
-        assert_eq!(broker_value(&merged, "log.segment.bytes"), "1073741824");
-    }
-}
+mod tests;

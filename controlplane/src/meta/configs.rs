@@ -156,8 +156,7 @@ fn run(
             let mut list = list(name);
             let removed: BTreeSet<String> = items(value).collect();
             list.retain(|item| !removed.contains(item));
-            let empty_by_default = list_defaults.get(name).is_some_and(String::is_empty);
-            if list.is_empty() && !(rules.empties_lists && empty_by_default) {
+            if list.is_empty() && !rules.empties_lists {
                 return Err(ControlError::InvalidConfig(format!(
                     "Invalid value  for configuration {name}: the list must not be empty"
                 )));

@@ -104,6 +104,9 @@ async fn delete<I: Io>(
         partition,
     };
     let place = shard.partitions.place_of(key)?;
+    if route.config.is_compact_only() {
+        return Err(ErrorCode::PolicyViolation);
+    }
     let image = shard.image();
     if image.feature_level < Level::GROUPS && has_followers(&image, key) {
         return Err(ErrorCode::PolicyViolation);

@@ -3,6 +3,7 @@
 //! [`begin`] runs in the connection's reader and appends; [`PendingProduce::settle`] runs in its writer and waits. Batches for
 //! the partitions of another shard are checked here and go there together, by pointer (`produce/remote.rs`).
 
+mod null_keys;
 mod remote;
 mod traffic;
 mod walk;
@@ -164,6 +165,8 @@ enum TopicName<I: Io> {
 
 struct PendingPartition<I: Io> {
     index: i32,
+    /// Whether a record of its batch has no key.
+    has_null_key: bool,
     state: PendingState<I>,
 }
 
@@ -240,8 +243,13 @@ fn begin_batches<I: Io>(
                         }
                     }
                 };
+                let has_null_key = matches!(prepared.times, Some(Ok(it)) if it.has_null_key());
                 prepared = Prepared::default();
-                pending.add(partition.index, state);
+                pending.add(PendingPartition {
+                    index: partition.index,
+                    has_null_key,
+                    state,
+                });
             }
         }
         let Some(topic) = walk.topics.next() else {
@@ -485,8 +493,8 @@ impl<I: Io> PendingProduce<I> {
     }
 
     /// Another partition of the last topic.
-    fn add(&mut self, index: i32, state: PendingState<I>) {
-        self.partitions.push(PendingPartition { index, state });
+    fn add(&mut self, partition: PendingPartition<I>) {
+        self.partitions.push(partition);
         if let Some(topic) = self.topics.last_mut() {
             topic.partitions += 1;
         }
@@ -563,6 +571,7 @@ impl<I: Io> PendingProduce<I> {
         let mut elsewhere = false;
         if outcomes.iter().any(|it| it.error_code != 0) {
             self.count_failures(outcomes.iter().map(|it| it.error_code));
+            null_keys::explain(self, &mut outcomes);
             elsewhere = self.to.version >= LEADER_HINT_VERSION && outcomes.iter().any(is_elsewhere);
         }
         let image = elsewhere.then(|| shard.image());

@@ -26,7 +26,6 @@ pub(super) async fn collect<I: Io>(shard: &Shard<I>) -> BTreeMap<String, String>
             "group.coordinator.rebalance.protocols",
             "classic,consumer".to_owned(),
         ),
-        ("log.cleaner.enable", false.to_string()),
         (
             "log.retention.check.interval.ms",
             RETENTION_CHECK_MS.to_string(),

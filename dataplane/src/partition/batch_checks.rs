@@ -1,5 +1,5 @@
 //! What must hold of a producer's batch before it is appended, in Kafka's order: exactly one, from offset 0, not too large, whole,
-//! its records sound, and of this time.
+//! its records sound, keyed if the topic is compacted, and of this time.
 
 use crate::log::limits::BATCH_BYTES_MAX;
 use crate::partition::inspection::Inspector;
@@ -65,6 +65,9 @@ pub(crate) fn check(
     }
     let refusal = match size_refusal {
         None if is_record_too_large(config, batch, &known) => Some(ErrorCode::InvalidRecord),
+        None if config.compaction.is_some() && known.has_null_key() => {
+            Some(ErrorCode::InvalidRecord)
+        }
         None => check_times(now_ms, config, batch, &known).err(),
         refusal => refusal,
     };
@@ -272,6 +275,22 @@ mod tests {
         };
         let refused = verdict(&small, &builder.build()).unwrap();
         assert_eq!(refused.refusal, Some(ErrorCode::RecordListTooLarge));
+    }
+
+    /// The retry of a batch that was appended before the topic became compacted must still be acknowledged.
+    #[test]
+    fn a_compacted_topic_rejects_a_null_key_unless_the_batch_is_a_duplicate() {
+        let policy = [("cleanup.policy".to_owned(), "compact".to_owned())];
+        let config = TopicConfig::resolve(&policy.into(), &Default::default());
+        let mut builder = BatchBuilder::new(NOW_MS);
+        builder.record(NOW_MS, Some(b""), None, &[]);
+        assert_eq!(verdict(&config, &builder.build()), accepted(NOW_MS));
+        builder.record(NOW_MS, None, Some(b"value"), &[]);
+        let rejected = ErrorCode::InvalidRecord;
+        assert_eq!(verdict(&config, &builder.build()), Err(rejected));
+        builder.producer(1, 0, 0);
+        let unless_duplicate = verdict(&config, &builder.build()).unwrap();
+        assert_eq!(unless_duplicate.refusal, Some(rejected));
     }
 
     #[test]

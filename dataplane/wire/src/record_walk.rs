@@ -1,7 +1,7 @@
 //! Checks the records of a batch while their bytes pass, in whatever pieces they come, and learns the times that they carry.
 //!
-//! Produce walks what producers send, decompressed where it is compressed; lookups by time walk until they found their record. Keys,
-//! values and headers are skipped, not looked at. The format is drawn in `record.rs`.
+//! Produce walks what producers send, decompressed where it is compressed. Keys, values and headers are skipped, not looked at.
+//! The format is drawn in `record.rs`.
 //!
 //! A record must fill its length, the records their batch, and their offset deltas must count from 0. Kafka takes some records that
 //! are not so (a negative length other than -1, offset deltas of plain records that do not count); they are refused here, because
@@ -17,12 +17,16 @@ pub const NO_TIMESTAMP: i64 = -1;
 const VARINT_BYTES: u32 = 5;
 const VARLONG_BYTES: u32 = 10;
 
-/// The times of a batch's records, those without a time left out, and the size of the largest record.
+/// The length -1 in zigzag encoding.
+const NULL_LENGTH: u64 = 1;
+
+/// The times of a batch's records, those without a time left out, the size of the largest record, and whether one has no key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordTimes {
     oldest: i64,
     newest: i64,
     largest_body: u32,
+    has_null_key: bool,
 }
 
 impl RecordTimes {
@@ -30,7 +34,13 @@ impl RecordTimes {
         oldest: i64::MAX,
         newest: i64::MIN,
         largest_body: 0,
+        has_null_key: false,
     };
+
+    /// Whether some record has no key. An empty key is a key.
+    pub fn has_null_key(&self) -> bool {
+        self.has_null_key
+    }
 
     /// In bytes, without the record's length field.
     pub fn largest_body(&self) -> u32 {
@@ -78,9 +88,6 @@ pub struct RecordWalk {
     body: usize,
     headers: i32,
     times: RecordTimes,
-    sought: i64,
-    sought_from: i32,
-    found: Option<(i32, i64)>,
 }
 
 impl RecordWalk {
@@ -97,24 +104,7 @@ impl RecordWalk {
             body: 0,
             headers: 0,
             times: RecordTimes::NONE,
-            sought: i64::MAX,
-            sought_from: 0,
-            found: None,
         }
-    }
-
-    /// As `new`, and keeps an eye open for the first record, from an offset delta on, with a time of at least `timestamp`.
-    pub fn seeking(header: &BatchHeader, timestamp: i64, from: i32) -> Self {
-        Self {
-            sought: timestamp,
-            sought_from: from,
-            ..Self::new(header)
-        }
-    }
-
-    /// The offset delta and the time of the record that was sought, once it has passed.
-    pub fn found(&self) -> Option<(i32, i64)> {
-        self.found
     }
 
     /// The next bytes of the records.
@@ -163,6 +153,7 @@ impl RecordWalk {
                     .wrapping_add(signed(record.timestamp_delta)),
             );
             self.times.largest_body = self.times.largest_body.max(record.body_bytes as u32);
+            self.times.has_null_key |= record.has_null_key;
             self.passed += 1;
             bytes = rest;
         }
@@ -243,6 +234,7 @@ impl RecordWalk {
                 self.field = Field::Key;
             }
             Field::Key => {
+                self.times.has_null_key |= value == NULL_LENGTH;
                 self.skip_nullable(value)?;
                 self.field = Field::Value;
             }
@@ -295,15 +287,11 @@ impl RecordWalk {
         }
         self.times.oldest = self.times.oldest.min(timestamp);
         self.times.newest = self.times.newest.max(timestamp);
-        if timestamp >= self.sought && self.passed >= self.sought_from && self.found.is_none() {
-            self.found = Some((self.passed, timestamp));
-        }
     }
 
     #[inline]
     fn skip_nullable(&mut self, value: u64) -> Result<(), RecordError> {
-        // -1, which is no bytes at all.
-        if value == 1 {
+        if value == NULL_LENGTH {
             return Ok(());
         }
         self.skip(length(value)?)
@@ -322,6 +310,7 @@ struct WholeRecord {
     body_bytes: usize,
     timestamp_delta: u64,
     offset_delta: u64,
+    has_null_key: bool,
 }
 
 impl WholeRecord {
@@ -335,7 +324,7 @@ impl WholeRecord {
         let mut at = 1;
         let timestamp_delta = small_integer(body, &mut at)?;
         let offset_delta = small_integer(body, &mut at)?;
-        skip_small(body, &mut at, true)?;
+        let key_length = skip_small(body, &mut at, true)?;
         skip_small(body, &mut at, true)?;
         let headers = length(small_integer(body, &mut at)?).ok()?;
         for _ in 0..headers {
@@ -346,6 +335,7 @@ impl WholeRecord {
             body_bytes,
             timestamp_delta,
             offset_delta,
+            has_null_key: key_length == NULL_LENGTH,
         };
         (at == body.len()).then_some((record, rest))
     }
@@ -375,15 +365,15 @@ fn small_integer(bytes: &[u8], at: &mut usize) -> Option<u64> {
     (fourth < 0x80).then_some(low | fourth << 21)
 }
 
-/// Skips a key or a value with its length.
+/// Skips a key or a value with its length, and returns that length in zigzag encoding.
 #[inline]
-fn skip_small(bytes: &[u8], at: &mut usize, nullable: bool) -> Option<()> {
+fn skip_small(bytes: &[u8], at: &mut usize, nullable: bool) -> Option<u64> {
     let value = small_integer(bytes, at)?;
-    if !(nullable && value == 1) {
+    if !(nullable && value == NULL_LENGTH) {
         *at += length(value).ok()?;
     }
     // Where this is past the end, the next integer finds nothing.
-    Some(())
+    Some(value)
 }
 
 /// A length or a count, which is not below zero.
@@ -489,18 +479,14 @@ mod tests {
     }
 
     #[test]
-    fn the_first_record_that_is_late_enough_is_found() {
-        let builder = builder();
-        for (timestamp, from, found) in [
-            (0, 0, Some((0, BASE))),
-            (BASE + 1, 0, Some((2, BASE + 70_000))),
-            (BASE + 70_001, 0, None),
-            (0, 2, Some((2, BASE + 70_000))),
-            (0, 3, None),
-        ] {
-            let mut walk = RecordWalk::seeking(&header(3), timestamp, from);
-            walk.feed(builder.records()).unwrap();
-            assert_eq!(walk.found(), found);
+    fn a_null_key_is_noticed_and_an_empty_key_is_a_key() {
+        for (key_length, is_null) in [(-1, true), (0, false)] {
+            let first = record(&[0, 0, key_length, 0, 0], &[]);
+            let bytes = [first, record(&[0, 1, 0, -1, 0], &[])].concat();
+            for piece_bytes in [1, bytes.len()] {
+                let times = walk(2, bytes.chunks(piece_bytes)).unwrap();
+                assert_eq!(times.has_null_key(), is_null);
+            }
         }
     }
 

@@ -255,3 +255,55 @@ def precedence(broker):
     ask("the topic's own", TOPIC, topic, ("retention.ms", SET, "70000000"))
     ask("all taken back", BROKER, "", ("log.retention.ms", DELETE, None), ("message.max.bytes", DELETE, None))
     ask("the broker's too", BROKER, "1", ("log.retention.ms", DELETE, None))
+
+
+@scenario
+def cleanup_policy(broker):
+    """Items are appended to the policy and subtracted from it, starting from the default."""
+    topic = broker.topic()
+    for operation, value in ((APPEND, "compact"), (APPEND, "compact"), (APPEND, "none"), (SUBTRACT, "delete"), (SUBTRACT, "compact"),
+                             (APPEND, "compact,delete"), (DELETE, None), (SUBTRACT, "delete")):
+        answer = broker.do("IncrementalAlterConfigs", resources=change(TOPIC, topic, ("cleanup.policy", operation, value)))
+        broker.settle()
+        found = broker.do("DescribeConfigs", resources=[{"resource_type": TOPIC, "resource_name": topic, "configuration_keys": ["cleanup.policy"]}])
+        broker.note(f"operation {operation}, '{value}'", [answer["responses"][0]["error_code"], found["results"][0]["configs"][0]["value"]])
+
+
+@scenario
+def compaction_lags(broker):
+    """A topic's minimum lag must not exceed its maximum. The brokers' defaults are not checked."""
+    low, high = "min.compaction.lag.ms", "max.compaction.lag.ms"
+    topic = broker.topic(max_compaction_lag_ms=100)
+
+    def ask(case, kind, name, *configs, validate_only=True):
+        answer = broker.do("IncrementalAlterConfigs", resources=change(kind, name, *configs), validate_only=validate_only)["responses"][0]
+        broker.note(case, [answer["error_code"], answer["error_message"]])
+
+    def create(case, configs):
+        answer = broker.do("CreateTopics", timeout_ms=10_000, validate_only=True, topics=[{
+            "name": f"{topic}-new", "num_partitions": 1, "replication_factor": 1,
+            "configs": [{"name": key, "value": value} for key, value in configs.items()]}])["topics"][0]
+        broker.note(case, [answer["error_code"], answer["error_message"]])
+
+    create("created in conflict", {low: "101", high: "100"})
+    ask("equal to the topic's maximum", TOPIC, topic, (low, SET, "100"))
+    ask("above the topic's maximum", TOPIC, topic, (low, SET, "101"))
+    ask("with the maximum deleted", TOPIC, topic, (low, SET, "101"), (high, DELETE, None))
+    for name in ("1", ""):
+        ask(f"in conflict for broker '{name}'", BROKER, name, (f"log.cleaner.{low}", SET, "101"), (f"log.cleaner.{high}", SET, "100"))
+    ask("a default maximum", BROKER, "", (f"log.cleaner.{high}", SET, "90000000"), validate_only=False)
+    broker.settle()
+    create("created above the default maximum", {low: "90000001"})
+    ask("the default deleted", BROKER, "", (f"log.cleaner.{high}", DELETE, None), validate_only=False)
+
+
+@scenario
+def cleaner_values(broker):
+    """The bounds of the log cleaner's broker configs."""
+    for key in ("backoff.ms", "dedupe.buffer.size", "delete.retention.ms", "io.max.bytes.per.second", "max.compaction.lag.ms",
+                "min.cleanable.ratio", "min.compaction.lag.ms"):
+        verdicts = {}
+        for value in ("-1", "0", "1", "0.5", "1048576", "1e6", "soon"):
+            answer = broker.do("IncrementalAlterConfigs", resources=change(BROKER, "1", (f"log.cleaner.{key}", SET, value)), validate_only=True)
+            verdicts[value] = answer["responses"][0]["error_code"]
+        broker.note(f"'log.cleaner.{key}'", verdicts)

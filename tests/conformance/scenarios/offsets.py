@@ -104,3 +104,14 @@ def delete_compacted(broker):
     kept = broker.topic(cleanup_policy="compact")
     broker.produce(kept, records.batch(records=records.record(b"v", key=b"k"), last_offset_delta=0, count=1))
     broker.ask("DeleteRecords", 2, "of a compacted topic", timeout_ms=10_000, topics=[{"name": kept, "partitions": [{"partition_index": 0, "offset": 1}]}])
+
+
+@scenario
+def delete_by_policy(broker):
+    """Only `compact` without `delete` forbids DeleteRecords, whatever the offset."""
+    for name, policy in {"none": "", "compact": "compact", "both": "compact,delete"}.items():
+        topic = broker.topic(name, cleanup_policy=policy)
+        broker.produce(topic, records.batch(records=records.record(b"v", key=b"k"), last_offset_delta=0, count=1))
+        for partition, offset in ((0, 5), (0, 0), (0, -1), (1, 0)):
+            broker.ask("DeleteRecords", 2, f"{name}, partition {partition} before {offset}", timeout_ms=10_000, topics=[
+                {"name": topic, "partitions": [{"partition_index": partition, "offset": offset}]}])
