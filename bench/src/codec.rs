@@ -70,6 +70,8 @@ pub fn records<'a>(batch: &Batch<'a>) -> Result<Cow<'a, [u8]>> {
         .context("internal error: the batch is not contiguous in memory")?;
     let records = match batch.header.attributes.compression()? {
         Compression::None => return Ok(Cow::Borrowed(payload)),
+        // A batch that compaction has emptied may name a codec and have no payload.
+        _ if payload.is_empty() && batch.header.records_count == 0 => Ok(Vec::new()),
         Compression::Gzip => read_all(MultiGzDecoder::new(payload)),
         Compression::Snappy => decompress_snappy(payload),
         Compression::Lz4 => read_all(lz4_flex::frame::FrameDecoder::new(payload)),

@@ -28,7 +28,7 @@ const METADATA_AGE_MAX: Duration = Duration::from_secs(2);
 pub(super) struct Consume {
     /// The topic to read. With --json, each line is an object with partition, offset, timestamp, key, value and headers
     topic: String,
-    /// Where to begin in each partition: `start`, `end`, an offset, or -N for the last N records. A group's committed offset takes precedence
+    /// Where to begin in each partition: `start`, `end`, an offset, or -N for the last N offsets. A group's committed offset takes precedence
     #[arg(short, long, default_value = "start", allow_negative_numbers = true, value_parser = parse_start)]
     offset: Start,
     /// Read only these partitions, separated by commas [default: all]

@@ -23,6 +23,9 @@ pub(super) struct Produce {
     /// Split each line into key and value at the first SEPARATOR; `\t` is a tab. A line without it has no key
     #[arg(short = 'K', long, value_name = "SEPARATOR", conflicts_with = "key", value_parser = parse_separator)]
     key_separator: Option<String>,
+    /// Send an empty value as null. In a compacted topic, such a tombstone deletes its key
+    #[arg(short = 'Z', long)]
+    tombstone: bool,
     /// Write every record to this partition
     #[arg(short, long, value_parser = value_parser!(i32).range(0..))]
     partition: Option<i32>,
@@ -95,6 +98,7 @@ async fn produce_lines(producer: &mut Producer<'_>, options: &Produce) -> Result
             LINE_BYTES_MAX >> 20
         );
         let (key, value) = options.split(line.strip_suffix(b"\n").unwrap_or(&line));
+        let value = Some(value).filter(|value| !(options.tombstone && value.is_empty()));
         producer.send(key, value, &headers).await?;
     }
 }

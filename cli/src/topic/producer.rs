@@ -89,10 +89,11 @@ impl<'a> Producer<'a> {
     pub(super) async fn send(
         &mut self,
         key: Option<&[u8]>,
-        value: &[u8],
+        value: Option<&[u8]>,
         headers: &[(&str, Option<&[u8]>)],
     ) -> Result<()> {
-        let mut bytes = RECORD_OVERHEAD_BYTES + key.map_or(0, <[u8]>::len) + value.len();
+        let mut bytes = RECORD_OVERHEAD_BYTES + key.map_or(0, <[u8]>::len);
+        bytes += value.map_or(0, <[u8]>::len);
         for (name, value) in headers {
             bytes += HEADER_OVERHEAD_BYTES + name.len() + value.map_or(0, <[u8]>::len);
         }
@@ -105,7 +106,7 @@ impl<'a> Producer<'a> {
         let now_ms = wall_clock_ms();
         let entry = self.pending.entry(partition);
         let (builder, count) = entry.or_insert_with(|| (BatchBuilder::new(now_ms), 0));
-        builder.record(now_ms, key, Some(value), headers);
+        builder.record(now_ms, key, value, headers);
         *count += 1;
         self.pending_bytes += bytes;
         Ok(())
