@@ -129,6 +129,29 @@ groups:
         annotations:
           summary: "Controller {{ $labels.instance }} cannot write or install Raft snapshots."
           runbook: docs/troubleshooting.md#millracesnapshotsfailing
+  - name: millrace-compaction
+    rules:
+      - alert: MillraceUncleanablePartitions
+        expr: sum by (cluster, instance) (kafka_log_logcleanermanager_uncleanable_partitions_count) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Broker {{ $labels.instance }} cannot compact {{ $value }} partitions."
+          runbook: docs/troubleshooting.md#millraceuncleanablepartitions
+      - alert: MillraceCleanerNotRunning
+        expr: max by (cluster, instance) (kafka_log_logcleanermanager_time_since_last_run_ms) > 3600000
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A log cleaner of broker {{ $labels.instance }} has not finished a pass or looked for work for an hour."
+          runbook: docs/troubleshooting.md#millracecleanernotrunning
+      - alert: MillraceTombstoneFloorStuck
+        expr: sum by (cluster, instance) (millrace_cleaner_waiting_partitions) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} partitions led by broker {{ $labels.instance }} keep expired tombstones for a replica that has not cleaned."
+          runbook: docs/troubleshooting.md#millracetombstonefloorstuck
   - name: millrace-capacity
     rules:
       - alert: MillraceShardSaturated

@@ -195,6 +195,39 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceSnapshotsFailing",cluster="bad"}', value: 1}]
+  - name: MillraceUncleanablePartitions
+    interval: 1m
+    input_series:
+      - {series: 'kafka_log_logcleanermanager_uncleanable_partitions_count{cluster="bad",instance="1",shard="0"}', values: 1x30}
+      - {series: 'kafka_log_logcleanermanager_uncleanable_partitions_count{cluster="good",instance="2",shard="0"}', values: 1x10 0x19}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: MillraceUncleanablePartitions, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceUncleanablePartitions",cluster="bad"}', value: 1}]
+  - name: MillraceCleanerNotRunning
+    interval: 1m
+    input_series:
+      - {series: 'kafka_log_logcleanermanager_time_since_last_run_ms{cluster="bad",instance="1",shard="0"}', values: 0+60000x80}
+      - {series: 'kafka_log_logcleanermanager_time_since_last_run_ms{cluster="good",instance="2",shard="0"}', values: 0+60000x50 15000x29}
+    alert_rule_test:
+      - {eval_time: 60m, alertname: MillraceCleanerNotRunning, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples: [{labels: '{alertname="MillraceCleanerNotRunning",cluster="bad"}', value: 1}]
+  - name: MillraceTombstoneFloorStuck
+    interval: 1m
+    input_series:
+      - {series: 'millrace_cleaner_waiting_partitions{cluster="bad",instance="1",shard="0"}', values: 1x80}
+      - {series: 'millrace_cleaner_waiting_partitions{cluster="good",instance="2",shard="0"}', values: 1x50 0x29}
+    alert_rule_test:
+      - {eval_time: 59m, alertname: MillraceTombstoneFloorStuck, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples: [{labels: '{alertname="MillraceTombstoneFloorStuck",cluster="bad"}', value: 1}]
   - name: MillraceShardSaturated
     interval: 1m
     input_series:
