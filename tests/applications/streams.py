@@ -1,0 +1,110 @@
+"""Kafka Streams: each topology of StreamsApplication.java is killed, loses its state directory, and restores from cleaned changelogs."""
+
+import random
+import re
+import shutil
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from applications import jvm
+from applications.client import Client, Record, latest
+from cluster import Cluster
+
+SOURCE = Path(__file__).with_name("StreamsApplication.java")
+KEYS = [f"key{number}".encode() for number in range(200)]
+WINDOW_MS = 60_000
+
+Table = dict[bytes | None, bytes | None]
+
+
+@dataclass
+class Workload:
+    """Topics are named without the application id. `result` computes the output table from all records of each input."""
+
+    inputs: list[str]
+    repartitions: list[str]
+    stores: list[str]
+    record: Callable[[random.Random], Record]
+    result: Callable[..., Table]
+
+
+def table(records: list[Record]) -> Table:
+    return {key: record.value for key, record in latest(records).items() if record.value is not None}
+
+
+def counts(keys: list[bytes]) -> Table:
+    return {key: b"%d" % count for key, count in Counter(keys).items()}
+
+
+def line(draw: random.Random) -> Record:
+    return Record(None, b" ".join(draw.choices(KEYS, k=3)))
+
+
+def word_counts(lines: list[Record]) -> Table:
+    return counts([word for record in lines for word in (record.value or b"").split()])
+
+
+def click(draw: random.Random) -> Record:
+    return Record(draw.choice(KEYS[:40]), b"click", int(time.time() * 1000) - draw.randrange(10 * WINDOW_MS))
+
+
+def window_counts(clicks: list[Record]) -> Table:
+    return counts([b"%s@%d" % (record.key, record.timestamp // WINDOW_MS * WINDOW_MS) for record in clicks])
+
+
+def row(draw: random.Random) -> Record:
+    return Record(draw.choice(KEYS), None if draw.random() < 0.2 else b"%d" % draw.randrange(10**6))
+
+
+def joined(users: list[Record], addresses: list[Record]) -> Table:
+    address_of = table(addresses)
+    return {key: b"%s,%s" % (user, address_of.get(key, b"null")) for key, user in table(users).items()}
+
+
+WORKLOADS = {
+    "word-count": Workload(["lines"], ["words-repartition"], ["counts"], line, word_counts),
+    "windowed-count": Workload(["clicks"], [], ["counts"], click, window_counts),
+    "left-join": Workload(["users", "addresses"], [], ["users", "addresses"], row, joined),
+}
+
+
+def run(name: str, cluster: Cluster, directory: Path, overrides: Mapping[str, object] | None = None) -> str:
+    workload, client, draw = WORKLOADS[name], Client(cluster.bootstrap), random.Random(name)
+    sent: dict[str, list[Record]] = {f"{name}-{topic}": [] for topic in workload.inputs}
+    output, state = f"{name}-output", directory / "state"
+    for topic in [*sent, output]:
+        client.create(topic)
+    jvm.compile_source("streams", SOURCE, directory)
+    properties = {"application.id": name, "bootstrap.servers": cluster.bootstrap, "state.dir": state, **(overrides or {})}
+    command = (SOURCE.stem, jvm.write_properties(directory / "streams.properties", properties))
+
+    def send_records() -> None:
+        for topic, history in sent.items():
+            records = [workload.record(draw) for _ in range(200)]
+            client.produce(topic, records)
+            history += records
+
+    def wait_for_result(program: jvm.Program) -> None:
+        # Streams processes at least once. The counts stay exact because it is killed only after it has committed all input.
+        for topic in [*sent, *(f"{name}-{topic}" for topic in workload.repartitions)]:
+            program.wait_for(f"a commit of all of {topic}", partial(client.lag, name, topic), {})
+        program.wait_for("the result", lambda: table(client.read(output)), workload.result(*sent.values()))
+
+    with jvm.running("streams", directory / "first.log", *command) as program:
+        # Streams writes a key to the changelog once in each commit, so the cleaner has work only after two.
+        for _ in range(2):
+            send_records()
+            wait_for_result(program)
+    shutil.rmtree(state)
+    remaining = client.compact(f"{name}-{store}-changelog" for store in workload.stores)
+    send_records()
+    with jvm.running("streams", directory / "restarted.log", *command) as program:
+        wait_for_result(program)
+    restored = sum(map(int, re.findall(r"restored (\d+) records of ", program.log.read_text())))
+    # It restores more if a replica that has not cleaned yet becomes the leader.
+    assert restored >= remaining, f"restored {restored} of {remaining} changelog records"
+    return f"restored {restored} changelog records"
