@@ -8,6 +8,10 @@ use crate::log::cleaner::types::{CleanError, CleanerLimits, CleaningNeed, PassSt
 use crate::log::handle::Log;
 use crate::log::types::{LogError, Offset};
 
+/// A segment stays active this long, or for `max.compaction.lag.ms` if that is less. Back-dated records are overdue on arrival, and each
+/// would otherwise start a pass over the whole log.
+const ACTIVE_MS_MIN: u64 = 300_000;
+
 impl<I: Io> Log<I> {
     pub fn cleaning_need(&self) -> CleaningNeed {
         let config = self.config().compaction;
@@ -45,8 +49,10 @@ impl<I: Io> Log<I> {
         let leader_cleaned = self.0.cleaner.leader_cleaned.get();
         let is_behind = active.segment.base.max(self.log_start()) < leader_cleaned
             && leader_cleaned <= self.high_watermark();
-        let rolls = active.bytes() > 0
-            && (is_behind || is_past_max_lag(&active.segment, config, state.io.wall_clock_ms()));
+        let now_ms = state.io.wall_clock_ms();
+        let is_overdue = is_past_max_lag(&active.segment, config, now_ms)
+            && active.segment.active_ms(now_ms) >= config.max_lag_ms.min(ACTIVE_MS_MIN);
+        let rolls = active.bytes() > 0 && (is_behind || is_overdue);
         if rolls {
             self.0.writer.roll_and_seal();
         }

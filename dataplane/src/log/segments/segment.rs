@@ -207,6 +207,11 @@ impl<I: Io> Segment<I> {
         });
     }
 
+    /// How long it has been the active segment in this process. A step back of the clock counts as time that has passed.
+    pub(crate) fn active_ms(&self, now_ms: i64) -> u64 {
+        now_ms.abs_diff(self.clock.get().created_ms)
+    }
+
     /// Whether `segment.ms` ends it before a batch of this time. Without record times the clock decides, as in Kafka.
     pub(crate) fn is_past_segment_ms(
         &self,

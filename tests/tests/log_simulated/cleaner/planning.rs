@@ -91,6 +91,28 @@ fn the_maximum_lag_overrides_the_dirty_ratio_and_rolls_an_idle_segment() {
 }
 
 #[test]
+fn back_dated_records_roll_a_segment_only_every_five_minutes() {
+    let world = simulation(1);
+    let io = world.boot(HOST);
+    let config = compacted_with(CompactionConfig {
+        max_lag_ms: 3_600_000,
+        ..COMPACTION
+    });
+    io.run(async {
+        let log = open(&io, config).await;
+        for _ in 0..2 {
+            let batch = keyed(io.wall_clock_ms() - 86_400_000, [1], Some(&[7]));
+            append(&log, &batch.build()).await;
+            assert!(!log.roll_for_cleaning());
+            world.move_wall_clock(300_000);
+            assert!(log.roll_for_cleaning());
+            settle(&io, &log).await;
+        }
+    })
+    .unwrap();
+}
+
+#[test]
 fn a_tombstone_waits_for_its_retention_and_for_the_floor_across_restarts() {
     for is_floor_first in [false, true] {
         let world = simulation(1);
