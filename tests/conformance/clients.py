@@ -6,6 +6,9 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import gap_reading
+from three_brokers import rebalance_at_once
+
 TESTS = Path(__file__).parents[1]
 GO, JAVASCRIPT = TESTS / "go", TESTS / "javascript"
 SECONDS_MAX = 60
@@ -73,4 +76,26 @@ def run(bootstrap):
         done = subprocess.run([*command, bootstrap], capture_output=True, text=True, timeout=SECONDS_MAX, env={**os.environ, "NODE_NO_WARNINGS": "1"})
         failed += done.returncode != 0
         print(f"{library:31} {'ok' if done.returncode == 0 else 'FAILED ' + done.stdout + done.stderr}", flush=True)
+    return failed
+
+
+def run_gap_readers(bootstrap):
+    """Has each library read a cleaned log. Prints a line for each, and returns how many failed. `run` reports missing tools."""
+    readers = {}
+    if shutil.which("go"):
+        # The program also has a reader for kafka-go, but version 0.4.51 panics on two adjacent empty batches.
+        readers |= {library: [*go_program("gaps"), library] for library in ("franz-go", "sarama")}
+    if shutil.which("npm"):
+        readers["kafkajs"] = ["env", "NODE_NO_WARNINGS=1", *javascript_program("kafkajs-gaps")]
+        rebalance_at_once(bootstrap)
+    failed, port = 0, int(bootstrap.rpartition(":")[2])
+    for library, command in readers.items():
+        # kafkajs has no other codecs built in.
+        codecs = ["none", "gzip"] if library == "kafkajs" else gap_reading.CODECS
+        try:
+            gap_reading.check(port, f"gaps-{library}-{os.getpid()}", gap_reading.program_reader(command), knows_position=False, codecs=codecs)
+            outcome = "ok"
+        except AssertionError as error:
+            failed, outcome = failed + 1, f"FAILED {error}"
+        print(f"{library + ', across gaps':31} {outcome}", flush=True)
     return failed

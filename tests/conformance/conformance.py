@@ -140,7 +140,7 @@ def main():
         return differ(arguments.random, arguments.seed, arguments.minutes) > 0
     if arguments.clients:
         with running(running_cluster) as cluster:
-            return clients.run(cluster.bootstrap) > 0
+            return clients.run(cluster.bootstrap) + clients.run_gap_readers(cluster.bootstrap) > 0
     names = [name for name in SCENARIOS if name.startswith(tuple(arguments.scenarios) or "")]
     single, clustered = [name for name in names if name not in CLUSTER_SCENARIOS], [name for name in names if name in CLUSTER_SCENARIOS]
     if arguments.record:
