@@ -66,6 +66,7 @@ impl<I: Io> Reader<I> {
     /// returned whole even if it is larger. Empty when there is nothing below the bound yet.
     ///
     /// Some clients stop at a response without records, so a read up to the high watermark skips empty batches to avoid one.
+    /// It never has two of them in a row either, which Kafka does not send and kafka-go does not survive.
     pub(crate) async fn read(
         &self,
         mut from: Offset,
@@ -102,6 +103,7 @@ impl<I: Io> Reader<I> {
             return Ok(self.answer(Vec::new(), 0, from));
         }
         let generation = self.corruption.generation();
+        let upper = (upper, bound);
         match self
             .read_below(from, bytes_max.min(READ_BYTES_MAX), at_least_one, upper)
             .await
@@ -129,7 +131,7 @@ impl<I: Io> Reader<I> {
         from: Offset,
         bytes_max: usize,
         at_least_one: bool,
-        upper: Offset,
+        upper: (Offset, Bound),
     ) -> Result<Read, ReadError> {
         let place = self.locate(from).await?;
         if place.is_corrupt {
@@ -156,7 +158,7 @@ impl<I: Io> Reader<I> {
         from: Offset,
         bytes_max: usize,
         at_least_one: bool,
-        upper: Offset,
+        (upper, bound): (Offset, Bound),
     ) -> Result<Option<Read>, ReadError> {
         let (log, generation) = (&*self.state, self.corruption.generation());
         let (segment, start) = (&place.segment, place.position);
@@ -175,11 +177,18 @@ impl<I: Io> Reader<I> {
             window = self.window(segment, start, first_bytes, ahead).await?;
         }
         let limit = window.end().min(start + bytes_max.max(first_bytes) as u64);
-        let known =
-            (!window.is_from_disk(start)).then(|| window.known_end(segment, start, limit, upper));
+        let is_consumer = bound == Bound::HighWatermark;
+        let needs_headers =
+            window.is_from_disk(start) || is_consumer && log.config.get().compaction.is_some();
+        let known = (!needs_headers).then(|| window.known_end(segment, start, limit, upper));
         let mut end = known.flatten().unwrap_or(place.boundary());
         let (mut pace, mut is_emptied) = (Pace::default(), end.position == start);
+        let mut follows_empty = false;
         while let Some((header, next)) = window.checked_header(log, segment, end) {
+            let is_empty = header.records_count == 0;
+            if is_consumer && follows_empty && (is_emptied || is_empty) {
+                break;
+            }
             if header.base_offset >= upper.0 || next.position > limit {
                 break;
             }
@@ -190,7 +199,7 @@ impl<I: Io> Reader<I> {
                 let bytes = (next.position - end.position) as usize;
                 pace.steps(1 + bytes / CRC_BYTES_PER_STEP).await;
             }
-            is_emptied &= header.records_count == 0;
+            (is_emptied, follows_empty) = (is_emptied && is_empty, is_empty);
             end = next;
         }
         if end.position == start {
