@@ -3,7 +3,7 @@
 //! [`begin`] runs in the connection's reader and appends; [`PendingProduce::settle`] runs in its writer and waits. Batches for
 //! the partitions of another shard are checked here and go there together, by pointer (`produce/remote.rs`).
 
-mod null_keys;
+mod messages;
 mod remote;
 mod traffic;
 mod walk;
@@ -11,6 +11,7 @@ mod walk;
 pub(crate) use traffic::Traffic;
 pub(crate) use walk::Walk;
 
+use self::messages::error_message;
 use self::remote::{Receipt, RemoteAppends};
 use super::leader_hints::LeaderHints;
 use crate::connection::frame::Frame;
@@ -165,8 +166,8 @@ enum TopicName<I: Io> {
 
 struct PendingPartition<I: Io> {
     index: i32,
-    /// Whether a record of its batch has no key.
-    has_null_key: bool,
+    /// The topic is compacted, and a record of the batch has no key.
+    lacks_key: bool,
     state: PendingState<I>,
 }
 
@@ -243,11 +244,12 @@ fn begin_batches<I: Io>(
                         }
                     }
                 };
-                let has_null_key = matches!(prepared.times, Some(Ok(it)) if it.has_null_key());
+                let lacks_key = matches!(route, Ok(it) if it.config.compaction.is_some())
+                    && matches!(prepared.times, Some(Ok(it)) if it.has_null_key());
                 prepared = Prepared::default();
                 pending.add(PendingPartition {
                     index: partition.index,
-                    has_null_key,
+                    lacks_key,
                     state,
                 });
             }
@@ -565,13 +567,12 @@ impl<I: Io> PendingProduce<I> {
                     PendingState::Here(state) => state.outcome(),
                     PendingState::OnOtherShard(receipt) => self.remote.outcome(*receipt),
                 };
-                partition_response(partition.index, outcome.unless_superseded(may_acknowledge))
+                partition_response(partition, outcome.unless_superseded(may_acknowledge))
             })
             .collect();
         let mut elsewhere = false;
         if outcomes.iter().any(|it| it.error_code != 0) {
             self.count_failures(outcomes.iter().map(|it| it.error_code));
-            null_keys::explain(self, &mut outcomes);
             elsewhere = self.to.version >= LEADER_HINT_VERSION && outcomes.iter().any(is_elsewhere);
         }
         let image = elsewhere.then(|| shard.image());
@@ -680,15 +681,17 @@ impl<I: Io> PendingState<I> {
     }
 }
 
-fn partition_response(index: i32, outcome: ProduceOutcome) -> PartitionProduceResponse<'static> {
+fn partition_response<I: Io>(
+    partition: &PendingPartition<I>,
+    outcome: ProduceOutcome,
+) -> PartitionProduceResponse<'static> {
     PartitionProduceResponse {
-        index,
+        index: partition.index,
         error_code: outcome.error as i16,
         base_offset: outcome.base_offset,
         log_append_time_ms: outcome.log_append_time_ms,
         log_start_offset: outcome.log_start_offset,
-        error_message: (outcome.error == ErrorCode::InvalidTimestamp)
-            .then_some("One or more records have been rejected due to invalid timestamp"),
+        error_message: error_message(outcome.error, partition.lacks_key),
         ..Default::default()
     }
 }

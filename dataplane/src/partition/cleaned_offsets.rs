@@ -6,6 +6,13 @@ use control_api::ids::{BrokerId, LeaderEpoch};
 
 use crate::log::Offset;
 
+/// What a leader tells its followers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CleaningProgress {
+    pub floor: Offset,
+    pub cleaned: Offset,
+}
+
 #[derive(Default)]
 pub(super) struct CleanedOffsets {
     epoch: Cell<LeaderEpoch>,

@@ -8,15 +8,9 @@ use std::rc::Rc;
 use control_api::ids::{BrokerId, LeaderEpoch};
 
 use super::Partition;
+use super::cleaned_offsets::CleaningProgress;
 use crate::io::Io;
 use crate::log::{CleanError, CleanerLimits, CleaningNeed, LogError, Offset, PassStats};
-
-/// What a leader tells its followers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CleaningProgress {
-    pub floor: Offset,
-    pub cleaned: Offset,
-}
 
 impl<I: Io> Partition<I> {
     pub fn is_compacted(&self) -> bool {

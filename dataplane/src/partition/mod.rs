@@ -31,7 +31,7 @@ pub mod watermark;
 
 pub use crate::log::ActiveProducer;
 
-pub use self::compaction::CleaningProgress;
+pub use self::cleaned_offsets::CleaningProgress;
 pub use self::leadership::{FetchWaiter, Followers, Leadership};
 pub use self::offsets::{EpochEnd, EpochQuery, ListedOffset, OffsetQuery};
 pub use self::truncation_guard::Permission;
