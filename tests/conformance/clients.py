@@ -83,7 +83,7 @@ def run_gap_readers(bootstrap):
     """Has each library read a cleaned log. Prints a line for each, and returns how many failed. `run` reports missing tools."""
     readers = {}
     if shutil.which("go"):
-        # The program also has a reader for kafka-go, but version 0.4.51 panics on two adjacent empty batches.
+        # The program can also use kafka-go. With one batch per fetch, its 0.4.51 never gets past a compressed batch that lost its last records.
         readers |= {library: [*go_program("gaps"), library] for library in ("franz-go", "sarama")}
     if shutil.which("npm"):
         readers["kafkajs"] = ["env", "NODE_NO_WARNINGS=1", *javascript_program("kafkajs-gaps")]
