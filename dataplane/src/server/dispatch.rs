@@ -117,11 +117,12 @@ async fn begin_produce<I: Io>(
     let shard = &clients.shard;
     let mut produce = None;
     let mut now = started.at;
+    let mut may_wait = false;
     let acks = loop {
         let mut appending = append_batches(client, frame, started, now, &mut produce)?;
         if let (Appending::Blocked(Blocked::Turn), Some(produce)) = (&appending, &mut produce) {
             // Boxed, so that an idle connection does not carry it.
-            appending = Box::pin(append_in_turns(client, frame, produce)).await?;
+            appending = Box::pin(append_in_turns(client, frame, produce, may_wait)).await?;
         }
         match appending {
             Appending::OtherApi => return Ok(None),
@@ -130,6 +131,8 @@ async fn begin_produce<I: Io>(
                 // It may take long, and others have use for the receive buffers.
                 frame.settle(&shard.frame_memory);
                 frames.release_buffers();
+                // A large frame has memory of its own, so the connection holds no receive buffer from here on.
+                may_wait = frame.bytes() > FRAME_BYTES_HELD_MAX;
                 if let Some(produce) = &mut produce {
                     blocked.passed(shard, produce).await;
                 }
@@ -213,10 +216,12 @@ fn append_batches<I: Io>(
 }
 
 /// As [`append_batches`] for a request of which there is more than one turn takes: it is decoded once for all turns that follow.
+/// With `may_wait` it also waits here when it is blocked, so that it is not decoded again after each wait.
 async fn append_in_turns<I: Io>(
     client: &Client<I>,
     frame: &Frame,
     pending: &mut PendingProduce<I>,
+    may_wait: bool,
 ) -> Result<Appending<I>, RequestError> {
     pace::give_way().await;
     let shard = &client.clients.shard;
@@ -228,13 +233,14 @@ async fn append_in_turns<I: Io>(
     };
     let request = ProduceRequest::decode(&mut reader, to.version)?;
     let mut walk = Walk::new(&request);
+    let mut blocked = Blocked::Turn;
     loop {
-        pace::give_way().await;
+        blocked.passed(shard, pending).await;
         walk.catch_up(pending);
         let now = shard.io.now();
         let (rest, traffic) = (&mut walk.clone(), &client.traffic);
         match handlers::produce::begin(shard, frame, &request, rest, now, traffic, pending) {
-            Err(Blocked::Turn) => {}
+            Err(next) if may_wait || matches!(next, Blocked::Turn) => blocked = next,
             begun => return Ok(Appending::of(begun, request.acks)),
         }
     }
