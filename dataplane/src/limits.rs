@@ -183,6 +183,9 @@ pub const MIGRATION_BUSY_RATIO_MAX: f64 = 0.7;
 /// A shard that was busy for this fraction of the last second gives connections to other shards.
 pub const MIGRATION_SATURATED_RATIO: f64 = 0.9;
 
+/// Such a connection stays away this long. Its old shard looks idle without it, and would get it back at once.
+pub const MIGRATION_RELIEF_MS: u64 = 60_000;
+
 /// Bytes that one fetch response carries, whatever the client asks, as Kafka's `fetch.max.bytes`.
 pub const FETCH_BYTES_MAX: usize = 55 * 1024 * 1024;
 

@@ -1,11 +1,13 @@
 //! Accepts clients and gives each to the shard with the fewest.
 
+use crate::handlers::produce::Traffic;
 use crate::io::Io;
 use crate::limits::CONNECTIONS_MAX;
 use crate::partition::routes::ShardId;
 use crate::request::context::Peer;
 use crate::server::clients::Clients;
 use crate::server::connection;
+use crate::server::migration::Move;
 use crate::server::overflow::Overflow;
 use crate::shard::Shard;
 use crate::shard::reconcile::configs_of_broker;
@@ -60,8 +62,12 @@ fn place<I: Io>(clients: &Rc<Clients<I>>, socket: I::Socket, address: SocketAddr
     let least = (0..loads.len()).min_by_key(|shard| loads[*shard].load(Ordering::Relaxed));
     let least = least.map_or(shard.id, ShardId);
     if least == shard.id {
-        connection::start(clients, socket, Peer::new(address));
+        connection::start(clients, socket, Peer::new(address), Traffic::default());
     } else {
-        connection::send_to(clients, least, shard.io.hand_off(socket), address, None);
+        let target = Move {
+            to: least,
+            is_relief: false,
+        };
+        connection::send_to(clients, target, shard.io.hand_off(socket), address, None);
     }
 }

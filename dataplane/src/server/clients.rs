@@ -7,9 +7,9 @@ use crate::limits::{
     IDLE_LOOKS_MIN, PRODUCERS_ACTIVE_MS, REQUEST_BYTES_NOT_COUNTED, SEND_BYTES_PER_TURN_MAX,
     SHORTAGE_DRAIN_SECONDS_MAX, SHORTAGE_STALL_TICKS_MAX,
 };
-use crate::partition::routes::ShardId;
 use crate::request::context::Peer;
 use crate::request::memory::RequestMemory;
+use crate::server::migration::Move;
 use crate::server::pending::{Pending, PendingRequest};
 use crate::shard::Shard;
 use crate::task::log_limit::LogLimit;
@@ -97,8 +97,8 @@ pub(super) struct Client<I: Io> {
     /// The writer is waiting for the socket.
     pub(super) is_sending: Cell<bool>,
     pub(super) traffic: produce::Traffic,
-    /// The reader has stopped, and the connection moves to this shard once all responses are sent.
-    pub(super) moves_to: Cell<Option<ShardId>>,
+    /// The reader has stopped, and the connection moves once all responses are sent.
+    pub(super) moves_to: Cell<Option<Move>>,
 }
 
 /// The open connections of a shard.

@@ -12,6 +12,7 @@
 
 use crate::connection::frame::{FrameError, FrameReader};
 use crate::connection::outbox::Outbox;
+use crate::handlers::produce::Traffic;
 use crate::io::{Gather, Instant, Io};
 use crate::limits::*;
 use crate::metrics::{ShardMetrics, Stage};
@@ -20,6 +21,7 @@ use crate::replica::handshake::{HELLO_BYTES_MAX, Hello};
 use crate::request::context::Peer;
 use crate::request::errors::RequestError;
 use crate::server::clients::{Client, Clients, KeptMemory};
+use crate::server::migration::Move;
 use crate::server::pending::{PendingRequest, Started};
 use crate::server::{dispatch, migration};
 use crate::shard::Shard;
@@ -34,7 +36,12 @@ use std::sync::atomic::Ordering;
 use wire::{ApiKey, EncodeError};
 
 /// Starts the two tasks of an accepted connection.
-pub(super) fn start<I: Io>(clients: &Rc<Clients<I>>, socket: I::Socket, peer: Peer) {
+pub(super) fn start<I: Io>(
+    clients: &Rc<Clients<I>>,
+    socket: I::Socket,
+    peer: Peer,
+    traffic: Traffic,
+) {
     if clients.connections.count() >= CONNECTIONS_MAX {
         tracing::warn!(
             limit = CONNECTIONS_MAX,
@@ -49,7 +56,7 @@ pub(super) fn start<I: Io>(clients: &Rc<Clients<I>>, socket: I::Socket, peer: Pe
         peer,
         outbox: Outbox::default(),
         is_sending: Cell::new(false),
-        traffic: Default::default(),
+        traffic,
         moves_to: Cell::new(None),
     });
     let (id, kept) = clients.connections.add(&client, io.now());
@@ -61,25 +68,26 @@ pub(super) fn start<I: Io>(clients: &Rc<Clients<I>>, socket: I::Socket, peer: Pe
 /// Gives a connection to another shard. If that shard's inbox is full, this one serves the connection.
 pub(super) fn send_to<I: Io>(
     clients: &Rc<Clients<I>>,
-    target: ShardId,
+    target: Move,
     handoff: I::Handoff,
     address: SocketAddr,
     software: Option<(String, String)>,
 ) {
-    let load = &clients.loads[target.0];
+    let load = &clients.loads[target.to.0];
     load.fetch_add(1, Ordering::Relaxed);
     let message = Message::Connection {
         handoff,
         address,
         software,
+        is_relief: target.is_relief,
     };
-    let sent = clients.shard.peers.try_tell(target, message);
+    let sent = clients.shard.peers.try_tell(target.to, message);
     if let Err(Message::Connection {
         handoff, software, ..
     }) = sent
     {
         load.fetch_sub(1, Ordering::Relaxed);
-        take_over(clients, handoff, address, software);
+        take_over(clients, handoff, address, software, false);
     }
 }
 
@@ -89,12 +97,17 @@ pub(super) fn take_over<I: Io>(
     handoff: I::Handoff,
     address: SocketAddr,
     software: Option<(String, String)>,
+    is_relief: bool,
 ) {
     let peer = Peer::new(address);
     if let Some((name, version)) = software {
         peer.set_software(&name, &version);
     }
-    start(clients, clients.shard.io.take_over(handoff), peer);
+    let (io, traffic) = (&clients.shard.io, Traffic::default());
+    if is_relief {
+        traffic.hold(io.now().after_ms(MIGRATION_RELIEF_MS));
+    }
+    start(clients, io.take_over(handoff), peer, traffic);
 }
 
 async fn read<I: Io>(client: Rc<Client<I>>) {
@@ -219,7 +232,7 @@ async fn write<I: Io>(client: Rc<Client<I>>, kept: KeptMemory, id: u64) {
     clients.connections.remove(id);
     clients.show_count();
     if let Some(target) = target
-        && let Some(handoff) = Box::pin(migration::hand_off(&client, target)).await
+        && let Some(handoff) = Box::pin(migration::hand_off(&client, target.to)).await
     {
         let software = client.peer.software().cloned();
         let software = software.map(|software| (software.name, software.version));

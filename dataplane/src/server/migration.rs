@@ -11,15 +11,24 @@ use crate::partition::routes::ShardId;
 use crate::server::clients::{Client, Clients};
 use std::sync::atomic::Ordering;
 
-/// The shard that the connection should move to now.
+#[derive(Clone, Copy)]
+pub(super) struct Move {
+    pub(super) to: ShardId,
+    /// The connection leaves the saturated owner of its traffic.
+    pub(super) is_relief: bool,
+}
+
+/// Where the connection should move now.
 #[inline]
-pub(super) fn target<I: Io>(client: &Client<I>, now: Instant) -> Option<ShardId> {
+pub(super) fn target<I: Io>(client: &Client<I>, now: Instant) -> Option<Move> {
     let clients = &client.clients;
     let owner = client.traffic.review(now)?;
-    if owner == clients.shard.id {
-        return relief(clients, now);
-    }
-    has_capacity(clients, owner).then_some(owner)
+    let is_relief = owner == clients.shard.id;
+    let to = match is_relief {
+        true => relief(clients, now),
+        false => has_capacity(clients, owner).then_some(owner),
+    };
+    to.map(|to| Move { to, is_relief })
 }
 
 /// The shard that takes a connection off this one if it is saturated. One moves in each window, so that the next sees the effect.

@@ -89,7 +89,8 @@ impl<I: Io> Server<I> {
                     handoff,
                     address,
                     software,
-                } => connection::take_over(clients, handoff, address, software),
+                    is_relief,
+                } => connection::take_over(clients, handoff, address, software, is_relief),
                 Message::Stream {
                     handoff,
                     address,

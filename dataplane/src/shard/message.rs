@@ -25,6 +25,8 @@ pub enum Message<I: Io> {
         address: SocketAddr,
         /// The client's software name and version, if it has sent them.
         software: Option<(String, String)>,
+        /// It leaves a saturated shard, and must not move again soon.
+        is_relief: bool,
     },
     /// A stream from a leader's shard to this one, and what it said first.
     Stream {

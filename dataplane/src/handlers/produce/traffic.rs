@@ -40,6 +40,11 @@ impl Traffic {
         self.is_pinned.set(true);
     }
 
+    /// The current window does not end before `until`.
+    pub(crate) fn hold(&self, until: Instant) {
+        self.since.set(Some(until));
+    }
+
     /// Ends the window if it is long enough. Returns the shard that had a clear majority in it: over three quarters, of two shards.
     #[inline]
     pub(crate) fn review(&self, now: Instant) -> Option<ShardId> {
@@ -73,6 +78,15 @@ mod tests {
         assert_eq!(traffic.review(start), None, "the window is too short");
         let found = traffic.review(start.after_ms(MIGRATION_WINDOW_MS));
         found.map(|shard| shard.0)
+    }
+
+    #[test]
+    fn a_held_connection_is_reviewed_only_after_the_hold() {
+        let (traffic, until) = (Traffic::default(), Instant(1).after_ms(60_000));
+        traffic.hold(until);
+        assert_eq!(majority(&traffic, &[(3, 100)]), None);
+        let found = traffic.review(until.after_ms(MIGRATION_WINDOW_MS));
+        assert_eq!(found, Some(ShardId(3)));
     }
 
     #[test]
