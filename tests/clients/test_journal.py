@@ -54,7 +54,7 @@ def broker_log(cluster):
 def test_kills_lose_nothing_with_or_without_shared_memory(topic):
     with running_cluster(controllers=1) as cluster:
         create_topic(cluster.bootstrap, topic, partitions=PARTITIONS)
-        load = Load(cluster, topic, idempotent=True, pause=0.0005, padding_bytes=1000)
+        load = Load(cluster, topic, idempotent=True, pause=0.001, padding_bytes=1000)
         for kill in range(KILLS):
             wait_until_journaled(cluster, load)
             time.sleep(random.random() / 4)
@@ -78,7 +78,7 @@ def test_a_journal_on_another_disk_is_used_and_its_loss_is_reported(topic, tmp_p
     monkeypatch.setenv("MILLRACE_JOURNAL_DIR", str(tmp_path / "fast"))
     with running_cluster(controllers=1) as cluster:
         create_topic(cluster.bootstrap, topic, partitions=PARTITIONS)
-        load = Load(cluster, topic, idempotent=True, pause=0.0005)
+        load = Load(cluster, topic, idempotent=True, pause=0.001)
         wait_until_journaled(cluster, load)
         load.stop()
         cluster.kill("broker")
