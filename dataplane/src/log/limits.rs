@@ -175,7 +175,10 @@ pub const SHORTAGE_STALL_MS: u64 = 2_000;
 
 /// The cleaner reads and writes this much at a time, with so many reads in flight.
 pub const CLEANER_CHUNK_BYTES: usize = 512 * 1024;
-pub const CLEANER_READS_AHEAD: usize = 3;
+pub const CLEANER_READS_AHEAD: usize = 8;
+
+/// It frees a replaced segment in steps of this size, because some devices accept no writes while they discard.
+pub const CLEANER_FREED_BYTES_AT_ONCE: u64 = 2 * 1024 * 1024;
 
 /// It merges at most this many segments at once, because deleting them holds up checkpoints and seals.
 pub const CLEANER_MERGED_SEGMENTS_MAX: usize = 256;

@@ -66,6 +66,11 @@ impl<'a> Filter<'a> {
         if header.base_offset >= self.map_end.0 || header.attributes.is_control() {
             return Ok(Filtered::Unchanged);
         }
+        let offsets = header.base_offset..=header.last_offset();
+        let needs_keys = self.map.needs_keys(&offsets);
+        if self.map.supersedes_all(offsets) {
+            return Ok(Filtered::Empty);
+        }
         let [deciding, copying] = &mut self.decompressors;
         let mut records = RecordStream::new(deciding, header, payload)?;
         let mut rewrite = Rewrite::new(copying, header, payload)?;
@@ -78,7 +83,12 @@ impl<'a> Filter<'a> {
         self.runs.clear();
         loop {
             let (start, mut key) = (records.position(), self.map.hasher());
-            let Some(record) = records.next(|piece| key.write(piece)).await? else {
+            let on_key = |piece: &[u8]| {
+                if needs_keys {
+                    key.write(piece);
+                }
+            };
+            let Some(record) = records.next(on_key).await? else {
                 break;
             };
             self.pace.step().await;

@@ -181,7 +181,11 @@ impl<'a, I: Io> Input<'a, I> {
         };
         self.file = Some(file.clone());
         let chunk_at = |position: u64| block_ceil(end - position).min(CLEANER_CHUNK_BYTES as u64);
-        while self.reads.len() < CLEANER_READS_AHEAD && self.requested < end {
+        let reads_max = match self.job.shares_disk() {
+            true => 1,
+            false => CLEANER_READS_AHEAD,
+        };
+        while self.reads.len() < reads_max && self.requested < end {
             let (at, bytes) = (FilePosition(self.requested), chunk_at(self.requested));
             let reused = self.buffer.take();
             let buffer = (reused.and_then(|mut it| it.clear().then_some(it)))
@@ -193,7 +197,9 @@ impl<'a, I: Io> Input<'a, I> {
             self.requested += bytes;
         }
         let read = self.reads.pop_front().ok_or(io::ErrorKind::UnexpectedEof)?;
+        let began = io.now();
         let (result, buffer) = read.finish().await;
+        self.job.rest(began).await;
         let start = block_floor(self.received);
         let wanted = (self.received - start) as usize..chunk_at(start).min(end - start) as usize;
         match result {

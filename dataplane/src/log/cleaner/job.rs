@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 
-use crate::io::Io;
+use crate::io::{Instant, Io};
 use crate::log::cleaner::types::{CleanError, PassStats};
 use crate::log::format::cleaner_state::{CLEANER_FILE, CleanerState};
 use crate::log::handle::Log;
@@ -16,6 +16,12 @@ const THROTTLE_SLICES_PER_SECOND: u64 = 10;
 /// The job's rate while producers keep the disk busy.
 const BUSY_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
 
+/// Producers count as active for this long after an append.
+const PRODUCERS_ACTIVE_MS: u64 = 250;
+/// Beside them, the job rests this many times as long as each disk operation took, up to a limit.
+const REST_FACTOR: u64 = 2;
+const REST_MS_MAX: u64 = 100;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     Compaction,
@@ -27,6 +33,9 @@ pub(super) struct Job<I: Io> {
     purpose: Purpose,
     /// Whether it slows down while producers keep the disk busy.
     pub(super) yields: Cell<bool>,
+    /// The shard's count of appended bytes at the last look, and until when producers count as active.
+    appended_bytes: Cell<u64>,
+    active_until: Cell<Instant>,
     pub(super) stats: Cell<PassStats>,
     /// The output that was not swapped in yet, and its length.
     pub(super) temporary: RefCell<Option<(PathBuf, u64)>>,
@@ -46,6 +55,8 @@ impl<I: Io> Job<I> {
             log: log.clone(),
             purpose,
             yields: Cell::new(true),
+            appended_bytes: Cell::new(log.0.state.shared.appended_bytes()),
+            active_until: Cell::default(),
             stats: Cell::default(),
             temporary: RefCell::default(),
         };
@@ -69,6 +80,29 @@ impl<I: Io> Job<I> {
         let mut stats = self.stats.get();
         update(&mut stats);
         self.stats.set(stats);
+    }
+
+    /// Whether the shard's logs were appended to just now.
+    pub(super) fn has_producers(&self) -> bool {
+        let (now, appended) = (self.state().io.now(), self.state().shared.appended_bytes());
+        if self.appended_bytes.replace(appended) != appended {
+            self.active_until.set(now.after_ms(PRODUCERS_ACTIVE_MS));
+        }
+        now < self.active_until.get()
+    }
+
+    /// Whether the job should have one disk operation in flight at most, and [`Self::rest`] after each.
+    pub(super) fn shares_disk(&self) -> bool {
+        self.has_producers() && (self.yields.get() || !self.log.is_disk_busy())
+    }
+
+    /// Leaves the disk to producers after an operation that began at `began`.
+    pub(super) async fn rest(&self, began: Instant) {
+        if self.shares_disk() {
+            let (io, now) = (&self.state().io, self.state().io.now());
+            let end = now.after_nanos(REST_FACTOR * now.nanos_since(began));
+            io.sleep_until(end.min(now.after_ms(REST_MS_MAX))).await;
+        }
     }
 
     /// Waits as long as reading or writing `bytes` may take.

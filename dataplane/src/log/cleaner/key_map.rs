@@ -1,8 +1,12 @@
 //! The newest offset of each key in the dirty part of a log, in a table of fixed size.
 //!
 //! Keys are identified by a 128-bit SipHash under a secret that is drawn for each pass, so no client can construct a collision.
+//!
+//! Nearly every access to the table misses the CPU's caches. Keys are therefore inserted in groups, whose misses overlap, and a bitmap
+//! notes the dirty records that were superseded, so that they need no second lookup.
 
 use std::io;
+use std::ops::RangeInclusive;
 
 use siphasher::sip128::{Hasher128, SipHasher13};
 
@@ -16,9 +20,15 @@ const SLOTS_MIN: usize = 4;
 /// Whatever the limit says, as in Kafka.
 const BYTES_MAX: usize = i32::MAX as usize;
 
+const GROUP_KEYS: usize = 32;
+/// The bitmap takes at most one part in so many of the memory.
+const BITMAP_PARTS: usize = 32;
+
+type Digest = [u32; 4];
+
 #[derive(Clone, Copy, Default)]
 struct Slot {
-    digest: [u32; 4],
+    digest: Digest,
     /// One more than the offset relative to the map's base; 0 in an empty slot.
     offset: u32,
 }
@@ -31,6 +41,9 @@ pub(super) struct KeyMap {
     /// Slots that the memory limit would allow.
     slots_max: usize,
     keys: usize,
+    queued: Vec<(Digest, Offset)>,
+    /// One bit for each of the first offsets from the base on.
+    superseded: Vec<u64>,
 }
 
 impl KeyMap {
@@ -43,7 +56,10 @@ impl KeyMap {
     ) -> io::Result<KeyMap> {
         let mut secret = [0; 16];
         io.fill_nonce(&mut secret)?;
-        let slots_max = (bytes_max.min(BYTES_MAX) / size_of::<Slot>()).max(SLOTS_MIN);
+        let bytes_max = bytes_max.min(BYTES_MAX);
+        let bitmap_bytes = bytes_max / BITMAP_PARTS;
+        let words = records.div_ceil(64).min(bitmap_bytes as u64 / 8) as usize;
+        let slots_max = ((bytes_max - 8 * words) / size_of::<Slot>()).max(SLOTS_MIN);
         let needed = usize::try_from(records.saturating_mul(3) / 2).unwrap_or(usize::MAX);
         let slots = needed.saturating_add(SLOTS_MIN).min(slots_max);
         let mut chunks = Vec::new();
@@ -61,6 +77,8 @@ impl KeyMap {
             slots,
             slots_max,
             keys: 0,
+            queued: Vec::with_capacity(GROUP_KEYS),
+            superseded: vec![0; words],
         })
     }
 
@@ -70,29 +88,44 @@ impl KeyMap {
         self.hasher
     }
 
-    /// False if the key is new and the map is full, or the offset is too far from the base.
+    /// Queues a record. The error is that of [`Self::flush`].
     #[inline]
-    pub(super) fn insert(&mut self, key: &SipHasher13, offset: Offset) -> bool {
-        let Ok(offset) = u32::try_from(offset.0 - self.base.0 + 1) else {
-            return false;
-        };
-        let (digest, at) = self.find(key);
-        let slot = &mut self.chunks[at / CHUNK_SLOTS][at % CHUNK_SLOTS];
-        if slot.offset == 0 {
-            if self.keys == keys_max(self.slots) {
-                return false;
-            }
-            self.keys += 1;
+    pub(super) fn add(&mut self, key: &SipHasher13, offset: Offset) -> Result<(), Offset> {
+        self.queued.push((digest_of(key), offset));
+        match self.queued.len() < GROUP_KEYS {
+            true => Ok(()),
+            false => self.flush(),
         }
-        *slot = Slot { digest, offset };
-        true
     }
 
-    /// Whether the key has a record after `offset`.
+    /// Inserts the queued records. Fails with the offset of the first one that does not fit; no later one is inserted.
+    pub(super) fn flush(&mut self) -> Result<(), Offset> {
+        let homes = self.queued.iter().map(|(digest, _)| self.home(digest));
+        std::hint::black_box(homes.fold(0, |all, at| all | self.slot(at).offset));
+        let mut queued = std::mem::take(&mut self.queued);
+        let result =
+            (queued.drain(..)).try_for_each(|(digest, offset)| self.insert(digest, offset));
+        self.queued = queued;
+        result
+    }
+
+    /// Whether [`Self::supersedes`] needs the keys of the records at these offsets.
+    pub(super) fn needs_keys(&self, offsets: &RangeInclusive<i64>) -> bool {
+        self.bit(*offsets.start()).is_none() || self.bit(*offsets.end()).is_none()
+    }
+
+    /// Whether the bitmap alone shows that all of these offsets are superseded.
+    pub(super) fn supersedes_all(&self, mut offsets: RangeInclusive<i64>) -> bool {
+        offsets.all(|offset| self.bit(offset) == Some(true))
+    }
+
+    /// Whether the key of the record at `offset` has a later record.
     #[inline]
     pub(super) fn supersedes(&self, key: &SipHasher13, offset: Offset) -> bool {
-        let newest = self.slot(self.find(key).1).offset;
-        newest != 0 && self.base.0 + i64::from(newest - 1) > offset.0
+        self.bit(offset.0).unwrap_or_else(|| {
+            let newest = self.slot(self.find(&digest_of(key))).offset;
+            newest != 0 && self.base.0 + i64::from(newest - 1) > offset.0
+        })
     }
 
     pub(super) fn utilization(&self) -> f64 {
@@ -111,20 +144,56 @@ impl KeyMap {
         &self.chunks[at / CHUNK_SLOTS][at % CHUNK_SLOTS]
     }
 
-    /// The key's digest, and its slot or the empty one where it belongs.
     #[inline]
-    fn find(&self, key: &SipHasher13) -> ([u32; 4], usize) {
-        let (low, high) = key.finish128().as_u64();
-        let digest = [low, low >> 32, high, high >> 32].map(|word| word as u32);
-        let mut at = ((u128::from(low) * self.slots as u128) >> 64) as usize;
+    fn bit(&self, offset: i64) -> Option<bool> {
+        let at = usize::try_from(offset - self.base.0).ok()?;
+        Some(self.superseded.get(at / 64)? >> (at % 64) & 1 == 1)
+    }
+
+    #[inline]
+    fn insert(&mut self, digest: Digest, offset: Offset) -> Result<(), Offset> {
+        let stored = u32::try_from(offset.0 - self.base.0 + 1).map_err(|_| offset)?;
+        let at = self.find(&digest);
+        let slot = &mut self.chunks[at / CHUNK_SLOTS][at % CHUNK_SLOTS];
+        match (slot.offset as usize).checked_sub(1) {
+            None if self.keys == keys_max(self.slots) => return Err(offset),
+            None => self.keys += 1,
+            Some(earlier) => {
+                if let Some(word) = self.superseded.get_mut(earlier / 64) {
+                    *word |= 1 << (earlier % 64);
+                }
+            }
+        }
+        *slot = Slot {
+            digest,
+            offset: stored,
+        };
+        Ok(())
+    }
+
+    #[inline]
+    fn home(&self, digest: &Digest) -> usize {
+        ((u64::from(digest[0]) * self.slots as u64) >> 32) as usize
+    }
+
+    /// The digest's slot, or the empty one where it belongs.
+    #[inline]
+    fn find(&self, digest: &Digest) -> usize {
+        let mut at = self.home(digest);
         loop {
             let slot = self.slot(at);
-            if slot.offset == 0 || slot.digest == digest {
-                return (digest, at);
+            if slot.offset == 0 || slot.digest == *digest {
+                return at;
             }
             at = if at + 1 == self.slots { 0 } else { at + 1 };
         }
     }
+}
+
+#[inline]
+fn digest_of(key: &SipHasher13) -> Digest {
+    let (low, high) = key.finish128().as_u64();
+    [low, low >> 32, high, high >> 32].map(|word| word as u32)
 }
 
 /// Linear probing slows down quickly in a fuller table.

@@ -31,8 +31,8 @@ pub(super) struct Output<'a, I: Io> {
     /// Bytes that were handed to the disk.
     submitted: u64,
     writing: Option<Started<(io::Result<()>, Buffer)>>,
-    /// The shard's count of appended bytes at the last write.
-    appended_bytes: u64,
+    /// The buffer of a write that has completed.
+    spare: Option<Buffer>,
 }
 
 /// A complete and synced temporary file.
@@ -65,7 +65,7 @@ impl<'a, I: Io> Output<'a, I> {
             buffer: allocate(buffer_bytes as usize)?,
             submitted: 0,
             writing: None,
-            appended_bytes: state.shared.appended_bytes(),
+            spare: None,
         })
     }
 
@@ -110,9 +110,7 @@ impl<'a, I: Io> Output<'a, I> {
         if !self.buffer.is_empty() {
             self.submit().await?;
         }
-        if let Some(writing) = self.writing.take() {
-            writing.finish().await.0?;
-        }
+        self.finish_write().await?;
         let io = &self.job.state().io;
         io.truncate(&self.file, self.index.covered_bytes()).await?;
         io.sync(&self.file).await?;
@@ -160,13 +158,8 @@ impl<'a, I: Io> Output<'a, I> {
     /// Starts to write the buffer, and continues in the one of the previous write.
     async fn submit(&mut self) -> Result<(), CleanError> {
         let (job, state) = (self.job, self.job.state());
-        let mut next = None;
-        if let Some(writing) = self.writing.take() {
-            let (result, mut buffer) = writing.finish().await;
-            result?;
-            next = buffer.clear().then_some(buffer);
-        }
-        let next = next.map_or_else(|| allocate(self.buffer.capacity()), Ok)?;
+        self.finish_write().await?;
+        let next = (self.spare.take()).map_or_else(|| allocate(self.buffer.capacity()), Ok)?;
         let mut buffer = std::mem::replace(&mut self.buffer, next);
         let (at, bytes) = (self.submitted, buffer.len() as u64);
         self.submitted += bytes;
@@ -179,8 +172,7 @@ impl<'a, I: Io> Output<'a, I> {
             self.check_free_space().await?;
         }
         // A producer's flush also flushes what this leaves in the device's cache.
-        let before = std::mem::replace(&mut self.appended_bytes, state.shared.appended_bytes());
-        let durability = match is_interval_over || before != self.appended_bytes {
+        let durability = match is_interval_over || job.has_producers() {
             true => WriteDurability::Synced,
             false => WriteDurability::Written,
         };
@@ -191,8 +183,22 @@ impl<'a, I: Io> Output<'a, I> {
             (result, buffer)
         };
         self.writing = Some(Started::new(&state.io, write));
+        if job.shares_disk() {
+            let began = state.io.now();
+            self.finish_write().await?;
+            job.rest(began).await;
+        }
         job.count(|stats| stats.written_bytes += bytes);
         job.throttle(bytes).await
+    }
+
+    async fn finish_write(&mut self) -> io::Result<()> {
+        let Some(writing) = self.writing.take() else {
+            return Ok(());
+        };
+        let (result, mut buffer) = writing.finish().await;
+        self.spare = buffer.clear().then_some(buffer);
+        result
     }
 
     /// The last free space is left to producers.

@@ -95,14 +95,14 @@ async fn map_keys<I: Io>(
                     break;
                 };
                 let is_dirty = record.has_key && record.offset >= dirty.start;
-                if is_dirty && !map.insert(&key, record.offset) {
-                    return Ok(record.offset);
+                if is_dirty && let Err(end) = map.add(&key, record.offset) {
+                    return Ok(end);
                 }
                 pace.step().await;
             }
         }
     }
-    Ok(dirty.end)
+    Ok(map.flush().err().unwrap_or(dirty.end))
 }
 
 struct Pass<'a, I: Io> {

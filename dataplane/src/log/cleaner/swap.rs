@@ -10,14 +10,15 @@
 use std::io;
 use std::rc::Rc;
 
-use crate::io::Io;
+use crate::io::{Io, OpenMode};
 use crate::log::cleaner::job::Job;
 use crate::log::cleaner::output::Written;
 use crate::log::cleaner::types::CleanError;
 use crate::log::format::checkpoint::SegmentSummary;
+use crate::log::limits::{CLEANER_FREED_BYTES_AT_ONCE, FREED_BYTES_AT_ONCE};
 use crate::log::segments::cleaned::CleanedName;
-use crate::log::segments::segment::Segment;
-use crate::log::types::Offset;
+use crate::log::segments::segment::{Segment, ignore_missing};
+use crate::log::types::{Offset, block_floor};
 
 impl<I: Io> Job<I> {
     /// Must precede the swaps of segments that end by `end`, or that lose records in favour of records below it.
@@ -46,15 +47,23 @@ impl<I: Io> Job<I> {
             return Err(io::Error::other("a segment ends before its last offset").into());
         }
         let segment = Segment::cleaned(&state.directory, name, &SegmentSummary::of(&index));
-        let _pass = state.file_lock.enter().await;
+        let lock = state.file_lock.enter().await;
         self.check()?;
         io.replace_file(&segment.index_path(), index.encode())
             .await?;
         io.rename(&path, segment.path()).await?;
         self.temporary.take();
 
-        let Err(error) = self.complete_swap(inputs, segment).await else {
-            return Ok(());
+        let error = match self.complete_swap(inputs, segment).await {
+            Ok(unlinked) => {
+                drop(lock);
+                for (file, bytes) in unlinked {
+                    // Closing the file frees what is left of it.
+                    let _ = self.free_gradually(&file, bytes).await;
+                }
+                return Ok(());
+            }
+            Err(error) => error,
         };
         // The files no longer match the segment list. Only the loader can sort that out.
         if state.is_closed() {
@@ -64,24 +73,53 @@ impl<I: Io> Job<I> {
         Err(error.into())
     }
 
+    /// Returns the large inputs, which have lost their names but still have their blocks.
     async fn complete_swap(
         &self,
         inputs: Vec<Rc<Segment<I>>>,
         segment: Segment<I>,
-    ) -> io::Result<()> {
-        // This function's reference is the only one, unless a reader or the tail has another.
-        const HANDLES: usize = 1;
-        let (parts, state) = (&*self.log.0, self.state());
-        let sync_directory = async || state.io.sync_directory(&state.directory).await;
+    ) -> io::Result<Vec<(I::File, u64)>> {
+        let (state, io) = (self.state(), &self.state().io);
+        let sync_directory = async || io.sync_directory(&state.directory).await;
         state.despite_shortage(sync_directory).await?;
         let offsets = segment.base..segment.next.get();
         state.segments.replace(Rc::new(segment));
-        parts.reader.forget_replaced(offsets);
+        self.log.0.reader.forget_replaced(offsets);
+        let mut unlinked = Vec::new();
         for input in &inputs {
-            let free = async || parts.allocator.free(input, HANDLES).await;
-            state.despite_shortage(free).await?;
+            if input.bytes.get() > CLEANER_FREED_BYTES_AT_ONCE
+                && let Ok(file) = io.open(input.path(), OpenMode::Direct).await
+            {
+                unlinked.push((file, input.bytes.get()));
+            }
+            let remove = async || {
+                input.remove_index(io).await?;
+                ignore_missing(io.remove_file(input.path()).await)
+            };
+            state.despite_shortage(remove).await?;
         }
         // The inputs must not come back after retention or a truncation has removed their replacement.
-        state.despite_shortage(sync_directory).await
+        state.despite_shortage(sync_directory).await?;
+        Ok(unlinked)
+    }
+
+    async fn free_gradually(&self, file: &I::File, bytes: u64) -> Result<(), CleanError> {
+        let io = &self.state().io;
+        // A backup has a hard link to it.
+        if io.links(file).await? > 0 {
+            return Ok(());
+        }
+        let mut left = bytes;
+        while left > 0 {
+            self.check()?;
+            left = left.saturating_sub(match self.shares_disk() {
+                true => CLEANER_FREED_BYTES_AT_ONCE,
+                false => FREED_BYTES_AT_ONCE,
+            });
+            let began = io.now();
+            io.truncate(file, block_floor(left)).await?;
+            self.rest(began).await;
+        }
+        Ok(())
     }
 }
