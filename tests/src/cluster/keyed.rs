@@ -19,6 +19,8 @@ pub(super) const OVERHEAD_BYTES: usize = 120;
 /// Producers use a window of this many keys, which moves on by one key every few records. Keys that it has left keep their last record.
 const WINDOW_KEYS: u64 = 6;
 const RECORDS_PER_KEY: u64 = 4;
+/// Larger batches take the codecs too long in a build without optimization.
+const COMPRESSED_BYTES_MAX: usize = 8_000;
 const POLICIES: [&str; 3] = ["compact", "compact,delete", "delete"];
 
 #[derive(Clone, Copy, Debug)]
@@ -64,7 +66,7 @@ pub(super) fn draw_key(customer: &Customer, end: i64) -> (u64, bool) {
     (key, customer.draw(3) == 0)
 }
 
-/// Adds the records that these values stand for, and finishes the batch. One keyed batch in six is compressed.
+/// Adds the records that these values stand for, and finishes the batch. One small keyed batch in six is compressed.
 pub fn build_batch(mut batch: BatchBuilder, now_ms: i64, values: &[Vec<u8>]) -> Vec<u8> {
     let mut codec = Compression::None;
     for (timestamp, value) in (now_ms..).zip(values) {
@@ -78,6 +80,9 @@ pub fn build_batch(mut batch: BatchBuilder, now_ms: i64, values: &[Vec<u8>]) -> 
         batch.record(timestamp, Some(key.as_bytes()), value, &headers);
         let drawn = CODECS.get(1 + label.number as usize % 24);
         codec = drawn.copied().unwrap_or(Compression::None);
+    }
+    if batch.records().len() > COMPRESSED_BYTES_MAX {
+        codec = Compression::None;
     }
     batches::build(&batch, codec)
 }

@@ -264,6 +264,21 @@ fn recover(cluster: &mut Cluster, work: &Rc<Work>, troubles: &mut Troubles) {
     replicas::check(cluster, work);
     compaction::check_running(cluster, work, true);
     compaction::check_final(cluster, work);
+    if work.habits.kinds.has(Kind::Compaction) && work.habits.factor > 1 {
+        replace_a_disk(cluster);
+        compaction::check_final(cluster, work);
+    }
+}
+
+/// One broker learns everything anew, from logs that are fully cleaned.
+fn replace_a_disk(cluster: &mut Cluster) {
+    let broker = cluster.pick(cluster.brokers().collect()).unwrap();
+    cluster.crash(broker, CrashKind::ProcessKilled);
+    cluster.pass(MISSED_MS);
+    cluster.lose_disk(broker);
+    cluster.boot(broker);
+    wait_for_replicas(cluster);
+    cluster.pass(500);
 }
 
 fn wait_for_replicas(cluster: &Cluster) {

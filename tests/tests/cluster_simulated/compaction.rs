@@ -96,10 +96,8 @@ impl Topic {
                 is_tombstone: value_bytes.is_none(),
             };
             let mut value = label.text().into_bytes();
-            // Random bytes, so that compressed batches are large too.
-            let io = &self.rig.cluster.clients;
-            value.extend((0..value_bytes.unwrap_or(0)).map(|_| io.random_u64() as u8));
-            let now_ms = io.wall_clock_ms();
+            value.resize(value.len() + value_bytes.unwrap_or(0), b'.');
+            let now_ms = self.rig.cluster.clients.wall_clock_ms();
             let mut batch = BatchBuilder::new(now_ms);
             batch.producer(PRODUCER, 0, self.end as i32);
             self.last_batch = keyed::build_batch(batch, now_ms, &[value]);

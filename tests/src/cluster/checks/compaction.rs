@@ -6,14 +6,16 @@ use std::ops::Range;
 use control_api::ids::BrokerId;
 use control_api::message::ConfigResource;
 use dataplane::io::Io;
+use wire::Records;
 
-use crate::cluster::Cluster;
 use crate::cluster::by_id::Place;
 use crate::cluster::client::Produced;
 use crate::cluster::coverage::Effect;
 use crate::cluster::keyed::{self, Label};
+use crate::cluster::kinds::Kind;
 use crate::cluster::stored::{self, StoredLog};
 use crate::cluster::workload::{Work, look_through};
+use crate::cluster::{Cluster, host};
 
 /// Without faults, every replica is fully cleaned within this time.
 const CLEANING_MS_MAX: u64 = 30_000;
@@ -60,6 +62,10 @@ impl Snapshot {
 /// awaits the repair of records that the simulator destroyed.
 pub fn check_running(cluster: &Cluster, work: &Work, is_undamaged: bool) {
     for place in compacted(work) {
+        if !work.habits.kinds.has(Kind::BitFlip) {
+            let down = cluster.brokers().filter(|id| !cluster.is_alive(*id));
+            down.for_each(|broker| check_cleaned_files(cluster, broker, &place));
+        }
         // After an unclean election a replica may still hold records that were given up.
         if work.records.counts_from(&place) > 0 {
             continue;
@@ -107,6 +113,24 @@ pub fn check_final(cluster: &Cluster, work: &Work) {
         let looking = look_through(work, &mut customer, place, CLEANING_MS_MAX);
         assert!(cluster.run(looking), "a consumer is stuck in {place}");
         cluster.coverage.count(Effect::PartitionFullyCleaned);
+    }
+}
+
+/// A crash leaves no torn file under a cleaned segment's name. Recovery would hide that by copying the records from another replica.
+fn check_cleaned_files(cluster: &Cluster, broker: BrokerId, place: &Place) {
+    for file in stored::files(cluster, broker, place, "log") {
+        let [base, next, generation] = stored::parse_name(&file);
+        if generation < 0 {
+            continue;
+        }
+        let bytes = cluster.simulation.file_bytes(&host(broker), &file).unwrap();
+        let end = Records::from_slice(&bytes)
+            .batches()
+            .try_fold(base, |due, batch| {
+                let batch = batch.ok().filter(|it| it.check_crc().is_ok())?;
+                (batch.header.base_offset == due).then(|| batch.header.last_offset() + 1)
+            });
+        assert_eq!(end, Some(next), "{file:?} is torn on broker {broker}");
     }
 }
 
