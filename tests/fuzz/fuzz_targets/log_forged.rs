@@ -7,8 +7,9 @@
 use std::path::Path;
 
 use control_api::ids::LeaderEpoch;
+use control_api::topic_config::CompactionConfig;
 use std::rc::Rc;
-use dataplane::log::{Bound, Log, LogConfig, Offset, LogShared, SpareSegments};
+use dataplane::log::{Bound, CleanerLimits, Log, LogConfig, Offset, LogShared, SpareSegments};
 use dataplane::partition::Leadership;
 use libfuzzer_sys::fuzz_target;
 use millrace_tests::sim::{CrashKind, SimIo, SimOptions, Simulation};
@@ -18,11 +19,15 @@ const HOST: &str = "broker";
 const DIRECTORY: &str = "/data/topic-0";
 const TIMESTAMP: i64 = 1_700_000_000_000;
 const READS_MAX: usize = 64;
+const LIMITS: CleanerLimits = CleanerLimits {
+    map_bytes: 200,
+    bytes_per_second: u64::MAX,
+};
 
 /// Which bits are changed where.
 type Damage = Vec<(u16, u8)>;
 
-/// Batches of the log, whether it is closed or killed, and what is changed in checkpoint, indexes and segments.
+/// Batches of the log, whether it is closed or killed, and what is changed in the checkpoint and the cleaner's state, indexes and segments.
 type Input = (u64, u8, bool, Damage, Damage, Damage);
 
 fuzz_target!(|input: Input| {
@@ -66,6 +71,12 @@ async fn open(io: &SimIo) -> Option<Log<SimIo>> {
     let config = LogConfig {
         segment_bytes: 1000,
         index_interval_bytes: 200,
+        compaction: Some(CompactionConfig {
+            delete_retention_ms: 0,
+            min_lag_ms: 0,
+            max_lag_ms: i64::MAX as u64,
+            min_dirty_ppm: 0,
+        }),
         ..LogConfig::default()
     };
     let directory = Path::new(DIRECTORY);
@@ -82,6 +93,9 @@ async fn write(io: &SimIo, batches: i64, closed: bool) {
         if number == 20 {
             log.checkpoint().await.expect("a good disk");
         }
+        if number == 27 {
+            log.clean(LIMITS).await.expect("a good disk");
+        }
     }
     assert_eq!(log.log_end(), Offset(batches));
     if closed {
@@ -96,7 +110,8 @@ fn epoch(epoch: i64) -> LeaderEpoch {
 fn append(log: &Log<SimIo>, number: i64) {
     let mut builder = BatchBuilder::new(TIMESTAMP);
     builder.producer(number % 3, 0, (number / 3) as i32);
-    builder.record(TIMESTAMP + number, None, Some(b"value"), &[]);
+    let value = Some(&b"value"[..]).filter(|_| number % 4 > 0);
+    builder.record(TIMESTAMP + number, Some(&[number as u8 % 9]), value, &[]);
     let bytes = builder.build();
     let batch = Batch::first(&Records::from_slice(&bytes)).expect("a good batch");
     // A log with forged producers may refuse it.
@@ -127,6 +142,9 @@ async fn use_all(io: &SimIo) {
             .await;
     }
     let _ = log.max_timestamp().await;
+    log.raise_tombstone_floor(log.cleaned());
+    let _ = log.cleaning_need();
+    let _ = log.clean(LIMITS).await;
     for number in 100..110 {
         append(&log, number);
     }
