@@ -58,9 +58,9 @@ class Cluster:
     def is_running(self, kind="broker", number=1):
         return Path(f"/proc/{self.pid(kind, number)}/exe").exists()
 
-    def resident_bytes(self, kind="broker", number=1):
+    def resident_bytes(self, kind="broker", number=1, peak=False):
         for line in Path(f"/proc/{self.pid(kind, number)}/status").read_text().splitlines():
-            if line.startswith("VmRSS:"):
+            if line.startswith("VmHWM:" if peak else "VmRSS:"):
                 return int(line.split()[1]) * 1024
         raise AssertionError("a running process has a resident size")
 

@@ -443,7 +443,8 @@ def test_memory_of_long_requests_goes_back_to_the_system(fresh):
         # None of them is read to its end yet, so that there is a moment at which all are there.
         for connection in connections:
             connection.receive(4)
-        most = fresh.resident_bytes()
+        # The peak, because on a slow machine the broker has already given some of it back.
+        most = fresh.resident_bytes(peak=True)
     assert most > before + LONG_REQUESTS_BYTES_MIN, "or there is nothing to give back"
     end = time.monotonic() + KEPT_SECONDS_MAX
     while fresh.resident_bytes() > before + KEPT_BYTES_MAX:
