@@ -144,11 +144,9 @@ impl<I: Io> Tasks<I> {
             }
             // The segments may still be writable, and logs that find they are not will stall and hand their partitions over.
             journal.set_mode(Mode::Suspended);
-            let unwritten = journal.unwritten.borrow();
-            let users: Vec<_> = (unwritten.iter())
+            let users: Vec<_> = (journal.unwritten.borrow().iter())
                 .filter_map(|it| it.batch.as_ref()?.0.upgrade())
                 .collect();
-            drop(unwritten);
             users.into_iter().for_each(|user| user.start_write_back());
             self.io
                 .sleep_until(self.io.now().after_ms(SHORTAGE_RETRY_MS))
