@@ -531,6 +531,13 @@ mod tests {
                 slot,
                 before: Offset(71),
             },
+            ToFollower::Cleaning {
+                slot,
+                progress: CleaningProgress {
+                    floor: Offset(40),
+                    cleaned: Offset(60),
+                },
+            },
             ToFollower::Close { slot },
         ]
     }
@@ -568,6 +575,10 @@ mod tests {
             ToLeader::Redirect {
                 slot: SLOT,
                 shard: 5,
+            },
+            ToLeader::Cleaned {
+                slot: SLOT,
+                cleaned: Offset(60),
             },
             ToLeader::Refused {
                 slot: SLOT,

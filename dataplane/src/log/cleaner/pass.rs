@@ -65,7 +65,7 @@ pub(super) async fn run<I: Io>(
     let stored = log.store_cleaner_state(|state| {
         state.planned_end = state.planned_end.max(dirty.end);
         state.first_tombstone = first_tombstone;
-        state.record_pass(cleaned, now_ms);
+        state.record_pass(cleaned, now_ms, plan.delete_retention_ms);
     });
     Ok(stored.await?)
 }

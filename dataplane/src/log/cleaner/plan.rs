@@ -13,6 +13,7 @@ pub(super) struct Plan {
     pub(super) dirty: std::ops::Range<Offset>,
     /// Tombstones below this offset are removed.
     pub(super) tombstones_end: Offset,
+    pub(super) delete_retention_ms: u64,
     pub(super) need: CleaningNeed,
 }
 
@@ -58,6 +59,7 @@ impl Plan {
         Plan {
             dirty: start..end,
             tombstones_end,
+            delete_retention_ms: config.delete_retention_ms,
             need: CleaningNeed {
                 dirty_bytes,
                 dirty_ratio,

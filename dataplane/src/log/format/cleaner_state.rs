@@ -42,16 +42,19 @@ impl CleanerState {
         end.min(self.cleaned)
     }
 
-    pub(crate) fn record_pass(&mut self, cleaned: Offset, now_ms: i64) {
+    pub(crate) fn record_pass(&mut self, cleaned: Offset, now_ms: i64, retention_ms: u64) {
         self.cleaned = cleaned;
         self.accepted_floor = self.accepted_floor.max(cleaned);
+        // The last expired pass stands for all before it.
+        let expired_end = self.expired_end(now_ms, retention_ms);
+        self.passes.retain(|(offset, _)| *offset >= expired_end);
         if self.passes.last().is_none_or(|(last, _)| *last < cleaned) {
             self.passes.push((cleaned, now_ms));
         }
         if self.passes.len() > PASSES_MAX {
-            // The tombstones of a forgotten pass expire with those of the next one, so the pass closest to its successor goes.
-            let delay = |at: &usize| self.passes[at + 1].1.saturating_sub(self.passes[*at].1);
-            let closest = (0..self.passes.len() - 1).min_by_key(delay);
+            // The tombstones of a forgotten pass expire with those of the next one, so the one that leaves the shortest gap goes.
+            let gap = |at: &usize| self.passes[at + 1].1.saturating_sub(self.passes[at - 1].1);
+            let closest = (1..self.passes.len() - 1).min_by_key(gap);
             self.passes.remove(closest.unwrap_or(0));
         }
     }
@@ -122,14 +125,14 @@ mod tests {
 
     #[test]
     fn forgetting_passes_delays_tombstones_only_a_little() {
+        const RETENTION: i64 = 1_000;
         let mut state = CleanerState::default();
-        for pass in 1..=1_000 {
-            state.record_pass(Offset(pass), pass * 10);
-        }
-        assert_eq!(state.passes.len(), PASSES_MAX);
-        for pass in 1..=1_000 {
-            let end = state.expired_end(pass * 10 + 500, 500).0;
-            assert!((pass - 40..=pass).contains(&end), "{end} at {pass}");
+        for pass in 1..=20 * RETENTION {
+            state.record_pass(Offset(pass), pass, RETENTION as u64);
+            assert!(state.passes.len() <= PASSES_MAX);
+            let due = (pass - RETENTION).max(0);
+            let end = state.expired_end(pass, RETENTION as u64).0;
+            assert!((due - 40..=due).contains(&end), "{end} at {pass}");
         }
     }
 }
