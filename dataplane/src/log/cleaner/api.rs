@@ -40,15 +40,16 @@ impl<I: Io> Log<I> {
         self.0.cleaner.bytes_per_second.set(bytes_per_second);
     }
 
-    /// Rolls the active segment if it is past `max.compaction.lag.ms`, or has records that the leader has cleaned. Returns whether it did.
+    /// Rolls the active segment if it is past `max.compaction.lag.ms`, or has records that were cleaned before. Returns whether it did.
     pub fn roll_for_cleaning(&self) -> bool {
         let (state, active) = (&*self.0.state, self.0.state.segments.active());
         let (Some(config), Ok(())) = (self.config().compaction, state.may_append()) else {
             return false;
         };
         let leader_cleaned = self.0.cleaner.leader_cleaned.get();
-        let is_behind = active.segment.base.max(self.log_start()) < leader_cleaned
-            && leader_cleaned <= self.high_watermark();
+        let start = active.segment.base.max(self.log_start());
+        let is_behind = start < self.0.cleaner.planned_end()
+            || start < leader_cleaned && leader_cleaned <= self.high_watermark();
         let now_ms = state.io.wall_clock_ms();
         let is_overdue = is_past_max_lag(&active.segment, config, now_ms)
             && active.segment.active_ms(now_ms) >= config.max_lag_ms.min(ACTIVE_MS_MIN);

@@ -101,6 +101,8 @@ pub(crate) async fn recover<I: Io>(
     let files_end = last_cleaned.map_or(Offset(0), |segment| segment.next.get());
     let offsets = recovered.log_start..recovered.log_end;
     recovered.cleaner = load_cleaner_state(io, directory, &names, offsets, files_end).await?;
+    // A segment that the cleaner left unchanged is active again if no file follows it. It needs another pass once it is closed.
+    recovered.cleaner.cleaned = (recovered.cleaner.cleaned).min(recovered.active.segment.base);
     // Only committed records are cleaned.
     recovered.high_watermark = recovered.high_watermark.max(recovered.cleaner.planned_end);
     // The witnessed bytes can end inside a batch that was never complete, and that is cut off now.
