@@ -132,14 +132,14 @@ groups:
   - name: millrace-compaction
     rules:
       - alert: MillraceUncleanablePartitions
-        expr: sum by (cluster, instance) (kafka_log_logcleanermanager_uncleanable_partitions_count) > 0
+        expr: sum by (cluster, instance) (kafka_log_logcleanermanager_uncleanable_partitions) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "Broker {{ $labels.instance }} cannot compact {{ $value }} partitions."
           runbook: docs/troubleshooting.md#millraceuncleanablepartitions
       - alert: MillraceCleanerNotRunning
-        expr: max by (cluster, instance) (kafka_log_logcleanermanager_time_since_last_run_ms) > 3600000
+        expr: max by (cluster, instance) (kafka_log_logcleanermanager_time_since_last_run_seconds) > 3600
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -198,8 +198,8 @@ tests:
   - name: MillraceUncleanablePartitions
     interval: 1m
     input_series:
-      - {series: 'kafka_log_logcleanermanager_uncleanable_partitions_count{cluster="bad",instance="1",shard="0"}', values: 1x30}
-      - {series: 'kafka_log_logcleanermanager_uncleanable_partitions_count{cluster="good",instance="2",shard="0"}', values: 1x10 0x19}
+      - {series: 'kafka_log_logcleanermanager_uncleanable_partitions{cluster="bad",instance="1",shard="0"}', values: 1x30}
+      - {series: 'kafka_log_logcleanermanager_uncleanable_partitions{cluster="good",instance="2",shard="0"}', values: 1x10 0x19}
     alert_rule_test:
       - {eval_time: 14m, alertname: MillraceUncleanablePartitions, exp_alerts: []}
     promql_expr_test:
@@ -209,8 +209,8 @@ tests:
   - name: MillraceCleanerNotRunning
     interval: 1m
     input_series:
-      - {series: 'kafka_log_logcleanermanager_time_since_last_run_ms{cluster="bad",instance="1",shard="0"}', values: 0+60000x80}
-      - {series: 'kafka_log_logcleanermanager_time_since_last_run_ms{cluster="good",instance="2",shard="0"}', values: 0+60000x50 15000x29}
+      - {series: 'kafka_log_logcleanermanager_time_since_last_run_seconds{cluster="bad",instance="1",shard="0"}', values: 0+60x80}
+      - {series: 'kafka_log_logcleanermanager_time_since_last_run_seconds{cluster="good",instance="2",shard="0"}', values: 0+60x50 15x29}
     alert_rule_test:
       - {eval_time: 60m, alertname: MillraceCleanerNotRunning, exp_alerts: []}
     promql_expr_test:

@@ -48,9 +48,9 @@ def test_the_metrics_follow_a_pass(cluster, topic):
     wait_for(cluster, MANAGER + "max_dirty_percent", lambda value: value == 0)
 
     configure_brokers(cluster.port, log_cleaner_backoff_ms=3_600_000)
-    wait_for(cluster, MANAGER + "time_since_last_run_ms", lambda value: value > 1500)
+    wait_for(cluster, MANAGER + "time_since_last_run_seconds", lambda value: value >= 2)
     configure_brokers(cluster.port, log_cleaner_backoff_ms=20)
-    wait_for(cluster, MANAGER + "time_since_last_run_ms", lambda value: value < 1500)
+    wait_for(cluster, MANAGER + "time_since_last_run_seconds", lambda value: value < 2)
 
 
 def test_a_corrupt_batch_pauses_only_its_partition_until_it_is_restored(cluster, topic):
@@ -65,7 +65,7 @@ def test_a_corrupt_batch_pauses_only_its_partition_until_it_is_restored(cluster,
     cluster.run()
 
     log.configure(cleanup_policy="compact")
-    wait_for(cluster, MANAGER + "uncleanable_partitions_count", lambda value: value == 1)
+    wait_for(cluster, MANAGER + "uncleanable_partitions", lambda value: value == 1)
     assert metric(cluster, 1, MANAGER + "uncleanable_bytes") > 3 * VALUE_BYTES
     assert metric(cluster, 1, "millrace_cleaner_failures_total") >= 1
 
@@ -75,10 +75,10 @@ def test_a_corrupt_batch_pauses_only_its_partition_until_it_is_restored(cluster,
 
     wait_until(is_logged, "an error that names the partition")
     KeyedLog(cluster.port, "healthy").clean()
-    assert metric(cluster, 1, MANAGER + "uncleanable_partitions_count") == 1
+    assert metric(cluster, 1, MANAGER + "uncleanable_partitions") == 1
 
     restored = segment.with_name("restored")
     restored.write_bytes(intact)
     restored.rename(segment)
-    wait_for(cluster, MANAGER + "uncleanable_partitions_count", lambda value: value == 0)
+    wait_for(cluster, MANAGER + "uncleanable_partitions", lambda value: value == 0)
     wait_until(lambda: log.read() == latest(log.sent), "the retry to clean the log", WAIT_SECONDS)

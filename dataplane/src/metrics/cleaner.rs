@@ -1,4 +1,4 @@
-//! Metrics of log compaction, per shard. The gauges that Kafka has keep its names.
+//! Metrics of log compaction, per shard. The gauges that Kafka has keep its names, with suffixes that `promtool check metrics` accepts.
 
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 
@@ -15,7 +15,7 @@ pub struct CleanerMetrics {
     pub max_dirty_percent: IntGauge,
     pub uncleanable_partitions: IntGauge,
     pub uncleanable_bytes: IntGauge,
-    pub time_since_last_run_ms: IntGauge,
+    pub time_since_last_run_seconds: IntGauge,
     pub clean_time_secs: IntGauge,
     pub buffer_utilization_percent: IntGauge,
     pub waiting_partitions: IntGauge,
@@ -43,7 +43,7 @@ impl CleanerFamilies {
                 "The highest dirty ratio of a compacted partition, in percent.",
             )?,
             gauge(
-                "kafka_log_logcleanermanager_uncleanable_partitions_count",
+                "kafka_log_logcleanermanager_uncleanable_partitions",
                 "Partitions whose last cleaning pass failed. They are retried.",
             )?,
             gauge(
@@ -51,8 +51,8 @@ impl CleanerFamilies {
                 "Dirty bytes in the partitions whose last cleaning pass failed.",
             )?,
             gauge(
-                "kafka_log_logcleanermanager_time_since_last_run_ms",
-                "Milliseconds since the cleaner last looked for work or finished a pass.",
+                "kafka_log_logcleanermanager_time_since_last_run_seconds",
+                "Seconds since the cleaner last looked for work or finished a pass.",
             )?,
             gauge(
                 "kafka_log_logcleaner_max_clean_time_secs",
@@ -101,7 +101,7 @@ impl CleanerFamilies {
             max_dirty_percent,
             uncleanable_partitions,
             uncleanable_bytes,
-            time_since_last_run_ms,
+            time_since_last_run_seconds,
             clean_time_secs,
             buffer_utilization_percent,
             waiting_partitions,
@@ -118,7 +118,7 @@ impl CleanerFamilies {
             max_dirty_percent,
             uncleanable_partitions,
             uncleanable_bytes,
-            time_since_last_run_ms,
+            time_since_last_run_seconds,
             clean_time_secs,
             buffer_utilization_percent,
             waiting_partitions,

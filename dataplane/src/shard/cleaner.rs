@@ -82,8 +82,8 @@ impl<I: Io> Cleaner<I> {
                 shard.io.spawn(Rc::clone(self).run());
             }
         }
-        let idle_ms = now.nanos_since(self.last_run.get()) / 1_000_000;
-        self.metrics.time_since_last_run_ms.set(idle_ms as i64);
+        let idle = now.nanos_since(self.last_run.get()) / 1_000_000_000;
+        self.metrics.time_since_last_run_seconds.set(idle as i64);
         self.publish_failures();
     }
 
