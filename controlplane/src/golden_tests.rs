@@ -132,9 +132,10 @@ fn every_version_of_everything_is_still_read() {
     known.extend(others.map(str::to_owned));
     known.insert(GROUP_PARTS.to_owned());
     known.extend(quorum_changes().into_iter().map(|(file, _)| file));
-    // Those of a partition's log are the data plane's.
+    // Those of a partition's log and of the journal are the data plane's.
+    let is_ours = |name: &str| !name.starts_with("log-") && !name.starts_with("journal-");
     let strange: Vec<_> = names
-        .filter(|name| !known.contains(name) && !name.starts_with("log-") && name != "releases")
+        .filter(|name| !known.contains(name) && is_ours(name) && name != "releases")
         .collect();
     assert!(strange.is_empty(), "nothing reads {strange:?}");
 }
