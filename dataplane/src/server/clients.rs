@@ -7,9 +7,9 @@ use crate::limits::{
     IDLE_LOOKS_MIN, PRODUCERS_ACTIVE_MS, REQUEST_BYTES_NOT_COUNTED, SEND_BYTES_PER_TURN_MAX,
     SHORTAGE_DRAIN_SECONDS_MAX, SHORTAGE_STALL_TICKS_MAX,
 };
+use crate::partition::routes::ShardId;
 use crate::request::context::Peer;
 use crate::request::memory::RequestMemory;
-use crate::server::migration::Move;
 use crate::server::pending::{Pending, PendingRequest};
 use crate::shard::Shard;
 use crate::task::log_limit::LogLimit;
@@ -19,6 +19,14 @@ use std::fmt::Display;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Where a connection goes next.
+#[derive(Clone, Copy)]
+pub(super) struct Move {
+    pub(super) to: ShardId,
+    /// The connection leaves the saturated owner of its traffic.
+    pub(super) is_relief: bool,
+}
 
 const EVICTION_LOG_INTERVAL_MS: u64 = 10_000;
 

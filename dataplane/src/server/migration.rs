@@ -8,15 +8,8 @@ use crate::limits::{
     CONNECTIONS_MAX, MIGRATION_BUSY_RATIO_MAX, MIGRATION_SATURATED_RATIO, MIGRATION_WINDOW_MS,
 };
 use crate::partition::routes::ShardId;
-use crate::server::clients::{Client, Clients};
+use crate::server::clients::{Client, Clients, Move};
 use std::sync::atomic::Ordering;
-
-#[derive(Clone, Copy)]
-pub(super) struct Move {
-    pub(super) to: ShardId,
-    /// The connection leaves the saturated owner of its traffic.
-    pub(super) is_relief: bool,
-}
 
 /// Where the connection should move now.
 #[inline]
