@@ -13,7 +13,8 @@ pub struct Router {
     shares: usize,
     /// In order of partition.
     destinations: Vec<Destination>,
-    chooser: RefCell<Chooser>,
+    /// One per producer: with a shared round robin, each would write to only some of the partitions.
+    choosers: RefCell<Vec<Chooser>>,
     /// The index of the first outbox of the producer that gets the next record.
     next_producer: Cell<usize>,
 }
@@ -35,19 +36,22 @@ impl Router {
             }
         }
         let partitions: Vec<i32> = destinations.keys().copied().collect();
+        let producers = 0..outboxes.len() / shares.len().max(1);
+        let choosers = producers.map(|producer| Chooser::new(keys, &partitions, producer as u64));
         Self {
             outboxes,
             shares: shares.len(),
             destinations: destinations.into_values().collect(),
-            chooser: RefCell::new(Chooser::new(keys, &partitions, 0)),
+            choosers: RefCell::new(choosers.collect()),
             next_producer: Cell::new(0),
         }
     }
 
     /// Adds one record. Producers get records in turn.
     pub fn append(&self, intended_ns: u64, timestamp_ms: i64) {
-        let Destination { share, place } = self.destinations[self.chooser.borrow_mut().choose()];
         let first = self.next_producer.get();
+        let chosen = self.choosers.borrow_mut()[first / self.shares].choose();
+        let Destination { share, place } = self.destinations[chosen];
         self.next_producer
             .set((first + self.shares) % self.outboxes.len());
         self.outboxes[first + share]
