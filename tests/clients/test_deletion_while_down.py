@@ -1,5 +1,7 @@
 """A broker that missed a topic's deletion deletes its files at the next start, on whichever shards they are."""
 
+from glob import glob
+
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from cluster import running_cluster, wait_until
@@ -18,5 +20,6 @@ def test_no_partition_of_a_deleted_topic_is_moved_to_stray(monkeypatch):
         cluster.kill("broker", 2)
         admin.delete_topics(["gone"], operation_timeout=0)["gone"].result()
         cluster.start("broker", 2)
-        wait_until(lambda: not list(data.glob("topics/gone-*/*")), "the files to go")
+        # Unlike Path.glob, this one tolerates a directory that is removed while it looks.
+        wait_until(lambda: not glob("topics/gone-*/*", root_dir=data), "the files to go")
         assert not list(data.glob("stray/gone-*/*"))
