@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from cluster import running_cluster, wait_until
+from test_bad_replicas import status
 from test_moves import metric
 
 sys.path.append(str(Path(__file__).parents[1] / "conformance"))
@@ -53,6 +54,10 @@ def test_the_metrics_follow_a_pass(cluster, topic):
     wait_for(cluster, MANAGER + "time_since_last_run_seconds", lambda value: value < 2)
 
 
+def uncleanable_warnings(cluster):
+    return [line for line in status(cluster)[1]["warnings"] if line.startswith("uncleanable:")]
+
+
 def test_a_corrupt_batch_pauses_only_its_partition_until_it_is_restored(cluster, topic):
     log = KeyedLog(cluster.port, topic, cleanup_policy="delete")
     for value in (b"first", b"second", b"third"):
@@ -74,6 +79,7 @@ def test_a_corrupt_batch_pauses_only_its_partition_until_it_is_restored(cluster,
         return any(all(part in line for part in ("ERROR", "cannot compact", f"{topic}-0")) for line in lines)
 
     wait_until(is_logged, "an error that names the partition")
+    wait_until(lambda: any(f"{topic}-0 (broker 1)" in line for line in uncleanable_warnings(cluster)), "a warning in status")
     KeyedLog(cluster.port, "healthy").clean()
     assert metric(cluster, 1, MANAGER + "uncleanable_partitions") == 1
 
@@ -82,3 +88,4 @@ def test_a_corrupt_batch_pauses_only_its_partition_until_it_is_restored(cluster,
     restored.rename(segment)
     wait_for(cluster, MANAGER + "uncleanable_partitions", lambda value: value == 0)
     wait_until(lambda: log.read() == latest(log.sent), "the retry to clean the log", WAIT_SECONDS)
+    wait_until(lambda: not uncleanable_warnings(cluster), "the warning to go")

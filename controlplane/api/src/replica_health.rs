@@ -76,6 +76,14 @@ pub struct ReplicaCondition {
     pub corrupt: bool,
     /// It holds committed records that the leader lacks, and refuses to truncate them.
     pub diverged: bool,
+    /// Its log is due for compaction, which fails. This is only shown to operators.
+    pub uncleanable: bool,
+}
+
+impl ReplicaCondition {
+    pub fn is_fit_to_lead(self) -> bool {
+        !(self.stalled || self.corrupt || self.diverged)
+    }
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]

@@ -57,7 +57,7 @@ pub(super) fn elect(
             if record.leader == record.replicas.first().copied() {
                 return Err(ElectionRefusal::NotNeeded);
             }
-            let is_healthy = |id: &BrokerId| integrity.condition(*id) == Default::default();
+            let is_healthy = |id: &BrokerId| integrity.condition(*id).is_fit_to_lead();
             let leader = preferred(change.image, record).filter(is_healthy);
             let leader = leader.ok_or(ElectionRefusal::PreferredNotAvailable)?;
             record.leader = Some(leader);

@@ -7,6 +7,7 @@
 //! stalled                     leaves the ISR, and cannot join it, while another member is healthy
 //! corrupt                     stays in the ISR, and leads only while no other member is healthy
 //! diverged                    shown to operators; an unclean election lets it truncate
+//! uncleanable                 shown to operators
 //! log end                     once all replicas have reported, the one that contains all others leads
 //! ```
 

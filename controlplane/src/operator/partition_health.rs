@@ -34,6 +34,7 @@ enum Finding {
     Diverged,
     UnderReplicated,
     UnhealthyFollower,
+    Uncleanable,
 }
 
 impl Finding {
@@ -61,11 +62,15 @@ impl Finding {
                 "unhealthy follower",
                 "with a failed, stalled or corrupt follower",
             ),
+            Finding::Uncleanable => ("uncleanable", "with a replica whose compaction fails"),
         }
     }
 
     fn is_warning(self) -> bool {
-        matches!(self, Finding::UnderReplicated | Finding::UnhealthyFollower)
+        matches!(
+            self,
+            Finding::UnderReplicated | Finding::UnhealthyFollower | Finding::Uncleanable
+        )
     }
 }
 
@@ -165,7 +170,8 @@ fn of_partition(
         found.insert(Finding::UnderReplicated, None);
     }
     let mut note = |broker: BrokerId, of_leader: Finding| {
-        let finding = match broker == leader || of_leader == Finding::Diverged {
+        let is_any_replica = matches!(of_leader, Finding::Diverged | Finding::Uncleanable);
+        let finding = match broker == leader || is_any_replica {
             true => of_leader,
             false => Finding::UnhealthyFollower,
         };
@@ -179,6 +185,7 @@ fn of_partition(
             (condition.stalled, Finding::Stalled),
             (condition.corrupt, Finding::Corrupt),
             (condition.diverged, Finding::Diverged),
+            (condition.uncleanable, Finding::Uncleanable),
         ];
         for (_, finding) in kinds.into_iter().filter(|(holds, _)| *holds) {
             note(*broker, finding);

@@ -1,4 +1,4 @@
-//! How far each follower has reported to have cleaned, in one leader epoch.
+//! What a replica knows about the cleaning of its partition, beside what its log stores.
 
 use std::cell::{Cell, RefCell};
 
@@ -13,6 +13,17 @@ pub struct CleaningProgress {
     pub cleaned: Offset,
 }
 
+#[derive(Default)]
+pub(super) struct CleaningState {
+    /// As a leader.
+    pub(super) followers: CleanedOffsets,
+    /// As a follower: the last leader that told its cleaned offset, and that offset.
+    pub(super) leader: Cell<Option<(LeaderEpoch, Offset)>>,
+    /// The last pass failed, and another is due.
+    pub(super) is_failing: Cell<bool>,
+}
+
+/// How far each follower has reported to have cleaned, in one leader epoch.
 #[derive(Default)]
 pub(super) struct CleanedOffsets {
     epoch: Cell<LeaderEpoch>,

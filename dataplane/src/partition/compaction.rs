@@ -9,6 +9,7 @@ use control_api::ids::{BrokerId, LeaderEpoch};
 
 use super::Partition;
 use super::cleaned_offsets::CleaningProgress;
+use super::truncation_guard::Permission;
 use crate::io::Io;
 use crate::log::{CleanError, CleanerLimits, CleaningNeed, LogError, Offset, PassStats};
 
@@ -19,6 +20,14 @@ impl<I: Io> Partition<I> {
 
     pub fn cleaning_need(&self) -> CleaningNeed {
         self.log.cleaning_need()
+    }
+
+    pub fn is_uncleanable(&self) -> bool {
+        self.cleaning.is_failing.get() && self.is_compacted()
+    }
+
+    pub fn set_uncleanable(&self, is_uncleanable: bool) {
+        self.cleaning.is_failing.set(is_uncleanable);
     }
 
     /// See [`crate::log::Log::roll_for_cleaning`].
@@ -58,7 +67,7 @@ impl<I: Io> Partition<I> {
     /// As a leader: a follower has durably cleaned up to an offset, or may have lost what it had.
     pub fn note_cleaned(&self, epoch: LeaderEpoch, follower: BrokerId, cleaned: Option<Offset>) {
         if epoch == self.epoch() {
-            self.cleaned_by.set(epoch, follower, cleaned);
+            self.cleaning.followers.set(epoch, follower, cleaned);
             self.review_tombstone_floor();
         }
     }
@@ -68,7 +77,7 @@ impl<I: Io> Partition<I> {
             return;
         }
         let followers = self.followers().into_iter();
-        let cleaned = followers.map(|follower| self.cleaned_by.get(self.epoch(), follower));
+        let cleaned = followers.map(|follower| self.cleaning.followers.get(self.epoch(), follower));
         let floor = cleaned.fold(self.cleaned(), Offset::min);
         if floor > self.log.tombstone_floor() {
             self.log.raise_tombstone_floor(floor);
@@ -83,6 +92,7 @@ impl<I: Io> Partition<I> {
     ) -> Result<bool, LogError> {
         let CleaningProgress { floor, cleaned } = progress;
         let partition = &self.identity;
+        self.cleaning.leader.set(Some((self.epoch(), cleaned)));
         if self.log.may_miss_tombstones(floor) {
             tracing::warn!(
                 %partition, log_end = %self.log_end(), %floor,
@@ -94,6 +104,28 @@ impl<I: Io> Partition<I> {
             tracing::warn!(%partition, %error, "cannot store the tombstone floor; a restart may copy the log again");
         }
         Ok(true)
+    }
+
+    /// As a follower that is about to keep its records below `to`: whether it has to copy those again too. A compacted log lacks values
+    /// that later records superseded, and after an unclean election the leader may have the values instead of those records.
+    pub fn must_copy_again(&self, to: Offset) -> Permission {
+        if self.holds_committed_from(to) && (self.is_compacted() || self.log.was_cleaned()) {
+            return Permission::Granted;
+        }
+        let kept = to.min(self.log_end());
+        let was_catching_up = |(epoch, cleaned)| epoch < self.epoch() && kept < cleaned;
+        match self.log_start() < kept && self.cleaning.leader.get().is_some_and(was_catching_up) {
+            true => self.may_lose_committed(),
+            false => Permission::Denied,
+        }
+    }
+
+    /// As a follower that has been reconciled: what earlier leaders said about offsets beyond this log no longer holds.
+    pub(super) fn forget_earlier_leaders(&self) {
+        self.log.forget_cleaning_from(self.log_end());
+        if self.log_start() == self.log_end() {
+            self.cleaning.leader.take();
+        }
     }
 
     /// See [`crate::log::Log::take_repair_request`].

@@ -71,6 +71,7 @@ impl<I: Io> Partition<I> {
     pub fn agreed_with_leader(&self) {
         self.guard.0.set(None);
         self.is_unverified.set(false);
+        self.forget_earlier_leaders();
     }
 
     /// Deletes what the leader has deleted, as far as this log goes; returns the new log start.

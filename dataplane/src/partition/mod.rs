@@ -43,7 +43,7 @@ use crate::log::{
     Read, ReadError, Supply, WaitError,
 };
 use crate::metrics::partitions::{PartitionFamilies, PartitionMetrics, PartitionOffsets};
-use crate::partition::cleaned_offsets::CleanedOffsets;
+use crate::partition::cleaned_offsets::CleaningState;
 use crate::partition::interruption::Interruption;
 use crate::partition::leadership::SuccessorDeletion;
 use crate::partition::news::Subscription;
@@ -93,7 +93,7 @@ pub struct Partition<I: Io> {
     elected_at: Cell<Instant>,
     /// As a leader: DeleteRecords may have been acknowledged up to here.
     deleted_before: Cell<Offset>,
-    cleaned_by: CleanedOffsets,
+    cleaning: CleaningState,
     metrics: Arc<PartitionMetrics>,
 }
 
@@ -128,7 +128,7 @@ impl<I: Io> Partition<I> {
             successor_deletion: Cell::new(None),
             elected_at: Cell::default(),
             deleted_before: Cell::default(),
-            cleaned_by: CleanedOffsets::default(),
+            cleaning: CleaningState::default(),
             metrics,
         }))
     }
@@ -191,7 +191,8 @@ impl<I: Io> Partition<I> {
         if starts && self.leadership.epoch() > LeaderEpoch(0) {
             self.elected_at.set(self.io.now());
             self.deleted_before.set(self.log_start());
-            self.log.limit_tombstone_floor();
+            self.log.forget_cleaning_from(self.high_watermark());
+            self.cleaning.leader.take();
             let refused = ErrorCode::NotLeaderOrFollower;
             self.interruption.over(refused, self.io.now());
         }

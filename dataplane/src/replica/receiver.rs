@@ -248,6 +248,16 @@ impl<I: Io> Receiver<I> {
         {
             return Err(Refusal::NotYet);
         }
+        match partition.must_copy_again(to) {
+            Permission::Denied => {}
+            Permission::Pending => return Err(Refusal::NotYet),
+            Permission::Granted => {
+                tracing::warn!(partition = %identity, %to, "an unclean election gave up records that this log was compacted for; discarding it and replicating from scratch");
+                (self.shard.metrics.families.replicas.health).count(ReplicaEvent::Discarded);
+                followed.done(partition.begin_at(Offset(0)).await)?;
+                return Err(Refusal::NotYet);
+            }
+        }
         let end = if restart || to < partition.log_start() {
             tracing::info!(partition = %identity, %to, "the log does not overlap the leader's; discarding it and replicating from scratch");
             partition.begin_at(to).await

@@ -144,6 +144,8 @@ impl<I: Io> Cleaner<I> {
             waiting += i64::from(need.waits_for_replicas && partition.leads());
             if need.is_due {
                 due.push((key, Rc::downgrade(&partition), need));
+            } else {
+                partition.set_uncleanable(false);
             }
             pace.steps(8).await;
         }
@@ -180,6 +182,7 @@ impl<I: Io> Cleaner<I> {
         match &result {
             Ok(stats) => {
                 self.failures.borrow_mut().remove(&key);
+                partition.set_uncleanable(false);
                 self.note_pass(partition, stats, io.now().nanos_since(began) / 1_000_000);
             }
             Err(CleanError::Cancelled) => {}
@@ -223,6 +226,7 @@ impl<I: Io> Cleaner<I> {
             dirty_bytes: need.dirty_bytes,
         };
         failures.insert(key, failure);
+        partition.set_uncleanable(true);
         self.metrics.failures.inc();
         // The first failure of each partition is always logged, because the metrics do not name it.
         let suppressed = self.failure_lines.allow(now);

@@ -294,6 +294,7 @@ fn condition_of<I: Io>(partition: &Partition<I>, now: Instant) -> ReplicaConditi
         stalled: partition.is_io_hung(now) || partition.is_stalled(),
         corrupt: !partition.corrupt_ranges().is_empty(),
         diverged: partition.is_diverged(),
+        uncleanable: partition.is_uncleanable(),
     }
 }
 

@@ -134,6 +134,11 @@ impl Damage {
         for one in &damaged {
             tracing::debug!(?kind, %broker, place = %one.place, one.end, is_alive, "damaged");
             work.records.log_start_may_regress(&one.place);
+            if kind == Kind::MissingFile && !hits_checkpoint {
+                let left = stored::files(cluster, broker, place, "log");
+                let start = left.first().map_or(0, |file| stored::parse_name(file)[0]);
+                (work.records).log_start(place, |it| it.note_missing_file(start));
+            }
             let record = cluster.partition(&one.place);
             if record.is_some_and(|record| record.in_sync == [broker]) {
                 cluster.coverage.count(Effect::LastInSyncReplicaDamaged);

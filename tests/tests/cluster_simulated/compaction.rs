@@ -247,3 +247,45 @@ fn a_replica_restored_from_an_old_copy_brings_no_deleted_key_back() {
         topic.assert_converges(restored);
     });
 }
+
+/// Broker 2 copies a log without the first value of key 0. The record that superseded it is given up, so it needs that value again.
+#[test]
+fn a_copy_of_a_compacted_log_gets_the_values_that_an_unclean_election_brings_back() {
+    const KEYS: u64 = 60;
+    for_each_seed(4, |seed| {
+        let is_copy_complete = seed % 2 == 0;
+        let mut topic = Topic::new(seed);
+        topic.set_backoff(Some(2), "3600000");
+        topic.rig.cluster.pass(2_000);
+        topic.write(0..KEYS, Some(30_000));
+        topic.rig.stop(3);
+        let kept = (topic.table.clone(), topic.end);
+        topic.write([0], Some(100));
+        topic.wait_for_cleaning(&[1], 0);
+        topic.rig.kill(2);
+        topic.rig.cluster.lose_disk(BrokerId(2));
+
+        topic.rig.cluster.boot(BrokerId(2));
+        let copied = if is_copy_complete { topic.end } else { 3 };
+        for _ in 0..10_000 {
+            if topic.log_end(2) < copied {
+                topic.rig.cluster.pass(1);
+            }
+        }
+        topic.rig.set_cut(1, &[2], true);
+        topic.rig.cluster.pass(100);
+        assert_eq!(topic.log_end(2) > kept.1, is_copy_complete);
+        if is_copy_complete {
+            topic.rig.stop(2);
+        }
+        topic.rig.kill(1);
+        topic.rig.start(3);
+        topic.rig.elect(3, true);
+        if is_copy_complete {
+            topic.rig.start(2);
+        }
+        (topic.table, topic.end) = kept;
+        topic.rig.wait_for_isr(&[2, 3]);
+        assert_eq!(topic.count(2), Some((KEYS as usize, 0)));
+    });
+}

@@ -82,10 +82,10 @@ impl<I: Io> Log<I> {
         state.floor = state.floor.max(floor);
     }
 
-    /// For a new leader. After an unclean election, offsets below the floor may be assigned again.
-    pub fn limit_tombstone_floor(&self) {
+    /// For when another replica leads. After an unclean election, the offsets from `kept` on may be assigned again.
+    pub fn forget_cleaning_from(&self, kept: Offset) {
         let mut state = self.0.cleaner.state.borrow_mut();
-        state.floor = state.floor.min(self.high_watermark());
+        state.floor = state.floor.min(kept);
         self.0.cleaner.leader_cleaned.take();
     }
 

@@ -27,6 +27,10 @@ pub struct LogStart {
     outsider_epoch: i32,
     /// A replica's stored log start was damaged or restored from a copy.
     may_regress: bool,
+    /// A replica that lost a file has no segment below this offset.
+    destroyed_before: i64,
+    /// The same at the last unclean election, which may have elected that replica without its first segment.
+    lost_before: i64,
 }
 
 /// A DeleteRecords request that a leader has acknowledged.
@@ -58,6 +62,15 @@ impl LogStart {
 
     pub fn may_move(&self) -> bool {
         self.retention_bytes.is_some() || self.retention_ms.is_some() || self.requested_ever > 0
+    }
+
+    pub fn note_missing_file(&mut self, first_base: i64) {
+        self.destroyed_before = self.destroyed_before.max(first_base);
+    }
+
+    /// The log may start anywhere up to here without any deletion.
+    pub fn lost_before(&self) -> i64 {
+        self.lost_before
     }
 
     pub fn verified(&self) -> i64 {
@@ -107,6 +120,7 @@ impl LogStart {
     /// After an unclean election the offsets are used again, and the new leader may have missed any deletion.
     pub fn note_unclean_election(&mut self) {
         self.requested = self.unanswered;
+        self.lost_before = self.destroyed_before;
         self.acknowledged = Deletion::default();
         (self.verified, self.deleted_bytes) = (0, 0);
     }

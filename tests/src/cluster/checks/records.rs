@@ -157,7 +157,7 @@ impl Records {
     }
 
     pub fn log_start_may_move(&self, place: &Place) -> bool {
-        self.log_start(place, |it| it.may_move()) == Some(true)
+        self.log_start(place, |it| it.may_move() || it.lost_before() > 0) == Some(true)
     }
 
     pub fn log_start_may_regress(&self, place: &Place) {
@@ -219,7 +219,10 @@ impl Records {
         self.with(place, |partition| {
             let table = partition.table.as_ref();
             let may_move = partition.log_start.may_move() && table.is_none_or(Table::may_delete);
-            assert!(start == 0 || may_move, "{place} starts at {start}");
+            assert!(
+                start <= partition.log_start.lost_before() || may_move,
+                "{place} starts at {start}"
+            );
             let verified = partition.log_start.verified().min(start);
             for (&offset, known) in partition.known.range(verified..start) {
                 let record = DeletedRecord {

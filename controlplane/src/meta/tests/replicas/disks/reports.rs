@@ -11,6 +11,7 @@ const HEALTHY: ReplicaCondition = ReplicaCondition {
     stalled: false,
     corrupt: false,
     diverged: false,
+    uncleanable: false,
 };
 const STALLED: ReplicaCondition = ReplicaCondition {
     stalled: true,
