@@ -229,7 +229,7 @@ fn resolve(address: &str) -> Result<SocketAddr> {
     resolved.with_context(|| format!("cannot resolve '{address}' as HOST:PORT"))
 }
 
-async fn within<T>(wait: Duration, future: impl Future<Output = T>) -> Result<T> {
+pub async fn within<T>(wait: Duration, future: impl Future<Output = T>) -> Result<T> {
     timeout(wait, future)
         .await
         .map_err(|_| anyhow!("no response within {} s", wait.as_secs()))

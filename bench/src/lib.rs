@@ -1,4 +1,4 @@
-//! Load generator and host ceilings. `millrace-bench` is its command line. The `millrace` command reuses its connection, codecs and clock.
+//! Load generator and host ceilings. `millrace-bench` is its command line. The `millrace` command reuses its version negotiation, codecs and clock.
 //!
 //! A command that loads a server runs on one thread and one monoio runtime. In a closed loop every connection keeps a window of requests in
 //! flight, which finds the peak; in an open loop records are sent at a fixed rate, which finds the latency.

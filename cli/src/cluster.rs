@@ -1,6 +1,6 @@
 //! `millrace cluster status`: the health of a cluster, as far as a broker can tell a Kafka client.
 
-use crate::client::error::check;
+use crate::client::error::{check, is_denied};
 use crate::client::options::ClientOptions;
 use crate::client::{Client, address_of};
 use crate::output::Format;
@@ -76,6 +76,9 @@ async fn status(client: &mut Client, format: Format) -> Result<()> {
 
     let mut controllers = Table::new(&["controller", "address", "role"]);
     match voters(client).await {
+        Err(error) if is_denied(&error) => {
+            return Err(error.context("cannot describe the controller quorum"));
+        }
         Err(error) => problems.push(format!("the controller quorum is unavailable ({error:#})")),
         Ok(voters) => {
             for Voter { id, address, role } in voters {

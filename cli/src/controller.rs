@@ -10,6 +10,7 @@ use crate::server_args::Server;
 use anyhow::Context;
 use clap::CommandFactory;
 use control_api::logging::LogFormat;
+use rustix::fs::Mode;
 use std::process::ExitCode;
 
 const LOG_FILTER_DEFAULT: &str = "warn,controlplane=info,control_api::tls=info,openraft=error";
@@ -29,6 +30,8 @@ pub fn main() -> ExitCode {
         _ => LogFormat::Text,
     };
     control_api::logging::init(LOG_FILTER_DEFAULT, log_format);
+    // The Raft log and the snapshots hold SCRAM keys.
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();

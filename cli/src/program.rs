@@ -1,13 +1,13 @@
 //! `millrace`: parses the command line, runs a subcommand and turns its result into an exit status.
 
 use crate::output::{self, StdoutClosed};
-use crate::{cluster, dev, generate, group, topic};
+use crate::{acl, cluster, dev, generate, group, topic, user};
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use control_api::printable::printable_lines;
 use std::process::ExitCode;
 
-/// Run a local Millrace cluster, and manage the topics and consumer groups of any cluster
+/// Run a local Millrace cluster, and manage the topics, consumer groups, users and ACLs of any cluster
 #[derive(Parser)]
 #[command(name = "millrace", version = control_api::process::BUILD)]
 struct Cli {
@@ -25,6 +25,10 @@ enum Command {
     Group(group::Arguments),
     /// Inspect the cluster
     Cluster(cluster::Arguments),
+    /// Manage the users that log in with SCRAM or PLAIN
+    User(user::Arguments),
+    /// Manage access control lists
+    Acl(Box<acl::Arguments>),
     /// Print a shell completion script
     Completions {
         /// The shell to write the script for
@@ -61,6 +65,8 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Topic(arguments) => topic::run(arguments),
         Command::Group(arguments) => group::run(arguments),
         Command::Cluster(arguments) => cluster::run(arguments),
+        Command::User(arguments) => user::run(arguments),
+        Command::Acl(arguments) => acl::run(*arguments),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "millrace", &mut script);

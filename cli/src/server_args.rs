@@ -134,7 +134,7 @@ impl Server {
             let source = matches.value_source(arg.get_id().as_str());
             if matches!(source, None | Some(ValueSource::DefaultValue)) {
                 settings.push(FileSetting {
-                    flag: key.replace('_', "-"),
+                    flag: arg.get_long().unwrap_or_default().to_owned(),
                     value,
                     origin: format!("{}: `{key}`: ", path.display()),
                 });

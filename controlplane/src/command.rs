@@ -16,10 +16,14 @@ use control_api::message::{
 use control_api::partitions::{InSyncChange, Reassignment};
 use control_api::registration::RegistrationWithoutDisk;
 use control_api::replica_health::{DiskGeneration, ReplicaReports};
+use control_api::security::Endpoint;
+use control_api::security::acl::{Acl, AclFilter};
+use control_api::security::quota::QuotaChange;
+use control_api::security::scram::UserChange;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The longest command of any kind: one member of a consumer group with all its topic names and partitions.
+/// The longest command of any kind: one member of a consumer group with all its topic names and partitions, or the filters of one DeleteAcls.
 pub const COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX;
 
 /// The longest command of every other kind, and of all kinds below feature level 9.
@@ -102,6 +106,14 @@ pub enum MetaCommand {
         generation: DiskGeneration,
     },
     ReportReplicas(ReplicaReports),
+    CreateAcls(Vec<Acl>),
+    DeleteAcls(Vec<AclFilter>),
+    AlterUsers(Vec<UserChange>),
+    AlterQuotas(Vec<QuotaChange>),
+    SetEndpoints {
+        broker: RegisteredBroker,
+        endpoints: Vec<Endpoint>,
+    },
 }
 
 formats! {
@@ -124,6 +136,11 @@ formats! {
         143 PartitionsFailed { broker: RegisteredBroker, partitions: Vec<(TopicId, u32)> },
         144 ReportDiskGeneration { broker: RegisteredBroker, generation: DiskGeneration },
         145 ReportReplicas(ReplicaReports),
+        146 CreateAcls(Vec<Acl>),
+        147 DeleteAcls(Vec<AclFilter>),
+        148 AlterUsers(Vec<UserChange>),
+        149 AlterQuotas(Vec<QuotaChange>),
+        150 SetEndpoints { broker: RegisteredBroker, endpoints: Vec<Endpoint> },
     }
 }
 
@@ -154,6 +171,18 @@ impl Command for MetaCommand {
             MetaCommand::ReportDiskGeneration { .. } | MetaCommand::ReportReplicas(_) => {
                 Level::REPLICA_REPORTS
             }
+            MetaCommand::CreateAcls(_)
+            | MetaCommand::DeleteAcls(_)
+            | MetaCommand::AlterUsers(_)
+            | MetaCommand::AlterQuotas(_)
+            | MetaCommand::SetEndpoints { .. } => Level::SECURITY,
+        }
+    }
+
+    fn bytes_max(&self, _level: Level) -> usize {
+        match matches!(self, MetaCommand::DeleteAcls(_)) {
+            true => COMMAND_BYTES_MAX,
+            false => PLAIN_COMMAND_BYTES_MAX,
         }
     }
 }

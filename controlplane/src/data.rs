@@ -22,6 +22,7 @@ use crate::raft::log::LogStore;
 use anyhow::{Context, bail};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 /// First line of the identity file.
@@ -57,6 +58,7 @@ impl DataDirectory {
             None => format(path, id, peers)
                 .with_context(|| format!("cannot write in data directory {shown}"))?,
         };
+        make_private(&path.join("meta"));
         Ok(DataDirectory {
             path: path.to_owned(),
             disk,
@@ -81,6 +83,7 @@ impl DataDirectory {
 
     /// No controller starts on the directory until [`Self::finish_restore`] has run.
     pub(crate) fn begin_restore(&self) -> anyhow::Result<()> {
+        make_private(&self.group("meta"));
         let file = self.path.join(RESTORING_FILE);
         let created = File::create(&file).and_then(|_| sync(&self.path));
         created.with_context(|| format!("cannot create {}", file.display()))
@@ -95,6 +98,19 @@ impl DataDirectory {
     /// Where one Raft group keeps its files.
     pub(crate) fn group(&self, name: &str) -> PathBuf {
         self.path.join(name)
+    }
+}
+
+/// The `meta` log and snapshot hold SCRAM keys, and earlier releases created them readable by all. A file system without modes is no
+/// reason to stop, and opening the group reports a directory that is missing.
+fn make_private(directory: &Path) {
+    let mode = fs::metadata(directory).map_or(0, |it| it.permissions().mode());
+    if mode & 0o077 == 0 {
+        return;
+    }
+    if let Err(error) = fs::set_permissions(directory, fs::Permissions::from_mode(mode & 0o7700)) {
+        let directory = directory.display();
+        tracing::warn!(%directory, %error, "cannot restrict the directory to its owner; other users may read SCRAM keys in it");
     }
 }
 

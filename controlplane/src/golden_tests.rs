@@ -26,6 +26,7 @@ use values::{
 };
 
 mod replica_health;
+pub(crate) mod security;
 mod values;
 
 fn directory() -> PathBuf {
@@ -89,16 +90,24 @@ fn every_version_of_everything_is_still_read() {
             requests(),
             replica_health::requests(),
             vec![Request::DescribeSettings],
+            security::requests(),
         ]
         .concat(),
         &mut known,
     );
     check(
         "response",
-        [responses(), replica_health::responses(), vec![settings]].concat(),
+        [
+            responses(),
+            replica_health::responses(),
+            vec![settings],
+            security::responses(),
+        ]
+        .concat(),
         &mut known,
     );
     let all_events = events().into_iter().chain([group_event()]);
+    let all_events = all_events.chain(security::events());
     check("event", all_events.collect(), &mut known);
     // They have events and images in them, whose own forms have changed since.
     check_at(Level::GROUPS, "update", updates(), &mut known);
@@ -110,7 +119,12 @@ fn every_version_of_everything_is_still_read() {
     );
     check(
         "meta-command",
-        [meta_commands(), replica_health::commands()].concat(),
+        [
+            meta_commands(),
+            replica_health::commands(),
+            security::commands(),
+        ]
+        .concat(),
         &mut known,
     );
     check("offsets-command", offsets_commands(), &mut known);
@@ -130,7 +144,7 @@ fn every_version_of_everything_is_still_read() {
     let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
     let others = ["snapshot.1", "log.1", "metadata.image.1", GROUP_CONFIGS];
     known.extend(others.map(str::to_owned));
-    known.insert(GROUP_PARTS.to_owned());
+    known.extend([GROUP_PARTS, SECURITY_SECTIONS].map(str::to_owned));
     known.extend(quorum_changes().into_iter().map(|(file, _)| file));
     // Those of a partition's log and of the journal are the data plane's.
     let is_ours = |name: &str| !name.starts_with("log-") && !name.starts_with("journal-");
@@ -196,6 +210,18 @@ fn the_parts_of_a_large_group_are_still_read() {
     let stored = golden(GROUP_PARTS, || bytes.clone());
     assert_eq!(stored, bytes);
     assert_eq!(codec::decode(&stored), Ok(command));
+}
+
+const SECURITY_SECTIONS: &str = "image-MetadataImage-Security.3";
+
+/// These sections were added to an existing version.
+#[test]
+fn the_security_sections_are_still_read() {
+    let image = security::image();
+    let bytes = codec::encode_at(Level::SECURITY, &image);
+    let stored = golden(SECURITY_SECTIONS, || bytes.clone());
+    assert_eq!(stored, bytes);
+    assert_eq!(codec::decode(&stored), Ok(image));
 }
 
 /// Which brokers keep; they have a test of their own that reads it.

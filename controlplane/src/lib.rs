@@ -37,6 +37,7 @@ mod requests;
 pub mod restore;
 pub mod rules;
 pub mod running;
+mod security_requests;
 mod server;
 pub mod sessions;
 mod settings;

@@ -85,3 +85,15 @@ const _: () = assert!(
     HISTORY_BYTES_MAX < FRAME_BYTES_MAX,
     "any kept change must fit a frame"
 );
+const _: () = {
+    let rules = Rules::of(Level::NEWEST);
+    assert!(
+        rules.acl_bytes_max + rules.user_bytes_max + rules.quota_bytes_max + (20 << 20)
+            <= FRAME_BYTES_MAX,
+        "the security state must leave room in a frame for the topics and configs of the image"
+    );
+    assert!(
+        rules.acl_bytes_max / 32 <= rules.acl_visits_max,
+        "one filter must be able to visit every pattern and entry"
+    );
+};

@@ -14,8 +14,10 @@ mod partition_health;
 mod placement;
 mod quorum;
 mod reset_target;
+mod security;
 mod table;
 mod topics;
+mod users;
 
 pub use answers::{Answer, Form};
 pub use brokers::remove_broker;
@@ -28,12 +30,14 @@ pub use quorum::{change_quorum, quorum};
 pub use reset_target::TargetArgs;
 pub use table::Table;
 pub use topics::describe_topic;
+pub use users::{create_user, delete_user, list_users};
 
 use answers::{Answers, TIME_MAX, newest, print};
-use anyhow::bail;
+use anyhow::{Context, bail};
 use control_api::client::ControlClient;
 use control_api::level::Level;
 use control_api::message::{NodeStatus, RaftGroupStatus, Request, Response};
+use control_api::security::SecuritySummary;
 use partition_health::Findings;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,13 +89,24 @@ pub async fn ask(
     };
     Ok(match question {
         Question::Status => {
-            let findings = partition_health::find(client, &newest.image).await;
-            status(&answers, newest, findings, form)
+            let (mut findings, summary) = tokio::join!(
+                partition_health::find(client, &newest.image),
+                security::summary(client, &answers, newest)
+            );
+            if let Err(error) = &summary {
+                let warning =
+                    format!("cannot fetch the listeners, users, ACLs and quotas: {error}");
+                findings.warnings.push(warning);
+            }
+            status(&answers, newest, findings, summary.ok().as_ref(), form)
         }
         Question::Topics => print(&topics::table(&newest.image), form),
         Question::Features { .. } => features::describe(&answers, form),
         Question::Brokers | Question::Groups => {
-            print(&brokers::table(&newest.image, &last_beats(&answers)), form)
+            let summary = security::summary(client, &answers, newest).await;
+            let summary = summary.context("cannot fetch the listeners")?;
+            let table = brokers::table(&newest.image, &summary, &last_beats(&answers));
+            print(&table, form)
         }
     })
 }
@@ -169,7 +184,13 @@ fn leaders(answers: &Answers) -> impl Iterator<Item = &RaftGroupStatus> {
         .filter(|group| group.has_majority)
 }
 
-fn status(answers: &Answers, newest: &NodeStatus, findings: Findings, form: Form) -> Answer {
+fn status(
+    answers: &Answers,
+    newest: &NodeStatus,
+    findings: Findings,
+    summary: Option<&SecuritySummary>,
+    form: Form,
+) -> Answer {
     let problems = [health::problems(answers), findings.problems].concat();
     let warnings = findings.warnings;
     let table = status_table(answers);
@@ -181,6 +202,11 @@ fn status(answers: &Answers, newest: &NodeStatus, findings: Findings, form: Form
     let live = image.live_brokers().count();
     let partitions = image.topics.values().map(|topic| topic.partitions.len());
     let partitions: usize = partitions.sum();
+    let listeners = image
+        .brokers
+        .keys()
+        .filter_map(|id| Some((id.0, security::listeners(image, summary?, *id))));
+    let listeners: BTreeMap<i32, Vec<String>> = listeners.collect();
     let text = match form {
         Form::Json => {
             let answer = json!({
@@ -196,6 +222,10 @@ fn status(answers: &Answers, newest: &NodeStatus, findings: Findings, form: Form
                 "partitions": partitions,
                 "groups": newest.offset_groups,
                 "committed_offsets": newest.committed_offsets,
+                "listeners": listeners,
+                "users": summary.map(|it| it.users.len()),
+                "acls": summary.map(|it| it.acl_count),
+                "quota_entities": summary.map(|it| it.quota_entity_count),
                 "controllers": table.json(),
             });
             format!("{answer:#}\n")
@@ -214,6 +244,13 @@ fn status(answers: &Answers, newest: &NodeStatus, findings: Findings, form: Form
                 newest.offset_groups,
                 newest.committed_offsets,
             ));
+            text.extend(summary.map(|it| {
+                let (users, acls, entities) = (it.users.len(), it.acl_count, it.quota_entity_count);
+                format!("{users} users, {acls} ACLs, {entities} entities with quotas\n")
+            }));
+            for (id, listeners) in &listeners {
+                text.push_str(&format!("broker {id} listeners: {}\n", listeners.join(",")));
+            }
             text.push_str(&format!("verdict: {verdict}\n"));
             let lines = problems.iter().map(|problem| format!("  {problem}\n"));
             text.extend(lines);

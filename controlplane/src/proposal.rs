@@ -6,6 +6,7 @@
 
 mod compaction;
 mod config_size;
+mod connection_limits;
 
 use self::config_size::ConfigBudget;
 use crate::meta::{check_topic_name, config_items as items, find_configs};
@@ -51,6 +52,7 @@ pub fn config_changes(
             budget.admit_operation(&current, operation)?;
             table.check_operation(operation, &mut list_defaults)?;
         }
+        connection_limits::check_change(image, &current, &change)?;
         compaction::check_changed_lags(current, &change)?;
         Ok(change)
     }));

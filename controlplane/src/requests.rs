@@ -12,18 +12,21 @@ use crate::node::Node;
 use crate::proposal;
 use crate::quorum;
 use crate::replica_reports;
+use crate::security_requests;
 use control_api::frame::{FRAME_BYTES_MAX, META_GROUP, OFFSETS_GROUP};
 use control_api::groups::parts::PageStart;
 use control_api::groups::{
     GroupAction, GroupChange, GroupSummaries, GroupSummary, StoredGroup, StoredMembers,
 };
 use control_api::ids::{BrokerId, TopicId};
+use control_api::image::MetadataImage;
 use control_api::level::{Level, Levels};
 use control_api::message::{
     BrokerHeartbeat, BrokerRegistration, ConfigChange, ControlError, NewTopic, NodeStatus,
     OffsetCommit, OffsetSelection, Request, Response,
 };
 use control_api::partitions::InSyncChange;
+use control_api::security::SecurityImage;
 use std::collections::BTreeMap;
 use tracing::{error, info, warn};
 
@@ -159,6 +162,19 @@ pub(crate) async fn answer(node: &Node, request: Request) -> Response {
             OFFSETS_GROUP => quorum::change::change(node, &node.offsets, change).await,
             _ => Err(no_group(group)),
         },
+        Request::CreateAcls(acls) => security_requests::create_acls(node, acls).await,
+        Request::DeleteAcls(filters) => security_requests::delete_acls(node, filters).await,
+        Request::AlterUsers(changes) => security_requests::alter_users(node, changes).await,
+        Request::AlterQuotas {
+            changes,
+            validate_only,
+        } => security_requests::alter_quotas(node, changes, validate_only).await,
+        Request::SetEndpoints { broker, endpoints } => {
+            security_requests::set_endpoints(node, broker, endpoints).await
+        }
+        Request::DescribeSecurity { linearizable } => {
+            security_requests::describe(node, linearizable).await
+        }
         Request::WatchMetadata { .. } => Err(ControlError::InvalidRequest(
             "a metadata stream needs a dedicated connection".to_owned(),
         )),
@@ -559,7 +575,10 @@ fn status(node: &Node) -> NodeStatus {
         node: node.config.id,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         groups: vec![node.meta.status(), node.offsets.status()],
-        image: node.meta.shared.read(|state| state.image().clone()),
+        image: MetadataImage {
+            security: SecurityImage::default(),
+            ..node.meta.shared.read(|state| state.image().clone())
+        },
         feature_level: node.meta.shared.read(|state| state.feature_level()),
         levels: Levels::supported(),
         last_beats_ms: match node.meta.led_term() {

@@ -48,6 +48,12 @@ pub struct Rules {
     pub empties_lists: bool,
     /// Whether a broker's own `unclean.leader.election.enable` overrides the default of all brokers.
     pub unclean_election_per_broker: bool,
+    /// Limits on all ACLs, users and quotas, as `control_api::security::size` counts them.
+    pub acl_bytes_max: usize,
+    pub user_bytes_max: usize,
+    pub quota_bytes_max: usize,
+    /// How many patterns and entries the filters of one DeleteAcls may be compared with.
+    pub acl_visits_max: usize,
 }
 
 const OF_LEVEL_1: Rules = Rules {
@@ -75,6 +81,10 @@ const OF_LEVEL_1: Rules = Rules {
     keeps_replication_factor: false,
     empties_lists: false,
     unclean_election_per_broker: false,
+    acl_bytes_max: 0,
+    user_bytes_max: 0,
+    quota_bytes_max: 0,
+    acl_visits_max: 0,
 };
 
 /// Partitions have replicas from here on.
@@ -116,6 +126,10 @@ const OF_LEVEL_9: Rules = Rules {
     empties_lists: true,
     unclean_election_per_broker: true,
     generations_bytes_max: 512 << 20,
+    acl_bytes_max: 28 << 20,
+    user_bytes_max: 12 << 20,
+    quota_bytes_max: 4 << 20,
+    acl_visits_max: 4_000_000,
     ..OF_LEVEL_8
 };
 
@@ -177,6 +191,10 @@ mod tests {
             keeps_replication_factor: false,
             empties_lists: false,
             unclean_election_per_broker: false,
+            acl_bytes_max: 0,
+            user_bytes_max: 0,
+            quota_bytes_max: 0,
+            acl_visits_max: 0,
         };
         assert_eq!(*Rules::of(Level(1)), rules);
         assert_eq!(*Rules::of(Level(2)), rules);
@@ -218,6 +236,10 @@ mod tests {
             empties_lists: true,
             unclean_election_per_broker: true,
             generations_bytes_max: 512 << 20,
+            acl_bytes_max: 28 << 20,
+            user_bytes_max: 12 << 20,
+            quota_bytes_max: 4 << 20,
+            acl_visits_max: 4_000_000,
             ..rules
         };
         assert_eq!(*Rules::of(Level(9)), rules);

@@ -202,7 +202,7 @@ async fn requests(
                 let level = match &response {
                     Response::Error(_) => Level::FIRST,
                     // Operator commands from before level 9 send the same request and cannot read sections. At level 9 the older
-                    // version still holds the whole image.
+                    // version still holds all that a status has of the image.
                     Response::Status(_) if link.level.get() == Level::SECTIONS => {
                         Level::REPLICA_REPORTS
                     }

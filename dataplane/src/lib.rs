@@ -11,6 +11,7 @@
 //! shard       what the tasks of a thread share, and what threads ask each other
 //! partition   who leads, what is appended and read
 //! connection  a socket's frames
+//! security    listeners, TLS, logins, ACLs and quotas
 //! log         a partition's files
 //! metrics, task, limits, io
 //! ```
@@ -29,6 +30,7 @@ pub mod metrics;
 pub mod partition;
 pub mod replica;
 pub mod request;
+pub mod security;
 pub mod server;
 pub mod shard;
 pub mod task;

@@ -112,6 +112,15 @@ pub const REPLICA_HANDSHAKES_MAX: usize = 128;
 /// Connections beyond the connection limit that may wait to show that they are replication streams.
 pub const OVERFLOW_CONNECTIONS_MAX: usize = 16;
 
+/// Connections of one shard that are in a TLS handshake or a first login. A new one evicts the oldest.
+pub const LOGINS_MAX: usize = 1024;
+
+/// How long a TLS handshake may take, and a first login, and the wait for current metadata.
+pub const LOGIN_MS_MAX: u64 = 10_000;
+
+/// The largest request before the first login.
+pub const LOGIN_FRAME_BYTES_MAX: usize = 64 * 1024;
+
 /// Logs that a shard opens at a time. Each takes a buffer to read what it has, and a disk that is given more has no time for anybody else.
 pub const LOGS_OPENED_AT_ONCE_MAX: usize = 8;
 

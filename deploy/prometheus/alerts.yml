@@ -194,3 +194,19 @@ groups:
         annotations:
           summary: "More than 80% of the limit on committed offsets or on groups is used."
           runbook: docs/troubleshooting.md#millraceoffsetstorenearlyfull
+  - name: millrace-security
+    rules:
+      - alert: MillraceCertificateExpiring
+        expr: min by (cluster, instance, store) (millrace_tls_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate in a {{ $labels.store }} of {{ $labels.instance }} expires within 14 days."
+          runbook: docs/troubleshooting.md#millracecertificateexpiring
+      - alert: MillraceLoginsFailing
+        expr: sum by (cluster, instance, listener) (rate(millrace_sasl_authentications_total{result!="success"}[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "SASL logins keep failing on listener {{ $labels.listener }} of {{ $labels.instance }}."
+          runbook: docs/troubleshooting.md#millraceloginsfailing

@@ -291,3 +291,26 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceOffsetStoreNearlyFull",cluster="bad"}', value: 1}]
+  - name: MillraceCertificateExpiring
+    interval: 1m
+    input_series:
+      - {series: 'millrace_tls_certificate_expiry_timestamp_seconds{listener="A",store="keystore",cluster="bad",instance="1"}', values: 1200000x30}
+      - {series: 'millrace_tls_certificate_expiry_timestamp_seconds{listener="A",store="keystore",cluster="good",instance="2"}', values: 1220000x30}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: MillraceCertificateExpiring, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceCertificateExpiring",cluster="bad"}', value: 1}]
+  - name: MillraceLoginsFailing
+    interval: 1m
+    input_series:
+      - {series: 'millrace_sasl_authentications_total{listener="A",result="failure",cluster="bad",instance="1"}', values: 0+10x30}
+      - {series: 'millrace_sasl_authentications_total{listener="A",result="failure",cluster="good",instance="2"}', values: 0+2x30}
+      - {series: 'millrace_sasl_authentications_total{listener="A",result="success",cluster="good",instance="2"}', values: 0+100x30}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: MillraceLoginsFailing, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceLoginsFailing",cluster="bad"}', value: 1}]

@@ -141,7 +141,7 @@ def test_a_missing_or_invalid_argument_is_named(tmp_path, command, words):
         (BROKER, "node.id = 1", "use `id`"),
         (BROKER, "log_retention_hours = 1", "configs set log.retention.ms="),
         (BROKER, "offsets.retention.minutes = 1", "`offsets_retention_minutes` in the controllers' files"),
-        (BROKER, "ssl.key.password=hidden", "clients connect in plaintext"),
+        (BROKER, "ssl.key.password=hidden", "PEM files without a password"),
         (CONTROLLER, "controller.quorum.voters=1@a:9093", "use `peers`"),
         (CONTROLLER, "offsets_retention_minutes = 7d", "strings in quotes"),
         (CONTROLLER, 'session_ms = "1h"', "`session_ms`: invalid value '1h'"),

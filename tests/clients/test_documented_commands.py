@@ -1,4 +1,4 @@
-"""Runs the commands of the README and the getting-started page as written, each page in its own network and pid namespace.
+"""Runs the commands of the README and of the getting-started and security pages as written, each page in its own network and pid namespace.
 
 Every `sh` block runs, unless the line before it is `<!-- not run: REASON -->`. A `text` block that directly follows is its expected
 output: each line must appear, where any run of spaces matches any other and `...` matches anything."""
@@ -24,7 +24,7 @@ def pattern_of(line):
 
 
 @pytest.mark.skipif(hosts.missing() is not None, reason=str(hosts.missing()))
-@pytest.mark.parametrize("page", ["README.md", "docs/getting-started.md"])
+@pytest.mark.parametrize("page", ["README.md", "docs/getting-started.md", "docs/security.md"])
 def test_the_commands_of_a_page_work(page, tmp_path):
     blocks = [(commands, expected) for left_out, commands, expected in BLOCK.findall((ROOT / page).read_text()) if not left_out]
     assert any("millrace dev" in commands for commands, _ in blocks)

@@ -275,6 +275,10 @@ NAMES_VERY_MUCH = {
     "the same topic": lambda: header(wire.METADATA, 1) + array_of(wire.string("none") for _ in range(200_000)),
     "offset commit": lambda: header(8, 2) + wire.string("g" * 30_000) + wire.i32(-1) + wire.string("") + wire.i64(-1)
     + wire.array(wire.string(HEALTHY_TOPIC) + array_of(wire.i32(n) + wire.i64(0) + wire.string("") for n in range(100_000))),
+    "create acls": lambda: header(30, 1)
+    + array_of(wire.i8(2) + wire.string("t") + wire.i8(3) + wire.string("User:a") + wire.string("*") + b"\3\3" for _ in range(30_000)),
+    "alter quotas": lambda: header(49, 0) + array_of(wire.array(wire.string("user") + wire.string("a")) + wire.array() for _ in range(20_000))
+    + wire.i8(1),
 }
 
 

@@ -78,6 +78,11 @@ def test_replicas_and_producers_are_not_listed_from_stale_metadata(stale):
     assert described["topics"][0]["partitions"][0]["error_code"] == NOT_LEADER_OR_FOLLOWER
 
 
+@pytest.mark.parametrize("api", ["DescribeUserScramCredentials", "DescribeClientQuotas"])
+def test_users_and_quotas_are_not_listed_from_stale_metadata(stale, api):
+    assert ask(stale, api, 0)["error_code"] == REQUEST_TIMED_OUT
+
+
 def test_a_consumer_that_starts_during_the_outage_continues_at_its_offset(stale):
     consumer = Consumer({"bootstrap.servers": stale.bootstrap, "group.id": "group", "auto.offset.reset": "latest"})
     consumer.assign([TopicPartition("new", 0)])

@@ -1,7 +1,7 @@
 """Asks a broker everything that the scenarios have, and keeps Kafka's answers or holds Millrace's against them. `scripts/conformance` runs it.
 
 BOOTSTRAP in the environment names a broker that runs already; otherwise one is started. Scenarios for three brokers stop and start
-them, so they always get a cluster of their own.
+them, and those of ACLs need an authorizer, so both always get a cluster of their own.
 """
 
 import argparse
@@ -25,10 +25,18 @@ import normal  # noqa: E402
 import real  # noqa: E402
 from broker import SCENARIOS, Broker  # noqa: E402
 from cluster import free_port, running_cluster  # noqa: E402
+from secure import SecureCluster  # noqa: E402
 from three_brokers import CLUSTER_SCENARIOS, Millrace, ThreeBrokers, rebalance_at_once  # noqa: E402
 
 for module in sorted((HERE / "scenarios").glob("*.py")):
     importlib.import_module(f"scenarios.{module.stem}")
+
+AUTHORIZER_SCENARIOS = [name for name in SCENARIOS if name.startswith("acls.")]
+
+
+def cluster_with_authorizer():
+    """Everybody on its first listener is a super user, as with `real.AUTHORIZER`."""
+    return SecureCluster({"PLAINTEXT": "PLAINTEXT", "SECURE": "SASL_SSL"}, authorizer=True, super_users="User:ANONYMOUS;User:admin")
 
 
 def play(target, name, strict=True):
@@ -97,20 +105,27 @@ def differ(count, seed, minutes):
         return differential.run(kafka.bootstrap, cluster.bootstrap, count, seed, minutes * 60)
 
 
-def record_all(single, clustered):
+def record_all(single, authorized, clustered):
     definitions.main(next(real.jars().glob("kafka-clients-*.jar")))
     if single:
         with running(lambda: real.Kafka(free_port(1, 1))) as kafka:
             record(kafka.bootstrap, single)
+    if authorized:
+        with real.Kafka(free_port(1, 1), settings=real.AUTHORIZER) as kafka:
+            record(kafka.bootstrap, authorized)
     if clustered:
         with real.KafkaCluster(free_port(1, 4)) as kafka:
             record(kafka, clustered)
 
 
-def replay_all(single, clustered):
+def replay_all(single, authorized, clustered):
     if single:
         with running(running_cluster) as cluster:
             for name in single:
+                yield from replay(cluster.bootstrap, name)
+    if authorized:
+        with cluster_with_authorizer() as cluster:
+            for name in authorized:
                 yield from replay(cluster.bootstrap, name)
     if clustered:
         with running_cluster(controllers=1, brokers=3) as cluster:
@@ -142,11 +157,12 @@ def main():
         with running(running_cluster) as cluster:
             return clients.run(cluster.bootstrap) + clients.run_gap_readers(cluster.bootstrap) > 0
     names = [name for name in SCENARIOS if name.startswith(tuple(arguments.scenarios) or "")]
-    single, clustered = [name for name in names if name not in CLUSTER_SCENARIOS], [name for name in names if name in CLUSTER_SCENARIOS]
+    authorized, clustered = ([name for name in names if name in kind] for kind in (AUTHORIZER_SCENARIOS, CLUSTER_SCENARIOS))
+    single = [name for name in names if name not in authorized + clustered]
     if arguments.record:
-        return record_all(single, clustered)
+        return record_all(single, authorized, clustered)
     differing = 0
-    for difference in replay_all(single, clustered):
+    for difference in replay_all(single, authorized, clustered):
         differing += 1
         print(difference, flush=True)
     print(f"{len(names)} scenarios, {differing} differences")

@@ -40,6 +40,9 @@ group.initial.rebalance.delay.ms=0
 ASSIGN_AT_ONCE = """group.consumer.assignment.interval.ms=0
 group.consumer.assignor.offload.enable=false
 """
+AUTHORIZER = """authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
+super.users=User:ANONYMOUS
+"""
 # The first two are what `scripts/run` sets for three brokers.
 CLUSTER_SETTINGS = ASSIGN_AT_ONCE + """default.replication.factor=3
 min.insync.replicas=2

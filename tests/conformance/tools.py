@@ -14,7 +14,7 @@ NAMES = {
     "kafka-producer-perf-test": "ProducerPerformance", "kafka-consumer-perf-test": "ConsumerPerformance",
     "kafka-verifiable-producer": "VerifiableProducer", "kafka-consumer-groups": "consumer.group.ConsumerGroupCommand",
     "kafka-broker-api-versions": "BrokerApiVersionsCommand", "kafka-cluster": "ClusterTool", "kafka-features": "FeatureCommand",
-    "kafka-leader-election": "LeaderElectionCommand", "kafka-reassign-partitions": "reassign.ReassignPartitionsCommand",
+    "kafka-acls": "AclCommand", "kafka-leader-election": "LeaderElectionCommand", "kafka-reassign-partitions": "reassign.ReassignPartitionsCommand",
 }
 # In the order in which they are replaced.
 DRAWN = (

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use dataplane::connection::frame::{Frame, FrameError, FrameMemory, FrameReader};
+use dataplane::connection::stream::Stream;
 use dataplane::io::{Gather, GatherPart, Io};
 use dataplane::limits::{
     FRAME_BYTES_COPIED_MAX, FRAME_BYTES_HELD_MAX, FRAME_BYTES_MAX, FRAME_PIECES_MAX,
@@ -50,7 +51,7 @@ impl World {
     async fn connect(&self) -> (SimSocket, FrameReader<SimIo>) {
         let client = self.io.connect(address()).await.unwrap();
         let (socket, _) = self.io.accept(&self.listener).await.unwrap();
-        let reader = FrameReader::new(self.io.clone(), socket, self.memory.clone());
+        let reader = FrameReader::new(self.io.clone(), Stream::plain(socket), self.memory.clone());
         (client, reader)
     }
 

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use control_api::ids::{BrokerEpoch, BrokerId};
 use control_api::image::PartitionRecord;
 use control_api::secured::SecretSource;
+use dataplane::connection::stream::Stream;
 use dataplane::io::{Buffer, Gather, Io};
 use dataplane::replica::dial::race;
 use dataplane::replica::handshake::{self, Admission, HandshakeError, Hello};
@@ -110,7 +111,7 @@ impl Pair {
         };
         let socket = io.connect(to).await.unwrap();
         let admission = Admission::new(SecretSource::None, to);
-        handshake::offer(io, &socket, &hello, &admission)
+        handshake::offer(io, &Stream::plain(socket.clone()), &hello, &admission)
             .await
             .unwrap();
         let open = ToFollower::Open {
@@ -207,7 +208,7 @@ fn link_end(
     let run = simulation.run(async {
         let socket = io.connect(address(PORT)).await.unwrap();
         let (accepted, _) = other.accept(&listener).await.unwrap();
-        let link = Link::new(io.clone(), socket, Rc::default(), role);
+        let link = Link::new(io.clone(), Stream::plain(socket), Rc::default(), role);
         let receiving = async {
             let frames = &mut link.reader();
             while let Ok(Some(_)) = link.receive(frames).await {}

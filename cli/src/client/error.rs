@@ -3,7 +3,7 @@
 use anyhow::Result;
 use bench::topic::Refusal;
 use std::fmt;
-use wire::ErrorCode;
+use wire::{ApiKey, ErrorCode};
 
 /// The context of an error in connecting to a broker or in exchanging a request with it.
 #[derive(Debug)]
@@ -13,6 +13,65 @@ impl fmt::Display for Unreachable {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "cannot reach the broker at {}", self.0)
     }
+}
+
+/// TLS or SASL failed for a reason that a retry does not resolve.
+#[derive(Debug)]
+pub(super) struct Rejected(pub(super) String);
+
+impl fmt::Display for Rejected {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Rejected {}
+
+pub(super) fn connection_failure(address: &str, error: anyhow::Error) -> anyhow::Error {
+    match error.downcast::<Rejected>() {
+        Ok(rejected) => anyhow::anyhow!("cannot connect to the broker at {address}: {rejected}"),
+        Err(error) => error.context(Unreachable(address.to_owned())),
+    }
+}
+
+/// Whether the broker's authorizer denied the request.
+pub(crate) fn is_denied(error: &anyhow::Error) -> bool {
+    denied_resource(error).is_some()
+}
+
+fn denied_resource(error: &anyhow::Error) -> Option<&'static str> {
+    match code_of(error)? {
+        ErrorCode::TopicAuthorizationFailed => Some("topic"),
+        ErrorCode::GroupAuthorizationFailed => Some("group"),
+        ErrorCode::ClusterAuthorizationFailed => Some("cluster"),
+        _ => None,
+    }
+}
+
+/// Adds to a denial the permission that the request needs.
+pub(crate) fn name_permission(api: ApiKey, error: anyhow::Error) -> anyhow::Error {
+    let Some(resource) = denied_resource(&error) else {
+        return error;
+    };
+    let (operation, resource) = match (api, resource) {
+        (ApiKey::Produce | ApiKey::InitProducerId, _) => ("Write", "topic"),
+        (ApiKey::Fetch | ApiKey::OffsetCommit, _) | (ApiKey::ConsumerGroupHeartbeat, "group") => {
+            ("Read", resource)
+        }
+        (ApiKey::CreateTopics, _) => ("Create", resource),
+        (ApiKey::DeleteTopics | ApiKey::DeleteGroups, _) => ("Delete", resource),
+        (ApiKey::DescribeConfigs, _) => ("DescribeConfigs", resource),
+        (ApiKey::IncrementalAlterConfigs, _) => ("AlterConfigs", resource),
+        (
+            ApiKey::CreatePartitions
+            | ApiKey::CreateAcls
+            | ApiKey::DeleteAcls
+            | ApiKey::AlterUserScramCredentials,
+            _,
+        ) => ("Alter", resource),
+        _ => ("Describe", resource),
+    };
+    error.context(format!("{operation} on the {resource} is required"))
 }
 
 /// Turns the error code of a response into an error, explained by the broker's message or by ours.
@@ -43,6 +102,12 @@ fn explanation(code: i16) -> Option<&'static str> {
         }
         ErrorCode::MessageTooLarge => {
             "a record is larger than the topic's max.message.bytes, or than Millrace's limit of 16 MiB"
+        }
+        ErrorCode::TopicAuthorizationFailed
+        | ErrorCode::GroupAuthorizationFailed
+        | ErrorCode::ClusterAuthorizationFailed => "permission denied",
+        ErrorCode::SecurityDisabled => {
+            "the broker has no authorizer; start it with --authorizer-class-name standard"
         }
         ErrorCode::InvalidGroupId => "the group's name is empty or too long",
         ErrorCode::CoordinatorNotAvailable => {

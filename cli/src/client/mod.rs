@@ -1,22 +1,29 @@
-//! The Kafka client behind `millrace topic`, `group` and `cluster`. It needs only a bootstrap address, keeps one connection for each
-//! broker, and sends one request at a time.
+//! The Kafka client behind `millrace topic`, `group`, `cluster`, `user` and `acl`. It needs only a bootstrap address, keeps one
+//! connection for each broker, and sends one request at a time.
 
+mod acls;
 pub(crate) mod configs;
+mod connection;
 pub(crate) mod error;
 pub(crate) mod groups;
 pub(crate) mod membership;
 pub(crate) mod metadata;
 pub(crate) mod offsets;
 pub(crate) mod options;
+mod properties;
+mod sasl;
+mod settings;
+mod stream;
+mod tls;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Result, anyhow};
 use bench::clock::now;
-use bench::connection::Connection;
 use bench::topic::Refusal;
-use error::{Unreachable, is_retriable};
+use connection::Connection;
+use error::{Unreachable, connection_failure, is_retriable, name_permission};
+use settings::Settings;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::net::ToSocketAddrs;
 use std::time::Duration;
 use wire::{ApiKey, EncodeError, ErrorCode, Reader, Writer};
 
@@ -31,18 +38,21 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub(crate) struct Client {
     /// The bootstrap addresses, then the brokers that metadata has named.
     addresses: Vec<String>,
+    settings: Settings,
     connections: HashMap<String, Connection>,
 }
 
 impl Client {
     /// Fails at once if no bootstrap broker is reachable.
-    async fn connect(bootstrap: Vec<String>) -> Result<Self> {
+    async fn connect(bootstrap: Vec<String>, settings: Settings) -> Result<Self> {
         let mut client = Client {
             addresses: bootstrap,
+            settings,
             connections: HashMap::new(),
         };
         match client.any_broker().await {
             Ok(_) => Ok(client),
+            Err(error) if !error.is::<Unreachable>() => Err(error),
             Err(error) => Err(anyhow!(
                 "{error:#}; check --bootstrap, or start a local cluster with `millrace dev`"
             )),
@@ -57,6 +67,8 @@ impl Client {
         for address in addresses {
             match self.connection(&address).await {
                 Ok(_) => return Ok(address),
+                // Other brokers would reject the same settings, and count more failed logins.
+                Err(error) if !error.is::<Unreachable>() => return Err(error),
                 Err(error) => {
                     failure = Some(match failure {
                         Some(earlier) => error.context(format!("{earlier:#}")),
@@ -69,11 +81,12 @@ impl Client {
     }
 
     async fn connection(&mut self, address: &str) -> Result<&mut Connection> {
+        self.connections.retain(|_, it| !it.is_expiring());
         match self.connections.entry(address.to_owned()) {
             Entry::Occupied(entry) => Ok(entry.into_mut()),
             Entry::Vacant(entry) => {
-                let connection = open(address).await;
-                Ok(entry.insert(connection.context(Unreachable(address.to_owned()))?))
+                let connection = Connection::open(address, &self.settings).await;
+                Ok(entry.insert(connection.map_err(|error| connection_failure(address, error))?))
             }
         }
     }
@@ -97,16 +110,27 @@ impl Client {
             |writer| encode(writer, version),
             |reader| Ok(decode(reader, version)),
         );
-        match exchange.await {
-            Ok(decoded) => decoded,
-            Err(error) => {
-                self.connections.remove(address);
-                match error.is::<EncodeError>() {
-                    true => Err(error),
-                    false => Err(error.context(Unreachable(address.to_owned()))),
-                }
+        let mut error = match exchange.await {
+            Ok(decoded) => {
+                connection.is_admitted = true;
+                return decoded.map_err(|error| name_permission(api, error));
             }
+            Err(error) => error,
+        };
+        let was_admitted = connection.is_admitted;
+        self.connections.remove(address);
+        if error.is::<EncodeError>() {
+            return Err(error);
         }
+        if !was_admitted
+            && let Some(rejected) = Connection::missing_login(address, &self.settings).await
+        {
+            error = rejected.into();
+        }
+        Err(connection_failure(
+            address,
+            error.context(format!("{api:?} failed")),
+        ))
     }
 
     /// Like `call`, for a request that any broker serves.
@@ -134,18 +158,6 @@ pub(crate) async fn retry<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Res
         }
         monoio::time::sleep(RETRY_PAUSE).await;
     }
-}
-
-/// Tries every address of the host: `localhost` often resolves to `::1` first.
-async fn open(address: &str) -> Result<Connection> {
-    let mut failure = anyhow!("the host has no address");
-    for resolved in address.to_socket_addrs()? {
-        match Connection::open(&resolved.to_string()).await {
-            Ok(connection) => return Ok(connection),
-            Err(error) => failure = anyhow!("{}", error.root_cause()),
-        }
-    }
-    Err(failure)
 }
 
 pub(crate) fn address_of(host: &str, port: i32) -> String {

@@ -2,9 +2,10 @@
 
 use super::args::{
     AskArgs, BrokersArgs, BrokersCommand, Command, ConfigsArgs, ConfigsCommand, GroupsArgs,
-    GroupsCommand, MoveArgs, QuorumCommand, TopicsArgs, TopicsCommand,
+    GroupsCommand, MoveArgs, QuorumCommand, TopicsArgs, TopicsCommand, UserCommand,
 };
 use super::serve;
+use crate::password;
 use control_api::client::ControlClient;
 use control_api::handshake::{Party, Role};
 use control_api::ids::BrokerId;
@@ -12,6 +13,7 @@ use control_api::level::Level;
 use control_api::message::QuorumChange;
 use control_api::parse::Addresses;
 use control_api::printable::printable_lines;
+use control_api::security::scram::ScramMechanism;
 use controlplane::operator::{self, Answer, Form, Move, Question};
 use serde_json::json;
 use std::process::ExitCode;
@@ -68,6 +70,7 @@ pub(super) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             None => (Question::Groups, ask),
             Some(command) => return groups(command).await,
         },
+        Command::User(command) => return user(command).await,
         Command::Quorum(command) => return quorum(command).await,
         Command::Features(args) => {
             let raise = args.raise.map(Level);
@@ -169,6 +172,30 @@ async fn configs(command: Option<ConfigsCommand>, ask: AskArgs) -> anyhow::Resul
             Ok(ExitCode::SUCCESS)
         }
     }
+}
+
+async fn user(command: UserCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        UserCommand::Create {
+            name,
+            password_file,
+            mechanism,
+            iterations,
+            ask,
+        } => {
+            let client = client(ask)?;
+            let password = password::read(password_file.as_deref())?;
+            let mechanisms = mechanism.map_or(ScramMechanism::VALUES.to_vec(), |only| vec![only]);
+            let password = password.as_bytes();
+            operator::create_user(&client, &name, password, &mechanisms, iterations).await?;
+        }
+        UserCommand::Delete { name, ask } => operator::delete_user(&client(ask)?, &name).await?,
+        UserCommand::List(ask) => {
+            let form = form(ask.json);
+            return Ok(show(operator::list_users(&client(ask)?, form).await?));
+        }
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn quorum(command: QuorumCommand) -> anyhow::Result<ExitCode> {

@@ -4,6 +4,7 @@ use super::credentials::CredentialArgs;
 use super::serve::ServeArgs;
 use clap::{Args, Parser, Subcommand};
 use control_api::parse::{self, Addresses, SECONDS};
+use control_api::security::scram::{ITERATIONS_MAX, ITERATIONS_MIN, ScramMechanism};
 use controlplane::config::parse_node;
 use controlplane::operator::TargetArgs;
 use std::path::PathBuf;
@@ -37,6 +38,9 @@ pub(super) enum Command {
     /// List the consumer groups, describe or delete one, or reset its offsets
     #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
     Groups(GroupsArgs),
+    /// List, create or delete SCRAM users without a Kafka login, such as the first administrator
+    #[command(subcommand)]
+    User(UserCommand),
     /// Show or change the voters and the leader of the controller quorum
     #[command(subcommand)]
     Quorum(QuorumCommand),
@@ -205,6 +209,35 @@ pub(super) enum ConfigsCommand {
 }
 
 #[derive(Subcommand)]
+pub(super) enum UserCommand {
+    /// Create a user, or change a user's password. The password comes from --password-file, from stdin or from a prompt
+    Create {
+        /// The user's name, without `User:`
+        name: String,
+        /// A file that holds the password on one line
+        #[arg(long, value_name = "FILE", value_parser = parse::path())]
+        password_file: Option<PathBuf>,
+        /// Store a credential only for SCRAM-SHA-256 or SCRAM-SHA-512, and delete the other. PLAIN works with either [default: both]
+        #[arg(long, value_parser = parse_mechanism)]
+        mechanism: Option<ScramMechanism>,
+        /// The iterations of the password hash
+        #[arg(long, value_name = "N", default_value_t = ITERATIONS_MIN, value_parser = parse::number(ITERATIONS_MIN..=ITERATIONS_MAX))]
+        iterations: u32,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+    /// Delete a user. Its ACLs and its open connections stay
+    Delete {
+        /// The user's name
+        name: String,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+    /// List the users and their mechanisms
+    List(AskArgs),
+}
+
+#[derive(Subcommand)]
 pub(super) enum QuorumCommand {
     /// Show each controller's role in both Raft groups, as their leaders see it
     Status(AskArgs),
@@ -275,6 +308,10 @@ pub(super) struct AskArgs {
     pub(super) json: bool,
     #[command(flatten)]
     pub(super) credentials: CredentialArgs,
+}
+
+fn parse_mechanism(text: &str) -> Result<ScramMechanism, &'static str> {
+    ScramMechanism::from_name(&text.to_uppercase()).ok_or("expected SCRAM-SHA-256 or SCRAM-SHA-512")
 }
 
 fn parse_setting(text: &str) -> Result<(String, String), String> {

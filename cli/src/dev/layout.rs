@@ -62,6 +62,8 @@ pub(super) struct Cluster {
     pub(super) shards: Option<u16>,
     /// The default replication factor that was last applied.
     pub(super) factor: u16,
+    /// Whether the brokers use SASL_SSL and the authorizer.
+    pub(super) secure: bool,
     /// The directory of the server programs.
     pub(super) bin: PathBuf,
 }
@@ -77,6 +79,7 @@ impl Cluster {
             brokers: 1,
             shards: None,
             factor: 1,
+            secure: false,
             bin: PathBuf::new(),
         };
         if cluster.exists() {
@@ -119,6 +122,7 @@ impl Cluster {
                 "brokers" => self.brokers = number(BROKERS_MAX)?,
                 "shards" => self.shards = Some(number(u16::MAX)?),
                 "factor" => factor = Some(number(BROKERS_MAX)?),
+                "secure" => self.secure = value.parse().context("secure must be true or false")?,
                 "bin" => self.bin = value.into(),
                 _ => {}
             }
@@ -131,12 +135,13 @@ impl Cluster {
         let bin = self.bin.to_str();
         let bin = bin.context("the path of the programs is not valid UTF-8")?;
         let text = format!(
-            "port={}\ncontrollers={}\nbrokers={}\nshards={}\nfactor={}\nbin={}\n",
+            "port={}\ncontrollers={}\nbrokers={}\nshards={}\nfactor={}\nsecure={}\nbin={}\n",
             self.port,
             self.controllers,
             self.brokers,
             self.shards.map_or("''".to_owned(), |it| it.to_string()),
             self.factor,
+            self.secure,
             shlex::try_quote(bin)?,
         );
         replace_file(&self.data.join(PARAMETERS_FILE), &text, 0o666)

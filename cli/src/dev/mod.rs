@@ -3,11 +3,13 @@
 //! ```text
 //! DIR/cluster.env    the cluster's parameters      DIR/broker-I, DIR/controller-I    each process's data
 //! DIR/secret         the shared secret             DIR/pids/, DIR/logs/              one file for each process
+//! DIR/security/      the files of --secure
 //! ```
 
 mod http;
 mod layout;
 mod process;
+mod security;
 mod startup;
 mod status_line;
 

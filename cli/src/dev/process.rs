@@ -1,6 +1,7 @@
 //! Starts, recognizes, signals and stops the processes of a local cluster.
 
 use super::layout::{Cluster, Kind, Member, replace_file};
+use super::security;
 use crate::output;
 use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -95,7 +96,12 @@ fn command(cluster: &Cluster, member: Member) -> Command {
     command.arg(cluster.program(member.kind));
     match member.kind {
         Kind::Broker => {
-            command.args(["--id", &id, "--listen", &address, "--advertise", &address]);
+            command.args(["--id", &id]);
+            if cluster.secure {
+                security::configure_broker(cluster, &address, &mut command);
+            } else {
+                command.args(["--listen", &address, "--advertise", &address]);
+            }
             command.args(["--controllers", &cluster.controller_addresses()]);
             if let Some(shards) = cluster.shards {
                 command.args(["--shards", &shards.to_string()]);

@@ -2,7 +2,7 @@
 
 use super::layout::{BROKERS_MAX, Cluster, Kind, Member, PORT_MAX};
 use super::process::{self, Process};
-use super::{http, status_line};
+use super::{http, security, status_line};
 use crate::output;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bench::clock::now;
@@ -10,6 +10,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, value_parser};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use std::fs::{self, File, TryLockError};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -28,6 +29,9 @@ pub(super) struct Options {
     /// Return once the cluster is healthy and leave it running. Without this, Ctrl-C stops the cluster
     #[arg(long)]
     detach: bool,
+    /// Use SASL_SSL and ACLs, with a generated CA and a super user `admin`, and print the client settings. Only for a new --data directory
+    #[arg(long)]
+    secure: bool,
     /// The first broker's port. Broker metrics start at P+1000, controller metrics at P+2000 and controllers at P+3000 [default: 9092]
     #[arg(long, value_name = "P", value_parser = value_parser!(u16).range(1..=i64::from(PORT_MAX)))]
     port: Option<u16>,
@@ -52,6 +56,9 @@ pub(super) fn run(data: &Path, options: &Options) -> Result<()> {
     options.apply(&mut cluster)?;
     // Before saving, so that the same directory can be used with another port.
     check_ports(&cluster)?;
+    if cluster.secure {
+        security::prepare(&cluster)?;
+    }
     cluster.save()?;
 
     let interrupted = watch_signals()?;
@@ -72,7 +79,11 @@ pub(super) fn run(data: &Path, options: &Options) -> Result<()> {
         }
         drop(lock);
         let bootstrap = cluster.address(Member::FIRST_BROKER);
-        let printed = output::write(format!("bootstrap: {bootstrap}\n").as_bytes());
+        let mut text = format!("bootstrap: {bootstrap}\n");
+        if cluster.secure {
+            text += &security::instructions(&cluster);
+        }
+        let printed = output::write(text.as_bytes());
         if options.detach {
             return printed;
         }
@@ -99,6 +110,11 @@ impl Options {
                 cluster.data.display()
             );
         }
+        ensure!(
+            !cluster.exists() || cluster.secure || !self.secure,
+            "{} was made without --secure; choose another --data",
+            cluster.data.display()
+        );
         if let Some(fewer) = self.brokers.filter(|asked| *asked < cluster.brokers) {
             output::warn(format!(
                 "millrace: starting {fewer} of the {all} brokers in {}; partitions may stay offline until a restart with --brokers {all}",
@@ -106,6 +122,7 @@ impl Options {
                 all = cluster.brokers
             ));
         }
+        cluster.secure |= self.secure;
         cluster.port = self.port.unwrap_or(cluster.port);
         cluster.controllers = self.controllers.unwrap_or(cluster.controllers);
         cluster.brokers = self.brokers.unwrap_or(cluster.brokers);
@@ -188,6 +205,10 @@ impl Startup<'_> {
             self.cluster.factor = self.cluster.wanted_factor();
             self.cluster.save()?;
         }
+        // At every start, so that the printed settings work even if the user was changed or deleted.
+        if self.cluster.secure {
+            self.retry(create_administrator)?;
+        }
         self.retry(check_health)
     }
 
@@ -215,14 +236,26 @@ impl Startup<'_> {
 type Failure = (Member, anyhow::Error);
 
 fn set_replication_defaults(cluster: &Cluster) -> Result<(), Failure> {
-    let (kind, factor) = (Kind::Controller, cluster.wanted_factor());
-    let mut command = Command::new(cluster.program(kind));
+    let factor = cluster.wanted_factor();
+    let mut command = Command::new(cluster.program(Kind::Controller));
     command.args(["configs", "set"]);
     command.arg(format!("default.replication.factor={factor}"));
     command.arg(format!("min.insync.replicas={}", factor.div_ceil(2)));
+    ask_controllers(cluster, command)
+}
+
+fn create_administrator(cluster: &Cluster) -> Result<(), Failure> {
+    let mut command = Command::new(cluster.program(Kind::Controller));
+    command.args(["user", "create", security::ADMINISTRATOR, "--password-file"]);
+    command.arg(security::path(cluster, security::PASSWORD_FILE));
+    ask_controllers(cluster, command)
+}
+
+fn ask_controllers(cluster: &Cluster, mut command: Command) -> Result<(), Failure> {
+    let kind = Kind::Controller;
     command.args(["--controllers", &cluster.controller_addresses()]);
     command.arg("--secret-file").arg(cluster.secret_file());
-    run_helper(command).map_err(|error| (Member { kind, id: 1 }, error))
+    run_helper(command, b"").map_err(|error| (Member { kind, id: 1 }, error))
 }
 
 fn check_health(cluster: &Cluster) -> Result<(), Failure> {
@@ -232,14 +265,37 @@ fn check_health(cluster: &Cluster) -> Result<(), Failure> {
         }
     }
     let broker = Member::FIRST_BROKER;
+    if cluster.secure {
+        return smoke_test_as_administrator(cluster).map_err(|error| (broker, error));
+    }
     let mut command = Command::new(cluster.program(Kind::Broker));
     command.args(["smoke", "--bootstrap", &cluster.address(broker)]);
-    run_helper(command).map_err(|error| (broker, error))
+    run_helper(command, b"").map_err(|error| (broker, error))
+}
+
+/// `millrace-broker smoke` cannot log in, so this program does the same steps, with the settings that it prints.
+fn smoke_test_as_administrator(cluster: &Cluster) -> Result<()> {
+    let name = format!("millrace-smoke-{:016x}", rand::random::<u64>());
+    let topic = |arguments: &[&str], input: &[u8]| {
+        let mut command = Command::new(std::env::current_exe()?);
+        command.arg("topic").args(arguments).arg(&name);
+        command.args(["--bootstrap", &cluster.address(Member::FIRST_BROKER)]);
+        command.arg("--command-config");
+        command.arg(security::path(cluster, security::JAVA_FILE));
+        run_helper(command, input)
+    };
+    topic(&["create", "--partitions", "1"], b"")?;
+    let exchanged = topic(&["produce"], b"smoke\n");
+    let exchanged = exchanged.and_then(|()| topic(&["consume", "--count", "1"], b""));
+    exchanged.and(topic(&["delete"], b""))
 }
 
 /// Runs a subcommand of the cluster's own programs, which may belong to another release than this one.
-fn run_helper(mut command: Command) -> Result<()> {
-    command.stdin(Stdio::null()).stdout(Stdio::null());
+fn run_helper(mut command: Command, input: &[u8]) -> Result<()> {
+    let (reader, mut writer) = std::io::pipe()?;
+    writer.write_all(input)?;
+    drop(writer);
+    command.stdin(reader).stdout(Stdio::null());
     let child = command.stderr(Stdio::piped()).spawn();
     let mut child = child.with_context(|| format!("cannot run {command:?}"))?;
     let deadline = now() + HELPER_TIME_MAX;

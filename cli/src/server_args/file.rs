@@ -1,4 +1,4 @@
-//! Reads a server's TOML file. Each key is the name of a flag, with underscores or dashes.
+//! Reads a server's TOML file. Each key is the name of a flag, with underscores, dashes or, as in Kafka, dots.
 
 use super::{Server, kafka_keys};
 use clap::{Arg, Command};
@@ -8,6 +8,7 @@ use toml::{Table, Value};
 
 /// How similar an unknown key must be to a setting for that setting to be suggested.
 const SIMILARITY_MIN: f64 = 0.85;
+const LISTENER_PREFIX: &str = "listener.name.";
 
 /// Each setting of the file: its flag, its key as written, and its value as the flag takes it.
 pub(super) fn read<'a>(
@@ -24,17 +25,36 @@ pub(super) fn read<'a>(
     let table =
         table.map_err(|error| format!("{shown}, {}", syntax(&text, &error, server, command)))?;
     let mut found = Vec::new();
-    for (key, value) in table {
-        let Some(arg) = setting(command, &key) else {
-            return Err(format!(
-                "{shown}: {}",
-                unknown(&key, &value, server, command)
-            ));
+    for (key, value) in dotted(table) {
+        let of_listener = key.strip_prefix(LISTENER_PREFIX);
+        let flag = of_listener.map_or(key.as_str(), |_| "listener-config");
+        let Some(arg) = setting(command, flag) else {
+            return Err(format!("{shown}: {}", unknown(&key, server, command)));
         };
-        let value = flag_value(arg, &value).map_err(|why| format!("{shown}: `{key}` {why}"))?;
-        found.extend(value.map(|value| (arg, key, value)));
+        // A setting of one listener takes the same values as that of all.
+        let typed = of_listener.and_then(|rest| setting(command, rest.split_once('.')?.1));
+        let value = flag_value(typed.unwrap_or(arg), &value);
+        let Some(mut value) = value.map_err(|why| format!("{shown}: `{key}` {why}"))? else {
+            continue;
+        };
+        if let Some(rest) = of_listener {
+            value = format!("{rest}={}", value.replace('\n', " "));
+        }
+        found.push((arg, key, value));
     }
     Ok(found)
+}
+
+/// TOML reads `ssl.client.auth = ".."` as nested tables.
+fn dotted(table: Table) -> Vec<(String, Value)> {
+    let entries = table.into_iter().flat_map(|(key, value)| match value {
+        Value::Table(inner) if !inner.is_empty() => {
+            let prefixed = |(rest, value)| (format!("{key}.{rest}"), value);
+            dotted(inner).into_iter().map(prefixed).collect()
+        }
+        value => vec![(key, value)],
+    });
+    entries.collect()
 }
 
 fn settings(command: &Command) -> impl Iterator<Item = &Arg> {
@@ -43,7 +63,7 @@ fn settings(command: &Command) -> impl Iterator<Item = &Arg> {
 }
 
 fn setting<'a>(command: &'a Command, key: &str) -> Option<&'a Arg> {
-    let flag = key.replace('_', "-");
+    let flag = key.replace(['_', '.'], "-");
     settings(command).find(|arg| arg.get_long() == Some(flag.as_str()))
 }
 
@@ -75,7 +95,9 @@ fn syntax(text: &str, error: &toml::de::Error, server: Server, command: &Command
     let line = text.lines().nth(index).unwrap_or_default();
     let key = line.split(['=', ':']).next().unwrap_or_default().trim();
     // The value is not shown: a line of server.properties may hold a password.
-    let advice = kafka_keys::advice(key, server).filter(|_| setting(command, key).is_none());
+    let advice = kafka_keys::advice(key, server).filter(|_| {
+        setting(command, key).is_none() && !key.starts_with(LISTENER_PREFIX)
+    });
     let problem = advice.or_else(|| pasted(line)).unwrap_or_else(|| {
         format!(
             "invalid TOML: {}. Write each setting once, as `key = value`, with strings in quotes",
@@ -97,13 +119,8 @@ fn pasted(line: &str) -> Option<String> {
     ))
 }
 
-fn unknown(key: &str, value: &Value, server: Server, command: &Command) -> String {
-    // TOML reads `log.dirs = ".."` as nested tables.
-    let (mut dotted, mut inner) = (key.to_owned(), value);
-    while let Some((part, next)) = inner.as_table().and_then(|table| table.iter().next()) {
-        (dotted, inner) = (format!("{dotted}.{part}"), next);
-    }
-    if let Some(advice) = kafka_keys::advice(&dotted, server) {
+fn unknown(dotted: &str, server: Server, command: &Command) -> String {
+    if let Some(advice) = kafka_keys::advice(dotted, server) {
         return advice;
     }
     let typed = dotted.to_lowercase().replace(['.', '-'], "_");
@@ -120,7 +137,7 @@ fn unknown(key: &str, value: &Value, server: Server, command: &Command) -> Strin
         .max_by(|a, b| a.0.total_cmp(&b.0));
     let hint = match similar {
         Some((_, key)) => format!("did you mean `{key}`?"),
-        None if value.is_table() => "the file has no sections or dotted keys".to_owned(),
+        None if dotted.contains('.') => "the file has no sections".to_owned(),
         None => format!("the settings are {}", keys.join(", ")),
     };
     format!("unknown setting `{dotted}`: {hint}")

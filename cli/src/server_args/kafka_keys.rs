@@ -6,7 +6,7 @@ use control_api::topic_config::{BROKER_KEYS, topic_key};
 
 /// Kafka's key, and the key that replaces it in a broker's file and in a controller's file. An empty string means none.
 pub const EQUIVALENTS: &[(&str, &str, &str)] = &[
-    ("advertised.listeners", "advertise", "advertise"),
+    ("advertised.listeners", "advertised_listeners", "advertise"),
     ("auto.leader.rebalance.enable", "", "leader_balance_seconds"),
     ("broker.id", "id", "id"),
     ("broker.rack", "rack", ""),
@@ -20,7 +20,7 @@ pub const EQUIVALENTS: &[(&str, &str, &str)] = &[
         "",
         "leader_balance_seconds",
     ),
-    ("listeners", "listen", "listen"),
+    ("listeners", "listeners", "listen"),
     ("log.dir", "data", "data"),
     ("log.dirs", "data", "data"),
     ("metadata.log.dir", "", "data"),
@@ -41,7 +41,7 @@ pub(super) fn advice(key: &str, server: Server) -> Option<String> {
     let name = key.to_lowercase().replace(['_', '-'], ".");
     let advice = equivalent(&name, server)
         .or_else(|| dynamic(&name))
-        .or_else(|| unsupported(&name).map(str::to_owned))?;
+        .or_else(|| unsupported(&name, server).map(str::to_owned))?;
     Some(format!("`{key}` is a Kafka setting: {advice}"))
 }
 
@@ -70,15 +70,20 @@ fn dynamic(name: &str) -> Option<String> {
     })
 }
 
-fn unsupported(name: &str) -> Option<&'static str> {
+fn unsupported(name: &str, server: Server) -> Option<&'static str> {
     if name == "process.roles" {
         return Some("remove it; millrace-broker and millrace-controller are separate programs");
     }
     let security = ["ssl.", "sasl.", "security.", "listener.", "authorizer."];
     if security.iter().any(|prefix| name.starts_with(prefix)) {
-        return Some(
-            "remove it; clients connect in plaintext, and `secret_file`, `tls_cert`, `tls_key` and `tls_ca` secure the connections between servers",
-        );
+        return Some(match server {
+            Server::Broker => {
+                "remove it; keys and certificates are PEM files without a password, users are stored in the cluster, and brokers authenticate to each other with `secret_file` or `tls_cert`"
+            }
+            Server::Controller => {
+                "remove it; clients connect only to brokers, and `secret_file`, `tls_cert`, `tls_key` and `tls_ca` secure the connections between servers"
+            }
+        });
     }
     let setting = kafka_settings().iter().find(|it| it.key.name == name)?;
     Some(match setting.change {

@@ -1,7 +1,7 @@
 //! An idempotent producer for one topic. It has at most one batch in flight for each partition, so a retry cannot reorder records.
 
 use super::partitioner::partition_of;
-use crate::client::error::check;
+use crate::client::error::{check, is_denied, name_permission};
 use crate::client::metadata::Metadata;
 use crate::client::{Client, REQUEST_TIMEOUT_MS, retry};
 use anyhow::{Context, Result, ensure};
@@ -57,7 +57,11 @@ impl<'a> Producer<'a> {
             highest < partitions,
             "topic {topic} has no partition {highest}"
         );
-        let configs = client.topic_configs(topic).await?;
+        let configs = match client.topic_configs(topic).await {
+            // A producer's ACLs need not include DescribeConfigs.
+            Err(error) if is_denied(&error) => Vec::new(),
+            configs => configs?,
+        };
         let limit = configs.iter().find(|it| it.name == "max.message.bytes");
         let limit = limit.and_then(|config| config.value.as_ref()?.parse::<usize>().ok());
         let id = retry(async || init_producer_id(client).await).await;
@@ -147,6 +151,7 @@ impl<'a> Producer<'a> {
             let mut failure = Ok(());
             for (partition, result) in self.request(leader, &partitions, batches).await? {
                 if result.is_err() {
+                    let result = result.map_err(|error| name_permission(ApiKey::Produce, error));
                     failure = result.with_context(|| format!("partition {partition}"));
                 } else if let Some((_, count)) = batches.remove(&partition) {
                     self.acknowledged += u64::from(count.unsigned_abs());

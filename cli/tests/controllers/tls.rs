@@ -245,7 +245,7 @@ async fn files_that_cannot_be_used_are_one_line_that_names_them() {
         ),
         (
             with(|files, one| files.key = one, good.ca.clone()),
-            "chmod 600",
+            "holds no private key",
         ),
         (
             with(|files, one| files.key = one, open),

@@ -1,6 +1,7 @@
 //! One configuration key: its type, its default, and which values it takes, worded as Kafka words it. The tables of keys are in
 //! `topic_config.rs`.
 
+use crate::connection_limits::parse_overrides;
 use std::fmt::Display;
 
 /// The numbers that DescribeConfigs uses (`ConfigType` in its schema).
@@ -49,6 +50,8 @@ enum Check {
     False(&'static str),
     /// `*`, or partitions each with a broker.
     Replicas,
+    /// IP addresses, each with a number of connections.
+    AddressCounts,
     Anything,
 }
 
@@ -114,6 +117,10 @@ impl ConfigKey {
                     self.name
                 ),
             ),
+            Check::AddressCounts => match parse_overrides(trimmed) {
+                Some(_) => Ok(trimmed),
+                None => refuse(&value, "Expected a list of IP_ADDRESS:COUNT"),
+            },
             Check::Anything => Ok(trimmed),
             Check::OneOf(values) => {
                 let known = |item: &str| values.contains(&self::trimmed(item));
@@ -308,6 +315,11 @@ pub(crate) const fn never(name: &'static str, why: &'static str) -> ConfigKey {
 /// A list of any strings, empty by default.
 pub(crate) const fn list(name: &'static str) -> ConfigKey {
     key(name, ConfigType::List, "", Check::Anything, None)
+}
+
+/// Connection limits for single addresses, none by default.
+pub(crate) const fn address_counts(name: &'static str) -> ConfigKey {
+    key(name, ConfigType::String, "", Check::AddressCounts, None)
 }
 
 /// Replicas whose catching up is to be slowed down.

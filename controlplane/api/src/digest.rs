@@ -8,6 +8,8 @@
 use crate::ids::{BrokerId, TopicId};
 use crate::image::{BrokerRecord, MetadataEvent, MetadataImage, PartitionRecord, TopicRecord};
 use crate::level::Level;
+use crate::security::acl::{AclEntry, ResourcePattern};
+use crate::security::quota::QuotaEntity;
 use std::collections::BTreeMap;
 
 /// One entry's number: FNV-1a over what it says, each part with its length, and mixed so that sums of them tell entries apart.
@@ -80,6 +82,7 @@ impl MetadataImage {
             self.coordinator_entries(),
             self.producer_id_entry(),
             self.level_entry(),
+            self.security_entries(),
         ];
         sum(parts.into_iter())
     }
@@ -122,7 +125,61 @@ impl MetadataImage {
             MetadataEvent::NextProducerId(_) => self.producer_id_entry(),
             MetadataEvent::FeatureLevelSet(_) => self.level_entry(),
             MetadataEvent::GroupConfigsChanged { group, .. } => self.group_configs_entry(group),
+            MetadataEvent::AclsChanged {
+                pattern,
+                added,
+                removed,
+            } => self.security.acls.get(pattern).map_or(0, |entries| {
+                let present = added.union(removed).filter(|it| entries.contains(*it));
+                sum(present.map(|entry| acl_entry(pattern, entry)))
+            }),
+            MetadataEvent::UserChanged { name, .. } => self.user_entry(name),
+            MetadataEvent::QuotasChanged { entity, .. } => self.quotas_entry(entity),
+            MetadataEvent::EndpointsChanged { broker, .. } => self.endpoints_entry(*broker),
         }
+    }
+
+    fn security_entries(&self) -> u64 {
+        let security = &self.security;
+        let acls = security.all_acls().map(|it| acl_entry(it.0, it.1));
+        let users = security.users.keys().map(|name| self.user_entry(name));
+        let quotas = security.quotas.keys().map(|it| self.quotas_entry(it));
+        let brokers = security.endpoints.keys();
+        let endpoints = brokers.map(|id| self.endpoints_entry(*id));
+        sum(acls.chain(users).chain(quotas).chain(endpoints))
+    }
+
+    /// Digests are logged, so the keys stay out: a digest must not confirm a guessed password. A new password comes with a new salt.
+    fn user_entry(&self, name: &str) -> u64 {
+        let credentials = self.security.users.get(name).into_iter().flatten();
+        sum(credentials.map(|(mechanism, credential)| {
+            let entry = Entry::of("user").text(name).number(mechanism.code());
+            let entry = entry.bytes(&credential.salt);
+            entry.number(credential.iterations).sum()
+        }))
+    }
+
+    fn quotas_entry(&self, entity: &QuotaEntity) -> u64 {
+        let values = self.security.quotas.get(entity).into_iter().flatten();
+        sum(values.map(|(key, value)| {
+            let entry = Entry::of("quota").text(key.name());
+            let entry = entity.parts().fold(entry, |entry, (entity_type, name)| {
+                let name = name.as_str();
+                let entry = entry.text(entity_type).number(name.is_some());
+                entry.text(name.unwrap_or_default())
+            });
+            entry.bytes(&value.get().to_le_bytes()).sum()
+        }))
+    }
+
+    fn endpoints_entry(&self, broker: BrokerId) -> u64 {
+        self.security.endpoints.get(&broker).map_or(0, |endpoints| {
+            let entry = Entry::of("endpoints").number(broker.0);
+            let entry = endpoints.iter().fold(entry, |entry, it| {
+                entry.text(&it.listener).text(&it.host).number(it.port)
+            });
+            entry.sum()
+        })
     }
 
     fn cluster_entry(&self) -> u64 {
@@ -178,6 +235,18 @@ impl MetadataImage {
             next => Entry::of("producer id").number(next).sum(),
         }
     }
+}
+
+fn acl_entry(pattern: &ResourcePattern, entry: &AclEntry) -> u64 {
+    Entry::of("acl")
+        .number(pattern.resource_type.code())
+        .number(pattern.pattern_type.code())
+        .text(&pattern.name)
+        .text(&entry.principal)
+        .text(&entry.host)
+        .number(entry.operation.code())
+        .number(entry.permission.code())
+        .sum()
 }
 
 fn broker_entry(broker: &BrokerRecord) -> u64 {

@@ -9,8 +9,12 @@ use crate::ids::{
 };
 use crate::level::{Level, Levels};
 use crate::map::Map;
+use crate::security::acl::{AclEntry, ResourcePattern};
+use crate::security::quota::{QuotaEntity, QuotaKey, QuotaValue};
+use crate::security::scram::{ScramCredential, ScramMechanism};
+use crate::security::{Endpoint, SecurityImage};
 use rkyv::{Archive, Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How many coordinator shards consumer groups hash to. Part of the persisted state: never change it.
 pub const COORDINATOR_SHARDS: u32 = 64;
@@ -42,6 +46,8 @@ pub struct MetadataImage {
     pub next_producer_id: i64,
     /// At which everything is written that others read; none until the first command.
     pub feature_level: Level,
+    /// Empty below [`Level::SECURITY`].
+    pub security: SecurityImage,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -88,7 +94,7 @@ pub struct CoordinatorRecord {
     pub epoch: i32,
 }
 
-/// One change of the metadata. Events carry the whole new record, so applying one twice changes nothing.
+/// One change of the metadata. Events carry the new state of what they name, so applying one twice changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetadataEvent {
     ClusterIdSet(String),
@@ -127,6 +133,27 @@ pub enum MetadataEvent {
         group: String,
         configs: BTreeMap<String, String>,
     },
+    /// Only the entries that change, because one pattern may have very many.
+    AclsChanged {
+        pattern: ResourcePattern,
+        added: BTreeSet<AclEntry>,
+        removed: BTreeSet<AclEntry>,
+    },
+    /// All credentials of the user after the change.
+    UserChanged {
+        name: String,
+        credentials: BTreeMap<ScramMechanism, ScramCredential>,
+    },
+    /// All quotas of the entity after the change.
+    QuotasChanged {
+        entity: QuotaEntity,
+        values: BTreeMap<QuotaKey, QuotaValue>,
+    },
+    /// All listeners of the broker. Without any, it has the default listener.
+    EndpointsChanged {
+        broker: BrokerId,
+        endpoints: Vec<Endpoint>,
+    },
 }
 
 crate::formats! {
@@ -144,6 +171,10 @@ crate::formats! {
         98 NextProducerId(i64),
         99 FeatureLevelSet(Level),
         100 GroupConfigsChanged { group: String, configs: BTreeMap<String, String> },
+        101 AclsChanged { pattern: ResourcePattern, added: BTreeSet<AclEntry>, removed: BTreeSet<AclEntry> },
+        102 UserChanged { name: String, credentials: BTreeMap<ScramMechanism, ScramCredential> },
+        103 QuotasChanged { entity: QuotaEntity, values: BTreeMap<QuotaKey, QuotaValue> },
+        104 EndpointsChanged { broker: BrokerId, endpoints: Vec<Endpoint> },
     }
 }
 
@@ -249,6 +280,29 @@ impl MetadataImage {
             }
             MetadataEvent::GroupConfigsChanged { group, configs } => {
                 self.group_configs.insert(group.clone(), configs.clone());
+            }
+            MetadataEvent::AclsChanged {
+                pattern,
+                added,
+                removed,
+            } => self.security.change_acls(pattern, added, removed),
+            MetadataEvent::UserChanged { name, credentials } if credentials.is_empty() => {
+                self.security.users.remove(name);
+            }
+            MetadataEvent::UserChanged { name, credentials } => {
+                (self.security.users).insert(name.clone(), credentials.clone());
+            }
+            MetadataEvent::QuotasChanged { entity, values } if values.is_empty() => {
+                self.security.quotas.remove(entity);
+            }
+            MetadataEvent::QuotasChanged { entity, values } => {
+                self.security.quotas.insert(entity.clone(), values.clone());
+            }
+            MetadataEvent::EndpointsChanged { broker, endpoints } if endpoints.is_empty() => {
+                self.security.endpoints.remove(broker);
+            }
+            MetadataEvent::EndpointsChanged { broker, endpoints } => {
+                self.security.endpoints.insert(*broker, endpoints.clone());
             }
         }
     }

@@ -111,7 +111,7 @@ mod tests {
         assert!(kept("leader.replication.throttled.rate").is_some());
         for name in [
             "ssl.keystore.location",
-            "max.connections.per.ip",
+            "metric.reporters",
             "num.quota.samples",
             "",
         ] {

@@ -48,6 +48,8 @@ impl Level {
     pub const JOURNAL: Level = Level(9);
     /// From here on `cleanup.policy` may include `compact`. Earlier programs would read it as `delete`.
     pub const COMPACTION: Level = Level(9);
+    /// From here on the metadata has ACLs, SCRAM users, client quotas and the listeners of brokers.
+    pub const SECURITY: Level = Level(9);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 }

@@ -7,6 +7,7 @@
 pub mod client;
 pub mod codec;
 pub mod config_key;
+pub mod connection_limits;
 pub mod cordon;
 mod digest;
 pub mod frame;
@@ -32,6 +33,7 @@ pub mod scrapers;
 pub mod secret;
 pub mod sections;
 pub mod secured;
+pub mod security;
 pub mod stored_image;
 pub mod stored_status;
 pub mod throttled_replicas;

@@ -10,7 +10,7 @@ use rkyv::{Archive, Deserialize, Place, Serialize};
 use rpds::RedBlackTreeMapSync;
 use std::borrow::Borrow;
 use std::fmt;
-use std::ops::{ControlFlow, Index};
+use std::ops::{ControlFlow, Index, RangeBounds};
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct Map<K: Ord, V>(RedBlackTreeMapSync<K, V>);
@@ -51,6 +51,25 @@ impl<K: Ord, V> Map<K, V> {
 
     pub fn keys(&self) -> impl ExactSizeIterator<Item = &K> {
         self.iter().map(|(key, _)| key)
+    }
+
+    /// The entries whose keys are in the range, in order.
+    ///
+    /// # Panics
+    /// If the range starts after its end.
+    pub fn range<Q: Ord + ?Sized, R: RangeBounds<Q>>(
+        &self,
+        range: R,
+    ) -> impl DoubleEndedIterator<Item = (&K, &V)>
+    where
+        K: Borrow<Q>,
+    {
+        self.0.range(range)
+    }
+
+    /// Whether both are copies of one map that neither has changed since. Takes constant time.
+    pub fn ptr_eq(&self, other: &Self) -> bool {
+        self.0.ptr_eq(&other.0)
     }
 
     /// The first key that is not before this one.

@@ -3,6 +3,9 @@
 //! One request frame gets one answer frame, in order, except `WatchMetadata`, after which the connection carries
 //! `MetadataUpdate` frames until it closes.
 
+mod error;
+
+pub use self::error::ControlError;
 use crate::codec::{self, CodecError, Format, Kind, Tag};
 use crate::frame::{META_GROUP, OFFSETS_GROUP};
 use crate::groups::parts::{GroupPage, PageStart};
@@ -19,6 +22,10 @@ use crate::partitions::{
 use crate::registration::RegistrationWithoutDisk;
 pub use crate::registration::{BrokerDisk, BrokerRegistration};
 use crate::replica_health::{DiskGeneration, PartitionHealth, ReplicaReports};
+use crate::security::acl::{Acl, AclFilter};
+use crate::security::quota::QuotaChange;
+use crate::security::scram::UserChange;
+use crate::security::{Endpoint, SecuritySummary};
 use crate::stored_image::{ImageV1, ImageV2};
 use crate::stored_status::{AsSections, OldStatus};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -146,6 +153,24 @@ pub enum Request {
     DescribeReplicaHealth(Option<Vec<(TopicId, u32)>>),
     /// As `LoadGroups`, for groups of any size. Answered by `Response::GroupPage`. Needs feature level 9.
     LoadGroupPage { shards: Vec<u32>, start: PageStart },
+    /// Answered by `Response::Done`, one result per ACL in order. This and the following need [`Level::SECURITY`].
+    CreateAcls(Vec<Acl>),
+    /// Answered by `Response::AclsDeleted`.
+    DeleteAcls(Vec<AclFilter>),
+    /// Answered by `Response::Done`, one result per change in order.
+    AlterUsers(Vec<UserChange>),
+    /// Answered by `Response::Done`, one result per change in order.
+    AlterQuotas {
+        changes: Vec<QuotaChange>,
+        validate_only: bool,
+    },
+    /// Replaces the listeners of a broker. Answered by `Response::Done` with one result.
+    SetEndpoints {
+        broker: RegisteredBroker,
+        endpoints: Vec<Endpoint>,
+    },
+    /// Answered by `Response::Security`: by any node, or only by the leader if `linearizable`.
+    DescribeSecurity { linearizable: bool },
 }
 
 crate::formats! {
@@ -187,6 +212,12 @@ crate::formats! {
         4 ReportReplicas(ReplicaReports),
         5 DescribeReplicaHealth(Option<Vec<(TopicId, u32)>>),
         6 LoadGroupPage { shards: Vec<u32>, start: PageStart },
+        7 CreateAcls(Vec<Acl>),
+        8 DeleteAcls(Vec<AclFilter>),
+        9 AlterUsers(Vec<UserChange>),
+        10 AlterQuotas { changes: Vec<QuotaChange>, validate_only: bool },
+        11 SetEndpoints { broker: RegisteredBroker, endpoints: Vec<Endpoint> },
+        12 DescribeSecurity { linearizable: bool },
     }
 }
 
@@ -230,6 +261,12 @@ impl Request {
             | Request::ReportDiskGeneration { .. }
             | Request::ReportReplicas(_)
             | Request::DescribeReplicaHealth(_)
+            | Request::CreateAcls(_)
+            | Request::DeleteAcls(_)
+            | Request::AlterUsers(_)
+            | Request::AlterQuotas { .. }
+            | Request::SetEndpoints { .. }
+            | Request::DescribeSecurity { .. }
             | Request::PartitionsFailed { .. } => META_GROUP,
         }
     }
@@ -278,6 +315,9 @@ pub enum Response {
     },
     ReplicaHealth(Vec<PartitionHealth>),
     GroupPage(GroupPage),
+    /// For each filter in order, the ACLs that it matched.
+    AclsDeleted(Vec<Result<Vec<Acl>, ControlError>>),
+    Security(SecuritySummary),
 }
 
 /// One member of a Raft group: a disk of a node, and where the node is.
@@ -357,6 +397,8 @@ crate::formats! {
         66 DiskChecked { is_older: bool },
         67 ReplicaHealth(Vec<PartitionHealth>),
         68 GroupPage(GroupPage),
+        69 AclsDeleted(Vec<Result<Vec<Acl>, ControlError>>),
+        70 Security(SecuritySummary),
     }
 }
 
@@ -560,6 +602,7 @@ pub struct NodeStatus {
     /// Of the controller's program.
     pub version: String,
     pub groups: Vec<RaftGroupStatus>,
+    /// Without its security state.
     #[rkyv(with = AsSections)]
     pub image: MetadataImage,
     /// Which commands may be in the log.
@@ -592,79 +635,4 @@ pub struct RaftGroupStatus {
     pub snapshot_age_ms: Option<u64>,
     /// Checksums over everything applied up to an index, for the last few: nodes that differ at an index have drifted apart.
     pub digests: Vec<(u64, u32)>,
-}
-
-/// Why a controller refused. The broker maps each to one Kafka error code, in one place.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ControlError {
-    #[error("not the leader of this Raft group")]
-    NotLeader { leader: Option<String> },
-    #[error("controller quorum unavailable: no majority responded in time")]
-    Unavailable,
-    #[error("topic already exists")]
-    TopicExists,
-    #[error("no such topic")]
-    UnknownTopic,
-    #[error("{0}")]
-    InvalidTopic(String),
-    #[error("{0}")]
-    InvalidPartitions(String),
-    #[error("{0}")]
-    InvalidReplicationFactor(String),
-    #[error("{0}")]
-    InvalidAssignment(String),
-    #[error("{0}")]
-    InvalidConfig(String),
-    #[error("{0}")]
-    InvalidRequest(String),
-    #[error("another live broker is registered under this id")]
-    DuplicateBroker,
-    #[error("stale broker epoch")]
-    StaleBrokerEpoch,
-    #[error("no broker is registered under this id")]
-    UnknownBroker,
-    #[error("the broker belongs to cluster {0}")]
-    WrongCluster(String),
-    #[error("stale coordinator epoch or group generation")]
-    FencedCommit,
-    #[error("the operation needs a higher feature level; see `millrace-controller features`")]
-    UnsupportedVersion,
-    #[error("no such group")]
-    UnknownGroup,
-    /// More would not fit what the control plane keeps.
-    #[error("{0}")]
-    LimitReached(String),
-    /// A program does not support the cluster's feature level, or one that it is to be raised to.
-    #[error("{0}")]
-    UnsupportedLevel(String),
-}
-
-impl ControlError {
-    /// The same error, without what it says: two programs may word that differently.
-    pub fn without_text(&self) -> ControlError {
-        let none = String::new;
-        match self {
-            ControlError::InvalidTopic(_) => ControlError::InvalidTopic(none()),
-            ControlError::InvalidPartitions(_) => ControlError::InvalidPartitions(none()),
-            ControlError::InvalidReplicationFactor(_) => {
-                ControlError::InvalidReplicationFactor(none())
-            }
-            ControlError::InvalidAssignment(_) => ControlError::InvalidAssignment(none()),
-            ControlError::InvalidConfig(_) => ControlError::InvalidConfig(none()),
-            ControlError::InvalidRequest(_) => ControlError::InvalidRequest(none()),
-            ControlError::WrongCluster(_) => ControlError::WrongCluster(none()),
-            ControlError::LimitReached(_) => ControlError::LimitReached(none()),
-            ControlError::UnsupportedLevel(_) => ControlError::UnsupportedLevel(none()),
-            ControlError::NotLeader { .. }
-            | ControlError::Unavailable
-            | ControlError::TopicExists
-            | ControlError::UnknownTopic
-            | ControlError::DuplicateBroker
-            | ControlError::StaleBrokerEpoch
-            | ControlError::UnknownBroker
-            | ControlError::FencedCommit
-            | ControlError::UnsupportedVersion
-            | ControlError::UnknownGroup => self.clone(),
-        }
-    }
 }

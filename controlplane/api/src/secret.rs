@@ -51,12 +51,7 @@ impl Secret {
         let failed = |error: io::Error| format!("cannot read the secret file {shown}: {error}");
         let file = File::open(path).map_err(failed)?;
         let mode = file.metadata().map_err(failed)?.permissions().mode();
-        if mode & 0o077 != 0 {
-            return Err(format!(
-                "other users have access to the secret file {shown} (mode {:o}): chmod 600 {shown}",
-                mode & 0o777
-            ));
-        }
+        check_private("secret file", path, mode)?;
         let mut bytes = Vec::new();
         file.take(SECRET_BYTES_MAX as u64 + 1)
             .read_to_end(&mut bytes)
@@ -108,6 +103,18 @@ impl Secret {
     }
 }
 
+/// Checks the mode of a file with a secret. The group may read it, because Kubernetes mounts secrets that way.
+pub fn check_private(what: &str, path: &Path, mode: u32) -> Result<(), String> {
+    let shown = path.display();
+    match mode & 0o037 {
+        0 => Ok(()),
+        _ => Err(format!(
+            "other users have access to the {what} {shown} (mode {:o}): chmod 600 {shown}",
+            mode & 0o777
+        )),
+    }
+}
+
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.key {
@@ -152,12 +159,13 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_long_and_its_owners_alone() {
-        let good = file("good", b"0123456789abcdef0123456789abcdef\n", 0o600);
+    fn a_secret_is_long_and_readable_by_its_owner_and_group_alone() {
+        let good = file("good", b"0123456789abcdef0123456789abcdef\n", 0o440);
         let secret = Secret::load(Some(&good)).unwrap();
         assert!(!format!("{secret:?}").contains("0123"));
         let cases = [
-            (file("open", &[7; 64], 0o640), "chmod 600"),
+            (file("open", &[7; 64], 0o604), "chmod 600"),
+            (file("writable", &[7; 64], 0o660), "chmod 600"),
             (file("short", b"short\n", 0o600), "holds 5 bytes"),
             (
                 file("long", &[7; SECRET_BYTES_MAX + 1], 0o600),

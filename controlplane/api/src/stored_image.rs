@@ -7,6 +7,7 @@ use crate::ids::{BrokerEpoch, BrokerId, Incarnation, LeaderEpoch, PartitionEpoch
 use crate::image::{BrokerRecord, CoordinatorRecord, MetadataImage, PartitionRecord, TopicRecord};
 use crate::level::{Level, Levels};
 use crate::sections::{SectionId, Sectioned, Sections};
+use crate::security::SecurityImage;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -19,6 +20,10 @@ const BROKER_CONFIGS: SectionId = SectionId::new(5, 1);
 const GROUP_CONFIGS: SectionId = SectionId::new(6, 1);
 const COORDINATORS: SectionId = SectionId::new(7, 1);
 const NEXT_PRODUCER_ID: SectionId = SectionId::new(8, 1);
+const ACLS: SectionId = SectionId::new(9, 1);
+const USERS: SectionId = SectionId::new(10, 1);
+const QUOTAS: SectionId = SectionId::new(11, 1);
+const ENDPOINTS: SectionId = SectionId::new(12, 1);
 
 crate::sectioned! { MetadataImage: 120 was [1 below 6: ImageV1, 2 below 9: ImageV2] }
 
@@ -39,6 +44,10 @@ impl Sectioned for MetadataImage {
         sections.put(GROUP_CONFIGS, &parts.group_configs);
         sections.put(COORDINATORS, &parts.coordinators);
         sections.put(NEXT_PRODUCER_ID, &parts.next_producer_id);
+        sections.put(ACLS, &self.security.acls);
+        sections.put(USERS, &self.security.users);
+        sections.put(QUOTAS, &self.security.quotas);
+        sections.put(ENDPOINTS, &self.security.endpoints);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
@@ -59,7 +68,16 @@ impl Sectioned for MetadataImage {
             next_producer_id: sections.take(NEXT_PRODUCER_ID)?,
             feature_level,
         };
-        Ok(parts.into())
+        let security = SecurityImage {
+            acls: sections.take(ACLS)?,
+            users: sections.take(USERS)?,
+            quotas: sections.take(QUOTAS)?,
+            endpoints: sections.take(ENDPOINTS)?,
+        };
+        Ok(MetadataImage {
+            security,
+            ..parts.into()
+        })
     }
 }
 
@@ -272,6 +290,7 @@ impl From<ImageV2> for MetadataImage {
             coordinators: stored.coordinators.into_iter().map(Into::into).collect(),
             next_producer_id: stored.next_producer_id,
             feature_level: stored.feature_level,
+            security: SecurityImage::default(),
         }
     }
 }

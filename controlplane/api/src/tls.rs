@@ -5,15 +5,14 @@
 //! are not resumed: connections are few and kept.
 
 mod exchange;
+pub mod pem;
 
 pub use exchange::KeyExchange;
 
-use crate::parse;
 use exchange::BrokerVerifier;
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::default_provider;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::version::TLS13;
@@ -21,9 +20,7 @@ use rustls::{
     AlertDescription, CertificateError, ClientConfig, Error, RootCertStore, ServerConfig,
 };
 use std::fmt;
-use std::fs::{self, File};
-use std::io::{self, Read};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -32,8 +29,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
-/// Certificates take a few KiB each.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The files are not looked at more often.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 /// A connection waits no longer for a disk, and is made with what was read before.
@@ -102,8 +97,7 @@ pub(crate) struct Configs {
     broker_client: Arc<ClientConfig>,
 }
 
-/// What tells a file from the one that stood there before: when it was written, how long it is, and which it is.
-type Stamps = [Option<(i64, i64, u64, u64)>; 3];
+type Stamps = [pem::Stamp; 3];
 
 impl Tls {
     /// The error is one line that names the file.
@@ -204,10 +198,7 @@ impl fmt::Debug for Tls {
 }
 
 fn stamps(files: &TlsFiles) -> Stamps {
-    files.all().map(|path| {
-        let file = fs::metadata(path).ok()?;
-        Some((file.mtime(), file.mtime_nsec(), file.size(), file.ino()))
-    })
+    files.all().map(pem::stamp)
 }
 
 /// What the files hold, once they were found to fit each other.
@@ -221,17 +212,9 @@ struct Material {
 
 impl Material {
     fn read(files: &TlsFiles) -> Result<Self, String> {
-        let chain = certificates(&files.cert)?;
-        let shown = files.key.display();
-        let key = PrivateKeyDer::from_pem_slice(&read_key(&files.key)?)
-            .map_err(|_| format!("the TLS key file {shown} holds no private key in PEM format (encrypted keys are not supported)"))?;
-        let mut roots = RootCertStore::empty();
-        for root in certificates(&files.ca)? {
-            roots.add(root).map_err(|error| {
-                let shown = files.ca.display();
-                format!("the TLS CA file {shown} contains an invalid certificate: {error}")
-            })?;
-        }
+        let chain = pem::certificates(&files.cert)?;
+        let key = pem::private_key(&files.key)?;
+        let roots = pem::roots(&files.ca, &pem::certificates(&files.ca)?)?;
         Ok(Material {
             files: files.clone(),
             chain,
@@ -315,46 +298,6 @@ impl Material {
     }
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let shown = path.display();
-    let certificates = CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>();
-    match certificates {
-        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        _ => Err(format!(
-            "the TLS file {shown} holds no certificate in PEM format"
-        )),
-    }
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, String> {
-    read_if(path, |_| Ok(()))
-}
-
-fn read_key(path: &Path) -> Result<Vec<u8>, String> {
-    let shown = path.display();
-    read_if(path, |mode| match mode & 0o077 {
-        0 => Ok(()),
-        _ => Err(format!(
-            "other users have access to the TLS key file {shown} (mode {:o}): chmod 600 {shown}",
-            mode & 0o777
-        )),
-    })
-}
-
-fn read_if(path: &Path, check: impl Fn(u32) -> Result<(), String>) -> Result<Vec<u8>, String> {
-    let failed = |error: io::Error| format!("cannot read the TLS file {}: {error}", path.display());
-    let file = File::open(path).map_err(failed)?;
-    check(file.metadata().map_err(failed)?.permissions().mode())?;
-    let mut bytes = Vec::new();
-    file.take(FILE_BYTES_MAX)
-        .read_to_end(&mut bytes)
-        .map_err(failed)?;
-    // In a chain that was concatenated from several files, each certificate may follow a byte order mark.
-    let text = parse::without_bom(&bytes);
-    let text = String::from_utf8_lossy(&text).replace('\u{feff}', "");
-    Ok(text.into_bytes())
-}
-
 /// The name that the certificate of whoever answers at `host:port` must have.
 pub(crate) fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
@@ -367,8 +310,12 @@ pub(crate) fn server_name(address: &str) -> io::Result<ServerName<'static>> {
 
 /// Why a TLS connection came to nothing, seen from this side, as far as it was for a reason of TLS.
 pub(crate) fn reason(error: &io::Error) -> Option<String> {
-    let error = error.get_ref()?.downcast_ref::<Error>()?;
-    Some(match error {
+    error.get_ref()?.downcast_ref::<Error>().map(describe)
+}
+
+/// One line about a failed handshake, in which "it" is the peer.
+pub fn describe(error: &Error) -> String {
+    match error {
         Error::InvalidMessage(_) => "it does not speak TLS".to_owned(),
         Error::PeerIncompatible(_) => "it does not speak TLS 1.3".to_owned(),
         Error::NoCertificatesPresented => "it presented no certificate".to_owned(),
@@ -392,5 +339,5 @@ pub(crate) fn reason(error: &io::Error) -> Option<String> {
         }
         Error::AlertReceived(alert) => format!("it rejected the TLS handshake ({alert:?})"),
         error => format!("TLS failed: {error}").replace('\n', " "),
-    })
+    }
 }

@@ -10,8 +10,9 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use crate::config_key::{
-    ConfigKey, boolean, double, int, level, list, long, never, replicas, string,
+    ConfigKey, address_counts, boolean, double, int, level, list, long, never, replicas, string,
 };
+use crate::connection_limits::split_listener_key;
 use crate::cordon::CORDONED_LOG_DIRS;
 use crate::kafka_settings;
 use crate::message::ControlError;
@@ -227,8 +228,14 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("Read rate of the background scrub, which checks stored data for corruption. 0 disables the scrub."),
     int("log.segment.bytes", "1073741824", 1 << 20, None)
         .documented("Default for the topic config segment.bytes."),
+    int("max.connection.creation.rate", "2147483647", 0, None)
+        .documented("Maximum number of new connections per second per broker; further ones wait. Set it for one listener with the prefix listener.name.<name in lower case>."),
     int("max.connections", "2147483647", 0, None)
-        .documented("Maximum number of client connections per broker; further connections are closed. The open file limit may allow fewer."),
+        .documented("Maximum number of client connections per broker; further connections are closed. The open file limit may allow fewer. Set it for one listener with the prefix listener.name.<name in lower case>."),
+    int("max.connections.per.ip", "2147483647", 0, None)
+        .documented("Maximum number of connections from one IP address per broker; further connections are closed. It can be 0 only if there are overrides."),
+    address_counts("max.connections.per.ip.overrides")
+        .documented("Values of max.connections.per.ip for single addresses, as in 10.0.0.1:100,10.0.0.2:200. Host names are not accepted."),
     int("max.decompressed.message.bytes", "2147483639", 1, None)
         .at_most(2_147_483_639)
         .documented("Default for the topic config of the same name."),
@@ -315,6 +322,11 @@ pub fn broker_key(name: &str) -> Option<&'static ConfigKey> {
         .or_else(kept)
 }
 
+/// The entry by which `listener.name.<listener>.<key>` is read, if that may be changed.
+pub fn listener_key(name: &str) -> Option<&'static ConfigKey> {
+    split_listener_key(name).and_then(|(_, key)| broker_key(key))
+}
+
 /// `Err` is the text for the client, worded as Kafka words it.
 pub fn check_topic_config(name: &str, value: &str) -> Result<(), String> {
     let key = topic_key(name).ok_or_else(|| format!("Unknown topic config name: {name}"))?;
@@ -324,8 +336,8 @@ pub fn check_topic_config(name: &str, value: &str) -> Result<(), String> {
 /// As [`check_topic_config`], for a broker's dynamic configuration.
 pub fn check_broker_config(name: &str, value: &str) -> Result<(), String> {
     let unknown = || format!("Cannot update these configs dynamically: [{name}]");
-    let key = broker_key(name).ok_or_else(unknown)?;
-    key.read(value).map(drop)
+    let key = broker_key(name).or_else(|| listener_key(name));
+    key.ok_or_else(unknown)?.read(value).map(drop)
 }
 
 /// `compression.type`: how batches are stored.

@@ -482,6 +482,7 @@ pub(super) fn image() -> MetadataImage {
         coordinators: vec![coordinator()],
         next_producer_id: 2_000,
         feature_level: Level(1),
+        security: Default::default(),
     }
 }
 

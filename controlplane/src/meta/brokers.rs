@@ -1,6 +1,6 @@
 //! Registration, fencing and shutdown of brokers, and the producer ids they hand out.
 
-use super::{Change, coordinators, election, replicas};
+use super::{Change, coordinators, election, replicas, security};
 use crate::command::RegisteredBroker;
 use control_api::cordon::CORDONED_LOG_DIRS;
 use control_api::ids::{BrokerEpoch, BrokerId};
@@ -38,6 +38,8 @@ pub(super) fn register(
         change.push(MetadataEvent::BrokerChanged(record));
     }
     if is_other_process {
+        // The new process may have other listeners, and publishes them before it is unfenced.
+        security::replace_endpoints(change, new.id, &[]);
         change.unpublished.forget_failures(new.id);
         change.integrity.forget_process(new.id);
         if change.image.feature_level >= Level::GROUPS {
@@ -107,6 +109,7 @@ pub(super) fn unregister(
             broker.id
         )));
     }
+    security::replace_endpoints(change, broker.id, &[]);
     change.push(MetadataEvent::BrokerRemoved(broker.id));
     if change.rules.cordons {
         uncordon(change, broker.id);

@@ -1,4 +1,4 @@
-//! The `meta` state machine: brokers, topics, partitions, configs, coordinators.
+//! The `meta` state machine: brokers, topics, partitions, configs, coordinators, security.
 //!
 //! Pure: no clock, no randomness, no I/O. A command at a log index turns the same state into the same state everywhere, and
 //! the events it answers with turn any copy of the image into the same image. Raft calls [`MetaState::apply`]; so may a
@@ -15,6 +15,7 @@ mod placement;
 mod reassignment;
 mod replicas;
 mod reports;
+mod security;
 mod stored;
 mod topics;
 mod unpublished;
@@ -33,6 +34,7 @@ use control_api::message::{ControlError, Response};
 use control_api::partitions::OngoingReassignment;
 use control_api::replica_health::PartitionHealth;
 use integrity::Integrity;
+use security::SecurityBytes;
 use std::collections::BTreeSet;
 use unpublished::{Partition, Unpublished};
 
@@ -44,6 +46,7 @@ pub struct MetaState {
     digest: u64,
     /// Of all topics together. Kept up to date and not stored either.
     partition_count: usize,
+    security_bytes: SecurityBytes,
     /// That this process has applied.
     elections: Elections,
     unpublished: Unpublished,
@@ -65,6 +68,7 @@ impl MetaState {
         MetaState {
             digest: image.digest(),
             partition_count: topics.map(|topic| topic.partitions.len()).sum(),
+            security_bytes: SecurityBytes::of(&image.security),
             elections: Elections::default(),
             unpublished: Unpublished::default(),
             integrity: Integrity::default(),
@@ -149,6 +153,7 @@ impl MetaState {
             elections: &mut self.elections,
             unpublished: &mut self.unpublished,
             integrity: &mut self.integrity,
+            security_bytes: &mut self.security_bytes,
             events: Vec::new(),
         };
         let response = match command {
@@ -228,6 +233,27 @@ impl MetaState {
                 or_error(reports::disk_generation(&mut change, *broker, *generation))
             }
             MetaCommand::ReportReplicas(all) => or_error(reports::apply(&mut change, all)),
+            MetaCommand::CreateAcls(acls) => {
+                Response::Done(security::create_acls(&mut change, acls))
+            }
+            MetaCommand::DeleteAcls(filters) => {
+                Response::AclsDeleted(security::delete_acls(&mut change, filters))
+            }
+            MetaCommand::AlterUsers(changes) => Response::Done(
+                changes
+                    .iter()
+                    .map(|one| security::alter_user(&mut change, one))
+                    .collect(),
+            ),
+            MetaCommand::AlterQuotas(changes) => Response::Done(
+                changes
+                    .iter()
+                    .map(|one| security::alter_quotas(&mut change, one))
+                    .collect(),
+            ),
+            MetaCommand::SetEndpoints { broker, endpoints } => {
+                done(security::set_endpoints(&mut change, *broker, endpoints))
+            }
         };
         let events = change.events;
         (response, events)
@@ -254,6 +280,7 @@ struct Change<'a> {
     elections: &'a mut Elections,
     unpublished: &'a mut Unpublished,
     integrity: &'a mut Integrity,
+    security_bytes: &'a mut SecurityBytes,
     events: Vec<MetadataEvent>,
 }
 
@@ -320,6 +347,10 @@ impl Change<'_> {
             | MetadataEvent::CoordinatorChanged { .. }
             | MetadataEvent::NextProducerId(_)
             | MetadataEvent::FeatureLevelSet(_)
+            | MetadataEvent::AclsChanged { .. }
+            | MetadataEvent::UserChanged { .. }
+            | MetadataEvent::QuotasChanged { .. }
+            | MetadataEvent::EndpointsChanged { .. }
             | MetadataEvent::GroupConfigsChanged { .. } => return 0,
         };
         let topic = self.image.topics.get(topic);

@@ -2,6 +2,7 @@
 
 mod placement;
 mod replicas;
+mod security;
 
 use super::*;
 use crate::command::{Command, RegisteredBroker};
@@ -56,8 +57,9 @@ impl Cluster {
         let digest = self.state.image().digest();
         assert_eq!(self.state.digest(), digest, "kept up with {command:?}");
         assert_eq!(self.copy_digest, digest, "by whoever has the events");
-        let counted = MetaState::of(self.copy.clone()).partition_count;
-        assert_eq!(self.state.partition_count, counted, "after {command:?}");
+        let counts = |state: &MetaState| (state.partition_count, state.security_bytes);
+        let counted = counts(&MetaState::of(self.copy.clone()));
+        assert_eq!(counts(&self.state), counted, "after {command:?}");
         assert_eq!(
             self.state.image(),
             &self.copy,

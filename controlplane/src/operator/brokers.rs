@@ -1,5 +1,6 @@
 //! The brokers as a table, and the removal of one.
 
+use super::security::listeners;
 use super::table::Table;
 use anyhow::{Context, bail};
 use control_api::client::ControlClient;
@@ -7,6 +8,7 @@ use control_api::cordon::is_cordoned;
 use control_api::ids::BrokerId;
 use control_api::image::{BrokerRecord, MetadataImage, PartitionRecord};
 use control_api::message::{Request, Response};
+use control_api::security::SecuritySummary;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +17,11 @@ use std::time::Duration;
 const ASK_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// `last_beats`: how long ago each was heard.
-pub(super) fn table(image: &MetadataImage, last_beats: &BTreeMap<i32, u64>) -> Table {
+pub(super) fn table(
+    image: &MetadataImage,
+    security: &SecuritySummary,
+    last_beats: &BTreeMap<i32, u64>,
+) -> Table {
     let mut table = Table::new(&[
         "broker",
         "address",
@@ -27,6 +33,7 @@ pub(super) fn table(image: &MetadataImage, last_beats: &BTreeMap<i32, u64>) -> T
         "leads",
         "replicas",
         "cordoned",
+        "listeners",
     ]);
     for broker in image.brokers.values() {
         let led = partitions(image).filter(|one| one.leader == Some(broker.id));
@@ -42,6 +49,7 @@ pub(super) fn table(image: &MetadataImage, last_beats: &BTreeMap<i32, u64>) -> T
             json!(led.count()),
             json!(held.count()),
             json!(is_cordoned(image, broker.id)),
+            json!(listeners(image, security, broker.id)),
         ]);
     }
     table

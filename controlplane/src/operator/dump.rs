@@ -12,6 +12,8 @@ use anyhow::{Context, bail};
 use control_api::codec::{self, Format};
 use control_api::message::OffsetSelection;
 use control_api::printable::Printable;
+use control_api::security::SecurityImage;
+use control_api::security::acl::Acl;
 use serde_json::json;
 use std::fmt::Debug;
 use std::fs::File;
@@ -170,6 +172,7 @@ impl<W: Write> Lines<'_, W> {
         for (group, configs) in image.group_configs.iter() {
             self.line("configs", None, &format!("of group {group} {configs:?}"))?;
         }
+        self.security(&image.security)?;
         for (shard, record) in image.coordinators.iter().enumerate() {
             self.line("coordinator", None, &format!("{shard} {record:?}"))?;
         }
@@ -178,6 +181,26 @@ impl<W: Write> Lines<'_, W> {
             None,
             &image.next_producer_id.to_string(),
         )
+    }
+
+    /// The `Debug` form of a credential, here and in commands, has no salt and no key.
+    fn security(&mut self, security: &SecurityImage) -> io::Result<()> {
+        for (broker, endpoints) in &security.endpoints {
+            for endpoint in endpoints {
+                self.line("listener", None, &format!("{endpoint} of broker {broker}"))?;
+            }
+        }
+        for (pattern, entry) in security.all_acls() {
+            let (pattern, entry) = (pattern.clone(), entry.clone());
+            self.line("acl", None, &Acl { pattern, entry }.to_string())?;
+        }
+        for (name, credentials) in security.users.iter() {
+            self.line("user", None, &format!("{name} {credentials:?}"))?;
+        }
+        for (entity, values) in security.quotas.iter() {
+            self.line("quota", None, &format!("{entity} {values:?}"))?;
+        }
+        Ok(())
     }
 
     fn offsets(&mut self, state: &OffsetsState) -> io::Result<()> {

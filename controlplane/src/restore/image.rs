@@ -87,6 +87,7 @@ fn raise(mut image: MetadataImage) -> Option<MetadataImage> {
     image.term = image.term.checked_add(TERM_MARGIN)?;
     image.next_producer_id = image.next_producer_id.checked_add(PRODUCER_ID_MARGIN)?;
     image.brokers.clear();
+    image.security.endpoints.clear();
     for coordinator in &mut image.coordinators {
         coordinator.owner = None;
         coordinator.epoch = coordinator.epoch.checked_add(EPOCH_MARGIN)?;
@@ -188,6 +189,14 @@ mod tests {
         let partitions = &restored.topics[&TOPIC].partitions;
         assert_eq!(partitions[0].in_sync, [BrokerId(1)]);
         assert_eq!(partitions[1].in_sync, []);
+    }
+
+    #[test]
+    fn acls_users_and_quotas_are_restored_and_endpoints_are_not() {
+        let mut image = crate::golden_tests::security::image();
+        let restored = with_margins(&image).unwrap();
+        image.security.endpoints.clear();
+        assert_eq!(restored.security, image.security);
     }
 
     #[test]

@@ -97,6 +97,15 @@ pub fn pin_to_cpu(index: usize) -> io::Result<()> {
     run_on(&only)
 }
 
+/// Leaves the calling thread about a tenth of a core that another thread also wants.
+pub fn lower_priority() -> io::Result<()> {
+    // SAFETY: no pointer is passed. On Linux, 0 is the calling thread.
+    match unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 10) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
 /// Lets the calling thread run wherever the process's first thread may.
 pub(crate) fn unpin() -> io::Result<()> {
     run_on(&cpus_of(std::process::id() as libc::pid_t)?)

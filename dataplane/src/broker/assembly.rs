@@ -15,6 +15,7 @@ use crate::partition::lease::Lease;
 use crate::partition::routes::ShardId;
 use crate::replica::failures::FailureHistory;
 use crate::replica::throttle::Throttles;
+use crate::security::Security;
 use crate::server::{Server, ServerParts, write_caching};
 use crate::shard::mesh::{Receiver, Sender, inbox};
 use crate::shard::message::{ControlMessage, Message};
@@ -51,6 +52,7 @@ pub struct Shape {
     pub write_caching: Option<bool>,
     /// Authenticates replication streams.
     pub secret: SecretSource,
+    pub security: Arc<Security>,
     /// The previous process on this data directory did not stop cleanly.
     pub is_unclean_restart: bool,
 }
@@ -126,7 +128,7 @@ impl<I: Io> Assembly<I> {
         let (peers, inboxes): (Vec<Sender<Message<I>>>, Vec<_>) =
             (0..shape.shards).map(|_| inbox()).unzip();
         let (control, from_shards) = inbox();
-        let lease = Lease::default();
+        let (lease, endpoints) = (Lease::default(), shape.security.endpoints());
         let opening = Arc::new(AtomicUsize::new(0));
         let common = Common {
             loads: (0..shape.shards).map(|_| AtomicUsize::new(0)).collect(),
@@ -153,6 +155,7 @@ impl<I: Io> Assembly<I> {
             shards: shards.collect(),
             link: LinkParts {
                 registration,
+                endpoints,
                 stored,
                 shards: peers,
                 inbox: from_shards,
@@ -168,11 +171,11 @@ impl<I: Io> Assembly<I> {
 
 impl<I: Io> ShardSeat<I> {
     /// Makes the shard and starts what runs beside it. It serves while the future is awaited, which ends when the broker stops.
-    /// `listener`: where clients come in, for the one shard that accepts them.
+    /// `sockets`: one for each of the broker's listeners, on the one shard that accepts clients.
     pub fn start(
         self,
         io: I,
-        listener: Option<I::Listener>,
+        sockets: Vec<I::Listener>,
     ) -> (Rc<Shard<I>>, impl Future<Output = ()> + use<I>) {
         let (id, common, inbox) = (self.id, self.common, self.inbox);
         let shape = common.shape;
@@ -229,6 +232,7 @@ impl<I: Io> ShardSeat<I> {
             log_shared,
             tail_buffers: shape.buffers - chunks,
             secret: shape.secret.clone(),
+            security: shape.security.clone(),
             is_unclean_restart: shape.is_unclean_restart,
         };
         let server = Server::new(ServerParts {
@@ -238,8 +242,8 @@ impl<I: Io> ShardSeat<I> {
             throttles: common.throttles,
             connections_idle_ms_max: shape.connections_idle_ms_max,
         });
-        if let Some(listener) = listener {
-            io.spawn(Rc::clone(&server).accept(listener, shape.connections_max));
+        if !sockets.is_empty() {
+            server.accept(sockets, shape.connections_max);
         }
         let shard = server.shard.clone();
         if let Some(wanted) = shape.write_caching.filter(|_| id.0 == 0) {

@@ -1,5 +1,6 @@
 //! `millrace-broker check`: validates the settings as the start does, inspects the host, and says what to change.
 
+use crate::broker::listeners::overlap;
 use crate::broker::config::{BrokerConfig, Settings};
 use crate::broker::data_directory;
 use crate::broker::kept_tails::try_memory;
@@ -69,8 +70,11 @@ pub fn run(settings: &Settings) -> anyhow::Result<()> {
         }
         None => {
             findings.push(Finding::new("settings", "valid", None));
-            findings.push(port("listen", config.listen));
-            findings.extend(config.metrics.map(|it| metrics_port(it, config.listen)));
+            let listeners = config.security.listeners.iter();
+            let bound: Vec<_> = listeners.map(|listener| listener.bind).collect();
+            let flag = config.listen_flag;
+            findings.extend(bound.iter().map(|address| port(flag, *address)));
+            findings.extend(config.metrics.map(|it| metrics_port(it, flag, &bound)));
         }
     }
     for finding in &findings {
@@ -241,14 +245,9 @@ fn open_stored_files(data: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn metrics_port(metrics: SocketAddr, listen: SocketAddr) -> Finding {
-    let covers = |wide: SocketAddr, other: SocketAddr| {
-        wide.ip().is_unspecified() && (wide.is_ipv6() || other.is_ipv4())
-    };
-    let same_host =
-        metrics.ip() == listen.ip() || covers(metrics, listen) || covers(listen, metrics);
-    if same_host && metrics.port() == listen.port() && metrics.port() != 0 {
-        let state = format!("--listen also uses port {}", listen.port());
+fn metrics_port(metrics: SocketAddr, flag: &str, listeners: &[SocketAddr]) -> Finding {
+    if listeners.iter().any(|it| overlap(metrics, *it)) {
+        let state = format!("--{flag} also uses port {}", metrics.port());
         return Finding::fatal("metrics", state, "give --metrics a port of its own");
     }
     port("metrics", metrics)

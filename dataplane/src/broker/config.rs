@@ -1,6 +1,9 @@
 //! The broker's settings, and the checks that involve several of them. The doc comments of [`Settings`] are the help text.
 
+use super::listeners::{self, ListenerSettings, address};
+use super::secure::SecuritySettings;
 use crate::log::limits::SPARE_BYTES_MAX;
+use crate::security::Security;
 use anyhow::{Context, bail};
 use clap::Args;
 use clap::builder::BoolishValueParser;
@@ -9,6 +12,7 @@ use control_api::secured::Credentials;
 use control_api::tls::TlsFiles;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 // All are global and optional, so that `check` takes any of them. A doc comment here would become the help text of the command.
 #[derive(Args, Debug, Clone)]
@@ -116,15 +120,19 @@ pub struct Settings {
     /// Rack or availability zone of this broker, like Kafka's broker.rack
     #[arg(long, global = true, env = "MILLRACE_RACK")]
     pub rack: Option<String>,
+    #[command(flatten)]
+    listeners: ListenerSettings,
+    #[command(flatten)]
+    security: SecuritySettings,
 }
 
 /// The settings in force.
 #[derive(Debug, Clone)]
 pub struct BrokerConfig {
     pub id: i32,
-    pub listen: SocketAddr,
-    pub advertise_host: String,
-    pub advertise_port: u16,
+    pub security: Arc<Security>,
+    /// The flag that the listeners' addresses come from, without its dashes.
+    pub listen_flag: &'static str,
     pub metrics: Option<SocketAddr>,
     pub controllers: Vec<String>,
     pub credentials: Credentials,
@@ -189,9 +197,8 @@ impl Settings {
     pub(super) fn resolve_partial(&self) -> anyhow::Result<BrokerConfig> {
         let controllers = Addresses::concat(&self.controllers);
         let credentials = self.credentials(&controllers).map_err(anyhow::Error::msg)?;
-        let listen = address("--listen", &self.listen)?;
         let metrics = self.metrics.as_deref().map(|it| address("--metrics", it));
-        let (advertise_host, advertise_port) = advertised(self.advertise.as_deref(), &self.listen)?;
+        let plan = listeners::plan(&self.listeners, &self.listen, self.advertise.as_deref())?;
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
         let shards = self.shards.unwrap_or(cores.min(SHARDS_MAX));
         let tail_mib_min = shards * TAIL_MIB_PER_SHARD_MIN;
@@ -203,9 +210,8 @@ impl Settings {
         }
         Ok(BrokerConfig {
             id: self.id.unwrap_or_default(),
-            listen,
-            advertise_host,
-            advertise_port,
+            listen_flag: plan.flag,
+            security: Arc::new(self.security.load(plan, credentials.secret())?),
             metrics: metrics.transpose()?,
             controllers,
             credentials,
@@ -244,46 +250,6 @@ impl Settings {
         credentials.check_addresses(controllers.iter().map(String::as_str))?;
         Ok(credentials)
     }
-}
-
-fn address(flag: &str, text: &str) -> anyhow::Result<SocketAddr> {
-    use std::net::ToSocketAddrs;
-    let unresolved = || format!("cannot resolve {flag} {text}");
-    let mut addresses = text.to_socket_addrs().with_context(unresolved)?;
-    addresses.next().with_context(unresolved)
-}
-
-/// The host and port that clients are given. A wildcard address would lead each client to its own host.
-fn advertised(advertise: Option<&str>, listen: &str) -> anyhow::Result<(String, u16)> {
-    let text = advertise.unwrap_or(listen);
-    let parts = text.rsplit_once(':').and_then(|(host, port)| {
-        let host = host.trim_matches(['[', ']']);
-        let port = port.parse::<u16>().ok()?;
-        (port > 0 && !is_wildcard(host)).then(|| (host.to_owned(), port))
-    });
-    parts.with_context(|| match advertise {
-        Some(_) => format!(
-            "--advertise must not be {text}: clients cannot connect to a wildcard address. Use a name or address of this host"
-        ),
-        None => format!(
-            "--advertise is missing: clients cannot connect to the listen address {text}. Set it to HOST:PORT with a name or address of this host"
-        ),
-    })
-}
-
-/// Whether an address is that of every interface, in whatever way it is written. Names are not looked up: they are the clients'.
-fn is_wildcard(host: &str) -> bool {
-    use std::net::{IpAddr, ToSocketAddrs};
-    if let Ok(address) = host.parse::<IpAddr>() {
-        return address.to_canonical().is_unspecified();
-    }
-    // Short forms such as 0 or 0x0.
-    let is_number = |character: char| character.is_ascii_hexdigit() || ".xX".contains(character);
-    host.starts_with(|first: char| first.is_ascii_digit())
-        && host.chars().all(is_number)
-        && (host, 0)
-            .to_socket_addrs()
-            .is_ok_and(|mut addresses| addresses.any(|address| address.ip().is_unspecified()))
 }
 
 #[cfg(test)]
@@ -340,7 +306,10 @@ mod tests {
         let advertised = |listen: &str, advertise: Option<&str>| {
             let mut flags = vec!["--listen", listen];
             flags.extend(advertise.into_iter().flat_map(|it| ["--advertise", it]));
-            resolve(&flags).map(|config| (config.advertise_host, config.advertise_port))
+            resolve(&flags).map(|config| {
+                let listener = config.security.registered();
+                (listener.host.clone(), listener.port)
+            })
         };
         let wildcards = [
             "0.0.0.0:9092",

@@ -9,7 +9,9 @@ pub mod data_directory;
 mod host_memory;
 pub mod http;
 mod kept_tails;
+mod listeners;
 mod lock_guard;
+mod secure;
 pub mod smoke;
 mod tail_size;
 mod tail_watch;
@@ -29,6 +31,7 @@ use crate::log::limits::{JOURNAL_ACTIVE_LOGS_MIN, STAGED_MS_MAX};
 use crate::metrics::Metrics;
 use crate::metrics::sends::SendReporter;
 use crate::partition::routes::ShardId;
+use crate::security::Listener;
 use crate::shard::mesh::Sender;
 use crate::shard::message::ControlMessage;
 use crate::shard::unverified::UNVERIFIED_FILE;
@@ -44,9 +47,8 @@ use ring::signals::Termination;
 use ring::{PoolFile, Ring, RingConfig};
 use std::fs::File;
 use std::io::{self, Read};
-use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -85,6 +87,7 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
     }
     let stored = load_image(&config.data)?.unwrap_or_default();
     let metrics = Metrics::new().context("cannot register the metrics")?;
+    secure::start(&config.security, &metrics)?;
     let link_metrics =
         LinkMetrics::new(&metrics.registry).context("cannot register the metrics")?;
     let controllers = Controllers {
@@ -137,7 +140,7 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
     // Nobody has appended anything yet.
     let threads = started.inspect_err(|_| tails.iter().for_each(KeptTails::remove))?;
     give_back_freed_memory()?;
-    tracing::info!(id = config.id, build = BUILD, listen = %config.listen, shards = config.shards, "broker started");
+    tracing::info!(id = config.id, build = BUILD, listen = %config.security.registered().bind, listeners = config.security.described.get("listeners"), shards = config.shards, "broker started");
     let serve = async { Link::run(TokioDoor::open(controllers), link).await };
     let ended = tokio::task::LocalSet::new().block_on(&runtime, serve);
     for thread in threads {
@@ -205,6 +208,7 @@ fn shape(
         connections_idle_ms_max: config.connections_idle_ms_max,
         write_caching: config.write_caching,
         secret: config.credentials.secret().clone(),
+        security: config.security.clone(),
         is_unclean_restart,
     }
 }
@@ -226,8 +230,8 @@ fn registration(
     Ok(BrokerRegistration {
         id: BrokerId(config.id),
         incarnation: Incarnation(incarnation),
-        host: config.advertise_host.clone(),
-        port: config.advertise_port,
+        host: config.security.registered().host.clone(),
+        port: config.security.registered().port,
         rack: config.rack.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cluster_id: stored.cluster_id.clone(),
@@ -287,7 +291,11 @@ fn start_shards(
     for seat in seats {
         let thread = thread::Builder::new().name(format!("shard-{}", seat.id.0));
         let shard = ShardThread {
-            listen: (seat.id.0 == 0).then_some(config.listen),
+            listeners: match seat.id.0 {
+                0 => config.security.listeners.clone(),
+                _ => Vec::new(),
+            },
+            listen_flag: config.listen_flag,
             buffers: buffers_of_shard(config),
             extra_buffers: extra_buffers_of_shard(config),
             tail_dir: places.tails.and(config.tail_dir.clone()),
@@ -324,7 +332,8 @@ struct Places<'a> {
 struct ShardThread {
     seat: ShardSeat<RingIo>,
     /// Where clients come in, if they do so here.
-    listen: Option<SocketAddr>,
+    listeners: Vec<Arc<Listener>>,
+    listen_flag: &'static str,
     buffers: usize,
     extra_buffers: usize,
     /// Where `pool_file` is.
@@ -369,13 +378,12 @@ impl ShardThread {
                 "the memlock limit is too low to register buffers, so writes use more CPU; set LimitMEMLOCK=infinity or `ulimit -l unlimited`"
             );
         }
-        let listen = |address| {
-            let listener = ring.listen(address, LISTEN_BACKLOG);
-            listener.context("--listen")
-        };
-        let listener = self.listen.map(listen).transpose()?;
+        let sockets = self.listeners.iter();
+        let sockets = sockets.map(|listener| ring.listen(listener.bind, LISTEN_BACKLOG));
+        let sockets = sockets.collect::<Result<_, _>>();
+        let sockets = sockets.with_context(|| format!("--{}", self.listen_flag))?;
         let io = RingIo::new(ring.clone());
-        let (shard, serving) = self.seat.start(io.clone(), listener);
+        let (shard, serving) = self.seat.start(io.clone(), sockets);
         if let Some(tail) = self.listed_tail {
             tail_watch::start(&shard, tail, self.tails_removed);
         }

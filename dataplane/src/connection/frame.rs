@@ -10,8 +10,11 @@
 //! received straight into it. Behind a large frame another one is expected: its length is received alone, because what a burst
 //! leaves in receive buffers would have to be copied out of them.
 
+mod decrypted;
+
 use crate::connection::frame_memory::{LargeBuffer, SharedRecords};
 use crate::connection::sender_watch::SenderWatch;
+use crate::connection::stream::Stream;
 use crate::io::{Buffer, Charge, Instant, Io, Slice};
 use crate::limits::*;
 use crate::task::pace;
@@ -26,6 +29,10 @@ pub use crate::connection::frame_memory::FrameMemory;
 pub enum FrameError {
     #[error(transparent)]
     BadLength(#[from] wire::FrameError),
+    #[error(
+        "the peer sent a TLS handshake to a plaintext listener: set its security.protocol to PLAINTEXT or SASL_PLAINTEXT, or use another listener"
+    )]
+    UnexpectedTls,
     #[error("the connection closed in the middle of a frame")]
     Truncated,
     #[error("a frame arrived too slowly while other connections were waiting for memory")]
@@ -163,11 +170,13 @@ impl Frame {
     }
 }
 
-/// Reads frames off one socket.
+/// Reads frames off one stream.
 pub struct FrameReader<I: Io> {
     io: I,
-    socket: I::Socket,
+    stream: Stream<I>,
     memory: Rc<FrameMemory>,
+    /// A longer frame ends the connection.
+    bytes_max: usize,
     /// What was copied out of the receive buffers; comes before `pieces`.
     head: Vec<u8>,
     /// Bytes of `head` that were taken already.
@@ -187,14 +196,19 @@ pub struct FrameReader<I: Io> {
     copied: Option<Charge>,
     spare_pieces: Vec<Slice>,
     spare_head: Vec<u8>,
+    /// With TLS: the unfinished frame, unless it is small or large.
+    decrypting: Option<LargeBuffer>,
+    /// With TLS: a read that cannot be resumed is under way, or was dropped.
+    is_interrupted: bool,
 }
 
 impl<I: Io> FrameReader<I> {
-    pub fn new(io: I, socket: I::Socket, memory: Rc<FrameMemory>) -> Self {
+    pub fn new(io: I, stream: Stream<I>, memory: Rc<FrameMemory>) -> Self {
         FrameReader {
             io,
-            socket,
+            stream,
             memory,
+            bytes_max: FRAME_BYTES_MAX,
             head: Vec::new(),
             head_taken: 0,
             pieces: VecDeque::new(),
@@ -206,11 +220,21 @@ impl<I: Io> FrameReader<I> {
             copied: None,
             spare_pieces: Vec::new(),
             spare_head: Vec::new(),
+            decrypting: None,
+            is_interrupted: false,
         }
+    }
+
+    /// Limits the length of the frames that follow. `None` restores [`FRAME_BYTES_MAX`].
+    pub fn limit_frames(&mut self, bytes_max: Option<usize>) {
+        self.bytes_max = bytes_max.map_or(FRAME_BYTES_MAX, |bytes| bytes.min(FRAME_BYTES_MAX));
     }
 
     /// The next frame, or `None` when the client closed the connection between frames.
     pub async fn next(&mut self) -> Result<Option<Frame>, FrameError> {
+        if let Some(session) = self.stream.tls.clone() {
+            return self.next_decrypted(&session).await;
+        }
         if self.expects_large && !self.receive_prefix().await? {
             return Ok(None);
         }
@@ -275,7 +299,8 @@ impl<I: Io> FrameReader<I> {
     pub fn release_buffers(&mut self) {
         let bytes: usize = self.pieces.iter().map(|piece| piece.len()).sum();
         self.available -= bytes;
-        self.io.give_back(&self.socket, self.pieces.drain(..));
+        self.io
+            .give_back(self.stream.socket(), self.pieces.drain(..));
     }
 
     /// Whether a frame of this size must not be read now, because it would be stuck in the receive buffers if it had to wait.
@@ -300,7 +325,7 @@ impl<I: Io> FrameReader<I> {
         if self.head.len() == self.head_taken
             && let Some(prefix) = self.pieces.front().and_then(|piece| piece.first_chunk())
         {
-            return Ok(Some(wire::frame_length(*prefix, FRAME_BYTES_MAX)?));
+            return self.frame_length(*prefix).map(Some);
         }
         let mut prefix = [0; 4];
         let pieces = self.pieces.iter().flat_map(|piece| piece.iter());
@@ -309,7 +334,15 @@ impl<I: Io> FrameReader<I> {
             .iter_mut()
             .zip(bytes)
             .for_each(|(to, from)| *to = *from);
-        Ok(Some(wire::frame_length(prefix, FRAME_BYTES_MAX)?))
+        self.frame_length(prefix).map(Some)
+    }
+
+    fn frame_length(&self, prefix: [u8; 4]) -> Result<usize, FrameError> {
+        wire::frame_length(prefix, self.bytes_max).map_err(|error| match prefix {
+            // The header of a TLS handshake record.
+            [22, 3, ..] => FrameError::UnexpectedTls,
+            _ => error.into(),
+        })
     }
 
     /// Receives the length of the next frame and no byte behind it; false at the end of the stream.
@@ -322,7 +355,9 @@ impl<I: Io> FrameReader<I> {
         let mut buffer = buffer.ok_or(FrameError::NoMemory(PREFIX_BYTES))?;
         let cleared = buffer.clear();
         assert!(cleared, "the length prefix buffer is still referenced");
-        let receiving = self.io.receive_into(&self.socket, buffer, PREFIX_BYTES);
+        let receiving = self
+            .io
+            .receive_into(self.stream.socket(), buffer, PREFIX_BYTES);
         let (received, buffer) = receiving.await;
         match received? {
             0 => return Ok(false),
@@ -341,7 +376,7 @@ impl<I: Io> FrameReader<I> {
     /// Receives once more; false at the end of the stream.
     async fn receive(&mut self, held_bytes: usize) -> Result<bool, FrameError> {
         let held = HeldBytes::new(&self.memory, held_bytes);
-        let (received, waited) = pace::with_waits(self.io.receive(&self.socket)).await;
+        let (received, waited) = pace::with_waits(self.io.receive(self.stream.socket())).await;
         self.turns += waited;
         drop(held);
         let slice = received?;
@@ -467,9 +502,9 @@ impl<I: Io> FrameReader<I> {
                 .charge_step(&self.io, &mut own, uncharged + step)
                 .await;
             uncharged = 0;
-            let receiving = self.io.receive_into(&self.socket, buffer, step);
+            let receiving = self.stream.receive_into(&self.io, buffer, step);
             let is_contended = || self.memory.is_contended(&own);
-            let watched = sender.receive(&self.io, &self.socket, is_contended, receiving);
+            let watched = sender.receive(&self.io, self.stream.socket(), is_contended, receiving);
             let (received, buffer) = watched.await.ok_or(FrameError::Stalled)?;
             own.buffer = Some(buffer);
             if received? < step {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! held          unfinished frames where they were received, few enough that most receive buffers remain for others
-//! unfinished    the same, copied out; a frame that finds no room here is received as a large one
+//! unfinished    the same, copied out, and decrypted frames until they are handled; a frame that finds no room here is received as a large one
 //! large         frames counted as they arrive; the reserve is for one of them, which can so always be finished
 //! pinned        whole frames that wait, and batches on their way to another shard, where they were received
 //! parked        whole frames that wait, copied out
@@ -19,12 +19,17 @@
 //! Some of it stays mapped and goes from frame to frame. To map memory, to unmap it, and to touch a page of it for the first time takes
 //! a lock that the threads of all shards share: a flood of frames with memory of their own would keep every shard waiting for it.
 
+use crate::connection::tls::memory::TlsMemory;
 use crate::io::{BLOCK_BYTES, Buffer, Charge, Io, MemoryBudget, Pool, Slice};
 use crate::limits::*;
 use crate::task::line::Line;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
+
+/// Buffers that stay mapped for decrypted frames of up to this size. Longer frames use those for moved frames.
+const DECRYPTED_BUFFER_BYTES: usize = 32 * 1024;
+const DECRYPTED_BUFFERS: usize = 128;
 
 /// What one shard's connections may hold for their frames.
 pub struct FrameMemory {
@@ -51,6 +56,9 @@ pub struct FrameMemory {
     /// Buffers that stay mapped.
     large_buffers: Option<Pool>,
     moved_buffers: Option<Pool>,
+    /// Mapped for the first TLS frame that needs it.
+    decrypted_buffers: OnceCell<Option<Pool>>,
+    pub(super) tls: TlsMemory,
 }
 
 /// Memory that is one frame's own.
@@ -104,6 +112,8 @@ impl FrameMemory {
             small: RefCell::default(),
             large_buffers: Pool::new(LARGE_FRAME_BUFFER_BYTES, LARGE_FRAME_BUFFERS).ok(),
             moved_buffers: Pool::new(MOVED_FRAME_BUFFER_BYTES, MOVED_FRAME_BUFFERS).ok(),
+            decrypted_buffers: OnceCell::new(),
+            tls: TlsMemory::default(),
         }
     }
 
@@ -147,6 +157,11 @@ impl FrameMemory {
             &self.recompressed,
         ];
         budgets.into_iter().map(MemoryBudget::charged).sum()
+    }
+
+    /// Bytes of the buffers in which TLS records are being sent or received.
+    pub fn tls_bytes(&self) -> usize {
+        self.tls.charged()
     }
 
     /// A charge for so many receive buffers that are kept from others for long.
@@ -211,6 +226,17 @@ impl FrameMemory {
     /// A charge for a whole frame of which the start moves into its connection's own memory.
     pub(crate) fn charge_unfinished(&self, bytes: usize) -> Option<Charge> {
         self.unfinished.try_charge(bytes)
+    }
+
+    /// A buffer to decrypt a frame into, if there is room.
+    pub(super) fn decrypted(&self, bytes: usize) -> Option<LargeBuffer> {
+        let charge = self.charge_unfinished(bytes.next_multiple_of(BLOCK_BYTES))?;
+        let map = || Pool::new(DECRYPTED_BUFFER_BYTES, DECRYPTED_BUFFERS).ok();
+        let small = (bytes <= DECRYPTED_BUFFER_BYTES)
+            .then(|| self.decrypted_buffers.get_or_init(map).as_ref()?.take());
+        let buffer =
+            (small.flatten()).or_else(|| take_or_map(self.moved_buffers.as_ref(), bytes))?;
+        Some(self.own(buffer, charge))
     }
 
     /// A charge for the copy of a request, unless there is no room or others wait for some.

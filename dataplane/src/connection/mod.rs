@@ -3,4 +3,7 @@
 pub mod frame;
 pub mod frame_memory;
 pub mod outbox;
+pub mod peer;
 mod sender_watch;
+pub mod stream;
+mod tls;

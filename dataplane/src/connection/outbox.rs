@@ -72,6 +72,13 @@ impl<R> Outbox<R> {
         false
     }
 
+    /// Waits until every response was sent, or the connection is broken.
+    pub async fn drained(&self) {
+        while !self.broken.get() && self.bytes.get() > 0 {
+            self.changed.changed_since(self.changed.generation()).await;
+        }
+    }
+
     pub fn has_room(&self) -> bool {
         !self.broken.get()
             && self.queue.borrow().len() < PENDING_RESPONSES_MAX
@@ -106,6 +113,11 @@ impl<R> Outbox<R> {
         };
         let answered = answer(oldest)?;
         Ok(if answered { queue.pop_front() } else { None })
+    }
+
+    /// Changes the newest request, unless none waits.
+    pub fn with_newest<T>(&self, change: impl FnOnce(&mut R) -> T) -> Option<T> {
+        self.queue.borrow_mut().back_mut().map(change)
     }
 
     /// Visits the requests that wait, oldest first.

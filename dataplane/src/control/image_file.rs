@@ -5,9 +5,12 @@ use control_api::image::MetadataImage;
 use control_api::legacy::decode_any_image;
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 const FILE: &str = "metadata.image";
+/// The image holds SCRAM keys, so only the owner may read it.
+const MODE: u32 = 0o600;
 
 /// Why a file's bytes are no image.
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +60,13 @@ pub fn encode_image(image: &MetadataImage) -> Vec<u8> {
 /// Replaces the stored image as one step.
 pub(super) fn store_image(data: &Path, image: &MetadataImage) -> io::Result<()> {
     let temporary = data.join("metadata.image.tmp");
-    let mut file = File::create(&temporary)?;
+    let mut options = File::options();
+    options.write(true).create(true).truncate(true).mode(MODE);
+    let mut file = options.open(&temporary)?;
+    // A file that an earlier release left behind has another mode.
+    if file.metadata()?.permissions().mode() & 0o077 != 0 {
+        file.set_permissions(fs::Permissions::from_mode(MODE))?;
+    }
     file.write_all(&encode_image(image))?;
     file.sync_all()?;
     fs::rename(&temporary, data.join(FILE))?;

@@ -19,6 +19,7 @@ use control_api::ids::{Position, RegisteredBroker, TopicId};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{BrokerHeartbeat, BrokerRegistration, ControlError, Request, Response};
+use control_api::security::Endpoint;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -32,6 +33,8 @@ const OPENING_WAIT_MS_MAX: u64 = 30_000;
 /// What a broker's link is started with.
 pub struct LinkParts<I: Io> {
     pub registration: BrokerRegistration,
+    /// The advertised listeners. Empty for the single listener `PLAINTEXT` at the registration's address.
+    pub endpoints: Vec<Endpoint>,
     /// The image that was on disk at the start.
     pub stored: MetadataImage,
     pub shards: Vec<Sender<Message<I>>>,
@@ -45,6 +48,7 @@ pub struct LinkParts<I: Io> {
 pub struct Link<D: Door> {
     door: D,
     registration: BrokerRegistration,
+    endpoints: Vec<Endpoint>,
     machine: RefCell<Machine>,
     checkpointer: Checkpointer,
     shards: Vec<Sender<Message<D::Io>>>,
@@ -79,6 +83,7 @@ impl<D: Door> Link<D> {
         let link = Rc::new(Link {
             door,
             registration: parts.registration,
+            endpoints: parts.endpoints,
             machine: RefCell::new(machine),
             checkpointer,
             shards: parts.shards,
@@ -172,14 +177,11 @@ impl<D: Door> Link<D> {
         self.door.speak_at(level);
         let request = Request::RegisterBroker(self.registration.clone());
         let answer = match self.door.call(request).await {
-            Ok(Response::Registered { epoch, .. }) if level >= Level::REPLICA_REPORTS => {
+            Ok(Response::Registered { epoch, .. }) => {
                 let id = self.registration.id;
-                let checked = self
-                    .checkpointer
-                    .check(&self.door, RegisteredBroker { id, epoch });
-                checked.await.map(|()| epoch)
+                let completed = self.complete_registration(RegisteredBroker { id, epoch }, level);
+                completed.await.map(|()| epoch)
             }
-            Ok(Response::Registered { epoch, .. }) => Ok(epoch),
             other => Err(failure(other)),
         };
         let has_said_all = answer.is_ok() && level >= Level::DISKS;
@@ -187,6 +189,32 @@ impl<D: Door> Link<D> {
         if has_said_all && !self.metrics.is_ahead() {
             self.mark_disk(true).await;
         }
+    }
+
+    /// The steps that later feature levels add to a registration. The broker is unfenced only after all of them.
+    async fn complete_registration(
+        &self,
+        broker: RegisteredBroker,
+        level: Level,
+    ) -> Result<(), Failure> {
+        if level >= Level::REPLICA_REPORTS {
+            self.checkpointer.check(&self.door, broker).await?;
+        }
+        if self.endpoints.is_empty() {
+            return Ok(());
+        }
+        if level >= Level::SECURITY {
+            let endpoints = self.endpoints.clone();
+            let request = Request::SetEndpoints { broker, endpoints };
+            self.door.call(request).await?;
+        } else if level >= Level::FIRST {
+            tracing::warn!(
+                %level,
+                "the cluster's feature level is below {}, so other brokers do not learn of this broker's listeners; raise it with `millrace-controller features --raise`",
+                Level::SECURITY
+            );
+        }
+        Ok(())
     }
 
     async fn tell_failures(

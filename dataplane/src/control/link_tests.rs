@@ -158,6 +158,7 @@ fn start_link(
                 levels: Levels::supported(),
                 disk: None,
             },
+            endpoints: Vec::new(),
             stored: MetadataImage::default(),
             shards: vec![shard],
             inbox,

@@ -54,6 +54,10 @@ pub(super) fn check_event(ours: &MetadataImage, event: &MetadataEvent) -> Checke
         | MetadataEvent::TopicDeleted(_)
         | MetadataEvent::TopicConfigsChanged { .. }
         | MetadataEvent::BrokerConfigsChanged { .. }
+        | MetadataEvent::AclsChanged { .. }
+        | MetadataEvent::UserChanged { .. }
+        | MetadataEvent::QuotasChanged { .. }
+        | MetadataEvent::EndpointsChanged { .. }
         | MetadataEvent::GroupConfigsChanged { .. } => Ok(()),
     }
 }
@@ -82,7 +86,7 @@ pub(super) fn check_snapshot(ours: &MetadataImage, theirs: &MetadataImage) -> Ch
     brokers.try_for_each(|record| check_broker(ours, record))
 }
 
-/// Checks that a snapshot still has every topic and config of `ours`. A later state may lack them, so a failure is evidence only
+/// Checks that a snapshot still has every topic, config, ACL, user and quota of `ours`. A later state may lack them, so a failure is evidence only
 /// when the broker already has another reason to distrust the snapshot.
 pub(super) fn check_nothing_missing(ours: &MetadataImage, theirs: &MetadataImage) -> Checked {
     for known in ours.topics.values() {
@@ -96,6 +100,11 @@ pub(super) fn check_nothing_missing(ours: &MetadataImage, theirs: &MetadataImage
             }
             Some(_) => {}
         }
+    }
+    // Controllers that have lost a deletion would grant access again.
+    let (known, new) = (&ours.security, &theirs.security);
+    if (&known.acls, &known.users, &known.quotas) != (&new.acls, &new.users, &new.quotas) {
+        return Err("they have different ACLs, users or quotas".to_owned());
     }
     match ours.broker_configs == theirs.broker_configs {
         true => Ok(()),

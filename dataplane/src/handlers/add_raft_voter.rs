@@ -23,7 +23,7 @@ pub(crate) async fn handle<I: Io>(
     request: &AddRaftVoterRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let (error_code, message) = match add(shard, request).await {
+    let (error_code, message) = match add(shard, context, request).await {
         Ok(()) => (ErrorCode::None, None),
         Err((code, message)) => (code, Some(message)),
     };
@@ -39,8 +39,10 @@ pub(crate) async fn handle<I: Io>(
 
 async fn add<I: Io>(
     shard: &Shard<I>,
+    context: &RequestContext<'_>,
     request: &AddRaftVoterRequest<'_>,
 ) -> Result<(), (ErrorCode, String)> {
+    quorum::authorize_voter_change(shard, &context.access)?;
     quorum::check_cluster(shard, request.cluster_id)?;
     let invalid = |text: &str| (ErrorCode::InvalidRequest, text.to_owned());
     let node = u64::try_from(request.voter_id)

@@ -2,6 +2,8 @@
 //! with one result per item, and letting this broker's own metadata catch up with a change.
 
 use crate::io::Io;
+use crate::limits::ADMIN_ITEMS_MAX;
+use crate::request::access::Access;
 use crate::request::errors::control_error_code;
 use crate::shard::Shard;
 use crate::shard::ready;
@@ -9,6 +11,7 @@ use crate::task::select;
 use control_api::ids::TopicId;
 use control_api::image::{MetadataImage, TopicRecord};
 use control_api::message::{ControlError, Request, Response};
+use control_api::security::acl::{Operation, ResourceType};
 use wire::ErrorCode;
 
 /// How long a change that is made may keep its answer waiting until this broker has seen it. Answered sooner than that, a
@@ -63,6 +66,12 @@ impl Refusal {
         Refusal::from(ControlError::UnknownTopic)
     }
 
+    /// The client lacks a permission on a resource of this type.
+    pub(super) fn denied(resource_type: ResourceType) -> Self {
+        let (code, message) = denial(resource_type);
+        Refusal::new(code, message)
+    }
+
     /// For every item of a request with more than `ADMIN_ITEMS_MAX`.
     pub(super) fn too_many_items() -> Self {
         Refusal::new(
@@ -80,6 +89,38 @@ impl From<ControlError> for Refusal {
         };
         Refusal::new(control_error_code(&error), message)
     }
+}
+
+/// Kafka's error for a missing permission on a resource of this type, and its default message.
+pub(super) fn denial(resource_type: ResourceType) -> (ErrorCode, &'static str) {
+    match resource_type {
+        ResourceType::Topic => (
+            ErrorCode::TopicAuthorizationFailed,
+            "Topic authorization failed.",
+        ),
+        ResourceType::Group => (
+            ErrorCode::GroupAuthorizationFailed,
+            "Group authorization failed.",
+        ),
+        ResourceType::Cluster => (
+            ErrorCode::ClusterAuthorizationFailed,
+            "Cluster authorization failed.",
+        ),
+        ResourceType::TransactionalId => (
+            ErrorCode::TransactionalIdAuthorizationFailed,
+            "Transactional Id authorization failed.",
+        ),
+        ResourceType::DelegationToken | ResourceType::User => (
+            ErrorCode::DelegationTokenAuthorizationFailed,
+            "Delegation Token authorization failed.",
+        ),
+    }
+}
+
+/// Checks the permission of an API that acts on the cluster.
+pub(super) fn check_cluster(access: &Access<'_>) -> Result<(), Refusal> {
+    let checked = access.check_cluster();
+    checked.map_err(|message| Refusal::new(ErrorCode::ClusterAuthorizationFailed, message))
 }
 
 /// A result's error code and text, as responses carry them.
@@ -207,6 +248,18 @@ pub(super) async fn wait_for_topics<I: Io>(shard: &Shard<I>, names: &[&str]) {
         names.all(|name| image.topic_ids.contains_key(*name))
     };
     shard.wait_for_image(UNKNOWN_TOPIC_WAIT_MS, known).await;
+}
+
+/// As [`wait_for_topics`], for those on which the client may do `operation`. To wait for others would reveal that they do not exist.
+pub(super) async fn wait_for_permitted_topics<'a, I: Io>(
+    shard: &Shard<I>,
+    access: &Access<'_>,
+    operation: Operation,
+    names: impl Iterator<Item = &'a str>,
+) {
+    let names = names.take(ADMIN_ITEMS_MAX);
+    let names = names.filter(|name| access.may_silently(operation, ResourceType::Topic, name));
+    wait_for_topics(shard, &names.collect::<Vec<_>>()).await;
 }
 
 #[cfg(test)]

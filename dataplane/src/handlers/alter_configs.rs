@@ -36,7 +36,8 @@ pub(crate) async fn handle<I: Io>(
         replace_all: true,
     });
     let wanted: Vec<Wanted<'_>> = wanted.collect();
-    let results = config_changes::alter(shard, &wanted, request.validate_only).await;
+    let results =
+        config_changes::alter(shard, &context.access, &wanted, request.validate_only).await;
     let responses = wanted.iter().zip(&results).map(|(wanted, result)| {
         let (error_code, error_message) = outcome(result);
         AlterConfigsResourceResponse {

@@ -41,13 +41,23 @@ pub(crate) async fn handle<I: Io>(
         partitions.map(move |partition| (topic.name, partition))
     });
     let named: Vec<Named<'_>> = named.collect();
-    admin::wait_for_topics(shard, &topics).await;
+    let allowed = admin::check_cluster(&context.access);
+    if allowed.is_ok() {
+        admin::wait_for_topics(shard, &topics).await;
+    }
 
     let image = shard.image();
     let factor_may_change = request.allow_replication_factor_change;
-    let begun = begin(shard, &image, &named, factor_may_change).await;
-    let (error_code, error_message) = outcome(&begun);
-    let results = begun.as_deref().unwrap_or_default();
+    let (whole, results) = match &allowed {
+        // Kafka repeats a denial for every partition.
+        Err(_) => (allowed.clone(), vec![allowed.clone(); named.len()]),
+        Ok(()) => match begin(shard, &image, &named, factor_may_change).await {
+            Ok(results) => (Ok(()), results),
+            Err(refusal) => (Err(refusal), Vec::new()),
+        },
+    };
+    let (error_code, error_message) = outcome(&whole);
+    let results = &results[..];
     let done = || {
         named
             .iter()
@@ -78,7 +88,7 @@ pub(crate) async fn handle<I: Io>(
     });
     let responses: Vec<ReassignableTopicResponse<'_>> = responses.collect();
     let response = AlterPartitionReassignmentsResponse {
-        allow_replication_factor_change: factor_may_change,
+        allow_replication_factor_change: factor_may_change || allowed.is_err(),
         error_code,
         error_message,
         responses: Array::from(&responses),

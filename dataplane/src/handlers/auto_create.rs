@@ -141,6 +141,7 @@ fn failure(error: &ControlError) -> Option<ErrorCode> {
         | ControlError::FencedCommit
         | ControlError::UnsupportedVersion
         | ControlError::UnknownGroup
+        | ControlError::UnknownCredential
         | ControlError::LimitReached(_)
         | ControlError::UnsupportedLevel(_) => ErrorCode::UnknownTopicOrPartition,
     })

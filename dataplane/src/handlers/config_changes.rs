@@ -7,11 +7,13 @@ use super::new_topics::is_topic_name;
 use super::staleness::Staleness;
 use crate::io::Io;
 use crate::limits::ADMIN_ITEMS_MAX;
+use crate::request::access::Access;
 use crate::shard::Shard;
 use control_api::config_key::ConfigType;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, Request};
+use control_api::security::acl::Operation;
 use control_api::topic_config::{MIN_ISR, check_broker_config, check_topic_config, topic_key};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use wire::ErrorCode;
@@ -44,6 +46,7 @@ pub(super) struct Wanted<'a> {
 /// One result per resource, in order.
 pub(super) async fn alter<I: Io>(
     shard: &Shard<I>,
+    access: &Access<'_>,
     wanted: &[Wanted<'_>],
     validate_only: bool,
 ) -> Vec<Result<(), Refusal>> {
@@ -52,8 +55,8 @@ pub(super) async fn alter<I: Io>(
     }
     let is_topic = |wanted: &&Wanted<'_>| wanted.resource_type == config_resources::TOPIC;
     let topics = wanted.iter().filter(is_topic);
-    let topics: Vec<&str> = topics.map(|wanted| wanted.resource_name).collect();
-    admin::wait_for_topics(shard, &topics).await;
+    let topics = topics.map(|wanted| wanted.resource_name);
+    admin::wait_for_permitted_topics(shard, access, Operation::AlterConfigs, topics).await;
 
     let stale = Staleness::of(shard);
     let image = shard.image();
@@ -66,6 +69,11 @@ pub(super) async fn alter<I: Io>(
         }
         let operations = operations(&wanted.settings)?;
         let (kind, name) = (wanted.resource_type, wanted.resource_name);
+        if kind == config_resources::BROKER {
+            // Kafka checks the broker id before the permission.
+            config_resources::broker(name, shard.broker)?;
+        }
+        config_resources::authorize(access, Operation::AlterConfigs, kind, name)?;
         let resource = config_resources::resource(&image, shard.broker, kind, name);
         if resource.is_err() && kind == config_resources::TOPIC {
             check_unknown(name, &operations)?;

@@ -1,7 +1,7 @@
 //! What a configuration comes to, key by key: its value, where that comes from, and what it goes before. DescribeConfigs and
 //! CreateTopics show it, so both say the same.
 
-use control_api::config_key::ConfigKey;
+use control_api::config_key::{ConfigKey, ConfigType};
 use control_api::group_config::{behind, group_keys};
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
@@ -129,6 +129,7 @@ pub(super) fn of_broker<'a>(
         let entry = ConfigEntry {
             key,
             synonyms: match process.in_force.get(key.name) {
+                Some(_) if key.kind == ConfigType::Password => Vec::new(),
                 Some(value) => static_value(key, value),
                 // Unknown is better than a default that may not hold.
                 None if change == Change::Controller => Vec::new(),
@@ -159,8 +160,8 @@ fn static_value<'a>(key: &'static ConfigKey, value: &'a str) -> Vec<ConfigSynony
         value: value.into(),
         source: ConfigSource::StaticBroker,
     });
-    let default = default_of(key.name, key.default);
-    set.into_iter().chain([default]).collect()
+    let default = (!key.shown_unset).then(|| default_of(key.name, key.default));
+    set.into_iter().chain(default).collect()
 }
 
 fn of_process<'a>(
@@ -169,11 +170,13 @@ fn of_process<'a>(
     process: &'a ProcessSettings,
 ) -> impl Iterator<Item = ConfigEntry<'a>> {
     let record = image.brokers.get(&broker);
-    let listener = record.map(|record| format!("PLAINTEXT://{}:{}", record.host, record.port));
     let rack = record.and_then(|record| record.rack.as_deref());
     let value = move |name: &str| -> Option<Cow<'a, str>> {
         match name {
-            "advertised.listeners" | "listeners" => listener.clone().map(Cow::Owned),
+            "advertised.listeners" | "listeners" => process
+                .in_force
+                .get(name)
+                .map(|value| Cow::Borrowed(value.as_str())),
             "broker.id" | "node.id" => Some(broker.to_string().into()),
             "broker.rack" => rack.map(Cow::Borrowed),
             "connections.max.idle.ms" => Some((&*process.connections_idle_ms).into()),

@@ -1,15 +1,40 @@
 //! The resources that have a configuration, as requests name them: a type, and a name whose meaning depends on it.
 
 use super::admin::Refusal;
+use crate::request::access::Access;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataImage;
 use control_api::message::ConfigResource;
+use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use wire::ErrorCode;
 
 /// The numbers of Kafka's `ConfigResource.Type`. It has more, for things that do not exist here.
 pub(super) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
 pub(super) const GROUP: i8 = 32;
+
+/// Types that Kafka has besides, of which there is nothing here: loggers of brokers, and subscriptions to clients' metrics.
+pub(super) const BROKER_LOGGER: i8 = 8;
+pub(super) const CLIENT_METRICS: i8 = 16;
+
+/// Checks a permission on the ACL resource that guards a configuration. Unknown types pass, because [`resource`] refuses them.
+pub(super) fn authorize(
+    access: &Access<'_>,
+    operation: Operation,
+    resource_type: i8,
+    name: &str,
+) -> Result<(), Refusal> {
+    let (guard, name) = match resource_type {
+        TOPIC => (ResourceType::Topic, name),
+        GROUP => (ResourceType::Group, name),
+        BROKER | BROKER_LOGGER | CLIENT_METRICS => (ResourceType::Cluster, CLUSTER_NAME),
+        _ => return Ok(()),
+    };
+    match access.may(operation, guard, name) {
+        true => Ok(()),
+        false => Err(Refusal::denied(guard)),
+    }
+}
 
 /// The topic of that name.
 pub(super) fn topic(image: &MetadataImage, name: &str) -> Result<TopicId, Refusal> {

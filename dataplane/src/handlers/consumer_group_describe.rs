@@ -6,13 +6,17 @@ use super::consumer_group_heartbeat::by_topic;
 use super::groups::{self, not_found};
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
+use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::shard::consumer_question::{ConsumerDescription, Partitions};
+use crate::task::pace::Pace;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
+use control_api::security::acl::{Operation, ResourceType};
+use std::collections::BTreeSet;
 use wire::messages::consumer_group_describe::{
     ConsumerGroupAssignment, ConsumerGroupAssignmentTopic, ConsumerGroupDescribeRequest,
     ConsumerGroupDescribeResponse, DescribedConsumerGroup, DescribedConsumerGroupMember,
@@ -22,6 +26,9 @@ use wire::{Array, ErrorCode, Uuid};
 /// Which protocol a member speaks (KIP-1099).
 const CLASSIC_MEMBER: i8 = 0;
 const CONSUMER_MEMBER: i8 = 1;
+
+const HIDDEN_TOPICS: &str =
+    "The group has described topic(s) that the client is not authorized to describe.";
 
 /// The versions that are served.
 pub(crate) const VERSIONS: Versions = 0..=1;
@@ -39,15 +46,19 @@ pub(crate) async fn handle<I: Io>(
     request: &ConsumerGroupDescribeRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
+    let (access, asked) = (&context.access, request.include_authorized_operations);
     let image = shard.image();
-    let names: Vec<&str> = request.group_ids.iter().collect();
-    let found = match names.len() > ADMIN_ITEMS_MAX {
+    let (names, denied) = groups::split_by_permission(access, request.group_ids.iter()).await;
+    let mut found: Vec<_> = match names.len() > ADMIN_ITEMS_MAX {
         true => {
             let refused = names.iter().map(|_| Err(ErrorCode::PolicyViolation));
             refused.collect()
         }
         false => find(shard, &names).await,
     };
+    if access.has_authorizer() {
+        refuse_groups_with_hidden_topics(&image, access, &mut found).await;
+    }
     let texts: Vec<String> = names.iter().map(|name| not_found(name)).collect();
     let shares: Vec<Vec<Shares<'_>>> = found.iter().map(|found| shares(&image, found)).collect();
     let assignments: Vec<Vec<_>> = shares
@@ -68,19 +79,26 @@ pub(crate) async fn handle<I: Io>(
             assignment_epoch: group.assignment_epoch,
             assignor_name: group.assignor,
             members: Array::from(members),
-            authorized_operations: authorized_operations::of_group(
-                request.include_authorized_operations,
-            ),
+            authorized_operations: authorized_operations::of_group(access, name, asked),
             ..Default::default()
         },
         Err(error) => DescribedConsumerGroup {
             error_code: *error as i16,
-            error_message: (*error == ErrorCode::GroupIdNotFound).then_some(text.as_str()),
+            error_message: match error {
+                ErrorCode::GroupIdNotFound => Some(text.as_str()),
+                ErrorCode::TopicAuthorizationFailed => Some(HIDDEN_TOPICS),
+                _ => None,
+            },
             group_id: name,
             ..Default::default()
         },
     });
-    let groups: Vec<DescribedConsumerGroup<'_>> = groups.collect();
+    let denied = denied.iter().map(|group_id| DescribedConsumerGroup {
+        error_code: ErrorCode::GroupAuthorizationFailed as i16,
+        group_id,
+        ..Default::default()
+    });
+    let groups: Vec<DescribedConsumerGroup<'_>> = denied.chain(groups).collect();
     let response = ConsumerGroupDescribeResponse {
         groups: Array::from(&groups),
         ..Default::default()
@@ -89,6 +107,30 @@ pub(crate) async fn handle<I: Io>(
         response.encode_in_turns(writer, version).await
     })
     .await
+}
+
+/// An assignment names topics, so the client must be allowed to describe them all (KAFKA-18813).
+async fn refuse_groups_with_hidden_topics(
+    image: &MetadataImage,
+    access: &Access<'_>,
+    found: &mut [Result<ConsumerDescription, ErrorCode>],
+) {
+    let mut pace = Pace::default();
+    for group in found {
+        let mut topics = BTreeSet::new();
+        for member in group.iter().flat_map(|group| &group.members) {
+            pace.steps(1 + member.assigned.len() + member.target.len())
+                .await;
+            topics.extend(member.assigned.union(&member.target).map(|(id, _)| *id));
+        }
+        for topic in topics.iter().filter_map(|id| image.topics.get(id)) {
+            pace.step().await;
+            if !access.may(Operation::Describe, ResourceType::Topic, &topic.name) {
+                *group = Err(ErrorCode::TopicAuthorizationFailed);
+                break;
+            }
+        }
+    }
 }
 
 /// Only the control plane knows whether a group without members exists, and which type it has.

@@ -1,12 +1,13 @@
 //! ConsumerGroupHeartbeat: a member of the consumer protocol joins, says that it is alive and what it reads, or leaves (KIP-848).
 
-use super::groups::ask_about_members;
+use super::groups::{self, ask_about_members};
 use super::staleness::Staleness;
 use crate::groups::consumer::assignors::Assignor;
 use crate::io::{Gather, Io};
+use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
-use crate::request::respond::respond_in_turns;
+use crate::request::respond::{respond, respond_in_turns};
 use crate::shard::Shard;
 use crate::shard::consumer_question::{Beat, BeatAnswer, Departure, Partitions};
 use crate::shard::group_question::{GroupQuestion, Name};
@@ -14,6 +15,7 @@ use crate::task::pace::Pace;
 use control_api::groups::pattern::{PatternError, TopicPattern};
 use control_api::ids::TopicId;
 use control_api::level::Level;
+use control_api::security::acl::{Operation, ResourceType};
 use std::collections::BTreeMap;
 use wire::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatAssignment, ConsumerGroupHeartbeatRequest,
@@ -41,6 +43,15 @@ pub(crate) async fn handle<I: Io>(
     request: &ConsumerGroupHeartbeatRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
+    if let Err(error) = authorize(&context.access, request).await {
+        let response = ConsumerGroupHeartbeatResponse {
+            error_code: error as i16,
+            ..Default::default()
+        };
+        return respond(answer, context.to, |writer, version| {
+            response.encode(writer, version)
+        });
+    }
     let id = match request.member_id {
         "" => new_id(shard),
         own => Name::from(own),
@@ -94,6 +105,26 @@ pub(crate) async fn handle<I: Io>(
         response.encode_in_turns(writer, version).await
     })
     .await
+}
+
+/// An assignment would reveal that a subscribed topic exists, so the member must be allowed to describe it (KAFKA-18813). The coordinator
+/// does the same for the topics that a pattern matches.
+async fn authorize(
+    access: &Access<'_>,
+    request: &ConsumerGroupHeartbeatRequest<'_>,
+) -> Result<(), ErrorCode> {
+    if !access.has_authorizer() {
+        return Ok(());
+    }
+    groups::authorize(access, request.group_id)?;
+    let mut pace = Pace::default();
+    for topic in request.subscribed_topic_names.iter().flatten() {
+        pace.step().await;
+        if !access.may(Operation::Describe, ResourceType::Topic, topic) {
+            return Err(ErrorCode::TopicAuthorizationFailed);
+        }
+    }
+    Ok(())
 }
 
 /// The messages of the errors that a group returns.
@@ -224,6 +255,7 @@ async fn ask<I: Io>(
                     .map(|names| names.iter().map(str::to_owned).collect()),
                 regex: request.subscribed_topic_regex.map(str::to_owned),
                 is_regex_invalid,
+                viewer: context.access.viewer(),
                 assignor: request.server_assignor.map(str::to_owned),
                 owned: owned(request).await,
             });

@@ -11,6 +11,7 @@ use crate::shard::Shard;
 use control_api::ids::BrokerId;
 use control_api::image::{MetadataImage, TopicRecord};
 use control_api::message::{NewPartitions, Request};
+use control_api::security::acl::Operation;
 use std::collections::HashSet;
 use wire::messages::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic,
@@ -27,13 +28,17 @@ pub(crate) async fn handle<I: Io>(
     request: &CreatePartitionsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let names: Vec<&str> = request.topics.iter().map(|topic| topic.name).collect();
+    let (access, names) = (
+        &context.access,
+        request.topics.iter().map(|topic| topic.name),
+    );
     admin::wait_for_service(shard).await;
-    admin::wait_for_topics(shard, &names).await;
+    admin::wait_for_permitted_topics(shard, access, Operation::Alter, names).await;
 
     let stale = Staleness::of(shard);
     let image = shard.image();
-    let (names, planned): (Vec<&str>, Vec<_>) = plan(&image, request).into_iter().unzip();
+    let planned = plan(&image, request, |name| access.allows(name));
+    let (names, planned): (Vec<&str>, Vec<_>) = planned.into_iter().unzip();
     let (topics, verdicts) =
         admin::split(planned.into_iter().map(|it| stale.check_admin().and(it)));
     let asked = topics.len();
@@ -83,6 +88,7 @@ fn knows_partitions_of(image: &MetadataImage, topic: &TopicRecord) -> bool {
 fn plan<'a>(
     image: &MetadataImage,
     request: &CreatePartitionsRequest<'a>,
+    may_alter: impl Fn(&str) -> bool,
 ) -> Vec<(&'a str, Result<NewPartitions, Refusal>)> {
     let too_many = request.topics.len() > ADMIN_ITEMS_MAX;
     let mut seen = HashSet::new();
@@ -96,6 +102,8 @@ fn plan<'a>(
             Err(Refusal::too_many_items())
         } else if repeated.contains(topic.name) {
             Err(Refusal::invalid_request("Duplicate topic name."))
+        } else if !may_alter(topic.name) {
+            Err(Refusal::without_words(ErrorCode::TopicAuthorizationFailed))
         } else {
             new_partitions(image, &topic)
         };
@@ -169,7 +177,7 @@ mod tests {
             topics: Array::from(topics),
             ..Default::default()
         };
-        let planned = plan(&image(), &request).into_iter();
+        let planned = plan(&image(), &request, |_| true).into_iter();
         planned
             .map(|(name, plan)| (name.to_owned(), plan.err().map(|refusal| refusal.code)))
             .collect()

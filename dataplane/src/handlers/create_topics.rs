@@ -6,14 +6,15 @@ use super::config_entries::{self, ConfigEntry};
 use super::new_topics;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
+use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
-use crate::request::respond::AnswerTo;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use control_api::ids::BrokerId;
 use control_api::image::{MetadataImage, TopicRecord};
 use control_api::message::{NewTopic, Request};
+use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use control_api::topic_config::check_not_reserved;
 use std::collections::{BTreeMap, HashSet};
 use wire::messages::create_topics::{
@@ -32,7 +33,7 @@ pub(crate) async fn handle<I: Io>(
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     admin::wait_for_service(shard).await;
-    let (names, planned) = plan(shard, request);
+    let (names, planned) = plan(shard, &context.access, request);
     let (topics, verdicts) = admin::split(planned);
     let asked = topics.len();
     let question = Request::CreateTopics {
@@ -52,7 +53,7 @@ pub(crate) async fn handle<I: Io>(
     }
     encode(
         shard,
-        context.to,
+        context,
         &names,
         &name_existing(&names, results),
         answer,
@@ -63,9 +64,15 @@ pub(crate) async fn handle<I: Io>(
 /// The distinct names of the request, and what is to become of each.
 fn plan<'a, I: Io>(
     shard: &Shard<I>,
+    access: &Access<'_>,
     request: &CreateTopicsRequest<'a>,
 ) -> (Vec<&'a str>, Vec<Result<NewTopic, Refusal>>) {
     let image = shard.image();
+    let may_create_any =
+        access.may_silently(Operation::Create, ResourceType::Cluster, CLUSTER_NAME);
+    // Kafka refuses the name of its metadata log before it checks permissions.
+    let may_create =
+        |name: &str| may_create_any || name == "__cluster_metadata" || access.allows(name);
     let too_many = request.topics.len() > ADMIN_ITEMS_MAX;
     let mut seen = HashSet::new();
     let names = request.topics.iter().map(|topic| topic.name);
@@ -78,6 +85,11 @@ fn plan<'a, I: Io>(
             Err(Refusal::too_many_items())
         } else if repeated.contains(topic.name) {
             Err(Refusal::invalid_request("Duplicate topic name."))
+        } else if !may_create(topic.name) {
+            Err(Refusal::new(
+                ErrorCode::TopicAuthorizationFailed,
+                "Authorization failed.",
+            ))
         } else {
             new_topic(&topic).map(|new| NewTopic {
                 id: new_topics::topic_id(|| shard.io.random_u64()),
@@ -177,7 +189,7 @@ fn name_existing(
 
 async fn encode<I: Io>(
     shard: &Shard<I>,
-    to: AnswerTo,
+    context: &RequestContext<'_>,
     names: &[&str],
     results: &[Result<TopicRecord, Refusal>],
     answer: &mut Gather,
@@ -197,19 +209,20 @@ async fn encode<I: Io>(
     let topics: Vec<CreatableTopicResult<'_>> = names
         .iter()
         .zip(results.iter().zip(&configs))
-        .map(|(name, (result, configs))| topic_answer(name, result, configs))
+        .map(|(name, (result, configs))| topic_answer(&context.access, name, result, configs))
         .collect();
     let response = CreateTopicsResponse {
         topics: Array::from(&topics),
         ..Default::default()
     };
-    respond_in_turns(answer, to, async |writer, version| {
+    respond_in_turns(answer, context.to, async |writer, version| {
         response.encode_in_turns(writer, version).await
     })
     .await
 }
 
 fn topic_answer<'a>(
+    access: &Access<'_>,
     name: &'a str,
     result: &'a Result<TopicRecord, Refusal>,
     configs: &'a [CreatableTopicConfigs<'a>],
@@ -224,6 +237,13 @@ fn topic_answer<'a>(
     let Ok(topic) = result else {
         return refused;
     };
+    if !access.may_silently(Operation::DescribeConfigs, ResourceType::Topic, name) {
+        return CreatableTopicResult {
+            topic_id: Uuid(topic.id.0),
+            topic_config_error_code: ErrorCode::TopicAuthorizationFailed as i16,
+            ..refused
+        };
+    }
     let count = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
     let replicas = topic
         .partitions

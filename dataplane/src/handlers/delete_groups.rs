@@ -26,8 +26,11 @@ pub(crate) async fn handle<I: Io>(
     // As in Kafka, a group is deleted once however often it is named.
     let mut seen = HashSet::new();
     let names = request.groups_names.iter();
-    let names: Vec<&str> = names.filter(|name| seen.insert(*name)).collect();
-    let results = delete(shard, &names).await;
+    let names = names.filter(|name| seen.insert(*name));
+    let (mut names, denied) = groups::split_by_permission(&context.access, names).await;
+    let mut results = delete(shard, &names).await;
+    names.extend(denied);
+    results.resize(names.len(), ErrorCode::GroupAuthorizationFailed);
     let results: Vec<DeletableGroupResult<'_>> = names
         .iter()
         .zip(results)

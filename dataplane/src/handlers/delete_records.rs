@@ -37,8 +37,10 @@ pub(crate) async fn handle<I: Io>(
     let mut begun = Vec::with_capacity(request.topics.len());
     // All partitions delete before any waits, so that their followers work at the same time and a slow one delays no other.
     for topic in &request.topics {
+        pace.step().await;
         let stale = Staleness::of(shard);
         let route = shard.partitions.topic_named(topic.name);
+        let is_allowed = context.access.allows(topic.name);
         // Of one that is named twice the last offset counts, as in Kafka.
         let wanted = topic.partitions.iter();
         let wanted: BTreeMap<i32, i64> = wanted
@@ -47,7 +49,10 @@ pub(crate) async fn handle<I: Io>(
         let mut partitions = Vec::with_capacity(wanted.len());
         for (partition, before) in wanted {
             pace.step().await;
-            let result = delete(shard, route.as_deref(), partition, before, NO_WAIT).await;
+            let result = match is_allowed {
+                true => delete(shard, route.as_deref(), partition, before, NO_WAIT).await,
+                false => Err(ErrorCode::TopicAuthorizationFailed),
+            };
             let result = result.map_err(|error| stale.of_partition(error));
             partitions.push((partition, before, result));
         }

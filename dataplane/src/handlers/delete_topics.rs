@@ -4,13 +4,16 @@ use super::admin::{self, Refusal, outcome};
 use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
+use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
 use crate::shard::Shard;
+use crate::task::pace::Pace;
 use control_api::ids::TopicId;
 use control_api::image::{MetadataImage, TopicRecord};
 use control_api::message::Request;
+use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use std::collections::{HashMap, HashSet};
 use wire::messages::delete_topics::{
     DeletableTopicResult, DeleteTopicState, DeleteTopicsRequest, DeleteTopicsResponse,
@@ -31,13 +34,25 @@ pub(crate) async fn handle<I: Io>(
         topic_id: Uuid::ZERO,
     });
     let topics: Vec<DeleteTopicState<'_>> = request.topics.iter().chain(by_name).collect();
-    let names: Vec<&str> = topics.iter().filter_map(|topic| topic.name).collect();
+    let access = &context.access;
+    let may_delete_any =
+        access.may_silently(Operation::Delete, ResourceType::Cluster, CLUSTER_NAME);
     if topics.len() <= ADMIN_ITEMS_MAX {
-        admin::wait_for_topics(shard, &names).await;
+        let names = topics.iter().filter_map(|topic| topic.name);
+        match may_delete_any {
+            true => admin::wait_for_topics(shard, &names.collect::<Vec<_>>()).await,
+            false => {
+                admin::wait_for_permitted_topics(shard, access, Operation::Describe, names).await
+            }
+        }
     }
 
     let stale = Staleness::of(shard);
     let image = shard.image();
+    let (topics, denied) = match may_delete_any {
+        true => (topics, Vec::new()),
+        false => split_by_permission(&image, access, topics).await,
+    };
     let twice = named_twice(&image, &topics);
     let (ids, verdicts) = admin::split(
         plan(&image, &topics)
@@ -60,6 +75,7 @@ pub(crate) async fn handle<I: Io>(
         .iter()
         .zip(&results)
         .map(|(topic, result)| topic_answer(&image, &twice, topic, result))
+        .chain(denied)
         .collect();
     // What is named twice is refused once.
     let mut refused = HashSet::new();
@@ -71,6 +87,53 @@ pub(crate) async fn handle<I: Io>(
     respond(answer, context.to, |writer, version| {
         response.encode(writer, version)
     })
+}
+
+/// The topics that no missing permission is in the way of, and the responses for the others.
+async fn split_by_permission<'a>(
+    image: &'a MetadataImage,
+    access: &Access<'_>,
+    topics: Vec<DeleteTopicState<'a>>,
+) -> (Vec<DeleteTopicState<'a>>, Vec<DeletableTopicResult<'a>>) {
+    let (mut allowed, mut denied) = (Vec::new(), Vec::new());
+    let mut pace = Pace::default();
+    for topic in topics {
+        pace.step().await;
+        match denial(image, access, &topic) {
+            Some(response) => denied.push(response),
+            None => allowed.push(topic),
+        }
+    }
+    (allowed, denied)
+}
+
+/// A client that may not describe a topic learns neither whether a name exists nor which name an id has.
+fn denial<'a>(
+    image: &'a MetadataImage,
+    access: &Access<'_>,
+    topic: &DeleteTopicState<'a>,
+) -> Option<DeletableTopicResult<'a>> {
+    let may_describe = |name: &str| access.may(Operation::Describe, ResourceType::Topic, name);
+    let (code, message) = admin::denial(ResourceType::Topic);
+    let denied = |name: Option<&'a str>| DeletableTopicResult {
+        name,
+        topic_id: topic.topic_id,
+        error_code: code as i16,
+        error_message: Some(message),
+    };
+    match (topic.name, topic.topic_id == Uuid::ZERO) {
+        (Some(name), true) => {
+            let exists = image.topic_ids.contains_key(name);
+            let is_denied = !may_describe(name) || (exists && !access.allows(name));
+            is_denied.then(|| denied(Some(name)))
+        }
+        (None, false) => {
+            let name = image.topics.get(&TopicId(topic.topic_id.0))?.name.as_str();
+            (!access.allows(name)).then(|| denied(may_describe(name).then_some(name)))
+        }
+        // `find` refuses these.
+        (Some(_), false) | (None, true) => None,
+    }
 }
 
 /// The id of each topic that may be deleted. One that is named twice, in whichever way, is not.

@@ -2,13 +2,14 @@
 
 use super::admin::{Refusal, outcome};
 use super::authorized_operations;
+use super::leader_hints::{Node, live_nodes};
 use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
 use crate::shard::Shard;
-use control_api::image::{BrokerRecord, MetadataImage};
+use control_api::image::MetadataImage;
 use wire::messages::describe_cluster::{
     DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
 };
@@ -30,9 +31,10 @@ pub(crate) async fn handle<I: Io>(
     request: &DescribeClusterRequest,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
+    let listener = &*context.peer.listener.name;
     let checked = match wrong_endpoint(request.endpoint_type) {
         Some((code, message)) => Err(Refusal::new(code, message)),
-        None => check_brokers_are_known(shard).await,
+        None => check_brokers_are_known(shard, listener).await,
     };
     if checked.is_err() {
         let (error_code, error_message) = outcome(&checked);
@@ -50,14 +52,15 @@ pub(crate) async fn handle<I: Io>(
         .brokers
         .values()
         .filter(|broker| request.include_fenced_brokers || !broker.fenced)
+        .filter_map(|broker| Node::on(&image, listener, broker))
         .map(broker_answer)
         .collect();
     let asked = request.include_cluster_authorized_operations;
     let response = DescribeClusterResponse {
         cluster_id: &image.cluster_id,
-        controller_id: advertised_controller(&image),
+        controller_id: advertised_controller(&image, listener),
         brokers: Array::from(&brokers),
-        cluster_authorized_operations: authorized_operations::of_cluster(asked),
+        cluster_authorized_operations: authorized_operations::of_cluster(&context.access, asked),
         ..Default::default()
     };
     respond(answer, context.to, |writer, version| {
@@ -66,25 +69,26 @@ pub(crate) async fn handle<I: Io>(
 }
 
 /// Stale metadata without any broker does not mean that the cluster has none.
-async fn check_brokers_are_known<I: Io>(shard: &Shard<I>) -> Result<(), Refusal> {
-    wait_for_a_broker(shard).await;
-    match shard.image().live_brokers().next() {
-        Some(_) => Ok(()),
-        None => Staleness::of(shard).check_admin(),
+async fn check_brokers_are_known<I: Io>(shard: &Shard<I>, listener: &str) -> Result<(), Refusal> {
+    match wait_for_a_broker(shard, listener).await {
+        true => Ok(()),
+        false => Staleness::of(shard).check_admin(),
     }
 }
 
 /// A broker that has just been started may be the only one, and not be in service yet: told of no broker at all, librdkafka asks again only
 /// after minutes.
-pub(super) async fn wait_for_a_broker<I: Io>(shard: &Shard<I>) {
-    let is_there = |image: &MetadataImage| image.live_brokers().next().is_some();
-    shard.wait_for_image(BROKER_WAIT_MS, is_there).await;
+pub(super) async fn wait_for_a_broker<I: Io>(shard: &Shard<I>, listener: &str) -> bool {
+    let is_there = |image: &MetadataImage| live_nodes(image, listener).next().is_some();
+    shard.wait_for_image(BROKER_WAIT_MS, is_there).await
 }
 
 /// The broker that clients send what is meant for a controller to, or -1. Every broker passes such requests on to the
 /// control plane, so any live one will do.
-pub(super) fn advertised_controller(image: &MetadataImage) -> i32 {
-    image.live_brokers().next().map_or(-1, |broker| broker.id.0)
+pub(super) fn advertised_controller(image: &MetadataImage, listener: &str) -> i32 {
+    live_nodes(image, listener)
+        .next()
+        .map_or(-1, |node| node.id)
 }
 
 fn wrong_endpoint(endpoint_type: i8) -> Option<(ErrorCode, String)> {
@@ -101,13 +105,13 @@ fn wrong_endpoint(endpoint_type: i8) -> Option<(ErrorCode, String)> {
     }
 }
 
-fn broker_answer(broker: &BrokerRecord) -> DescribeClusterBroker<'_> {
+fn broker_answer(node: Node<'_>) -> DescribeClusterBroker<'_> {
     DescribeClusterBroker {
-        broker_id: broker.id.0,
-        host: &broker.host,
-        port: i32::from(broker.port),
-        rack: broker.rack.as_deref(),
-        is_fenced: broker.fenced,
+        broker_id: node.id,
+        host: node.host,
+        port: node.port,
+        rack: node.rack,
+        is_fenced: node.is_fenced,
     }
 }
 

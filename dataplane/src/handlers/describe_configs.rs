@@ -16,6 +16,7 @@ use control_api::config_key::ConfigType;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::message::ConfigResource;
+use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use std::collections::{BTreeMap, HashSet};
 use wire::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
@@ -42,7 +43,10 @@ pub(crate) async fn handle<I: Io>(
     let is_broker = |it: DescribeConfigsResource<'_>| {
         it.resource_type == config_resources::BROKER && !it.resource_name.is_empty()
     };
-    let in_force = match request.resources.iter().any(is_broker) {
+    let (access, operation) = (&context.access, Operation::DescribeConfigs);
+    let describes_broker = request.resources.iter().any(is_broker)
+        && access.may_silently(operation, ResourceType::Cluster, CLUSTER_NAME);
+    let in_force = match describes_broker {
         true => settings_in_force::collect(shard).await,
         false => BTreeMap::new(),
     };
@@ -60,10 +64,11 @@ pub(crate) async fn handle<I: Io>(
     let mut described: Vec<Described<'_>> = Vec::with_capacity(request.resources.len());
     for resource in &request.resources {
         pace.steps(STEPS_PER_RESOURCE).await;
+        let (kind, name) = (resource.resource_type, resource.resource_name);
         described.push(match too_many {
             true => Err(Refusal::too_many_items()),
-            false => stale
-                .check_admin()
+            false => config_resources::authorize(access, operation, kind, name)
+                .and(stale.check_admin())
                 .and_then(|()| describe(&image, shard.broker, &process, &resource)),
         });
     }

@@ -27,7 +27,8 @@ pub(crate) async fn handle<I: Io>(
     request: &DescribeGroupsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let names: Vec<&str> = request.groups.iter().collect();
+    let (access, asked) = (&context.access, request.include_authorized_operations);
+    let (names, denied) = groups::split_by_permission(access, request.groups.iter()).await;
     let found = find(shard, &names).await;
     let texts: Vec<String> = names.iter().map(|name| not_found(name)).collect();
     let members: Vec<_> = found.iter().map(members_of).collect();
@@ -35,9 +36,7 @@ pub(crate) async fn handle<I: Io>(
     let groups = groups.map(|((name, found), (text, members))| {
         let described = DescribedGroup {
             group_id: name,
-            authorized_operations: authorized_operations::of_group(
-                request.include_authorized_operations,
-            ),
+            authorized_operations: authorized_operations::of_group(access, name, asked),
             ..Default::default()
         };
         match found {
@@ -58,7 +57,7 @@ pub(crate) async fn handle<I: Io>(
                 error_code: ErrorCode::GroupIdNotFound as i16,
                 error_message: Some(text),
                 group_state: DEAD,
-                authorized_operations: authorized_operations::of_group(false),
+                authorized_operations: authorized_operations::NOT_ASKED,
                 ..described
             },
             Err(error) => DescribedGroup {
@@ -68,7 +67,12 @@ pub(crate) async fn handle<I: Io>(
             },
         }
     });
-    let groups: Vec<DescribedGroup<'_>> = groups.collect();
+    let denied = denied.iter().map(|group_id| DescribedGroup {
+        error_code: ErrorCode::GroupAuthorizationFailed as i16,
+        group_id,
+        ..Default::default()
+    });
+    let groups: Vec<DescribedGroup<'_>> = denied.chain(groups).collect();
     let response = DescribeGroupsResponse {
         groups: Array::from(&groups),
         ..Default::default()

@@ -5,7 +5,7 @@ use super::staleness::Staleness;
 use crate::io::{Gather, Io, VolumeBytes};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
-use crate::request::respond::respond_in_turns;
+use crate::request::respond::{respond, respond_in_turns};
 use crate::shard::Shard;
 use crate::shard::log_sizes;
 use crate::shard::question::LogSize;
@@ -28,6 +28,15 @@ pub(crate) async fn handle<I: Io>(
     request: &DescribeLogDirsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
+    if !context.access.allows_cluster() {
+        let response = DescribeLogDirsResponse {
+            error_code: ErrorCode::ClusterAuthorizationFailed as i16,
+            ..Default::default()
+        };
+        return respond(answer, context.to, |writer, version| {
+            response.encode(writer, version)
+        });
+    }
     let is_current = Staleness::of(shard).check_admin().map_err(|it| it.code);
     let image = shard.image();
     let mut pace = Pace::default();

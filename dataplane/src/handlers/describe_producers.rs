@@ -1,5 +1,6 @@
 //! DescribeProducers: which idempotent producers the leader of a partition remembers, and how far they have come (KIP-664).
 
+use super::admin;
 use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::partition::ActiveProducer;
@@ -10,6 +11,7 @@ use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::shard::question::Question;
 use crate::task::pace::Pace;
+use control_api::security::acl::ResourceType;
 use wire::messages::describe_producers::{
     DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, ProducerState,
     TopicResponse,
@@ -28,11 +30,14 @@ pub(crate) async fn handle<I: Io>(
     let mut pace = Pace::default();
     let mut described = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
+        pace.step().await;
+        let is_allowed = context.access.allows(topic.name);
         let stale = Staleness::of(shard);
         let route = shard.partitions.topic_named(topic.name);
         let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
         for partition in topic.partition_indexes {
             let producers = match stale.check_leader() {
+                _ if !is_allowed => Err(ErrorCode::TopicAuthorizationFailed),
                 Ok(()) => producers(shard, route.as_deref(), partition).await,
                 Err(error) => Err(error),
             };
@@ -97,10 +102,12 @@ fn states(producers: &[ActiveProducer]) -> Vec<ProducerState> {
 fn partition_response(
     (partition_index, states): &(i32, Result<Vec<ProducerState>, ErrorCode>),
 ) -> PartitionResponse<'_> {
+    let error = states.as_ref().err().copied().unwrap_or(ErrorCode::None);
+    let (denied, message) = admin::denial(ResourceType::Topic);
     PartitionResponse {
         partition_index: *partition_index,
-        error_code: states.as_ref().err().copied().unwrap_or(ErrorCode::None) as i16,
+        error_code: error as i16,
+        error_message: (error == denied).then_some(message),
         active_producers: states.as_ref().map_or(Array::default(), Array::from),
-        ..Default::default()
     }
 }

@@ -1,6 +1,7 @@
 //! DescribeQuorum: the controllers that vote on the metadata, those that follow without a vote, and how far each has come
 //! (KIP-595, KIP-853). Kafka calls the metadata's log a topic.
 
+use super::admin;
 use super::quorum;
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
@@ -11,6 +12,7 @@ use crate::request::respond::respond;
 use crate::shard::Shard;
 use control_api::frame::META_GROUP;
 use control_api::message::{QuorumMember, QuorumStatus};
+use control_api::security::acl::ResourceType;
 use wire::messages::describe_quorum::{
     DescribeQuorumRequest, DescribeQuorumResponse, DescribedPartition, DescribedTopic, Listener,
     Node, PartitionData, ReplicaState, TopicData,
@@ -32,21 +34,18 @@ pub(crate) async fn handle<I: Io>(
     request: &DescribeQuorumRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
+    if !context.access.allows_cluster() {
+        let (code, message) = admin::denial(ResourceType::Cluster);
+        return refuse(context.to, code, message, answer);
+    }
     if !asks_for_metadata(request) {
         return unknown_partitions(context.to, request, answer);
     }
     let quorum = match quorum::describe(shard, META_GROUP).await {
         Ok(quorum) => quorum,
         Err(error) => {
-            let message = error.to_string();
-            let response = DescribeQuorumResponse {
-                error_code: control_error_code(&error) as i16,
-                error_message: Some(&message),
-                ..Default::default()
-            };
-            return respond(answer, context.to, |writer, version| {
-                response.encode(writer, version)
-            });
+            let code = control_error_code(&error);
+            return refuse(context.to, code, &error.to_string(), answer);
         }
     };
     let now_ms = shard.io.wall_clock_ms();
@@ -91,6 +90,22 @@ pub(crate) async fn handle<I: Io>(
         ..Default::default()
     };
     respond(answer, context.to, |writer, version| {
+        response.encode(writer, version)
+    })
+}
+
+fn refuse(
+    to: AnswerTo,
+    code: ErrorCode,
+    message: &str,
+    answer: &mut Gather,
+) -> Result<(), RequestError> {
+    let response = DescribeQuorumResponse {
+        error_code: code as i16,
+        error_message: Some(message),
+        ..Default::default()
+    };
+    respond(answer, to, |writer, version| {
         response.encode(writer, version)
     })
 }

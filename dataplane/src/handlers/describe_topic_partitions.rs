@@ -1,7 +1,7 @@
 //! DescribeTopicPartitions: the partitions of some topics or of all, in the order of their names, a page at a time (KIP-966). An answer
 //! that does not say everything ends with a cursor, from which the next request goes on.
 
-use super::metadata::{PartitionAnswer, partition_answer};
+use super::metadata::{PartitionAnswer, View, partition_answer};
 use super::partitions::PartitionId;
 use super::staleness::Staleness;
 use super::{authorized_operations, new_topics};
@@ -15,6 +15,7 @@ use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{Request, Response};
+use control_api::security::acl::{Operation, ResourceType};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::messages::describe_topic_partitions::{
     Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse,
@@ -54,7 +55,13 @@ pub(crate) async fn handle<I: Io>(
     let stale = Staleness::of(shard);
     let image = shard.image();
     let mut pace = Pace::default();
-    let page = page(&image, request, &mut pace).await;
+    let access = &context.access;
+    let may_describe = |name: &str| match request.topics.is_empty() {
+        true => access.may_silently(Operation::Describe, ResourceType::Topic, name),
+        false => access.allows(name),
+    };
+    let listener = &context.peer.listener.name;
+    let page = page(&image, request, listener, may_describe, &mut pace).await;
     let eligible = eligible(shard, &image, &page).await;
     let mut partitions = Vec::with_capacity(page.topics.len());
     for topic in &page.topics {
@@ -73,7 +80,12 @@ pub(crate) async fn handle<I: Io>(
         is_internal: false,
         partitions: Array::from(partitions),
         topic_authorized_operations: authorized_operations::of_topic(
-            topic.error != ErrorCode::InvalidRequest,
+            access,
+            topic.name,
+            !matches!(
+                topic.error,
+                ErrorCode::InvalidRequest | ErrorCode::TopicAuthorizationFailed
+            ),
         ),
     });
     let topics: Vec<DescribeTopicPartitionsResponseTopic<'_>> = topics.collect();
@@ -121,6 +133,8 @@ async fn eligible<I: Io>(
 async fn page<'a>(
     image: &'a MetadataImage,
     request: &DescribeTopicPartitionsRequest<'a>,
+    listener: &str,
+    may_describe: impl Fn(&str) -> bool,
     pace: &mut Pace,
 ) -> Page<'a> {
     let all = request.topics.is_empty();
@@ -149,8 +163,18 @@ async fn page<'a>(
     let mut page = Page::default();
     let mut room = usize::try_from(request.response_partition_limit).unwrap_or(0);
     room = room.clamp(1, PARTITIONS_MAX);
+    let view = View {
+        listener,
+        version: METADATA_VERSION,
+    };
+    let mut denied = Vec::new();
     for name in names {
         pace.step().await;
+        // This comes first, so that the cursor never names a hidden topic.
+        if !may_describe(name) {
+            denied.extend((!all).then(|| Topic::failed(ErrorCode::TopicAuthorizationFailed, name)));
+            continue;
+        }
         let from = if name == start.topic_name { first } else { 0 };
         if room == 0 {
             page.next = Some(cursor(name, 0));
@@ -161,8 +185,8 @@ async fn page<'a>(
             continue;
         };
         let numbered = (0..).zip(&topic.partitions).skip(from).take(room);
-        let partitions = numbered
-            .map(|(number, record)| partition_answer(image, number, record, METADATA_VERSION));
+        let partitions =
+            numbered.map(|(number, record)| partition_answer(image, number, record, view));
         let partitions: Vec<PartitionAnswer> = partitions.collect();
         pace.steps(partitions.len()).await;
         let end = from.saturating_add(partitions.len());
@@ -178,6 +202,7 @@ async fn page<'a>(
             break;
         }
     }
+    page.topics.append(&mut denied);
     page
 }
 
@@ -276,7 +301,7 @@ mod tests {
         };
         let image = image();
         let mut pace = Pace::default();
-        let page = pin!(page(&image, &request, &mut pace));
+        let page = pin!(page(&image, &request, "PLAINTEXT", |_| true, &mut pace));
         let Poll::Ready(page) = page.poll(&mut Context::from_waker(Waker::noop())) else {
             panic!("a short loop gives way to nobody");
         };

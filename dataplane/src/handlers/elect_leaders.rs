@@ -37,16 +37,15 @@ pub(crate) async fn handle<I: Io>(
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let named = named(request);
-    let topics = named.iter().flatten().map(|(topic, _)| *topic);
-    admin::wait_for_topics(shard, &topics.collect::<Vec<_>>()).await;
+    let allowed = admin::check_cluster(&context.access);
+    if allowed.is_ok() {
+        let topics = named.iter().flatten().map(|(topic, _)| *topic);
+        admin::wait_for_topics(shard, &topics.collect::<Vec<_>>()).await;
+    }
 
     let image = shard.image();
-    let elected = match (
-        &named,
-        Staleness::of(shard)
-            .check_admin()
-            .and(is_unclean(request.election_type)),
-    ) {
+    let checked = allowed.and(Staleness::of(shard).check_admin());
+    let elected = match (&named, checked.and(is_unclean(request.election_type))) {
         (_, Err(refusal)) => Err(refusal),
         (Some(named), Ok(unclean)) => elect(shard, &image, named, unclean).await,
         (None, Ok(unclean)) => elect_everywhere(shard, &image, unclean).await,

@@ -6,6 +6,7 @@
 //!                                   +--- wait for data --+
 //! ```
 
+mod authorization;
 mod nearer;
 pub(crate) mod sessions;
 
@@ -20,9 +21,10 @@ use crate::log::Offset;
 use crate::log::limits::READ_BYTES_MAX;
 use crate::partition::read::{self, PartitionRead, ReadLimit, ReadOutcome};
 use crate::partition::routes::{PartitionKey, Place, Readable, ShardId, TopicRoute};
+use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
-use crate::request::respond::{self, AnswerTo};
+use crate::request::respond;
 use crate::shard::Shard;
 use crate::shard::question::Question;
 use crate::task::abandon;
@@ -51,7 +53,7 @@ pub(crate) async fn handle<I: Io>(
     request: &FetchRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let asked = session_request(context.version(), request).await;
+    let asked = session_request(context, request).await;
     let begun = sessions.borrow_mut().begin(asked);
     let (session, targets) = match begun {
         Ok(begun) => begun,
@@ -70,15 +72,14 @@ pub(crate) async fn handle<I: Io>(
         all: sessions,
         used: session,
     };
-    let readable = nearer::readable(shard, context.version(), request);
+    let readable = nearer::readable(shard, context, request);
     let outcomes = match is_of_a_replica(request) {
-        // Replicas are fed by their leaders and ask for nothing.
-        true => refused(&targets, ErrorCode::NotLeaderOrFollower),
-        false => fetch(shard, request, &targets, &readable).await,
+        true => refused(&targets, authorization::replica_error(&context.access)),
+        false => fetch(shard, &context.access, request, &targets, &readable).await,
     };
     encode(
         shard,
-        context.to,
+        context,
         request.isolation_level,
         session,
         &targets,
@@ -97,8 +98,11 @@ fn refused(targets: &[FetchTarget], error: ErrorCode) -> Vec<ReadOutcome> {
     outcomes.collect()
 }
 
-async fn session_request(version: i16, request: &FetchRequest<'_>) -> SessionRequest {
-    let by_id = version >= 13;
+async fn session_request(
+    context: &RequestContext<'_>,
+    request: &FetchRequest<'_>,
+) -> SessionRequest {
+    let by_id = context.version() >= 13;
     let name = |topic: &str, id: Uuid| match by_id {
         true => FetchTopicName::Id(id),
         false => FetchTopicName::Name(topic.into()),
@@ -132,6 +136,7 @@ async fn session_request(version: i16, request: &FetchRequest<'_>) -> SessionReq
     SessionRequest {
         id: request.session_id,
         epoch: request.session_epoch,
+        owner: (context.access.has_authorizer()).then(|| context.peer.principal().clone()),
         by_id,
         named: named.into_vec(),
         forgotten,
@@ -141,6 +146,7 @@ async fn session_request(version: i16, request: &FetchRequest<'_>) -> SessionReq
 /// Reads until there is enough or the client's time is over.
 async fn fetch<I: Io>(
     shard: &Shard<I>,
+    access: &Access<'_>,
     request: &FetchRequest<'_>,
     targets: &[FetchTarget],
     readable: &Readable,
@@ -154,7 +160,12 @@ async fn fetch<I: Io>(
         .unwrap_or(0)
         .min(FETCH_BYTES_MAX);
     loop {
-        let outcomes = read_targets(shard, targets, readable, bytes_max).await;
+        // Every read is authorized anew, so a parked fetch gets nothing that was produced after a revocation.
+        let refusals = match access.has_authorizer() {
+            true => authorization::refusals(&shard.partitions, access, targets).await,
+            false => Vec::new(),
+        };
+        let outcomes = read_targets(shard, targets, &refusals, readable, bytes_max).await;
         let bytes: usize = outcomes.iter().map(ReadOutcome::bytes).sum();
         let now = shard.io.now();
         if bytes >= bytes_min.min(carried_max(targets, &outcomes, bytes_max))
@@ -221,6 +232,7 @@ fn locate<I: Io>(
 async fn read_targets<I: Io>(
     shard: &Shard<I>,
     targets: &[FetchTarget],
+    refusals: &[Option<ErrorCode>],
     readable: &Readable,
     bytes_max: usize,
 ) -> Vec<ReadOutcome> {
@@ -229,7 +241,8 @@ async fn read_targets<I: Io>(
     let mut pace = Pace::default();
     for (index, target) in targets.iter().enumerate() {
         pace.step().await;
-        let (key, place) = match locate(shard, target, readable) {
+        let refusal = refusals.get(index).copied().flatten();
+        let (key, place) = match refusal.map_or_else(|| locate(shard, target, readable), Err) {
             Ok(located) => located,
             Err(error) => {
                 let error = Staleness::of(shard).of_partition(error);
@@ -346,19 +359,20 @@ async fn wait_for_data<I: Io>(
 /// Encodes the outcomes, leaving out what is no news to an incremental session.
 async fn encode<I: Io>(
     shard: &Shard<I>,
-    to: AnswerTo,
+    context: &RequestContext<'_>,
     isolation_level: i8,
     session: Session<'_>,
     targets: &[FetchTarget],
     outcomes: Vec<ReadOutcome>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
+    let to = context.to;
     let mut records: Vec<Slice> = Vec::new();
     let mut partitions = Vec::with_capacity(targets.len());
     let mut topics: Vec<(&FetchTopicName, usize)> = Vec::new();
     let mut pace = Pace::default();
     let image = shard.image();
-    let mut hints = LeaderHints::new(&image, shard.broker);
+    let mut hints = LeaderHints::new(&image, shard.broker, &context.peer.listener.name);
     for (target, mut outcome) in targets.iter().zip(outcomes) {
         pace.step().await;
         if !session.wants(target, &outcome) {
@@ -393,11 +407,11 @@ async fn encode<I: Io>(
             partitions: Array::from(own),
         });
     }
-    let node_endpoints = hints.brokers().map(|broker| NodeEndpoint {
-        node_id: broker.id.0,
-        host: &broker.host,
-        port: broker.port.into(),
-        rack: broker.rack.as_deref(),
+    let node_endpoints = hints.nodes().map(|node| NodeEndpoint {
+        node_id: node.id,
+        host: node.host,
+        port: node.port,
+        rack: node.rack,
     });
     let node_endpoints: Vec<NodeEndpoint<'_>> = node_endpoints.collect();
     let response = FetchResponse {
@@ -442,6 +456,7 @@ fn count_read<I: Io>(shard: &Shard<I>, target: &FetchTarget, outcome: &ReadOutco
     // The lookup of an unknown name would hash all of it, however long it is.
     let failed = outcome.error != ErrorCode::None
         && outcome.error != ErrorCode::UnknownLeaderEpoch
+        && outcome.error != ErrorCode::TopicAuthorizationFailed
         && !is_led_by_another(outcome)
         && target.topic.may_exist();
     if bytes == 0 && !failed {
@@ -507,9 +522,10 @@ fn partition_data(
         log_start_offset: outcome.log_start,
         diverging_epoch,
         preferred_read_replica: outcome.nearer.map_or(-1, |nearer| nearer.0),
-        // As Kafka has it: a partition that is not there has none, with other errors it is null.
+        // As Kafka has it: a partition that is not there or is denied has none, with other errors it is null.
         aborted_transactions: match outcome.error {
             ErrorCode::None => isolation_level == 1,
+            ErrorCode::TopicAuthorizationFailed => true,
             error => is_unknown(error),
         }
         .then(Array::default),

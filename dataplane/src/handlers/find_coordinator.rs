@@ -1,13 +1,17 @@
 //! FindCoordinator: which broker coordinates a group.
 
+use super::admin;
+use super::leader_hints::Node;
 use crate::groups::ownership;
 use crate::io::{Gather, Io};
+use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::{respond, respond_in_turns};
 use crate::shard::Shard;
 use crate::task::pace::Pace;
 use control_api::image::MetadataImage;
+use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use wire::messages::find_coordinator::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse,
 };
@@ -16,6 +20,7 @@ use wire::{Array, ErrorCode};
 /// What a key names.
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
+const SHARE: i8 = 2;
 
 const NO_TRANSACTIONS: &str = "Transactions are not available on this cluster.";
 
@@ -25,6 +30,9 @@ const ASKS_ON_VERSION: i16 = 2;
 
 /// The first version that asks for several keys.
 const BATCHED_VERSION: i16 = 4;
+
+/// The first version that has share coordinators.
+const SHARE_VERSION: i16 = 6;
 
 /// The versions that are served.
 pub(crate) const VERSIONS: Versions = 0..=6;
@@ -36,12 +44,18 @@ pub(crate) async fn handle<I: Io>(
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let image = shard.image();
-    if context.version() >= BATCHED_VERSION {
+    let (version, key_type) = (context.version(), request.key_type);
+    let listener = &*context.peer.listener.name;
+    let find = |key| {
+        let denied = denial(&context.access, version, key_type, key);
+        denied.unwrap_or_else(|| find(&image, listener, version, key_type, key))
+    };
+    if version >= BATCHED_VERSION {
         let mut pace = Pace::default();
         let mut coordinators = Vec::with_capacity(request.coordinator_keys.len());
         for key in &request.coordinator_keys {
             pace.step().await;
-            coordinators.push(find(&image, context.version(), request.key_type, key));
+            coordinators.push(find(key));
         }
         let response = FindCoordinatorResponse {
             coordinators: Array::from(&coordinators),
@@ -52,7 +66,7 @@ pub(crate) async fn handle<I: Io>(
         })
         .await;
     }
-    let found = find(&image, context.version(), request.key_type, request.key);
+    let found = find(request.key);
     let response = FindCoordinatorResponse {
         error_code: found.error_code,
         error_message: found.error_message,
@@ -66,12 +80,44 @@ pub(crate) async fn handle<I: Io>(
     })
 }
 
-fn find<'a>(image: &'a MetadataImage, version: i16, key_type: i8, key: &'a str) -> Coordinator<'a> {
+fn denial<'a>(
+    access: &Access<'_>,
+    version: i16,
+    key_type: i8,
+    key: &'a str,
+) -> Option<Coordinator<'a>> {
+    let (operation, resource_type, name) = match key_type {
+        GROUP => (Operation::Describe, ResourceType::Group, key),
+        TRANSACTION => (Operation::Describe, ResourceType::TransactionalId, key),
+        SHARE if version >= SHARE_VERSION => (
+            Operation::ClusterAction,
+            ResourceType::Cluster,
+            CLUSTER_NAME,
+        ),
+        _ => return None,
+    };
+    if access.may(operation, resource_type, name) {
+        return None;
+    }
+    let (code, message) = admin::denial(resource_type);
+    let has_message = version < BATCHED_VERSION || key_type == SHARE;
+    Some(nowhere(key, code, if has_message { message } else { "" }))
+}
+
+fn find<'a>(
+    image: &'a MetadataImage,
+    listener: &str,
+    version: i16,
+    key_type: i8,
+    key: &'a str,
+) -> Coordinator<'a> {
     let coordinator = match key_type {
-        GROUP => ownership::coordinator_of(image, key).ok_or((
-            ErrorCode::CoordinatorNotAvailable,
-            "The coordinator is not available.",
-        )),
+        GROUP => ownership::coordinator_of(image, key)
+            .and_then(|it| Node::on(image, listener, it.broker))
+            .ok_or((
+                ErrorCode::CoordinatorNotAvailable,
+                "The coordinator is not available.",
+            )),
         TRANSACTION if version == ASKS_ON_VERSION => Err((
             ErrorCode::TransactionalIdAuthorizationFailed,
             NO_TRANSACTIONS,
@@ -87,23 +133,27 @@ fn find<'a>(image: &'a MetadataImage, version: i16, key_type: i8, key: &'a str) 
     match coordinator {
         Ok(coordinator) => Coordinator {
             key,
-            node_id: coordinator.broker.id.0,
-            host: &coordinator.broker.host,
-            port: i32::from(coordinator.broker.port),
+            node_id: coordinator.id,
+            host: coordinator.host,
+            port: coordinator.port,
             error_code: ErrorCode::None as i16,
             error_message: Some(match version < BATCHED_VERSION {
                 true => "NONE",
                 false => "",
             }),
         },
-        Err((code, message)) => Coordinator {
-            key,
-            node_id: -1,
-            host: "",
-            port: -1,
-            error_code: code as i16,
-            error_message: Some(message),
-        },
+        Err((code, message)) => nowhere(key, code, message),
+    }
+}
+
+fn nowhere<'a>(key: &'a str, code: ErrorCode, message: &'static str) -> Coordinator<'a> {
+    Coordinator {
+        key,
+        node_id: -1,
+        host: "",
+        port: -1,
+        error_code: code as i16,
+        error_message: Some(message),
     }
 }
 
@@ -115,7 +165,7 @@ mod tests {
     fn a_group_without_a_coordinator_is_asked_for_again_and_the_rest_is_final() {
         let image = MetadataImage::default();
         for version in 0..=6 {
-            let code = |key_type| find(&image, version, key_type, "key").error_code;
+            let code = |key_type| find(&image, "PLAINTEXT", version, key_type, "key").error_code;
             assert_eq!(code(GROUP), ErrorCode::CoordinatorNotAvailable as i16);
             for other in [2, 3, -1] {
                 assert_eq!(code(other), ErrorCode::InvalidRequest as i16);
@@ -126,7 +176,7 @@ mod tests {
     #[test]
     fn a_transactional_id_is_refused_in_words_and_by_what_ends_each_clients_questions() {
         let image = MetadataImage::default();
-        let found = |version| find(&image, version, TRANSACTION, "id");
+        let found = |version| find(&image, "PLAINTEXT", version, TRANSACTION, "id");
         for version in 0..=6 {
             let code = match version {
                 ASKS_ON_VERSION => ErrorCode::TransactionalIdAuthorizationFailed,
@@ -140,7 +190,7 @@ mod tests {
     #[test]
     fn nowhere_is_written_as_kafka_writes_it() {
         let image = MetadataImage::default();
-        let nowhere = find(&image, 0, GROUP, "key");
+        let nowhere = find(&image, "PLAINTEXT", 0, GROUP, "key");
         assert_eq!((nowhere.node_id, nowhere.host, nowhere.port), (-1, "", -1));
         assert_eq!(nowhere.key, "key");
     }

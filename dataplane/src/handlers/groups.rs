@@ -5,6 +5,7 @@ use super::staleness::Staleness;
 use crate::groups::ownership::{check_coordinator, home_of};
 use crate::io::Io;
 use crate::partition::routes::ShardId;
+use crate::request::access::Access;
 use crate::request::errors::control_error_code;
 use crate::shard::Shard;
 use crate::shard::calls::CallId;
@@ -13,6 +14,7 @@ use crate::shard::group_question::{
     Change, ChangeAnswer, ChangeRefusal, Description, Descriptions, GroupQuestion, Name, Sender,
 };
 use crate::shard::question::Answer;
+use crate::task::pace::Pace;
 use control_api::groups::{GroupSummaries, GroupSummary};
 use control_api::level::Level;
 use control_api::message::{ControlError, Request, Response};
@@ -29,6 +31,33 @@ pub(super) const EMPTY: &str = "Empty";
 pub(super) const STABLE: &str = "Stable";
 pub(super) const DEAD: &str = "Dead";
 pub(super) const CLASSIC: &str = "classic";
+
+/// Checks the API's permission on a group.
+pub(super) fn authorize(access: &Access<'_>, group: &str) -> Result<(), ErrorCode> {
+    match access.allows(group) {
+        true => Ok(()),
+        false => Err(ErrorCode::GroupAuthorizationFailed),
+    }
+}
+
+/// The groups on which the client has the API's permission, and the others.
+pub(super) async fn split_by_permission<'a>(
+    access: &Access<'_>,
+    groups: impl Iterator<Item = &'a str>,
+) -> (Vec<&'a str>, Vec<&'a str>) {
+    let (mut allowed, mut denied) = (Vec::new(), Vec::new());
+    let mut pace = Pace::default();
+    for group in groups {
+        if access.has_authorizer() {
+            pace.step().await;
+        }
+        match access.allows(group) {
+            true => allowed.push(group),
+            false => denied.push(group),
+        }
+    }
+    (allowed, denied)
+}
 
 /// Asks the shard that coordinates a group, if this broker does.
 pub(super) async fn ask_coordinator<I: Io, A: Answer>(

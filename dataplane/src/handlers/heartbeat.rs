@@ -1,6 +1,6 @@
 //! Heartbeat: a member says that it is alive, and learns whether it has to join again.
 
-use super::groups::{ask_about_members, sender};
+use super::groups::{ask_about_members, authorize, sender};
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -24,11 +24,12 @@ pub(crate) async fn handle<I: Io>(
         request.group_instance_id,
         request.generation_id,
     );
-    let beaten: Result<GroupAnswer, ErrorCode> =
-        ask_about_members(shard, request.group_id, |call, group| {
-            GroupQuestion::Heartbeat(call, group, sender)
-        })
-        .await;
+    let question = |call, group| GroupQuestion::Heartbeat(call, group, sender);
+    let beaten: Result<GroupAnswer, ErrorCode> = match authorize(&context.access, request.group_id)
+    {
+        Ok(()) => ask_about_members(shard, request.group_id, question).await,
+        Err(error) => Err(error),
+    };
     let error = beaten.flatten().err().unwrap_or(ErrorCode::None);
     let response = HeartbeatResponse {
         error_code: error as i16,

@@ -3,6 +3,7 @@
 //! The control plane hands out blocks of ids, so most producers get theirs without a round trip.
 
 use crate::io::{Gather, Io};
+use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::later::{Handled, Later};
@@ -11,6 +12,7 @@ use crate::request::respond::respond;
 use crate::shard::Shard;
 use crate::task::event::Event;
 use control_api::message::{Request, Response};
+use control_api::security::acl::{Operation, ResourceType};
 use std::cell::RefCell;
 use std::rc::Rc;
 use wire::ErrorCode;
@@ -60,7 +62,8 @@ pub(crate) async fn handle<I: Io>(
     request: &InitProducerIdRequest<'_>,
     answer: &mut Gather,
 ) -> Result<Handled, RequestError> {
-    let at_once = match check(request) {
+    let allowed = authorize(&context.access, request).await;
+    let at_once = match allowed.and(check(request)) {
         Ok(()) if shard.complete.get() => ids.borrow_mut().take().map(Ok),
         Ok(()) => None,
         Err(error) => Some(Err(error)),
@@ -99,6 +102,23 @@ fn encode(
     respond(answer, to, |writer, version| {
         response.encode(writer, version)
     })
+}
+
+async fn authorize(
+    access: &Access<'_>,
+    request: &InitProducerIdRequest<'_>,
+) -> Result<(), ErrorCode> {
+    let (is_allowed, error) = match request.transactional_id {
+        Some(id) => (
+            access.may(Operation::Write, ResourceType::TransactionalId, id),
+            ErrorCode::TransactionalIdAuthorizationFailed,
+        ),
+        None => (
+            access.may_write_idempotently().await,
+            ErrorCode::ClusterAuthorizationFailed,
+        ),
+    };
+    if is_allowed { Ok(()) } else { Err(error) }
 }
 
 /// A producer that names the id it has is given a new one all the same, as in Kafka: without a transactional id nobody keeps

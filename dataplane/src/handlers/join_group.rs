@@ -1,6 +1,6 @@
 //! JoinGroup: a member enters a rebalance of its group, and is answered once the next generation has begun.
 
-use super::groups::ask_about_members;
+use super::groups::{ask_about_members, authorize};
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -33,8 +33,12 @@ pub(crate) async fn handle<I: Io>(
     shard: &Rc<Shard<I>>,
     context: &RequestContext<'_>,
     request: &JoinGroupRequest<'_>,
-    _answer: &mut Gather,
+    answer: &mut Gather,
 ) -> Result<Handled, RequestError> {
+    if let Err(error) = authorize(&context.access, request.group_id) {
+        encode(context.to, Err(JoinRefusal::nameless(error)), answer).await?;
+        return Ok(Handled::Answered);
+    }
     let id = new_id(shard, context, request);
     let join = Box::new(owned(context, request, id));
     let (shard, group, to) = (shard.clone(), request.group_id.to_owned(), context.to);

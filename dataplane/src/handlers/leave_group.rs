@@ -1,6 +1,6 @@
 //! LeaveGroup: members leave their group, of themselves or because an operator says so (KIP-345).
 
-use super::groups::ask_about_members;
+use super::groups::{ask_about_members, authorize};
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -37,11 +37,11 @@ pub(crate) async fn handle<I: Io>(
         instance_id: member.group_instance_id.map(Name::from),
     });
     let leaving = leaving.collect();
-    let left: Result<LeaveAnswer, ErrorCode> =
-        ask_about_members(shard, request.group_id, |call, group| {
-            GroupQuestion::Leave(call, group, leaving)
-        })
-        .await;
+    let question = |call, group| GroupQuestion::Leave(call, group, leaving);
+    let left: Result<LeaveAnswer, ErrorCode> = match authorize(&context.access, request.group_id) {
+        Ok(()) => ask_about_members(shard, request.group_id, question).await,
+        Err(error) => Err(error),
+    };
     let (error, results) = match left.flatten() {
         Ok(results) => (ErrorCode::None, results),
         Err(error) => (error, Vec::new()),

@@ -1,6 +1,6 @@
 //! ListConfigResources: the names of what has a configuration, by type (KIP-1142).
 
-use super::config_resources::{BROKER, GROUP, TOPIC};
+use super::config_resources::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
 use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
@@ -14,10 +14,6 @@ use wire::messages::list_config_resources::{
 };
 use wire::{Array, ErrorCode};
 
-/// Types that Kafka has besides, of which there is nothing here: loggers of brokers, and subscriptions to clients' metrics.
-const BROKER_LOGGER: i8 = 8;
-const CLIENT_METRICS: i8 = 16;
-
 /// The versions that are served.
 pub(crate) const VERSIONS: Versions = 0..=1;
 
@@ -29,7 +25,10 @@ pub(crate) async fn handle<I: Io>(
 ) -> Result<(), RequestError> {
     let image = shard.image();
     let is_current = Staleness::of(shard).check_admin().map_err(|it| it.code);
-    let wanted = is_current.and(wanted(request, context.version()));
+    let wanted = match context.access.allows_cluster() {
+        true => is_current.and(wanted(request, context.version())),
+        false => Err(ErrorCode::ClusterAuthorizationFailed),
+    };
     let names = match &wanted {
         Ok(types) => named(&image, types, &mut Pace::default()).await,
         Err(_) => Vec::new(),

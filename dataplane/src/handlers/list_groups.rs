@@ -7,14 +7,17 @@ use crate::groups::ownership::check_coordinator;
 use crate::groups::subscription::CONSUMER;
 use crate::io::{Gather, Io};
 use crate::partition::routes::ShardId;
+use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::shard::group_question::{GroupQuestion, ListedGroup as LiveGroup, ListedGroups, Name};
+use crate::task::pace::Pace;
 use control_api::groups::{GroupSummaries, GroupSummary};
 use control_api::image::MetadataImage;
 use control_api::message::{Request, Response};
+use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use std::collections::BTreeMap;
 use wire::messages::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
 use wire::{Array, ErrorCode};
@@ -29,7 +32,7 @@ pub(crate) async fn handle<I: Io>(
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let (groups, error) = match coordinated(shard, &shard.image()).await {
-        Ok(groups) => (groups, ErrorCode::None),
+        Ok(groups) => (visible(&context.access, groups).await, ErrorCode::None),
         Err(error) => (BTreeMap::new(), error),
     };
     let listed = groups.values().map(|group| ListedGroup {
@@ -55,6 +58,25 @@ pub(crate) async fn handle<I: Io>(
         response.encode_in_turns(writer, version).await
     })
     .await
+}
+
+/// Describe on the cluster shows every group.
+async fn visible(
+    access: &Access<'_>,
+    groups: BTreeMap<String, LiveGroup>,
+) -> BTreeMap<String, LiveGroup> {
+    if access.may_silently(Operation::Describe, ResourceType::Cluster, CLUSTER_NAME) {
+        return groups;
+    }
+    let mut pace = Pace::default();
+    let mut visible = BTreeMap::new();
+    for (name, group) in groups {
+        pace.step().await;
+        if access.may_silently(Operation::Describe, ResourceType::Group, &name) {
+            visible.insert(name, group);
+        }
+    }
+    visible
 }
 
 /// An empty filter asks for all; capitals make no difference.

@@ -43,13 +43,17 @@ pub(crate) async fn handle<I: Io>(
     for topic in &request.topics {
         // Looked up once: the name may be as long as all of its partitions together.
         let topic_number = repeated.topics[topic.name];
+        pace.step().await;
+        let is_allowed = context.access.allows(topic.name);
         let stale = Staleness::of(shard);
         let route = shard.partitions.topic_named(topic.name);
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for partition in &topic.partitions {
             pace.step().await;
             let number = partition.partition_index;
-            let result = if repeated.partitions.contains(&(topic_number, number)) {
+            let result = if !is_allowed {
+                Err(ErrorCode::TopicAuthorizationFailed)
+            } else if repeated.partitions.contains(&(topic_number, number)) {
                 if !refused.insert((topic_number, number)) {
                     continue;
                 }

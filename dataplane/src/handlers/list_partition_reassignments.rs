@@ -1,6 +1,6 @@
 //! ListPartitionReassignments: the partitions whose replicas are on their way to other brokers (KIP-455).
 
-use super::admin::{Refusal, outcome};
+use super::admin::{self, Refusal, outcome};
 use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
@@ -30,6 +30,9 @@ pub(crate) async fn handle<I: Io>(
     request: &ListPartitionReassignmentsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
+    if let Err(refusal) = admin::check_cluster(&context.access) {
+        return deny(context, request, &refusal, answer).await;
+    }
     let wanted = wanted(request).await;
     let ongoing = ongoing(shard).await.map_err(Refusal::from);
     let ongoing = Staleness::of(shard).check_admin().and(ongoing);
@@ -56,6 +59,39 @@ pub(crate) async fn handle<I: Io>(
     let response = ListPartitionReassignmentsResponse {
         error_code,
         error_message,
+        topics: Array::from(&topics),
+        ..Default::default()
+    };
+    respond_in_turns(answer, context.to, async |writer, version| {
+        response.encode_in_turns(writer, version).await
+    })
+    .await
+}
+
+/// Kafka repeats the partitions of the request, without replicas.
+async fn deny(
+    context: &RequestContext<'_>,
+    request: &ListPartitionReassignmentsRequest<'_>,
+    refusal: &Refusal,
+    answer: &mut Gather,
+) -> Result<(), RequestError> {
+    let asked = || request.topics.iter().flatten();
+    let partition = |partition_index| OngoingPartitionReassignment {
+        partition_index,
+        ..Default::default()
+    };
+    let partitions = asked().map(|topic| topic.partition_indexes.iter().map(partition).collect());
+    let partitions: Vec<Vec<OngoingPartitionReassignment<'_>>> = partitions.collect();
+    let topics: Vec<OngoingTopicReassignment<'_>> = asked()
+        .zip(&partitions)
+        .map(|(topic, partitions)| OngoingTopicReassignment {
+            name: topic.name,
+            partitions: Array::from(partitions),
+        })
+        .collect();
+    let response = ListPartitionReassignmentsResponse {
+        error_code: refusal.code as i16,
+        error_message: Some(&refusal.message),
         topics: Array::from(&topics),
         ..Default::default()
     };

@@ -2,9 +2,11 @@
 
 use super::auto_create::{self, UnderWay};
 use super::describe_cluster::{advertised_controller, wait_for_a_broker};
+use super::leader_hints::{Node, live_nodes};
 use super::staleness::Staleness;
 use super::{authorized_operations, new_topics};
 use crate::io::{Gather, Io};
+use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
@@ -12,7 +14,8 @@ use crate::shard::Shard;
 use crate::shard::ready;
 use crate::task::pace::Pace;
 use control_api::ids::{BrokerId, TopicId};
-use control_api::image::{BrokerRecord, MetadataImage, PartitionRecord, TopicRecord};
+use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
+use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 use std::rc::Rc;
@@ -27,6 +30,16 @@ const NO_LEADER: i32 = -1;
 
 /// How long an answer waits for logs that are being opened, before it says of their partitions that nobody leads them yet.
 const READY_WAIT_MS: u64 = 300;
+
+/// The first version that tells a leader without the client's listener from no leader.
+const LISTENER_NOT_FOUND_VERSION: i16 = 6;
+
+/// What shapes the description of a partition.
+#[derive(Clone, Copy)]
+pub(super) struct View<'a> {
+    pub(super) listener: &'a str,
+    pub(super) version: i16,
+}
 
 /// Which topics a client asks for, each once.
 #[derive(Debug, PartialEq)]
@@ -58,6 +71,15 @@ pub(super) struct PartitionAnswer {
 }
 
 impl TopicAnswer<'_> {
+    /// Whether the client has named a topic that it may describe, be it there or not.
+    fn is_described(&self) -> bool {
+        let is_refused = matches!(
+            self.error,
+            ErrorCode::TopicAuthorizationFailed | ErrorCode::InvalidRequest
+        );
+        self.name.is_some() && !is_refused
+    }
+
     fn is_led_by(&self, broker: BrokerId) -> bool {
         let mut partitions = self.partitions.iter();
         partitions.any(|partition| partition.leader == broker.0)
@@ -83,12 +105,13 @@ pub(crate) async fn handle<I: Io>(
     request: &MetadataRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    wait_for_a_broker(shard).await;
+    let (access, listener) = (&context.access, &*context.peer.listener.name);
+    wait_for_a_broker(shard, listener).await;
     let mut pace = Pace::default();
     let wanted = wanted(request, context.version(), &mut pace).await;
     let errors = match &wanted {
         Wanted::Named(names) if request.allow_auto_topic_creation => {
-            create_missing(shard, under_way, names, &mut pace).await
+            create_missing(shard, access, under_way, names, &mut pace).await
         }
         Wanted::All | Wanted::Named(_) | Wanted::Identified(_) | Wanted::Invalid(_) => {
             HashMap::new()
@@ -96,7 +119,15 @@ pub(crate) async fn handle<I: Io>(
     };
     let stale = Staleness::of(shard);
     let image = shard.image();
-    let mut topics = topic_answers(&image, &wanted, &errors, context.version(), &mut pace).await;
+    let view = View {
+        listener,
+        version: context.version(),
+    };
+    let may_describe = |name: &str| match wanted {
+        Wanted::All => access.may_silently(Operation::Describe, ResourceType::Topic, name),
+        Wanted::Named(_) | Wanted::Identified(_) | Wanted::Invalid(_) => access.allows(name),
+    };
+    let mut topics = topic_answers(&image, &wanted, &errors, view, may_describe, &mut pace).await;
     let led = |topic: &&TopicAnswer<'_>| topic.is_led_by(shard.broker);
     let led_here = topics.iter().filter(led).map(|topic| topic.id);
     let not_ready = ready::on_every_shard(shard, led_here, READY_WAIT_MS).await;
@@ -109,10 +140,12 @@ pub(crate) async fn handle<I: Io>(
         pace.steps(1 + topic.partitions.len()).await;
         partitions.push(topic.partitions.iter().map(partition_response).collect());
     }
-    let operations = authorized_operations::of_topic(request.include_topic_authorized_operations);
     let mut answers: Vec<MetadataResponseTopic<'_>> = Vec::with_capacity(topics.len());
     for (topic, partitions) in topics.iter().zip(&partitions) {
         pace.step().await;
+        let asked = request.include_topic_authorized_operations && topic.is_described();
+        let operations =
+            authorized_operations::of_topic(access, topic.name.unwrap_or_default(), asked);
         answers.push(MetadataResponseTopic {
             error_code: stale.of_topic(topic.error) as i16,
             name: topic.name,
@@ -124,18 +157,18 @@ pub(crate) async fn handle<I: Io>(
     }
     // Who asks for nothing sound is told nothing else either, as in Kafka.
     let is_sound = !matches!(wanted, Wanted::Invalid(_));
-    let brokers = image.live_brokers().filter(|_| is_sound);
+    let brokers = live_nodes(&image, listener).filter(|_| is_sound);
     let brokers: Vec<MetadataResponseBroker<'_>> = brokers.map(broker_response).collect();
     let asked = request.include_cluster_authorized_operations && is_sound;
     let response = MetadataResponse {
         brokers: Array::from(&brokers),
         cluster_id: is_sound.then_some(&image.cluster_id),
         controller_id: match is_sound {
-            true => advertised_controller(&image),
+            true => advertised_controller(&image, listener),
             false => -1,
         },
         topics: Array::from(&answers),
-        cluster_authorized_operations: authorized_operations::of_cluster(asked),
+        cluster_authorized_operations: authorized_operations::of_cluster(access, asked),
         ..Default::default()
     };
     respond_in_turns(answer, context.to, async |writer, version| {
@@ -188,9 +221,10 @@ async fn each_once<T: Copy + Eq + Hash>(items: impl Iterator<Item = T>, pace: &m
     once
 }
 
-/// Creates the topics that do not exist, if the configuration allows it.
+/// Creates the topics that do not exist, if the configuration and the ACLs allow it.
 async fn create_missing<'a, I: Io>(
     shard: &Rc<Shard<I>>,
+    access: &Access<'_>,
     under_way: &UnderWay,
     names: &[&'a str],
     pace: &mut Pace,
@@ -199,59 +233,83 @@ async fn create_missing<'a, I: Io>(
     let mut missing: Vec<&str> = Vec::new();
     for name in names.iter().copied() {
         pace.step().await;
-        if !image.topic_ids.contains_key(name) {
+        if !image.topic_ids.contains_key(name)
+            && access.may_silently(Operation::Describe, ResourceType::Topic, name)
+        {
             missing.push(name);
         }
     }
     if missing.is_empty() || !auto_create::is_enabled(shard) {
         return HashMap::new();
     }
-    auto_create::create(shard, under_way, &missing, pace).await
+    if access.may_silently(Operation::Create, ResourceType::Cluster, CLUSTER_NAME) {
+        return auto_create::create(shard, under_way, &missing, pace).await;
+    }
+    let (mut allowed, mut errors) = (Vec::new(), HashMap::new());
+    for name in missing {
+        pace.step().await;
+        if access.may(Operation::Create, ResourceType::Topic, name) {
+            allowed.push(name);
+        } else {
+            errors.insert(name, ErrorCode::TopicAuthorizationFailed);
+        }
+    }
+    errors.extend(auto_create::create(shard, under_way, &allowed, pace).await);
+    errors
 }
 
-/// `errors` say why a topic could not be created.
+/// `errors` say why a topic could not be created. Of a topic that it may not describe, a client learns nothing that it did not send.
 async fn topic_answers<'a>(
     image: &'a MetadataImage,
     wanted: &Wanted<'a>,
     errors: &HashMap<&str, ErrorCode>,
-    version: i16,
+    view: View<'_>,
+    may_describe: impl Fn(&str) -> bool,
     pace: &mut Pace,
 ) -> Vec<TopicAnswer<'a>> {
-    let known = |topic: &'a TopicRecord| topic_answer(image, topic, version);
+    let known = |topic: &'a TopicRecord| topic_answer(image, topic, view);
+    let denied = ErrorCode::TopicAuthorizationFailed;
     match wanted {
-        Wanted::All => paced(image.topics.values().map(known), pace).await,
+        Wanted::All => {
+            let topics = image.topics.values();
+            let topics = topics.map(|topic| may_describe(&topic.name).then(|| known(topic)));
+            paced(topics, pace).await
+        }
         Wanted::Named(names) => {
             let topics = names.iter().map(|name| match image.topic(name) {
+                _ if !may_describe(name) => failed(denied, Some(name), TopicId::ZERO),
                 Some(topic) => known(topic),
                 None => failed(unknown_name(name, errors), Some(name), TopicId::ZERO),
             });
-            paced(topics, pace).await
+            paced(topics.map(Some), pace).await
         }
         Wanted::Identified(ids) => {
             let topics = ids.iter().map(|id| match image.topics.get(id) {
-                Some(topic) => known(topic),
+                Some(topic) if may_describe(&topic.name) => known(topic),
+                Some(_) => failed(denied, None, *id),
                 None => failed(ErrorCode::UnknownTopicId, None, *id),
             });
-            paced(topics, pace).await
+            paced(topics.map(Some), pace).await
         }
         Wanted::Invalid(names) => {
             let topics = names.iter();
             let topics =
                 topics.map(|(name, id)| failed(ErrorCode::InvalidRequest, Some(name), *id));
-            paced(topics, pace).await
+            paced(topics.map(Some), pace).await
         }
     }
 }
 
 /// All answers; other tasks have their turn between them, each partition being a step.
 async fn paced<'a>(
-    answers: impl Iterator<Item = TopicAnswer<'a>>,
+    answers: impl Iterator<Item = Option<TopicAnswer<'a>>>,
     pace: &mut Pace,
 ) -> Vec<TopicAnswer<'a>> {
     let mut made = Vec::with_capacity(answers.size_hint().0);
     for answer in answers {
-        pace.steps(1 + answer.partitions.len()).await;
-        made.push(answer);
+        let partitions = answer.as_ref().map_or(0, |answer| answer.partitions.len());
+        pace.steps(1 + partitions).await;
+        made.extend(answer);
     }
     made
 }
@@ -276,11 +334,11 @@ fn failed(error: ErrorCode, name: Option<&str>, id: TopicId) -> TopicAnswer<'_> 
 fn topic_answer<'a>(
     image: &MetadataImage,
     topic: &'a TopicRecord,
-    version: i16,
+    view: View<'_>,
 ) -> TopicAnswer<'a> {
     let partitions = (0..).zip(&topic.partitions);
     let partitions =
-        partitions.map(|(number, record)| partition_answer(image, number, record, version));
+        partitions.map(|(number, record)| partition_answer(image, number, record, view));
     TopicAnswer {
         error: ErrorCode::None,
         name: Some(&topic.name),
@@ -293,9 +351,10 @@ pub(super) fn partition_answer(
     image: &MetadataImage,
     number: i32,
     record: &PartitionRecord,
-    version: i16,
+    View { listener, version }: View<'_>,
 ) -> PartitionAnswer {
-    let is_live = |id: &BrokerId| image.brokers.get(id).is_some_and(|broker| !broker.fenced);
+    let is_unfenced = |id: &BrokerId| image.brokers.get(id).is_some_and(|broker| !broker.fenced);
+    let is_live = |id: &BrokerId| is_unfenced(id) && image.endpoint(*id, listener).is_some();
     // Version 0 has no list of offline replicas: it names only those that a client can reach, and says so by an error.
     let shown = |id: &&BrokerId| version > 0 || is_live(id);
     let numbers =
@@ -305,6 +364,11 @@ pub(super) fn partition_answer(
     let hidden = replicas.len() < record.replicas.len() || in_sync.len() < record.in_sync.len();
     let leader = record.leader.filter(is_live);
     let error = match leader {
+        None if version >= LISTENER_NOT_FOUND_VERSION
+            && record.leader.as_ref().is_some_and(is_unfenced) =>
+        {
+            ErrorCode::ListenerNotFound
+        }
         None => ErrorCode::LeaderNotAvailable,
         Some(_) if hidden => ErrorCode::ReplicaNotAvailable,
         Some(_) => ErrorCode::None,
@@ -333,12 +397,12 @@ fn partition_response(partition: &PartitionAnswer) -> MetadataResponsePartition<
     }
 }
 
-fn broker_response(broker: &BrokerRecord) -> MetadataResponseBroker<'_> {
+fn broker_response(node: Node<'_>) -> MetadataResponseBroker<'_> {
     MetadataResponseBroker {
-        node_id: broker.id.0,
-        host: &broker.host,
-        port: i32::from(broker.port),
-        rack: broker.rack.as_deref(),
+        node_id: node.id,
+        host: node.host,
+        port: node.port,
+        rack: node.rack,
     }
 }
 
@@ -346,11 +410,17 @@ fn broker_response(broker: &BrokerRecord) -> MetadataResponseBroker<'_> {
 mod tests {
     use super::*;
     use control_api::ids::{BrokerEpoch, Incarnation, LeaderEpoch, PartitionEpoch};
+    use control_api::image::BrokerRecord;
     use std::pin::pin;
     use std::task::{Context, Poll, Waker};
     use wire::messages::metadata::MetadataRequestTopic;
 
     const TOPIC: TopicId = TopicId([7; 16]);
+
+    fn view(version: i16) -> View<'static> {
+        let listener = "PLAINTEXT";
+        View { listener, version }
+    }
 
     fn broker(id: i32, fenced: bool) -> BrokerRecord {
         BrokerRecord {
@@ -446,7 +516,15 @@ mod tests {
         let errors = HashMap::from([("late", ErrorCode::LeaderNotAvailable)]);
         let code = |wanted: &Wanted<'_>| {
             let mut pace = Pace::default();
-            now(topic_answers(&image, wanted, &errors, 12, &mut pace))[0].error
+            now(topic_answers(
+                &image,
+                wanted,
+                &errors,
+                view(12),
+                |_| true,
+                &mut pace,
+            ))[0]
+                .error
         };
         let name = |name| code(&Wanted::Named(vec![name]));
         assert_eq!(name("t"), ErrorCode::None);
@@ -460,7 +538,7 @@ mod tests {
     #[test]
     fn a_replica_on_a_fenced_broker_is_offline() {
         let image = image(Some(1));
-        let partition = partition_answer(&image, 0, &image.topics[&TOPIC].partitions[0], 9);
+        let partition = partition_answer(&image, 0, &image.topics[&TOPIC].partitions[0], view(9));
         assert_eq!(partition.error, ErrorCode::None);
         assert_eq!((partition.leader, partition.leader_epoch), (1, 3));
         assert_eq!(
@@ -470,9 +548,24 @@ mod tests {
     }
 
     #[test]
+    fn a_leader_without_the_listener_is_offline() {
+        let image = image(Some(1));
+        let record = &image.topics[&TOPIC].partitions[0];
+        for (version, error) in [
+            (5, ErrorCode::LeaderNotAvailable),
+            (6, ErrorCode::ListenerNotFound),
+        ] {
+            let listener = "SSL";
+            let partition = partition_answer(&image, 0, record, View { listener, version });
+            assert_eq!((partition.error, partition.leader), (error, NO_LEADER));
+            assert_eq!(partition.offline, [1, 2]);
+        }
+    }
+
+    #[test]
     fn version_0_leaves_out_replicas_that_cannot_be_reached() {
         let image = image(Some(1));
-        let partition = partition_answer(&image, 0, &image.topics[&TOPIC].partitions[0], 0);
+        let partition = partition_answer(&image, 0, &image.topics[&TOPIC].partitions[0], view(0));
         assert_eq!(partition.error, ErrorCode::ReplicaNotAvailable);
         assert_eq!(partition.replicas, [1]);
     }
@@ -481,7 +574,8 @@ mod tests {
     fn a_partition_that_no_live_broker_leads_has_no_leader() {
         for leader in [None, Some(2)] {
             let image = image(leader);
-            let partition = partition_answer(&image, 0, &image.topics[&TOPIC].partitions[0], 9);
+            let partition =
+                partition_answer(&image, 0, &image.topics[&TOPIC].partitions[0], view(9));
             assert_eq!(partition.error, ErrorCode::LeaderNotAvailable);
             assert_eq!(partition.leader, NO_LEADER);
         }

@@ -1,6 +1,15 @@
 //! One file per API. A handler takes a decoded request, does the work, and encodes the answer.
 
 pub(crate) mod add_raft_voter;
+pub(crate) mod alter_client_quotas;
+pub(crate) mod alter_user_scram_credentials;
+pub(crate) mod create_acls;
+pub(crate) mod delete_acls;
+pub(crate) mod describe_acls;
+pub(crate) mod describe_client_quotas;
+pub(crate) mod describe_user_scram_credentials;
+pub(crate) mod sasl_authenticate;
+pub(crate) mod sasl_handshake;
 pub(crate) mod alter_configs;
 pub(crate) mod alter_partition_reassignments;
 pub(crate) mod api_versions;
@@ -43,7 +52,10 @@ pub(crate) mod sync_group;
 pub(crate) mod unregister_broker;
 pub(crate) mod update_features;
 
+mod acl_fields;
 mod admin;
+mod sasl_login;
+mod security_admin;
 mod authorized_operations;
 mod auto_create;
 mod config_changes;

@@ -2,7 +2,7 @@
 //!
 //! The group's coordinator has that done, if the sender may commit now. A commit is answered once the control plane's Raft log has it.
 
-use super::groups::{change, sender};
+use super::groups::{authorize, change, sender};
 use super::staleness::Staleness;
 use crate::groups::changes::bytes_of_offset;
 use crate::io::{Gather, Io};
@@ -14,10 +14,11 @@ use crate::shard::group_question::{Change, Commit};
 use crate::task::pace::Pace;
 use control_api::groups::PartitionOffset;
 use control_api::ids::TopicId;
-use control_api::image::TopicRecord;
+use control_api::image::{MetadataImage, TopicRecord};
+use control_api::security::acl::{Operation, ResourceType};
 use wire::messages::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse,
-    OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+    OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
 use wire::{Array, ErrorCode, Uuid};
 
@@ -45,6 +46,7 @@ pub(crate) async fn handle<I: Io>(
     request: &OffsetCommitRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
+    let may_commit = authorize(&context.access, request.group_id);
     let stale = Staleness::of(shard);
     let image = shard.image();
     let now_ms = shard.io.wall_clock_ms();
@@ -54,16 +56,7 @@ pub(crate) async fn handle<I: Io>(
     for topic in &request.topics {
         let topic_place = topics.len();
         let mut partitions = Vec::with_capacity(topic.partitions.len());
-        let known = match context.version() {
-            TOPIC_ID_VERSION.. => {
-                let known = image.topics.get(&TopicId(topic.topic_id.0));
-                known.ok_or(ErrorCode::UnknownTopicId)
-            }
-            _ => {
-                let known = image.topic(topic.name);
-                known.ok_or(ErrorCode::UnknownTopicOrPartition)
-            }
-        };
+        let known = may_commit.and_then(|()| find(&image, context, &topic));
         pace.step().await;
         for (place, partition) in topic.partitions.iter().enumerate() {
             pace.step().await;
@@ -109,6 +102,25 @@ pub(crate) async fn handle<I: Io>(
         response.encode_in_turns(writer, version).await
     })
     .await
+}
+
+/// The topic, if the client may read it. Whether a name exists is looked at only then.
+fn find<'a>(
+    image: &'a MetadataImage,
+    context: &RequestContext<'_>,
+    topic: &OffsetCommitRequestTopic<'_>,
+) -> Result<&'a TopicRecord, ErrorCode> {
+    let name: &str = match context.version() {
+        TOPIC_ID_VERSION.. => {
+            let known = image.topics.get(&TopicId(topic.topic_id.0));
+            &known.ok_or(ErrorCode::UnknownTopicId)?.name
+        }
+        _ => topic.name,
+    };
+    match (context.access).may(Operation::Read, ResourceType::Topic, name) {
+        true => image.topic(name).ok_or(ErrorCode::UnknownTopicOrPartition),
+        false => Err(ErrorCode::TopicAuthorizationFailed),
+    }
 }
 
 /// One partition's commit, whose times are still to be filled in.
@@ -179,7 +191,7 @@ async fn store<I: Io>(
 mod tests {
     use super::*;
     use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch};
-    use control_api::image::{MetadataImage, PartitionRecord};
+    use control_api::image::PartitionRecord;
 
     const ME: BrokerId = BrokerId(1);
 

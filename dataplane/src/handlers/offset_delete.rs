@@ -9,10 +9,11 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::shard::group_question::{Change, Description};
-use crate::task::pace::give_way;
+use crate::task::pace::{Pace, give_way};
 use control_api::groups::pattern::TopicPattern;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
+use control_api::security::acl::{Operation, ResourceType};
 use std::collections::BTreeSet;
 use wire::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestTopic, OffsetDeleteResponse,
@@ -31,10 +32,18 @@ pub(crate) async fn handle<I: Io>(
 ) -> Result<(), RequestError> {
     let stale = Staleness::of(shard);
     let image = shard.image();
-    let topics = request.topics.iter();
-    let mut topics: Vec<_> = topics.map(|topic| checked(&image, &topic)).collect();
+    let access = &context.access;
+    let may_delete = groups::authorize(access, request.group_id);
+    let mut topics = Vec::new();
+    let mut pace = Pace::default();
+    for topic in request.topics.iter().filter(|_| may_delete.is_ok()) {
+        pace.step().await;
+        let may_read = access.may(Operation::Read, ResourceType::Topic, topic.name);
+        topics.push(checked(&image, &topic, may_read));
+    }
     topics.retain(|topic| !topic.partitions.is_empty());
     let error = match !topics.is_empty() && topics.iter().all(|topic| topic.known.is_empty()) {
+        _ if may_delete.is_err() => may_delete,
         // As in Kafka, the group is not looked for when nothing is left to delete.
         true => stale.check_coordinator(),
         false => delete(shard, request.group_id, &mut topics).await,
@@ -70,8 +79,12 @@ struct Checked<'a> {
     known: Vec<(TopicId, u32)>,
 }
 
-fn checked<'a>(image: &MetadataImage, topic: &OffsetDeleteRequestTopic<'a>) -> Checked<'a> {
-    let record = image.topic(topic.name);
+fn checked<'a>(
+    image: &MetadataImage,
+    topic: &OffsetDeleteRequestTopic<'a>,
+    may_read: bool,
+) -> Checked<'a> {
+    let record = image.topic(topic.name).filter(|_| may_read);
     let mut checked = Checked {
         name: topic.name,
         partitions: Vec::with_capacity(topic.partitions.len()),
@@ -87,7 +100,8 @@ fn checked<'a>(image: &MetadataImage, topic: &OffsetDeleteRequestTopic<'a>) -> C
         // A partition that nothing is committed for is deleted as well as one that something is.
         let error = match exists {
             Some(_) => ErrorCode::None,
-            None => ErrorCode::UnknownTopicOrPartition,
+            None if may_read => ErrorCode::UnknownTopicOrPartition,
+            None => ErrorCode::TopicAuthorizationFailed,
         };
         checked.partitions.push(OffsetDeleteResponsePartition {
             partition_index: index,

@@ -1,10 +1,11 @@
 //! OffsetFetch: the offsets that groups have committed. Version 8 and later ask for several groups at once.
 
-use super::groups::{ask_coordinator, error_code, sender};
+use super::groups::{ask_coordinator, authorize, error_code, sender};
 use super::staleness::Staleness;
 use crate::groups::ownership::check_coordinator;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
+use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::AnswerTo;
@@ -15,6 +16,7 @@ use crate::task::pace::Pace;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::message::{CommittedOffset, OffsetSelection, Request, Response};
+use control_api::security::acl::{Operation, ResourceType};
 use std::collections::{BTreeMap, HashMap};
 use wire::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchResponse, OffsetFetchResponseGroup,
@@ -90,12 +92,12 @@ pub(crate) async fn handle<I: Io>(
     };
     let mut groups = Vec::with_capacity(request.groups.len().max(1));
     let all = wanted(request, context.version(), &mut pace).await;
-    let is_current = confirm_unknown_topics(shard, &all, &mut pace).await;
+    let is_current = confirm_unknown_topics(shard, &context.access, &all, &mut pace).await;
     let image = shard.image();
     for wanted in all {
         let group = wanted.group;
         pace.step().await;
-        let committed = match is_current {
+        let committed = match authorize(&context.access, group).and(is_current) {
             _ if too_many => Err(ErrorCode::InvalidRequest),
             Ok(()) => fetch(shard, &image, &wanted, &mut pace).await,
             Err(error) => Err(error),
@@ -106,11 +108,20 @@ pub(crate) async fn handle<I: Io>(
             error => error,
         });
         groups.push(match committed {
-            Ok(committed) => GroupAnswer {
-                group,
-                error: ErrorCode::None,
-                topics: topic_answers(&image, wanted.topics, committed, unknown, &mut pace).await,
-            },
+            Ok(committed) => {
+                let are_named = wanted.topics.is_some();
+                let mut topics =
+                    topic_answers(&image, wanted.topics, committed, unknown, &mut pace).await;
+                if context.access.has_authorizer() {
+                    topics = without_hidden(&image, context, topics, are_named, &mut pace).await;
+                }
+                let error = ErrorCode::None;
+                GroupAnswer {
+                    group,
+                    error,
+                    topics,
+                }
+            }
             Err(error) => refused(wanted, error, context.version(), &mut pace).await,
         });
     }
@@ -125,6 +136,7 @@ pub(crate) async fn handle<I: Io>(
 /// may be behind without knowing it, so it asks the controllers.
 async fn confirm_unknown_topics<I: Io>(
     shard: &Shard<I>,
+    access: &Access<'_>,
     all: &[Wanted<'_>],
     pace: &mut Pace,
 ) -> Result<(), ErrorCode> {
@@ -132,7 +144,12 @@ async fn confirm_unknown_topics<I: Io>(
     let image = shard.image();
     for (topic, _) in all.iter().flat_map(|wanted| wanted.topics.iter().flatten()) {
         pace.step().await;
-        if topic.find(&image).is_some() {
+        // The delay must not reveal that a hidden topic does not exist.
+        let is_hidden = || {
+            !topic.name.is_empty()
+                && !access.may_silently(Operation::Describe, ResourceType::Topic, topic.name)
+        };
+        if topic.find(&image).is_some() || is_hidden() {
             continue;
         }
         let Ok(Response::MetadataIndex(index)) =
@@ -293,6 +310,35 @@ async fn topic_answers<'a>(
         topics.push((topic, partitions));
     }
     topics
+}
+
+/// A topic that the client may not describe gets an error if the request names it, and is left out otherwise.
+async fn without_hidden<'a>(
+    image: &MetadataImage,
+    context: &RequestContext<'_>,
+    topics: Vec<(Topic<'a>, Vec<PartitionAnswer>)>,
+    are_named: bool,
+    pace: &mut Pace,
+) -> Vec<(Topic<'a>, Vec<PartitionAnswer>)> {
+    let may_describe =
+        |name: &str| (context.access).may(Operation::Describe, ResourceType::Topic, name);
+    let (mut shown, mut denied) = (Vec::new(), Vec::new());
+    for (topic, partitions) in topics {
+        pace.steps(1 + partitions.len()).await;
+        let name = match context.version() {
+            TOPIC_ID_VERSION.. => image.topics.get(&TopicId(topic.id.0)).map(|it| &*it.name),
+            _ => Some(topic.name),
+        };
+        if name.is_none_or(may_describe) {
+            shown.push((topic, partitions));
+        } else if are_named {
+            let deny =
+                |it: &PartitionAnswer| nothing(it.number, ErrorCode::TopicAuthorizationFailed);
+            denied.push((topic, partitions.iter().map(deny).collect()));
+        }
+    }
+    shown.append(&mut denied);
+    shown
 }
 
 /// Offsets of a topic that this broker does not know, because it is new or just deleted, are left out.

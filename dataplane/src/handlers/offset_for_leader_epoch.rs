@@ -11,6 +11,7 @@ use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::shard::question::Question;
 use crate::task::pace::Pace;
+use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use wire::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
     OffsetForLeaderPartition, OffsetForLeaderTopicResult,
@@ -26,9 +27,16 @@ pub(crate) async fn handle<I: Io>(
     request: &OffsetForLeaderEpochRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
+    let access = &context.access;
+    let may_see_all = access.may_silently(
+        Operation::ClusterAction,
+        ResourceType::Cluster,
+        CLUSTER_NAME,
+    );
     let mut found = Vec::with_capacity(request.topics.len());
     let mut pace = Pace::default();
     for topic in &request.topics {
+        let is_allowed = may_see_all || access.allows(topic.topic);
         // Looked up once: the name may be as long as all of its partitions together.
         let stale = Staleness::of(shard);
         let route = shard.partitions.topic_named(topic.topic);
@@ -36,7 +44,10 @@ pub(crate) async fn handle<I: Io>(
         pace.step().await;
         for partition in &topic.partitions {
             pace.step().await;
-            let result = epoch_end(shard, route.as_deref(), &partition).await;
+            let result = match is_allowed {
+                true => epoch_end(shard, route.as_deref(), &partition).await,
+                false => Err(ErrorCode::TopicAuthorizationFailed),
+            };
             partitions.push(partition_response(
                 partition.partition,
                 result.map_err(|it| stale.of_partition(it)),

@@ -4,41 +4,39 @@
 //! the partitions of another shard are checked here and go there together, by pointer (`produce/remote.rs`).
 
 mod messages;
+mod pending;
 mod remote;
 mod traffic;
 mod walk;
 
+pub(crate) use pending::Answered;
+pub use pending::PendingProduce;
 pub(crate) use traffic::Traffic;
 pub(crate) use walk::Walk;
 
-use self::messages::error_message;
-use self::remote::{Receipt, RemoteAppends};
-use super::leader_hints::LeaderHints;
+use self::pending::{PendingPartition, PendingState, PendingTopic, Prepared};
+use self::remote::RemoteAppends;
 use crate::connection::frame::Frame;
 use crate::connection::frame_memory::SharedRecords;
-use crate::io::{Charge, Gather, Instant, Io};
-use crate::limits::*;
+use crate::io::{Instant, Io};
+use crate::limits::{PRODUCE_BATCH_BYTES_MIN, PRODUCE_BYTES_PER_TURN_MAX};
 use crate::partition::Partition;
-use crate::partition::append::{AppendState, ProduceOutcome, Refused, append};
+use crate::partition::append::{AppendState, Refused, append};
 use crate::partition::batch_checks::{self, Unsettled};
 use crate::partition::foreign_appends::ForeignBatch;
-use crate::partition::interruption::EarlyBatches;
 use crate::partition::partitions::Partitions;
-use crate::partition::recompression::{self, Recompressed, Recompression};
+use crate::partition::recompression::{self, Recompression};
 use crate::partition::routes::{PartitionKey, Place, ShardId, TopicRoute};
-use crate::request::context::{RequestContext, Versions};
-use crate::request::errors::RequestError;
-use crate::request::memory::element_bytes;
-use crate::request::respond::{self, AnswerTo};
+use crate::request::access::Access;
+use crate::request::context::Versions;
 use crate::shard::Shard;
 use crate::task::pace;
 use control_api::ids::TopicId;
+use control_api::security::acl::{Operation, ResourceType};
 use control_api::topic_config::is_reserved_topic;
-use smallvec::SmallVec;
-use std::cell::RefCell;
 use std::rc::Rc;
-use wire::messages::produce::*;
-use wire::{ApiKey, Array, Batch, BatchHeader, EncodeError, ErrorCode, RecordTimes, Records, Uuid};
+use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use wire::{Batch, BatchHeader, ErrorCode, Records};
 
 /// The versions that are served.
 pub(crate) const VERSIONS: Versions = 3..=13;
@@ -46,32 +44,6 @@ pub(crate) const VERSIONS: Versions = 3..=13;
 /// And those that clients are told: librdkafka turns compression off unless the range starts at 0, so Kafka 4 names 0 there and still
 /// refuses 0 to 2 (KAFKA-18659).
 pub(crate) const VERSIONS_TOLD: Versions = 0..=*VERSIONS.end();
-
-/// From this version on an answer names the leader of a partition that is not here (KIP-951).
-const LEADER_HINT_VERSION: i16 = 10;
-
-/// A produce request whose batches are appended, or about to be, and not yet all as safe as asked.
-pub struct PendingProduce<I: Io> {
-    to: AnswerTo,
-    /// The end of the request's `timeout_ms`. Only who waits for what the system lacks is told of it.
-    deadline: Instant,
-    topics: Vec<PendingTopic<I>>,
-    partitions: Vec<PendingPartition<I>>,
-    remote: RemoteAppends,
-    /// Boxed, because it is rare.
-    prepared: Option<Box<Prepared>>,
-    /// For its own memory, if it is of some size.
-    charge: Option<Charge>,
-}
-
-/// What was found out about the next partition's batch before it had to wait.
-#[derive(Default)]
-struct Prepared {
-    /// So that its records are looked at once.
-    times: Option<Result<RecordTimes, ErrorCode>>,
-    /// The batch as its topic wants it compressed.
-    recompressed: Option<Result<Recompressed, ErrorCode>>,
-}
 
 /// Why a request cannot be begun to its end now. The socket is not read meanwhile.
 pub(crate) enum Blocked<I: Io> {
@@ -114,70 +86,12 @@ impl<I: Io> Blocked<I> {
     }
 }
 
-/// Answered requests, whose memory the next ones take over.
-#[expect(
-    clippy::vec_box,
-    reason = "requests wait boxed, and their memory is what is kept"
-)]
-pub(crate) struct Answered<I: Io>(RefCell<Vec<Box<PendingProduce<I>>>>);
-
-impl<I: Io> Default for Answered<I> {
-    fn default() -> Self {
-        Answered(RefCell::default())
-    }
-}
-
-impl<I: Io> Answered<I> {
-    /// A request that is to begin.
-    #[inline]
-    pub(crate) fn take(&self, context: &RequestContext<'_>) -> Box<PendingProduce<I>> {
-        let Some(mut pending) = self.0.borrow_mut().pop() else {
-            return Box::new(PendingProduce::new(context));
-        };
-        (pending.to, pending.deadline) = (context.to, context.deadline);
-        pending
-    }
-
-    /// Lets go of what the request named.
-    pub(crate) fn keep(&self, mut pending: Box<PendingProduce<I>>) {
-        pending.topics.clear();
-        pending.partitions.clear();
-        pending.remote.clear();
-        (pending.prepared, pending.charge) = (None, None);
-        let mut kept = self.0.borrow_mut();
-        let capacity = pending.topics.capacity().max(pending.partitions.capacity());
-        if capacity <= PRODUCE_PARTITIONS_KEPT_MAX && kept.len() < PRODUCES_KEPT_MAX {
-            kept.push(pending);
-        }
-    }
-}
-
-struct PendingTopic<I: Io> {
-    name: TopicName<I>,
-    /// How many of the request's partitions are this topic's.
-    partitions: usize,
-}
-
-enum TopicName<I: Io> {
-    Known(Rc<TopicRoute<I>>),
-    /// Boxed, because it is rare.
-    Unknown(Box<(String, Uuid)>),
-}
-
-struct PendingPartition<I: Io> {
-    index: i32,
-    /// The topic is compacted, and a record of the batch has no key.
-    lacks_key: bool,
-    state: PendingState<I>,
-}
-
-enum PendingState<I: Io> {
-    Here(AppendState<I>),
-    OnOtherShard(Receipt),
-}
-
 /// Appends the batches of a request that `walk` has not passed to the end of `pending`'s. After [`Blocked`], it goes on behind those.
 #[inline]
+#[expect(
+    clippy::too_many_arguments,
+    reason = "the hot path passes them on without a struct to fill"
+)]
 pub(crate) fn begin<'a, I: Io>(
     shard: &Rc<Shard<I>>,
     frame: &Frame,
@@ -186,16 +100,28 @@ pub(crate) fn begin<'a, I: Io>(
     now: Instant,
     traffic: &Traffic,
     pending: &mut PendingProduce<I>,
+    access: Access<'_>,
 ) -> Result<(), Blocked<I>> {
+    if let Some(id) = request.transactional_id
+        && access.has_authorizer()
+        && pending.topics.is_empty()
+    {
+        pending.is_transaction_denied = has_transactional_batch(request)
+            && !access.may(Operation::Write, ResourceType::TransactionalId, id);
+    }
     let (peers, acks, deadline) = (&shard.peers, request.acks, pending.deadline);
     let send = |remote: &mut RemoteAppends| remote.send(peers, acks, deadline);
     send(&mut pending.remote).map_err(Blocked::Calls)?;
-    let begun = begin_batches(shard, frame, acks, walk, now, traffic, pending);
+    let begun = begin_batches(shard, frame, acks, walk, now, traffic, pending, &access);
     send(&mut pending.remote).map_err(Blocked::Calls)?;
     begun
 }
 
 #[inline]
+#[expect(
+    clippy::too_many_arguments,
+    reason = "the hot path passes them on without a struct to fill"
+)]
 fn begin_batches<I: Io>(
     shard: &Rc<Shard<I>>,
     frame: &Frame,
@@ -204,21 +130,30 @@ fn begin_batches<I: Io>(
     now: Instant,
     traffic: &Traffic,
     pending: &mut PendingProduce<I>,
+    access: &Access<'_>,
 ) -> Result<(), Blocked<I>> {
-    let version = pending.to.version;
+    let (version, is_transaction_denied) = (pending.to.version, pending.is_transaction_denied);
+    let find = |topic: &TopicProduceData<'_>| match is_transaction_denied {
+        true => Err(ErrorCode::TransactionalIdAuthorizationFailed),
+        false => find_topic(&shard.partitions, access, version, topic),
+    };
     let may_append = shard.partitions.lease.holds(now);
     let mut turn = Turn::default();
     let mut prepared = pending
         .prepared
         .take()
         .map_or_else(Prepared::default, |it| *it);
-    let mut route =
-        (walk.topic.as_ref()).map(|topic| find_topic(&shard.partitions, version, topic));
+    let mut route = walk.topic.as_ref().map(&find);
     loop {
         if let Some(route) = &route {
             for partition in walk.partitions.by_ref() {
                 turn.take(partition.records.as_ref().map_or(0, Records::len))?;
                 let state = match route {
+                    // A denied batch must leave no trace in the partition's producer state.
+                    Err(
+                        error @ (ErrorCode::TopicAuthorizationFailed
+                        | ErrorCode::TransactionalIdAuthorizationFailed),
+                    ) => PendingState::refused(*error),
                     _ if !may_append => PendingState::refused(ErrorCode::NotLeaderOrFollower),
                     Err(error) => {
                         pending.note_early(&shard.partitions.early, partition.index, now);
@@ -258,7 +193,7 @@ fn begin_batches<I: Io>(
             return Ok(());
         };
         turn.take(topic.name.len())?;
-        let found = find_topic(&shard.partitions, version, &topic);
+        let found = find(&topic);
         pending.topics.push(PendingTopic::new(&topic, &found));
         walk.partitions = topic.partition_data.into_iter();
         route = Some(found);
@@ -290,16 +225,37 @@ fn refusal_for_acks(records: &Records<'_>) -> ErrorCode {
     }
 }
 
+#[cold]
+fn has_transactional_batch(request: &ProduceRequest<'_>) -> bool {
+    let partitions = request
+        .topic_data
+        .iter()
+        .flat_map(|topic| topic.partition_data);
+    let mut all = partitions.filter_map(|partition| partition.records);
+    all.any(|records| {
+        Batch::first(&records).is_ok_and(|it| it.header.attributes.is_transactional())
+    })
+}
+
+/// The topic, if the client may write to it. Whether a name exists is looked at only then.
+#[inline]
 fn find_topic<I: Io>(
     partitions: &Partitions<I>,
+    access: &Access<'_>,
     version: i16,
     topic: &TopicProduceData<'_>,
 ) -> Result<Rc<TopicRoute<I>>, ErrorCode> {
+    let authorize = |name: &str| match access.allows(name) {
+        true => Ok(()),
+        false => Err(ErrorCode::TopicAuthorizationFailed),
+    };
     if version >= 13 {
-        return partitions
-            .topic_with_id(TopicId(topic.topic_id.0))
-            .ok_or(ErrorCode::UnknownTopicId);
+        let route = partitions.topic_with_id(TopicId(topic.topic_id.0));
+        let route = route.ok_or(ErrorCode::UnknownTopicId)?;
+        authorize(route.name())?;
+        return Ok(route);
     }
+    authorize(topic.name)?;
     partitions
         .topic_named(topic.name)
         .ok_or(ErrorCode::UnknownTopicOrPartition)
@@ -452,246 +408,4 @@ const ZSTD_VERSION_MIN: i16 = 7;
 fn is_zstd(records: &Records<'_>) -> bool {
     Batch::first(records)
         .is_ok_and(|batch| batch.header.attributes.compression() == Ok(wire::Compression::Zstd))
-}
-
-impl<I: Io> PendingTopic<I> {
-    fn new(topic: &TopicProduceData<'_>, route: &Result<Rc<TopicRoute<I>>, ErrorCode>) -> Self {
-        let name = match route {
-            Ok(route) => TopicName::Known(route.clone()),
-            Err(_) => TopicName::Unknown(Box::new((topic.name.to_owned(), topic.topic_id))),
-        };
-        PendingTopic {
-            name,
-            partitions: 0,
-        }
-    }
-}
-
-impl<I: Io> PendingProduce<I> {
-    fn new(context: &RequestContext<'_>) -> Self {
-        PendingProduce {
-            to: context.to,
-            deadline: context.deadline,
-            topics: Vec::new(),
-            partitions: Vec::new(),
-            remote: RemoteAppends::default(),
-            prepared: None,
-            charge: None,
-        }
-    }
-
-    fn prepared(&mut self) -> &mut Prepared {
-        self.prepared.get_or_insert_default()
-    }
-
-    /// The last topic may be known in a moment.
-    fn note_early(&self, early: &EarlyBatches, partition: i32, now: Instant) {
-        if let Some(TopicName::Unknown(unknown)) = self.topics.last().map(|topic| &topic.name) {
-            match &**unknown {
-                (name, Uuid::ZERO) => early.refused(&**name, partition, now),
-                (_, id) => early.refused(TopicId(id.0), partition, now),
-            }
-        }
-    }
-
-    /// Another partition of the last topic.
-    fn add(&mut self, partition: PendingPartition<I>) {
-        self.partitions.push(partition);
-        if let Some(topic) = self.topics.last_mut() {
-            topic.partitions += 1;
-        }
-    }
-
-    /// What it and its answer may come to.
-    pub(crate) fn bytes(&self) -> usize {
-        let named = |topic: &PendingTopic<I>| match &topic.name {
-            TopicName::Known(_) => 0,
-            TopicName::Unknown(unknown) => 2 * unknown.0.len(),
-        };
-        let names: usize = self.topics.iter().map(named).sum();
-        names + (self.topics.len() + self.partitions.len()) * element_bytes(ApiKey::Produce)
-    }
-
-    /// Keeps the charge for [`PendingProduce::bytes`] until the answer is sent.
-    pub(crate) fn keep(&mut self, charge: Option<Charge>) {
-        self.charge = charge;
-    }
-
-    /// Whether a request that was begun to its end is answered; `acks=0` wants no answer.
-    pub(crate) fn is_answered(&self, acks: i16) -> Result<bool, RequestError> {
-        if acks != 0 {
-            return Ok(true);
-        }
-        let failed = |partition: &PendingPartition<I>| matches!(&partition.state, PendingState::Here(AppendState::Done(outcome)) if outcome.error != ErrorCode::None);
-        if self.partitions.iter().any(failed) {
-            self.count_failures(self.partitions.iter().map(|it| match &it.state {
-                PendingState::Here(AppendState::Done(outcome)) => outcome.error as i16,
-                PendingState::Here(_) | PendingState::OnOtherShard(_) => 0,
-            }));
-            return Err(RequestError::UnacknowledgedFailed);
-        }
-        Ok(false)
-    }
-
-    /// Whether every batch has its outcome.
-    pub(crate) fn is_ready(&self) -> bool {
-        let mut partitions = self.partitions.iter();
-        self.remote.is_ready() && partitions.all(|partition| partition.state.is_ready())
-    }
-
-    /// Whether some of its batches are another shard's.
-    pub(crate) fn hops(&self) -> bool {
-        !self.remote.is_empty()
-    }
-
-    /// Waits until [`PendingProduce::is_ready`].
-    pub(crate) async fn settle(&mut self) {
-        for partition in &mut self.partitions {
-            partition.state.settle(self.deadline).await;
-        }
-        self.remote.settle().await;
-    }
-
-    /// Appends the answer to `message`, once ready. A process that may no longer acknowledge says that it does not lead.
-    pub(crate) fn finish(
-        &mut self,
-        shard: &Shard<I>,
-        message: &mut Gather,
-        may_acknowledge: bool,
-    ) -> Result<(), EncodeError> {
-        let mut outcomes: SmallVec<[PartitionProduceResponse<'static>; 1]> = self
-            .partitions
-            .iter()
-            .map(|partition| {
-                let outcome = match &partition.state {
-                    PendingState::Here(state) => state.outcome(),
-                    PendingState::OnOtherShard(receipt) => self.remote.outcome(*receipt),
-                };
-                partition_response(partition, outcome.unless_superseded(may_acknowledge))
-            })
-            .collect();
-        let mut elsewhere = false;
-        if outcomes.iter().any(|it| it.error_code != 0) {
-            self.count_failures(outcomes.iter().map(|it| it.error_code));
-            elsewhere = self.to.version >= LEADER_HINT_VERSION && outcomes.iter().any(is_elsewhere);
-        }
-        let image = elsewhere.then(|| shard.image());
-        let node_endpoints = image.as_deref().map_or_else(Vec::new, |image| {
-            self.name_leaders(LeaderHints::new(image, shard.broker), &mut outcomes)
-        });
-        let mut rest = &outcomes[..];
-        let topics: SmallVec<[TopicProduceResponse<'_>; 1]> = self
-            .topics
-            .iter()
-            .filter(|topic| topic.partitions > 0)
-            .map(|topic| {
-                let (own, others) = rest.split_at(topic.partitions);
-                rest = others;
-                let (name, topic_id) = match &topic.name {
-                    TopicName::Known(route) => (route.name(), Uuid(route.id.0)),
-                    TopicName::Unknown(unknown) => (unknown.0.as_str(), unknown.1),
-                };
-                TopicProduceResponse {
-                    name,
-                    topic_id,
-                    partition_responses: Array::from(own),
-                }
-            })
-            .collect();
-        let response = ProduceResponse {
-            responses: Array::from(&topics[..]),
-            node_endpoints: Array::from(&node_endpoints),
-            ..Default::default()
-        };
-        message.charges.extend(self.charge.take());
-        respond::append(message, self.to, [], |writer, version| {
-            response.encode(writer, version)
-        })
-    }
-}
-
-impl<I: Io> PendingProduce<I> {
-    /// Takes the error code of each partition, in the order of the request.
-    #[cold]
-    fn count_failures(&self, mut codes: impl Iterator<Item = i16>) {
-        for topic in &self.topics {
-            for code in codes.by_ref().take(topic.partitions) {
-                let failed = code != 0 && code != ErrorCode::NotLeaderOrFollower as i16;
-                if let (true, TopicName::Known(route)) = (failed, &topic.name) {
-                    route.metrics.produces.count_failure();
-                }
-            }
-        }
-    }
-
-    /// Says with each partition that is not here who leads it, and returns where these brokers are.
-    #[cold]
-    fn name_leaders<'a>(
-        &self,
-        mut hints: LeaderHints<'a>,
-        outcomes: &mut [PartitionProduceResponse<'_>],
-    ) -> Vec<NodeEndpoint<'a>> {
-        let mut rest = outcomes;
-        for topic in &self.topics {
-            let (own, others) = rest.split_at_mut(topic.partitions);
-            rest = others;
-            let TopicName::Known(route) = &topic.name else {
-                continue;
-            };
-            for partition in own.iter_mut().filter(|partition| is_elsewhere(partition)) {
-                if let Some((leader_id, leader_epoch)) = hints.leader(route.id, partition.index) {
-                    partition.current_leader = LeaderIdAndEpoch {
-                        leader_id,
-                        leader_epoch,
-                    };
-                }
-            }
-        }
-        let endpoints = hints.brokers().map(|broker| NodeEndpoint {
-            node_id: broker.id.0,
-            host: &broker.host,
-            port: broker.port.into(),
-            rack: broker.rack.as_deref(),
-        });
-        endpoints.collect()
-    }
-}
-
-fn is_elsewhere(partition: &PartitionProduceResponse<'_>) -> bool {
-    partition.error_code == ErrorCode::NotLeaderOrFollower as i16
-}
-
-impl<I: Io> PendingState<I> {
-    fn refused(error: ErrorCode) -> Self {
-        PendingState::Here(AppendState::Done(ProduceOutcome::refused(error)))
-    }
-
-    /// As far as this shard is concerned.
-    fn is_ready(&self) -> bool {
-        match self {
-            PendingState::Here(state) => state.is_ready(),
-            PendingState::OnOtherShard(_) => true,
-        }
-    }
-
-    async fn settle(&mut self, deadline: Instant) {
-        if let PendingState::Here(state @ AppendState::Waiting { .. }) = self {
-            *state = AppendState::Done(state.settle(deadline).await);
-        }
-    }
-}
-
-fn partition_response<I: Io>(
-    partition: &PendingPartition<I>,
-    outcome: ProduceOutcome,
-) -> PartitionProduceResponse<'static> {
-    PartitionProduceResponse {
-        index: partition.index,
-        error_code: outcome.error as i16,
-        base_offset: outcome.base_offset,
-        log_append_time_ms: outcome.log_append_time_ms,
-        log_start_offset: outcome.log_start_offset,
-        error_message: error_message(outcome.error, partition.lacks_key),
-        ..Default::default()
-    }
 }

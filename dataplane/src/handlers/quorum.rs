@@ -1,11 +1,14 @@
 //! What the handlers of requests about the controllers share: questions to the leaders of the Raft groups, and how a controller's
 //! disk looks to Kafka's tools.
 
+use super::admin::{self, Refusal};
 use crate::io::Io;
+use crate::request::access::Access;
 use crate::shard::Shard;
 use control_api::message::{
     ControlError, QUORUM_GROUPS, QuorumChange, QuorumStatus, Request, Response,
 };
+use control_api::security::acl::ResourceType;
 use wire::{ErrorCode, Uuid};
 
 /// Between two looks at whether a change has come further.
@@ -13,6 +16,29 @@ const PENDING_PAUSE_MS: u64 = 100;
 const DISK_BITS: u32 = 48;
 /// A UUID of version 4 but for the 48 bits that are the disk's.
 const DIRECTORY_ID: u128 = 0x4000_8000_0000_0000_0000;
+
+/// Refuses a change of the quorum, the feature level or the registered brokers if this broker is set to take none from Kafka clients.
+pub(super) fn check_changes_are_enabled<I: Io>(shard: &Shard<I>) -> Result<(), Refusal> {
+    match shard.security.allows_quorum_changes {
+        true => Ok(()),
+        false => Err(Refusal::new(
+            ErrorCode::ClusterAuthorizationFailed,
+            "This broker runs with --allow-quorum-changes=false. Use millrace-controller to make this change.",
+        )),
+    }
+}
+
+/// Whether the client may add or remove a voter.
+pub(super) fn authorize_voter_change<I: Io>(
+    shard: &Shard<I>,
+    access: &Access<'_>,
+) -> Result<(), (ErrorCode, String)> {
+    if !access.allows_cluster() {
+        let (code, message) = admin::denial(ResourceType::Cluster);
+        return Err((code, message.to_owned()));
+    }
+    check_changes_are_enabled(shard).map_err(|refusal| (refusal.code, refusal.message))
+}
 
 /// What the leader of a group says of its members.
 pub(super) async fn describe<I: Io>(

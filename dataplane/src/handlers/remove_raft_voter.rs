@@ -23,7 +23,7 @@ pub(crate) async fn handle<I: Io>(
     request: &RemoveRaftVoterRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let (error_code, message) = match remove(shard, request).await {
+    let (error_code, message) = match remove(shard, context, request).await {
         Ok(()) => (ErrorCode::None, None),
         Err((code, message)) => (code, Some(message)),
     };
@@ -39,8 +39,10 @@ pub(crate) async fn handle<I: Io>(
 
 async fn remove<I: Io>(
     shard: &Shard<I>,
+    context: &RequestContext<'_>,
     request: &RemoveRaftVoterRequest<'_>,
 ) -> Result<(), (ErrorCode, String)> {
+    quorum::authorize_voter_change(shard, &context.access)?;
     quorum::check_cluster(shard, request.cluster_id)?;
     let told = |error: ControlError| (control_error_code(&error), error.to_string());
     let unknown = || {

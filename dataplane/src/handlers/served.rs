@@ -1,54 +1,160 @@
-//! What this broker serves: every API in the versions that its handler says.
+//! The table of the APIs that this broker serves, each with its permission, its handler and that handler's versions.
+//!
+//! An API without a row, or a row without a permission, does not compile. A handler checks the row's permission for each resource of
+//! its request, through [`RequestContext::access`], because Kafka's responses report denials for each resource.
 
 use super::*;
-use crate::request::context::Versions;
-use wire::{APIS, ApiKey};
+use crate::io::{Charge, Gather, Instant, Io};
+use crate::limits::{FETCH_WAIT_UNDER_PRESSURE_MS_MAX, REQUEST_ELEMENTS_MAX};
+use crate::request::access::Rule;
+use crate::request::context::{self, RequestContext, Versions};
+use crate::request::errors::RequestError;
+use crate::request::later::Handled;
+use crate::request::memory::{RequestMemory, element_bytes};
+use crate::security::quota::QuotaClient;
+use crate::shard::Shard;
+use control_api::security::acl::{Operation, ResourceType};
+use wire::{APIS, ApiKey, Reader, messages};
 
-/// The versions of an API that are answered.
-#[inline]
-pub fn versions(api: ApiKey) -> Versions {
-    match api {
-        ApiKey::Produce => produce::VERSIONS,
-        ApiKey::Fetch => fetch::VERSIONS,
-        ApiKey::ListOffsets => list_offsets::VERSIONS,
-        ApiKey::Metadata => metadata::VERSIONS,
-        ApiKey::OffsetCommit => offset_commit::VERSIONS,
-        ApiKey::OffsetFetch => offset_fetch::VERSIONS,
-        ApiKey::FindCoordinator => find_coordinator::VERSIONS,
-        ApiKey::JoinGroup => join_group::VERSIONS,
-        ApiKey::Heartbeat => heartbeat::VERSIONS,
-        ApiKey::LeaveGroup => leave_group::VERSIONS,
-        ApiKey::SyncGroup => sync_group::VERSIONS,
-        ApiKey::ConsumerGroupHeartbeat => consumer_group_heartbeat::VERSIONS,
-        ApiKey::ConsumerGroupDescribe => consumer_group_describe::VERSIONS,
-        ApiKey::DescribeGroups => describe_groups::VERSIONS,
-        ApiKey::ListGroups => list_groups::VERSIONS,
-        ApiKey::ApiVersions => api_versions::VERSIONS,
-        ApiKey::CreateTopics => create_topics::VERSIONS,
-        ApiKey::DeleteTopics => delete_topics::VERSIONS,
-        ApiKey::InitProducerId => init_producer_id::VERSIONS,
-        ApiKey::OffsetForLeaderEpoch => offset_for_leader_epoch::VERSIONS,
-        ApiKey::DescribeConfigs => describe_configs::VERSIONS,
-        ApiKey::AlterConfigs => alter_configs::VERSIONS,
-        ApiKey::DescribeLogDirs => describe_log_dirs::VERSIONS,
-        ApiKey::CreatePartitions => create_partitions::VERSIONS,
-        ApiKey::DeleteGroups => delete_groups::VERSIONS,
-        ApiKey::ElectLeaders => elect_leaders::VERSIONS,
-        ApiKey::IncrementalAlterConfigs => incremental_alter_configs::VERSIONS,
-        ApiKey::AlterPartitionReassignments => alter_partition_reassignments::VERSIONS,
-        ApiKey::ListPartitionReassignments => list_partition_reassignments::VERSIONS,
-        ApiKey::OffsetDelete => offset_delete::VERSIONS,
-        ApiKey::DescribeQuorum => describe_quorum::VERSIONS,
-        ApiKey::UpdateFeatures => update_features::VERSIONS,
-        ApiKey::DescribeCluster => describe_cluster::VERSIONS,
-        ApiKey::DescribeProducers => describe_producers::VERSIONS,
-        ApiKey::ListConfigResources => list_config_resources::VERSIONS,
-        ApiKey::UnregisterBroker => unregister_broker::VERSIONS,
-        ApiKey::DescribeTopicPartitions => describe_topic_partitions::VERSIONS,
-        ApiKey::AddRaftVoter => add_raft_voter::VERSIONS,
-        ApiKey::RemoveRaftVoter => remove_raft_voter::VERSIONS,
-        ApiKey::DeleteRecords => delete_records::VERSIONS,
+/// What a request may use on its way to its handler.
+pub(crate) struct Call<'a, I: Io> {
+    pub(crate) shard: &'a Rc<Shard<I>>,
+    pub(crate) state: &'a HandlerState,
+    pub(crate) request_memory: &'a RequestMemory,
+    pub(crate) connections_idle_ms_max: Option<u64>,
+    /// For the copy of its frame.
+    pub(crate) copied: Option<&'a Charge>,
+    /// When its turn came.
+    pub(crate) at: Instant,
+}
+
+impl<I: Io> Call<'_, I> {
+    fn topics(&self) -> usize {
+        self.shard.with_image(|image| image.topics.len())
     }
+}
+
+/// The options of a row:
+/// - `with`: state that the handler takes;
+/// - `timeout`: the field that sets the request's deadline;
+/// - `unnamed`: how many elements the request means without naming them, which count against the request memory;
+/// - `limit`: a function that lowers what the request asks for.
+macro_rules! apis {
+    (@rule nothing) => { Rule::Open };
+    (@rule $operation:ident on $resource:ident) => { Rule::Needs(Operation::$operation, ResourceType::$resource) };
+    (
+        |$call:ident|
+        Produce needs [$($produce_rule:tt)+];
+        $($api:ident needs [$($rule:tt)+]: $module:ident :: $request:ident $({
+            $(with: $state:expr,)? $(timeout: $timeout_ms:ident,)? $(unnamed: $unnamed:expr,)? $(limit: $limit:ident,)?
+        })?;)*
+    ) => {
+        /// The versions of an API that are answered.
+        #[inline]
+        pub fn versions(api: ApiKey) -> Versions {
+            match api {
+                ApiKey::Produce => produce::VERSIONS,
+                $(ApiKey::$api => $module::VERSIONS,)*
+            }
+        }
+
+        /// The main permission that an API needs.
+        #[inline]
+        pub fn rule(api: ApiKey) -> Rule {
+            match api {
+                ApiKey::Produce => apis!(@rule $($produce_rule)+),
+                $(ApiKey::$api => apis!(@rule $($rule)+),)*
+            }
+        }
+
+        /// Decodes a request, waits for the memory that it may come to, and awaits its handler. Produce takes another way.
+        pub(crate) async fn handle<I: Io>(
+            $call: Call<'_, I>,
+            mut context: RequestContext<'_>,
+            reader: &mut Reader<'_>,
+            answer: &mut Gather,
+        ) -> Result<Handled, RequestError> {
+            let (api, shard) = (context.to.api, $call.shard);
+            match api {
+                ApiKey::Produce => Err(RequestError::UnknownApi(api as i16)),
+                $(ApiKey::$api => {
+                    let request = messages::$request::decode_in_turns(reader, context.version()).await?;
+                    $($(context.deadline = context::deadline($call.at, request.$timeout_ms);)?)?
+                    let unnamed = 0 $($(+ elements(&request, $unnamed))?)?;
+                    let elements = REQUEST_ELEMENTS_MAX - reader.elements_left() + unnamed;
+                    let bytes = elements.saturating_mul(element_bytes(api));
+                    let _charge = $call.request_memory.charge(&shard.io, bytes).await;
+                    $($(let request = $limit(request, shard, &context, [$call.copied, _charge.as_ref()]);)?)?
+                    let handled = $module::handle(shard, $($($state,)?)? &context, &request, answer).await?;
+                    Ok(Handled::from(handled))
+                })*
+            }
+        }
+    };
+}
+
+apis! {
+    |call|
+    Produce needs [Write on Topic];
+    Fetch needs [Read on Topic]: fetch::FetchRequest {
+        with: &call.state.fetch_sessions,
+        unnamed: |request| call.state.fetch_sessions.borrow().partitions_of(request.session_id),
+        limit: limit_fetch,
+    };
+    ListOffsets needs [Describe on Topic]: list_offsets::ListOffsetsRequest;
+    Metadata needs [Describe on Topic]: metadata::MetadataRequest {
+        with: &call.state.new_topics,
+        unnamed: |request| request.topics.map_or_else(|| call.topics(), |_| 0),
+    };
+    OffsetCommit needs [Read on Group]: offset_commit::OffsetCommitRequest;
+    OffsetFetch needs [Describe on Group]: offset_fetch::OffsetFetchRequest;
+    FindCoordinator needs [Describe on Group]: find_coordinator::FindCoordinatorRequest;
+    JoinGroup needs [Read on Group]: join_group::JoinGroupRequest;
+    Heartbeat needs [Read on Group]: heartbeat::HeartbeatRequest;
+    LeaveGroup needs [Read on Group]: leave_group::LeaveGroupRequest;
+    SyncGroup needs [Read on Group]: sync_group::SyncGroupRequest;
+    DescribeGroups needs [Describe on Group]: describe_groups::DescribeGroupsRequest;
+    ListGroups needs [Describe on Group]: list_groups::ListGroupsRequest;
+    SaslHandshake needs [nothing]: sasl_handshake::SaslHandshakeRequest;
+    ApiVersions needs [nothing]: api_versions::ApiVersionsRequest { with: &told(), };
+    CreateTopics needs [Create on Topic]: create_topics::CreateTopicsRequest { timeout: timeout_ms, };
+    DeleteTopics needs [Delete on Topic]: delete_topics::DeleteTopicsRequest { timeout: timeout_ms, };
+    DeleteRecords needs [Delete on Topic]: delete_records::DeleteRecordsRequest { timeout: timeout_ms, };
+    InitProducerId needs [IdempotentWrite on Cluster]: init_producer_id::InitProducerIdRequest { with: &call.state.producer_ids, };
+    OffsetForLeaderEpoch needs [Describe on Topic]: offset_for_leader_epoch::OffsetForLeaderEpochRequest;
+    DescribeAcls needs [Describe on Cluster]: describe_acls::DescribeAclsRequest { unnamed: |_| describe_acls::response_elements(call.shard), };
+    CreateAcls needs [Alter on Cluster]: create_acls::CreateAclsRequest;
+    DeleteAcls needs [Alter on Cluster]: delete_acls::DeleteAclsRequest { unnamed: |_| describe_acls::response_elements(call.shard), };
+    DescribeConfigs needs [DescribeConfigs on Topic]: describe_configs::DescribeConfigsRequest { with: call.connections_idle_ms_max, };
+    AlterConfigs needs [AlterConfigs on Topic]: alter_configs::AlterConfigsRequest;
+    DescribeLogDirs needs [Describe on Cluster]: describe_log_dirs::DescribeLogDirsRequest;
+    SaslAuthenticate needs [nothing]: sasl_authenticate::SaslAuthenticateRequest;
+    CreatePartitions needs [Alter on Topic]: create_partitions::CreatePartitionsRequest { timeout: timeout_ms, };
+    DeleteGroups needs [Delete on Group]: delete_groups::DeleteGroupsRequest;
+    ElectLeaders needs [Alter on Cluster]: elect_leaders::ElectLeadersRequest { timeout: timeout_ms, };
+    IncrementalAlterConfigs needs [AlterConfigs on Topic]: incremental_alter_configs::IncrementalAlterConfigsRequest;
+    AlterPartitionReassignments needs [Alter on Cluster]: alter_partition_reassignments::AlterPartitionReassignmentsRequest { timeout: timeout_ms, };
+    ListPartitionReassignments needs [Describe on Cluster]: list_partition_reassignments::ListPartitionReassignmentsRequest;
+    OffsetDelete needs [Delete on Group]: offset_delete::OffsetDeleteRequest;
+    DescribeClientQuotas needs [DescribeConfigs on Cluster]: describe_client_quotas::DescribeClientQuotasRequest {
+        unnamed: |_| call.shard.image().security.quotas.len(),
+    };
+    AlterClientQuotas needs [AlterConfigs on Cluster]: alter_client_quotas::AlterClientQuotasRequest;
+    DescribeUserScramCredentials needs [Describe on Cluster]: describe_user_scram_credentials::DescribeUserScramCredentialsRequest {
+        unnamed: |_| call.shard.image().security.users.len(),
+    };
+    AlterUserScramCredentials needs [Alter on Cluster]: alter_user_scram_credentials::AlterUserScramCredentialsRequest;
+    DescribeQuorum needs [Describe on Cluster]: describe_quorum::DescribeQuorumRequest;
+    UpdateFeatures needs [Alter on Cluster]: update_features::UpdateFeaturesRequest { timeout: timeout_ms, };
+    DescribeCluster needs [Describe on Cluster]: describe_cluster::DescribeClusterRequest;
+    DescribeProducers needs [Read on Topic]: describe_producers::DescribeProducersRequest;
+    UnregisterBroker needs [Alter on Cluster]: unregister_broker::UnregisterBrokerRequest;
+    ConsumerGroupHeartbeat needs [Read on Group]: consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+    ConsumerGroupDescribe needs [Describe on Group]: consumer_group_describe::ConsumerGroupDescribeRequest;
+    ListConfigResources needs [DescribeConfigs on Cluster]: list_config_resources::ListConfigResourcesRequest { unnamed: |_| call.topics(), };
+    DescribeTopicPartitions needs [Describe on Topic]: describe_topic_partitions::DescribeTopicPartitionsRequest;
+    AddRaftVoter needs [Alter on Cluster]: add_raft_voter::AddRaftVoterRequest;
+    RemoveRaftVoter needs [Alter on Cluster]: remove_raft_voter::RemoveRaftVoterRequest;
 }
 
 /// What clients are told, in order of the keys.
@@ -61,16 +167,31 @@ pub(crate) fn told() -> Vec<(ApiKey, Versions)> {
     APIS.iter().map(served).map(told).collect()
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_is_served_can_be_decoded() {
-        for api in APIS {
-            for version in versions(api.key) {
-                assert!(api.key.supports(version), "{:?} {version}", api.key);
-            }
-        }
+/// Long waits get half of a memory budget at most, and the other half fits any request. A response is no larger than the longest
+/// throttle time can make up for.
+fn limit_fetch<'a, I: Io>(
+    mut request: messages::FetchRequest<'a>,
+    shard: &Shard<I>,
+    context: &RequestContext<'_>,
+    charges: [Option<&Charge>; 2],
+) -> messages::FetchRequest<'a> {
+    if charges.into_iter().flatten().any(Charge::is_under_pressure) {
+        request.max_wait_ms = request.max_wait_ms.min(FETCH_WAIT_UNDER_PRESSURE_MS_MAX);
     }
+    let client = QuotaClient {
+        principal: context.peer.principal(),
+        client_id: context.client_id.unwrap_or_default(),
+        cache: &context.peer.quota,
+    };
+    let quotas = &shard.security.quotas;
+    if let Some(bytes_max) = shard.with_image(|image| quotas.fetch_bytes_max(image, client)) {
+        request.max_bytes = request.max_bytes.min(bytes_max);
+        request.min_bytes = request.min_bytes.min(bytes_max);
+    }
+    request
+}
+
+/// What a request means without naming it.
+fn elements<R>(request: &R, count: impl FnOnce(&R) -> usize) -> usize {
+    count(request)
 }

@@ -45,6 +45,7 @@ pub(super) async fn collect<I: Io>(shard: &Shard<I>) -> BTreeMap<String, String>
         ("socket.request.max.bytes", FRAME_BYTES_MAX.to_string()),
     ];
     let mut values = BTreeMap::from(built_in.map(|(name, value)| (name.to_owned(), value)));
+    values.extend(shard.security.described.clone());
     if shard.image().feature_level >= Level::SECTIONS {
         let deadline = shard.io.now().after_ms(CONTROLLER_WAIT_MS);
         let asking = shard.peers.ask_control(Request::DescribeSettings);

@@ -1,6 +1,6 @@
 //! SyncGroup: a member fetches its assignment, which the leader brings for all.
 
-use super::groups::{ask_about_members, sender};
+use super::groups::{ask_about_members, authorize, sender};
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -23,7 +23,7 @@ pub(crate) async fn handle<I: Io>(
     request: &SyncGroupRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let synced = sync(shard, context.version(), request).await;
+    let synced = sync(shard, context, request).await;
     let response = match &synced {
         Ok(synced) => SyncGroupResponse {
             protocol_type: synced.protocol_type.as_deref(),
@@ -41,11 +41,16 @@ pub(crate) async fn handle<I: Io>(
     })
 }
 
-async fn sync<I: Io>(shard: &Shard<I>, version: i16, request: &SyncGroupRequest<'_>) -> SyncAnswer {
+async fn sync<I: Io>(
+    shard: &Shard<I>,
+    context: &RequestContext<'_>,
+    request: &SyncGroupRequest<'_>,
+) -> SyncAnswer {
     let names_protocol = request.protocol_type.is_some() && request.protocol_name.is_some();
-    if version >= PROTOCOL_VERSION && !names_protocol {
+    if context.version() >= PROTOCOL_VERSION && !names_protocol {
         return Err(ErrorCode::InconsistentGroupProtocol);
     }
+    authorize(&context.access, request.group_id)?;
     let mut assignments = Vec::with_capacity(request.assignments.len());
     let mut pace = Pace::default();
     for one in &request.assignments {

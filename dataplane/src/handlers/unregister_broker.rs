@@ -1,6 +1,7 @@
 //! UnregisterBroker: has the controllers forget a broker that is gone for good (KIP-500).
 
 use super::admin::{self, Refusal, outcome};
+use super::quorum;
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -20,14 +21,7 @@ pub(crate) async fn handle<I: Io>(
     request: &UnregisterBrokerRequest,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let broker = BrokerId(request.broker_id);
-    let mut answers = admin::ask_done(shard, Request::UnregisterBroker { broker }, 1).await;
-    let result = answers.remove(0).map_err(Refusal::from);
-    if result.is_ok() {
-        let forgotten = |image: &MetadataImage| !image.brokers.contains_key(&broker);
-        // The request names no time.
-        admin::catch_up(shard, 0, forgotten).await;
-    }
+    let result = unregister(shard, context, BrokerId(request.broker_id)).await;
     let (error_code, error_message) = outcome(&result);
     let response = UnregisterBrokerResponse {
         error_code,
@@ -37,4 +31,19 @@ pub(crate) async fn handle<I: Io>(
     respond(answer, context.to, |writer, version| {
         response.encode(writer, version)
     })
+}
+
+async fn unregister<I: Io>(
+    shard: &Shard<I>,
+    context: &RequestContext<'_>,
+    broker: BrokerId,
+) -> Result<(), Refusal> {
+    admin::check_cluster(&context.access)?;
+    quorum::check_changes_are_enabled(shard)?;
+    let mut answers = admin::ask_done(shard, Request::UnregisterBroker { broker }, 1).await;
+    answers.remove(0)?;
+    let forgotten = |image: &MetadataImage| !image.brokers.contains_key(&broker);
+    // The request names no time.
+    admin::catch_up(shard, 0, forgotten).await;
+    Ok(())
 }

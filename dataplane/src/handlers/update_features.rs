@@ -1,6 +1,7 @@
 //! UpdateFeatures: raises the cluster's feature level, the one feature there is (KIP-584).
 
 use super::admin::{self, Refusal, outcome};
+use super::quorum;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::context::{RequestContext, Versions};
@@ -26,6 +27,19 @@ pub(crate) async fn handle<I: Io>(
     request: &UpdateFeaturesRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
+    let allowed =
+        admin::check_cluster(&context.access).and(quorum::check_changes_are_enabled(shard));
+    if allowed.is_err() {
+        let (error_code, error_message) = outcome(&allowed);
+        let response = UpdateFeaturesResponse {
+            error_code,
+            error_message,
+            ..Default::default()
+        };
+        return respond(answer, context.to, |writer, version| {
+            response.encode(writer, version)
+        });
+    }
     let mut results = Vec::new();
     for update in request.feature_updates.iter().take(ADMIN_ITEMS_MAX) {
         let result = match wanted(shard.image().feature_level, &update, context.version()) {

@@ -10,6 +10,7 @@
 pub mod budget;
 mod resolver;
 pub mod ring;
+pub mod workers;
 
 use std::future::Future;
 use std::io;
@@ -76,6 +77,8 @@ pub struct Gather {
     pub charges: Vec<Charge>,
     /// It is long and others must not wait for it: so much of it is sent at a time.
     pub bytes_per_turn: Option<usize>,
+    /// Where in `inline` the last response has its `throttle_time_ms`.
+    pub throttle_at: Option<usize>,
 }
 
 #[derive(Debug, Clone)]
@@ -100,6 +103,7 @@ impl Gather {
         self.parts.clear();
         self.charges.clear();
         self.bytes_per_turn = None;
+        self.throttle_at = None;
     }
 
     pub fn bytes(&self) -> usize {
@@ -141,6 +145,15 @@ pub trait Io: Clone + 'static {
     }
     /// Runs a task on this shard until it ends. Tasks are never moved to another thread.
     fn spawn(&self, task: impl Future<Output = ()> + 'static);
+    /// Runs a computation that would hold up the shard on another thread; `WouldBlock` while too many wait. It is skipped if the future
+    /// is dropped first. The default runs it in place, and suits a simulation only.
+    fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = io::Result<T>> {
+        async { Ok(work()) }
+    }
+
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()>;
 
     // Memory.

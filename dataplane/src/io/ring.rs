@@ -12,7 +12,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use ::ring::{File, Listener, Reservation, Ring, Socket};
 
-use super::resolver;
+use super::{resolver, workers};
 use super::{
     Buffer, Charge, FilePosition, Gather, GatherPart, Instant, Io, OpenMode, Slice, VolumeBytes,
     WriteDurability, WriteLeases,
@@ -110,6 +110,13 @@ impl Io for RingIo {
 
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         self.ring.spawn(task);
+    }
+
+    async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<T> {
+        workers::run(work).await
     }
 
     async fn sleep_until(&self, deadline: Instant) {

@@ -2,14 +2,18 @@
 //!
 //! Names follow what Kafka dashboards already query where such a name exists; our own start with `millrace_`.
 
+pub mod authorization;
 pub mod cleaner;
 pub mod corruption;
 pub mod health;
 pub(crate) mod page;
 pub mod partitions;
+pub mod quotas;
 pub mod replicas;
 pub mod requests;
+pub mod sasl;
 pub mod sends;
+pub mod tls;
 mod writes;
 
 use self::cleaner::CleanerFamilies;
@@ -84,6 +88,11 @@ pub struct Metrics {
     pub corruption: CorruptionFamilies,
     pub writes: WriteFamilies,
     pub sends: SendFamilies,
+    pub tls: tls::TlsMetrics,
+    pub sasl: sasl::SaslMetrics,
+    pub authorization: authorization::AuthorizationMetrics,
+    pub quotas: quotas::QuotaMetrics,
+    pub unauthenticated_closes: IntCounterVec,
     pub connections: IntGaugeVec,
     pub shard_busy: GaugeVec,
     pub ring_enters: IntCounterVec,
@@ -158,6 +167,14 @@ impl Metrics {
         for result in ["moved", "failed"] {
             connection_moves.with_label_values(&[result]);
         }
+        let unauthenticated_closes = counters(
+            "millrace_unauthenticated_connections_closed_total",
+            "Connections closed for lack of a valid login, by cause: timeout, evicted by newer ones, refused_request, or stale_metadata on this broker.",
+            &["cause"],
+        )?;
+        for cause in ["timeout", "evicted", "refused_request", "stale_metadata"] {
+            unauthenticated_closes.with_label_values(&[cause]);
+        }
         let shard_busy = GaugeVec::new(
             Opts::new(
                 "millrace_shard_busy_ratio",
@@ -204,6 +221,11 @@ impl Metrics {
             corruption: CorruptionFamilies::new(&registry)?,
             writes: WriteFamilies::new(&registry)?,
             sends: SendFamilies::new(&registry)?,
+            tls: tls::TlsMetrics::new(&registry)?,
+            sasl: sasl::SaslMetrics::new(&registry)?,
+            authorization: authorization::AuthorizationMetrics::new(&registry)?,
+            quotas: quotas::QuotaMetrics::new(&registry)?,
+            unauthenticated_closes,
             connections: gauges(
                 "millrace_connections_open",
                 "Open client connections.",

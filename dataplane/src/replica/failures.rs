@@ -41,12 +41,14 @@ pub enum Cause {
 impl Cause {
     pub fn of(error: &StreamError) -> Cause {
         match error {
-            StreamError::Protocol(_) | StreamError::Frame(FrameError::BadLength(_)) => {
+            StreamError::Protocol(_)
+            | StreamError::Frame(FrameError::BadLength(_) | FrameError::UnexpectedTls) => {
                 Cause::Protocol
             }
             StreamError::Frame(_)
             | StreamError::Io(_)
             | StreamError::Closed
+            | StreamError::Moved
             | StreamError::Replaced => Cause::Closed,
             StreamError::Silent(_) => Cause::Silent,
         }

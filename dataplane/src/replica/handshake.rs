@@ -1,4 +1,4 @@
-//! How a stream between two brokers begins, on the port that clients use.
+//! How a stream between two brokers begins, on the inter-broker listener. If that has TLS, all of this runs inside the TLS session.
 //!
 //! ```text
 //!  leader's shard                                       any shard of the follower's broker
@@ -21,6 +21,7 @@ use wire::Reader;
 
 use super::failures::Cause;
 use super::protocol::{ProtocolError, VERSION};
+use crate::connection::stream::{Stream, TlsError};
 use crate::io::{Buffer, Gather, Io};
 use crate::task::pace;
 
@@ -92,6 +93,12 @@ pub enum HandshakeError {
     Resolve(String, io::Error),
     #[error("the peer has no known address")]
     NoAddress,
+    #[error(
+        "the follower does not advertise the inter-broker listener {0}: add it to the follower's --listeners, or change --inter-broker-listener-name"
+    )]
+    NoListener(String),
+    #[error("cannot open a TLS connection to {0}: {1}")]
+    Transport(SocketAddr, TlsError),
     #[error("cannot connect to {0}: {1}")]
     Connect(SocketAddr, io::Error),
     #[error("the handshake failed: {0}")]
@@ -124,7 +131,9 @@ pub enum HandshakeError {
 impl HandshakeError {
     pub fn cause(&self) -> Cause {
         match self {
-            Self::Resolve(..) | Self::NoAddress => Cause::Resolve,
+            Self::Resolve(..) | Self::NoAddress | Self::NoListener(_) => Cause::Resolve,
+            Self::Transport(_, TlsError::Protocol(_)) => Cause::Authentication,
+            Self::Transport(..) => Cause::Handshake,
             Self::Connect(..) => Cause::Connect,
             Self::Io(_) | Self::Ended | Self::TimedOut => Cause::Handshake,
             Self::Protocol(_) => Cause::Protocol,
@@ -215,7 +224,7 @@ pub fn draw_nonce<I: Io>(io: &I) -> io::Result<[u8; NONCE_BYTES]> {
 /// The leader's side.
 pub async fn offer<I: Io>(
     io: &I,
-    socket: &I::Socket,
+    stream: &Stream<I>,
     hello: &Hello,
     admission: &Admission,
 ) -> Result<Welcome, HandshakeError> {
@@ -224,7 +233,7 @@ pub async fn offer<I: Io>(
     }
     let mut said = Vec::new();
     hello.write(&mut said);
-    send(io, socket, &[&said]).await?;
+    send(io, stream, &[&said]).await?;
     let mut session = None;
     let secret = match &admission.secret {
         SecretSource::None => Secret::none(),
@@ -232,10 +241,10 @@ pub async fn offer<I: Io>(
         SecretSource::Tls(tls) => {
             pace::give_way().await;
             let client = KeyExchange::client(tls).map_err(HandshakeError::Tls)?;
-            exchange_keys(io, socket, session.insert(client)).await?
+            exchange_keys(io, stream, session.insert(client)).await?
         }
     };
-    let frame = receive(io, socket, ANSWER_BYTES + PROOF_BYTES).await?;
+    let frame = receive(io, stream, ANSWER_BYTES + PROOF_BYTES).await?;
     let parts = frame.split_first_chunk();
     let parts = parts.and_then(|(answer, proof)| Some((answer, proof.try_into().ok()?)));
     let Some((answer, proof)) = parts else {
@@ -245,18 +254,18 @@ pub async fn offer<I: Io>(
     };
     if !secret.accepts(&[FOLLOWER, &said, answer], proof) {
         // An invalid proof lets the follower log the cause too.
-        let _ = send(io, socket, &[&[0; PROOF_BYTES]]).await;
+        let _ = send(io, stream, &[&[0; PROOF_BYTES]]).await;
         return Err(HandshakeError::Secret);
     }
     let welcome = read_answer(answer).ok_or(HandshakeError::Other)?;
-    send(io, socket, &[&secret.sign(&[LEADER, &said, answer])]).await?;
+    send(io, stream, &[&secret.sign(&[LEADER, &said, answer])]).await?;
     Ok(welcome)
 }
 
 /// The follower's side, on the shard that was asked for. `welcome`: unless whoever says hello is not to be let in.
 pub async fn accept<I: Io>(
     io: &I,
-    socket: &I::Socket,
+    stream: &Stream<I>,
     said: &[u8],
     welcome: Option<Welcome>,
     admission: &Admission,
@@ -272,16 +281,16 @@ pub async fn accept<I: Io>(
         SecretSource::File(secret) => secret.clone(),
         SecretSource::Tls(tls) => {
             let mut server = KeyExchange::server(tls).map_err(HandshakeError::Tls)?;
-            exchange_keys(io, socket, &mut server).await?
+            exchange_keys(io, stream, &mut server).await?
         }
     };
     let answer = answer_bytes(welcome, draw_nonce(io)?);
     let proof = secret.sign(&[FOLLOWER, said, &answer]);
-    send(io, socket, &[&answer, &proof]).await?;
+    send(io, stream, &[&answer, &proof]).await?;
     if welcome.is_none() {
         return Err(HandshakeError::Other);
     }
-    let proof = receive(io, socket, PROOF_BYTES).await?;
+    let proof = receive(io, stream, PROOF_BYTES).await?;
     let proof = proof.try_into().map_err(|_| ProtocolError::Value)?;
     match secret.accepts(&[LEADER, said, &answer], proof) {
         true => Ok(()),
@@ -292,54 +301,54 @@ pub async fn accept<I: Io>(
 /// Runs either side of the TLS handshake and returns its secret.
 async fn exchange_keys<I: Io>(
     io: &I,
-    socket: &I::Socket,
+    stream: &Stream<I>,
     session: &mut KeyExchange,
 ) -> Result<Secret, HandshakeError> {
     for _ in 0..=TLS_FLIGHTS_MAX {
         let flight = session.outgoing();
         if !flight.is_empty() {
-            send(io, socket, &[&flight]).await?;
+            send(io, stream, &[&flight]).await?;
         }
         if let Some(secret) = session.secret() {
             return Ok(secret);
         }
-        let flight = receive(io, socket, TLS_FLIGHT_BYTES_MAX).await?;
+        let flight = receive(io, stream, TLS_FLIGHT_BYTES_MAX).await?;
         // A flight costs public-key operations. However many handshakes run, a turn of the shard processes one flight.
         pace::give_way().await;
         if let Err(reason) = session.incoming(&flight) {
-            let _ = send(io, socket, &[&session.outgoing()]).await;
+            let _ = send(io, stream, &[&session.outgoing()]).await;
             return Err(HandshakeError::Tls(reason));
         }
     }
     Err(ProtocolError::Value.into())
 }
 
-async fn send<I: Io>(io: &I, socket: &I::Socket, parts: &[&[u8]]) -> io::Result<()> {
+async fn send<I: Io>(io: &I, stream: &Stream<I>, parts: &[&[u8]]) -> io::Result<()> {
     let content = parts.concat();
     let mut frame = (content.len() as u32).to_be_bytes().to_vec();
     frame.extend(content);
-    io.send(socket, Gather::of(frame)).await.0
+    stream.send(io, Gather::of(frame)).await.0
 }
 
 /// Receives one frame and no byte behind it. It uses no frame memory, so an unauthenticated peer can hold none.
 pub async fn receive<I: Io>(
     io: &I,
-    socket: &I::Socket,
+    stream: &Stream<I>,
     bytes_max: usize,
 ) -> Result<Vec<u8>, HandshakeError> {
-    let prefix = receive_exactly(io, socket, 4).await?;
+    let prefix = receive_exactly(io, stream, 4).await?;
     let prefix = prefix.try_into().map_err(|_| HandshakeError::Ended)?;
     let bytes = wire::frame_length(prefix, bytes_max).map_err(|_| ProtocolError::Value)?;
-    receive_exactly(io, socket, bytes).await
+    receive_exactly(io, stream, bytes).await
 }
 
 async fn receive_exactly<I: Io>(
     io: &I,
-    socket: &I::Socket,
+    stream: &Stream<I>,
     bytes: usize,
 ) -> Result<Vec<u8>, HandshakeError> {
     let buffer = Buffer::allocate(bytes).ok_or(io::Error::from(io::ErrorKind::OutOfMemory))?;
-    let (received, buffer) = io.receive_into(socket, buffer, bytes).await;
+    let (received, buffer) = stream.receive_into(io, buffer, bytes).await;
     match received? == bytes {
         true => Ok(buffer.as_slice().to_vec()),
         false => Err(HandshakeError::Ended),

@@ -15,6 +15,7 @@ use super::handshake::{self, Admission, HandshakeError, Hello, Welcome};
 use super::link::{Link, Role};
 use super::protocol::ToFollower;
 use super::receiver::{self, StreamError};
+use crate::connection::stream::Stream;
 use crate::io::Io;
 use crate::limits::REPLICA_HANDSHAKES_MAX;
 use crate::partition::routes::PartitionKey;
@@ -31,10 +32,10 @@ pub struct Inbound<I: Io> {
     handshakes: BoundedTasks,
     next_number: Cell<u64>,
     /// By leader, in the order in which their hellos arrived.
-    streams: RefCell<BTreeMap<(BrokerId, u64), Stream<I>>>,
+    streams: RefCell<BTreeMap<(BrokerId, u64), OpenStream<I>>>,
 }
 
-struct Stream<I: Io> {
+struct OpenStream<I: Io> {
     link: Rc<Link<I>>,
     partitions: BTreeSet<PartitionKey>,
 }
@@ -52,10 +53,10 @@ impl<I: Io> Inbound<I> {
     }
 
     /// Serves a connection whose first frame was `said`, until it ends.
-    pub async fn serve(self: Rc<Self>, socket: I::Socket, address: SocketAddr, said: Vec<u8>) {
+    pub async fn serve(self: Rc<Self>, stream: Stream<I>, address: SocketAddr, said: Vec<u8>) {
         let (shard, io) = (&self.shard, &self.shard.io);
         let number = self.next_number.replace(self.next_number.get() + 1);
-        let leader = match self.authenticate(&socket, address, &said).await {
+        let leader = match self.authenticate(&stream, address, &said).await {
             Ok(leader) => leader,
             Err(error) => {
                 let claimed = Hello::read(&said).ok().map(|hello| hello.from);
@@ -63,8 +64,8 @@ impl<I: Io> Inbound<I> {
             }
         };
         let memory = shard.replica_frame_memory.clone();
-        let link = Link::new(io.clone(), socket, memory, Role::Follower);
-        let stream = Stream {
+        let link = Link::new(io.clone(), stream, memory, Role::Follower);
+        let stream = OpenStream {
             link: link.clone(),
             partitions: BTreeSet::new(),
         };
@@ -82,14 +83,14 @@ impl<I: Io> Inbound<I> {
 
     async fn authenticate(
         &self,
-        socket: &I::Socket,
+        stream: &Stream<I>,
         address: SocketAddr,
         said: &[u8],
     ) -> Result<BrokerId, HandshakeError> {
         let io = &self.shard.io;
         let hello = Hello::read(said)?;
         let admission = Admission::new(self.shard.secret.clone(), address);
-        let accepting = handshake::accept(io, socket, said, self.welcome(&hello), &admission);
+        let accepting = handshake::accept(io, stream, said, self.welcome(&hello), &admission);
         let limited = select::until(io, io.now().after_ms(HANDSHAKE_MS_MAX), accepting);
         let outcome = self.handshakes.run(limited).await.flatten();
         outcome.unwrap_or(Err(HandshakeError::TimedOut))?;

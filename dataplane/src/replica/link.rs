@@ -20,6 +20,7 @@ use super::protocol::{Refusal, Slot, ToFollower, ToLeader};
 use super::receiver::StreamError;
 use crate::connection::frame::{Frame, FrameReader};
 use crate::connection::frame_memory::FrameMemory;
+use crate::connection::stream::Stream;
 use crate::io::{Gather, Io};
 use crate::limits::{REPLICA_HEARTBEAT_MS, REPLICA_SILENT_TICKS_MAX};
 use crate::task::event::Event;
@@ -41,7 +42,7 @@ pub enum Role {
 /// One end of a replication connection.
 pub struct Link<I: Io> {
     io: I,
-    socket: I::Socket,
+    stream: Stream<I>,
     memory: Rc<FrameMemory>,
     role: Role,
     /// Encoded frames: this end's heartbeat, the peer's, and a follower's response to the leader's.
@@ -68,7 +69,7 @@ struct Traffic {
 }
 
 impl<I: Io> Link<I> {
-    pub fn new(io: I, socket: I::Socket, memory: Rc<FrameMemory>, role: Role) -> Rc<Self> {
+    pub fn new(io: I, stream: Stream<I>, memory: Rc<FrameMemory>, role: Role) -> Rc<Self> {
         let (mut probe, mut stored, mut probe_response) = (Vec::new(), Vec::new(), Vec::new());
         let (slot, refusal) = (PROBE_SLOT, Refusal::NotYet);
         let open = ToFollower::Open {
@@ -86,7 +87,7 @@ impl<I: Io> Link<I> {
         };
         Rc::new(Link {
             io,
-            socket,
+            stream,
             memory,
             role,
             heartbeat,
@@ -105,7 +106,7 @@ impl<I: Io> Link<I> {
 
     /// The reader to pass to [`Link::receive`].
     pub fn reader(&self) -> FrameReader<I> {
-        FrameReader::new(self.io.clone(), self.socket.clone(), self.memory.clone())
+        FrameReader::new(self.io.clone(), self.stream.clone(), self.memory.clone())
     }
 
     /// Runs `work` with heartbeats until it or the connection fails, and returns why. A peer that sends no heartbeats of its own may
@@ -143,7 +144,7 @@ impl<I: Io> Link<I> {
         }
         let bytes = message.bytes() as u64;
         self.sent_bytes.set(self.sent_bytes.get() + bytes);
-        let outcome = self.io.send(&self.socket, message).await;
+        let outcome = self.stream.send(&self.io, message).await;
         self.is_sending.set(false);
         self.send_ended.notify();
         outcome
@@ -219,10 +220,10 @@ impl<I: Io> Link<I> {
     }
 
     fn traffic(&self, before: Traffic) -> Traffic {
-        let moved_bytes = self.io.moved_bytes(&self.socket);
-        let received_bytes = moved_bytes
-            .unwrap_or(0)
-            .saturating_sub(self.sent_bytes.get());
+        let moved_bytes = self.io.moved_bytes(self.stream.socket());
+        // The socket counts TLS overhead too. Left in, the acknowledged overhead of our own heartbeats would pass for received bytes.
+        let sent_bytes = (self.stream.encrypted_bytes()).unwrap_or(self.sent_bytes.get());
+        let received_bytes = moved_bytes.unwrap_or(0).saturating_sub(sent_bytes);
         Traffic {
             received_frames: self.received_frames.get(),
             moved_bytes,

@@ -43,6 +43,8 @@ pub enum StreamError {
     Silent(u64),
     #[error("a newer connection or process has replaced this one")]
     Replaced,
+    #[error("the follower advertises another address now")]
+    Moved,
 }
 
 struct Receiver<I: Io> {

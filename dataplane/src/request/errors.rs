@@ -24,6 +24,10 @@ pub enum RequestError {
     Encode(#[from] EncodeError),
     #[error("a produce request with acks=0 failed; closing the connection to notify the producer")]
     UnacknowledgedFailed,
+    #[error("the SASL login was aborted")]
+    LoginAborted,
+    #[error("{0}")]
+    Unauthenticated(&'static str),
 }
 
 /// What a client is told when the control plane refuses.
@@ -46,6 +50,7 @@ pub fn control_error_code(error: &ControlError) -> ErrorCode {
         ControlError::FencedCommit => ErrorCode::IllegalGeneration,
         ControlError::UnsupportedVersion => ErrorCode::UnsupportedVersion,
         ControlError::UnsupportedLevel(_) => ErrorCode::InvalidUpdateVersion,
+        ControlError::UnknownCredential => ErrorCode::ResourceNotFound,
         ControlError::UnknownGroup => ErrorCode::GroupIdNotFound,
         // As Kafka for what is more than a cluster should have.
         ControlError::LimitReached(_) => ErrorCode::PolicyViolation,

@@ -43,6 +43,7 @@ pub fn append(
     let mut writer = Writer::new(&mut gather.inline);
     let frame = begin(&mut writer, to);
     let result = encode(&mut writer, to.version).and_then(|()| writer.end_frame(frame));
+    gather.throttle_at = writer.throttle_position();
     let splices = writer.into_splices();
     finish(gather, start, &splices, records, result)
 }
@@ -59,6 +60,7 @@ pub async fn append_in_turns(
     let frame = begin(&mut writer, to);
     let result = encode(&mut writer, to.version).await;
     let result = result.and_then(|()| writer.end_frame(frame));
+    gather.throttle_at = writer.throttle_position();
     let splices = writer.into_splices();
     finish(gather, start, &splices, records, result)
 }
@@ -138,6 +140,7 @@ pub fn append_gather(to: &mut Gather, mut from: Gather) {
         return;
     }
     let base = to.inline.len();
+    to.throttle_at = from.throttle_at.map(|at| base + at);
     to.inline.extend_from_slice(&from.inline);
     for part in from.parts.drain(..) {
         match part {
@@ -146,4 +149,11 @@ pub fn append_gather(to: &mut Gather, mut from: Gather) {
         }
     }
     to.charges.append(&mut from.charges);
+}
+
+/// Sets `throttle_time_ms` in the last response of `gather`, if its version has the field.
+pub fn set_throttle_time(gather: &mut Gather, ms: u32) {
+    if let Some(at) = gather.throttle_at {
+        gather.inline[at..at + 4].copy_from_slice(&ms.min(i32::MAX as u32).to_be_bytes());
+    }
 }

@@ -1,52 +1,97 @@
 //! Accepts clients and gives each to the shard with the fewest.
 
-use crate::handlers::produce::Traffic;
+use crate::connection::peer::Peer;
 use crate::io::Io;
 use crate::limits::CONNECTIONS_MAX;
 use crate::partition::routes::ShardId;
-use crate::request::context::Peer;
+use crate::security::Listener;
+use crate::security::quota::{Admission, ConnectionLimits};
 use crate::server::clients::{Clients, Move};
 use crate::server::connection;
 use crate::server::overflow::Overflow;
-use crate::shard::Shard;
+use crate::shard::message::ClientHandoff;
 use crate::shard::reconcile::configs_of_broker;
 use control_api::topic_config::broker_value;
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// With `connections_max` of them on all shards, or as many as `max.connections` says, the next is closed unless it is a replication stream.
-pub(super) async fn run<I: Io>(
+/// What the listeners share.
+struct Acceptor<I: Io> {
     clients: Rc<Clients<I>>,
-    listener: I::Listener,
+    overflow: Rc<Overflow<I>>,
+    limits: ConnectionLimits,
+    connections_max: usize,
+}
+
+/// With `connections_max` of them on all shards, or beyond a configured limit, the next is closed unless it is a replication stream.
+pub(super) fn start<I: Io>(
+    clients: &Rc<Clients<I>>,
+    sockets: Vec<I::Listener>,
     connections_max: usize,
 ) {
-    let io = &clients.shard.io;
-    let overflow = Overflow::new(clients.shard.clone());
-    let connections_max = connections_max.min(CONNECTIONS_MAX * clients.loads.len());
-    loop {
-        match io.accept(&listener).await {
-            Ok((socket, address)) => {
-                let limit = connections_max.min(configured_max(&clients.shard));
-                if count(&clients) < limit {
-                    place(&clients, socket, address);
-                } else {
-                    overflow.take(socket, address, limit).await;
+    let shard = &clients.shard;
+    let security = &shard.security;
+    let exempt = (security.listeners.len() > 1).then_some(security.inter_broker.name.as_str());
+    let acceptor = Rc::new(Acceptor {
+        clients: clients.clone(),
+        overflow: Overflow::new(shard.clone()),
+        limits: ConnectionLimits::exempting(exempt),
+        connections_max: connections_max.min(CONNECTIONS_MAX * clients.loads.len()),
+    });
+    for (socket, listener) in sockets.into_iter().zip(&shard.security.listeners) {
+        (shard.io).spawn(acceptor.clone().run(socket, listener.clone()));
+    }
+}
+
+impl<I: Io> Acceptor<I> {
+    async fn run(self: Rc<Self>, listening: I::Listener, listener: Arc<Listener>) {
+        let io = &self.clients.shard.io;
+        loop {
+            match io.accept(&listening).await {
+                Ok((socket, address)) => {
+                    let peer = Peer::new(listener.clone(), address);
+                    self.admit(socket, peer).await;
+                }
+                Err(error) => {
+                    // Out of descriptors or memory: those connected go on; try again when some may have left.
+                    tracing::warn!(%error, "cannot accept a connection");
+                    io.sleep_until(io.now().after_ms(100)).await;
                 }
             }
-            Err(error) => {
-                // Out of descriptors or memory: those connected go on; try again when some may have left.
-                tracing::warn!(%error, "cannot accept a connection");
-                io.sleep_until(io.now().after_ms(100)).await;
+        }
+    }
+
+    /// The listener accepts its next connection when this returns.
+    async fn admit(&self, socket: I::Socket, mut peer: Peer) {
+        let shard = &self.clients.shard;
+        let configs = shard.with_image(|image| configs_of_broker(image, shard.broker));
+        let limit = self.connections_max.min(configured_max(&configs));
+        if count(&self.clients) >= limit {
+            return self.overflow.take(socket, peer, Some(limit)).await;
+        }
+        let (name, ip, now) = (&peer.listener.name, peer.address.ip(), shard.io.now());
+        let metrics = &shard.metrics.families.quotas;
+        match shard.with_image(|image| self.limits.admit(image, &configs, name, ip, now, metrics)) {
+            Admission::Accept {
+                permit,
+                pause_until,
+            } => {
+                peer.permit = permit;
+                place(&self.clients, socket, peer);
+                if let Some(until) = pause_until {
+                    shard.io.sleep_until(until).await;
+                }
             }
+            Admission::Refuse => self.overflow.take(socket, peer, None).await,
         }
     }
 }
 
 /// `max.connections`.
-fn configured_max<I: Io>(shard: &Shard<I>) -> usize {
-    let configs = configs_of_broker(&shard.image(), shard.broker);
-    let value = broker_value(&configs, "max.connections").parse();
+fn configured_max(configs: &BTreeMap<String, String>) -> usize {
+    let value = broker_value(configs, "max.connections").parse();
     value.expect("a validated config value should be a number")
 }
 
@@ -56,17 +101,18 @@ fn count<I: Io>(clients: &Clients<I>) -> usize {
     loads.map(|load| load.load(Ordering::Relaxed)).sum()
 }
 
-fn place<I: Io>(clients: &Rc<Clients<I>>, socket: I::Socket, address: SocketAddr) {
+fn place<I: Io>(clients: &Rc<Clients<I>>, socket: I::Socket, peer: Peer) {
     let (loads, shard) = (&clients.loads, &clients.shard);
     let least = (0..loads.len()).min_by_key(|shard| loads[*shard].load(Ordering::Relaxed));
     let least = least.map_or(shard.id, ShardId);
     if least == shard.id {
-        connection::start(clients, socket, Peer::new(address), Traffic::default());
+        connection::begin(clients, socket, peer);
     } else {
         let target = Move {
             to: least,
             is_relief: false,
         };
-        connection::send_to(clients, target, shard.io.hand_off(socket), address, None);
+        let handoff = ClientHandoff::Accepted(shard.io.hand_off(socket));
+        connection::send_to(clients, target, handoff, peer);
     }
 }

@@ -1,10 +1,11 @@
 //! The clients of one shard: their connections, and what their requests share.
 
 use crate::connection::outbox::Outbox;
+use crate::connection::stream::Stream;
 use crate::handlers::{HandlerState, produce};
 use crate::io::{Charge, Instant, Io};
 use crate::limits::{
-    IDLE_LOOKS_MIN, PRODUCERS_ACTIVE_MS, REQUEST_BYTES_NOT_COUNTED, SEND_BYTES_PER_TURN_MAX,
+    IDLE_LOOKS_MIN, LOGINS_MAX, PRODUCERS_ACTIVE_MS, REQUEST_BYTES_NOT_COUNTED, SEND_BYTES_PER_TURN_MAX,
     SHORTAGE_DRAIN_SECONDS_MAX, SHORTAGE_STALL_TICKS_MAX,
 };
 use crate::partition::routes::ShardId;
@@ -12,6 +13,7 @@ use crate::request::context::Peer;
 use crate::request::memory::RequestMemory;
 use crate::server::pending::{Pending, PendingRequest};
 use crate::shard::Shard;
+use crate::task::bounded::BoundedTasks;
 use crate::task::log_limit::LogLimit;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -45,6 +47,11 @@ pub struct Clients<I: Io> {
     /// Slow senders disconnected so far, and when that is next logged.
     evictions: Cell<(u64, Instant)>,
     pub(super) failed_migrations: LogLimit,
+    /// TLS handshakes and first logins.
+    pub(super) logins: BoundedTasks,
+    pub(super) failed_logins: LogLimit,
+    /// Connections in a TLS handshake, which are not in `connections` yet.
+    pub(super) handshakes: Cell<usize>,
     /// When this shard, if saturated, may give away its next connection.
     pub(super) next_relief: Cell<Instant>,
 }
@@ -65,6 +72,9 @@ impl<I: Io> Clients<I> {
             connections_idle_ms_max,
             evictions: Cell::default(),
             failed_migrations: LogLimit::default(),
+            logins: BoundedTasks::new(LOGINS_MAX),
+            failed_logins: LogLimit::default(),
+            handshakes: Cell::new(0),
             next_relief: Cell::default(),
             shard,
         })
@@ -91,7 +101,7 @@ impl<I: Io> Clients<I> {
     /// Makes the number of open connections visible to the accepting shard and the metrics.
     pub(super) fn show_count(&self) {
         let count = self.connections.count();
-        self.loads[self.shard.id.0].store(count, Ordering::Relaxed);
+        self.loads[self.shard.id.0].store(count + self.handshakes.get(), Ordering::Relaxed);
         self.shard.metrics.connections_open.set(count as i64);
     }
 }
@@ -99,7 +109,7 @@ impl<I: Io> Clients<I> {
 /// One client's connection, which its reader and its writer share.
 pub(super) struct Client<I: Io> {
     pub(super) clients: Rc<Clients<I>>,
-    pub(super) socket: I::Socket,
+    pub(super) stream: Stream<I>,
     pub(super) peer: Peer,
     pub(super) outbox: Outbox<PendingRequest<I>>,
     /// The writer is waiting for the socket.
@@ -149,7 +159,7 @@ impl<I: Io> Registry<I> {
         let id = self.next.replace(self.next.get() + 1);
         let kept = KeptMemory::default();
         let connection = OpenConnection {
-            socket: client.socket.clone(),
+            socket: client.stream.socket().clone(),
             client: Rc::downgrade(client),
             kept: kept.clone(),
             shortage: ShortageWatch::default(),

@@ -12,6 +12,7 @@
 
 use crate::connection::frame::{FrameError, FrameReader};
 use crate::connection::outbox::Outbox;
+use crate::connection::stream::Stream;
 use crate::handlers::produce::Traffic;
 use crate::io::{Gather, Instant, Io};
 use crate::limits::*;
@@ -22,9 +23,9 @@ use crate::request::context::Peer;
 use crate::request::errors::RequestError;
 use crate::server::clients::{Client, Clients, KeptMemory, Move};
 use crate::server::pending::{PendingRequest, Started};
-use crate::server::{dispatch, migration};
+use crate::server::{dispatch, login, migration, throttle};
 use crate::shard::Shard;
-use crate::shard::message::Message;
+use crate::shard::message::{ClientHandoff, Message};
 use crate::task::pace;
 use smallvec::SmallVec;
 use std::cell::Cell;
@@ -34,13 +35,26 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use wire::{ApiKey, EncodeError};
 
-/// Starts the two tasks of an accepted connection.
-pub(super) fn start<I: Io>(
-    clients: &Rc<Clients<I>>,
-    socket: I::Socket,
-    peer: Peer,
-    traffic: Traffic,
-) {
+/// Serves a connection that was just accepted.
+pub(super) fn begin<I: Io>(clients: &Rc<Clients<I>>, socket: I::Socket, peer: Peer) {
+    let Some(tls) = peer.listener.tls.clone() else {
+        return start(clients, Stream::plain(socket), peer, Traffic::default());
+    };
+    clients.handshakes.set(clients.handshakes.get() + 1);
+    clients.show_count();
+    let own = clients.clone();
+    clients.shard.io.spawn(async move {
+        let stream = login::accept_tls(&own, socket, &peer, &tls).await;
+        own.handshakes.set(own.handshakes.get() - 1);
+        if let Some(stream) = stream {
+            start(&own, stream, peer, Traffic::default());
+        }
+        own.show_count();
+    });
+}
+
+/// Starts the two tasks of a connection.
+fn start<I: Io>(clients: &Rc<Clients<I>>, stream: Stream<I>, peer: Peer, traffic: Traffic) {
     if clients.connections.count() >= CONNECTIONS_MAX {
         tracing::warn!(
             limit = CONNECTIONS_MAX,
@@ -51,7 +65,7 @@ pub(super) fn start<I: Io>(
     let io = &clients.shard.io;
     let client = Rc::new(Client {
         clients: clients.clone(),
-        socket,
+        stream,
         peer,
         outbox: Outbox::default(),
         is_sending: Cell::new(false),
@@ -68,60 +82,58 @@ pub(super) fn start<I: Io>(
 pub(super) fn send_to<I: Io>(
     clients: &Rc<Clients<I>>,
     target: Move,
-    handoff: I::Handoff,
-    address: SocketAddr,
-    software: Option<(String, String)>,
+    handoff: ClientHandoff<I>,
+    peer: Peer,
 ) {
     let load = &clients.loads[target.to.0];
     load.fetch_add(1, Ordering::Relaxed);
     let message = Message::Connection {
         handoff,
-        address,
-        software,
+        peer: Box::new(peer),
         is_relief: target.is_relief,
     };
     let sent = clients.shard.peers.try_tell(target.to, message);
-    if let Err(Message::Connection {
-        handoff, software, ..
-    }) = sent
-    {
+    if let Err(Message::Connection { handoff, peer, .. }) = sent {
         load.fetch_sub(1, Ordering::Relaxed);
-        take_over(clients, handoff, address, software, false);
+        take_over(clients, handoff, *peer, false);
     }
 }
 
 /// Serves a connection that a shard has handed off.
 pub(super) fn take_over<I: Io>(
     clients: &Rc<Clients<I>>,
-    handoff: I::Handoff,
-    address: SocketAddr,
-    software: Option<(String, String)>,
+    handoff: ClientHandoff<I>,
+    peer: Peer,
     is_relief: bool,
 ) {
-    let peer = Peer::new(address);
-    if let Some((name, version)) = software {
-        peer.set_software(&name, &version);
-    }
     let (io, traffic) = (&clients.shard.io, Traffic::default());
+    let handoff = match handoff {
+        ClientHandoff::Accepted(handoff) => return begin(clients, io.take_over(handoff), peer),
+        ClientHandoff::Used(handoff) => handoff,
+    };
     if is_relief {
         traffic.hold(io.now().after_ms(MIGRATION_RELIEF_MS));
     }
-    start(clients, io.take_over(handoff), peer, traffic);
+    let stream = Stream::take_over(io, handoff, &clients.shard.frame_memory);
+    start(clients, stream, peer, traffic);
 }
 
 async fn read<I: Io>(client: Rc<Client<I>>) {
     let shard = &client.clients.shard;
-    let (io, socket) = (shard.io.clone(), client.socket.clone());
-    let mut frames = FrameReader::new(io, socket, shard.frame_memory.clone());
+    let (io, stream) = (shard.io.clone(), client.stream.clone());
+    let mut frames = FrameReader::new(io, stream, shard.frame_memory.clone());
     match read_requests(&client, &mut frames).await {
         Ok(()) => {}
-        Err(ConnectionError::Request(RequestError::Stream(hello))) => {
+        Err(RequestError::Stream(hello)) => {
             drop(frames);
             client.outbox.leave();
-            return hand_stream_on(shard, client.socket.clone(), client.peer.address, hello).await;
+            return hand_stream_on(shard, client.stream.clone(), client.peer.address, hello).await;
         }
-        Err(error @ ConnectionError::Frame(FrameError::Stalled)) => {
+        Err(error @ RequestError::Frame(FrameError::Stalled)) => {
             client.clients.evicted(&client.peer, &error)
+        }
+        Err(RequestError::Frame(error @ FrameError::UnexpectedTls)) => {
+            login::log(&client.clients, &client.peer, &error);
         }
         // A client's mistake or a lost connection: nothing for an operator to act on.
         Err(error) => tracing::debug!(client = %client.peer, %error, "connection closed"),
@@ -132,7 +144,7 @@ async fn read<I: Io>(client: Rc<Client<I>>) {
 /// Another broker has connected, and wants a shard: its socket goes there. If that has very much to do, the other tries again.
 pub(super) async fn hand_stream_on<I: Io>(
     shard: &Shard<I>,
-    socket: I::Socket,
+    stream: Stream<I>,
     address: SocketAddr,
     mut hello: Vec<u8>,
 ) {
@@ -140,7 +152,7 @@ pub(super) async fn hand_stream_on<I: Io>(
     let wanted = Hello::read(&hello).map_or(shard.id.0, |hello| hello.to_shard as usize);
     hello.truncate(HELLO_BYTES_MAX);
     hello.shrink_to_fit();
-    if let Ok(handoff) = shard.io.hand_off_used(socket).await {
+    if let Ok(handoff) = stream.hand_off(&shard.io).await {
         let message = Message::Stream {
             handoff,
             address,
@@ -151,22 +163,18 @@ pub(super) async fn hand_stream_on<I: Io>(
     }
 }
 
-#[derive(Debug, thiserror::Error)]
-enum ConnectionError {
-    #[error(transparent)]
-    Frame(#[from] FrameError),
-    #[error(transparent)]
-    Request(#[from] RequestError),
-}
-
 async fn read_requests<I: Io>(
     client: &Client<I>,
     frames: &mut FrameReader<I>,
-) -> Result<(), ConnectionError> {
+) -> Result<(), RequestError> {
     let Client {
         clients, outbox, ..
     } = client;
     let io = &clients.shard.io;
+    if !login::is_open(client) {
+        Box::pin(login::run(client, frames)).await?;
+    }
+    let has_sasl = client.peer.listener.sasl.is_some();
     // A request begins when it is here and the one before it has been begun: the clock is read once for each.
     let mut free_since = Instant(0);
     let (mut turn, mut bytes_in_turn) = (frames.turns(), 0);
@@ -196,7 +204,14 @@ async fn read_requests<I: Io>(
             received,
             at: received.max(free_since),
         };
-        free_since = dispatch::begin(client, frames, frame, started).await?;
+        // The other paths are boxed, so that an idle connection does not carry them.
+        free_since = if has_sasl && !login::admits(client, &frame, started)? {
+            Box::pin(login::begin_raw(client, frames, frame, started)).await?
+        } else if throttle::has_quotas(&clients.shard) {
+            Box::pin(throttle::begin(client, frames, frame, started)).await?
+        } else {
+            dispatch::begin(client, frames, frame, started).await?
+        };
         if let Some(target) = migration::target(client, free_since) {
             frames.release_buffers();
             client.moves_to.set(Some(target));
@@ -209,7 +224,7 @@ async fn read_requests<I: Io>(
 async fn write<I: Io>(client: Rc<Client<I>>, kept: KeptMemory, id: u64) {
     let Client {
         clients,
-        socket,
+        stream,
         outbox,
         ..
     } = &*client;
@@ -226,16 +241,15 @@ async fn write<I: Io>(client: Rc<Client<I>>, kept: KeptMemory, id: u64) {
     let target = client.moves_to.get();
     if !outbox.has_left() && target.is_none() {
         // The reader may still wait for the client's next request.
-        clients.shard.io.shutdown(socket);
+        stream.close(&clients.shard.io).await;
     }
     clients.connections.remove(id);
     clients.show_count();
     if let Some(target) = target
         && let Some(handoff) = Box::pin(migration::hand_off(&client, target.to)).await
     {
-        let software = client.peer.software().cloned();
-        let software = software.map(|software| (software.name, software.version));
-        send_to(clients, target, handoff, client.peer.address, software);
+        let (handoff, peer) = (ClientHandoff::Used(handoff), client.peer.clone());
+        send_to(clients, target, handoff, peer);
     }
 }
 
@@ -284,12 +298,12 @@ async fn send_answers<I: Io>(
     message.bytes_per_turn = client.clients.bytes_per_turn(message.bytes(), ready);
     kept.borrow_mut().append(&mut message.charges);
     client.is_sending.set(true);
-    let (result, returned) = shard.io.send(&client.socket, std::mem::take(message)).await;
+    let (result, returned) = client.stream.send(&shard.io, std::mem::take(message)).await;
     client.is_sending.set(false);
     *message = returned;
     // An idle connection keeps nothing of its last answer's memory.
     message.clear();
-    (shard.io).release_after_sends(&client.socket, &mut kept.borrow_mut());
+    (shard.io).release_after_sends(client.stream.socket(), &mut kept.borrow_mut());
     outbox.sent(answered.bytes);
     answered.observe_sent(shard.io.now());
     Ok(result?)

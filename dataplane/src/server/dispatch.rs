@@ -3,22 +3,21 @@
 use crate::connection::frame::{Frame, FrameReader};
 use crate::handlers;
 use crate::handlers::produce::{Blocked, PendingProduce, Walk};
-use crate::handlers::served;
+use crate::handlers::served::{self, Call};
 use crate::io::{Charge, Gather, Instant, Io};
 use crate::limits::*;
 use crate::metrics::{ShardMetrics, Stage};
 use crate::replica::handshake;
+use crate::request::access::Access;
 use crate::request::context::{self, RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::later::Handled;
-use crate::request::memory::element_bytes;
 use crate::request::respond::AnswerTo;
 use crate::server::clients::{Client, Clients};
 use crate::server::pending::{Pending, PendingRequest, Started};
 use crate::task::pace;
 use smallvec::SmallVec;
 use wire::messages::produce::ProduceRequest;
-use wire::messages::*;
 use wire::{ApiKey, Reader, RequestHeader, Scratch};
 
 /// Begins a request and hands it to the outbox, unless it wants no answer. Says when it was begun to its end.
@@ -68,14 +67,16 @@ pub(super) async fn begin<I: Io>(
         answer.charges.extend(kept.await);
     }
     let begun = shard.io.now();
-    PendingRequest {
-        api,
-        started,
-        begun,
-        pending,
+    PendingRequest::new(api, started, begun, pending).wait_in(outbox);
+    check_closing(client).map(|()| begun)
+}
+
+/// After a failed login, the connection ends with the response.
+pub(super) fn check_closing<I: Io>(client: &Client<I>) -> Result<(), RequestError> {
+    match client.peer.is_closing() {
+        true => Err(RequestError::LoginAborted),
+        false => Ok(()),
     }
-    .wait_in(outbox);
-    Ok(begun)
 }
 
 /// Waits for room for the copy of a frame, if it is of some length.
@@ -151,13 +152,8 @@ async fn begin_produce<I: Io>(
             frames.release_buffers();
             produce.keep(clients.request_memory.charge(&shard.io, bytes).await);
         }
-        PendingRequest {
-            api: ApiKey::Produce,
-            started,
-            begun,
-            pending: Pending::Produce(produce),
-        }
-        .wait_in(&client.outbox);
+        PendingRequest::new(ApiKey::Produce, started, begun, Pending::Produce(produce))
+            .wait_in(&client.outbox);
     } else {
         // Nothing says when its batches are appended, so later ones could overtake them after a move.
         client.traffic.pin();
@@ -198,10 +194,12 @@ fn append_batches<I: Io>(
         return Ok(Appending::OtherApi);
     };
     let request = ProduceRequest::decode(&mut reader, to.version)?;
+    let access = access(client, ApiKey::Produce, client_id);
     let pending = pending.get_or_insert_with(|| {
         client.clients.answered_produces.take(&RequestContext {
             peer: &client.peer,
             client_id,
+            access,
             received: started.received,
             deadline: context::deadline(started.at, request.timeout_ms),
             to,
@@ -211,7 +209,7 @@ fn append_batches<I: Io>(
     walk.catch_up(pending);
     let shard = &client.clients.shard;
     let traffic = &client.traffic;
-    let begun = handlers::produce::begin(shard, frame, &request, &mut walk, now, traffic, pending);
+    let begun = handlers::produce::begin(shard, frame, &request, &mut walk, now, traffic, pending, access);
     Ok(Appending::of(begun, request.acks))
 }
 
@@ -228,18 +226,19 @@ async fn append_in_turns<I: Io>(
     let scratch = Scratch::new();
     let parts: Parts<'_> = frame.parts().collect();
     let mut reader = reader(&parts, &scratch);
-    let Some((to, _)) = read_produce_header(&mut reader)? else {
+    let Some((to, client_id)) = read_produce_header(&mut reader)? else {
         return Ok(Appending::OtherApi);
     };
     let request = ProduceRequest::decode(&mut reader, to.version)?;
     let mut walk = Walk::new(&request);
+    let access = access(client, ApiKey::Produce, client_id);
     let mut blocked = Blocked::Turn;
     loop {
         blocked.passed(shard, pending).await;
         walk.catch_up(pending);
         let now = shard.io.now();
         let (rest, traffic) = (&mut walk.clone(), &client.traffic);
-        match handlers::produce::begin(shard, frame, &request, rest, now, traffic, pending) {
+        match handlers::produce::begin(shard, frame, &request, rest, now, traffic, pending, access) {
             Err(next) if may_wait || matches!(next, Blocked::Turn) => blocked = next,
             begun => return Ok(Appending::of(begun, request.acks)),
         }
@@ -265,6 +264,12 @@ fn read_produce_header<'a>(
     }
     let to = answer_to(ApiKey::Produce, &header, &handlers::produce::VERSIONS)?;
     Ok(Some((to, header.client_id)))
+}
+
+#[inline]
+fn access<'a, I: Io>(client: &'a Client<I>, api: ApiKey, client_id: Option<&'a str>) -> Access<'a> {
+    let shard = &*client.clients.shard;
+    Access::new(shard, &client.peer, api, client_id, served::rule(api))
 }
 
 fn answer_to(
@@ -307,147 +312,27 @@ async fn handle<I: Io>(
         handlers::api_versions::unsupported(header.correlation_id, &mut answer)?;
         return Ok((api, Pending::Answered(answer)));
     }
-    let mut context = RequestContext {
+    let context = RequestContext {
         peer: &client.peer,
         client_id: header.client_id,
+        access: access(client, api, header.client_id),
         received: started.received,
         deadline: Instant(u64::MAX),
         to: answer_to(api, &header, &versions)?,
     };
     handlers::staleness::wait_for_current_metadata(shard, api).await;
-    /// Decodes the request, waits for the memory that it may come to, awaits its handler and encodes the response. What a request
-    /// means without naming it is counted too.
-    macro_rules! answer {
-        ($message:ident :: $request:ident) => {
-            answer!($message::$request {})
-        };
-        ($message:ident :: $request:ident {
-            $(with: $state:expr,)? $(timeout: $timeout_ms:ident,)? $(unnamed: $unnamed:expr,)? $(wait: $wait_ms:ident,)?
-        }) => {{
-            let request = $message::$request::decode_in_turns(&mut reader, context.version()).await?;
-            $(context.deadline = context::deadline(started.at, request.$timeout_ms);)?
-            let unnamed = 0 $(+ elements(&request, $unnamed))?;
-            let elements = REQUEST_ELEMENTS_MAX - reader.elements_left() + unnamed;
-            let bytes = elements.saturating_mul(element_bytes(api));
-            let _charge = request_memory.charge(&shard.io, bytes).await;
-            $(
-                let mut request = request;
-                request.$wait_ms = request.$wait_ms.min(wait_ms_max([copied, _charge.as_ref()]));
-            )?
-            let handled = handlers::$message::handle(shard, $($state,)? &context, &request, &mut answer).await?;
-            Handled::from(handled)
-        }};
-    }
-    let handled = match api {
-        ApiKey::Fetch => answer!(fetch::FetchRequest {
-            with: &state.fetch_sessions,
-            unnamed: |request| {
-                let sessions = state.fetch_sessions.borrow();
-                sessions.partitions_of(request.session_id)
-            },
-            wait: max_wait_ms,
-        }),
-        ApiKey::ApiVersions => answer!(api_versions::ApiVersionsRequest {
-            with: &served::told(),
-        }),
-        ApiKey::Metadata => answer!(metadata::MetadataRequest {
-            with: &state.new_topics,
-            unnamed: |request| match request.topics {
-                None => shard.image().topics.len(),
-                Some(_) => 0,
-            },
-        }),
-        ApiKey::ListOffsets => answer!(list_offsets::ListOffsetsRequest),
-        ApiKey::OffsetForLeaderEpoch => {
-            answer!(offset_for_leader_epoch::OffsetForLeaderEpochRequest)
-        }
-        ApiKey::FindCoordinator => answer!(find_coordinator::FindCoordinatorRequest),
-        ApiKey::JoinGroup => answer!(join_group::JoinGroupRequest),
-        ApiKey::SyncGroup => answer!(sync_group::SyncGroupRequest),
-        ApiKey::Heartbeat => answer!(heartbeat::HeartbeatRequest),
-        ApiKey::LeaveGroup => answer!(leave_group::LeaveGroupRequest),
-        ApiKey::ConsumerGroupHeartbeat => {
-            answer!(consumer_group_heartbeat::ConsumerGroupHeartbeatRequest)
-        }
-        ApiKey::ConsumerGroupDescribe => {
-            answer!(consumer_group_describe::ConsumerGroupDescribeRequest)
-        }
-        ApiKey::OffsetCommit => answer!(offset_commit::OffsetCommitRequest),
-        ApiKey::OffsetFetch => answer!(offset_fetch::OffsetFetchRequest),
-        ApiKey::InitProducerId => answer!(init_producer_id::InitProducerIdRequest {
-            with: &state.producer_ids,
-        }),
-        ApiKey::CreateTopics => answer!(create_topics::CreateTopicsRequest {
-            timeout: timeout_ms,
-        }),
-        ApiKey::DeleteTopics => answer!(delete_topics::DeleteTopicsRequest {
-            timeout: timeout_ms,
-        }),
-        ApiKey::DeleteRecords => answer!(delete_records::DeleteRecordsRequest {
-            timeout: timeout_ms,
-        }),
-        ApiKey::CreatePartitions => answer!(create_partitions::CreatePartitionsRequest {
-            timeout: timeout_ms,
-        }),
-        ApiKey::DescribeConfigs => answer!(describe_configs::DescribeConfigsRequest {
-            with: *connections_idle_ms_max,
-        }),
-        ApiKey::AlterConfigs => answer!(alter_configs::AlterConfigsRequest),
-        ApiKey::IncrementalAlterConfigs => {
-            answer!(incremental_alter_configs::IncrementalAlterConfigsRequest)
-        }
-        ApiKey::DeleteGroups => answer!(delete_groups::DeleteGroupsRequest),
-        ApiKey::OffsetDelete => answer!(offset_delete::OffsetDeleteRequest),
-        ApiKey::ListGroups => answer!(list_groups::ListGroupsRequest),
-        ApiKey::DescribeGroups => answer!(describe_groups::DescribeGroupsRequest),
-        ApiKey::DescribeCluster => answer!(describe_cluster::DescribeClusterRequest),
-        ApiKey::DescribeQuorum => answer!(describe_quorum::DescribeQuorumRequest),
-        ApiKey::DescribeProducers => answer!(describe_producers::DescribeProducersRequest),
-        ApiKey::ListConfigResources => answer!(list_config_resources::ListConfigResourcesRequest {
-            unnamed: |_| shard.image().topics.len(),
-        }),
-        ApiKey::UnregisterBroker => answer!(unregister_broker::UnregisterBrokerRequest),
-        ApiKey::ElectLeaders => answer!(elect_leaders::ElectLeadersRequest {
-            timeout: timeout_ms,
-        }),
-        ApiKey::AlterPartitionReassignments => {
-            answer!(
-                alter_partition_reassignments::AlterPartitionReassignmentsRequest {
-                    timeout: timeout_ms,
-                }
-            )
-        }
-        ApiKey::ListPartitionReassignments => {
-            answer!(list_partition_reassignments::ListPartitionReassignmentsRequest)
-        }
-        ApiKey::DescribeTopicPartitions => {
-            answer!(describe_topic_partitions::DescribeTopicPartitionsRequest)
-        }
-        ApiKey::DescribeLogDirs => answer!(describe_log_dirs::DescribeLogDirsRequest),
-        ApiKey::UpdateFeatures => answer!(update_features::UpdateFeaturesRequest {
-            timeout: timeout_ms,
-        }),
-        ApiKey::AddRaftVoter => answer!(add_raft_voter::AddRaftVoterRequest),
-        ApiKey::RemoveRaftVoter => answer!(remove_raft_voter::RemoveRaftVoterRequest),
-        ApiKey::Produce => return Err(RequestError::UnknownApi(header.api_key)),
+    let call = Call {
+        shard,
+        state,
+        request_memory,
+        connections_idle_ms_max: *connections_idle_ms_max,
+        copied,
+        at: started.at,
     };
+    let handled = served::handle(call, context, &mut reader, &mut answer).await?;
     let pending = match handled {
         Handled::Answered => Pending::Answered(answer),
         Handled::Later(later) => Pending::Later(later),
     };
     Ok((api, pending))
-}
-
-/// How long a request that holds these charges may wait at its client's wish. Long waits get half of a budget at most, and the other
-/// half fits any request.
-fn wait_ms_max(charges: [Option<&Charge>; 2]) -> i32 {
-    match charges.into_iter().flatten().any(Charge::is_under_pressure) {
-        true => FETCH_WAIT_UNDER_PRESSURE_MS_MAX,
-        false => i32::MAX,
-    }
-}
-
-/// What a request means without naming it.
-fn elements<R>(request: &R, count: impl FnOnce(&R) -> usize) -> usize {
-    count(request)
 }

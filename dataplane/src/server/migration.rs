@@ -3,6 +3,7 @@
 //! The reader stops between two requests, and the socket moves only after the writer has sent every response. All earlier batches are
 //! appended by then, so none is overtaken.
 
+use crate::connection::stream::StreamHandoff;
 use crate::io::{Instant, Io};
 use crate::limits::{
     CONNECTIONS_MAX, MIGRATION_BUSY_RATIO_MAX, MIGRATION_SATURATED_RATIO, MIGRATION_WINDOW_MS,
@@ -49,10 +50,10 @@ fn busy_ratio<I: Io>(clients: &Clients<I>, shard: ShardId) -> f64 {
 }
 
 /// Releases the socket with its unread bytes. `None` if the connection is lost instead.
-pub(super) async fn hand_off<I: Io>(client: &Client<I>, target: ShardId) -> Option<I::Handoff> {
+pub(super) async fn hand_off<I: Io>(client: &Client<I>, target: ShardId) -> Option<StreamHandoff<I>> {
     let (clients, io) = (&client.clients, &client.clients.shard.io);
     let moves = &clients.shard.metrics.families.connection_moves;
-    match io.hand_off_used(client.socket.clone()).await {
+    match client.stream.hand_off(io).await {
         Ok(handoff) => {
             moves.with_label_values(&["moved"]).inc();
             tracing::debug!(client = %client.peer, shard = target.0, "moving a connection");
@@ -63,7 +64,7 @@ pub(super) async fn hand_off<I: Io>(client: &Client<I>, target: ShardId) -> Opti
             if let Some(suppressed) = clients.failed_migrations.allow(io.now()) {
                 tracing::warn!(client = %client.peer, %error, suppressed, "cannot move a connection to another shard; closing it");
             }
-            io.shutdown(&client.socket);
+            io.shutdown(client.stream.socket());
             None
         }
     }

@@ -8,13 +8,16 @@ pub mod clients;
 mod closing;
 mod connection;
 mod dispatch;
+mod login;
 mod migration;
 mod overflow;
 mod pending;
+mod throttle;
 mod upkeep;
 pub(crate) mod write_caching;
 
 use self::clients::Clients;
+use crate::connection::stream::Stream;
 use crate::groups::coordinator::Coordinator;
 use crate::groups::{claims, log_ends};
 use crate::io::Io;
@@ -87,19 +90,18 @@ impl<I: Io> Server<I> {
                 Message::Watermarks(stored) => watermarks::load(shard, stored),
                 Message::Connection {
                     handoff,
-                    address,
-                    software,
+                    peer,
                     is_relief,
-                } => connection::take_over(clients, handoff, address, software, is_relief),
+                } => connection::take_over(clients, handoff, *peer, is_relief),
                 Message::Stream {
                     handoff,
                     address,
                     hello,
                 } => {
-                    let socket = shard.io.take_over(handoff);
+                    let stream = Stream::take_over(&shard.io, handoff, &shard.replica_frame_memory);
                     shard
                         .io
-                        .spawn(inbound.clone().serve(socket, address, hello));
+                        .spawn(inbound.clone().serve(stream, address, hello));
                 }
                 Message::Question { from, question } => serve::serve(shard, from, question),
                 Message::GroupQuestion { from, question } => coordinator.serve(from, question),
@@ -117,8 +119,8 @@ impl<I: Io> Server<I> {
         shard.peers.tell_control(stopped).await;
     }
 
-    /// Accepts clients for all shards. With `connections_max` of them the next is closed.
-    pub async fn accept(self: Rc<Self>, listener: I::Listener, connections_max: usize) {
-        accept::run(self.clients.clone(), listener, connections_max).await;
+    /// Accepts clients for all shards, on a socket for each of the broker's listeners. With `connections_max` of them the next is closed.
+    pub fn accept(&self, sockets: Vec<I::Listener>, connections_max: usize) {
+        accept::start(&self.clients, sockets, connections_max);
     }
 }

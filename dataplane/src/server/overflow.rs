@@ -4,10 +4,11 @@
 //! closed without a response. A few connections wait for that frame at a time, and a new one evicts the oldest.
 
 use std::cell::Cell;
-use std::net::SocketAddr;
 use std::rc::Rc;
 
 use super::connection;
+use crate::connection::peer::Peer;
+use crate::connection::stream::Stream;
 use crate::io::{Instant, Io};
 use crate::limits::OVERFLOW_CONNECTIONS_MAX;
 use crate::replica::handshake;
@@ -17,6 +18,7 @@ use crate::task::select;
 
 /// A broker sends its hello as soon as it has connected.
 const HELLO_MS_MAX: u64 = 500;
+const TLS_HELLO_MS_MAX: u64 = 2_000;
 
 /// Accepting pauses this long after each `OVERFLOW_CONNECTIONS_MAX / 2` connections, so none is evicted before it was read.
 const BURST_PAUSE_MS: u64 = 2;
@@ -40,15 +42,10 @@ impl<I: Io> Overflow<I> {
         })
     }
 
-    /// Takes a connection beyond `limit`. The caller accepts the next one when this returns.
-    pub(super) async fn take(
-        self: &Rc<Self>,
-        socket: I::Socket,
-        address: SocketAddr,
-        limit: usize,
-    ) {
+    /// Takes a connection beyond the broker's `limit`, or beyond a narrower one. The caller accepts the next one when this returns.
+    pub(super) async fn take(self: &Rc<Self>, socket: I::Socket, peer: Peer, limit: Option<usize>) {
         let io = &self.shard.io;
-        io.spawn(self.clone().screen(socket, address, limit));
+        io.spawn(self.clone().screen(socket, peer, limit));
         self.accepted.set(self.accepted.get() + 1);
         if self
             .accepted
@@ -59,15 +56,37 @@ impl<I: Io> Overflow<I> {
         }
     }
 
-    async fn screen(self: Rc<Self>, socket: I::Socket, address: SocketAddr, limit: usize) {
+    /// Only the replication listener spends a TLS handshake on a connection that it may close.
+    async fn receive_hello(&self, socket: I::Socket, peer: &Peer) -> Option<(Stream<I>, Vec<u8>)> {
+        let (shard, io) = (&self.shard, &self.shard.io);
+        let stream = match &peer.listener.tls {
+            None => Stream::plain(socket),
+            Some(_) if peer.listener.name != shard.security.inter_broker.name => return None,
+            Some(tls) => {
+                let (memory, metrics) = (&shard.frame_memory, &shard.metrics.families.tls);
+                let accepted = Stream::accept(io, socket, tls, memory, metrics).await;
+                accepted.ok()?.0
+            }
+        };
+        let first = handshake::receive(io, &stream, handshake::HELLO_BYTES_MAX).await;
+        let hello = first.ok().filter(|first| handshake::is_hello(first))?;
+        Some((stream, hello))
+    }
+
+    async fn screen(self: Rc<Self>, socket: I::Socket, peer: Peer, limit: Option<usize>) {
         let io = &self.shard.io;
-        let first = handshake::receive(io, &socket, handshake::HELLO_BYTES_MAX);
-        let limited = select::until(io, io.now().after_ms(HELLO_MS_MAX), first);
-        if let Some(Some(Ok(first))) = self.waiting.run(limited).await
-            && handshake::is_hello(&first)
-        {
-            return connection::hand_stream_on(&self.shard, socket, address, first).await;
+        let first = self.receive_hello(socket, &peer);
+        let ms_max = (peer.listener.tls.as_ref()).map_or(HELLO_MS_MAX, |_| TLS_HELLO_MS_MAX);
+        let limited = select::until(io, io.now().after_ms(ms_max), first);
+        if let Some(Some(Some((stream, hello)))) = self.waiting.run(limited).await {
+            return connection::hand_stream_on(&self.shard, stream, peer.address, hello).await;
         }
+        // The narrower limits report for themselves.
+        let Some(limit) = limit else {
+            return;
+        };
+        let refused = &self.shard.metrics.families.quotas.refused;
+        refused.broker_connections.inc();
         let now = io.now();
         if self
             .warned

@@ -27,9 +27,22 @@ pub(super) struct PendingRequest<I: Io> {
     /// When it was handled, as far as its reader could.
     pub(super) begun: Instant,
     pub(super) pending: Pending<I>,
+    /// For its response.
+    pub(super) throttle_ms: u32,
 }
 
 impl<I: Io> PendingRequest<I> {
+    #[inline]
+    pub(super) fn new(api: ApiKey, started: Started, begun: Instant, pending: Pending<I>) -> Self {
+        PendingRequest {
+            api,
+            started,
+            begun,
+            pending,
+            throttle_ms: 0,
+        }
+    }
+
     /// Puts it behind those of its connection that were begun before.
     #[inline]
     pub(super) fn wait_in(self, outbox: &Outbox<Self>) {
@@ -102,16 +115,14 @@ impl<I: Io> PendingRequest<I> {
         may_acknowledge: bool,
     ) -> Result<(), EncodeError> {
         match &mut self.pending {
-            Pending::Answered(gather) => {
-                respond::append_gather(message, std::mem::take(gather));
-                Ok(())
-            }
-            Pending::Produce(produce) => produce.finish(shard, message, may_acknowledge),
-            Pending::Later(later) => {
-                respond::append_gather(message, later.take());
-                Ok(())
-            }
+            Pending::Answered(gather) => respond::append_gather(message, std::mem::take(gather)),
+            Pending::Produce(produce) => produce.finish(shard, message, may_acknowledge)?,
+            Pending::Later(later) => respond::append_gather(message, later.take()),
         }
+        if self.throttle_ms > 0 {
+            respond::set_throttle_time(message, self.throttle_ms);
+        }
+        Ok(())
     }
 }
 

@@ -1,5 +1,7 @@
 //! What travels through the mesh.
 
+use crate::connection::peer::Peer;
+use crate::connection::stream::StreamHandoff;
 use crate::io::Io;
 use crate::partition::routes::{PartitionKey, ShardId};
 use crate::shard::calls::CallId;
@@ -21,16 +23,14 @@ pub enum Message<I: Io> {
     Watermarks(Vec<StoredWatermark>),
     /// A client's socket, from the shard that accepts or the one that has served it so far.
     Connection {
-        handoff: I::Handoff,
-        address: SocketAddr,
-        /// The client's software name and version, if it has sent them.
-        software: Option<(String, String)>,
+        handoff: ClientHandoff<I>,
+        peer: Box<Peer>,
         /// It leaves a saturated shard, and must not move again soon.
         is_relief: bool,
     },
     /// A stream from a leader's shard to this one, and what it said first.
     Stream {
-        handoff: I::Handoff,
+        handoff: StreamHandoff<I>,
         address: SocketAddr,
         hello: Vec<u8>,
     },
@@ -45,6 +45,13 @@ pub enum Message<I: Io> {
     Reply(Reply),
     /// Flush everything, write the clean-shutdown marks, say so on the call, and stop.
     Stop,
+}
+
+/// A client's connection between two shards.
+pub enum ClientHandoff<I: Io> {
+    /// Nothing was read from it yet.
+    Accepted(I::Handoff),
+    Used(StreamHandoff<I>),
 }
 
 /// The cluster's metadata, and what the control link knows about it.
@@ -92,6 +99,10 @@ impl Changed {
             | MetadataEvent::CoordinatorChanged { .. }
             | MetadataEvent::NextProducerId(_)
             | MetadataEvent::FeatureLevelSet(_)
+            | MetadataEvent::AclsChanged { .. }
+            | MetadataEvent::UserChanged { .. }
+            | MetadataEvent::QuotasChanged { .. }
+            | MetadataEvent::EndpointsChanged { .. }
             | MetadataEvent::GroupConfigsChanged { .. } => return,
         };
         if let Changed::Topics(topics) = self {

@@ -45,6 +45,7 @@ use crate::partition::interruption::EarlyBatches;
 use crate::partition::lease::Lease;
 use crate::partition::partitions::Partitions;
 use crate::partition::routes::{PartitionKey, ShardId};
+use crate::security::Security;
 use crate::task::event::Event;
 use crate::task::select;
 use control_api::ids::{BrokerId, TopicId};
@@ -80,6 +81,7 @@ pub struct ShardParts<I: Io> {
     pub tail_buffers: usize,
     /// Authenticates replication streams.
     pub secret: SecretSource,
+    pub security: Arc<Security>,
     /// The previous process on this data directory did not stop cleanly.
     pub is_unclean_restart: bool,
 }
@@ -115,6 +117,7 @@ pub struct Shard<I: Io> {
     /// Partitions with followers that this shard has begun to lead, or whose replicas have changed since somebody looked.
     pub(crate) newly_led: RefCell<Vec<(PartitionKey, Rc<Partition<I>>)>>,
     pub(crate) secret: SecretSource,
+    pub security: Arc<Security>,
     is_unclean_restart: bool,
     /// In an order, so that what goes through all of them does so in the same one in every run.
     held: RefCell<BTreeMap<PartitionKey, Held<I>>>,
@@ -155,6 +158,7 @@ impl<I: Io> Shard<I> {
             hindered: Rc::default(),
             newly_led: RefCell::default(),
             secret: parts.secret,
+            security: parts.security,
             is_unclean_restart: parts.is_unclean_restart,
             held: RefCell::default(),
             opening: parts.opening,
@@ -170,6 +174,12 @@ impl<I: Io> Shard<I> {
 
     pub fn image(&self) -> Arc<MetadataImage> {
         self.image.borrow().clone()
+    }
+
+    /// Unlike [`Shard::image`], it does not write to the reference count that all shards share.
+    #[inline]
+    pub fn with_image<R>(&self, look: impl FnOnce(&MetadataImage) -> R) -> R {
+        look(&self.image.borrow())
     }
 
     /// Waits until this shard's metadata fulfils `condition`, at most `wait_ms_max`; false if it did not by then.

@@ -33,6 +33,9 @@ pub enum DecodeError {
     OverlongVarint,
     #[error("a string is not UTF-8")]
     InvalidUtf8,
+    /// A value for which Kafka, too, rejects the whole message.
+    #[error("{0}")]
+    InvalidValue(&'static str),
     /// A tagged field whose content is not as long as its size says.
     #[error("tagged field {tag} does not match its declared size")]
     TaggedFieldSize { tag: u32 },

@@ -21,7 +21,21 @@
 //! Each struct becomes plain data with public fields, `Default` being the schema's defaults, and a [`Field`](crate::field::Field); the two
 //! messages also get `decode` and `encode`, which check the version against the API table.
 
+use std::fmt::Debug;
+
 use crate::{DecodeError, Reader};
+
+/// Fields that hold passwords, tokens or SCRAM keys.
+pub(crate) const SECRET_FIELDS: [&str; 3] = ["auth_bytes", "salt", "salted_password"];
+
+/// What `Debug` prints for a field.
+pub(crate) fn debug_value<'v>(field: &str, value: &'v dyn Debug) -> &'v dyn Debug {
+    if SECRET_FIELDS.contains(&field) {
+        &"redacted"
+    } else {
+        value
+    }
+}
 
 /// Reads a tagged-field section. `take` decodes a tag that it knows and says whether it did; others are passed over.
 #[inline]
@@ -92,10 +106,19 @@ macro_rules! structs {
         })?
     )*) => {$(
         $(#[$meta])*
-        #[derive(Clone, Debug, PartialEq)]
+        #[derive(Clone, PartialEq)]
         pub struct $name $(<$life>)? {
             $(pub $field: $type,)*
             $($(pub $tagged: $tagged_type,)*)?
+        }
+
+        impl $(<$life>)? std::fmt::Debug for $name $(<$life>)? {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.debug_struct(stringify!($name))
+                    $(.field(stringify!($field), $crate::schema::debug_value(stringify!($field), &self.$field)))*
+                    $($(.field(stringify!($tagged), &self.$tagged))*)?
+                    .finish()
+            }
         }
 
         impl $(<$life>)? Default for $name $(<$life>)? {
@@ -154,6 +177,7 @@ macro_rules! structs {
                 $(
                     if $crate::schema::carried!(form $(, $versions)?) {
                         $crate::schema::refuse_null!(form, self.$field, stringify!($field) $($(, $nullable)?)?);
+                        $crate::schema::mark_throttle!($field, writer);
                         $crate::field::Field::write(&self.$field, writer, form)?;
                     } else {
                         $crate::schema::refuse_unless_default!(
@@ -168,6 +192,7 @@ macro_rules! structs {
                 $(
                     if $crate::schema::carried!(form $(, $versions)?) {
                         $crate::schema::refuse_null!(form, self.$field, stringify!($field) $($(, $nullable)?)?);
+                        $crate::schema::mark_throttle!($field, writer);
                         $crate::field::Field::write_in_turns(&self.$field, writer, form).await?;
                     } else {
                         $crate::schema::refuse_unless_default!(
@@ -256,6 +281,14 @@ macro_rules! carried {
     };
 }
 
+/// Tells the writer where `throttle_time_ms` is. For every other field it expands to nothing.
+macro_rules! mark_throttle {
+    (throttle_time_ms, $writer:ident) => {
+        $writer.mark_throttle()
+    };
+    ($field:ident, $writer:ident) => {};
+}
+
 macro_rules! default {
     () => {
         Default::default()
@@ -286,7 +319,9 @@ macro_rules! refuse_unless_default {
     };
 }
 
-pub(crate) use {carried, default, message, messages, refuse_null, refuse_unless_default, structs};
+pub(crate) use {
+    carried, default, mark_throttle, message, messages, refuse_null, refuse_unless_default, structs,
+};
 
 #[cfg(test)]
 mod tests {
@@ -340,6 +375,29 @@ mod tests {
             Err(DecodeError::Truncated { wanted: 9, left: 3 })
         );
         assert!(decode(&[0xff, 0xff, 0xff, 0xff, 0x0f]).is_err());
+    }
+
+    #[test]
+    fn secrets_are_encoded_in_order_but_never_printed() {
+        use crate::messages::alter_user_scram_credentials::ScramCredentialUpsertion;
+        use crate::messages::{AlterUserScramCredentialsRequest, SaslAuthenticateRequest};
+        let upsertions = [ScramCredentialUpsertion {
+            salt: &[77],
+            salted_password: &[88],
+            ..Default::default()
+        }];
+        let alter = AlterUserScramCredentialsRequest {
+            upsertions: (&upsertions).into(),
+            ..Default::default()
+        };
+        let mut bytes = Vec::new();
+        alter.encode(&mut Writer::new(&mut bytes), 0).unwrap();
+        assert!(bytes.ends_with(&[2, 77, 2, 88, 0, 0]));
+        let login = SaslAuthenticateRequest { auth_bytes: &[99] };
+        let printed = format!("{alter:?} {login:?}");
+        for secret in ["77", "88", "99"] {
+            assert!(!printed.contains(secret), "{printed}");
+        }
     }
 
     #[test]

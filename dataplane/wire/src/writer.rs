@@ -43,6 +43,7 @@ pub struct Writer<'b> {
     spliced_bytes: usize,
     /// Where the task has had its turn.
     turn_ends: usize,
+    throttle_position: Option<usize>,
 }
 
 /// The place of a length prefix that [`Writer::end_frame`] fills in.
@@ -66,6 +67,7 @@ impl<'b> Writer<'b> {
             bytes,
             splices,
             spliced_bytes: 0,
+            throttle_position: None,
         }
     }
 
@@ -77,6 +79,17 @@ impl<'b> Writer<'b> {
     /// Bytes that lie before the next one, counting those that were in the buffer before, not counting spliced ones.
     pub fn position(&self) -> usize {
         self.bytes.len()
+    }
+
+    /// The index in the send buffer of the four bytes of `throttle_time_ms`, if the response that was written has that field. The
+    /// broker fills it in after the handler has finished, when it knows what the request cost.
+    pub fn throttle_position(&self) -> Option<usize> {
+        self.throttle_position
+    }
+
+    #[inline]
+    pub(crate) fn mark_throttle(&mut self) {
+        self.throttle_position = Some(self.bytes.len());
     }
 
     /// Leaves room for a frame's length prefix.
@@ -217,6 +230,34 @@ mod tests {
         }
         assert_eq!(in_turns, at_once);
         assert!(turns > at_once.len() / BYTES_PER_TURN / 2, "{turns} turns");
+    }
+
+    #[test]
+    fn the_throttle_position_is_where_the_version_has_the_field() {
+        use crate::messages::{HeartbeatResponse, ProduceResponse};
+        let throttle_time_ms = 0x0102_0304;
+        let produce = ProduceResponse {
+            throttle_time_ms,
+            ..Default::default()
+        };
+        // The field follows an empty array, whose count has four bytes or one.
+        for (version, expected) in [(3, 6), (9, 3)] {
+            let mut bytes = vec![9, 9];
+            let mut writer = Writer::new(&mut bytes);
+            writer.write_external(1000);
+            produce.encode(&mut writer, version).unwrap();
+            assert_eq!(writer.throttle_position(), Some(expected));
+            assert_eq!(bytes[expected..expected + 4], [1, 2, 3, 4]);
+        }
+        for (version, expected) in [(0, None), (1, Some(0))] {
+            let mut bytes = Vec::new();
+            let mut writer = Writer::new(&mut bytes);
+            let heartbeat = HeartbeatResponse::default();
+            let context = &mut Context::from_waker(Waker::noop());
+            let encoded = pin!(heartbeat.encode_in_turns(&mut writer, version)).poll(context);
+            assert!(encoded.is_ready());
+            assert_eq!(writer.throttle_position(), expected);
+        }
     }
 
     #[test]

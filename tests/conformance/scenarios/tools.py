@@ -4,16 +4,18 @@ import re
 
 from broker import scenario
 from scenarios.offsets_of_groups import committed
+from scenarios.security import remove_quotas, remove_users, wait_for_credentials, wait_for_quotas
 from tools import SHELL, said
 
 
-def typist(broker):
-    """Types commands for a broker; `drop` names what differs in the numbers that a tool measures."""
+def typist(broker, sort=False):
+    """Types commands for a broker; `drop` names what differs in the numbers that a tool measures. `sort` is for lines in hash order."""
     def run(command, typed="", drop=None, tail=None):
         tool, *arguments = command.split()
         given = [word.replace("BOOTSTRAP", f"127.0.0.1:{broker.address[1]}") for word in arguments]
         status, text = SHELL.run(tool, given, typed)
         lines = said(text, broker.address[1])
+        lines = sorted(lines) if sort else lines
         lines = [re.sub(drop, "N", line) for line in lines] if drop else lines
         broker.note(command, [status, *(lines[-tail:] if tail else lines)])
     return run
@@ -112,3 +114,29 @@ def groups(broker):
     run(f"kafka-consumer-groups {at} --delete-offsets --group tool-group --topic {topic}")
     run(f"kafka-consumer-groups {at} --delete --group tool-group")
     run(f"kafka-consumer-groups {at} --delete --group tool-group")
+
+
+@scenario
+def users_and_quotas(broker):
+    run, command = typist(broker), "kafka-configs --bootstrap-server BOOTSTRAP"
+    remove_users(broker)
+    remove_quotas(broker)
+    run(f"{command} --alter --user alice --add-config SCRAM-SHA-256=[password=secret]")
+    run(f"{command} --alter --user alice --add-config SCRAM-SHA-512=[iterations=8192,password=secret]")
+    run(f"{command} --alter --user bob --add-config SCRAM-SHA-256=[iterations=10,password=secret]")
+    run(f"{command} --alter --user alice --add-config producer_byte_rate=1048576,request_percentage=50")
+    run(f"{command} --alter --user alice --client app --add-config consumer_byte_rate=2048")
+    run(f"{command} --alter --client-defaults --add-config consumer_byte_rate=1000000000000")
+    run(f"{command} --alter --ip 10.0.0.1 --add-config connection_creation_rate=10")
+    wait_for_credentials(broker, 2)
+    wait_for_quotas(broker, 5)
+    for entity in ("--user alice", "--user nobody", "--entity-type users", "--user alice --client app", "--client-defaults", "--entity-type ips"):
+        run(f"{command} --describe {entity}")
+    run(f"{command} --alter --user alice --delete-config SCRAM-SHA-256")
+    run(f"{command} --alter --user bob --delete-config SCRAM-SHA-256")
+    run(f"{command} --alter --user alice --delete-config request_percentage")
+    wait_for_credentials(broker, 1)
+    wait_for_quotas(broker, 4)
+    run(f"{command} --describe --user alice")
+    remove_users(broker)
+    remove_quotas(broker)

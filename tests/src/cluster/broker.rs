@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::ready;
 
 use control_api::ids::{BrokerId, Incarnation};
@@ -18,6 +19,7 @@ use dataplane::io::Io;
 use dataplane::limits::CONNECTIONS_MAX;
 use dataplane::log::journal::JournalConfig;
 use dataplane::metrics::Metrics;
+use dataplane::security::{Listener, Security};
 use dataplane::shard::Shard;
 use dataplane::shard::mesh::Sender;
 use dataplane::shard::message::{ControlMessage, Message};
@@ -197,6 +199,11 @@ async fn run(
         connections_idle_ms_max: Some(CONNECTIONS_IDLE_MS_MAX),
         write_caching: None,
         secret: SecretSource::None,
+        security: Arc::new(Security::open(Listener::plaintext(
+            address(options.port),
+            registration.host.clone(),
+            registration.port,
+        ))),
         is_unclean_restart,
     };
     let metrics = Metrics::new().unwrap();
@@ -210,7 +217,7 @@ async fn run(
             _ => io.another_shard(),
         };
         let shard_io = shard_io.on_thread(1 + seat.id.0);
-        let (shard, serving) = seat.start(shard_io.clone(), listener.take());
+        let (shard, serving) = seat.start(shard_io.clone(), Vec::from_iter(listener.take()));
         let inbox = inbox.clone();
         seen.shards.borrow_mut().push(RunningShard { shard, inbox });
         let stopped = seen.stopped.clone();

@@ -14,6 +14,7 @@ use dataplane::metrics::Metrics;
 use dataplane::partition::EpochQuery;
 use dataplane::partition::lease::Lease;
 use dataplane::partition::routes::{PartitionKey, ShardId};
+use dataplane::security::{Listener, Security};
 use dataplane::server::{Server, ServerParts};
 use dataplane::shard::ShardParts;
 use dataplane::shard::calls::Call;
@@ -128,6 +129,11 @@ fn replies_that_find_an_inbox_full_arrive_once_there_is_room() {
         ),
         tail_buffers: TAIL_BUFFERS,
         secret: SecretSource::None,
+        security: Arc::new(Security::open(Listener::plaintext(
+            ([127, 0, 0, 1], 9092).into(),
+            "127.0.0.1".to_owned(),
+            9092,
+        ))),
     };
     let server = Server::new(ServerParts {
         shard,

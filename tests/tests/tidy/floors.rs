@@ -28,6 +28,7 @@ const FLOORS: [Floors; 2] = [
             "shard",
             "partition",
             "connection",
+            "security",
             "log",
             "metrics",
             "task",

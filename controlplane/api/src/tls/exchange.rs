@@ -4,7 +4,7 @@
 //! parties of a completed handshake know it. As on controller connections, a broker's certificate needs the cluster's CA and no
 //! particular name.
 
-use super::{Tls, reason};
+use super::Tls;
 use crate::secret::Secret;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -12,7 +12,6 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::{
     ClientConnection, Connection, DigitallySignedStruct, Error, ServerConnection, SignatureScheme,
 };
-use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -68,8 +67,7 @@ impl KeyExchange {
 }
 
 fn describe(error: Error) -> String {
-    let error = io::Error::other(error);
-    reason(&error).unwrap_or_else(|| error.to_string())
+    super::describe(&error)
 }
 
 /// Verifies the accepting broker as a controller verifies any broker: as a TLS client of the cluster's CA. A broker's certificate

@@ -41,6 +41,7 @@ impl ConsumerGroup {
             let subscription = Subscription {
                 names: said.topics.into_iter().collect(),
                 regex: None,
+                principal: None,
             };
             let member = Member::of_classic(member, now, generation, said.rack, assigned);
             group.wake_at = group.wake_at.min(member.due());
@@ -126,6 +127,7 @@ impl ConsumerGroup {
             topics: Some(said.topics),
             regex: Some(String::new()),
             is_regex_invalid: false,
+            viewer: None,
             assignor: None,
             owned: Some(owned),
         };

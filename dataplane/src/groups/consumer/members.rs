@@ -271,7 +271,12 @@ impl Members {
             ..Member::default()
         };
         let (names, regex, due) = (stored.topics, stored.regex, member.due());
-        self.add(id.clone(), member, Subscription { names, regex });
+        let subscription = Subscription {
+            names,
+            regex,
+            principal: None,
+        };
+        self.add(id.clone(), member, subscription);
         let owned = stored.assigned.iter().chain(&stored.revoking);
         for (one, since) in owned.zip(stored.assignment_epochs) {
             if let Some(owner) = self.owners.get_mut(one).filter(|owner| owner.id == id) {
@@ -344,13 +349,17 @@ impl Members {
             differs |= regex != wanted.regex;
             wanted.regex = regex;
         }
+        let viewer = beat.viewer.as_ref().filter(|_| wanted.regex.is_some());
+        let principal = viewer.map(|viewer| viewer.principal().to_owned());
+        differs |= principal != wanted.principal;
+        wanted.principal = principal;
         differs.then_some(wanted)
     }
 
     /// Adds or updates the sender. `subscription` is from [`Members::new_subscription`].
     pub(super) fn hear(
         &mut self,
-        beat: Beat,
+        mut beat: Beat,
         subscription: Option<Subscription>,
         classic: Option<Classic>,
     ) -> Heard {
@@ -370,6 +379,9 @@ impl Members {
             member.is_subscription_sent = false;
             old.into_iter()
                 .for_each(|old| self.subscriptions.release(old));
+        }
+        if let Some(viewer) = beat.viewer.take() {
+            self.subscriptions.set_viewer(member.subscription, viewer);
         }
         let differs = member.hear(beat, classic) || is_subscription_new;
         self.insert(id, member);

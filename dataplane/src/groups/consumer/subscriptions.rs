@@ -1,8 +1,12 @@
 //! The distinct subscriptions of a group's members, and the existing topics that each of them covers.
 //!
 //! Members with equal subscriptions share one entry, so its names are held, and looked up in the metadata, once.
+//!
+//! With an authorizer, a pattern matches only topics that its member may describe (KAFKA-19147), so members of different principals do not
+//! share an entry.
 
 use super::assignors::Topics;
+use crate::security::authorizer::TopicViewer;
 use control_api::groups::pattern::{PatternError, TopicPattern};
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
@@ -17,6 +21,8 @@ pub(crate) struct Subscription {
     /// Sorted and distinct.
     pub(crate) names: Arc<[String]>,
     pub(crate) regex: Option<String>,
+    /// Whose permissions limit `regex`. It is not stored: after a change of coordinator, the member's next heartbeat brings it.
+    pub(crate) principal: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,6 +33,8 @@ pub(super) struct Subscriptions {
     ids: BTreeMap<Subscription, SubscriptionId>,
     entries: BTreeMap<SubscriptionId, Entry>,
     next_id: u64,
+    /// Of the group's latest heartbeat. It stands in for restored members, which are told nothing before their own heartbeat.
+    latest_viewer: Option<TopicViewer>,
     bytes: usize,
     stored_bytes: usize,
 }
@@ -37,6 +45,8 @@ struct Entry {
     stored_bytes: usize,
     members: usize,
     pattern: Option<TopicPattern>,
+    /// Of the latest heartbeat among its members. They have one principal, but may have different addresses.
+    viewer: Option<TopicViewer>,
     /// Whether the pattern matches each topic that it was tried on. A topic keeps its name, so it is tried once.
     matches: BTreeMap<TopicId, bool>,
     topics: Arc<Topics>,
@@ -101,14 +111,24 @@ impl Subscriptions {
         }
     }
 
+    /// Notes whose permissions apply the next time that the subscription is resolved.
+    pub(super) fn set_viewer(&mut self, id: SubscriptionId, viewer: TopicViewer) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.viewer = Some(viewer.clone());
+        }
+        self.latest_viewer = Some(viewer);
+    }
+
     /// Brings the topics of one subscription up to date, and returns whether they have changed.
     pub(super) fn resolve(&mut self, id: SubscriptionId, image: &MetadataImage) -> bool {
         let entry = self.entries.get_mut(&id);
-        resolve_each(entry.into_iter(), &mut self.bytes, image)
+        let viewer = self.latest_viewer.as_ref();
+        resolve_each(entry.into_iter(), &mut self.bytes, image, viewer)
     }
 
     pub(super) fn resolve_all(&mut self, image: &MetadataImage) {
-        resolve_each(self.entries.values_mut(), &mut self.bytes, image);
+        let viewer = self.latest_viewer.as_ref();
+        resolve_each(self.entries.values_mut(), &mut self.bytes, image, viewer);
     }
 }
 
@@ -116,12 +136,13 @@ fn resolve_each<'a>(
     entries: impl Iterator<Item = &'a mut Entry>,
     bytes: &mut usize,
     image: &MetadataImage,
+    default_viewer: Option<&TopicViewer>,
 ) -> bool {
     let mut steps_left = MATCH_STEPS_MAX;
     let mut has_changed = false;
     for entry in entries.filter(|entry| entry.resolved_at != Some(image.index)) {
         *bytes -= entry.bytes();
-        has_changed |= entry.resolve(image, &mut steps_left);
+        has_changed |= entry.resolve(image, default_viewer, &mut steps_left);
         *bytes += entry.bytes();
     }
     has_changed
@@ -139,17 +160,28 @@ impl Entry {
             subscription,
             members: 0,
             pattern,
+            viewer: None,
             matches: BTreeMap::new(),
             topics: Arc::default(),
             resolved_at: None,
         }
     }
 
-    fn resolve(&mut self, image: &MetadataImage, steps_left: &mut usize) -> bool {
+    fn resolve(
+        &mut self,
+        image: &MetadataImage,
+        default_viewer: Option<&TopicViewer>,
+        steps_left: &mut usize,
+    ) -> bool {
         let names = self.subscription.names.iter();
         let mut records: Vec<_> = names.filter_map(|name| image.topic(name)).collect();
         self.resolved_at = Some(image.index);
         if let Some(pattern) = &self.pattern {
+            let (viewer, acls) = (
+                self.viewer.as_ref().or(default_viewer),
+                &image.security.acls,
+            );
+            let is_visible = |name: &str| viewer.is_none_or(|it| it.may_describe(acls, name));
             let known = std::mem::take(&mut self.matches);
             for topic in image.topics.values() {
                 let matches = match known.get(&topic.id) {
@@ -164,7 +196,7 @@ impl Entry {
                     }
                 };
                 self.matches.insert(topic.id, matches);
-                records.extend(matches.then_some(topic));
+                records.extend((matches && is_visible(&topic.name)).then_some(topic));
             }
         }
         let topics = records

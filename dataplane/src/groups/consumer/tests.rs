@@ -243,6 +243,7 @@ impl World {
                 topics: says_all.then(|| BTreeSet::from(["t0".to_owned()])),
                 regex: says_all.then(|| "t[1-9]".to_owned()),
                 is_regex_invalid: false,
+                viewer: None,
                 assignor: None,
                 owned: says_owned.then(|| client.reads.clone()),
             };

@@ -2,6 +2,7 @@
 
 use crate::io::Io;
 use crate::partition::routes::Readable;
+use crate::request::context::RequestContext;
 use crate::shard::Shard;
 use control_api::ids::BrokerId;
 use std::sync::Arc;
@@ -12,10 +13,10 @@ const RACK_VERSION: i16 = 11;
 
 pub(super) fn readable<I: Io>(
     shard: &Shard<I>,
-    version: i16,
+    context: &RequestContext<'_>,
     request: &FetchRequest<'_>,
 ) -> Readable {
-    if !shard.selects_replicas.get() || version < RACK_VERSION {
+    if !shard.selects_replicas.get() || context.version() < RACK_VERSION {
         return Readable::Leader;
     }
     let image = shard.image();
@@ -24,6 +25,8 @@ pub(super) fn readable<I: Io>(
     let near: Arc<[BrokerId]> = match ours {
         Some(ours) if !request.rack_id.is_empty() && !is_near(&ours.rack) => {
             let near = image.live_brokers().filter(|broker| is_near(&broker.rack));
+            let listener = &context.peer.listener.name;
+            let near = near.filter(|broker| image.endpoint(broker.id, listener).is_some());
             near.map(|broker| broker.id).collect()
         }
         Some(_) | None => Arc::default(),

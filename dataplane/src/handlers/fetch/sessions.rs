@@ -7,6 +7,7 @@
 use crate::limits::{
     FETCH_SESSION_PARTITIONS_MAX, FETCH_SESSIONS_MAX, FETCH_SESSIONS_PARTITIONS_MAX,
 };
+use crate::security::Principal;
 use foldhash::fast::RandomState;
 use std::collections::{HashMap, HashSet, hash_map::Entry};
 use std::rc::Rc;
@@ -56,6 +57,7 @@ const NOTHING_TOLD: Told = Told {
 };
 
 struct FetchSession {
+    owner: Option<Principal>,
     epoch: i32,
     by_id: bool,
     targets: Vec<(FetchTarget, Told)>,
@@ -151,6 +153,8 @@ impl FetchTargets {
 pub(crate) struct SessionRequest {
     pub(crate) id: i32,
     pub(crate) epoch: i32,
+    /// With an authorizer, a session is unknown to every principal but the one that created it: its responses name its topics.
+    pub(crate) owner: Option<Principal>,
     pub(crate) by_id: bool,
     pub(crate) named: Vec<FetchTarget>,
     pub(crate) forgotten: Vec<(FetchTopicName, i32)>,
@@ -178,8 +182,12 @@ impl FetchSessions {
     /// Applies a request to its session and returns the partitions to read, in order.
     pub(crate) fn begin(
         &mut self,
-        request: SessionRequest,
+        mut request: SessionRequest,
     ) -> Result<(SessionUse, Vec<FetchTarget>), ErrorCode> {
+        let is_foreign = |session: &FetchSession| session.owner != request.owner;
+        if request.owner.is_some() && self.sessions.get(&request.id).is_some_and(is_foreign) {
+            request.id = SessionUse::None.id();
+        }
         if request.epoch == EPOCH_FINAL {
             self.remove(request.id);
             return Ok((SessionUse::None, request.named));
@@ -187,7 +195,8 @@ impl FetchSessions {
         if request.epoch == EPOCH_INITIAL {
             self.remove(request.id);
             let targets = request.named.clone();
-            return Ok((self.create(request.by_id, request.named), targets));
+            let session = self.create(request.owner, request.by_id, request.named);
+            return Ok((session, targets));
         }
         self.advance(request)
     }
@@ -226,7 +235,12 @@ impl FetchSessions {
         news
     }
 
-    fn create(&mut self, by_id: bool, named: Vec<FetchTarget>) -> SessionUse {
+    fn create(
+        &mut self,
+        owner: Option<Principal>,
+        by_id: bool,
+        named: Vec<FetchTarget>,
+    ) -> SessionUse {
         let fits = named.len() <= FETCH_SESSION_PARTITIONS_MAX;
         if named.is_empty() || !fits || !named.iter().all(|target| target.topic.may_exist()) {
             return SessionUse::None;
@@ -247,6 +261,7 @@ impl FetchSessions {
         let id = self.draw_id();
         self.uses += 1;
         let mut session = FetchSession {
+            owner,
             epoch: 1,
             by_id,
             targets: Vec::new(),
@@ -380,6 +395,7 @@ mod tests {
         SessionRequest {
             id,
             epoch,
+            owner: None,
             by_id: false,
             named,
             forgotten: Vec::new(),
@@ -455,6 +471,28 @@ mod tests {
             ErrorCode::FetchSessionIdNotFound
         );
         assert_eq!(sessions.partitions, 0);
+    }
+
+    #[test]
+    fn another_principal_can_neither_use_nor_close_a_session() {
+        let mut sessions = FetchSessions::new(1);
+        let mut begin = |user, id, epoch| {
+            let begun = sessions.begin(SessionRequest {
+                owner: Some(Principal::user(user)),
+                ..request(id, epoch, vec![target(0, 5)])
+            });
+            begun.map(|(session, _)| session.id())
+        };
+        let id = begin("alice", 0, EPOCH_INITIAL).unwrap();
+        for epoch in [1, 2] {
+            assert_eq!(
+                begin("bob", id, epoch),
+                Err(ErrorCode::FetchSessionIdNotFound)
+            );
+        }
+        assert_eq!(begin("bob", id, EPOCH_FINAL), Ok(0));
+        assert_ne!(begin("bob", id, EPOCH_INITIAL), Ok(id));
+        assert_eq!(begin("alice", id, 1), Ok(id));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Where a request stands whose batches are appended in turns.
 
-use super::PendingProduce;
+use super::pending::PendingProduce;
 use crate::io::Io;
 use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use wire::{Array, Iter};

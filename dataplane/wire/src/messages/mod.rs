@@ -42,16 +42,22 @@ macro_rules! requests {
 
 requests! {
     add_raft_voter: AddRaftVoter, AddRaftVoterRequest<'a>, AddRaftVoterResponse;
+    alter_client_quotas: AlterClientQuotas, AlterClientQuotasRequest<'a>, AlterClientQuotasResponse;
     alter_configs: AlterConfigs, AlterConfigsRequest<'a>, AlterConfigsResponse;
     alter_partition_reassignments: AlterPartitionReassignments, AlterPartitionReassignmentsRequest<'a>, AlterPartitionReassignmentsResponse;
+    alter_user_scram_credentials: AlterUserScramCredentials, AlterUserScramCredentialsRequest<'a>, AlterUserScramCredentialsResponse;
     api_versions: ApiVersions, ApiVersionsRequest<'a>, ApiVersionsResponse;
     consumer_group_describe: ConsumerGroupDescribe, ConsumerGroupDescribeRequest<'a>, ConsumerGroupDescribeResponse;
     consumer_group_heartbeat: ConsumerGroupHeartbeat, ConsumerGroupHeartbeatRequest<'a>, ConsumerGroupHeartbeatResponse;
+    create_acls: CreateAcls, CreateAclsRequest<'a>, CreateAclsResponse;
     create_partitions: CreatePartitions, CreatePartitionsRequest<'a>, CreatePartitionsResponse;
     create_topics: CreateTopics, CreateTopicsRequest<'a>, CreateTopicsResponse;
+    delete_acls: DeleteAcls, DeleteAclsRequest<'a>, DeleteAclsResponse;
     delete_groups: DeleteGroups, DeleteGroupsRequest<'a>, DeleteGroupsResponse;
     delete_records: DeleteRecords, DeleteRecordsRequest<'a>, DeleteRecordsResponse;
     delete_topics: DeleteTopics, DeleteTopicsRequest<'a>, DeleteTopicsResponse;
+    describe_acls: DescribeAcls, DescribeAclsRequest<'a>, DescribeAclsResponse;
+    describe_client_quotas: DescribeClientQuotas, DescribeClientQuotasRequest<'a>, DescribeClientQuotasResponse;
     describe_cluster: DescribeCluster, DescribeClusterRequest, DescribeClusterResponse;
     describe_configs: DescribeConfigs, DescribeConfigsRequest<'a>, DescribeConfigsResponse;
     describe_groups: DescribeGroups, DescribeGroupsRequest<'a>, DescribeGroupsResponse;
@@ -59,6 +65,7 @@ requests! {
     describe_producers: DescribeProducers, DescribeProducersRequest<'a>, DescribeProducersResponse;
     describe_quorum: DescribeQuorum, DescribeQuorumRequest<'a>, DescribeQuorumResponse;
     describe_topic_partitions: DescribeTopicPartitions, DescribeTopicPartitionsRequest<'a>, DescribeTopicPartitionsResponse;
+    describe_user_scram_credentials: DescribeUserScramCredentials, DescribeUserScramCredentialsRequest<'a>, DescribeUserScramCredentialsResponse;
     elect_leaders: ElectLeaders, ElectLeadersRequest<'a>, ElectLeadersResponse;
     fetch: Fetch, FetchRequest<'a>, FetchResponse;
     find_coordinator: FindCoordinator, FindCoordinatorRequest<'a>, FindCoordinatorResponse;
@@ -78,6 +85,8 @@ requests! {
     offset_for_leader_epoch: OffsetForLeaderEpoch, OffsetForLeaderEpochRequest<'a>, OffsetForLeaderEpochResponse;
     produce: Produce, ProduceRequest<'a>, ProduceResponse;
     remove_raft_voter: RemoveRaftVoter, RemoveRaftVoterRequest<'a>, RemoveRaftVoterResponse;
+    sasl_authenticate: SaslAuthenticate, SaslAuthenticateRequest<'a>, SaslAuthenticateResponse;
+    sasl_handshake: SaslHandshake, SaslHandshakeRequest<'a>, SaslHandshakeResponse;
     sync_group: SyncGroup, SyncGroupRequest<'a>, SyncGroupResponse;
     unregister_broker: UnregisterBroker, UnregisterBrokerRequest, UnregisterBrokerResponse;
     update_features: UpdateFeatures, UpdateFeaturesRequest<'a>, UpdateFeaturesResponse;

@@ -29,7 +29,7 @@ impl Parser<'_> {
         self.rest = self.rest.trim_start();
         let end = self
             .rest
-            .find(|c: char| !(c.is_alphanumeric() || "_-".contains(c)))
+            .find(|c: char| !(c.is_alphanumeric() || "_-.".contains(c)))
             .unwrap_or(self.rest.len());
         let (word, rest) = self.rest.split_at(end);
         self.rest = rest;

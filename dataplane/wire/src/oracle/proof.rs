@@ -10,6 +10,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, Message};
 use super::debug_tree::normal;
 use super::{Random, Sample};
 use crate::messages as ours;
+use crate::schema::SECRET_FIELDS;
 use crate::{ApiKey, EncodeError, Reader, Scratch, Writer};
 
 const SAMPLES: u64 = 30;
@@ -41,17 +42,28 @@ const TAGGED_NOT_IGNORABLE: [&str; 5] = [
 fn assert_same(ours: &str, theirs: &str, context: &str) {
     // Of versions that know no cluster id, each has a default of its own.
     let is_without_cluster = ours.starts_with("ApiVersionsRequest");
+    // `match` is a keyword, which each crate avoids in its own way.
+    let ours = &ours.replace("r#match: ", "_match: ");
     let missing_in = |other: &str| -> Vec<&str> {
         let is_missing = |field: &&str| {
             !other.contains(&format!("{field}: ")) || *field == "cluster_id" && is_without_cluster
         };
-        UNSPOKEN.into_iter().filter(is_missing).collect()
+        let missing = UNSPOKEN.into_iter().filter(is_missing);
+        missing.chain(SECRET_FIELDS).collect()
     };
     let (ours_shown, theirs_shown) = (
         normal(ours, &missing_in(theirs)),
         normal(theirs, &missing_in(ours)),
     );
     assert_eq!(ours_shown, theirs_shown, "{context}");
+}
+
+/// Equality that also holds for NaN, which a corrupt float may be.
+fn is_same<T: PartialEq + std::fmt::Debug>(first: &T, second: &T) -> bool {
+    first == second || {
+        let printed = format!("{first:?}");
+        printed.contains("NaN") && printed == format!("{second:?}")
+    }
 }
 
 /// Whether the oracle writes what Kafka itself would refuse: it lets null pass in every version, and drops tagged fields.
@@ -128,9 +140,9 @@ macro_rules! prove {
                     let scratch = Scratch::new();
                     let whole = ours::$name::decode(&mut Reader::new(&damaged), version);
                     let pieces = ours::$name::decode(&mut Reader::fragments(&parts, &scratch), version);
-                    assert_eq!(whole, pieces, "{context}: {damaged:?} cut at {first} and {second}");
+                    assert!(is_same(&whole, &pieces), "{context}: {damaged:?} cut at {first} and {second}");
                     let in_turns = finish(ours::$name::decode_in_turns(&mut Reader::new(&damaged), version));
-                    assert_eq!(whole, in_turns, "{context}: {damaged:?} in turns");
+                    assert!(is_same(&whole, &in_turns), "{context}: {damaged:?} in turns");
                 }
 
                 // Another version carries it, drops what it may drop, and refuses the rest, as the oracle does.
@@ -196,16 +208,22 @@ fn damage(random: &mut Random, bytes: &[u8]) -> Vec<u8> {
 
 prove! {
     add_raft_voter: AddRaftVoter, AddRaftVoterRequest, AddRaftVoterResponse;
+    alter_client_quotas: AlterClientQuotas, AlterClientQuotasRequest, AlterClientQuotasResponse;
     alter_configs: AlterConfigs, AlterConfigsRequest, AlterConfigsResponse;
     alter_partition_reassignments: AlterPartitionReassignments, AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse;
+    alter_user_scram_credentials: AlterUserScramCredentials, AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse;
     api_versions: ApiVersions, ApiVersionsRequest, ApiVersionsResponse;
     consumer_group_describe: ConsumerGroupDescribe, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse;
     consumer_group_heartbeat: ConsumerGroupHeartbeat, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse;
+    create_acls: CreateAcls, CreateAclsRequest, CreateAclsResponse;
     create_partitions: CreatePartitions, CreatePartitionsRequest, CreatePartitionsResponse;
     create_topics: CreateTopics, CreateTopicsRequest, CreateTopicsResponse;
+    delete_acls: DeleteAcls, DeleteAclsRequest, DeleteAclsResponse;
     delete_groups: DeleteGroups, DeleteGroupsRequest, DeleteGroupsResponse;
     delete_records: DeleteRecords, DeleteRecordsRequest, DeleteRecordsResponse;
     delete_topics: DeleteTopics, DeleteTopicsRequest, DeleteTopicsResponse;
+    describe_acls: DescribeAcls, DescribeAclsRequest, DescribeAclsResponse;
+    describe_client_quotas: DescribeClientQuotas, DescribeClientQuotasRequest, DescribeClientQuotasResponse;
     describe_cluster: DescribeCluster, DescribeClusterRequest, DescribeClusterResponse;
     describe_configs: DescribeConfigs, DescribeConfigsRequest, DescribeConfigsResponse;
     describe_groups: DescribeGroups, DescribeGroupsRequest, DescribeGroupsResponse;
@@ -213,6 +231,7 @@ prove! {
     describe_producers: DescribeProducers, DescribeProducersRequest, DescribeProducersResponse;
     describe_quorum: DescribeQuorum, DescribeQuorumRequest, DescribeQuorumResponse;
     describe_topic_partitions: DescribeTopicPartitions, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse;
+    describe_user_scram_credentials: DescribeUserScramCredentials, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse;
     elect_leaders: ElectLeaders, ElectLeadersRequest, ElectLeadersResponse;
     fetch: Fetch, FetchRequest, FetchResponse;
     find_coordinator: FindCoordinator, FindCoordinatorRequest, FindCoordinatorResponse;
@@ -232,6 +251,8 @@ prove! {
     offset_for_leader_epoch: OffsetForLeaderEpoch, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse;
     produce: Produce, ProduceRequest, ProduceResponse;
     remove_raft_voter: RemoveRaftVoter, RemoveRaftVoterRequest, RemoveRaftVoterResponse;
+    sasl_authenticate: SaslAuthenticate, SaslAuthenticateRequest, SaslAuthenticateResponse;
+    sasl_handshake: SaslHandshake, SaslHandshakeRequest, SaslHandshakeResponse;
     sync_group: SyncGroup, SyncGroupRequest, SyncGroupResponse;
     unregister_broker: UnregisterBroker, UnregisterBrokerRequest, UnregisterBrokerResponse;
     update_features: UpdateFeatures, UpdateFeaturesRequest, UpdateFeaturesResponse;

@@ -55,6 +55,14 @@ macro_rules! number {
 
 number!(i8 i16 i32 i64 u16 u32);
 
+/// Never NaN, which does not equal itself.
+impl Sample for f64 {
+    fn sample(random: &mut Random, _: Form) -> Self {
+        let any = f64::from_bits(random.0.random());
+        if any.is_nan() { 0.5 } else { any }
+    }
+}
+
 impl Sample for bool {
     fn sample(random: &mut Random, _: Form) -> Self {
         random.0.random()

@@ -100,6 +100,7 @@ impl Many {
                 topics: None,
                 regex: None,
                 is_regex_invalid: false,
+                viewer: None,
                 assignor: None,
                 owned: has_changed.then(|| reader.reads.clone()),
             };

@@ -21,6 +21,7 @@ fn heartbeat(id: &str, epoch: i32, topics: &[String]) -> Beat {
         topics: Some(topics.iter().cloned().collect()),
         regex: None,
         is_regex_invalid: false,
+        viewer: None,
         assignor: None,
         owned: Some(Partitions::new()),
     }

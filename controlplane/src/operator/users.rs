@@ -1,0 +1,98 @@
+//! Lists, creates and deletes SCRAM users through the controllers, which needs no broker and no Kafka login.
+
+use super::answers::{Answer, Form, TIME_MAX, print};
+use super::table::Table;
+use anyhow::{Context, bail};
+use control_api::client::ControlClient;
+use control_api::level::Level;
+use control_api::message::{Request, Response};
+use control_api::printable::Printable;
+use control_api::security::UserSummary;
+use control_api::security::scram::{ScramCredential, ScramMechanism, UserChange};
+use serde_json::json;
+use std::time::Duration;
+
+/// Long enough for a new cluster to be formed.
+const CALL_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// One row for each credential.
+pub async fn list_users(client: &ControlClient, form: Form) -> anyhow::Result<Answer> {
+    let mut table = Table::new(&["user", "mechanism", "iterations"]);
+    for user in users(client).await.context("cannot list the users")? {
+        for (mechanism, iterations) in user.iterations {
+            table.row([json!(user.name), json!(mechanism.name()), json!(iterations)]);
+        }
+    }
+    Ok(print(&table, form))
+}
+
+/// Also replaces the password of an existing user. Its credentials for other mechanisms are deleted, so the old password stops working.
+pub async fn create_user(
+    client: &ControlClient,
+    name: &str,
+    password: &[u8],
+    mechanisms: &[ScramMechanism],
+    iterations: u32,
+) -> anyhow::Result<()> {
+    let failed = || format!("cannot create user {}", Printable(name));
+    let known = mechanisms_of(client, name).await.with_context(failed)?;
+    let credential = |mechanism| {
+        let salt = rand::random::<[u8; 32]>().to_vec();
+        ScramCredential::from_password(mechanism, salt, iterations, password)
+    };
+    let changed = ScramMechanism::VALUES.into_iter();
+    let changed = changed.filter(|it| mechanisms.contains(it) || known.contains(it));
+    let credentials = changed.map(|it| (it, mechanisms.contains(&it).then(|| credential(it))));
+    let altered = alter(client, name, credentials.collect()).await;
+    altered.with_context(failed)
+}
+
+pub async fn delete_user(client: &ControlClient, name: &str) -> anyhow::Result<()> {
+    let failed = || format!("cannot delete user {}", Printable(name));
+    let known = mechanisms_of(client, name).await.with_context(failed)?;
+    if known.is_empty() {
+        bail!("{}: no such user", failed());
+    }
+    let credentials = known.into_iter().map(|mechanism| (mechanism, None));
+    let altered = alter(client, name, credentials.collect()).await;
+    altered.with_context(failed)
+}
+
+async fn alter(
+    client: &ControlClient,
+    name: &str,
+    credentials: Vec<(ScramMechanism, Option<ScramCredential>)>,
+) -> anyhow::Result<()> {
+    let name = name.to_owned();
+    let request = Request::AlterUsers(vec![UserChange { name, credentials }]);
+    match client.call(request, CALL_TIME_MAX).await? {
+        Response::Done(results) => Ok(results.into_iter().collect::<Result<(), _>>()?),
+        other => bail!("unexpected response from a controller: {other:?}"),
+    }
+}
+
+async fn mechanisms_of(client: &ControlClient, name: &str) -> anyhow::Result<Vec<ScramMechanism>> {
+    let user = users(client).await?.into_iter().find(|it| it.name == name);
+    let credentials = user.into_iter().flat_map(|user| user.iterations);
+    Ok(credentials.map(|(mechanism, _)| mechanism).collect())
+}
+
+async fn users(client: &ControlClient) -> anyhow::Result<Vec<UserSummary>> {
+    let request = Request::DescribeSecurity { linearizable: true };
+    let error = match client.call(request, CALL_TIME_MAX).await {
+        Ok(Response::Security(summary)) => return Ok(summary.users),
+        Ok(other) => bail!("unexpected response from a controller: {other:?}"),
+        Err(error) => error,
+    };
+    // A controller of an earlier release closes the connection instead of refusing the request.
+    let needed = Level::SECURITY;
+    match client.call(Request::Status, TIME_MAX).await {
+        Ok(Response::Status(status)) if (Level::FIRST..needed).contains(&status.feature_level) => {
+            bail!(
+                "users need feature level {needed}, and the cluster is at {}; upgrade all brokers and controllers, then run `millrace-controller features --raise {needed}`",
+                status.feature_level
+            )
+        }
+        _ => Err(error.into()),
+    }
+}

@@ -1,0 +1,203 @@
+//! Loads the broker's security settings for each of its listeners, and starts the threads that they need.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use clap::builder::{BoolishValueParser, OsStr, Resettable};
+use clap::{Args, Command, FromArgMatches};
+use control_api::secured::SecretSource;
+use control_api::security::check_endpoints;
+
+use super::listeners::{self, Plan, PlannedListener};
+use crate::io::workers;
+use crate::metrics::Metrics;
+use crate::security::authorizer::{Authorizer, AuthorizerSettings};
+use crate::security::quota::Quotas;
+use crate::security::sasl::{SaslServer, SaslSettings};
+use crate::security::tls::{self, ClientTls, ServerTls, TlsSettings};
+use crate::security::{Listener, Security};
+
+// Doc comments on these structs would become the help text of the command.
+#[derive(Args, Debug, Clone)]
+pub(super) struct SecuritySettings {
+    #[command(flatten)]
+    protocols: ProtocolSettings,
+    /// A TLS or SASL setting for one listener, such as external.ssl.client.auth=required. May be repeated, or have one on each line.
+    /// In the file, write listener.name.NAME.KEY
+    #[arg(long, global = true, env = "MILLRACE_LISTENER_CONFIG", value_name = "NAME.KEY=VALUE")]
+    #[arg(value_delimiter = '\n', hide_env_values = true)]
+    listener_config: Vec<String>,
+    #[command(flatten)]
+    authorizer: AuthorizerSettings,
+    /// Let Kafka clients change the controller quorum and the feature level, and unregister brokers. With an authorizer they also need
+    /// Alter on the cluster
+    #[arg(long, global = true, env = "MILLRACE_ALLOW_QUORUM_CHANGES", value_name = "BOOL")]
+    #[arg(action = clap::ArgAction::Set, value_parser = BoolishValueParser::new(), default_value = "true")]
+    allow_quorum_changes: bool,
+}
+
+#[derive(Args, Debug, Clone)]
+struct ProtocolSettings {
+    #[command(flatten)]
+    tls: TlsSettings,
+    #[command(flatten)]
+    sasl: SaslSettings,
+}
+
+/// One `--listener-config`.
+struct Override<'a> {
+    listener: String,
+    key: &'a str,
+    value: &'a str,
+}
+
+impl SecuritySettings {
+    pub(super) fn load(&self, plan: Plan, secret: &SecretSource) -> anyhow::Result<Security> {
+        let overrides = self.overrides(&plan)?;
+        let (mut listeners, mut replication_tls) = (Vec::new(), None);
+        for (index, planned) in plan.listeners.into_iter().enumerate() {
+            let context = format!("listener {}", planned.name);
+            let settings = self.of_listener(&planned, &overrides);
+            let settings = settings.context(context.clone())?;
+            let listener = load_listener(planned, &settings).context(context.clone())?;
+            if index == plan.inter_broker && listener.tls.is_some() {
+                replication_tls = Some(ClientTls::load(&settings.tls).context(context)?);
+            }
+            listeners.push(Arc::new(listener));
+        }
+        let authorizer = Authorizer::load(&self.authorizer)?;
+        // Without credentials, replication admits the whole machine, which includes a local proxy.
+        let is_restricted = authorizer.is_some() || listeners.iter().any(|it| it.authenticates());
+        ensure!(
+            !is_restricted || !matches!(secret, SecretSource::None),
+            "--secret-file or --tls-cert is required with SASL, client certificates or an authorizer: brokers authenticate to each other with it"
+        );
+        let inter_broker = listeners[plan.inter_broker].clone();
+        let security = Security {
+            described: describe(&listeners, &inter_broker, authorizer.is_some()),
+            listeners,
+            inter_broker,
+            replication_tls,
+            authorizer,
+            quotas: Quotas::default(),
+            allows_quorum_changes: self.allow_quorum_changes,
+        };
+        check_endpoints(&security.endpoints()).map_err(anyhow::Error::msg)?;
+        Ok(security)
+    }
+
+    fn overrides(&self, plan: &Plan) -> anyhow::Result<Vec<Override<'_>>> {
+        let mut overrides = Vec::new();
+        let lines = self.listener_config.iter().map(|line| line.trim());
+        for line in lines.filter(|line| !line.is_empty()) {
+            let line = line.strip_prefix("listener.name.").unwrap_or(line);
+            let parts = line.split_once('=');
+            let parts = parts.and_then(|(key, value)| Some((key.split_once('.')?, value)));
+            let ((name, key), value) = parts.context("--listener-config must be NAME.KEY=VALUE")?;
+            let listener = listeners::name(name).map_err(anyhow::Error::msg)?;
+            ensure!(
+                plan.listeners.iter().any(|it| it.name == listener),
+                "`listener.name.{name}.{key}` is for a listener that is not in --listeners"
+            );
+            overrides.push(Override {
+                listener,
+                key: key.trim(),
+                value: value.trim(),
+            });
+        }
+        Ok(overrides)
+    }
+
+    fn of_listener(
+        &self,
+        listener: &PlannedListener,
+        overrides: &[Override<'_>],
+    ) -> anyhow::Result<ProtocolSettings> {
+        let mut settings = self.protocols.clone();
+        // As in Kafka, a SASL_SSL listener asks for certificates only by a setting of its own.
+        if listener.has_sasl {
+            settings.tls.ssl_client_auth = None;
+        }
+        for Override { key, value, .. } in overrides.iter().filter(|it| it.listener == listener.name) {
+            let command = ProtocolSettings::augment_args_for_update(Command::new("listener"));
+            let command = command.mut_args(|arg| arg.env(Resettable::<OsStr>::Reset));
+            let flag = key.to_lowercase().replace(['.', '_'], "-");
+            if !(command.get_arguments()).any(|arg| arg.get_long() == Some(flag.as_str())) {
+                bail!("`{key}` is not a TLS or SASL setting of Millrace (see --help)");
+            }
+            let matches = command.try_get_matches_from([String::new(), format!("--{flag}={value}")]);
+            let updated = matches.and_then(|matches| settings.update_from_arg_matches(&matches));
+            updated.map_err(|error| {
+                let text = error.to_string();
+                let line = text.lines().next().unwrap_or_default();
+                anyhow!("{}", line.trim_start_matches("error: "))
+            })?;
+        }
+        if listener.has_sasl {
+            settings.tls.ssl_principal_mapping_rules = None;
+        }
+        Ok(settings)
+    }
+}
+
+fn load_listener(planned: PlannedListener, settings: &ProtocolSettings) -> anyhow::Result<Listener> {
+    let tls = planned.has_tls.then(|| ServerTls::load(&settings.tls));
+    let sasl = planned.has_sasl.then(|| SaslServer::load(&settings.sasl));
+    Ok(Listener {
+        name: planned.name,
+        bind: planned.bind,
+        host: planned.host,
+        port: planned.port,
+        tls: tls.transpose()?,
+        sasl: sasl.transpose()?,
+    })
+}
+
+fn describe(
+    listeners: &[Arc<Listener>],
+    inter_broker: &Listener,
+    has_authorizer: bool,
+) -> BTreeMap<String, String> {
+    let list = |item: fn(&Listener) -> String| {
+        let items: Vec<String> = listeners.iter().map(|listener| item(listener)).collect();
+        items.join(",")
+    };
+    let advertised = list(|it| match it.host.contains(':') {
+        true => format!("{}://[{}]:{}", it.name, it.host, it.port),
+        false => format!("{}://{}:{}", it.name, it.host, it.port),
+    });
+    let mut described = vec![
+        ("listeners", list(|it| format!("{}://{}", it.name, it.bind))),
+        ("advertised.listeners", advertised),
+        ("listener.security.protocol.map", list(|it| format!("{}:{}", it.name, it.protocol()))),
+        ("inter.broker.listener.name", inter_broker.name.clone()),
+    ];
+    if has_authorizer {
+        let class = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+        described.push(("authorizer.class.name", class.to_owned()));
+    }
+    (described.into_iter().map(|(key, value)| (key.to_owned(), value))).collect()
+}
+
+/// Fetches the first keys for tokens, and starts the threads for logins and reloads. Must be called before any thread is pinned.
+pub(super) fn start(security: &Security, metrics: &Metrics) -> anyhow::Result<()> {
+    let (mut encrypted, mut has_logins) = (Vec::new(), false);
+    for listener in &security.listeners {
+        if let Some(sasl) = &listener.sasl {
+            let started = sasl.start(metrics.sasl.clone());
+            started.with_context(|| format!("listener {}", listener.name))?;
+            has_logins = true;
+        }
+        encrypted.extend(listener.tls.clone().map(|tls| (listener.name.clone(), tls)));
+    }
+    if has_logins || !encrypted.is_empty() {
+        workers::start().context("cannot start a thread")?;
+    }
+    if !encrypted.is_empty() {
+        let client = security.replication_tls.clone();
+        let reloading = tls::reload_in_background(encrypted, client, metrics.tls.clone());
+        reloading.context("cannot start a thread")?;
+    }
+    Ok(())
+}

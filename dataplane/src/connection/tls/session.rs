@@ -1,0 +1,257 @@
+//! An established TLS session, shared by the task that reads a stream and the task that writes it.
+//!
+//! ```text
+//! socket -> receive buffer or direct buffer -> rustls -> the frame's own memory
+//! message -> rustls, a record at a time -> send buffer -> socket
+//! ```
+//! The reader decrypts only what it is asked for. The rest of the last record stays in rustls and later records stay in the socket, so
+//! a session that waits holds no shared buffer. Neither task borrows the session across an await. Only the writer sends: rustls puts
+//! the reply to a key update before the next record, and an alert leaves with [`Session::close`].
+
+use super::records::{Plaintext, Records};
+use crate::connection::frame_memory::FrameMemory;
+use crate::io::{BLOCK_BYTES, Buffer, Charge, Gather, Io};
+use crate::task::{pace, select};
+use std::cell::{Cell, RefCell, RefMut};
+use std::io;
+use std::rc::Rc;
+
+/// A peer that does not read gets no `close_notify`.
+const CLOSE_MS_MAX: u64 = 200;
+
+/// Other tasks run after this many records. Tiny records and key updates cost far more for each byte than full records.
+const RECORDS_PER_TURN_MAX: u64 = 256;
+
+pub(in crate::connection) struct Session {
+    /// `None` after a hand-off.
+    records: RefCell<Option<Box<Records>>>,
+    memory: Rc<FrameMemory>,
+    /// For short direct receives, such as the header that an idle connection waits for.
+    small_buffer: Cell<Option<Buffer>>,
+    /// The number of records at which the reader next lets other tasks run.
+    turn_end: Cell<u64>,
+    /// Stays set after a send that failed or was dropped: the peer could not decrypt anything that followed.
+    is_sending: Cell<bool>,
+    sent_bytes: Cell<u64>,
+}
+
+/// How ciphertext is taken from the socket.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::connection) enum Receive {
+    /// Through the ring's receive buffers. A dropped read loses nothing.
+    Buffered,
+    /// In few large operations that never read past what is needed, so that a burst does not fill the ring's receive buffers.
+    Direct,
+}
+
+/// A read in progress.
+struct Reading<S> {
+    missing: usize,
+    sink: S,
+    has_ended: bool,
+}
+
+impl Session {
+    pub(in crate::connection) fn new(records: Box<Records>, memory: &Rc<FrameMemory>) -> Rc<Self> {
+        Rc::new(Session {
+            turn_end: Cell::new(records.position.records + RECORDS_PER_TURN_MAX),
+            records: RefCell::new(Some(records)),
+            memory: memory.clone(),
+            small_buffer: Cell::new(None),
+            is_sending: Cell::new(false),
+            sent_bytes: Cell::new(0),
+        })
+    }
+
+    pub(in crate::connection) fn sent_bytes(&self) -> u64 {
+        self.sent_bytes.get()
+    }
+
+    /// Passes the next `bytes` bytes to `sink`, or fewer at the end of the stream, and returns how many.
+    pub(in crate::connection) async fn read<I: Io>(
+        &self,
+        io: &I,
+        socket: &I::Socket,
+        bytes: usize,
+        receive: Receive,
+        sink: impl FnMut(&[u8]),
+    ) -> io::Result<usize> {
+        let mut reading = Reading {
+            missing: bytes,
+            sink,
+            has_ended: false,
+        };
+        self.decrypt(&[], &mut reading)?;
+        while reading.wants_more() {
+            if self.ends_turn()? {
+                pace::give_way().await;
+            }
+            let needed = self.prepare_receive(reading.missing)?;
+            if receive == Receive::Direct
+                && let Some((buffer, charge)) = self.direct_buffer(needed)
+            {
+                // Boxed, so that the future of a connection with small frames stays small.
+                let receiving = self.read_direct(io, socket, buffer, needed, &mut reading);
+                let buffer = Box::pin(receiving).await?;
+                self.recycle(buffer, charge);
+                continue;
+            }
+            let mut slice = io.receive(socket).await?;
+            reading.has_ended = slice.is_empty();
+            let taken = self.decrypt(&slice, &mut reading)?;
+            if taken < slice.len() {
+                slice.advance(taken);
+                io.give_back(socket, std::iter::once(slice));
+            }
+        }
+        Ok(bytes - reading.missing)
+    }
+
+    /// Encrypts and sends a message, one turn's bytes at a time.
+    pub(in crate::connection) async fn send<I: Io>(
+        &self,
+        io: &I,
+        socket: &I::Socket,
+        message: Gather,
+    ) -> (io::Result<()>, Gather) {
+        let sent = self.send_in_turns(io, socket, &message).await;
+        (sent, message)
+    }
+
+    /// Sends `close_notify`, or the alert of an earlier error, if the socket takes it soon.
+    pub(in crate::connection) async fn close<I: Io>(&self, io: &I, socket: &I::Socket) {
+        if self.is_sending.replace(true) {
+            return;
+        }
+        let Some(mut records) = self.records.take() else {
+            return;
+        };
+        let mut alert = Vec::new();
+        records.connection.send_close_notify();
+        records.flush(&mut alert);
+        let sending = io.send(socket, Gather::of(alert));
+        select::until(io, io.now().after_ms(CLOSE_MS_MAX), sending).await;
+    }
+
+    /// Takes the state out, for another shard.
+    pub(in crate::connection) fn take(&self) -> io::Result<Box<Records>> {
+        let records = self.records.take().filter(|_| !self.is_sending.get());
+        records.ok_or_else(ended)
+    }
+
+    async fn send_in_turns<I: Io>(
+        &self,
+        io: &I,
+        socket: &I::Socket,
+        message: &Gather,
+    ) -> io::Result<()> {
+        if self.is_sending.replace(true) {
+            return Err(ended());
+        }
+        let (mut plaintext, mut left) = (Plaintext::of(message), message.bytes());
+        let turn_bytes = message.bytes_per_turn.unwrap_or(usize::MAX);
+        while left > 0 {
+            let mut buffer = self.memory.tls.send_buffer(left.min(turn_bytes));
+            let (bytes, mut records) =
+                (buffer.plaintext_bytes, std::mem::take(&mut buffer.records));
+            self.records()?
+                .encrypt(&mut plaintext, bytes, &mut records)?;
+            (self.sent_bytes).set(self.sent_bytes.get() + records.len() as u64);
+            let (sent, returned) = io.send(socket, Gather::of(records)).await;
+            self.memory.tls.recycle_send_buffer(returned.inline);
+            sent?;
+            left -= bytes;
+        }
+        self.is_sending.set(false);
+        Ok(())
+    }
+
+    /// Receives up to `needed` bytes into `buffer` and decrypts them. They never hold a record beyond the end of the read.
+    async fn read_direct<I: Io>(
+        &self,
+        io: &I,
+        socket: &I::Socket,
+        buffer: Buffer,
+        needed: usize,
+        reading: &mut Reading<impl FnMut(&[u8])>,
+    ) -> io::Result<Buffer> {
+        let bytes = needed.min(buffer.remaining());
+        let (received, buffer) = io.receive_into(socket, buffer, bytes).await;
+        let is_short = received? < bytes;
+        let mut input = buffer.as_slice();
+        while !input.is_empty() && reading.wants_more() {
+            if self.ends_turn()? {
+                pace::give_way().await;
+            }
+            input = &input[self.decrypt(input, reading)?..];
+        }
+        reading.has_ended |= is_short;
+        Ok(buffer)
+    }
+
+    /// Serves the read from what rustls has, then from `input` until the read or the turn ends. Returns the bytes taken of `input`.
+    fn decrypt(&self, input: &[u8], reading: &mut Reading<impl FnMut(&[u8])>) -> io::Result<usize> {
+        let (mut records, mut rest) = (self.records()?, input);
+        loop {
+            reading.has_ended |= !records.read(&mut reading.missing, &mut reading.sink);
+            let has_turn = records.position.records < self.turn_end.get();
+            if rest.is_empty() || !reading.wants_more() || !has_turn {
+                return Ok(input.len() - rest.len());
+            }
+            let decrypted = records.decrypt(&mut rest);
+            reading.has_ended |=
+                !decrypted.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+            // The writer leaves nothing queued, so this is the alert that refuses a renegotiation.
+            if records.connection.wants_write() {
+                return Err(io::Error::other("TLS renegotiation is not supported"));
+            }
+        }
+    }
+
+    /// Whether the reader must let other tasks run now.
+    fn ends_turn(&self) -> io::Result<bool> {
+        let records = self.records()?.position.records;
+        let has_ended = records >= self.turn_end.get();
+        if has_ended {
+            self.turn_end.set(records + RECORDS_PER_TURN_MAX);
+        }
+        Ok(has_ended)
+    }
+
+    /// Frees what a waiting session does not need, and returns how many bytes are certain to arrive.
+    fn prepare_receive(&self, missing: usize) -> io::Result<usize> {
+        let mut records = self.records()?;
+        records.shrink();
+        Ok(records.position.bytes_needed(missing))
+    }
+
+    fn direct_buffer(&self, needed: usize) -> Option<(Buffer, Option<Charge>)> {
+        if needed > BLOCK_BYTES {
+            let (buffer, charge) = self.memory.tls.receive_buffer()?;
+            return Some((buffer, Some(charge)));
+        }
+        let small = self.small_buffer.take();
+        Some((small.or_else(|| Buffer::allocate(BLOCK_BYTES))?, None))
+    }
+
+    fn recycle(&self, mut buffer: Buffer, charge: Option<Charge>) {
+        match charge {
+            Some(_) => self.memory.tls.recycle_receive_buffer(buffer),
+            None => self.small_buffer.set(buffer.clear().then_some(buffer)),
+        }
+    }
+
+    fn records(&self) -> io::Result<RefMut<'_, Records>> {
+        RefMut::filter_map(self.records.borrow_mut(), |it| it.as_deref_mut()).map_err(|_| ended())
+    }
+}
+
+impl<S> Reading<S> {
+    fn wants_more(&self) -> bool {
+        self.missing > 0 && !self.has_ended
+    }
+}
+
+fn ended() -> io::Error {
+    io::Error::new(io::ErrorKind::NotConnected, "the TLS session has ended")
+}

@@ -1,0 +1,187 @@
+//! What the client of one request may do. Every check reads the shard's current ACLs. Without an authorizer, a check is one branch.
+//!
+//! A denial that the client is told of goes to the audit log. Checks that only filter a listing, or that have an alternative, are silent.
+
+use crate::connection::peer::Peer;
+use crate::io::Io;
+use crate::security::authorizer::{Acls, Authorizer, Denial, Grants, Requester, TopicViewer};
+use crate::shard::Shard;
+use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
+use wire::ApiKey;
+
+/// The main permission of an API, as the API table declares it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rule {
+    Open,
+    Needs(Operation, ResourceType),
+}
+
+#[derive(Clone, Copy)]
+pub struct Access<'a> {
+    authorizer: Option<&'a Authorizer>,
+    shard: &'a dyn ShardView,
+    peer: &'a Peer,
+    client_id: Option<&'a str>,
+    api: ApiKey,
+    rule: Rule,
+}
+
+impl<'a> Access<'a> {
+    #[inline]
+    pub fn new<I: Io>(
+        shard: &'a Shard<I>,
+        peer: &'a Peer,
+        api: ApiKey,
+        client_id: Option<&'a str>,
+        rule: Rule,
+    ) -> Self {
+        Access {
+            authorizer: shard.security.authorizer.as_ref(),
+            shard,
+            peer,
+            client_id,
+            api,
+            rule,
+        }
+    }
+
+    #[inline]
+    pub fn has_authorizer(&self) -> bool {
+        self.authorizer.is_some()
+    }
+
+    /// Checks the API's rule on one resource.
+    #[inline]
+    pub fn allows(&self, name: &str) -> bool {
+        let Some(authorizer) = self.authorizer else {
+            return true;
+        };
+        match self.rule {
+            Rule::Needs(operation, kind) => self.check(authorizer, operation, kind, name),
+            // A handler that asks has a permission to check, so its row is wrong. That must not grant anything.
+            Rule::Open => false,
+        }
+    }
+
+    /// Checks the rule of an API that needs a permission on the cluster.
+    pub fn allows_cluster(&self) -> bool {
+        self.allows(CLUSTER_NAME)
+    }
+
+    /// As [`Access::allows_cluster`], with the message that Kafka's controller gives.
+    pub fn check_cluster(&self) -> Result<(), String> {
+        if self.allows_cluster() {
+            return Ok(());
+        }
+        let operation = match self.rule {
+            Rule::Needs(operation, _) => operation,
+            Rule::Open => Operation::All,
+        };
+        let api = self.api;
+        Err(format!("Request {api:?} needs {operation} permission."))
+    }
+
+    /// Checks another permission than the API's rule.
+    #[inline]
+    pub fn may(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
+        (self.authorizer).is_none_or(|authorizer| self.check(authorizer, operation, kind, name))
+    }
+
+    /// As [`Access::may`], without an audit line.
+    pub fn may_silently(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
+        self.grants(kind, name).allows(operation)
+    }
+
+    /// All that the client may do on a resource. It bypasses the connection's cache, which a listing would flood.
+    pub fn grants(&self, kind: ResourceType, name: &str) -> Grants {
+        match self.authorizer {
+            Some(authorizer) => self.shard.grants(authorizer, self.peer, kind, name),
+            None => Grants::ALL,
+        }
+    }
+
+    /// Whether the client may have a producer id: it needs IdempotentWrite on the cluster, or Write on any topic.
+    pub async fn may_write_idempotently(&self) -> bool {
+        let Some(authorizer) = self.authorizer else {
+            return true;
+        };
+        let (operation, kind) = (Operation::IdempotentWrite, ResourceType::Cluster);
+        if self.may_silently(operation, kind, CLUSTER_NAME) {
+            return true;
+        }
+        let (acls, requester) = (self.shard.acls(), requester(self.peer));
+        authorizer.may_write_any_topic(&acls, requester).await
+            || self.check(authorizer, operation, kind, CLUSTER_NAME)
+    }
+
+    /// `None` if the client sees every topic because there is no authorizer.
+    pub fn viewer(&self) -> Option<TopicViewer> {
+        (self.authorizer).map(|authorizer| authorizer.viewer(requester(self.peer)))
+    }
+
+    fn check(
+        &self,
+        authorizer: &Authorizer,
+        operation: Operation,
+        kind: ResourceType,
+        name: &str,
+    ) -> bool {
+        let grants = match kind == ResourceType::Topic {
+            true => self.shard.cached_topic_grants(authorizer, self.peer, name),
+            false => self.shard.grants(authorizer, self.peer, kind, name),
+        };
+        if grants.allows(operation) {
+            return true;
+        }
+        let denial = Denial {
+            requester: requester(self.peer),
+            listener: &self.peer.listener.name,
+            client_id: self.client_id,
+            api: self.api,
+            operation,
+            resource_type: kind,
+            name,
+            is_explicit: grants.denies_explicitly(operation),
+        };
+        self.shard.audit(authorizer, self.peer, &denial);
+        false
+    }
+}
+
+fn requester(peer: &Peer) -> Requester<'_> {
+    Requester {
+        principal: peer.principal().as_str(),
+        address: peer.address.ip(),
+    }
+}
+
+/// Hides the shard's type parameter, so that a request's context needs none.
+trait ShardView {
+    fn acls(&self) -> Acls;
+    fn grants(&self, by: &Authorizer, peer: &Peer, kind: ResourceType, name: &str) -> Grants;
+    fn cached_topic_grants(&self, by: &Authorizer, peer: &Peer, name: &str) -> Grants;
+    fn audit(&self, by: &Authorizer, peer: &Peer, denial: &Denial<'_>);
+}
+
+impl<I: Io> ShardView for Shard<I> {
+    fn acls(&self) -> Acls {
+        self.with_image(|image| image.security.acls.clone())
+    }
+
+    fn grants(&self, by: &Authorizer, peer: &Peer, kind: ResourceType, name: &str) -> Grants {
+        self.with_image(|image| by.grants(&image.security.acls, requester(peer), kind, name))
+    }
+
+    fn cached_topic_grants(&self, by: &Authorizer, peer: &Peer, name: &str) -> Grants {
+        self.with_image(|image| {
+            let acls = &image.security.acls;
+            let look_up = || by.grants(acls, requester(peer), ResourceType::Topic, name);
+            peer.grants.topic(acls, name, look_up)
+        })
+    }
+
+    fn audit(&self, by: &Authorizer, peer: &Peer, denial: &Denial<'_>) {
+        let metrics = &self.metrics.families.authorization;
+        by.audit(denial, &peer.grants, self.io.now(), metrics);
+    }
+}

@@ -1,0 +1,67 @@
+//! Who may connect and what they may do: listeners, TLS, SASL, ACLs and quotas.
+
+pub mod authorizer;
+mod listener;
+mod principal;
+pub mod quota;
+pub mod sasl;
+pub mod tls;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use control_api::security::Endpoint;
+
+pub use self::listener::{DEFAULT_LISTENER, Listener};
+pub use self::principal::Principal;
+
+/// One for the whole broker.
+pub struct Security {
+    pub listeners: Vec<Arc<Listener>>,
+    /// Leaders connect to their followers' listeners of this name.
+    pub inter_broker: Arc<Listener>,
+    pub replication_tls: Option<Arc<tls::ClientTls>>,
+    pub authorizer: Option<authorizer::Authorizer>,
+    pub quotas: quota::Quotas,
+    /// Whether clients may change the controller quorum and the feature level, and unregister brokers.
+    pub allows_quorum_changes: bool,
+    /// What DescribeConfigs shows, by Kafka's names.
+    pub described: BTreeMap<String, String>,
+}
+
+impl Security {
+    /// One listener, which trusts everyone.
+    pub fn open(listener: Listener) -> Security {
+        let listener = Arc::new(listener);
+        Security {
+            listeners: vec![listener.clone()],
+            inter_broker: listener,
+            replication_tls: None,
+            authorizer: None,
+            quotas: quota::Quotas::default(),
+            allows_quorum_changes: true,
+            described: BTreeMap::new(),
+        }
+    }
+
+    /// The listener whose address the broker registers with. Metadata without endpoints implies that it has the default name.
+    pub fn registered(&self) -> &Listener {
+        let default = self.listeners.iter().find(|it| it.name == DEFAULT_LISTENER);
+        default.unwrap_or(&self.inter_broker)
+    }
+
+    /// What the metadata has to list beyond the registration.
+    pub fn endpoints(&self) -> Vec<Endpoint> {
+        match &self.listeners[..] {
+            [only] if only.name == DEFAULT_LISTENER => Vec::new(),
+            all => all.iter().map(|listener| listener.endpoint()).collect(),
+        }
+    }
+}
+
+impl fmt::Debug for Security {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.described.fmt(f)
+    }
+}

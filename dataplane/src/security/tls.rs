@@ -1,0 +1,165 @@
+//! The TLS configuration of a broker's listeners and of the replication streams that it opens. `connection::stream` runs the sessions.
+//!
+//! Sessions are never resumed, so every connection is verified against the truststore that is current at that time.
+
+mod error;
+mod mapping;
+mod reload;
+mod settings;
+mod stores;
+mod subject;
+mod verifier;
+
+pub use error::TlsError;
+pub use reload::reload_in_background;
+pub use settings::{ClientAuth, TlsSettings};
+
+use super::Principal;
+use anyhow::anyhow;
+use mapping::MappingRules;
+use reload::Reloadable;
+use rustls::client::Resumption;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::CertificateDer;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::SingleCertAndKey;
+use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
+use std::fmt;
+use std::sync::Arc;
+use stores::{StoreFiles, Stores};
+use verifier::AnyHostName;
+
+/// The server side of one listener.
+pub struct ServerTls {
+    config: Reloadable<ServerConfig>,
+    client_auth: ClientAuth,
+    rules: MappingRules,
+}
+
+/// The client side of replication streams.
+pub struct ClientTls {
+    config: Reloadable<ClientConfig>,
+}
+
+impl ServerTls {
+    pub fn load(settings: &TlsSettings) -> anyhow::Result<Arc<ServerTls>> {
+        let client_auth = settings.ssl_client_auth.unwrap_or(ClientAuth::None);
+        let mut files = StoreFiles::of(settings)?;
+        if client_auth == ClientAuth::None {
+            files.truststore = None;
+        } else if files.truststore.is_none() {
+            anyhow::bail!(
+                "--ssl-client-auth needs --ssl-truststore-location, a PEM file with the CAs that sign client certificates"
+            );
+        }
+        let rules = settings.ssl_principal_mapping_rules.as_deref();
+        let rules = MappingRules::parse(rules.unwrap_or("DEFAULT"))
+            .map_err(|error| anyhow!("invalid --ssl-principal-mapping-rules: {error}"))?;
+        let versions = settings.protocol_versions()?;
+        let config = Reloadable::load(files, move |stores: Stores| {
+            let verifier = match stores.roots {
+                None => WebPkiClientVerifier::no_client_auth(),
+                Some(roots) => {
+                    let builder =
+                        WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
+                    match client_auth == ClientAuth::Requested {
+                        true => builder.allow_unauthenticated().build()?,
+                        false => builder.build()?,
+                    }
+                }
+            };
+            let mut config = ServerConfig::builder_with_provider(provider())
+                .with_protocol_versions(&versions)?
+                .with_client_cert_verifier(verifier)
+                .with_cert_resolver(Arc::new(SingleCertAndKey::from(stores.identity)));
+            config.ignore_client_order = true;
+            config.send_tls13_tickets = 0;
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+            Ok(config)
+        })?;
+        Ok(Arc::new(ServerTls {
+            config,
+            client_auth,
+            rules,
+        }))
+    }
+
+    pub fn asks_for_certificates(&self) -> bool {
+        self.client_auth != ClientAuth::None
+    }
+
+    /// For a new connection.
+    pub fn config(&self) -> Arc<ServerConfig> {
+        self.config.current()
+    }
+
+    /// The principal of a client certificate that was verified.
+    pub fn principal(&self, certificate: &CertificateDer<'_>) -> Result<Principal, TlsError> {
+        let subject = subject::rfc2253(certificate).ok_or(TlsError::InvalidSubject)?;
+        match self.rules.apply(&subject) {
+            Some(name) => Ok(Principal::user(&name)),
+            None => Err(TlsError::NoMappingRule(subject)),
+        }
+    }
+}
+
+impl ClientTls {
+    pub fn load(settings: &TlsSettings) -> anyhow::Result<Arc<ClientTls>> {
+        let versions = settings.protocol_versions()?;
+        let verifies_host_name = settings.verifies_host_name()?;
+        let config = Reloadable::load(StoreFiles::of(settings)?, move |stores: Stores| {
+            let roots = Arc::new(stores.roots.map_or_else(system_roots, Ok)?);
+            let mut config = ClientConfig::builder_with_provider(provider())
+                .with_protocol_versions(&versions)?
+                .with_root_certificates(roots.clone())
+                .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(stores.identity)));
+            config.resumption = Resumption::disabled();
+            if !verifies_host_name {
+                let algorithms = provider().signature_verification_algorithms;
+                let verifier = Arc::new(AnyHostName { roots, algorithms });
+                config.dangerous().set_certificate_verifier(verifier);
+            }
+            Ok(config)
+        })?;
+        Ok(Arc::new(ClientTls { config }))
+    }
+
+    /// For a new connection.
+    pub fn config(&self) -> Arc<ClientConfig> {
+        self.config.current()
+    }
+}
+
+impl fmt::Debug for ServerTls {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "ServerTls({:?})", self.config.files)
+    }
+}
+
+impl fmt::Debug for ClientTls {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "ClientTls({:?})", self.config.files)
+    }
+}
+
+/// Prefers AES-128-GCM, which needs 10 rounds for each block where AES-256-GCM needs 14.
+fn provider() -> Arc<CryptoProvider> {
+    const PREFERRED: [CipherSuite; 3] = [
+        CipherSuite::TLS13_AES_128_GCM_SHA256,
+        CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
+        CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+    ];
+    let mut provider = rustls::crypto::ring::default_provider();
+    (provider.cipher_suites).sort_by_key(|suite| !PREFERRED.contains(&suite.suite()));
+    Arc::new(provider)
+}
+
+fn system_roots() -> anyhow::Result<RootCertStore> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    anyhow::ensure!(
+        !roots.is_empty(),
+        "replication over TLS needs --ssl-truststore-location, because this host has no CA certificates of its own"
+    );
+    Ok(roots)
+}

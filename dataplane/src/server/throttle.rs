@@ -1,0 +1,92 @@
+//! Charges requests to their client's quotas, and mutes a connection that has exceeded one (KIP-219).
+
+use std::future::poll_fn;
+use std::pin::pin;
+
+use smallvec::SmallVec;
+use wire::{ApiKey, Reader, RequestHeader, Scratch};
+
+use crate::connection::frame::{Frame, FrameReader};
+use crate::io::{Instant, Io};
+use crate::request::errors::RequestError;
+use crate::security::quota::{QuotaClient, Usage};
+use crate::server::clients::Client;
+use crate::server::dispatch;
+use crate::server::pending::{PendingRequest, Started};
+use crate::shard::Shard;
+
+#[inline]
+pub(super) fn has_quotas<I: Io>(shard: &Shard<I>) -> bool {
+    shard.with_image(|image| !image.security.quotas.is_empty())
+}
+
+/// As [`dispatch::begin`]. The response leaves at once, and this returns when the throttle time is over.
+pub(super) async fn begin<I: Io>(
+    client: &Client<I>,
+    frames: &mut FrameReader<I>,
+    frame: Frame,
+    started: Started,
+) -> Result<Instant, RequestError> {
+    let (shard, peer) = (&client.clients.shard, &client.peer);
+    let (header, request_bytes) = (read_header(&frame), frame.bytes());
+    let beginning = dispatch::begin(client, frames, frame, started);
+    let (begun, cpu_nanos) = with_cpu_time(&shard.io, beginning).await;
+    let begun = begun?;
+    let Some((api, client_id)) = header else {
+        return Ok(begun);
+    };
+    // The writer has not run since the request was queued. With acks=0 it was not.
+    let is_ours = |request: &PendingRequest<I>| request.api == api && request.begun == begun;
+    let mut usage = Usage {
+        cpu_nanos,
+        ..Usage::default()
+    };
+    match api {
+        ApiKey::Produce => usage.produced_bytes = request_bytes as u64,
+        ApiKey::Fetch => {
+            let response_bytes = client.outbox.with_newest(|request| request.bytes());
+            usage.fetched_bytes = response_bytes.unwrap_or(0) as u64;
+        }
+        ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => return Ok(begun),
+        _ => {}
+    }
+    let who = QuotaClient {
+        principal: peer.principal(),
+        client_id: &client_id,
+        cache: &peer.quota,
+    };
+    let (quotas, metrics) = (&shard.security.quotas, &shard.metrics.families.quotas);
+    let ms = shard.with_image(|image| quotas.record(image, who, usage, begun, metrics));
+    if ms == 0 {
+        return Ok(begun);
+    }
+    client.outbox.with_newest(|request| {
+        if is_ours(request) {
+            request.throttle_ms = ms;
+        }
+    });
+    frames.release_buffers();
+    shard.io.sleep_until(begun.after_ms(ms.into())).await;
+    Ok(shard.io.now())
+}
+
+/// The API and the client id.
+fn read_header(frame: &Frame) -> Option<(ApiKey, String)> {
+    let parts: SmallVec<[&[u8]; 8]> = frame.parts().collect();
+    let scratch = Scratch::new();
+    let header = RequestHeader::decode(&mut Reader::fragments(&parts, &scratch)).ok()?;
+    let client_id = header.client_id.unwrap_or_default().to_owned();
+    Some((ApiKey::from_i16(header.api_key)?, client_id))
+}
+
+/// The future's output, and the nanoseconds for which it had the shard.
+async fn with_cpu_time<I: Io, T>(io: &I, future: impl Future<Output = T>) -> (T, u64) {
+    let (mut future, mut nanos) = (pin!(future), 0);
+    let output = poll_fn(|context| {
+        let began = io.now();
+        let polled = future.as_mut().poll(context);
+        nanos += io.now().nanos_since(began);
+        polled
+    });
+    (output.await, nanos)
+}
