@@ -1,7 +1,8 @@
 //! What brokers report about their disks and replicas, and what controllers know of them (feature level 8).
 
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, RegisteredBroker, TopicId};
-use rkyv::{Archive, Deserialize, Serialize};
+use rkyv::rancor::Fallible;
+use rkyv::{Archive, Deserialize, Place, Serialize};
 
 /// A request carries at most this many reports, so that it fits one command.
 pub const REPORTS_MAX: usize = 1_000;
@@ -68,7 +69,7 @@ impl LogSummary {
 }
 
 /// Problems of a replica that last until its broker reports otherwise, or restarts.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaCondition {
     /// Its disk is full or does not respond.
     pub stalled: bool,
@@ -83,6 +84,35 @@ pub struct ReplicaCondition {
 impl ReplicaCondition {
     pub fn is_fit_to_lead(self) -> bool {
         !(self.stalled || self.corrupt || self.diverged)
+    }
+}
+
+/// Three bytes, as at feature level 8. `uncleanable` is the second bit of the last, and is set only from level 9 on.
+impl Archive for ReplicaCondition {
+    type Archived = [u8; 3];
+    type Resolver = ();
+
+    fn resolve(&self, (): (), out: Place<[u8; 3]>) {
+        let last = u8::from(self.diverged) | u8::from(self.uncleanable) << 1;
+        out.write([self.stalled.into(), self.corrupt.into(), last]);
+    }
+}
+
+impl<S: Fallible + ?Sized> Serialize<S> for ReplicaCondition {
+    fn serialize(&self, _: &mut S) -> Result<(), S::Error> {
+        Ok(())
+    }
+}
+
+impl<D: Fallible + ?Sized> Deserialize<ReplicaCondition, D> for [u8; 3] {
+    fn deserialize(&self, _: &mut D) -> Result<ReplicaCondition, D::Error> {
+        let [stalled, corrupt, last] = *self;
+        Ok(ReplicaCondition {
+            stalled: stalled != 0,
+            corrupt: corrupt != 0,
+            diverged: last & 1 != 0,
+            uncleanable: last & 2 != 0,
+        })
     }
 }
 

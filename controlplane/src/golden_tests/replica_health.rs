@@ -23,7 +23,7 @@ const CONDITION: ReplicaCondition = ReplicaCondition {
     stalled: true,
     corrupt: false,
     diverged: true,
-    uncleanable: true,
+    uncleanable: false,
 };
 
 fn reports(broker: RegisteredBroker, leader_epoch: LeaderEpoch) -> ReplicaReports {

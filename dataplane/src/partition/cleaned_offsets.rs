@@ -17,8 +17,6 @@ pub struct CleaningProgress {
 pub(super) struct CleaningState {
     /// As a leader.
     pub(super) followers: CleanedOffsets,
-    /// As a follower: the last leader that told its cleaned offset, and that offset.
-    pub(super) leader: Cell<Option<(LeaderEpoch, Offset)>>,
     /// The last pass failed, and another is due.
     pub(super) is_failing: Cell<bool>,
 }

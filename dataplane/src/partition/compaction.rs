@@ -92,7 +92,6 @@ impl<I: Io> Partition<I> {
     ) -> Result<bool, LogError> {
         let CleaningProgress { floor, cleaned } = progress;
         let partition = &self.identity;
-        self.cleaning.leader.set(Some((self.epoch(), cleaned)));
         if self.log.may_miss_tombstones(floor) {
             tracing::warn!(
                 %partition, log_end = %self.log_end(), %floor,
@@ -113,18 +112,56 @@ impl<I: Io> Partition<I> {
             return Permission::Granted;
         }
         let kept = to.min(self.log_end());
-        let was_catching_up = |(epoch, cleaned)| epoch < self.epoch() && kept < cleaned;
-        match self.log_start() < kept && self.cleaning.leader.get().is_some_and(was_catching_up) {
-            true => self.may_lose_committed(),
-            false => Permission::Denied,
+        let copied_in = self.log.copy_depending_on(kept);
+        if self.log_start() >= kept || copied_in.is_none_or(|epoch| epoch >= self.epoch()) {
+            return Permission::Denied;
+        }
+        match self.may_lose_committed() {
+            Permission::Pending => Permission::Pending,
+            _ if self.guard.unclean_epoch.get() > copied_in => Permission::Granted,
+            _ => Permission::Denied,
         }
     }
 
-    /// As a follower that has been reconciled: what earlier leaders said about offsets beyond this log no longer holds.
-    pub(super) fn forget_earlier_leaders(&self) {
+    /// As a follower whose log was reconciled: what earlier leaders said about offsets beyond it no longer holds.
+    pub async fn forget_earlier_leaders(&self) -> Result<(), LogError> {
         self.log.forget_cleaning_from(self.log_end());
-        if self.log_start() == self.log_end() {
-            self.cleaning.leader.take();
+        let is_empty = self.log_start() == self.log_end();
+        match is_empty && self.log.copy_depending_on(Offset(0)).is_some() {
+            true => self.log.end_copy(Offset(0)).await,
+            false => Ok(()),
+        }
+    }
+
+    /// As a follower, before it appends a batch that has lost records.
+    pub async fn begin_copy(&self) -> Result<(), LogError> {
+        match self.log.is_copying() {
+            true => Ok(()),
+            false => self.log.begin_copy(self.epoch()).await,
+        }
+    }
+
+    /// As a follower: whether it was copying cleaned batches, and now has all that they can depend on.
+    #[inline]
+    pub fn has_finished_copy(&self, leader_high_watermark: Offset) -> bool {
+        self.log.is_copying() && self.log_end() >= leader_high_watermark
+    }
+
+    pub async fn end_copy(&self, leader_high_watermark: Offset) -> Result<(), LogError> {
+        self.log.end_copy(leader_high_watermark).await
+    }
+
+    /// As a new leader, whose log is the partition's history whatever it lacks.
+    pub(super) fn lead_cleaning(&self) {
+        self.log.forget_cleaning_from(self.high_watermark());
+        let (log, end) = (self.log.clone(), self.log_end());
+        if log.copy_depending_on(end).is_some() {
+            let partition = self.identity.clone();
+            self.io.spawn(async move {
+                if let Err(LogError::Io(error)) = log.end_copy(end).await {
+                    tracing::warn!(%partition, %error, "cannot store the cleaner's state; as a follower, this replica may copy its log again");
+                }
+            });
         }
     }
 

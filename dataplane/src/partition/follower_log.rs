@@ -28,7 +28,9 @@ impl<I: Io> Partition<I> {
             Some(GuardState::Denied { .. }) => Permission::Denied,
             Some(GuardState::Asking) => Permission::Pending,
             None => {
-                self.guard.0.set(Some((self.epoch(), GuardState::Asking)));
+                self.guard
+                    .state
+                    .set(Some((self.epoch(), GuardState::Asking)));
                 self.leadership.tell_shard();
                 Permission::Pending
             }
@@ -50,7 +52,8 @@ impl<I: Io> Partition<I> {
             },
         };
         if asked_in == self.epoch() && self.wants_unclean_epoch() {
-            self.guard.0.set(Some((asked_in, state)));
+            self.guard.state.set(Some((asked_in, state)));
+            self.guard.unclean_epoch.set(unclean);
         }
     }
 
@@ -63,15 +66,14 @@ impl<I: Io> Partition<I> {
     }
 
     fn guard_state(&self) -> Option<GuardState> {
-        let (epoch, state) = self.guard.0.get()?;
+        let (epoch, state) = self.guard.state.get()?;
         (epoch == self.epoch()).then_some(state)
     }
 
     /// This replica's log is a prefix of its leader's.
     pub fn agreed_with_leader(&self) {
-        self.guard.0.set(None);
+        self.guard.state.set(None);
         self.is_unverified.set(false);
-        self.forget_earlier_leaders();
     }
 
     /// Deletes what the leader has deleted, as far as this log goes; returns the new log start.

@@ -191,8 +191,7 @@ impl<I: Io> Partition<I> {
         if starts && self.leadership.epoch() > LeaderEpoch(0) {
             self.elected_at.set(self.io.now());
             self.deleted_before.set(self.log_start());
-            self.log.forget_cleaning_from(self.high_watermark());
-            self.cleaning.leader.take();
+            self.lead_cleaning();
             let refused = ErrorCode::NotLeaderOrFollower;
             self.interruption.over(refused, self.io.now());
         }

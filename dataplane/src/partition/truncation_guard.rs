@@ -15,9 +15,13 @@ pub enum Permission {
     Denied,
 }
 
-/// What the guard knows, and in which leader epoch.
 #[derive(Default)]
-pub(super) struct TruncationGuard(pub(super) Cell<Option<(LeaderEpoch, GuardState)>>);
+pub(super) struct TruncationGuard {
+    /// What the guard knows, and in which leader epoch.
+    pub(super) state: Cell<Option<(LeaderEpoch, GuardState)>>,
+    /// The last unclean election that the controllers named.
+    pub(super) unclean_epoch: Cell<Option<LeaderEpoch>>,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum GuardState {

@@ -154,13 +154,11 @@ impl<I: Io> Receiver<I> {
                 ..
             } => {
                 followed.append(&records).await?;
-                followed.partition.hear_high_watermark(high_watermark);
-                Ok(())
+                followed.hear_high_watermark(high_watermark).await
             }
             ToFollower::Progress { high_watermark, .. } => {
                 followed.check_append()?;
-                followed.partition.hear_high_watermark(high_watermark);
-                Ok(())
+                followed.hear_high_watermark(high_watermark).await
             }
             ToFollower::Delete { before, .. } => {
                 let log_start = Box::pin(followed.delete(before)).await?;
@@ -266,6 +264,7 @@ impl<I: Io> Receiver<I> {
         };
         let end = followed.done(end)?;
         followed.done(partition.clear_loss().await)?;
+        followed.stored_copy(partition.forget_earlier_leaders().await)?;
         self.agree(slot, followed, end)
     }
 
@@ -416,12 +415,34 @@ impl<I: Io> Followed<I> {
         })
     }
 
+    fn stored_copy(&self, stored: Result<(), LogError>) -> Result<(), Refusal> {
+        stored.map_err(|error| {
+            let LogError::Io(error) = error else {
+                return Refusal::NotYet;
+            };
+            tracing::warn!(partition = %self.partition.identity(), %error, "cannot store the cleaner's state; replication retries");
+            Refusal::Failed
+        })
+    }
+
+    async fn hear_high_watermark(&self, high_watermark: Offset) -> Result<(), Refusal> {
+        self.partition.hear_high_watermark(high_watermark);
+        match self.partition.has_finished_copy(high_watermark) {
+            true => self.stored_copy(Box::pin(self.partition.end_copy(high_watermark)).await),
+            false => Ok(()),
+        }
+    }
+
     /// Appends batches in order as they are, each checked: it has come over a network.
     async fn append(&self, records: &Records<'_>) -> Result<(), Refusal> {
         for batch in records.batches() {
             let batch = batch.map_err(|_| Refusal::Failed)?;
             batch.check_crc().map_err(|_| Refusal::Failed)?;
             let (log_start, header) = (self.partition.log_start(), &batch.header);
+            if header.records_count <= header.last_offset_delta {
+                self.check_append()?;
+                self.stored_copy(Box::pin(self.partition.begin_copy()).await)?;
+            }
             let holds_start =
                 (header.base_offset < log_start.0) && log_start.0 <= header.last_offset();
             match holds_start && self.partition.log_end() == log_start {

@@ -252,8 +252,8 @@ fn a_replica_restored_from_an_old_copy_brings_no_deleted_key_back() {
 #[test]
 fn a_copy_of_a_compacted_log_gets_the_values_that_an_unclean_election_brings_back() {
     const KEYS: u64 = 60;
-    for_each_seed(4, |seed| {
-        let is_copy_complete = seed % 2 == 0;
+    for_each_seed(3, |seed| {
+        let (is_copy_complete, restarts) = (seed % 3 == 0, seed % 3 < 2);
         let mut topic = Topic::new(seed);
         topic.set_backoff(Some(2), "3600000");
         topic.rig.cluster.pass(2_000);
@@ -275,13 +275,13 @@ fn a_copy_of_a_compacted_log_gets_the_values_that_an_unclean_election_brings_bac
         topic.rig.set_cut(1, &[2], true);
         topic.rig.cluster.pass(100);
         assert_eq!(topic.log_end(2) > kept.1, is_copy_complete);
-        if is_copy_complete {
-            topic.rig.stop(2);
+        if restarts {
+            topic.rig.kill(2);
         }
         topic.rig.kill(1);
         topic.rig.start(3);
         topic.rig.elect(3, true);
-        if is_copy_complete {
+        if restarts {
             topic.rig.start(2);
         }
         (topic.table, topic.end) = kept;

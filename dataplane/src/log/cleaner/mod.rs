@@ -11,6 +11,7 @@
 //! ```
 
 mod api;
+mod copies;
 mod filter;
 mod input;
 mod job;

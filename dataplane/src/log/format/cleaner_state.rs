@@ -2,8 +2,10 @@
 //!
 //! ```text
 //! "MRCL" | version | cleaned i64 | planned end i64 | floor i64 | accepted floor i64 | first tombstone i64, or -1
-//!        | passes: count u32 x { cleaned offset i64, time i64 } | crc32c
+//!        | copied end i64 | copied epoch i32 | passes: count u32 x { cleaned offset i64, time i64 } | crc32c
 //! ```
+
+use control_api::ids::LeaderEpoch;
 
 use crate::log::format::codec::{CodecError, Decoder, Encoder};
 use crate::log::types::Offset;
@@ -29,6 +31,10 @@ pub(crate) struct CleanerState {
     pub(crate) accepted_floor: Offset,
     /// The oldest tombstone that the last pass kept.
     pub(crate) first_tombstone: Option<Offset>,
+    /// Batches that were copied from a leader may have lost records in favour of any record below this offset.
+    pub(crate) copied_end: Offset,
+    /// The epoch of that leader.
+    pub(crate) copied_epoch: LeaderEpoch,
     /// How far passes had cleaned, and when. Offsets rise.
     passes: Vec<(Offset, i64)>,
 }
@@ -74,6 +80,8 @@ impl CleanerState {
         encoder.i64(self.floor.0);
         encoder.i64(self.accepted_floor.0);
         encoder.i64(self.first_tombstone.map_or(-1, |offset| offset.0));
+        encoder.i64(self.copied_end.0);
+        encoder.i32(self.copied_epoch.0);
         encoder.u32(self.passes.len() as u32);
         for (offset, ms) in &self.passes {
             encoder.i64(offset.0);
@@ -90,6 +98,8 @@ impl CleanerState {
             floor: Offset(decoder.i64()?),
             accepted_floor: Offset(decoder.i64()?),
             first_tombstone: Some(Offset(decoder.i64()?)).filter(|offset| offset.0 >= 0),
+            copied_end: Offset(decoder.i64()?),
+            copied_epoch: LeaderEpoch(decoder.i32()?),
             passes: Vec::new(),
         };
         for _ in 0..decoder.count(PASS_BYTES)? {
@@ -116,6 +126,8 @@ mod tests {
             floor: Offset(40),
             accepted_floor: Offset(71),
             first_tombstone: Some(Offset(33)),
+            copied_end: Offset(25),
+            copied_epoch: LeaderEpoch(3),
             passes: vec![(Offset(30), 1_000), (Offset(70), 2_000)],
         };
         let stored = golden("log-cleaner.1", || state.encode());
