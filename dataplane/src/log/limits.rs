@@ -180,6 +180,10 @@ pub const CLEANER_READS_AHEAD: usize = 8;
 /// It frees a replaced segment in steps of this size, because some devices accept no writes while they discard.
 pub const CLEANER_FREED_BYTES_AT_ONCE: u64 = 2 * 1024 * 1024;
 
+/// It puts that off until the end of a pass for at most this many segments, while the disk has so many times their size free.
+pub const CLEANER_REPLACED_FILES_MAX: usize = 8;
+pub const CLEANER_REPLACED_SPACE_FACTOR: u64 = 8;
+
 /// It merges at most this many segments at once, because deleting them holds up checkpoints and seals.
 pub const CLEANER_MERGED_SEGMENTS_MAX: usize = 256;
 

@@ -39,6 +39,8 @@ pub(super) struct Job<I: Io> {
     pub(super) stats: Cell<PassStats>,
     /// The output that was not swapped in yet, and its length.
     pub(super) temporary: RefCell<Option<(PathBuf, u64)>>,
+    /// Inputs that have lost their names but still have their blocks, and their lengths.
+    pub(super) replaced: RefCell<Vec<(I::File, u64)>>,
 }
 
 impl<I: Io> Job<I> {
@@ -59,6 +61,7 @@ impl<I: Io> Job<I> {
             active_until: Cell::default(),
             stats: Cell::default(),
             temporary: RefCell::default(),
+            replaced: RefCell::default(),
         };
         job.check().map(|()| job)
     }
@@ -125,8 +128,9 @@ impl<I: Io> Job<I> {
         self.check()
     }
 
-    /// Removes what a failed job has written.
+    /// Frees the replaced segments, and removes what a failed job has written.
     pub(super) async fn finish(self) -> PassStats {
+        self.free_replaced().await;
         if let Some((path, bytes)) = self.temporary.take()
             && let Err(error) = remove_segment_file(&self.state().io, &path, bytes).await
         {

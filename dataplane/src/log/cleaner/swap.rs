@@ -15,7 +15,10 @@ use crate::log::cleaner::job::Job;
 use crate::log::cleaner::output::Written;
 use crate::log::cleaner::types::CleanError;
 use crate::log::format::checkpoint::SegmentSummary;
-use crate::log::limits::{CLEANER_FREED_BYTES_AT_ONCE, FREED_BYTES_AT_ONCE};
+use crate::log::limits::{
+    CLEANER_FREED_BYTES_AT_ONCE, CLEANER_REPLACED_FILES_MAX, CLEANER_REPLACED_SPACE_FACTOR,
+    FREED_BYTES_AT_ONCE,
+};
 use crate::log::segments::cleaned::CleanedName;
 use crate::log::segments::segment::{Segment, ignore_missing};
 use crate::log::types::{Offset, block_floor};
@@ -57,9 +60,9 @@ impl<I: Io> Job<I> {
         let error = match self.complete_swap(inputs, segment).await {
             Ok(unlinked) => {
                 drop(lock);
-                for (file, bytes) in unlinked {
-                    // Closing the file frees what is left of it.
-                    let _ = self.free_gradually(&file, bytes).await;
+                self.replaced.borrow_mut().extend(unlinked);
+                if !self.may_keep_replaced().await {
+                    self.free_replaced().await;
                 }
                 return Ok(());
             }
@@ -101,6 +104,24 @@ impl<I: Io> Job<I> {
         // The inputs must not come back after retention or a truncation has removed their replacement.
         state.despite_shortage(sync_directory).await?;
         Ok(unlinked)
+    }
+
+    /// Freeing blocks keeps a disk as busy as reading them, so it waits for the end of the job while there is plenty of space.
+    async fn may_keep_replaced(&self) -> bool {
+        let files = self.replaced.borrow().len();
+        if !(1..=CLEANER_REPLACED_FILES_MAX).contains(&files) {
+            return false;
+        }
+        let bytes: u64 = self.replaced.borrow().iter().map(|(_, bytes)| bytes).sum();
+        let volume = self.state().io.volume_bytes(&self.state().directory).await;
+        volume.is_some_and(|it| it.usable / CLEANER_REPLACED_SPACE_FACTOR >= bytes)
+    }
+
+    pub(super) async fn free_replaced(&self) {
+        for (file, bytes) in self.replaced.take() {
+            // Closing the file frees what is left of it.
+            let _ = self.free_gradually(&file, bytes).await;
+        }
     }
 
     async fn free_gradually(&self, file: &I::File, bytes: u64) -> Result<(), CleanError> {
