@@ -178,7 +178,7 @@ def create_topics(probe: Probe) -> None:
     probe.note("topics afterwards", partition_counts(probe, *new))
 
 
-@row("DeleteTopics", "Delete Topic", "Delete Cluster")
+@row("DeleteTopics", "Delete Topic", "Delete Cluster", versions=(1, 6))
 def delete_topics(probe: Probe) -> None:
     for case in ("by name", "by id") if probe.version >= 6 else ("by name",):
         topics = [probe.topic(probe.fresh("own-topic")), probe.topic(probe.fresh("other-topic")), *probe.topics()[2:]]
@@ -216,7 +216,9 @@ def alter(probe: Probe, **operation: int) -> None:
         for kind, name, key, value in config_resources(probe)
     ]
     probe.ask("validate only", resources=resources, validate_only=True)
-    probe.ask("a resource twice", resources=resources[:2] * 2, validate_only=True)
+    # Kafka does not respond to an AlterConfigs request that names a resource twice.
+    if operation:
+        probe.ask("a resource twice", resources=resources[:2] * 2, validate_only=True)
     names = [probe.topic(probe.fresh("own-topic")).name, probe.other.name]
     probe.ask("two topics", resources=[resources[0] | {"resource_name": name} for name in names])
     probe.settle()

@@ -1,6 +1,7 @@
 //! Loads the broker's security settings for each of its listeners, and starts the threads that they need.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -12,7 +13,7 @@ use control_api::security::check_endpoints;
 use super::listeners::{self, Plan, PlannedListener};
 use crate::io::workers;
 use crate::metrics::Metrics;
-use crate::security::authorizer::{Authorizer, AuthorizerSettings};
+use crate::security::authorizer::{Authorizer, AuthorizerSettings, STANDARD_AUTHORIZER};
 use crate::security::quota::Quotas;
 use crate::security::sasl::{SaslServer, SaslSettings};
 use crate::security::tls::{self, ClientTls, ServerTls, TlsSettings};
@@ -45,6 +46,28 @@ struct ProtocolSettings {
     sasl: SaslSettings,
 }
 
+impl ProtocolSettings {
+    /// Those that were given. The JWKS URL is left out, because it may hold a credential.
+    fn describe(&self) -> impl Iterator<Item = (String, String)> {
+        let (tls, sasl) = (self.tls.clone(), self.sasl.clone());
+        let path = |path: Option<PathBuf>| path.map(|path| path.display().to_string());
+        let client_auth = tls.ssl_client_auth.map(|it| format!("{it:?}").to_lowercase());
+        let reauth_ms = sasl.connections_max_reauth_ms.map(|ms| ms.to_string());
+        let settings = [
+            ("ssl.client.auth", client_auth),
+            ("ssl.keystore.location", path(tls.ssl_keystore_location)),
+            ("ssl.truststore.location", path(tls.ssl_truststore_location)),
+            ("ssl.enabled.protocols", tls.ssl_enabled_protocols),
+            ("ssl.principal.mapping.rules", tls.ssl_principal_mapping_rules),
+            ("sasl.enabled.mechanisms", sasl.sasl_enabled_mechanisms),
+            ("connections.max.reauth.ms", reauth_ms),
+            ("sasl.oauthbearer.expected.issuer", sasl.sasl_oauthbearer_expected_issuer),
+            ("sasl.oauthbearer.expected.audience", sasl.sasl_oauthbearer_expected_audience),
+        ];
+        (settings.into_iter()).filter_map(|(key, value)| Some((key.to_owned(), value?)))
+    }
+}
+
 /// One `--listener-config`.
 struct Override<'a> {
     listener: String,
@@ -74,8 +97,10 @@ impl SecuritySettings {
             "--secret-file or --tls-cert is required with SASL, client certificates or an authorizer: brokers authenticate to each other with it"
         );
         let inter_broker = listeners[plan.inter_broker].clone();
+        let mut described = describe(&listeners, &inter_broker, authorizer.is_some());
+        described.extend(self.protocols.describe());
         let security = Security {
-            described: describe(&listeners, &inter_broker, authorizer.is_some()),
+            described,
             listeners,
             inter_broker,
             replication_tls,
@@ -174,8 +199,7 @@ fn describe(
         ("inter.broker.listener.name", inter_broker.name.clone()),
     ];
     if has_authorizer {
-        let class = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
-        described.push(("authorizer.class.name", class.to_owned()));
+        described.push(("authorizer.class.name", STANDARD_AUTHORIZER.to_owned()));
     }
     (described.into_iter().map(|(key, value)| (key.to_owned(), value))).collect()
 }

@@ -1,7 +1,6 @@
 //! Converts the numbers and strings of ACL requests to the control plane's types, with Kafka's errors for those that are invalid.
 
-use super::admin::Refusal;
-use super::security_admin::authorize;
+use super::admin::{Refusal, check_cluster};
 use crate::request::context::RequestContext;
 use control_api::security::acl::{AclFilter, Operation, PatternFilter, Permission, ResourceType};
 use wire::messages::delete_acls::DeleteAclsFilter;
@@ -34,7 +33,7 @@ pub(super) fn authorize_change(context: &RequestContext<'_>) -> Result<(), Refus
         let message = "No Authorizer is configured.";
         return Err(Refusal::new(ErrorCode::SecurityDisabled, message));
     }
-    authorize(context, Operation::Alter)
+    check_cluster(&context.access)
 }
 
 pub(super) fn parse_filter(filter: &DeleteAclsFilter<'_>) -> Result<AclFilter, Refusal> {

@@ -10,14 +10,15 @@ use crate::shard::Shard;
 use crate::task::pace::Pace;
 use control_api::message::Request;
 use control_api::security::SecurityImage;
+use control_api::security::acl::ResourceType;
 use control_api::security::quota::{
     CLIENT_ID, EntityName, IP, QuotaChange, QuotaEntity, QuotaKey, QuotaValue, USER,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use wire::Array;
 use wire::messages::alter_client_quotas::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, EntityData, EntryData, EntryResult,
 };
-use wire::{Array, ErrorCode};
 
 /// The versions that are served.
 pub(crate) const VERSIONS: Versions = 0..=1;
@@ -39,10 +40,7 @@ pub(crate) async fn handle<I: Io>(
 ) -> Result<(), RequestError> {
     let altered = match context.access.allows_cluster() {
         true => alter(shard, request).await,
-        false => Err(Refusal::new(
-            ErrorCode::ClusterAuthorizationFailed,
-            "Cluster authorization failed.",
-        )),
+        false => Err(Refusal::denied(ResourceType::Cluster)),
     };
     let (mut entries, mut pace) = (Vec::new(), Pace::default());
     match &altered {

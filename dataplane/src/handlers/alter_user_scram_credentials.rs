@@ -2,8 +2,8 @@
 //!
 //! The client sends the salted password. The broker derives the two keys from it, and only those leave this process.
 
-use super::admin::Refusal;
-use super::security_admin::{self, Change, Item, Results, authorize, check_item_count, outcome_at};
+use super::admin::{Refusal, check_cluster};
+use super::security_admin::{self, Change, Item, Results, check_item_count, outcome_at};
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -12,7 +12,6 @@ use crate::shard::Shard;
 use crate::task::pace::Pace;
 use control_api::message::{ControlError, Request};
 use control_api::security::SecurityImage;
-use control_api::security::acl::Operation;
 use control_api::security::scram::{ScramCredential, ScramMechanism, UserChange};
 use std::collections::BTreeMap;
 use wire::messages::alter_user_scram_credentials::{
@@ -91,7 +90,7 @@ async fn alter<I: Io>(
     context: &RequestContext<'_>,
     users: &BTreeMap<&str, Alteration<'_>>,
 ) -> Results<()> {
-    authorize(context, Operation::Alter)?;
+    check_cluster(&context.access)?;
     check_item_count(users.len())?;
     let image = shard.image();
     let (mut planned, mut pace) = (Vec::new(), Pace::default());

@@ -1,8 +1,7 @@
 //! DescribeAcls: lists the ACLs that match a filter, from this broker's metadata.
 
 use super::acl_fields::{filter_codes, parse_filter, reject_unknown};
-use super::admin::{Refusal, outcome};
-use super::security_admin::authorize;
+use super::admin::{Refusal, check_cluster, outcome};
 use crate::io::{Gather, Io};
 use crate::limits::STEPS_PER_TURN_MAX;
 use crate::request::context::{RequestContext, Versions};
@@ -11,7 +10,7 @@ use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::task::pace::Pace;
 use control_api::security::SecurityImage;
-use control_api::security::acl::{AclFilter, Operation, ResourcePattern};
+use control_api::security::acl::{AclFilter, ResourcePattern};
 use std::ops::Range;
 use wire::messages::delete_acls::DeleteAclsFilter;
 use wire::messages::describe_acls::{
@@ -59,7 +58,7 @@ pub(crate) async fn handle<I: Io>(
     };
     reject_unknown(filter_codes(&filter))?;
     let allowed = match context.access.has_authorizer() {
-        true => authorize(context, Operation::Describe),
+        true => check_cluster(&context.access),
         false => Err(Refusal::new(
             ErrorCode::SecurityDisabled,
             "No Authorizer is configured on the broker",
@@ -97,7 +96,7 @@ pub(crate) async fn handle<I: Io>(
 
 async fn find<'a>(image: &'a SecurityImage, filter: &'a AclFilter) -> Matches<'a> {
     let (mut matches, mut pace) = (Matches::default(), Pace::default());
-    for (pattern, entries) in image.candidate_patterns(filter) {
+    for (pattern, entries) in image.candidates(filter) {
         pace.step().await;
         if !filter.matches_pattern(pattern) {
             continue;
@@ -125,7 +124,7 @@ async fn find<'a>(image: &'a SecurityImage, filter: &'a AclFilter) -> Matches<'a
 #[cfg(test)]
 mod tests {
     use super::*;
-    use control_api::security::acl::{AclEntry, PatternType, Permission, ResourceType};
+    use control_api::security::acl::{AclEntry, Operation, PatternType, Permission, ResourceType};
     use std::pin::pin;
     use std::task::{Context, Poll, Waker};
 

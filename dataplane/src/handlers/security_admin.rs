@@ -1,10 +1,9 @@
-//! What the handlers for ACLs, SCRAM users and quotas share: their permission checks, and sending a batch of changes to the controllers.
+//! What the handlers for ACLs, SCRAM users and quotas share: sending a batch of changes to the controllers, and waiting for it to take effect.
 
 use super::admin::{self, Refusal};
 use super::staleness::Staleness;
 use crate::io::Io;
 use crate::limits::ADMIN_ITEMS_MAX;
-use crate::request::context::RequestContext;
 use crate::shard::Shard;
 use crate::task::pace::Pace;
 use control_api::frame::REQUEST_BYTES_MAX;
@@ -12,8 +11,6 @@ use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{ControlError, Request};
 use control_api::security::SecurityImage;
-use control_api::security::acl::Operation;
-use wire::ErrorCode;
 
 /// How long a response waits for the committed change to reach this broker.
 const VISIBLE_WAIT_MS: u64 = 2_000;
@@ -33,16 +30,6 @@ pub(super) trait Item: Clone {
 /// An item that changes the metadata.
 pub(super) trait Change: Item {
     fn is_visible(&self, image: &SecurityImage) -> bool;
-}
-
-/// Checks the permission of the API's row in the table. `operation` only names it in the error message.
-pub(super) fn authorize(context: &RequestContext<'_>, operation: Operation) -> Result<(), Refusal> {
-    if context.access.allows_cluster() {
-        return Ok(());
-    }
-    let api = context.to.api.api().name;
-    let message = format!("Request {api} needs {operation} permission.");
-    Err(Refusal::new(ErrorCode::ClusterAuthorizationFailed, message))
 }
 
 pub(super) fn check_item_count(items: usize) -> Result<(), Refusal> {

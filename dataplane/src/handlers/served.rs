@@ -104,7 +104,7 @@ apis! {
     ListOffsets needs [Describe on Topic]: list_offsets::ListOffsetsRequest;
     Metadata needs [Describe on Topic]: metadata::MetadataRequest {
         with: &call.state.new_topics,
-        unnamed: |request| request.topics.map_or_else(|| call.topics(), |_| 0),
+        unnamed: |request| if request.topics.is_none() { call.topics() } else { 0 },
     };
     OffsetCommit needs [Read on Group]: offset_commit::OffsetCommitRequest;
     OffsetFetch needs [Describe on Group]: offset_fetch::OffsetFetchRequest;
@@ -146,7 +146,7 @@ apis! {
     AlterUserScramCredentials needs [Alter on Cluster]: alter_user_scram_credentials::AlterUserScramCredentialsRequest;
     DescribeQuorum needs [Describe on Cluster]: describe_quorum::DescribeQuorumRequest;
     UpdateFeatures needs [Alter on Cluster]: update_features::UpdateFeaturesRequest { timeout: timeout_ms, };
-    DescribeCluster needs [Describe on Cluster]: describe_cluster::DescribeClusterRequest;
+    DescribeCluster needs [nothing]: describe_cluster::DescribeClusterRequest;
     DescribeProducers needs [Read on Topic]: describe_producers::DescribeProducersRequest;
     UnregisterBroker needs [Alter on Cluster]: unregister_broker::UnregisterBrokerRequest;
     ConsumerGroupHeartbeat needs [Read on Group]: consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;

@@ -1,5 +1,6 @@
 //! What is asked of a group whose members speak the consumer protocol (KIP-848), and what it answers.
 
+use crate::security::authorizer::TopicViewer;
 use crate::shard::group_question::Name;
 use control_api::ids::TopicId;
 use std::collections::BTreeSet;
@@ -24,6 +25,8 @@ pub struct Beat {
     pub regex: Option<String>,
     /// As in Kafka, errors about the group and the member come before this one.
     pub is_regex_invalid: bool,
+    /// Limits which topics its pattern matches; `None` without an authorizer.
+    pub viewer: Option<TopicViewer>,
     pub assignor: Option<String>,
     pub owned: Option<Partitions>,
 }

@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use dataplane::connection::frame::{Frame, FrameError, FrameMemory, FrameReader};
+use dataplane::connection::stream::Stream;
 use dataplane::io::{Gather, GatherPart, Io};
 use dataplane::limits::FRAME_BYTES_MAX;
 use futures::future::join_all;
@@ -53,7 +54,7 @@ fuzz_target!(|input: Input| {
         for (parts, habits) in connections {
             let (client, socket) = connect(&io, &clients, &listener, address).await;
             let stream: Rc<[u8]> = stream_of(&parts).into();
-            let reader = FrameReader::new(io.clone(), socket, memory.clone());
+            let reader = FrameReader::new(io.clone(), Stream::plain(socket), memory.clone());
             running.push(async {
                 let sending = send(&clients, client, stream.clone());
                 futures::join!(sending, check(&io, &memory, reader, stream, habits));
@@ -167,7 +168,7 @@ async fn check(
     loop {
         let expected = next_frame(&mut rest);
         let read = reader.next().await.map_err(|error| match error {
-            FrameError::BadLength(_) => End::BadLength,
+            FrameError::BadLength(_) | FrameError::UnexpectedTls => End::BadLength,
             FrameError::Truncated => End::InsideFrame,
             other => panic!("nothing else can happen to a stream: {other}"),
         });

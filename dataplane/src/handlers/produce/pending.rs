@@ -230,6 +230,7 @@ impl<I: Io> PendingProduce<I> {
         message: &mut Gather,
         may_acknowledge: bool,
     ) -> Result<(), EncodeError> {
+        message.charges.extend(self.charge.take());
         let mut outcomes: SmallVec<[PartitionProduceResponse<'static>; 1]> = self
             .partitions
             .iter()
@@ -275,7 +276,6 @@ impl<I: Io> PendingProduce<I> {
             node_endpoints: Array::from(&node_endpoints),
             ..Default::default()
         };
-        message.charges.extend(self.charge.take());
         respond::append(message, self.to, [], |writer, version| {
             response.encode(writer, version)
         })
