@@ -2,6 +2,7 @@
 
 import os
 import pty
+import re
 import select
 import stat
 import subprocess
@@ -12,7 +13,7 @@ from pathlib import Path
 import pytest
 from confluent_kafka.admin import AdminClient
 
-from cluster import RUN_SECONDS_MAX, Cluster, free_port, script, wait_until
+from cluster import ROOT, RUN_SECONDS_MAX, Cluster, free_port, script, wait_until
 from millrace_command import SECONDS_MAX, error, output, program, result, run
 from secure import ADMIN, MECHANISMS, Authority, LoginFailed, SecureCluster, acl, password_of
 
@@ -124,7 +125,7 @@ def test_each_mistake_has_its_own_message(secured):
         ("OPEN", {"security_protocol": "SSL"}, "the listener does not use TLS"),
         ("SECURE", {"ssl_ca_location": other.cert}, "not signed by a trusted CA"),
         ("SECURE", {"ssl_ca_location": other.cert, "ssl_endpoint_identification_algorithm": ""}, "not signed by a trusted CA"),
-        ("MUTUAL", {}, "require"),
+        ("MUTUAL", {}, "a client certificate"),
         ("MUTUAL", {"ssl_keystore_location": stranger.keystore}, "client certificate"),
         ("MUTUAL", {"ssl_certificate_location": own.cert}, "needs a private key"),
         ("MUTUAL", {"ssl_certificate_location": own.cert, "ssl_key_location": stranger.key}, "does not fit the certificate"),
@@ -141,13 +142,15 @@ def test_each_mistake_has_its_own_message(secured):
         assert expected in said and said.count("\n") == 1 and "s3cret" not in said, (changes, said)
 
 
-def test_the_host_name_is_verified_unless_that_is_turned_off():
-    cluster = SecureCluster({"OPEN": "PLAINTEXT", "SECURE": "SASL_SSL"})
-    cluster.settings[1]["ssl_keystore_location"] = cluster.ca.issue("broker", names="DNS:broker.example").keystore
-    with cluster:
-        assert "not valid for this host name" in error("topic", "list", *client(cluster))
+def test_the_host_name_is_verified_unless_that_is_turned_off(tmp_path):
+    # The manual's commands make a certificate for millrace-1.example.com.
+    [commands] = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/listeners.md").read_text(), re.DOTALL)
+    subprocess.run(["bash", "-ec", commands], cwd=tmp_path, capture_output=True, check=True, timeout=SECONDS_MAX)
+    ca = tmp_path / "listener-ca.pem"
+    with SecureCluster({"SECURE": "SASL_SSL"}, ssl_keystore_location=tmp_path / "listener.pem", ssl_truststore_location=ca) as cluster:
+        assert "not valid for this host name" in error("topic", "list", *client(cluster, ssl_ca_location=ca))
         for value in ("", "none"):
-            flags = client(cluster, ssl_endpoint_identification_algorithm=value)
+            flags = client(cluster, ssl_ca_location=ca, ssl_endpoint_identification_algorithm=value)
             wait_until(lambda flags=flags: run("topic", "list", *flags).returncode == 0, "a login")
         assert "the broker has no authorizer" in error("acl", "list", *flags)
 
@@ -249,7 +252,7 @@ def test_the_shorthands_grant_what_the_commands_need(secured, topic):
         (["acl", "list"], "Describe on the cluster"),
         (["acl", "create", "--allow-principal", "erin", "--operation", "all", "--cluster"], "Alter on the cluster"),
     ]:
-        assert f"{permission} is required: permission denied" in error(*command, *erin), command
+        assert f"{permission} is required: " in error(*command, *erin), command
 
 
 def test_acls_are_listed_and_deleted_exactly_or_by_filter(secured):

@@ -17,6 +17,7 @@ from cluster import ROOT, wait_until
 from metrics_reference import families, samples
 from release_cluster import ReleaseCluster, current_programs
 from release_data import commit, finish, produce, set_default
+from secure import Client, Closed, SecureCluster
 
 REFERENCE = ROOT / "docs/reference/metrics.md"
 RULES = ROOT / "deploy/prometheus"
@@ -112,13 +113,29 @@ def test_a_page_is_compressed_for_scrapers_that_accept_gzip(cluster, kind):
         urllib.request.urlopen(f"{url}?offsets=both", timeout=30)
 
 
+def page_of_a_secured_broker():
+    """Most security metrics have no series before their first event."""
+    with SecureCluster({"CLIENT": "SASL_SSL"}, authorizer=True) as secured:
+        with secured.connect(user="alice", mechanism="OAUTHBEARER") as denied:
+            denied.call("DescribeLogDirs", 4, topics=None)
+            # Within the tolerated clock skew, so the login succeeds and its session is over at once.
+            denied.login("OAUTHBEARER", "", secured.signer.token("alice", seconds=-1))
+            with pytest.raises(Closed):
+                denied.call("DescribeLogDirs", 4, topics=None)
+        with Client(secured.port) as plaintext, pytest.raises(Closed):
+            plaintext.call("ApiVersions", 0)
+        wait_until(lambda: secured.metric("millrace_tls_handshake_failures_total"), "a failed handshake")
+        return secured.http("broker", 1, "/metrics")
+
+
 def test_the_reference_is_current(cluster):
     wait_for_sums(cluster, FROM_CONTROLLER, SUMS)
     brokers, controllers = pages(cluster, kind="broker"), pages(cluster, FROM_CONTROLLER, "controller")
     # Connection failures have no series before the first one.
     cluster.stop("broker", 2, signal.SIGKILL)
     wait_until(lambda: "millrace_replication_connection_failures_total" in cluster.http("broker", 1, "/metrics"), "a failure", every=0.2)
-    text = metrics_reference.render(families(brokers + pages(cluster, kind="broker")), families(controllers))
+    brokers += [*pages(cluster, kind="broker"), page_of_a_secured_broker()]
+    text = metrics_reference.render(families(brokers), families(controllers))
     if os.environ.get("MILLRACE_WRITE_DOCS") == "1":
         REFERENCE.write_text(text)
     assert REFERENCE.read_text() == text, "run this file with MILLRACE_WRITE_DOCS=1"
