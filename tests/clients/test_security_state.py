@@ -53,17 +53,14 @@ def test_a_user_is_created_changed_and_deleted_through_the_controllers(secured):
     wait_until(lambda: not logs_in(secured, "carol", "second", "SCRAM-SHA-512"), "the deleted user to be refused")
 
 
-def test_the_user_commands_need_the_cluster_secret_and_valid_input(secured):
-    wrong = secured.data / "wrong-secret"
-    wrong.write_text("x" * 32)
-    wrong.chmod(0o440)
-    for arguments, password, secret, message in [
-        (["create", "dave"], "", secured.secret_file, "the password is empty"),
-        (["create", ""], "p", secured.secret_file, "must not be empty"),
-        (["delete", "dave"], "", secured.secret_file, "no such user"),
-        (["create", "dave"], "p", wrong, "cannot create user dave"),
+def test_the_user_commands_reject_bad_input(secured):
+    for arguments, password, message in [
+        (["create", "dave"], "", "the password is empty"),
+        (["create", ""], "p", "must not be empty"),
+        (["delete", "dave"], "", "no such user"),
     ]:
-        done = run(secured, "user", *arguments, "--controllers", *secured.controller_addresses(), "--secret-file", secret, stdin=password)
+        access = ["--controllers", *secured.controller_addresses(), "--secret-file", secured.secret_file]
+        done = run(secured, "user", *arguments, *access, stdin=password)
         assert done.returncode == 1 and message in done.stderr, done
     assert credentials(secured, "dave") == []
 

@@ -88,6 +88,7 @@ fn unsupported(name: &str, server: Server) -> Option<&'static str> {
     let setting = kafka_settings().iter().find(|it| it.key.name == name)?;
     Some(match setting.change {
         Change::Constant | Change::Controller => "remove it; Millrace chooses this value itself",
+        Change::Flag { .. } => "remove it; it is a setting of brokers",
         Change::Refused => "remove it; Millrace does not support it",
         Change::Fixed | Change::Kept | Change::Hidden => "remove it; Millrace has no equivalent",
     })

@@ -19,6 +19,8 @@ pub enum Change {
     Controller,
     /// Kafka takes it while it runs, and it would mean something.
     Refused,
+    /// Set when the broker starts, by the flag of that name. `read_only` is what Kafka reports for it.
+    Flag { read_only: bool },
     /// Accepted, and nothing comes of it.
     Kept,
     /// A throttle rate, shown only where it is set.
@@ -72,6 +74,8 @@ fn setting(line: &'static str) -> Option<KafkaSetting> {
         "constant" => Change::Constant,
         "controller" => Change::Controller,
         "refused" => Change::Refused,
+        "flag" => Change::Flag { read_only: true },
+        "flag-dynamic-in-kafka" => Change::Flag { read_only: false },
         "kept" => Change::Kept,
         "hidden" => Change::Hidden,
         _ => return None,
@@ -79,6 +83,7 @@ fn setting(line: &'static str) -> Option<KafkaSetting> {
     let documentation = match change {
         Change::Constant => "Built into Millrace.",
         Change::Controller => "Configured on the controllers.",
+        Change::Flag { .. } => "Set when the broker starts, with the flag of the same name.",
         Change::Refused => "Not supported by Millrace.",
         Change::Fixed | Change::Kept => "Has no effect in Millrace.",
         Change::Hidden => "",

@@ -263,7 +263,7 @@ pub static PROCESS_KEYS: [ConfigKey; 8] = [
     string("advertised.listeners", "", &[], None)
         .of_several()
         .shown_unset()
-        .documented("The address at which clients reach the broker (--advertise)."),
+        .documented("The addresses at which clients reach the broker (--advertised-listeners or --advertise)."),
     int("broker.id", "-1", 0, None).documented("The same as node.id."),
     string("broker.rack", "", &[], None)
         .shown_unset()
@@ -271,7 +271,7 @@ pub static PROCESS_KEYS: [ConfigKey; 8] = [
     CONNECTIONS_MAX_IDLE_MS,
     string("listeners", "PLAINTEXT://:9092", &[], None)
         .of_several()
-        .documented("The address on which the broker listens (--listen)."),
+        .documented("The addresses on which the broker listens (--listeners or --listen)."),
     string("log.dirs", "", &[], None)
         .of_several()
         .shown_unset()

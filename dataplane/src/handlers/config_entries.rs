@@ -8,10 +8,10 @@ use control_api::image::MetadataImage;
 use control_api::kafka_settings::{Change, kafka_settings};
 use control_api::topic_config::{
     BROKER_KEYS, LOG_SCRUB_BYTES_PER_SECOND, PROCESS_KEYS, TOPIC_KEYS, broker_key,
-    counts_for_one_broker,
+    counts_for_one_broker, listener_key,
 };
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The numbers that DescribeConfigs uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub(super) enum ConfigSource {
 /// A value that is set for a key, or for the key behind it, and by whom.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ConfigSynonym<'a> {
-    pub(super) name: &'static str,
+    pub(super) name: &'a str,
     pub(super) value: Cow<'a, str>,
     pub(super) source: ConfigSource,
 }
@@ -45,7 +45,14 @@ pub(super) struct ConfigEntry<'a> {
     otherwise: Option<&'static str>,
 }
 
-impl ConfigEntry<'_> {
+impl<'a> ConfigEntry<'a> {
+    /// The key's name, with its prefix if it was set for one listener.
+    pub(super) fn name(&self) -> &'a str {
+        let first = self.synonyms.first().map(|synonym| synonym.name);
+        let prefixed = first.filter(|name| listener_key(name).is_some());
+        prefixed.unwrap_or(self.key.name)
+    }
+
     /// The value in force, and where it comes from.
     pub(super) fn in_force(&self) -> (Option<&str>, ConfigSource) {
         match self.synonyms.first() {
@@ -137,7 +144,10 @@ pub(super) fn of_broker<'a>(
             },
             read_only: matches!(
                 change,
-                Change::Fixed | Change::Constant | Change::Controller
+                Change::Fixed
+                    | Change::Constant
+                    | Change::Controller
+                    | Change::Flag { read_only: true }
             ),
             otherwise: None,
         };
@@ -151,6 +161,7 @@ pub(super) fn of_broker<'a>(
         *change != Change::Hidden || !entry.synonyms.is_empty()
     };
     let entries = entries.filter(shown).map(|(entry, _)| entry);
+    let entries = entries.chain(of_listeners(image, Some(broker)));
     entries.chain(of_process(image, broker, process)).collect()
 }
 
@@ -234,6 +245,39 @@ pub(super) fn of_all_brokers(image: &MetadataImage) -> Vec<ConfigEntry<'_>> {
         synonyms: of_brokers(image, None, key).collect(),
         read_only: false,
         otherwise: None,
+    });
+    let entries = entries.filter(|entry| !entry.synonyms.is_empty());
+    entries.chain(of_listeners(image, None)).collect()
+}
+
+/// The connection limits that are set for single listeners.
+fn of_listeners(image: &MetadataImage, broker: Option<BrokerId>) -> Vec<ConfigEntry<'_>> {
+    let own = broker.and_then(|broker| image.broker_configs.get(&Some(broker)));
+    let layers = [
+        (own, ConfigSource::DynamicBroker),
+        (
+            image.broker_configs.get(&None),
+            ConfigSource::DynamicDefaultBroker,
+        ),
+    ];
+    let names = layers.iter().filter_map(|layer| layer.0);
+    let names: BTreeSet<&String> = names.flat_map(BTreeMap::keys).collect();
+    let entries = names.into_iter().filter_map(|name| {
+        let key = listener_key(name)?;
+        let synonyms = layers.into_iter().filter_map(|(configs, source)| {
+            let value = key.read(configs?.get(name)?).ok()?.into();
+            Some(ConfigSynonym {
+                name,
+                value,
+                source,
+            })
+        });
+        Some(ConfigEntry {
+            key,
+            synonyms: synonyms.collect(),
+            read_only: false,
+            otherwise: None,
+        })
     });
     entries.filter(|entry| !entry.synonyms.is_empty()).collect()
 }

@@ -155,9 +155,9 @@ fn describe<'a>(
         && !keys.is_empty()
     {
         // A request may name very many keys, so each is looked at once.
-        let known: HashSet<&str> = entries.iter().map(|entry| entry.key.name).collect();
+        let known: HashSet<&str> = entries.iter().map(ConfigEntry::name).collect();
         let wanted: HashSet<&str> = keys.iter().filter(|name| known.contains(name)).collect();
-        entries.retain(|entry| wanted.contains(entry.key.name));
+        entries.retain(|entry| wanted.contains(entry.name()));
     }
     Ok(entries)
 }
@@ -178,7 +178,7 @@ fn entry_answer<'a>(
 ) -> DescribeConfigsResourceResult<'a> {
     let (value, source) = entry.in_force();
     DescribeConfigsResourceResult {
-        name: entry.key.name,
+        name: entry.name(),
         value,
         read_only: entry.read_only,
         config_source: source as i8,
