@@ -124,6 +124,7 @@ impl World {
         FrameReader::new(self.io.clone(), stream.clone(), self.memory.clone())
     }
 
+    /// Sends in the background. A stream takes one send at a time, and the peer may have the bytes before the send has ended.
     fn send(&self, stream: &Stream<SimIo>, bytes: Vec<u8>) {
         let (io, stream) = (self.io.clone(), stream.clone());
         (self.io).spawn(async move { drop(stream.send(&io, Gather::of(bytes)).await) });
@@ -285,6 +286,7 @@ fn key_updates_and_tiny_records_do_not_disturb_either_direction() {
             world.send(&server, frame(6));
             while client.receive().await.0 < 10 * (round + 1) {}
         }
+        world.pass(100).await;
         server.close(&world.io).await;
         while !client.receive().await.1 {}
     });
@@ -310,6 +312,7 @@ fn a_cancelled_read_loses_nothing_or_ends_the_stream() {
                 true => expect_frame(&mut reader, bytes).await,
                 false => assert!(matches!(reader.next().await, Err(FrameError::Io(_)))),
             }
+            world.pass(100).await;
         }
     });
 }

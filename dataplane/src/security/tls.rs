@@ -14,7 +14,7 @@ pub use error::TlsError;
 pub use reload::reload_in_background;
 pub use settings::{ClientAuth, TlsSettings};
 
-use super::Principal;
+use super::principal::Principal;
 use anyhow::anyhow;
 use mapping::MappingRules;
 use reload::Reloadable;

@@ -1,9 +1,10 @@
 //! Reads a keystore and a truststore, and checks that the certificate is valid now and belongs to the key.
 
-use super::{TlsSettings, provider};
+use super::settings::TlsSettings;
 use anyhow::{Context, Error, anyhow, bail};
 use control_api::tls::pem::{self, Stamp};
 use rustls::RootCertStore;
+use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::sign::CertifiedKey;
 use std::path::{Path, PathBuf};
@@ -76,7 +77,7 @@ impl StoreFiles {
     fn identity(&self, chain: Vec<CertificateDer<'static>>) -> anyhow::Result<CertifiedKey> {
         let (keystore, key_file) = (self.keystore.display(), self.key.display());
         let key = pem::private_key(&self.key).map_err(Error::msg)?;
-        let Ok(key) = provider().key_provider.load_private_key(key) else {
+        let Ok(key) = default_provider().key_provider.load_private_key(key) else {
             bail!(
                 "the key in {key_file} is not supported: use RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519"
             );
