@@ -54,6 +54,8 @@ pub struct Rules {
     pub quota_bytes_max: usize,
     /// How many patterns and entries the filters of one DeleteAcls may be compared with.
     pub acl_visits_max: usize,
+    /// How many ACLs one DeleteAcls may match, as in Kafka. Heartbeats wait while a command is applied.
+    pub acl_deletions_max: usize,
 }
 
 const OF_LEVEL_1: Rules = Rules {
@@ -85,6 +87,7 @@ const OF_LEVEL_1: Rules = Rules {
     user_bytes_max: 0,
     quota_bytes_max: 0,
     acl_visits_max: 0,
+    acl_deletions_max: 0,
 };
 
 /// Partitions have replicas from here on.
@@ -129,7 +132,8 @@ const OF_LEVEL_9: Rules = Rules {
     acl_bytes_max: 28 << 20,
     user_bytes_max: 12 << 20,
     quota_bytes_max: 4 << 20,
-    acl_visits_max: 4_000_000,
+    acl_visits_max: 2_000_000,
+    acl_deletions_max: 10_000,
     ..OF_LEVEL_8
 };
 
@@ -195,6 +199,7 @@ mod tests {
             user_bytes_max: 0,
             quota_bytes_max: 0,
             acl_visits_max: 0,
+            acl_deletions_max: 0,
         };
         assert_eq!(*Rules::of(Level(1)), rules);
         assert_eq!(*Rules::of(Level(2)), rules);
@@ -239,7 +244,8 @@ mod tests {
             acl_bytes_max: 28 << 20,
             user_bytes_max: 12 << 20,
             quota_bytes_max: 4 << 20,
-            acl_visits_max: 4_000_000,
+            acl_visits_max: 2_000_000,
+            acl_deletions_max: 10_000,
             ..rules
         };
         assert_eq!(*Rules::of(Level(9)), rules);

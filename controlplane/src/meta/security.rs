@@ -71,6 +71,8 @@ pub(super) fn delete_acls(
     let mut budget = SearchBudget {
         visits: change.rules.acl_visits_max,
         bytes: change.rules.acl_bytes_max,
+        matches: 0,
+        matches_max: change.rules.acl_deletions_max,
     };
     let find = |filter: &AclFilter| budget.find(&change.image.security, filter);
     let results: Vec<_> = filters.iter().map(find).collect();
@@ -92,10 +94,12 @@ pub(super) fn delete_acls(
     results
 }
 
-/// Bounds the time and the response of one command. Any single filter fits.
+/// Bounds the time and the response of one command. `visits` and `bytes` are what is left, and suffice for any single filter.
 struct SearchBudget {
     visits: usize,
     bytes: usize,
+    matches: usize,
+    matches_max: usize,
 }
 
 impl SearchBudget {
@@ -104,13 +108,6 @@ impl SearchBudget {
         security: &SecurityImage,
         filter: &AclFilter,
     ) -> Result<Vec<Acl>, ControlError> {
-        let spend = |left: &mut usize, amount: usize| {
-            let rest = left.checked_sub(amount);
-            *left = rest.unwrap_or(0);
-            let text =
-                "the filters of this request cover too many ACLs; send fewer filters at a time";
-            rest.ok_or_else(|| ControlError::LimitReached(text.to_owned()))
-        };
         let mut found = Vec::new();
         for (pattern, entries) in security.candidates(filter) {
             spend(&mut self.visits, 1)?;
@@ -120,14 +117,32 @@ impl SearchBudget {
             for entry in filter.candidate_entries(entries) {
                 spend(&mut self.visits, 1)?;
                 if filter.matches_entry(entry) {
-                    spend(&mut self.bytes, acl_bytes(pattern, entry))?;
-                    let (pattern, entry) = (pattern.clone(), entry.clone());
-                    found.push(Acl { pattern, entry });
+                    found.push((pattern, entry));
+                }
+                if self.matches + found.len() > self.matches_max {
+                    return Err(ControlError::LimitReached(format!(
+                        "Cannot remove more than {} acls in a single delete operation.",
+                        self.matches_max
+                    )));
                 }
             }
         }
-        Ok(found)
+        let bytes = found.iter().map(|it| acl_bytes(it.0, it.1));
+        spend(&mut self.bytes, bytes.sum())?;
+        self.matches += found.len();
+        let acls = found.into_iter().map(|(pattern, entry)| Acl {
+            pattern: pattern.clone(),
+            entry: entry.clone(),
+        });
+        Ok(acls.collect())
     }
+}
+
+fn spend(left: &mut usize, amount: usize) -> Result<(), ControlError> {
+    let text = "the filters of this request cover too many ACLs; send fewer filters at a time";
+    let rest = left.checked_sub(amount);
+    *left = rest.ok_or_else(|| ControlError::LimitReached(text.to_owned()))?;
+    Ok(())
 }
 
 pub(super) fn alter_user(change: &mut Change, wanted: &UserChange) -> Result<(), ControlError> {

@@ -3,6 +3,7 @@
 use super::super::super::rollback::{RESTORE_INDEX_STEP, RETRY_PAUSE_MS};
 use super::*;
 use control_api::image::CoordinatorRecord;
+use control_api::security::scram::{ScramCredential, ScramMechanism};
 
 const INDEX: u64 = 20;
 
@@ -213,6 +214,21 @@ fn a_halted_broker_registers_again_once_the_controllers_have_caught_up() {
         link.beaten(index);
         assert!(link.may_append() && link.machine.publication().complete);
     }
+}
+
+#[test]
+fn a_halted_broker_does_not_take_a_user_from_outdated_controllers() {
+    let mechanism = ScramMechanism::Sha256;
+    let credential = ScramCredential::from_salted_password(mechanism, vec![1], 4096, b"x");
+    let user = MetadataEvent::UserChanged {
+        name: "deleted".into(),
+        credentials: [(mechanism, credential)].into(),
+    };
+    let mut link = Link::reconnected();
+    link.tell(replacement());
+    link.reconnect();
+    link.tell(snapshot(after(&[user], 500)));
+    link.assert_halted();
 }
 
 #[test]

@@ -340,7 +340,7 @@ mod tests {
         }
     }
 
-    fn chain(entry: &ConfigEntry<'_>) -> Vec<(&'static str, String, ConfigSource)> {
+    fn chain<'a>(entry: &ConfigEntry<'a>) -> Vec<(&'a str, String, ConfigSource)> {
         let synonyms = entry.synonyms.iter();
         synonyms
             .map(|synonym| (synonym.name, synonym.value.to_string(), synonym.source))

@@ -10,7 +10,7 @@ use control_api::frame::FRAME_BYTES_MAX;
 use control_api::ids::{BrokerId, Position};
 use control_api::image::MetadataEvent;
 use control_api::level::Level;
-use control_api::message::{ControlError, MetadataUpdate, Response};
+use control_api::message::{ControlError, Response};
 use control_api::security::acl::{Acl, AclFilter, PatternFilter, ResourceType};
 use control_api::security::scram::{ScramMechanism, UserChange};
 
@@ -155,7 +155,7 @@ fn endpoints_belong_to_one_process_of_a_broker() {
 }
 
 #[test]
-fn a_hundred_thousand_acls_fit_and_one_filter_deletes_them() {
+fn a_hundred_thousand_acls_fit_and_are_deleted_ten_thousand_at_a_time() {
     let mut state = Cluster::at(Level::SECURITY).state;
     let user = "CN=service,OU=payments,O=Example Corporation,L=Amsterdam,C=NL";
     // Half of them have a pattern each, and the others share one.
@@ -174,24 +174,22 @@ fn a_hundred_thousand_acls_fit_and_one_filter_deletes_them() {
     );
     assert!(codec::encode_at(Level::SECURITY, &events[0]).len() < 1_000);
 
-    // Exact filters are lookups, so their number does not count against the comparisons.
-    let exact = (0..1_000).map(|number| AclFilter {
+    // Exact filters are lookups, so the comparisons suffice for them.
+    let exact = (0..=10_000).map(|number| AclFilter {
         resource_type: Some(ResourceType::Topic),
         name: Some("shared".into()),
         pattern: PatternFilter::Any,
         ..of_user(&format!("{user}-{number}"))
     });
-    let (response, _) = apply(&mut state, &MetaCommand::DeleteAcls(exact.collect()));
+    let filters = [AclFilter::default()].into_iter().chain(exact);
+    let (response, _) = apply(&mut state, &MetaCommand::DeleteAcls(filters.collect()));
     let results = deleted(response);
-    assert!(results.iter().all(|it| it.as_ref().unwrap().len() == 1));
-
-    let everything = MetaCommand::DeleteAcls(vec![AclFilter::default()]);
-    let (response, events) = apply(&mut state, &everything);
-    let at = state.image().position();
-    let delta = codec::encode_at(Level::SECURITY, &MetadataUpdate::Delta { at, events });
-    assert!(delta.len() < FRAME_BYTES_MAX);
-    assert_eq!(deleted(response)[0].as_ref().unwrap().len(), 99_001);
-    assert_eq!(state.security_bytes.acls, 0);
+    let [everything, exact @ .., one_too_many] = &results[..] else {
+        panic!("a result for each filter")
+    };
+    assert!(is_limit(everything) && is_limit(one_too_many));
+    assert!(exact.iter().all(|it| it.as_ref().unwrap().len() == 1));
+    assert_eq!(state.image().security.summary().acl_count, 90_001);
     assert_eq!(state.digest(), state.image().digest());
 }
 
