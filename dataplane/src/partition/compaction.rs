@@ -105,12 +105,9 @@ impl<I: Io> Partition<I> {
         Ok(true)
     }
 
-    /// As a follower that is about to keep its records below `to`: whether it has to copy those again too. A compacted log lacks values
+    /// As a follower that is about to keep its records below `to`: whether it has to copy those again too. Cleaned batches lack values
     /// that later records superseded, and after an unclean election the leader may have the values instead of those records.
     pub fn must_copy_again(&self, to: Offset) -> Permission {
-        if self.holds_committed_from(to) && (self.is_compacted() || self.log.was_cleaned()) {
-            return Permission::Granted;
-        }
         let kept = to.min(self.log_end());
         let copied_in = self.log.copy_depending_on(kept);
         if self.log_start() >= kept || copied_in.is_none_or(|epoch| epoch >= self.epoch()) {
