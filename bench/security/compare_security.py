@@ -30,7 +30,6 @@ BULK = {"connections": CONNECTIONS, "record_bytes": 10_000, "buffered_records": 
 ONE_RECORD_PER_REQUEST = {"connections": 8, "record_bytes": 100, "buffered_records": 1}
 STEADY = {"partitions": 1, "rate": 1000, "record_bytes": 1000}
 QUOTA_SHARDS = 2
-COLD_SECONDS = 10
 COLUMNS = {
     "throughput": {
         "Produce MB/s": "produce_megabytes_per_second",
@@ -167,12 +166,11 @@ class Benchmark:
         """Runs every code path that is measured later, so that the JVM has compiled it."""
         progress(f"warming up Kafka for at least {self.options.warm_up_seconds} s")
         deadline = time.monotonic() + self.options.warm_up_seconds
-        with kafka.topic():
-            # A cold JVM may take longer for its first logins than a short load lasts.
-            kafka.load("produce", **BULK, seconds=COLD_SECONDS)
         while True:
             for name in names:
-                self.measure(name, kafka)
+                # The JVM uses the processor's AES-GCM instructions only from its last tier of compilation.
+                for _ in range(3 if name == "throughput" else 1):
+                    self.measure(name, kafka)
             if time.monotonic() > deadline:
                 return
 

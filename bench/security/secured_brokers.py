@@ -23,10 +23,12 @@ USER, TOPIC = "bench", "secured"
 PARTITIONS = 8
 ACLS_PER_REQUEST = 2000
 LITERAL, PREFIXED = 3, 4
-CLIENT_SECONDS_MAX = 120
+CLIENT_SECONDS_MAX = 180
+# Kafka would choose AES-256, which costs more than the cipher that Millrace prefers.
 KAFKA_SETTINGS = """listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller},SASL_SSL://127.0.0.1:{secured}
 advertised.listeners=PLAINTEXT://127.0.0.1:{port},SASL_SSL://127.0.0.1:{secured}
 listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_SSL:SASL_SSL
+ssl.cipher.suites=TLS_AES_128_GCM_SHA256
 ssl.keystore.type=PEM
 ssl.keystore.location={keystore}
 sasl.enabled.mechanisms=SCRAM-SHA-256
@@ -98,9 +100,9 @@ class Broker:
         environment = os.environ | {"PASSWORD": password_of(USER)}
         seconds_max = CLIENT_SECONDS_MAX + float(str(flags["seconds"]))
         done = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=seconds_max, check=False)
-        report: Report = json.loads(done.stdout or "{}")
-        if not report.get("count"):
-            raise RuntimeError(f"the client failed to {mode}: {done.stderr.strip() or 'nothing was completed in time'}")
+        if done.returncode:
+            raise RuntimeError(f"the client failed to {mode}:\n{done.stderr[-2000:]}")
+        report: Report = json.loads(done.stdout)
         return report
 
 

@@ -15,7 +15,7 @@ def bench(*arguments):
 
 
 def test_a_small_run_reports_throughput_and_the_cipher(tmp_path):
-    done = bench("--only", "throughput", "--server", "millrace-cached", "--rounds", 1, "--seconds", 3, "--out", tmp_path)
+    done = bench("--only", "throughput", "--server", "millrace-cached", "--rounds", 1, "--seconds", 1, "--out", tmp_path)
     assert done.returncode == 0, done.stderr
     assert "| throughput | millrace-cached | " in done.stdout and "TLS 1.3, TLS_" in done.stdout
     (run,) = json.loads((tmp_path / "security.json").read_text())["throughput"]["millrace-cached"]

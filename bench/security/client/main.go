@@ -59,6 +59,19 @@ func (m *meter) reset() {
 	m.count, m.bytes, m.latencies = 0, 0, nil
 }
 
+// A cold or overloaded server may complete nothing within a short load. The load is then extended.
+func (m *meter) awaitProgress() {
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+		m.Lock()
+		count := m.count
+		m.Unlock()
+		if count > 0 {
+			return
+		}
+	}
+	log.Fatal("nothing was completed in a minute")
+}
+
 func check(err error) {
 	if err != nil {
 		log.Fatal(err)
@@ -130,13 +143,17 @@ func main() {
 		}
 	}
 
-	time.Sleep(duration(*leadIn))
-	m.reset()
+	if *leadIn > 0 {
+		m.awaitProgress()
+		time.Sleep(duration(*leadIn))
+		m.reset()
+	}
 	began, serverBefore, clientBefore := time.Now(), serverCPUSeconds(), cpuSeconds(os.Getpid())
 	select {
 	case <-time.After(duration(*seconds)):
 	case <-drained:
 	}
+	m.awaitProgress()
 	m.Lock()
 	report := map[string]any{
 		"seconds":            time.Since(began).Seconds(),

@@ -14,7 +14,8 @@ import (
 
 func newClient(config *tls.Config, options ...kgo.Opt) *kgo.Client {
 	login := scram.Auth{User: *user, Pass: os.Getenv("PASSWORD")}.AsSha256Mechanism()
-	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(*address), kgo.DialTLSConfig(config), kgo.SASL(login))...)
+	warnings := kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelWarn, nil))
+	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(*address), kgo.DialTLSConfig(config), kgo.SASL(login), warnings)...)
 	check(err)
 	return client
 }
