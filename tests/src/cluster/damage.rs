@@ -265,10 +265,13 @@ fn has_intact_copy(
 ) -> bool {
     let own = StoredLog::read(cluster, broker, place);
     let own_start = stored::replica(cluster, broker, place).map_or(0, |it| it.log_start().0);
-    let replicas = cluster.partition(place).map(|record| record.replicas);
+    let is_compacted = work.records.may_be_compacted(place);
+    // A log that was compacted in favour of records that an unclean election gave up is no copy of the leader's.
+    let needs_isr = is_compacted && work.records.counts_from(place) > 0;
+    let record = cluster.partition(place);
+    let replicas = record.map(|it| if needs_isr { it.in_sync } else { it.replicas });
     let others = replicas.into_iter().flatten().filter(|id| *id != broker);
     let mut logs = others.filter_map(|other| intact_log(cluster, other, place, end));
-    let is_compacted = work.records.may_be_compacted(place);
     logs.any(|(start, log)| own.agrees_with(&log, start.max(own_start)..end, is_compacted))
 }
 

@@ -115,10 +115,15 @@ async fn rebuild<I: Io>(job: &Job<I>, segment: &Rc<Segment<I>>) -> Result<(), Cl
     output.inputs.push(Rc::clone(segment));
     let written = output.finish().await?;
     job.prepare_swaps(segment.next.get()).await?;
-    // The leader may have cleaned less.
     let log = &job.log;
-    log.store_cleaner_state(|state| state.cleaned = state.cleaned.min(first_copied))
-        .await?;
+    let (end, epoch) = (log.log_end(), log.latest_epoch().unwrap_or_default());
+    // The leader may have cleaned less, or more.
+    log.store_cleaner_state(|state| {
+        state.cleaned = state.cleaned.min(first_copied);
+        state.copied_end = state.copied_end.max(end);
+        state.copied_epoch = state.copied_epoch.max(epoch);
+    })
+    .await?;
     job.swap(written).await
 }
 
