@@ -116,7 +116,7 @@ def measure_handshakes(broker: Broker, options: argparse.Namespace) -> Run:
     timing = {"lead_in_seconds": LEAD_IN_SECONDS, "seconds": options.seconds}
     alone = broker.load("produce", **STEADY, **timing)
     with ThreadPoolExecutor(1) as other:
-        pending = other.submit(broker.load, "log-in", idle_priority=True, rate=options.logins_per_second, **timing)
+        pending = other.submit(broker.load, "log-in", rate=options.logins_per_second, **timing)
         busy, logins = broker.load("produce", **STEADY, **timing), pending.result()
     run = {"alone_p99_ms": alone["p99_ms"], "busy_p99_ms": busy["p99_ms"], "ratio": busy["p99_ms"] / alone["p99_ms"]}
     return run | {"logins_per_second": logins["count"] / logins["seconds"], "reports": {"alone": alone, "busy": busy, "logins": logins}}
@@ -170,7 +170,7 @@ class Benchmark:
             for name in names:
                 # The JVM uses the processor's AES-GCM instructions only from its last tier of compilation.
                 for _ in range(3 if name == "throughput" else 1):
-                    self.measure(name, kafka)
+                    progress(f"warm-up: {table_row(name, 'kafka', [self.measure(name, kafka)])}")
             if time.monotonic() > deadline:
                 return
 

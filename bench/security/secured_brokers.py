@@ -91,11 +91,11 @@ class Broker:
             wait_until(lambda: not admin.call("InitProducerId", 4, transactional_id=None)["error_code"], "a producer id")
         yield
 
-    def load(self, mode: str, idle_priority: bool = False, **flags: object) -> Report:
-        """Runs the client once. `flags` are those of client/main.go."""
+    def load(self, mode: str, **flags: object) -> Report:
+        """Runs the client once. `flags` are those of client/main.go. The client that logs in runs at idle priority."""
         flags = {"partitions": PARTITIONS, **flags, "mode": mode, "address": f"127.0.0.1:{self.secured_port}", "ca": self.setup.ca.cert}
         flags |= {"user": USER, "topic": TOPIC, "pids": ",".join(map(str, self.pids))}
-        command = ["chrt", "--idle", "0"] if idle_priority else []
+        command = ["chrt", "--idle", "0"] if mode == "log-in" else []
         command += [str(self.setup.client_program), *(f"-{name.replace('_', '-')}={value}" for name, value in flags.items())]
         environment = os.environ | {"PASSWORD": password_of(USER)}
         seconds_max = CLIENT_SECONDS_MAX + float(str(flags["seconds"]))
