@@ -26,7 +26,7 @@ use values::{
 };
 
 mod replica_health;
-pub(crate) mod security;
+mod security;
 mod values;
 
 fn directory() -> PathBuf {

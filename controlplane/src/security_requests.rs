@@ -231,7 +231,7 @@ fn log_changes<T, D: Display>(
 mod tests {
     use super::*;
     use crate::command::proposed;
-    use crate::golden_tests::security::{acl, quota_change, user_change};
+    use crate::testing::security::{acl, quota_change, user_change};
     use control_api::security::NAME_BYTES_MAX;
 
     fn check_split<T: Item>(item: T, count: usize) {

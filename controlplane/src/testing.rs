@@ -1,5 +1,7 @@
 //! A directory of its own for a unit test, removed at its end.
 
+pub(crate) mod security;
+
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -2,32 +2,15 @@
 
 use super::values::{BROKER, image_with_groups, registered};
 use crate::command::MetaCommand;
+use crate::testing::security::{acl, credential, endpoints, quota_change, user_change};
 use control_api::image::{MetadataEvent, MetadataImage};
 use control_api::level::Level;
 use control_api::message::{ControlError, Request, Response};
-use control_api::security::Endpoint;
 use control_api::security::acl::{
-    Acl, AclEntry, AclFilter, Operation, PatternFilter, PatternType, Permission, ResourcePattern,
-    ResourceType,
+    Acl, AclFilter, Operation, PatternFilter, PatternType, Permission, ResourceType,
 };
-use control_api::security::quota::{EntityName, QuotaChange, QuotaEntity, QuotaKey, QuotaValue};
-use control_api::security::scram::{ScramCredential, ScramMechanism, UserChange};
-
-pub(crate) fn acl(topic: &str, user: &str) -> Acl {
-    Acl {
-        pattern: ResourcePattern {
-            resource_type: ResourceType::Topic,
-            pattern_type: PatternType::Literal,
-            name: topic.into(),
-        },
-        entry: AclEntry {
-            principal: format!("User:{user}"),
-            host: "*".into(),
-            operation: Operation::Read,
-            permission: Permission::Allow,
-        },
-    }
-}
+use control_api::security::quota::{EntityName, QuotaChange, QuotaEntity, QuotaKey};
+use control_api::security::scram::{ScramMechanism, UserChange};
 
 /// Every variant of every enum occurs.
 fn acls() -> Vec<Acl> {
@@ -60,36 +43,12 @@ fn filters() -> Vec<AclFilter> {
     vec![all_fields, matching, AclFilter::default()]
 }
 
-fn credential(mechanism: ScramMechanism) -> ScramCredential {
-    ScramCredential::from_salted_password(mechanism, vec![5; 32], 8192, b"salted")
-}
-
-pub(crate) fn user_change(name: &str) -> UserChange {
-    let credentials = ScramMechanism::VALUES.map(|it| (it, Some(credential(it))));
-    UserChange {
-        name: name.into(),
-        credentials: credentials.into(),
-    }
-}
-
 fn user_changes() -> Vec<UserChange> {
     let deletion = UserChange {
         name: "bob".into(),
         credentials: vec![(ScramMechanism::Sha512, None)],
     };
     vec![user_change("alice"), deletion]
-}
-
-pub(crate) fn quota_change(user: &str) -> QuotaChange {
-    let keys = QuotaKey::VALUES[..4].iter();
-    QuotaChange {
-        entity: QuotaEntity {
-            user: Some(EntityName::Named(user.into())),
-            client_id: Some(EntityName::Default),
-            ip: None,
-        },
-        values: (keys.map(|key| (*key, Some(QuotaValue::new(1024.0))))).collect(),
-    }
 }
 
 fn quota_changes() -> Vec<QuotaChange> {
@@ -101,15 +60,6 @@ fn quota_changes() -> Vec<QuotaChange> {
         values: vec![(QuotaKey::ConnectionCreationRate, None)],
     };
     vec![quota_change("alice"), deletion]
-}
-
-pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let endpoints = [("SASL_SSL", 9093), ("INTERNAL", 9094)].map(|(listener, port)| Endpoint {
-        listener: listener.into(),
-        host: "broker-4.example".into(),
-        port,
-    });
-    endpoints.into()
 }
 
 pub(super) fn requests() -> Vec<Request> {
@@ -174,7 +124,7 @@ pub(super) fn events() -> Vec<MetadataEvent> {
     ]
 }
 
-pub(crate) fn image() -> MetadataImage {
+pub(super) fn image() -> MetadataImage {
     let mut image = image_with_groups();
     image.feature_level = Level::SECURITY;
     image.apply(image.position(), &events());

@@ -115,6 +115,7 @@ fn raise_partition(partition: &mut PartitionRecord, level: Level) -> Option<()> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::security::{acl, endpoints};
     use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicId};
     use control_api::image::{CoordinatorRecord, TopicRecord};
 
@@ -192,8 +193,11 @@ mod tests {
     }
 
     #[test]
-    fn acls_users_and_quotas_are_restored_and_endpoints_are_not() {
-        let mut image = crate::golden_tests::security::image();
+    fn the_security_state_is_restored_but_endpoints_are_not() {
+        let mut image = image(9, 3);
+        let acl = acl("orders", "alice");
+        image.security.acls.insert(acl.pattern, [acl.entry].into());
+        image.security.endpoints.insert(BrokerId(1), endpoints());
         let restored = with_margins(&image).unwrap();
         image.security.endpoints.clear();
         assert_eq!(restored.security, image.security);

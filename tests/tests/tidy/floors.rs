@@ -51,6 +51,7 @@ const FLOORS: [Floors; 2] = [
             "deaths",
             "requests",
             "replica_reports",
+            "security_requests",
             "settings",
             "raft_timers",
             "supervise",

@@ -2,9 +2,9 @@
 
 use super::{Cluster, registration};
 use crate::command::{MetaCommand, RegisteredBroker};
-use crate::golden_tests::security::{acl, endpoints, quota_change, user_change};
 use crate::meta::MetaState;
 use crate::rules::Rules;
+use crate::testing::security::{acl, endpoints, quota_change, user_change};
 use control_api::codec;
 use control_api::frame::FRAME_BYTES_MAX;
 use control_api::ids::{BrokerId, Position};
@@ -206,8 +206,8 @@ fn the_limits_keep_the_image_and_every_response_within_a_frame() {
         let results = done(apply(&mut state, &command).0);
         assert!(results[0].is_ok() && is_limit(&results[999]));
     }
-    let limits = RULES.acl_bytes_max + RULES.user_bytes_max + RULES.quota_bytes_max;
-    assert!(codec::encode_at(Level::SECURITY, state.image()).len() <= limits);
+    let bytes_max = RULES.acl_bytes_max + RULES.user_bytes_max + RULES.quota_bytes_max;
+    assert!(codec::encode_at(Level::SECURITY, state.image()).len() <= bytes_max);
 
     let filters = MetaCommand::DeleteAcls(vec![AclFilter::default(); 3]);
     let (response, _) = apply(&mut state, &filters);
