@@ -94,7 +94,4 @@ def test_offsets_of_no_group_are_refused_as_a_whole(cluster, topic, group, error
     create_topic(cluster.bootstrap, topic)
     refused = wire.i16(NON_EXISTENT[error]) + wire.i32(0) + wire.array()
     assert offset_delete(cluster, group, topic, 0) == refused
-    # With nothing left to delete, the group is not looked for.
-    answer = offset_delete(cluster, group, "no-such-topic", 0)
-    unknown = wire.i32(0) + wire.i16(NON_EXISTENT["UNKNOWN_TOPIC_OR_PARTITION"])
-    assert answer == wire.i16(0) + wire.i32(0) + wire.array(wire.string("no-such-topic") + wire.array(unknown))
+    assert offset_delete(cluster, group, "no-such-topic", 0) == refused

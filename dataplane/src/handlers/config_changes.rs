@@ -73,7 +73,12 @@ pub(super) async fn alter<I: Io>(
             // Kafka checks the broker id before the permission.
             config_resources::broker(name, shard.broker)?;
         }
-        config_resources::authorize(access, Operation::AlterConfigs, kind, name)?;
+        let allowed = config_resources::authorize(access, Operation::AlterConfigs, kind, name);
+        allowed.map_err(|denial| match kind {
+            // Kafka gives no message here.
+            config_resources::BROKER => Refusal::without_words(denial.code),
+            _ => denial,
+        })?;
         let resource = config_resources::resource(&image, shard.broker, kind, name);
         if resource.is_err() && kind == config_resources::TOPIC {
             check_unknown(name, &operations)?;

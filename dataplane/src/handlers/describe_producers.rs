@@ -1,6 +1,7 @@
 //! DescribeProducers: which idempotent producers the leader of a partition remembers, and how far they have come (KIP-664).
 
 use super::admin;
+use super::new_topics::is_topic_name;
 use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::partition::ActiveProducer;
@@ -18,6 +19,13 @@ use wire::messages::describe_producers::{
 };
 use wire::{Array, ErrorCode};
 
+/// A partition, its producers, and the message of an error that concerns its whole topic.
+type Described = (
+    i32,
+    Result<Vec<ProducerState>, ErrorCode>,
+    Option<&'static str>,
+);
+
 /// The versions that are served.
 pub(crate) const VERSIONS: Versions = 0..=0;
 
@@ -31,18 +39,27 @@ pub(crate) async fn handle<I: Io>(
     let mut described = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
         pace.step().await;
-        let is_allowed = context.access.allows(topic.name);
         let stale = Staleness::of(shard);
         let route = shard.partitions.topic_named(topic.name);
+        let refusal = if !is_topic_name(topic.name) {
+            Some((ErrorCode::InvalidTopicException, "Topic name is invalid."))
+        } else if !context.access.allows(topic.name) {
+            Some(admin::denial(ResourceType::Topic))
+        } else if route.is_none() && stale.check_leader().is_ok() {
+            let message = "This server does not host this topic-partition.";
+            Some((ErrorCode::UnknownTopicOrPartition, message))
+        } else {
+            None
+        };
+        let (error, message) = refusal.unzip();
         let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
         for partition in topic.partition_indexes {
-            let producers = match stale.check_leader() {
-                _ if !is_allowed => Err(ErrorCode::TopicAuthorizationFailed),
+            let producers = match error.map_or(stale.check_leader(), Err) {
                 Ok(()) => producers(shard, route.as_deref(), partition).await,
                 Err(error) => Err(error),
             };
             pace.steps(1 + producers.as_ref().map_or(0, Vec::len)).await;
-            partitions.push((partition, producers.map(|all| states(&all))));
+            partitions.push((partition, producers.map(|all| states(&all)), message));
         }
         described.push((topic.name, partitions));
     }
@@ -100,14 +117,13 @@ fn states(producers: &[ActiveProducer]) -> Vec<ProducerState> {
 }
 
 fn partition_response(
-    (partition_index, states): &(i32, Result<Vec<ProducerState>, ErrorCode>),
+    (partition_index, states, error_message): &Described,
 ) -> PartitionResponse<'_> {
     let error = states.as_ref().err().copied().unwrap_or(ErrorCode::None);
-    let (denied, message) = admin::denial(ResourceType::Topic);
     PartitionResponse {
         partition_index: *partition_index,
         error_code: error as i16,
-        error_message: (error == denied).then_some(message),
+        error_message: *error_message,
         active_producers: states.as_ref().map_or(Array::default(), Array::from),
     }
 }

@@ -74,7 +74,7 @@ pub(crate) async fn handle<I: Io>(
     };
     let readable = nearer::readable(shard, context, request);
     let outcomes = match is_of_a_replica(request) {
-        true => refused(&targets, authorization::replica_error(&context.access)),
+        true => refuse_replica(shard, &context.access, &targets).await,
         false => fetch(shard, &context.access, request, &targets, &readable).await,
     };
     encode(
@@ -93,9 +93,25 @@ fn is_of_a_replica(request: &FetchRequest<'_>) -> bool {
     request.replica_id >= 0 || request.replica_state.replica_id >= 0
 }
 
-fn refused(targets: &[FetchTarget], error: ErrorCode) -> Vec<ReadOutcome> {
-    let outcomes = targets.iter().map(|_| ReadOutcome::refused(error));
-    outcomes.collect()
+/// Leaders push to their followers, so even an authorized replica is not served.
+async fn refuse_replica<I: Io>(
+    shard: &Shard<I>,
+    access: &Access<'_>,
+    targets: &[FetchTarget],
+) -> Vec<ReadOutcome> {
+    let is_allowed = authorization::may_replicate(access);
+    let mut outcomes = Vec::with_capacity(targets.len());
+    let mut pace = Pace::default();
+    for target in targets {
+        pace.step().await;
+        let error = match locate(shard, target, &Readable::Leader) {
+            _ if !is_allowed => ErrorCode::TopicAuthorizationFailed,
+            Err(error) if is_unknown(error) => Staleness::of(shard).of_partition(error),
+            Ok(_) | Err(_) => ErrorCode::NotLeaderOrFollower,
+        };
+        outcomes.push(ReadOutcome::refused(error));
+    }
+    outcomes
 }
 
 async fn session_request(
@@ -370,6 +386,7 @@ async fn encode<I: Io>(
     let mut records: Vec<Slice> = Vec::new();
     let mut partitions = Vec::with_capacity(targets.len());
     let mut topics: Vec<(&FetchTopicName, usize)> = Vec::new();
+    let mut unread: Vec<(&FetchTopicName, PartitionData<'static>)> = Vec::new();
     let mut pace = Pace::default();
     let image = shard.image();
     let mut hints = LeaderHints::new(&image, shard.broker, &context.peer.listener.name);
@@ -385,11 +402,16 @@ async fn encode<I: Io>(
         if to.version >= LEADER_HINT_VERSION && is_led_by_another(&outcome) {
             partition.current_leader = current_leader(&mut hints, target);
         }
-        partitions.push(partition);
-        match topics.last_mut() {
-            Some((topic, count)) if *topic == &target.topic => *count += 1,
-            _ => topics.push((&target.topic, 1)),
+        match is_unknown_or_denied(outcome.error) {
+            true => unread.push((&target.topic, partition)),
+            false => add(&mut topics, &mut partitions, &target.topic, partition),
         }
+    }
+    // Kafka lists these last, starting with unknown ids. They have no records, so the order of `records` holds.
+    unread.sort_by_key(|(_, partition)| partition.error_code != ErrorCode::UnknownTopicId as i16);
+    for (topic, partition) in unread {
+        pace.step().await;
+        add(&mut topics, &mut partitions, topic, partition);
     }
     let mut rest = &partitions[..];
     let mut responses: Vec<FetchableTopicResponse<'_>> = Vec::with_capacity(topics.len());
@@ -424,6 +446,21 @@ async fn encode<I: Io>(
         response.encode_in_turns(writer, version).await
     });
     Ok(appended.await?)
+}
+
+/// Adds a partition to the last topic of a response, or to a new one. Each topic has the count of its partitions.
+#[inline]
+fn add<'a>(
+    topics: &mut Vec<(&'a FetchTopicName, usize)>,
+    partitions: &mut Vec<PartitionData<'static>>,
+    topic: &'a FetchTopicName,
+    partition: PartitionData<'static>,
+) {
+    partitions.push(partition);
+    match topics.last_mut() {
+        Some((last, count)) if *last == topic => *count += 1,
+        _ => topics.push((topic, 1)),
+    }
 }
 
 /// The session that an answer belongs to.
@@ -489,6 +526,10 @@ fn is_unknown(error: ErrorCode) -> bool {
     )
 }
 
+fn is_unknown_or_denied(error: ErrorCode) -> bool {
+    is_unknown(error) || error == ErrorCode::TopicAuthorizationFailed
+}
+
 fn current_leader(hints: &mut LeaderHints<'_>, target: &FetchTarget) -> LeaderIdAndEpoch {
     // Versions that have hints name topics by id alone.
     let leader = match &target.topic {
@@ -525,8 +566,7 @@ fn partition_data(
         // As Kafka has it: a partition that is not there or is denied has none, with other errors it is null.
         aborted_transactions: match outcome.error {
             ErrorCode::None => isolation_level == 1,
-            ErrorCode::TopicAuthorizationFailed => true,
-            error => is_unknown(error),
+            error => is_unknown_or_denied(error),
         }
         .then(Array::default),
         records: Some(Records::external(outcome.bytes())),

@@ -42,11 +42,9 @@ pub(crate) async fn handle<I: Io>(
         topics.push(checked(&image, &topic, may_read));
     }
     topics.retain(|topic| !topic.partitions.is_empty());
-    let error = match !topics.is_empty() && topics.iter().all(|topic| topic.known.is_empty()) {
-        _ if may_delete.is_err() => may_delete,
-        // As in Kafka, the group is not looked for when nothing is left to delete.
-        true => stale.check_coordinator(),
-        false => delete(shard, request.group_id, &mut topics).await,
+    let error = match may_delete.and(stale.check_coordinator()) {
+        Ok(()) => delete(shard, request.group_id, &mut topics).await,
+        Err(error) => Err(error),
     };
     let named: Vec<OffsetDeleteResponseTopic<'_>> = topics
         .iter()

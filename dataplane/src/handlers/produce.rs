@@ -114,6 +114,15 @@ pub(crate) fn begin<'a, I: Io>(
     send(&mut pending.remote).map_err(Blocked::Calls)?;
     let begun = begin_batches(shard, frame, acks, walk, now, traffic, pending, &access);
     send(&mut pending.remote).map_err(Blocked::Calls)?;
+    // A transactional batch without an id is denied too. It is always refused, so only a request with a refusal needs the scan.
+    if access.has_authorizer()
+        && request.transactional_id.is_none()
+        && begun.is_ok()
+        && pending.has_refusal()
+        && has_transactional_batch(request)
+    {
+        pending.replace_refusals(ErrorCode::TransactionalIdAuthorizationFailed);
+    }
     begun
 }
 

@@ -33,14 +33,11 @@ pub(super) async fn refusals<I: Io>(
     refusals
 }
 
-/// The error for a fetch with a replica id. Leaders push to their followers, so even an authorized one is not served.
-pub(super) fn replica_error(access: &Access<'_>) -> ErrorCode {
-    match access.may(
+/// Whether the client may fetch with a replica id.
+pub(super) fn may_replicate(access: &Access<'_>) -> bool {
+    access.may(
         Operation::ClusterAction,
         ResourceType::Cluster,
         CLUSTER_NAME,
-    ) {
-        true => ErrorCode::NotLeaderOrFollower,
-        false => ErrorCode::TopicAuthorizationFailed,
-    }
+    )
 }

@@ -173,6 +173,19 @@ impl<I: Io> PendingProduce<I> {
         }
     }
 
+    /// Whether a batch was refused on this shard.
+    pub(super) fn has_refusal(&self) -> bool {
+        self.partitions.iter().any(|it| it.state.is_refused())
+    }
+
+    #[cold]
+    pub(super) fn replace_refusals(&mut self, error: ErrorCode) {
+        let partitions = self.partitions.iter_mut();
+        for partition in partitions.filter(|it| it.state.is_refused()) {
+            partition.state = PendingState::refused(error);
+        }
+    }
+
     /// What it and its answer may come to.
     pub(crate) fn bytes(&self) -> usize {
         let named = |topic: &PendingTopic<I>| match &topic.name {
@@ -193,8 +206,7 @@ impl<I: Io> PendingProduce<I> {
         if acks != 0 {
             return Ok(true);
         }
-        let failed = |partition: &PendingPartition<I>| matches!(&partition.state, PendingState::Here(AppendState::Done(outcome)) if outcome.error != ErrorCode::None);
-        if self.partitions.iter().any(failed) {
+        if self.has_refusal() {
             self.count_failures(self.partitions.iter().map(|it| match &it.state {
                 PendingState::Here(AppendState::Done(outcome)) => outcome.error as i16,
                 PendingState::Here(_) | PendingState::OnOtherShard(_) => 0,
@@ -336,6 +348,10 @@ fn is_elsewhere(partition: &PartitionProduceResponse<'_>) -> bool {
 impl<I: Io> PendingState<I> {
     pub(super) fn refused(error: ErrorCode) -> Self {
         PendingState::Here(AppendState::Done(ProduceOutcome::refused(error)))
+    }
+
+    fn is_refused(&self) -> bool {
+        matches!(self, PendingState::Here(AppendState::Done(outcome)) if outcome.error != ErrorCode::None)
     }
 
     /// As far as this shard is concerned.

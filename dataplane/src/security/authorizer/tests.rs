@@ -1,3 +1,5 @@
+//! The rules of the authorizer, and its caches.
+
 use super::cache::{CACHE_BYTES_MAX, MISSES_WHEN_FULL_MAX};
 use super::*;
 use control_api::security::acl::{AclEntry, Permission, ResourcePattern};
