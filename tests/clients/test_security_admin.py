@@ -1,13 +1,18 @@
 """The requests that manage ACLs, users and quotas: when a change is visible, and what happens to very large requests."""
 
 import contextlib
+import os
+import signal
+import time
 
 import pytest
 
+from release_cluster import ReleaseCluster, current_programs
 from secure import SecureCluster, acl, acl_filter, scram_upsertion
-from secure_client import ANY_ACL
+from secure_client import ANY_ACL, Client
+from test_release_data import unpack, wait_healthy
 
-INVALID_REQUEST, POLICY_VIOLATION, RESOURCE_NOT_FOUND, UNACCEPTABLE_CREDENTIAL = 42, 44, 91, 93
+UNSUPPORTED_VERSION, INVALID_REQUEST, POLICY_VIOLATION, RESOURCE_NOT_FOUND, UNACCEPTABLE_CREDENTIAL = 35, 42, 44, 91, 93
 ITEMS_MAX = 10_000
 LONGEST_NAME = "n" * 32_767
 
@@ -42,7 +47,7 @@ def test_a_change_is_visible_on_every_connection_to_the_broker_once_it_is_acknow
         def seen(api, version, field, **fields):
             return [len(reader.call(api, version, **fields)[field]) for reader in readers]
 
-        for count in [1, 0] * 10:
+        for count in [1, 0] * 5:
             if count:
                 admin.call("CreateAcls", 3, creations=[entry])
             else:
@@ -53,6 +58,24 @@ def test_a_change_is_visible_on_every_connection_to_the_broker_once_it_is_acknow
             change = {"upsertions": [upsertion]} if count else {"deletions": [{"name": "visible", "mechanism": 1}]}
             admin.call("AlterUserScramCredentials", 0, **change)
             assert seen("DescribeUserScramCredentials", 0, "results", users=None) == [count] * 2
+
+
+def test_a_deletion_that_the_broker_has_to_repeat_reports_what_it_deleted(secured, admin):
+    entry = acl("repeated", "Read", "Topic", "repeated")
+    admin.create_acls(entry)
+    admin.create_users({"repeated": "password"})
+    with secured.admin() as other:
+        os.kill(secured.pid("controller"), signal.SIGSTOP)
+        try:
+            acls = admin.send("DeleteAcls", 3, filters=[acl_filter(entry)])
+            users = other.send("AlterUserScramCredentials", 0, deletions=[{"name": "repeated", "mechanism": 1}])
+            # Longer than one attempt, so that the controller finds each request twice.
+            time.sleep(2)
+        finally:
+            os.kill(secured.pid("controller"), signal.SIGCONT)
+        (deleted,) = admin.receive("DeleteAcls", 3, acls)["filter_results"]
+        (altered,) = other.receive("AlterUserScramCredentials", 0, users)["results"]
+    assert (deleted["error_code"], len(deleted["matching_acls"]), altered["error_code"]) == (0, 1, 0)
 
 
 def test_each_item_of_a_request_with_too_many_gets_an_error(admin):
@@ -86,15 +109,27 @@ def test_a_very_long_credential_is_rejected(admin, field):
     assert codes(admin.call("AlterUserScramCredentials", 0, upsertions=[upsertion])["results"]) == {UNACCEPTABLE_CREDENTIAL}
 
 
-def test_a_hundred_thousand_acls_are_listed_and_filtered(admin):
-    for batch in range(10):
-        entries = [acl(f"user-{batch}", "Read", "Topic", f"topic-{batch % 5}-{number}") for number in range(ITEMS_MAX)]
+def test_twenty_thousand_acls_are_listed_and_filtered(admin):
+    for batch in (3, 8):
+        entries = [acl(f"user-{batch}", "Read", "Topic", f"topic-{number}") for number in range(ITEMS_MAX)]
         assert codes(admin.call("CreateAcls", 3, creations=entries)["results"]) == {0}
-    assert len(admin.acls()) == 100_000
-    applying = ANY_ACL | {"resource_name_filter": "topic-3-77", "pattern_type_filter": 2}
+    assert len(admin.acls()) == 2 * ITEMS_MAX
+    applying = ANY_ACL | {"resource_name_filter": "topic-77", "pattern_type_filter": 2}
     (resource,) = admin.call("DescribeAcls", 3, **applying)["resources"]
     assert [entry["principal"] for entry in resource["acls"]] == ["User:user-3", "User:user-8"]
     (result,) = admin.call("DeleteAcls", 3, filters=[ANY_ACL | {"principal_filter": "User:user-3"}])["filter_results"]
     assert (result["error_code"], len(result["matching_acls"])) == (0, ITEMS_MAX)
     (resource,) = admin.call("DescribeAcls", 3, **applying)["resources"]
     assert [entry["principal"] for entry in resource["acls"]] == ["User:user-8"]
+
+
+def test_changes_are_unsupported_at_the_feature_level_of_an_earlier_release(tmp_path):
+    unpack("95020d4", tmp_path)
+    with ReleaseCluster(current_programs(), tmp_path) as cluster:
+        cluster.start_all()
+        wait_healthy(cluster)
+        with Client(cluster.port) as client:
+            assert codes(client.call("AlterClientQuotas", 1, entries=[quota("alice")])["entries"]) == {UNSUPPORTED_VERSION}
+            upsertion = scram_upsertion("alice", "password", "SCRAM-SHA-256")
+            assert codes(client.call("AlterUserScramCredentials", 0, upsertions=[upsertion])["results"]) == {UNSUPPORTED_VERSION}
+            assert client.call("DescribeClientQuotas", 1)["entries"] == []

@@ -98,7 +98,21 @@ async fn alter<I: Io>(
         planned.push(plan(&image.security, name, alteration));
         pace.steps(DERIVATION_STEPS).await;
     }
-    security_admin::commit(shard, planned, Request::AlterUsers).await
+    let mut results = security_admin::submit(shard, &planned, Request::AlterUsers).await?;
+    // The controller client repeats a slow request, and the second attempt misses what the first one deleted.
+    for (change, result) in planned.iter().zip(&mut results) {
+        let is_missing = matches!(result, Err(it) if it.code == ErrorCode::ResourceNotFound);
+        if is_missing
+            && change
+                .as_ref()
+                .is_ok_and(|it| !it.is_visible(&image.security))
+        {
+            *result = Ok(());
+        }
+        pace.step().await;
+    }
+    security_admin::wait_for_changes(shard, planned, &results).await;
+    Ok(results)
 }
 
 /// As in Kafka, a request may alter a user only once, whatever the mechanisms, and an error in the first alteration takes precedence.
@@ -142,9 +156,9 @@ fn derive(
     mechanism: ScramMechanism,
     upsertion: &ScramCredentialUpsertion<'_>,
 ) -> Result<ScramCredential, Refusal> {
-    if upsertion.salted_password.len() > SALTED_PASSWORD_BYTES_MAX {
+    if !(1..=SALTED_PASSWORD_BYTES_MAX).contains(&upsertion.salted_password.len()) {
         return Err(unacceptable(format!(
-            "The salted password is longer than {SALTED_PASSWORD_BYTES_MAX} bytes"
+            "The salted password must have 1 to {SALTED_PASSWORD_BYTES_MAX} bytes"
         )));
     }
     Ok(ScramCredential::from_salted_password(

@@ -12,6 +12,7 @@ use crate::task::pace::Pace;
 use control_api::message::{ControlError, Request, Response};
 use control_api::security::SecurityImage;
 use control_api::security::acl::{Acl, AclFilter};
+use control_api::security::size::acl_bytes;
 use wire::Array;
 use wire::messages::delete_acls::{
     DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
@@ -19,6 +20,10 @@ use wire::messages::delete_acls::{
 
 /// The versions that are served.
 pub(crate) const VERSIONS: Versions = 1..=3;
+
+/// Bounds the time and memory of one request's searches in this broker's metadata. A comparison counts as `COMPARISON_BYTES`.
+const SEARCH_BYTES_MAX: usize = 32 << 20;
+const COMPARISON_BYTES: usize = 8;
 
 pub(crate) async fn handle<I: Io>(
     shard: &Shard<I>,
@@ -78,12 +83,52 @@ async fn delete<I: Io>(
         pace.step().await;
     }
     let filters = security_admin::valid_items(shard, &planned).await?;
+    let before = shard.image();
     let responses = ask_controllers(shard, filters).await?;
-    let results = admin::merge(security_admin::verdicts(&planned), responses);
+    let mut results = admin::merge(security_admin::verdicts(&planned), responses);
+    let mut budget = SEARCH_BYTES_MAX;
+    for (filter, result) in planned.iter().zip(&mut results) {
+        if let (Ok(filter), Ok(acls)) = (filter, result)
+            && acls.is_empty()
+        {
+            list_vanished(&before.security, filter, acls, &mut budget, &mut pace).await;
+        }
+        pace.step().await;
+    }
     let is_gone = |acl: &Acl, image: &SecurityImage| !image.has_acl(acl);
     security_admin::wait_until_visible(shard, results.iter().flatten().flatten(), is_gone).await;
     pace.let_go(planned, 1).await;
     Ok(results)
+}
+
+/// Lists what a filter matched in this broker's metadata before the request, when the controllers found nothing.
+///
+/// The controller client repeats a slow request, and the second attempt misses what the first one deleted. The client must still learn
+/// that these ACLs are gone, and only after this broker has stopped enforcing them. `None` means that the budget is spent.
+async fn list_vanished(
+    before: &SecurityImage,
+    filter: &AclFilter,
+    acls: &mut Vec<Acl>,
+    budget: &mut usize,
+    pace: &mut Pace,
+) -> Option<()> {
+    for (pattern, entries) in before.candidates(filter) {
+        *budget = budget.checked_sub(COMPARISON_BYTES)?;
+        pace.step().await;
+        if !filter.matches_pattern(pattern) {
+            continue;
+        }
+        for entry in filter.candidate_entries(entries) {
+            *budget = budget.checked_sub(COMPARISON_BYTES)?;
+            pace.step().await;
+            if filter.matches_entry(entry) {
+                *budget = budget.checked_sub(acl_bytes(pattern, entry))?;
+                let (pattern, entry) = (pattern.clone(), entry.clone());
+                acls.push(Acl { pattern, entry });
+            }
+        }
+    }
+    Some(())
 }
 
 async fn ask_controllers<I: Io>(

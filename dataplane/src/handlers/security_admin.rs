@@ -75,12 +75,21 @@ pub(super) async fn commit<I: Io, T: Change>(
     request: impl FnOnce(Vec<T>) -> Request,
 ) -> Results<()> {
     let results = submit(shard, &planned, request).await?;
-    let changes = planned.iter().zip(&results);
+    wait_for_changes(shard, planned, &results).await;
+    Ok(results)
+}
+
+/// Waits until every shard has the planned changes whose result is a success.
+pub(super) async fn wait_for_changes<I: Io, T: Change>(
+    shard: &Shard<I>,
+    planned: Vec<Result<T, Refusal>>,
+    results: &[Result<(), Refusal>],
+) {
+    let changes = planned.iter().zip(results);
     let made =
         changes.filter_map(|(change, result)| change.as_ref().ok().filter(|_| result.is_ok()));
     wait_until_visible(shard, made, T::is_visible).await;
     Pace::default().let_go(planned, 1).await;
-    Ok(results)
 }
 
 /// Sends the valid items to the controllers, and returns a result for every planned item.
