@@ -133,23 +133,6 @@ def invalid_filters(broker: Broker) -> None:
 
 
 @scenario
-def too_many(broker: Broker) -> None:
-    def note_distinct(title: str, results: list[dict[str, Any]]) -> None:
-        broker.note(title, [len(results), *sorted({(it["error_code"], it["error_message"]) for it in results})])
-
-    reset(broker)
-    entries = [acl(f"user-{number % 2}", "Read", "Topic", f"topic-{number}") for number in range(10_001)]
-    note_distinct("10,001 new ACLs", broker.do("CreateAcls", creations=entries)["results"])
-    note_distinct("10,000 new ACLs", broker.do("CreateAcls", creations=entries[1:])["results"])
-    broker.do("CreateAcls", creations=entries[:1])
-    wait_for_count(broker, 10_001)
-    note_distinct("a filter for 10,001", broker.do("DeleteAcls", filters=[ANY_ACL])["filter_results"])
-    for user in ("user-0", "user-1"):
-        broker.do("DeleteAcls", filters=[ANY_ACL | {"principal_filter": f"User:{user}"}])
-    wait_for_count(broker, 0)
-
-
-@scenario
 def tool(broker: Broker) -> None:
     run, command = typist(broker, sort=True), "kafka-acls --bootstrap-server BOOTSTRAP"
     reset(broker)

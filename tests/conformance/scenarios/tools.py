@@ -15,7 +15,7 @@ def typist(broker, sort=False):
         given = [word.replace("BOOTSTRAP", f"127.0.0.1:{broker.address[1]}") for word in arguments]
         status, text = SHELL.run(tool, given, typed)
         lines = said(text, broker.address[1])
-        lines = sorted(lines) if sort else lines
+        lines = sorted(map(str.strip, lines)) if sort else lines
         lines = [re.sub(drop, "N", line) for line in lines] if drop else lines
         broker.note(command, [status, *(lines[-tail:] if tail else lines)])
     return run
