@@ -17,7 +17,7 @@ use control_api::security::quota::QuotaKey;
 
 use crate::io::Instant;
 use crate::metrics::quotas::{QuotaMetrics, ThrottleMetrics};
-use crate::security::Principal;
+use crate::security::principal::Principal;
 use buckets::{BucketKey, BucketTable, DEBT_NANOS_MAX, SECOND_NANOS, cost_nanos};
 use precedence::QuotaMap;
 

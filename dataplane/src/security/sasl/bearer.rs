@@ -1,6 +1,7 @@
 //! The messages of OAUTHBEARER (RFC 7628). Extensions (KIP-342) are accepted and ignored.
 
-use super::{Failure, gs2};
+use super::failure::Failure;
+use super::gs2;
 
 /// The challenge for a rejected token. The client acknowledges it, and only then does the login fail.
 pub const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;

@@ -1,6 +1,6 @@
 //! Finds a user's SCRAM credential, or makes a decoy so that a login as an unknown user looks and costs the same as any other.
 
-use super::Failure;
+use super::failure::Failure;
 use control_api::map::Map;
 use control_api::secret::Secret;
 use control_api::security::scram::{ITERATIONS_MIN, ScramCredential, ScramMechanism};

@@ -1,7 +1,7 @@
 //! Why a login failed: one text for the log, and Kafka's message for the client.
 
-use super::Mechanism;
-use crate::security::Principal;
+use super::mechanism::Mechanism;
+use crate::security::principal::Principal;
 
 /// `Display` is the reason for the log. It quotes nothing that the client sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

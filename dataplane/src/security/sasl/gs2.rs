@@ -1,6 +1,6 @@
 //! What the first messages of SCRAM and OAUTHBEARER share: the GS2 header and escaped names (RFC 5801, section 4).
 
-use super::Failure;
+use super::failure::Failure;
 
 /// The longest user name, in bytes. Names are kept with the connection and repeated in error messages.
 pub(super) const NAME_BYTES_MAX: usize = 4096;

@@ -2,7 +2,8 @@
 
 use super::jwks::{KeyStore, RefreshIntervals};
 use super::jwks_source::JwksSource;
-use super::{SaslSettings, gs2, jwt_crypto};
+use super::settings::SaslSettings;
+use super::{gs2, jwt_crypto};
 use anyhow::{Context, ensure};
 use control_api::parse;
 use jsonwebtoken::errors::ErrorKind;

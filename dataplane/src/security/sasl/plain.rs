@@ -1,7 +1,8 @@
 //! PLAIN (RFC 4616). The password is checked against the user's SCRAM credential, so no password is stored.
 
 use super::credentials::Credential;
-use super::{Failure, gs2};
+use super::failure::Failure;
+use super::gs2;
 use control_api::security::scram::ScramCredential;
 
 /// `[AUTHORIZATION_ID] NUL USER NUL PASSWORD`

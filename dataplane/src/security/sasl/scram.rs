@@ -9,7 +9,8 @@
 //! The server computes only a few HMACs, so this runs on a shard. As in Kafka, names and passwords are not normalized.
 
 use super::credentials::Credential;
-use super::{Failure, gs2};
+use super::failure::Failure;
+use super::gs2;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use control_api::security::scram::ScramMechanism;

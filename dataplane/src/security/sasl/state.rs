@@ -6,7 +6,9 @@
 //!                                    +--> failed: nothing more is admitted
 //! ```
 
-use super::{Failure, Mechanism, scram};
+use super::failure::Failure;
+use super::mechanism::Mechanism;
+use super::scram;
 use crate::io::Instant;
 use std::cell::Cell;
 use wire::ApiKey;
