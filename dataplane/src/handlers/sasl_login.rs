@@ -5,12 +5,13 @@ use crate::io::Io;
 use crate::metrics::sasl::LoginResult;
 use crate::request::errors::RequestError;
 use crate::security::Principal;
-use crate::security::sasl::bearer::{BearerMessage, INVALID_TOKEN};
+use crate::security::sasl::bearer::BearerMessage;
 use crate::security::sasl::credentials::{Credential, Users};
 use crate::security::sasl::plain::{self, PlainMessage};
 use crate::security::sasl::scram::{ClientFirst, Exchange};
 use crate::security::sasl::{
-    Failure, JwtValidator, MESSAGE_BYTES_MAX, Mechanism, SaslServer, Step, TokenError,
+    Failure, INVALID_TOKEN, JwtValidator, MESSAGE_BYTES_MAX, Mechanism, SaslServer, Step,
+    TokenError,
 };
 use crate::shard::Shard;
 use crate::task::log_limit::LogLimit;

@@ -3,9 +3,6 @@
 use super::failure::Failure;
 use super::gs2;
 
-/// The challenge for a rejected token. The client acknowledges it, and only then does the login fail.
-pub const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
-
 const SEPARATOR: char = '\x01';
 
 /// `n,[a=NAME],^Aauth=Bearer TOKEN^A[KEY=VALUE^A]...^A`

@@ -3,6 +3,9 @@
 use super::mechanism::Mechanism;
 use crate::security::principal::Principal;
 
+/// The challenge for a rejected token. The client acknowledges it, and only then does the login fail.
+pub const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
+
 /// `Display` is the reason for the log. It quotes nothing that the client sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
@@ -52,7 +55,7 @@ impl Failure {
             Failure::TokenAuthorizationId { requested, subject } => format!(
                 "Authentication failed: Client requested an authorization id ({requested}) that is different from the token's principal name ({subject})"
             ),
-            Failure::InvalidToken(_) => super::bearer::INVALID_TOKEN.to_owned(),
+            Failure::InvalidToken(_) => INVALID_TOKEN.to_owned(),
             Failure::MechanismChanged(previous) => format!(
                 "SASL mechanism '{name}' requested by client is not supported for re-authentication of mechanism '{}'",
                 previous.name()

@@ -17,7 +17,7 @@ pub mod scram;
 mod settings;
 mod state;
 
-pub use failure::Failure;
+pub use failure::{Failure, INVALID_TOKEN};
 pub(crate) use jwt::{JwtValidator, TokenError};
 pub use mechanism::Mechanism;
 pub use settings::SaslSettings;
