@@ -204,7 +204,7 @@ class Client:
             errors = [it["error_code"] for topic in listed for it in topic["partitions"]]
             return len(found) == partitions and all(it["leader_id"] >= 0 for it in found) and not any(errors)
 
-        wait_until(is_served, f"the leaders of {name}")
+        wait_until(is_served, f"the leaders of {name}", every=0.01)
         return created["topic_id"]
 
     def produce(self, topic: str, *values: bytes, partition: int = 0, acks: int = -1) -> Message:

@@ -64,7 +64,8 @@ def run_kafka_python(case: Case) -> int:
         count = exchange(
             case,
             lambda value: producer.send(case.name, value).get(SECONDS_MAX),
-            lambda: [record.value for records in consumer.poll(1000).values() for record in records],
+            # Version 3.0.12 loses the assignment of a rejoin that ends between two polls, so a poll must outlast the join.
+            lambda: [record.value for records in consumer.poll(SECONDS_MAX * 1000).values() for record in records],
         )
         consumer.commit()
     return count

@@ -92,9 +92,9 @@ def prepare(cluster):
     return cases
 
 
-def sessions_were_renewed(cluster, can_reauthenticate):
-    if not can_reauthenticate:
-        # The broker closes the connection, and the client logs in on a new one.
+def sessions_were_renewed(cluster, client_log):
+    if client_log.startswith(("librdkafka 1.", "librdkafka 2.0.", "librdkafka 2.1.")):
+        # These versions cannot re-authenticate. The broker closes the connection, and the client logs in on a new one.
         return cluster.metric("millrace_sasl_expired_sessions_total") >= 2 * len(MECHANISMS)
     return all(cluster.metric("millrace_sasl_reauthentications_total", mechanism=it, result="success") >= 2 for it in MECHANISMS)
 
@@ -118,12 +118,11 @@ def test_a_library_produces_and_consumes(secured, library, tmp_path):
     with given.open() as stdin, printed.open("w") as stdout, logged.open("w") as stderr:
         process = subprocess.Popen(command, stdin=stdin, stdout=stdout, stderr=stderr)
 
-    def can_stop():
-        # librdkafka re-authenticates from 2.2 on.
-        is_old = logged.read_text().startswith(("librdkafka 1.", "librdkafka 2.0.", "librdkafka 2.1."))
-        return process.poll() is not None or printed.read_text() or sessions_were_renewed(secured, not is_old)
-
     try:
+        # The first four cases print something only if they fail, until the file exists.
+        def can_stop():
+            return process.poll() is not None or printed.read_text() or sessions_were_renewed(secured, logged.read_text())
+
         wait_until(can_stop, "sessions to be renewed", SECONDS_MAX, every=0.25)
         (secured.data / "expired").touch()
         assert process.wait(SECONDS_MAX) == 0
@@ -140,4 +139,5 @@ def test_a_library_produces_and_consumes(secured, library, tmp_path):
             assert sum(batch["count"] for batch in records.read_batches(admin.fetch(case.name)["records"])) == count, case.name
             committed = admin.call("OffsetFetch", 7, group_id=case.name, topics=None)["topics"]
             assert [topic["partitions"][0]["committed_offset"] for topic in committed] == [count], case.name
+    assert sessions_were_renewed(secured, logged.read_text())
     assert secured.metric("millrace_sasl_reauthentications_total", result="failure") == 0

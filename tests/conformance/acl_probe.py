@@ -29,6 +29,7 @@ class Probe:
         self.user, self.version = connect(), 0
         self.numbers = itertools.count(1)
         self.topic_ids: dict[str, str] = {}
+        self.has_groups = False
         self.results: dict[str, Any] = {}
 
     def name(self, name: str) -> str:
@@ -58,18 +59,19 @@ class Probe:
         unknown = [Topic(self.name("own-missing"), UNKNOWN_ID), Topic(self.name("other-missing"), UNKNOWN_ID[:-1] + "c")]
         return [self.own, self.other, *unknown]
 
-    def group(self, name: str) -> str:
-        """Commits offsets of both topics, so that the group with this full name exists."""
+    def groups(self) -> list[str]:
+        """With and without ACLs, a group that has offsets of both topics and one that does not exist."""
+        if not self.has_groups:
+            self.restore_groups()
+        return [self.name(name) for name in ("own-group", "other-group", "own-missing", "other-missing")]
+
+    def restore_groups(self) -> None:
         partitions = [{"partition_index": 0, "committed_offset": 1}]
         topics = [{"name": topic.name, "partitions": partitions} for topic in (self.own, self.other)]
-        response = self.admin.call("OffsetCommit", 8, group_id=name, topics=topics)
-        assert not any(it["error_code"] for topic in response["topics"] for it in topic["partitions"]), response
-        return name
-
-    def groups(self) -> list[str]:
-        """With and without ACLs, a group that exists and one that does not."""
-        existing = [self.group(self.name(name)) for name in ("own-group", "other-group")]
-        return [*existing, self.name("own-missing"), self.name("other-missing")]
+        for name in "own-group", "other-group":
+            response = self.admin.call("OffsetCommit", 8, group_id=self.name(name), topics=topics)
+            assert not any(it["error_code"] for topic in response["topics"] for it in topic["partitions"]), response
+        self.has_groups = True
 
     def settle(self) -> None:
         """Returns when the broker knows all earlier changes of the metadata, because it knows a later one."""

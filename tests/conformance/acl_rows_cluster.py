@@ -122,7 +122,13 @@ def delete_acls(probe: Probe) -> None:
 
 @row("DescribeUserScramCredentials", "Describe Cluster")
 def describe_users(probe: Probe) -> None:
-    probe.ask(users=[{"name": USER}, {"name": "missing"}])
+    def view(response: Message) -> None:
+        # Kafka responds in the order of its hash tables.
+        response["results"].sort(key=lambda result: result["user"])
+        for result in response["results"]:
+            result["credential_infos"].sort(key=lambda info: info["mechanism"])
+
+    probe.ask("", view, users=[{"name": USER}, {"name": "missing"}])
 
 
 @row("AlterUserScramCredentials", "Alter Cluster")

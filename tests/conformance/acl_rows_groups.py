@@ -66,6 +66,7 @@ def offset_fetch(probe: Probe) -> None:
 @row("OffsetDelete", "Delete Group", "Read Topic")
 def offset_delete(probe: Probe) -> None:
     topics = [{"name": topic.name, "partitions": [{"partition_index": 0}]} for topic in probe.topics()]
+    probe.restore_groups()
     for group in probe.groups():
         probe.ask(group, group_id=group, topics=topics)
         probe.note(f"{group}, offsets afterwards", committed_offsets(probe, group))
@@ -123,6 +124,7 @@ def list_groups(probe: Probe) -> None:
 
 @row("DeleteGroups", "Delete Group")
 def delete_groups(probe: Probe) -> None:
+    probe.restore_groups()
     groups = probe.groups()
     probe.ask(groups_names=groups)
     probe.note("offsets afterwards", [len(committed_offsets(probe, group)) for group in groups])
