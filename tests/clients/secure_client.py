@@ -43,7 +43,7 @@ OPERATIONS = {
     "TwoPhaseCommit": 15,
 }
 CLUSTER_NAME = "kafka-cluster"
-ANY_ACL = {"resource_type_filter": 1, "resource_name_filter": None, "pattern_type_filter": 1}
+ANY_ACL: dict[str, Any] = {"resource_type_filter": 1, "resource_name_filter": None, "pattern_type_filter": 1}
 ANY_ACL |= {"principal_filter": None, "host_filter": None, "operation": 1, "permission_type": 1}
 
 

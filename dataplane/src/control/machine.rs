@@ -45,6 +45,7 @@ const HAND_OVER_MS: u64 = 500;
 
 /// What the machine is told.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "events are never queued")]
 pub enum Event {
     /// Time passes.
     Turn,
