@@ -11,9 +11,12 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, Args, Command, Id, Parser};
 use control_api::logging::LogFormat;
 use control_api::printable::Printable;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 use std::process::ExitCode;
+
+/// The flag for the settings of single listeners. Each of its values is a setting of its own.
+const LISTENER_CONFIG: &str = "listener-config";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Server {
@@ -67,6 +70,7 @@ impl Server {
             Server::Broker => 1,
             Server::Controller => 2,
         };
+        arguments.extend(merged_listener_config(&command, &arguments, &from_file));
         for FileSetting { flag, value, .. } in &from_file {
             arguments.insert(position, format!("--{flag}={value}").into());
         }
@@ -132,7 +136,8 @@ impl Server {
         let mut settings = Vec::new();
         for (arg, key, value) in file::read(path, self, command)? {
             let source = matches.value_source(arg.get_id().as_str());
-            if matches!(source, None | Some(ValueSource::DefaultValue)) {
+            let is_merged = arg.get_long() == Some(LISTENER_CONFIG);
+            if is_merged || matches!(source, None | Some(ValueSource::DefaultValue)) {
                 settings.push(FileSetting {
                     flag: arg.get_long().unwrap_or_default().to_owned(),
                     value,
@@ -142,6 +147,26 @@ impl Server {
         }
         Ok(settings)
     }
+}
+
+/// A last flag with the listener settings of the file, the variable and the flags, in that order. A later one replaces only the same key:
+/// a flag for one listener must not turn off the client certificates of another.
+fn merged_listener_config(
+    command: &Command,
+    arguments: &[OsString],
+    from_file: &[FileSetting],
+) -> Option<OsString> {
+    let mut flags = command.get_arguments();
+    let arg = flags.find(|arg| arg.get_long() == Some(LISTENER_CONFIG))?;
+    let matches = command.clone().try_get_matches_from(arguments).ok()?;
+    let in_file = from_file.iter().filter(|it| it.flag == LISTENER_CONFIG);
+    let mut lines: Vec<OsString> = in_file.map(|it| it.value.clone().into()).collect();
+    lines.extend(arg.get_env().and_then(std::env::var_os));
+    let given = matches.get_raw(arg.get_id().as_str());
+    lines.extend(given.into_iter().flatten().map(OsStr::to_owned));
+    let mut flag = OsString::from(format!("--{LISTENER_CONFIG}="));
+    flag.push(lines.join(OsStr::new("\n")));
+    (!lines.is_empty()).then_some(flag)
 }
 
 /// A clap error on one line, with its list of arguments and its tips, and without the usage text.

@@ -1,6 +1,6 @@
 //! Reads a server's TOML file. Each key is the name of a flag, with underscores, dashes or, as in Kafka, dots.
 
-use super::{Server, kafka_keys};
+use super::{LISTENER_CONFIG, Server, kafka_keys};
 use clap::{Arg, Command};
 use control_api::parse;
 use std::path::Path;
@@ -27,7 +27,7 @@ pub(super) fn read<'a>(
     let mut found = Vec::new();
     for (key, value) in dotted(table) {
         let of_listener = key.strip_prefix(LISTENER_PREFIX);
-        let flag = of_listener.map_or(key.as_str(), |_| "listener-config");
+        let flag = of_listener.map_or(key.as_str(), |_| LISTENER_CONFIG);
         let Some(arg) = setting(command, flag) else {
             return Err(format!("{shown}: {}", unknown(&key, server, command)));
         };
@@ -95,9 +95,8 @@ fn syntax(text: &str, error: &toml::de::Error, server: Server, command: &Command
     let line = text.lines().nth(index).unwrap_or_default();
     let key = line.split(['=', ':']).next().unwrap_or_default().trim();
     // The value is not shown: a line of server.properties may hold a password.
-    let advice = kafka_keys::advice(key, server).filter(|_| {
-        setting(command, key).is_none() && !key.starts_with(LISTENER_PREFIX)
-    });
+    let advice = kafka_keys::advice(key, server)
+        .filter(|_| setting(command, key).is_none() && !key.starts_with(LISTENER_PREFIX));
     let problem = advice.or_else(|| pasted(line)).unwrap_or_else(|| {
         format!(
             "invalid TOML: {}. Write each setting once, as `key = value`, with strings in quotes",
