@@ -115,6 +115,9 @@ pub const OVERFLOW_CONNECTIONS_MAX: usize = 16;
 /// Connections of one shard that are in a TLS handshake or a first login. A new one evicts the oldest.
 pub const LOGINS_MAX: usize = 1024;
 
+/// Listeners with TLS or SASL accept nothing while this many steps of handshakes and logins wait for a thread.
+pub const LOGIN_BACKLOG_MAX: usize = 64;
+
 /// How long a TLS handshake may take, and a first login, and the wait for current metadata.
 pub const LOGIN_MS_MAX: u64 = 10_000;
 

@@ -154,6 +154,11 @@ pub trait Io: Clone + 'static {
         async { Ok(work()) }
     }
 
+    /// Computations of all shards that wait in [`Io::run_blocking`].
+    fn blocking_backlog(&self) -> usize {
+        0
+    }
+
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()>;
 
     // Memory.

@@ -12,11 +12,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use ::ring::{File, Listener, Reservation, Ring, Socket};
 
-use super::{resolver, workers};
 use super::{
     Buffer, Charge, FilePosition, Gather, GatherPart, Instant, Io, OpenMode, Slice, VolumeBytes,
     WriteDurability, WriteLeases,
 };
+use super::{resolver, workers};
 
 /// The time on the clock of every ring, for threads that have none.
 pub fn now() -> Instant {
@@ -117,6 +117,10 @@ impl Io for RingIo {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
         workers::run(work).await
+    }
+
+    fn blocking_backlog(&self) -> usize {
+        workers::backlog()
     }
 
     async fn sleep_until(&self, deadline: Instant) {

@@ -12,6 +12,8 @@ use crossbeam_queue::ArrayQueue;
 const THREADS: usize = 2;
 const QUEUED_MAX: usize = 8192;
 
+static WORKERS: OnceLock<Result<Workers, io::ErrorKind>> = OnceLock::new();
+
 type Job = Box<dyn FnOnce() + Send>;
 
 struct Workers {
@@ -24,8 +26,13 @@ pub fn start() -> io::Result<()> {
     workers().map(drop)
 }
 
+/// Jobs that wait for a thread.
+pub(super) fn backlog() -> usize {
+    let workers = WORKERS.get().and_then(|workers| workers.as_ref().ok());
+    workers.map_or(0, |workers| workers.queue.len())
+}
+
 fn workers() -> io::Result<&'static Workers> {
-    static WORKERS: OnceLock<Result<Workers, io::ErrorKind>> = OnceLock::new();
     let workers = WORKERS.get_or_init(|| {
         let queue = Arc::new(ArrayQueue::new(QUEUED_MAX));
         let threads = (0..THREADS).map(|_| {

@@ -2,7 +2,7 @@
 
 use crate::connection::peer::Peer;
 use crate::io::Io;
-use crate::limits::CONNECTIONS_MAX;
+use crate::limits::{CONNECTIONS_MAX, LOGIN_BACKLOG_MAX};
 use crate::partition::routes::ShardId;
 use crate::security::Listener;
 use crate::security::quota::{Admission, ConnectionLimits};
@@ -11,6 +11,7 @@ use crate::server::connection;
 use crate::server::overflow::Overflow;
 use crate::shard::message::ClientHandoff;
 use crate::shard::reconcile::configs_of_broker;
+use crate::task::pace;
 use control_api::topic_config::broker_value;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -53,6 +54,9 @@ impl<I: Io> Acceptor<I> {
                 Ok((socket, address)) => {
                     let peer = Peer::new(listener.clone(), address);
                     self.admit(socket, peer).await;
+                    if listener.tls.is_some() || listener.sasl.is_some() {
+                        wait_for_logins(io).await;
+                    }
                 }
                 Err(error) => {
                     // Out of descriptors or memory: those connected go on; try again when some may have left.
@@ -86,6 +90,16 @@ impl<I: Io> Acceptor<I> {
             }
             Admission::Refuse => self.overflow.take(socket, peer, None).await,
         }
+    }
+}
+
+/// Leaves new connections in the kernel's backlog while logins are behind. A handshake queues for a thread at each step, so if all were
+/// accepted, each would time out or be evicted after its first and most expensive step.
+async fn wait_for_logins<I: Io>(io: &I) {
+    // A connection adds to the backlog only after it has been read.
+    pace::give_way().await;
+    while io.blocking_backlog() >= LOGIN_BACKLOG_MAX {
+        io.sleep_until(io.now().after_ms(1)).await;
     }
 }
 
