@@ -10,7 +10,7 @@ import subprocess
 import pytest
 
 from cluster import wait_until
-from secure import Authority, Client, Closed, SecureCluster, acl, records, tls_context
+from secure import Authority, Certificate, Client, Closed, SecureCluster, acl, records, tls_context
 from secure_keys import openssl, write_private
 
 FAILURES = "millrace_tls_handshake_failures_total"
@@ -117,10 +117,12 @@ def test_a_certificate_names_the_principal(secured, topic):
 
 def test_a_failed_handshake_is_logged_and_counted(secured):
     stranger = Authority(secured.data / "stranger", "stranger").issue("admin")
+    authority = Certificate(secured.ca.cert, secured.ca.key, secured.ca.key)
     for listener, options, reason, line in [
         ("MUTUAL", {}, "certificate", "presented no certificate"),
         ("ANY", {"certificate": stranger}, "certificate", "not signed by a CA in ssl.truststore.location"),
         ("MUTUAL", {"certificate": secured.ca.issue("old", days=-1), "tls_version": "TLSv1.2"}, "certificate", "certificate has expired"),
+        ("MUTUAL", {"certificate": authority}, "certificate", "issue it with basicConstraints=CA:FALSE"),
         ("MAPPED", {"certificate": secured.admin_certificate}, "principal", "matches the certificate subject CN=admin"),
         ("MAPPED", {"tls_version": "TLSv1.2"}, "incompatible", "supports none of this broker's TLS versions"),
     ]:

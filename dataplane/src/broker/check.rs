@@ -1,9 +1,9 @@
 //! `millrace-broker check`: validates the settings as the start does, inspects the host, and says what to change.
 
-use crate::broker::listeners::overlap;
 use crate::broker::config::{BrokerConfig, Settings};
 use crate::broker::data_directory;
 use crate::broker::kept_tails::try_memory;
+use crate::broker::listeners::overlap;
 use crate::control::disk_file::{DISK_FILE, parse_disk};
 use crate::control::load_image;
 use crate::limits::CONNECTIONS_MAX;
@@ -63,6 +63,9 @@ pub fn run(settings: &Settings) -> anyhow::Result<()> {
         findings.push(disk(data, settings.id));
         findings.extend(config.external_journal_dir().map(|it| journal(it, data)));
     }
+    let advice = Some("remove the setting, or add what it needs");
+    let unused = config.security.unused_settings.iter();
+    findings.extend(unused.map(|warning| Finding::new("security", warning, advice)));
     match missing {
         Some(missing) => {
             let advice = "a broker needs them to start; give `check` the broker's flags or its --config file";

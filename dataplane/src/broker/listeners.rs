@@ -16,23 +16,48 @@ const PROTOCOLS: [&str; 4] = ["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"];
 #[derive(Args, Debug, Clone)]
 pub(super) struct ListenerSettings {
     /// Named addresses to listen on, in place of --listen. A name that is no protocol needs --listener-security-protocol-map
-    #[arg(long, global = true, env = "MILLRACE_LISTENERS", value_name = "NAME://HOST:PORT,...")]
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_LISTENERS",
+        value_name = "NAME://HOST:PORT,..."
+    )]
     #[arg(value_parser = bind_addresses)]
     listeners: Option<Named>,
     /// Addresses that clients use to reach the listeners, in place of --advertise [default: the addresses of --listeners]
-    #[arg(long, global = true, env = "MILLRACE_ADVERTISED_LISTENERS", value_name = "NAME://HOST:PORT,...")]
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_ADVERTISED_LISTENERS",
+        value_name = "NAME://HOST:PORT,..."
+    )]
     #[arg(value_parser = advertised_addresses)]
     advertised_listeners: Option<Named>,
     /// Protocol of each listener: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL
-    #[arg(long, global = true, env = "MILLRACE_LISTENER_SECURITY_PROTOCOL_MAP", value_name = "NAME:PROTOCOL,...")]
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_LISTENER_SECURITY_PROTOCOL_MAP",
+        value_name = "NAME:PROTOCOL,..."
+    )]
     #[arg(value_parser = protocols)]
     listener_security_protocol_map: Option<Named>,
     /// Listener through which this broker replicates to others [default: PLAINTEXT, or the only listener]
-    #[arg(long, global = true, env = "MILLRACE_INTER_BROKER_LISTENER_NAME", value_name = "NAME")]
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_INTER_BROKER_LISTENER_NAME",
+        value_name = "NAME"
+    )]
     #[arg(value_parser = name)]
     inter_broker_listener_name: Option<String>,
     /// Same as --inter-broker-listener-name, for a listener that is named after its protocol
-    #[arg(long, global = true, env = "MILLRACE_SECURITY_INTER_BROKER_PROTOCOL", value_name = "PROTOCOL")]
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_SECURITY_INTER_BROKER_PROTOCOL",
+        value_name = "PROTOCOL"
+    )]
     #[arg(value_parser = protocol, conflicts_with = "inter_broker_listener_name")]
     security_inter_broker_protocol: Option<String>,
 }
@@ -87,7 +112,9 @@ pub(super) fn name(text: &str) -> Result<String, String> {
     let is_valid = |it: char| it.is_ascii_alphanumeric() || "_-".contains(it);
     match (1..=NAME_BYTES_MAX).contains(&text.len()) && text.chars().all(is_valid) {
         true => Ok(text.to_uppercase()),
-        false => Err(format!("`{text}` is not a listener name: use up to {NAME_BYTES_MAX} letters, digits, `_` and `-`")),
+        false => Err(format!(
+            "`{text}` is not a listener name: use up to {NAME_BYTES_MAX} letters, digits, `_` and `-`"
+        )),
     }
 }
 
@@ -95,7 +122,11 @@ fn protocol(text: &str) -> Result<String, String> {
     let upper = text.trim().to_uppercase();
     match PROTOCOLS.contains(&upper.as_str()) {
         true => Ok(upper),
-        false => Err(format!("`{}` is none of {}", text.trim(), PROTOCOLS.join(", "))),
+        false => Err(format!(
+            "`{}` is none of {}",
+            text.trim(),
+            PROTOCOLS.join(", ")
+        )),
     }
 }
 
@@ -104,6 +135,8 @@ pub(super) struct Plan {
     /// An index into `listeners`.
     pub(super) inter_broker: usize,
     pub(super) flag: &'static str,
+    /// `--advertise` was given, and applies to no listener.
+    pub(super) ignores_advertise: bool,
 }
 
 pub(super) struct PlannedListener {
@@ -131,6 +164,7 @@ pub(super) fn plan(
         bail!("--advertised-listeners names {name}, which --listeners does not");
     }
     let mut listeners: Vec<PlannedListener> = Vec::new();
+    let mut ignores_advertise = advertise.is_some();
     for (name, text) in &bound.0 {
         let bind = address(&format!("--{flag}"), text)?;
         if let Some(other) = listeners.iter().find(|other| overlap(other.bind, bind)) {
@@ -139,6 +173,7 @@ pub(super) fn plan(
         let protocol = protocol_of(settings, name)?;
         let (host, port) = match named.get(name) {
             None if flag == "listen" || text == listen && advertise.is_some() => {
+                ignores_advertise = false;
                 advertised("--advertise", advertise, text)?
             }
             given => advertised(&format!("{name} in --advertised-listeners"), given, text)?,
@@ -156,6 +191,7 @@ pub(super) fn plan(
         inter_broker: inter_broker(settings, &listeners)?,
         listeners,
         flag,
+        ignores_advertise,
     })
 }
 
@@ -171,16 +207,19 @@ fn protocol_of<'a>(settings: &'a ListenerSettings, name: &'a str) -> anyhow::Res
     })
 }
 
-fn inter_broker(settings: &ListenerSettings, listeners: &[PlannedListener]) -> anyhow::Result<usize> {
+fn inter_broker(
+    settings: &ListenerSettings,
+    listeners: &[PlannedListener],
+) -> anyhow::Result<usize> {
     let find = |name: &str| listeners.iter().position(|it| it.name == name);
     let wanted = settings.inter_broker_listener_name.as_ref();
     match wanted.or(settings.security_inter_broker_protocol.as_ref()) {
-        Some(name) => find(name).with_context(|| {
-            format!("the inter-broker listener {name} is not in --listeners")
-        }),
+        Some(name) => find(name)
+            .with_context(|| format!("the inter-broker listener {name} is not in --listeners")),
         None if listeners.len() == 1 => Ok(0),
-        None => find(DEFAULT_LISTENER)
-            .context("--inter-broker-listener-name is missing: choose the listener for replication"),
+        None => find(DEFAULT_LISTENER).context(
+            "--inter-broker-listener-name is missing: choose the listener for replication",
+        ),
     }
 }
 

@@ -16,7 +16,7 @@ use crate::metrics::Metrics;
 use crate::security::authorizer::{Authorizer, AuthorizerSettings, STANDARD_AUTHORIZER};
 use crate::security::quota::Quotas;
 use crate::security::sasl::{SaslServer, SaslSettings};
-use crate::security::tls::{self, ClientTls, ServerTls, TlsSettings};
+use crate::security::tls::{self, ClientAuth, ClientTls, ServerTls, TlsSettings};
 use crate::security::{Listener, Security};
 
 // Doc comments on these structs would become the help text of the command.
@@ -26,14 +26,24 @@ pub(super) struct SecuritySettings {
     protocols: ProtocolSettings,
     /// A TLS or SASL setting for one listener, such as external.ssl.client.auth=required. May be repeated, or have one on each line.
     /// In the file, write listener.name.NAME.KEY
-    #[arg(long, global = true, env = "MILLRACE_LISTENER_CONFIG", value_name = "NAME.KEY=VALUE")]
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_LISTENER_CONFIG",
+        value_name = "NAME.KEY=VALUE"
+    )]
     #[arg(value_delimiter = '\n', hide_env_values = true)]
     listener_config: Vec<String>,
     #[command(flatten)]
     authorizer: AuthorizerSettings,
     /// Let Kafka clients change the controller quorum and the feature level, and unregister brokers. With an authorizer they also need
     /// Alter on the cluster
-    #[arg(long, global = true, env = "MILLRACE_ALLOW_QUORUM_CHANGES", value_name = "BOOL")]
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_ALLOW_QUORUM_CHANGES",
+        value_name = "BOOL"
+    )]
     #[arg(action = clap::ArgAction::Set, value_parser = BoolishValueParser::new(), default_value = "true")]
     allow_quorum_changes: bool,
 }
@@ -51,18 +61,29 @@ impl ProtocolSettings {
     fn describe(&self) -> impl Iterator<Item = (String, String)> {
         let (tls, sasl) = (self.tls.clone(), self.sasl.clone());
         let path = |path: Option<PathBuf>| path.map(|path| path.display().to_string());
-        let client_auth = tls.ssl_client_auth.map(|it| format!("{it:?}").to_lowercase());
+        let client_auth = tls
+            .ssl_client_auth
+            .map(|it| format!("{it:?}").to_lowercase());
         let reauth_ms = sasl.connections_max_reauth_ms.map(|ms| ms.to_string());
         let settings = [
             ("ssl.client.auth", client_auth),
             ("ssl.keystore.location", path(tls.ssl_keystore_location)),
             ("ssl.truststore.location", path(tls.ssl_truststore_location)),
             ("ssl.enabled.protocols", tls.ssl_enabled_protocols),
-            ("ssl.principal.mapping.rules", tls.ssl_principal_mapping_rules),
+            (
+                "ssl.principal.mapping.rules",
+                tls.ssl_principal_mapping_rules,
+            ),
             ("sasl.enabled.mechanisms", sasl.sasl_enabled_mechanisms),
             ("connections.max.reauth.ms", reauth_ms),
-            ("sasl.oauthbearer.expected.issuer", sasl.sasl_oauthbearer_expected_issuer),
-            ("sasl.oauthbearer.expected.audience", sasl.sasl_oauthbearer_expected_audience),
+            (
+                "sasl.oauthbearer.expected.issuer",
+                sasl.sasl_oauthbearer_expected_issuer,
+            ),
+            (
+                "sasl.oauthbearer.expected.audience",
+                sasl.sasl_oauthbearer_expected_audience,
+            ),
         ];
         (settings.into_iter()).filter_map(|(key, value)| Some((key.to_owned(), value?)))
     }
@@ -78,6 +99,7 @@ struct Override<'a> {
 impl SecuritySettings {
     pub(super) fn load(&self, plan: Plan, secret: &SecretSource) -> anyhow::Result<Security> {
         let overrides = self.overrides(&plan)?;
+        let mut unused_settings = self.unused(&plan, &overrides);
         let (mut listeners, mut replication_tls) = (Vec::new(), None);
         for (index, planned) in plan.listeners.into_iter().enumerate() {
             let context = format!("listener {}", planned.name);
@@ -90,6 +112,10 @@ impl SecuritySettings {
             listeners.push(Arc::new(listener));
         }
         let authorizer = Authorizer::load(&self.authorizer)?;
+        if authorizer.is_none() && self.authorizer.super_users.is_some() {
+            let warning = "--super-users has no effect without --authorizer-class-name: every client may do everything";
+            unused_settings.push(warning.to_owned());
+        }
         // Without credentials, replication admits the whole machine, which includes a local proxy.
         let is_restricted = authorizer.is_some() || listeners.iter().any(|it| it.authenticates());
         ensure!(
@@ -101,6 +127,7 @@ impl SecuritySettings {
         described.extend(self.protocols.describe());
         let security = Security {
             described,
+            unused_settings,
             listeners,
             inter_broker,
             replication_tls,
@@ -110,6 +137,49 @@ impl SecuritySettings {
         };
         check_endpoints(&security.endpoints()).map_err(anyhow::Error::msg)?;
         Ok(security)
+    }
+
+    /// Kafka accepts these too, and a file may have them before the listeners change. But they make an open broker look protected.
+    fn unused(&self, plan: &Plan, overrides: &[Override<'_>]) -> Vec<String> {
+        let ProtocolSettings { tls, sasl } = &self.protocols;
+        let lacks = |kind: fn(&PlannedListener) -> bool| !plan.listeners.iter().any(kind);
+        let client_auth = tls.ssl_client_auth.unwrap_or(ClientAuth::None);
+        let common = [
+            (
+                plan.ignores_advertise,
+                "--advertise has no effect with these listeners: use --advertised-listeners",
+            ),
+            (
+                tls.ssl_keystore_location.is_some() && lacks(|it| it.has_tls),
+                "--ssl-keystore-location has no effect: --listeners has no SSL or SASL_SSL listener",
+            ),
+            (
+                client_auth != ClientAuth::None && lacks(|it| it.has_tls && !it.has_sasl),
+                "--ssl-client-auth has no effect: --listeners has no SSL listener, and a SASL_SSL listener needs listener.name.NAME.ssl.client.auth",
+            ),
+            (
+                sasl.sasl_enabled_mechanisms.is_some() && lacks(|it| it.has_sasl),
+                "--sasl-enabled-mechanisms has no effect: --listeners has no SASL_PLAINTEXT or SASL_SSL listener",
+            ),
+        ];
+        let common = common.into_iter().filter(|(is_unused, _)| *is_unused);
+        let mut warnings: Vec<String> = common.map(|(_, text)| text.to_owned()).collect();
+        for Override { listener, key, .. } in overrides {
+            let planned = plan.listeners.iter().find(|it| it.name == *listener);
+            let (layer, is_used) = match key.to_lowercase().starts_with("ssl") {
+                true => ("TLS", planned.is_some_and(|it| it.has_tls)),
+                false => ("SASL", planned.is_some_and(|it| it.has_sasl)),
+            };
+            if !is_used {
+                warnings.push(format!(
+                    "`{key}` has no effect on the listener {listener}, which does not use {layer}"
+                ));
+            }
+        }
+        // A setting may be listed once for each place that it comes from.
+        warnings.sort();
+        warnings.dedup();
+        warnings
     }
 
     fn overrides(&self, plan: &Plan) -> anyhow::Result<Vec<Override<'_>>> {
@@ -144,14 +214,17 @@ impl SecuritySettings {
         if listener.has_sasl {
             settings.tls.ssl_client_auth = None;
         }
-        for Override { key, value, .. } in overrides.iter().filter(|it| it.listener == listener.name) {
+        for Override { key, value, .. } in
+            overrides.iter().filter(|it| it.listener == listener.name)
+        {
             let command = ProtocolSettings::augment_args_for_update(Command::new("listener"));
             let command = command.mut_args(|arg| arg.env(Resettable::<OsStr>::Reset));
             let flag = key.to_lowercase().replace(['.', '_'], "-");
             if !(command.get_arguments()).any(|arg| arg.get_long() == Some(flag.as_str())) {
                 bail!("`{key}` is not a TLS or SASL setting of Millrace (see --help)");
             }
-            let matches = command.try_get_matches_from([String::new(), format!("--{flag}={value}")]);
+            let matches =
+                command.try_get_matches_from([String::new(), format!("--{flag}={value}")]);
             let updated = matches.and_then(|matches| settings.update_from_arg_matches(&matches));
             updated.map_err(|error| {
                 let text = error.to_string();
@@ -166,7 +239,10 @@ impl SecuritySettings {
     }
 }
 
-fn load_listener(planned: PlannedListener, settings: &ProtocolSettings) -> anyhow::Result<Listener> {
+fn load_listener(
+    planned: PlannedListener,
+    settings: &ProtocolSettings,
+) -> anyhow::Result<Listener> {
     let tls = planned.has_tls.then(|| ServerTls::load(&settings.tls));
     let sasl = planned.has_sasl.then(|| SaslServer::load(&settings.sasl));
     Ok(Listener {
@@ -195,17 +271,26 @@ fn describe(
     let mut described = vec![
         ("listeners", list(|it| format!("{}://{}", it.name, it.bind))),
         ("advertised.listeners", advertised),
-        ("listener.security.protocol.map", list(|it| format!("{}:{}", it.name, it.protocol()))),
+        (
+            "listener.security.protocol.map",
+            list(|it| format!("{}:{}", it.name, it.protocol())),
+        ),
         ("inter.broker.listener.name", inter_broker.name.clone()),
     ];
     if has_authorizer {
         described.push(("authorizer.class.name", STANDARD_AUTHORIZER.to_owned()));
     }
-    (described.into_iter().map(|(key, value)| (key.to_owned(), value))).collect()
+    (described
+        .into_iter()
+        .map(|(key, value)| (key.to_owned(), value)))
+    .collect()
 }
 
 /// Fetches the first keys for tokens, and starts the threads for logins and reloads. Must be called before any thread is pinned.
 pub(super) fn start(security: &Security, metrics: &Metrics) -> anyhow::Result<()> {
+    for warning in &security.unused_settings {
+        tracing::warn!("{warning}");
+    }
     let (mut encrypted, mut has_logins) = (Vec::new(), false);
     for listener in &security.listeners {
         if let Some(sasl) = &listener.sasl {

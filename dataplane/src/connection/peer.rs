@@ -87,7 +87,8 @@ impl fmt::Display for Peer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} on listener {}", self.address, self.listener.name)?;
         match self.software() {
-            Some(Software { name, version }) => write!(f, " using {name} {version}"),
+            // The client chooses both, before it has logged in.
+            Some(Software { name, version }) => write!(f, " using {name:.64} {version:.64}"),
             None => Ok(()),
         }
     }

@@ -28,6 +28,8 @@ pub struct Security {
     pub allows_quorum_changes: bool,
     /// What DescribeConfigs shows, by Kafka's names.
     pub described: BTreeMap<String, String>,
+    /// A warning for each setting that was given and has no effect.
+    pub unused_settings: Vec<String>,
 }
 
 impl Security {
@@ -42,6 +44,7 @@ impl Security {
             quotas: quota::Quotas::default(),
             allows_quorum_changes: true,
             described: BTreeMap::new(),
+            unused_settings: Vec::new(),
         }
     }
 

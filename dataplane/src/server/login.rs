@@ -9,7 +9,7 @@ use control_api::level::Level;
 use control_api::printable::Printable;
 use wire::ApiKey;
 
-use crate::connection::frame::{Frame, FrameReader};
+use crate::connection::frame::{Frame, FrameError, FrameReader};
 use crate::connection::peer::Peer;
 use crate::connection::stream::Stream;
 use crate::handlers::sasl_authenticate;
@@ -68,7 +68,8 @@ fn has_metadata<I: Io>(client: &Client<I>) -> bool {
                 || shard.complete.get() && image.feature_level < Level::SECURITY
         })
     };
-    (shard.complete.get() || !checks_access) && (listener.name == DEFAULT_LISTENER || is_advertised())
+    (shard.complete.get() || !checks_access)
+        && (listener.name == DEFAULT_LISTENER || is_advertised())
 }
 
 /// Returns once the client's requests may be served.
@@ -79,7 +80,8 @@ pub(super) async fn run<I: Io>(
     let (clients, peer, shard) = (&client.clients, &client.peer, &client.clients.shard);
     let deadline = shard.io.now().after_ms(LOGIN_MS_MAX);
     if !shard.wait_until(deadline, || has_metadata(client)).await {
-        let why = "this broker has not received current users, ACLs and listeners from the controllers";
+        let why =
+            "this broker has not received current users, ACLs and listeners from the controllers";
         return Err(refuse(clients, peer, "stale_metadata", why));
     }
     if !peer.needs_login() {
@@ -119,7 +121,18 @@ async fn read_request<I: Io>(
 ) -> Result<(), RequestError> {
     client.outbox.drained().await;
     let ended = RequestError::Unauthenticated("the client left before it had logged in");
-    let frame = frames.next().await?.ok_or(ended)?;
+    let frame = match frames.next().await {
+        Err(FrameError::BadLength(_)) => {
+            let why = "a request before the login is too large or has an invalid length";
+            return Err(refuse(
+                &client.clients,
+                &client.peer,
+                "refused_request",
+                why,
+            ));
+        }
+        frame => frame?.ok_or(ended)?,
+    };
     let started = Started {
         received: frames.received(),
         at: client.clients.shard.io.now(),
@@ -194,7 +207,12 @@ async fn bounded<I: Io, T>(
     Err(refuse(clients, peer, cause, why))
 }
 
-fn refuse<I: Io>(clients: &Clients<I>, peer: &Peer, cause: &str, why: &'static str) -> RequestError {
+fn refuse<I: Io>(
+    clients: &Clients<I>,
+    peer: &Peer,
+    cause: &str,
+    why: &'static str,
+) -> RequestError {
     let closes = &clients.shard.metrics.families.unauthenticated_closes;
     closes.with_label_values(&[cause]).inc();
     log(clients, peer, &why);

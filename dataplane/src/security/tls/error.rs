@@ -54,6 +54,17 @@ fn describe(error: &Error) -> String {
         Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => "its certificate is not signed by a CA in ssl.truststore.location".to_owned(),
+        // rustls has no variants for these two, which Java accepts.
+        Error::InvalidCertificate(CertificateError::Other(why))
+            if why.to_string().contains("UnsupportedCertVersion") =>
+        {
+            "its certificate is not X.509 version 3: issue it with an extension, such as basicConstraints=CA:FALSE".to_owned()
+        }
+        Error::InvalidCertificate(CertificateError::Other(why))
+            if why.to_string().contains("CaUsedAsEndEntity") =>
+        {
+            "its certificate is that of a CA: issue it with basicConstraints=CA:FALSE".to_owned()
+        }
         Error::PeerIncompatible(why) => {
             format!("it supports none of this broker's TLS versions or algorithms ({why:?})")
         }
