@@ -15,7 +15,7 @@ use crate::partition::lease::Lease;
 use crate::partition::routes::ShardId;
 use crate::replica::failures::FailureHistory;
 use crate::replica::throttle::Throttles;
-use crate::security::Security;
+use crate::security::{DEFAULT_LISTENER, Security};
 use crate::server::{Server, ServerParts, write_caching};
 use crate::shard::mesh::{Receiver, Sender, inbox};
 use crate::shard::message::{ControlMessage, Message};
@@ -129,6 +129,7 @@ impl<I: Io> Assembly<I> {
             (0..shape.shards).map(|_| inbox()).unzip();
         let (control, from_shards) = inbox();
         let (lease, endpoints) = (Lease::default(), shape.security.endpoints());
+        let needs_endpoints = shape.security.inter_broker.name != DEFAULT_LISTENER;
         let opening = Arc::new(AtomicUsize::new(0));
         let common = Common {
             loads: (0..shape.shards).map(|_| AtomicUsize::new(0)).collect(),
@@ -156,6 +157,7 @@ impl<I: Io> Assembly<I> {
             link: LinkParts {
                 registration,
                 endpoints,
+                needs_endpoints,
                 stored,
                 shards: peers,
                 inbox: from_shards,

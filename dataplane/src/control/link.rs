@@ -35,6 +35,8 @@ pub struct LinkParts<I: Io> {
     pub registration: BrokerRegistration,
     /// The advertised listeners. Empty for the single listener `PLAINTEXT` at the registration's address.
     pub endpoints: Vec<Endpoint>,
+    /// The broker cannot replicate until the metadata lists listeners, because its inter-broker listener is not `PLAINTEXT`.
+    pub needs_endpoints: bool,
     /// The image that was on disk at the start.
     pub stored: MetadataImage,
     pub shards: Vec<Sender<Message<I>>>,
@@ -49,6 +51,7 @@ pub struct Link<D: Door> {
     door: D,
     registration: BrokerRegistration,
     endpoints: Vec<Endpoint>,
+    needs_endpoints: bool,
     machine: RefCell<Machine>,
     checkpointer: Checkpointer,
     shards: Vec<Sender<Message<D::Io>>>,
@@ -84,6 +87,7 @@ impl<D: Door> Link<D> {
             door,
             registration: parts.registration,
             endpoints: parts.endpoints,
+            needs_endpoints: parts.needs_endpoints,
             machine: RefCell::new(machine),
             checkpointer,
             shards: parts.shards,
@@ -207,6 +211,12 @@ impl<D: Door> Link<D> {
             let endpoints = self.endpoints.clone();
             let request = Request::SetEndpoints { broker, endpoints };
             self.door.call(request).await?;
+        } else if level >= Level::FIRST && self.needs_endpoints {
+            tracing::error!(
+                %level,
+                "this broker stays fenced while the cluster's feature level is below {0}, which its listeners need; finish the upgrade and run `millrace-controller features --raise {0}`, or make PLAINTEXT the inter-broker listener",
+                Level::SECURITY
+            );
         } else if level >= Level::FIRST {
             tracing::warn!(
                 %level,
@@ -241,7 +251,11 @@ impl<D: Door> Link<D> {
         }
     }
 
-    async fn beat(self: Rc<Self>, beat: BrokerHeartbeat) {
+    async fn beat(self: Rc<Self>, mut beat: BrokerHeartbeat) {
+        // The controllers unfence only a broker that has caught up. This one would lead partitions that nobody can reach.
+        if self.needs_endpoints && self.machine.borrow().image().feature_level < Level::SECURITY {
+            beat.metadata_index = 0;
+        }
         let sent = self.door.now();
         let answer = match self.door.call(Request::Heartbeat(beat)).await {
             Ok(Response::Heartbeat {

@@ -159,6 +159,7 @@ fn start_link(
                 disk: None,
             },
             endpoints: Vec::new(),
+            needs_endpoints: false,
             stored: MetadataImage::default(),
             shards: vec![shard],
             inbox,
