@@ -1,4 +1,4 @@
-//! Reads a new password from a file, from stdin or from a prompt. No command takes one as an argument, where other users could see it.
+//! Reads a new user's name and password. The password comes from a file, stdin or a prompt: in an argument, other users could see it.
 
 use anyhow::{Context, Result, ensure};
 use control_api::parse::without_bom;
@@ -8,6 +8,15 @@ use std::io::{IsTerminal, Read, Write, stderr, stdin};
 use std::path::Path;
 
 const PASSWORD_BYTES_MAX: usize = 4096;
+
+/// With the prefix, the principal would be `User:User:NAME`, which neither ACLs nor `super.users` for that user match.
+pub(crate) fn check_user_name(name: &str) -> Result<()> {
+    ensure!(
+        !name.starts_with("User:"),
+        "write the user's name without `User:`"
+    );
+    Ok(())
+}
 
 /// Without a file, or with `-`, reads stdin, and prompts twice if that is a terminal. A final line break is not part of the password.
 pub(crate) fn read(file: Option<&Path>) -> Result<String> {

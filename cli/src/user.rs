@@ -69,6 +69,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let Arguments { command, client } = arguments;
     match &command {
         Command::Create(options) => {
+            password::check_user_name(&options.user)?;
             // Before connecting: a prompt can outlast a session.
             let password = password::read(options.password_file.as_deref())?;
             client.run(async |client, format| create(client, options, &password, format).await)

@@ -60,7 +60,10 @@ enum Change {
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let Arguments { command, client } = arguments;
     let (change, acls) = match command {
-        Command::Create(selection) => (Change::Create, selection.acls()?),
+        Command::Create(selection) => {
+            selection.check_wildcards()?;
+            (Change::Create, selection.acls()?)
+        }
         Command::List(selection) => {
             return client.run(async |client, format| {
                 format.table(&table(&matching_acls(client, &selection).await?))

@@ -1,10 +1,12 @@
 //! The flags of `millrace acl`, which are those of `kafka-acls`. They either spell out ACLs or filter existing ones.
 
+use crate::output;
 use anyhow::{Result, anyhow, bail, ensure};
 use clap::{Args, ValueEnum};
+use control_api::printable::Printable;
 use control_api::security::acl::{
     Acl, AclEntry, AclFilter, CLUSTER_NAME, Operation, PatternFilter, PatternType, Permission,
-    ResourcePattern, ResourceType, WILDCARD,
+    ResourcePattern, ResourceType, WILDCARD, WILDCARD_PRINCIPAL,
 };
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -137,6 +139,30 @@ impl Selection {
             }
         }
         Ok(acls.into_iter().collect())
+    }
+
+    /// A `*` is a wildcard only as a whole literal name, so a deny for `pii-*` would protect nothing. No topic can have one in its
+    /// name; groups and users can, so those get a warning.
+    pub(super) fn check_wildcards(&self) -> Result<()> {
+        let is_prefixed = matches!(self.resource_pattern_type, Some(Pattern::Prefixed));
+        let advice = "write `*` alone for all names, or a prefix without `*` and --resource-pattern-type prefixed";
+        for (resource_type, name) in self.resources() {
+            if !name.contains(WILDCARD) || (name == WILDCARD && !is_prefixed) {
+                continue;
+            }
+            let text = format!("the `*` in `{}` is no wildcard: {advice}", Printable(name));
+            ensure!(resource_type != ResourceType::Topic, text);
+            output::warn(format!("millrace: {text}"));
+        }
+        for principal in self.allow_principal.iter().chain(&self.deny_principal) {
+            if principal.contains(WILDCARD) && principal != WILDCARD_PRINCIPAL {
+                output::warn(format!(
+                    "millrace: the `*` in `{}` is no wildcard: an ACL names one user, or all as `*`",
+                    Printable(principal)
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Whether a filter names a principal or a resource.

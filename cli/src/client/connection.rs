@@ -4,7 +4,7 @@ use super::error::{Rejected, check};
 use super::sasl::Login;
 use super::settings::{Settings, protocol};
 use super::stream::Stream;
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Result, anyhow, ensure};
 use bench::clock::now;
 use bench::connection::{connect, encode_request, within};
 use bench::versions::{Answer, QUESTION_VERSION_MAX, Versions};

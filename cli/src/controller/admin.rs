@@ -183,6 +183,7 @@ async fn user(command: UserCommand) -> anyhow::Result<ExitCode> {
             iterations,
             ask,
         } => {
+            password::check_user_name(&name)?;
             let client = client(ask)?;
             let password = password::read(password_file.as_deref())?;
             let mechanisms = mechanism.map_or(ScramMechanism::VALUES.to_vec(), |only| vec![only]);

@@ -2,7 +2,7 @@
 //!
 //! What a broker does for a group's client, only it can do: it knows who is in the group, and where logs end.
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
 const ANSWER_BYTES_MAX: usize = 64 << 20;
+const ANONYMOUS: &str = "this command connects without TLS or a login, so on a secured cluster use `millrace group` with --command-config";
 
 /// A connection to one broker.
 pub(super) struct Broker {
@@ -48,7 +49,7 @@ impl Broker {
         let answer = timeout(ANSWER_TIME_MAX, self.exchange(api, version, body)).await;
         answer
             .with_context(|| format!("request to {} timed out", self.address))?
-            .with_context(|| format!("request to {} failed", self.address))
+            .map_err(|error| anyhow!("request to {} failed: {error:#}; {ANONYMOUS}", self.address))
     }
 
     async fn exchange(&mut self, api: i16, version: i16, body: Body) -> anyhow::Result<Vec<u8>> {
@@ -176,6 +177,7 @@ pub(super) fn check(code: i16) -> anyhow::Result<()> {
         14 => "the coordinator is still loading the group: try again",
         15 | 16 => "the group has no coordinator, or its coordinator changed: try again",
         25 | 68 => "the group has members: stop them first",
+        29 | 30 => bail!("permission denied; {ANONYMOUS}"),
         69 => "the group does not exist",
         other => bail!("the broker returned Kafka error code {other}"),
     };
