@@ -5,8 +5,8 @@ use crate::connection::stream::Stream;
 use crate::handlers::{HandlerState, produce};
 use crate::io::{Charge, Instant, Io};
 use crate::limits::{
-    IDLE_LOOKS_MIN, LOGINS_MAX, PRODUCERS_ACTIVE_MS, REQUEST_BYTES_NOT_COUNTED, SEND_BYTES_PER_TURN_MAX,
-    SHORTAGE_DRAIN_SECONDS_MAX, SHORTAGE_STALL_TICKS_MAX,
+    IDLE_LOOKS_MIN, LOGINS_MAX, PRODUCERS_ACTIVE_MS, REQUEST_BYTES_NOT_COUNTED,
+    SEND_BYTES_PER_TURN_MAX, SHORTAGE_DRAIN_SECONDS_MAX, SHORTAGE_STALL_TICKS_MAX,
 };
 use crate::partition::routes::ShardId;
 use crate::request::context::Peer;

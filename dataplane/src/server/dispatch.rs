@@ -209,7 +209,9 @@ fn append_batches<I: Io>(
     walk.catch_up(pending);
     let shard = &client.clients.shard;
     let traffic = &client.traffic;
-    let begun = handlers::produce::begin(shard, frame, &request, &mut walk, now, traffic, pending, access);
+    let begun = handlers::produce::begin(
+        shard, frame, &request, &mut walk, now, traffic, pending, access,
+    );
     Ok(Appending::of(begun, request.acks))
 }
 
@@ -238,7 +240,8 @@ async fn append_in_turns<I: Io>(
         walk.catch_up(pending);
         let now = shard.io.now();
         let (rest, traffic) = (&mut walk.clone(), &client.traffic);
-        match handlers::produce::begin(shard, frame, &request, rest, now, traffic, pending, access) {
+        match handlers::produce::begin(shard, frame, &request, rest, now, traffic, pending, access)
+        {
             Err(next) if may_wait || matches!(next, Blocked::Turn) => blocked = next,
             begun => return Ok(Appending::of(begun, request.acks)),
         }

@@ -50,7 +50,10 @@ fn busy_ratio<I: Io>(clients: &Clients<I>, shard: ShardId) -> f64 {
 }
 
 /// Releases the socket with its unread bytes. `None` if the connection is lost instead.
-pub(super) async fn hand_off<I: Io>(client: &Client<I>, target: ShardId) -> Option<StreamHandoff<I>> {
+pub(super) async fn hand_off<I: Io>(
+    client: &Client<I>,
+    target: ShardId,
+) -> Option<StreamHandoff<I>> {
     let (clients, io) = (&client.clients, &client.clients.shard.io);
     let moves = &clients.shard.metrics.families.connection_moves;
     match client.stream.hand_off(io).await {
