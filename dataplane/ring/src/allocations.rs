@@ -17,6 +17,19 @@ pub fn of_this_thread() -> u64 {
     COUNT.get()
 }
 
+/// Limits the free memory at the end of each thread's heap, which [`give_back_freed`] does not reach. By default glibc raises that limit
+/// with the largest allocation, up to 64 MiB.
+pub fn limit_kept_memory() {
+    #[cfg(target_env = "gnu")]
+    for (option, bytes) in [
+        (libc::M_MMAP_THRESHOLD, 4 << 20),
+        (libc::M_TRIM_THRESHOLD, 8 << 20),
+    ] {
+        // SAFETY: no pointer is passed, and the allocator takes its own lock.
+        unsafe { libc::mallopt(option, bytes) };
+    }
+}
+
 /// Gives the system what its allocator keeps of freed memory. While it walks what one thread had, which takes milliseconds once there is
 /// much, that thread may have to wait to allocate.
 pub fn give_back_freed() {

@@ -60,6 +60,7 @@ const LISTEN_BACKLOG: u32 = 4096;
 pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
     // Before any thread is started: they inherit the blocked signals.
     let termination = ring::signals::termination().context("cannot install the signal handlers")?;
+    ring::allocations::limit_kept_memory();
     let open_files = ring::host::raise_open_files().context("cannot raise the open file limit")?;
     let directory = DataDirectory::open(&config.data, config.id)?;
     let boot = boot_of_host().context("cannot read the host's boot id from /proc")?;

@@ -91,7 +91,7 @@ def cluster(broker):
     run, at = typist(broker), "--bootstrap-server BOOTSTRAP"
     numbers = r"\b\d+\b"
     run(f"kafka-metadata-quorum {at} describe --status", drop=numbers)
-    run(f"kafka-metadata-quorum {at} describe --replication", drop=r"\b\d+ *\b")
+    run(f"kafka-metadata-quorum {at} describe --replication", drop=r"\b\d+\b *")
     run(f"kafka-cluster cluster-id {at}")
     run(f"kafka-features {at} describe", drop=numbers)
     run(f"kafka-broker-api-versions {at}", drop=numbers)
