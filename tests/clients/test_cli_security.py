@@ -110,7 +110,7 @@ def test_a_java_file_is_found_through_the_environment(secured, monkeypatch):
 
 def test_each_mistake_has_its_own_message(secured):
     other = Authority(secured.data / "other", "other-ca")
-    stranger, own = other.issue(ADMIN), secured.admin_certificate
+    untrusted, own = other.issue(ADMIN), secured.admin_certificate
     encrypted = write(secured, own.key.read_text().replace("PRIVATE", "ENCRYPTED PRIVATE"))
     mistakes = [
         ("SECURE", {"sasl_password": "wrong-s3cret"}, "cannot log in as admin with SCRAM-SHA-256"),
@@ -126,9 +126,9 @@ def test_each_mistake_has_its_own_message(secured):
         ("SECURE", {"ssl_ca_location": other.cert}, "not signed by a trusted CA"),
         ("SECURE", {"ssl_ca_location": other.cert, "ssl_endpoint_identification_algorithm": ""}, "not signed by a trusted CA"),
         ("MUTUAL", {}, "a client certificate"),
-        ("MUTUAL", {"ssl_keystore_location": stranger.keystore}, "client certificate"),
+        ("MUTUAL", {"ssl_keystore_location": untrusted.keystore}, "client certificate"),
         ("MUTUAL", {"ssl_certificate_location": own.cert}, "needs a private key"),
-        ("MUTUAL", {"ssl_certificate_location": own.cert, "ssl_key_location": stranger.key}, "does not fit the certificate"),
+        ("MUTUAL", {"ssl_certificate_location": own.cert, "ssl_key_location": untrusted.key}, "does not fit the certificate"),
         ("MUTUAL", {"ssl_certificate_location": own.cert, "ssl_key_location": encrypted}, "is encrypted"),
         ("SECURE", {"ssl_truststore_location": write(secured, "\xfe\xed")}, "is not in PEM format"),
         ("SECURE", {"sasl_jaas_config": 'a.B required password="s3cret;'}, "sasl.jaas.config is invalid"),

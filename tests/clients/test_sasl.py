@@ -277,7 +277,7 @@ def test_cve_2024_56128_a_wrong_scram_nonce_is_refused(secured):
 
 
 def test_cve_2026_33557_unsigned_and_forged_tokens_are_refused(secured, tmp_path):
-    signer, stranger = secured.signer, TokenSigner(tmp_path)
+    signer, untrusted = secured.signer, TokenSigner(tmp_path)
 
     def unsigned(**header):
         return signer.token("admin", header=header).rsplit(".", 1)[0]
@@ -291,8 +291,8 @@ def test_cve_2026_33557_unsigned_and_forged_tokens_are_refused(secured, tmp_path
         unsigned() + ".",
         unsigned() + "." + genuine.rsplit(".", 1)[1],
         symmetric + "." + base64url(hmac.digest(public_key, symmetric.encode(), "sha256")),
-        stranger.token("admin"),
-        stranger.token("admin", header={"kid": None, "jwk": stranger.jwk()}),
+        untrusted.token("admin"),
+        untrusted.token("admin", header={"kid": None, "jwk": untrusted.jwk()}),
     ]:
         assert not accepts(secured, token), token
 
@@ -344,11 +344,11 @@ def test_cve_2026_110952_issuer_audience_and_expiry_are_required(secured, unstar
 
 
 def test_cve_2025_27817_a_token_cannot_name_a_file_or_url_for_its_keys(secured, tmp_path):
-    stranger = TokenSigner(tmp_path)
+    untrusted = TokenSigner(tmp_path)
     with key_server() as server:
-        server.response = (200, stranger.jwks.read_bytes())
-        for url in (server.url, stranger.jwks.as_uri()):
-            assert not accepts(secured, stranger.token("admin", header={"jku": url, "x5u": url}))
+        server.response = (200, untrusted.jwks.read_bytes())
+        for url in (server.url, untrusted.jwks.as_uri()):
+            assert not accepts(secured, untrusted.token("admin", header={"jku": url, "x5u": url}))
         assert not server.paths
 
 

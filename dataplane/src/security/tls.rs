@@ -13,6 +13,7 @@ mod verifier;
 pub use error::TlsError;
 pub use reload::reload_in_background;
 pub use settings::{ClientAuth, TlsSettings};
+pub use verifier::AnyHostName;
 
 use super::principal::Principal;
 use anyhow::anyhow;
@@ -27,7 +28,6 @@ use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 use std::fmt;
 use std::sync::Arc;
 use stores::{StoreFiles, Stores};
-use verifier::AnyHostName;
 
 /// The server side of one listener.
 pub struct ServerTls {

@@ -29,7 +29,7 @@ const LEADER_HINT_VERSION: i16 = 10;
 /// A produce request whose batches are appended, or about to be, and not yet all as safe as asked.
 pub struct PendingProduce<I: Io> {
     pub(super) to: AnswerTo,
-    /// The end of the request's `timeout_ms`. Only who waits for what the system lacks is told of it.
+    /// The end of the request's `timeout_ms`.
     pub(super) deadline: Instant,
     pub(super) topics: Vec<PendingTopic<I>>,
     partitions: Vec<PendingPartition<I>>,

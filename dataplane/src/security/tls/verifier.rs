@@ -1,4 +1,4 @@
-//! Verifies a follower's certificate chain but not its host name, for an empty `ssl.endpoint.identification.algorithm`.
+//! Verifies a broker's certificate chain but not its host name, for an empty `ssl.endpoint.identification.algorithm`.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -9,9 +9,9 @@ use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use std::sync::Arc;
 
 #[derive(Debug)]
-pub(super) struct AnyHostName {
-    pub(super) roots: Arc<RootCertStore>,
-    pub(super) algorithms: WebPkiSupportedAlgorithms,
+pub struct AnyHostName {
+    pub roots: Arc<RootCertStore>,
+    pub algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ServerCertVerifier for AnyHostName {
