@@ -83,6 +83,11 @@ apis! {
     DeleteRecords                21: 0 to  2, flexible  2;
     InitProducerId               22: 0 to  5, flexible  2;
     OffsetForLeaderEpoch         23: 2 to  4, flexible  4;
+    AddPartitionsToTxn           24: 0 to  5, flexible  3;
+    AddOffsetsToTxn              25: 0 to  4, flexible  3;
+    EndTxn                       26: 0 to  5, flexible  3;
+    WriteTxnMarkers              27: 1 to  2, flexible  1;
+    TxnOffsetCommit              28: 0 to  6, flexible  3;
     DescribeAcls                 29: 1 to  3, flexible  2;
     CreateAcls                   30: 1 to  3, flexible  2;
     DeleteAcls                   31: 1 to  3, flexible  2;
@@ -106,6 +111,8 @@ apis! {
     DescribeCluster              60: 0 to  2, flexible  0;
     DescribeProducers            61: 0 to  0, flexible  0;
     UnregisterBroker             64: 0 to  0, flexible  0;
+    DescribeTransactions         65: 0 to  0, flexible  0;
+    ListTransactions             66: 0 to  2, flexible  0;
     ConsumerGroupHeartbeat       68: 0 to  1, flexible  0;
     ConsumerGroupDescribe        69: 0 to  1, flexible  0;
     ListConfigResources          74: 0 to  1, flexible  0;

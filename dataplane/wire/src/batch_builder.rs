@@ -1,4 +1,4 @@
-//! Builds record batches as a producer does: for the load generator and for tests. The broker itself writes none.
+//! Builds record batches as a producer does: for the load generator, tests and transaction markers.
 
 use crate::batch_header::{BATCH_HEADER_BYTES, BatchAttributes, BatchHeader, Compression};
 use crate::record::write_varlong;

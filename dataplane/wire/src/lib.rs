@@ -18,6 +18,7 @@ mod error;
 mod field;
 mod frame;
 mod header;
+pub mod marker;
 pub mod messages;
 #[cfg(test)]
 mod oracle;

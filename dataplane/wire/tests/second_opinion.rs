@@ -123,6 +123,24 @@ fn the_oracle_reads_the_batches_we_build() {
 }
 
 #[test]
+fn the_oracle_reads_a_marker_as_a_control_record() {
+    let commit = wire::marker::TransactionMarker {
+        commit: true,
+        coordinator_epoch: 0x0102_0304,
+    };
+    let bytes = wire::marker::encode(42, 3, commit, 1_700_000_000_000);
+    let read = RecordBatchDecoder::decode(&mut Bytes::from(bytes)).unwrap();
+    let [record] = &read.records[..] else {
+        panic!("{} records", read.records.len());
+    };
+    assert!(record.control && record.transactional);
+    assert_eq!((record.producer_id, record.producer_epoch), (42, 3));
+    assert_eq!(record.timestamp, 1_700_000_000_000);
+    assert_eq!(record.key.as_deref(), Some(&[0, 0, 0, 1][..]));
+    assert_eq!(record.value.as_deref(), Some(&[0, 0, 1, 2, 3, 4][..]));
+}
+
+#[test]
 fn we_read_the_batches_the_oracle_builds() {
     let record = |offset: i64, key: Option<&'static [u8]>| Record {
         transactional: false,

@@ -41,6 +41,8 @@ macro_rules! requests {
 }
 
 requests! {
+    add_offsets_to_txn: AddOffsetsToTxn, AddOffsetsToTxnRequest<'a>, AddOffsetsToTxnResponse;
+    add_partitions_to_txn: AddPartitionsToTxn, AddPartitionsToTxnRequest<'a>, AddPartitionsToTxnResponse;
     add_raft_voter: AddRaftVoter, AddRaftVoterRequest<'a>, AddRaftVoterResponse;
     alter_client_quotas: AlterClientQuotas, AlterClientQuotasRequest<'a>, AlterClientQuotasResponse;
     alter_configs: AlterConfigs, AlterConfigsRequest<'a>, AlterConfigsResponse;
@@ -65,8 +67,10 @@ requests! {
     describe_producers: DescribeProducers, DescribeProducersRequest<'a>, DescribeProducersResponse;
     describe_quorum: DescribeQuorum, DescribeQuorumRequest<'a>, DescribeQuorumResponse;
     describe_topic_partitions: DescribeTopicPartitions, DescribeTopicPartitionsRequest<'a>, DescribeTopicPartitionsResponse;
+    describe_transactions: DescribeTransactions, DescribeTransactionsRequest<'a>, DescribeTransactionsResponse;
     describe_user_scram_credentials: DescribeUserScramCredentials, DescribeUserScramCredentialsRequest<'a>, DescribeUserScramCredentialsResponse;
     elect_leaders: ElectLeaders, ElectLeadersRequest<'a>, ElectLeadersResponse;
+    end_txn: EndTxn, EndTxnRequest<'a>, EndTxnResponse;
     fetch: Fetch, FetchRequest<'a>, FetchResponse;
     find_coordinator: FindCoordinator, FindCoordinatorRequest<'a>, FindCoordinatorResponse;
     heartbeat: Heartbeat, HeartbeatRequest<'a>, HeartbeatResponse;
@@ -78,6 +82,7 @@ requests! {
     list_groups: ListGroups, ListGroupsRequest<'a>, ListGroupsResponse;
     list_offsets: ListOffsets, ListOffsetsRequest<'a>, ListOffsetsResponse;
     list_partition_reassignments: ListPartitionReassignments, ListPartitionReassignmentsRequest<'a>, ListPartitionReassignmentsResponse;
+    list_transactions: ListTransactions, ListTransactionsRequest<'a>, ListTransactionsResponse;
     metadata: Metadata, MetadataRequest<'a>, MetadataResponse;
     offset_commit: OffsetCommit, OffsetCommitRequest<'a>, OffsetCommitResponse;
     offset_delete: OffsetDelete, OffsetDeleteRequest<'a>, OffsetDeleteResponse;
@@ -88,6 +93,8 @@ requests! {
     sasl_authenticate: SaslAuthenticate, SaslAuthenticateRequest<'a>, SaslAuthenticateResponse;
     sasl_handshake: SaslHandshake, SaslHandshakeRequest<'a>, SaslHandshakeResponse;
     sync_group: SyncGroup, SyncGroupRequest<'a>, SyncGroupResponse;
+    txn_offset_commit: TxnOffsetCommit, TxnOffsetCommitRequest<'a>, TxnOffsetCommitResponse;
     unregister_broker: UnregisterBroker, UnregisterBrokerRequest, UnregisterBrokerResponse;
     update_features: UpdateFeatures, UpdateFeaturesRequest<'a>, UpdateFeaturesResponse;
+    write_txn_markers: WriteTxnMarkers, WriteTxnMarkersRequest<'a>, WriteTxnMarkersResponse;
 }

@@ -16,7 +16,8 @@ use crate::{ApiKey, EncodeError, Reader, Scratch, Writer};
 const SAMPLES: u64 = 30;
 
 /// Fields that only one of the two declares, for versions that the other does not speak yet.
-const UNSPOKEN: [&str; 10] = [
+const UNSPOKEN: [&str; 11] = [
+    "transaction_version",
     "cluster_id",
     "node_id",
     "is_cordoned",
@@ -44,6 +45,12 @@ fn assert_same(ours: &str, theirs: &str, context: &str) {
     let is_without_cluster = ours.starts_with("ApiVersionsRequest");
     // `match` is a keyword, which each crate avoids in its own way.
     let ours = &ours.replace("r#match: ", "_match: ");
+    // Kafka 4.4 renamed this field.
+    let ours = &if ours.starts_with("TxnOffsetCommitRequest") {
+        ours.replace("generation_id_or_member_epoch: ", "generation_id: ")
+    } else {
+        ours.clone()
+    };
     let missing_in = |other: &str| -> Vec<&str> {
         let is_missing = |field: &&str| {
             !other.contains(&format!("{field}: ")) || *field == "cluster_id" && is_without_cluster
@@ -207,6 +214,8 @@ fn damage(random: &mut Random, bytes: &[u8]) -> Vec<u8> {
 }
 
 prove! {
+    add_offsets_to_txn: AddOffsetsToTxn, AddOffsetsToTxnRequest, AddOffsetsToTxnResponse;
+    add_partitions_to_txn: AddPartitionsToTxn, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse;
     add_raft_voter: AddRaftVoter, AddRaftVoterRequest, AddRaftVoterResponse;
     alter_client_quotas: AlterClientQuotas, AlterClientQuotasRequest, AlterClientQuotasResponse;
     alter_configs: AlterConfigs, AlterConfigsRequest, AlterConfigsResponse;
@@ -231,8 +240,10 @@ prove! {
     describe_producers: DescribeProducers, DescribeProducersRequest, DescribeProducersResponse;
     describe_quorum: DescribeQuorum, DescribeQuorumRequest, DescribeQuorumResponse;
     describe_topic_partitions: DescribeTopicPartitions, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse;
+    describe_transactions: DescribeTransactions, DescribeTransactionsRequest, DescribeTransactionsResponse;
     describe_user_scram_credentials: DescribeUserScramCredentials, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse;
     elect_leaders: ElectLeaders, ElectLeadersRequest, ElectLeadersResponse;
+    end_txn: EndTxn, EndTxnRequest, EndTxnResponse;
     fetch: Fetch, FetchRequest, FetchResponse;
     find_coordinator: FindCoordinator, FindCoordinatorRequest, FindCoordinatorResponse;
     heartbeat: Heartbeat, HeartbeatRequest, HeartbeatResponse;
@@ -244,6 +255,7 @@ prove! {
     list_groups: ListGroups, ListGroupsRequest, ListGroupsResponse;
     list_offsets: ListOffsets, ListOffsetsRequest, ListOffsetsResponse;
     list_partition_reassignments: ListPartitionReassignments, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse;
+    list_transactions: ListTransactions, ListTransactionsRequest, ListTransactionsResponse;
     metadata: Metadata, MetadataRequest, MetadataResponse;
     offset_commit: OffsetCommit, OffsetCommitRequest, OffsetCommitResponse;
     offset_delete: OffsetDelete, OffsetDeleteRequest, OffsetDeleteResponse;
@@ -254,6 +266,8 @@ prove! {
     sasl_authenticate: SaslAuthenticate, SaslAuthenticateRequest, SaslAuthenticateResponse;
     sasl_handshake: SaslHandshake, SaslHandshakeRequest, SaslHandshakeResponse;
     sync_group: SyncGroup, SyncGroupRequest, SyncGroupResponse;
+    txn_offset_commit: TxnOffsetCommit, TxnOffsetCommitRequest, TxnOffsetCommitResponse;
     unregister_broker: UnregisterBroker, UnregisterBrokerRequest, UnregisterBrokerResponse;
     update_features: UpdateFeatures, UpdateFeaturesRequest, UpdateFeaturesResponse;
+    write_txn_markers: WriteTxnMarkers, WriteTxnMarkersRequest, WriteTxnMarkersResponse;
 }
