@@ -12,7 +12,7 @@ use control_api::secured::SecretSource;
 use dataplane::connection::stream::Stream;
 use dataplane::io::{Buffer, Gather, Io};
 use dataplane::replica::dial::race;
-use dataplane::replica::handshake::{self, Admission, HandshakeError, Hello};
+use dataplane::replica::handshake::{self, Admission, HandshakeError, Hello, Purpose};
 use dataplane::replica::link::{Link, Role};
 use dataplane::replica::protocol::{Slot, ToFollower};
 use dataplane::replica::receiver::StreamError;
@@ -101,6 +101,7 @@ impl Pair {
     async fn open_stream(&self) -> SimSocket {
         let (io, to) = (&self.cluster.clients, address(port(self.follower)));
         let hello = Hello {
+            purpose: Purpose::Replication,
             uses_tls: false,
             from: self.leader,
             from_epoch: BrokerEpoch(u64::MAX),

@@ -51,6 +51,7 @@ pub struct ReplicaFamilies {
     pub lag_bytes: IntGaugeVec,
     pub lag_seconds: GaugeVec,
     pub connection_failures: IntCounterVec,
+    pub call_failures: IntCounterVec,
 }
 
 impl ReplicaFamilies {
@@ -90,6 +91,12 @@ impl ReplicaFamilies {
         );
         let connection_failures = IntCounterVec::new(failures, &["role", "peer", "cause"])?;
         registry.register(Box::new(connection_failures.clone()))?;
+        let failures = Opts::new(
+            "millrace_broker_call_failures_total",
+            "Transaction calls between brokers that got no response or were refused for overload, by cause.",
+        );
+        let call_failures = IntCounterVec::new(failures, &["cause"])?;
+        registry.register(Box::new(call_failures.clone()))?;
         Ok(ReplicaFamilies {
             counts: [a?, b?, c?, d?, e?, f?],
             in_sync_shrinks: counter(
@@ -105,6 +112,7 @@ impl ReplicaFamilies {
             lag_bytes,
             lag_seconds,
             connection_failures,
+            call_failures,
         })
     }
 }

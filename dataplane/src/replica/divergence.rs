@@ -89,9 +89,29 @@ pub fn has_newer_records(leader: History<'_>, follower: History<'_>, elected: Ep
     theirs > last_before(leader, elected.start) && theirs.0.is_some_and(|it| it < elected.epoch)
 }
 
+/// Whether a follower that resumes at `resume` needs the leader's producer state, because it keeps no batch. An empty log outside the
+/// ISR counts too: the follower may have crashed before it stored the state that came with an earlier `Begin`.
+pub fn lacks_producers(resume: Option<Offset>, theirs: History<'_>, in_sync: bool) -> bool {
+    resume.is_none_or(|to| to == theirs.log_start && !in_sync)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_follower_that_keeps_no_batch_gets_the_producer_state() {
+        let theirs = History {
+            log_start: Offset(10),
+            log_end: Offset(20),
+            epochs: &[],
+        };
+        let lacks = |to: Option<i64>, in_sync| lacks_producers(to.map(Offset), theirs, in_sync);
+        assert!(lacks(None, true));
+        assert!(lacks(Some(10), false));
+        assert!(!lacks(Some(10), true));
+        assert!(!lacks(Some(11), false));
+    }
 
     fn entries(epochs: &[(i32, i64)]) -> Vec<EpochStart> {
         let entry = |&(epoch, start)| EpochStart {

@@ -126,6 +126,12 @@ impl FailureLog {
         drop(history);
         self.counter.with_label_values(&[role, &peer, cause]).inc();
         match warns {
+            true if self.is_for_calls() => {
+                tracing::warn!(%peer, %cause, failures, %error, "transaction calls {direction} are failing")
+            }
+            false if self.is_for_calls() => {
+                tracing::debug!(%peer, %cause, %error, "a connection for transaction calls {direction} failed")
+            }
             true => {
                 tracing::warn!(%peer, %cause, failures, %error, "replication {direction} is failing")
             }
@@ -148,15 +154,26 @@ impl FailureLog {
             .and_then(recovered);
         if let Some(failures) = failures {
             let (_, direction) = self.names();
-            tracing::info!(%peer, failures, "replication {direction} has recovered");
+            match self.is_for_calls() {
+                true => {
+                    tracing::info!(%peer, failures, "transaction calls {direction} have recovered")
+                }
+                false => tracing::info!(%peer, failures, "replication {direction} has recovered"),
+            }
         }
         pending().await
+    }
+
+    fn is_for_calls(&self) -> bool {
+        matches!(self.role, Role::Caller | Role::Callee)
     }
 
     fn names(&self) -> (&'static str, &'static str) {
         match self.role {
             Role::Leader => ("leader", "to a follower"),
             Role::Follower => ("follower", "from a leader"),
+            Role::Caller => ("caller", "to a broker"),
+            Role::Callee => ("callee", "from a broker"),
         }
     }
 }

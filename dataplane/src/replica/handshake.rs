@@ -31,6 +31,10 @@ pub const STREAM_API: i16 = 32_000;
 /// The version of a hello that a TLS handshake follows.
 const VERSION_TLS: i16 = 2;
 
+/// The versions of a hello that opens a call stream, without and with a TLS handshake. Earlier releases refuse them.
+const VERSION_CALLS: i16 = 3;
+const VERSION_CALLS_TLS: i16 = 4;
+
 pub const HELLO_BYTES_MAX: usize = 256;
 
 /// A flight holds a certificate chain. A side receives at most two flights.
@@ -67,9 +71,18 @@ impl Admission {
     }
 }
 
+/// What a stream carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    Replication,
+    /// Transaction requests. The caller has the leader's part in the handshake.
+    Calls,
+}
+
 /// What a leader's shard wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
+    pub purpose: Purpose,
     pub uses_tls: bool,
     pub from: BrokerId,
     pub from_epoch: BrokerEpoch,
@@ -151,10 +164,11 @@ pub fn is_hello(request: &[u8]) -> bool {
 impl Hello {
     fn write(&self, bytes: &mut Vec<u8>) {
         bytes.extend(STREAM_API.to_be_bytes());
-        let version = if self.uses_tls {
-            VERSION_TLS
-        } else {
-            VERSION.into()
+        let version = match (self.purpose, self.uses_tls) {
+            (Purpose::Replication, false) => VERSION.into(),
+            (Purpose::Replication, true) => VERSION_TLS,
+            (Purpose::Calls, false) => VERSION_CALLS,
+            (Purpose::Calls, true) => VERSION_CALLS_TLS,
         };
         bytes.extend(version.to_be_bytes());
         bytes.extend(self.from.0.to_be_bytes());
@@ -168,9 +182,15 @@ impl Hello {
     pub fn read(bytes: &[u8]) -> Result<Hello, ProtocolError> {
         let mut reader = Reader::new(bytes);
         let (api, version) = (reader.read_i16()?, reader.read_i16()?);
-        let known = api == STREAM_API && [VERSION.into(), VERSION_TLS].contains(&version);
+        let is_calls = [VERSION_CALLS, VERSION_CALLS_TLS].contains(&version);
+        let is_replication = [VERSION.into(), VERSION_TLS].contains(&version);
+        let known = api == STREAM_API && (is_replication || is_calls);
         let hello = Hello {
-            uses_tls: version == VERSION_TLS,
+            purpose: match is_calls {
+                true => Purpose::Calls,
+                false => Purpose::Replication,
+            },
+            uses_tls: [VERSION_TLS, VERSION_CALLS_TLS].contains(&version),
             from: BrokerId(reader.read_i32()?),
             from_epoch: BrokerEpoch(reader.read_i64()? as u64),
             to: BrokerId(reader.read_i32()?),
@@ -362,6 +382,7 @@ mod tests {
     #[test]
     fn a_hello_comes_back_as_it_went_and_nothing_else_is_one() {
         let hello = Hello {
+            purpose: Purpose::Replication,
             uses_tls: true,
             from: BrokerId(3),
             from_epoch: BrokerEpoch(u64::MAX),
@@ -372,12 +393,23 @@ mod tests {
         };
         let mut bytes = Vec::new();
         hello.write(&mut bytes);
-        assert_eq!(Hello::read(&bytes), Ok(hello));
+        assert_eq!(Hello::read(&bytes), Ok(hello.clone()));
+        for (uses_tls, version) in [(false, 3), (true, 4)] {
+            let calls = Hello {
+                purpose: Purpose::Calls,
+                uses_tls,
+                ..hello.clone()
+            };
+            let mut written = Vec::new();
+            calls.write(&mut written);
+            assert_eq!(written, [&bytes[..3], &[version], &bytes[4..]].concat());
+            assert_eq!(Hello::read(&written), Ok(calls));
+        }
         for end in 0..60 {
             // A cluster id may have any length.
             assert!(Hello::read(&bytes[..end]).is_err() || end >= 56);
         }
-        bytes[3] ^= 1;
+        bytes[3] = 5;
         assert_eq!(Hello::read(&bytes), Err(ProtocolError::Value));
     }
 

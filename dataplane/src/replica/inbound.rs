@@ -10,8 +10,9 @@ use std::rc::Rc;
 
 use control_api::ids::BrokerId;
 
+use super::callee::Callee;
 use super::failures::{Cause, FailureHistory, FailureLog};
-use super::handshake::{self, Admission, HandshakeError, Hello, Welcome};
+use super::handshake::{self, Admission, HandshakeError, Hello, Purpose, Welcome};
 use super::link::{Link, Role};
 use super::protocol::ToFollower;
 use super::receiver::{self, StreamError};
@@ -29,6 +30,8 @@ const HANDSHAKE_MS_MAX: u64 = 3_000;
 pub struct Inbound<I: Io> {
     shard: Rc<Shard<I>>,
     failures: FailureLog,
+    callee: Rc<Callee<I>>,
+    call_failures: FailureLog,
     handshakes: BoundedTasks,
     next_number: Cell<u64>,
     /// By leader, in the order in which their hellos arrived.
@@ -44,6 +47,8 @@ impl<I: Io> Inbound<I> {
     pub fn new(shard: Rc<Shard<I>>, history: FailureHistory) -> Rc<Self> {
         let counter = shard.metrics.families.replicas.connection_failures.clone();
         Rc::new(Inbound {
+            callee: Callee::new(shard.clone()),
+            call_failures: FailureLog::new(Role::Callee, counter.clone(), history.clone()),
             shard,
             failures: FailureLog::new(Role::Follower, counter, history),
             handshakes: BoundedTasks::new(REPLICA_HANDSHAKES_MAX),
@@ -56,14 +61,23 @@ impl<I: Io> Inbound<I> {
     pub async fn serve(self: Rc<Self>, stream: Stream<I>, address: SocketAddr, said: Vec<u8>) {
         let (shard, io) = (&self.shard, &self.shard.io);
         let number = self.next_number.replace(self.next_number.get() + 1);
+        let hello = Hello::read(&said).ok();
+        let purpose = hello.as_ref().map_or(Purpose::Replication, |it| it.purpose);
         let leader = match self.authenticate(&stream, address, &said).await {
             Ok(leader) => leader,
             Err(error) => {
-                let claimed = Hello::read(&said).ok().map(|hello| hello.from);
-                return self.report(claimed, address, error.cause(), &error);
+                let claimed = hello.map(|hello| hello.from);
+                return self.report(purpose, claimed, address, error.cause(), &error);
             }
         };
         let memory = shard.replica_frame_memory.clone();
+        if purpose == Purpose::Calls {
+            let link = Link::new(io.clone(), stream, memory, Role::Callee);
+            let recovery = self.call_failures.watch_recovery(io, leader);
+            let serving = select::either(self.callee.serve(&link), recovery);
+            let error = link.run(1, serving).await;
+            return self.report(purpose, Some(leader), address, Cause::of(&error), &error);
+        }
         let link = Link::new(io.clone(), stream, memory, Role::Follower);
         let stream = OpenStream {
             link: link.clone(),
@@ -77,7 +91,7 @@ impl<I: Io> Inbound<I> {
         self.streams.borrow_mut().remove(&(leader, number));
         // A leader closes its first connection unused when it learns how many shards this broker has.
         if link.has_received() || !matches!(error, StreamError::Closed) {
-            self.report(Some(leader), address, Cause::of(&error), &error);
+            self.report(purpose, Some(leader), address, Cause::of(&error), &error);
         }
     }
 
@@ -143,6 +157,7 @@ impl<I: Io> Inbound<I> {
 
     fn report(
         &self,
+        purpose: Purpose,
         peer: Option<BrokerId>,
         address: SocketAddr,
         cause: Cause,
@@ -150,7 +165,10 @@ impl<I: Io> Inbound<I> {
     ) {
         let peer = peer.filter(|id| self.shard.image().brokers.contains_key(id));
         let error = format_args!("{address}: {error}");
-        self.failures
-            .failed(self.shard.io.now(), peer, cause, &error);
+        let failures = match purpose {
+            Purpose::Replication => &self.failures,
+            Purpose::Calls => &self.call_failures,
+        };
+        failures.failed(self.shard.io.now(), peer, cause, &error);
     }
 }

@@ -32,11 +32,17 @@ pub const STABLE_MS: u64 = 2_000;
 
 const PROBE_SLOT: Slot = Slot(u32::MAX);
 
+/// The heartbeat of both ends of a call stream. It is shorter than any call frame.
+const CALL_HEARTBEAT: [u8; 5] = [0, 0, 0, 1, 0];
+
 /// Which end of a stream this broker is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     Leader,
     Follower,
+    /// The ends of a call stream.
+    Caller,
+    Callee,
 }
 
 /// One end of a replication connection.
@@ -84,6 +90,10 @@ impl<I: Io> Link<I> {
         let (heartbeat, peer_heartbeat) = match role {
             Role::Leader => (probe, stored),
             Role::Follower => (stored, probe),
+            Role::Caller | Role::Callee => {
+                probe_response = CALL_HEARTBEAT.to_vec();
+                (CALL_HEARTBEAT.to_vec(), CALL_HEARTBEAT.to_vec())
+            }
         };
         Rc::new(Link {
             io,
@@ -240,8 +250,8 @@ impl<I: Io> Link<I> {
         // A follower expects no frame from an idle leader without heartbeats, or while it is not reading. Then it is enough that TCP
         // acknowledges the follower's own heartbeats.
         let is_reading = self.is_receiving.get() && !self.memory.has_waiters();
-        let expects_frames =
-            self.role == Role::Leader || (self.peer_sends_heartbeats.get() && is_reading);
+        let expects_frames = matches!(self.role, Role::Leader | Role::Caller)
+            || (self.peer_sends_heartbeats.get() && is_reading);
         !expects_frames && (now.moved_bytes.is_none() || now.moved_bytes != before.moved_bytes)
     }
 

@@ -9,8 +9,15 @@
 //! These are pure: they know neither sockets nor logs nor time but what they are told. `streams.rs` keeps a stream to each shard that has
 //! followers, `sender.rs` and `receiver.rs` are its two ends, and `handshake.rs` is how it begins. `throttle.rs` holds up who catches up.
 //! `dial.rs` connects, `inbound.rs` accepts, `link.rs` detects silence, and `failures.rs` reports connections that fail.
+//!
+//! Call streams carry transaction requests between any two brokers. They share `connect.rs`, the handshake and the link with replication;
+//! `caller.rs` and `callee.rs` are their two ends.
 
 mod adding;
+mod call_frame;
+mod callee;
+pub mod caller;
+mod connect;
 pub mod dial;
 pub mod divergence;
 mod eligibility;

@@ -49,8 +49,12 @@ pub enum ToFollower<'a> {
     },
     /// Remove what ends behind this.
     Cut { slot: Slot, to: Offset },
-    /// Remove everything, and begin here, at the leader's log start.
-    Begin { slot: Slot, at: Offset },
+    /// Remove everything, and begin here, at the leader's log start. `producers` is the producer state there, from feature level 9 on.
+    Begin {
+        slot: Slot,
+        at: Offset,
+        producers: &'a [u8],
+    },
     /// Whole batches that follow those sent before.
     Append {
         slot: Slot,
@@ -147,6 +151,7 @@ const BEGIN: u8 = 6;
 const DELETE: u8 = 7;
 const REPAIR: u8 = 8;
 const CLEANING: u8 = 9;
+const BEGIN_WITH_PRODUCERS: u8 = 10;
 const OPENED: u8 = 65;
 const READY: u8 = 66;
 const STORED: u8 = 67;
@@ -214,9 +219,18 @@ impl ToFollower<'_> {
                 let frame = FrameWriter::new(bytes, CUT, 0);
                 frame.u32(slot.0).offset(*to).end();
             }
-            ToFollower::Begin { slot, at } => {
-                let frame = FrameWriter::new(bytes, BEGIN, 0);
-                frame.u32(slot.0).offset(*at).end();
+            ToFollower::Begin {
+                slot,
+                at,
+                producers,
+            } => {
+                let kind = match producers.is_empty() {
+                    true => BEGIN,
+                    false => BEGIN_WITH_PRODUCERS,
+                };
+                let frame = FrameWriter::new(bytes, kind, 0).u32(slot.0).offset(*at);
+                frame.bytes.extend_from_slice(producers);
+                frame.end();
             }
             ToFollower::Append {
                 slot,
@@ -281,9 +295,13 @@ impl<'a> ToFollower<'a> {
                 slot,
                 to: offset(reader)?,
             },
-            BEGIN => ToFollower::Begin {
+            BEGIN | BEGIN_WITH_PRODUCERS => ToFollower::Begin {
                 slot,
                 at: offset(reader)?,
+                producers: match kind {
+                    BEGIN => &[],
+                    _ => reader.read_bytes(reader.remaining())?,
+                },
             },
             APPEND => ToFollower::Append {
                 slot,
@@ -517,6 +535,7 @@ mod tests {
             ToFollower::Begin {
                 slot,
                 at: Offset(70),
+                producers: b"state",
             },
             ToFollower::Append {
                 slot,

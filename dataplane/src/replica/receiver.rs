@@ -144,11 +144,9 @@ impl<I: Io> Receiver<I> {
             return Ok(());
         };
         match frame {
-            ToFollower::Cut { to, .. } => {
-                Box::pin(self.reconcile(slot, &followed, to, false)).await
-            }
-            ToFollower::Begin { at, .. } => {
-                Box::pin(self.reconcile(slot, &followed, at, true)).await
+            ToFollower::Cut { to, .. } => Box::pin(self.reconcile(slot, &followed, to, None)).await,
+            ToFollower::Begin { at, producers, .. } => {
+                Box::pin(self.reconcile(slot, &followed, at, Some(producers))).await
             }
             ToFollower::Append {
                 high_watermark,
@@ -226,13 +224,14 @@ impl<I: Io> Receiver<I> {
         Ok(())
     }
 
-    /// Removes what the log has from `to` on, or with `restart` all of it, and tells the leader where to continue.
+    /// Removes what the log has from `to` on, and tells the leader where to continue. With `restart` it removes everything and
+    /// takes that producer state.
     async fn reconcile(
         &self,
         slot: Slot,
         followed: &Followed<I>,
         to: Offset,
-        restart: bool,
+        restart: Option<&[u8]>,
     ) -> Result<(), Refusal> {
         followed.check()?;
         let partition = &followed.partition;
@@ -258,9 +257,10 @@ impl<I: Io> Receiver<I> {
                 return Err(Refusal::NotYet);
             }
         }
-        let end = if restart || to < partition.log_start() {
+        let end = if restart.is_some() || to < partition.log_start() {
             tracing::info!(partition = %identity, %to, "the log does not overlap the leader's; discarding it and replicating from scratch");
-            partition.begin_at(to).await
+            let producers = restart.unwrap_or_default().to_vec();
+            partition.begin_with_producers(to, producers).await
         } else {
             partition.truncate(to).await
         };
@@ -462,7 +462,8 @@ impl<I: Io> Followed<I> {
         // The replica must not join the ISR while it would show the deleted records.
         self.is_silent.set(true);
         let base = Offset(batch.header.base_offset);
-        self.done(self.partition.begin_at(base).await)?;
+        let producers = self.partition.producer_snapshot(log_start);
+        self.done(self.partition.begin_with_producers(base, producers).await)?;
         self.append_batch(batch).await?;
         self.done(self.partition.follow_deletion(log_start).await)?;
         self.is_silent.set(false);

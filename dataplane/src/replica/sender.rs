@@ -610,17 +610,26 @@ impl<I: Io> Sender<I> {
             }
         }
         let in_sync = partition.counts_on(self.follower) && !fed.is_extended.get();
-        let order = match divergence::resume_point(ours, theirs, in_sync) {
+        let resume = divergence::resume_point(ours, theirs, in_sync);
+        let at = resume.unwrap_or(ours.log_start);
+        let producers = &match divergence::lacks_producers(resume, theirs, in_sync) {
+            true if self.shard.image().feature_level >= Level::TRANSACTIONS => {
+                partition.producer_snapshot(at)
+            }
+            true | false => Vec::new(),
+        };
+        let order = match resume {
             // No follower is truncated or admitted to the ISR by a leader that is about to step down.
             _ if should_lead.is_none() || partition.successor().is_some() => {
                 fed.change(|feed| feed.refused(Refusal::NotYet, self.io.now()));
                 fed.subscription.tell();
                 ToFollower::Close { slot }
             }
-            Some(to) => ToFollower::Cut { slot, to },
-            None => ToFollower::Begin {
+            Some(to) if producers.is_empty() => ToFollower::Cut { slot, to },
+            Some(_) | None => ToFollower::Begin {
                 slot,
-                at: ours.log_start,
+                at,
+                producers,
             },
         };
         order.write(&mut self.orders.borrow_mut());

@@ -16,16 +16,16 @@ use control_api::partitions::{InSyncChange, InSyncRefusal};
 use control_api::topic_config::broker_value;
 
 use super::adding::AddingLookup;
+use super::connect;
 use super::dial::AddressCache;
 use super::failures::{Cause, FailureHistory, FailureLog};
-use super::handshake::{self, Admission, HandshakeError, Hello, Welcome};
+use super::handshake::{HandshakeError, Purpose};
 use super::leader::{Lags, Standing};
 use super::link::{Link, Role, STABLE_MS};
 use super::protocol::ProtocolError;
 use super::receiver::StreamError;
 use super::sender::{Fed, Sender};
 use super::throttle::{Throttle, Throttles};
-use crate::connection::stream::Stream;
 use crate::io::{Instant, Io};
 use crate::limits::{REPLICA_REVIEW_MS, return_ms};
 use crate::partition::Partition;
@@ -188,80 +188,6 @@ impl<I: Io> Streams<I> {
                 let sender = self.sender(broker, fed.key);
                 sender.feed(fed.key, fed.partition.clone());
             }
-        }
-    }
-
-    async fn open(
-        &self,
-        broker: &Broker<I>,
-        to_shard: usize,
-        addresses: &AddressCache,
-    ) -> Result<(Stream<I>, Welcome, (String, u16)), HandshakeError> {
-        let image = self.shard.image();
-        let peer = image.brokers.get(&broker.id);
-        let ours = image.brokers.get(&self.shard.broker);
-        let (Some(_), Some(ours)) = (peer, ours) else {
-            return Err(HandshakeError::NoAddress);
-        };
-        let security = &self.shard.security;
-        let listener = &security.inter_broker.name;
-        let (host, port) = (image.endpoint(broker.id, listener))
-            .ok_or_else(|| HandshakeError::NoListener(listener.clone()))?;
-        let io = &self.shard.io;
-        let cluster_id = &image.cluster_id;
-        let attempt = |address| async move {
-            let socket = io.connect(address).await;
-            let socket = socket.map_err(|error| HandshakeError::Connect(address, error))?;
-            let stream = match &security.replication_tls {
-                None => Stream::plain(socket),
-                Some(tls) => {
-                    let memory = &self.shard.replica_frame_memory;
-                    let connected = Stream::connect(io, socket, tls, host, memory).await;
-                    connected.map_err(|error| HandshakeError::Transport(address, error))?
-                }
-            };
-            let admission = Admission::new(self.shard.secret.clone(), address);
-            let hello = Hello {
-                uses_tls: admission.uses_tls(),
-                from: self.shard.broker,
-                from_epoch: ours.epoch,
-                to: broker.id,
-                to_shard: to_shard as u32,
-                cluster_id: cluster_id.clone(),
-                nonce: handshake::draw_nonce(io)?,
-            };
-            let welcome = handshake::offer(io, &stream, &hello, &admission).await?;
-            Ok((stream, welcome, (host.to_owned(), port)))
-        };
-        addresses.dial(io, (host, port), attempt).await
-    }
-
-    /// Until another process than this one registers under the broker's id. One that ends while it is cut off says nothing on its connections,
-    /// and a leader that has nothing to send would not find out. It also ends when the broker advertises another address than `dialed`.
-    async fn replaced(
-        &self,
-        broker: BrokerId,
-        served: Incarnation,
-        dialed: (&str, u16),
-    ) -> StreamError {
-        let registered = || {
-            let image = self.shard.image();
-            let record = image.brokers.get(&broker);
-            record.map(|record| record.incarnation)
-        };
-        // The process may be newer than what is known here of it.
-        let known = registered();
-        loop {
-            let seen = self.shard.changed.generation();
-            let now = registered();
-            if now != known && now != Some(served) {
-                return StreamError::Replaced;
-            }
-            let listener = &self.shard.security.inter_broker.name;
-            if (self.shard.image().endpoint(broker, listener)).is_some_and(|now| now != dialed) {
-                return StreamError::Moved;
-            }
-            self.shard.changed.changed_since(seen).await;
         }
     }
 
@@ -524,7 +450,8 @@ async fn keep<I: Io>(
     loop {
         sender.wanted().await;
         pause_ms = RECONNECT_MS_MAX.min(2 * pause_ms);
-        match streams.open(&broker, to_shard, &addresses).await {
+        let (shard, purpose) = (&streams.shard, Purpose::Replication);
+        match connect::open(shard, broker.id, to_shard, purpose, &addresses).await {
             Ok((_, welcome, _)) if welcome.shards != broker.shards.get() => {
                 streams.spread(&broker, welcome.shards);
                 continue;
@@ -534,7 +461,8 @@ async fn keep<I: Io>(
                 let opened = io.now();
                 let memory = streams.shard.replica_frame_memory.clone();
                 let link = Link::new(io.clone(), stream, memory, Role::Leader);
-                let replaced = streams.replaced(broker.id, welcome.incarnation, (&host, port));
+                let replaced =
+                    connect::replaced(shard, broker.id, welcome.incarnation, (&host, port));
                 let watching = select::either(replaced, failures.watch_recovery(&io, broker.id));
                 let patience =
                     2u64.saturating_pow(silences.saturating_sub(SILENCES_WITHOUT_BACKOFF));

@@ -13,6 +13,7 @@ mod migration;
 mod overflow;
 mod pending;
 mod throttle;
+mod transactions;
 mod upkeep;
 pub(crate) mod write_caching;
 
@@ -23,11 +24,12 @@ use crate::groups::{claims, log_ends};
 use crate::io::Io;
 use crate::replica::failures::FailureHistory;
 use crate::replica::inbound::Inbound;
-use crate::replica::streams;
 use crate::replica::throttle::Throttles;
+use crate::replica::{caller, streams};
 use crate::shard::mesh::Receiver;
 use crate::shard::message::{ControlMessage, Message};
 use crate::shard::{Shard, ShardParts, health, reconcile, report, serve, unverified, watermarks};
+use crate::transactions::{Coordinator as TransactionCoordinator, resolver};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -83,6 +85,11 @@ impl<I: Io> Server<I> {
         shard.io.spawn(coordinator.clone().run());
         shard.io.spawn(log_ends::report(shard.clone()));
         shard.io.spawn(claims::follow_metadata(coordinator.clone()));
+        let transaction_coordinator =
+            TransactionCoordinator::new(shard.clone(), coordinator.clone());
+        shard.io.spawn(transaction_coordinator.clone().run());
+        shard.io.spawn(resolver::run(shard.clone()));
+        (shard.io).spawn(caller::run(shard.clone(), replication_failures.clone()));
         let inbound = Inbound::new(shard.clone(), replication_failures.clone());
         loop {
             match inbox.receive().await {
@@ -105,11 +112,17 @@ impl<I: Io> Server<I> {
                 }
                 Message::Question { from, question } => serve::serve(shard, from, question),
                 Message::GroupQuestion { from, question } => coordinator.serve(from, question),
+                Message::TransactionQuestion {
+                    from,
+                    call,
+                    request,
+                } => transactions::serve(shard, &transaction_coordinator, from, call, *request),
                 Message::Reply(reply) => shard.peers.complete(reply),
                 Message::Stop => break,
             }
         }
         shard.stopping.set(true);
+        shard.broker_calls.close();
         let clean = closing::close_partitions(shard).await;
         let clean = closing::close_journal(shard).await && clean;
         let clean = clean && unverified::record(shard).await;

@@ -2,7 +2,7 @@
 
 use crate::io::{Instant, Io};
 use crate::limits::RETENTION_CHECK_MS;
-use crate::partition::PartitionIdentity;
+use crate::partition::{PartitionIdentity, transactions};
 use crate::server::clients::Clients;
 use crate::shard::cleaner::Cleaner;
 use crate::shard::{Shard, standing};
@@ -79,6 +79,7 @@ fn publish_metrics<I: Io>(clients: &Clients<I>) {
     let recycled = families.segments_recycled.with_label_values(&[&label]);
     recycled.inc_by(shard.log_shared.take_recycled_count());
     publish_writes(shard, &label);
+    transactions::publish_metrics(&shard.open_partitions(), &families.transactions, &label);
     standing::publish(shard);
     shard
         .partitions

@@ -7,6 +7,7 @@ use crate::partition::routes::{PartitionKey, ShardId};
 use crate::shard::calls::CallId;
 use crate::shard::group_question::GroupQuestion;
 use crate::shard::question::{ControlAnswer, Question, Reply};
+use crate::shard::transaction_messages::{CoordinatorAnswer, CoordinatorRequest};
 use control_api::ids::{BrokerEpoch, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage};
 use control_api::message::Request;
@@ -40,6 +41,12 @@ pub enum Message<I: Io> {
     GroupQuestion {
         from: ShardId,
         question: GroupQuestion,
+    },
+    /// For a transactional id that this shard coordinates.
+    TransactionQuestion {
+        from: ShardId,
+        call: CallId<CoordinatorAnswer>,
+        request: Box<CoordinatorRequest>,
     },
     /// The answer to a call of this shard.
     Reply(Reply),

@@ -3,6 +3,7 @@
 //! A shard is one thread, one ring and a fixed set of partitions; nothing of it is shared with other threads but through the mesh and the
 //! placement table. What runs on it is above: `server` takes its messages and serves its clients.
 
+pub(crate) mod broker_calls;
 pub mod calls;
 pub(crate) mod cleaner;
 pub mod consumer_question;
@@ -23,9 +24,12 @@ pub mod report;
 pub mod serve;
 pub(crate) mod standing;
 pub mod strays;
+pub mod transaction_messages;
+pub mod transaction_question;
 pub mod unverified;
 pub(crate) mod watermarks;
 
+use self::broker_calls::BrokerCalls;
 use self::health_state::{Health, Watermarks};
 use self::held::Held;
 use self::mesh::Sender;
@@ -99,6 +103,7 @@ pub struct Shard<I: Io> {
     pub partitions: Rc<Partitions<I>>,
     foreign_appends: Rc<ForeignAppends<I>>,
     pub(crate) peers: Rc<Peers<I>>,
+    pub(crate) broker_calls: BrokerCalls,
     pub(crate) placement: Placement,
     /// Deleted topics of which this shard still holds partitions.
     deleted_topics: RefCell<BTreeSet<TopicId>>,
@@ -133,13 +138,20 @@ pub struct Shard<I: Io> {
 impl<I: Io> Shard<I> {
     pub fn new(parts: ShardParts<I>) -> Rc<Self> {
         let answer_memory = AnswerMemory::new(parts.tail_buffers * parts.io.buffer_bytes() / 2);
-        let partitions = Partitions::new(parts.io.clone(), parts.lease, parts.early, answer_memory);
+        let partitions = Partitions::new(
+            parts.io.clone(),
+            parts.lease,
+            parts.early,
+            answer_memory,
+            parts.metrics.transactions.clone(),
+        );
         let partitions = Rc::new(partitions);
         let frame_memory = Rc::new(FrameMemory::default());
         Rc::new(Shard {
             id: parts.id,
             broker: parts.broker,
             data: parts.data,
+            broker_calls: BrokerCalls::new(parts.metrics.replicas.call_failures.clone()),
             metrics: ShardMetrics::new(parts.metrics),
             replica_frame_memory: Rc::new(frame_memory.for_replication()),
             frame_memory,

@@ -12,6 +12,7 @@ use crate::shard::group_question::GroupQuestion;
 use crate::shard::mesh::Sender;
 use crate::shard::message::{ControlMessage, Message};
 use crate::shard::question::{Answer, OpenCalls, Question, Reply};
+use crate::shard::transaction_messages::{CoordinatorAnswer, CoordinatorRequest};
 use crate::task::line::Line;
 use control_api::message::{ControlError, Request, Response};
 use std::cell::{Cell, RefCell};
@@ -180,6 +181,32 @@ impl<I: Io> Peers<I> {
         });
         // Its members come again after a while.
         Ok(call.ok_or(ErrorCode::CoordinatorLoadInProgress)?.await)
+    }
+
+    /// Asks the shard that coordinates a transactional id, which may be this one, and waits for its reply.
+    pub(super) async fn ask_transaction_coordinator(
+        &self,
+        shard: ShardId,
+        request: CoordinatorRequest,
+    ) -> CoordinatorAnswer {
+        let (from, request) = (self.id, Box::new(request));
+        self.wait_to_ask(shard).await;
+        let call = self.try_call(shard, |call| Message::TransactionQuestion {
+            from,
+            call,
+            request,
+        });
+        call.ok_or(ErrorCode::CoordinatorLoadInProgress)?.await
+    }
+
+    /// Sends a question once there is room, and does not wait for the reply.
+    pub(super) async fn begin_asking<A: Answer>(
+        &self,
+        shard: ShardId,
+        question: impl FnOnce(CallId<A>) -> Question,
+    ) -> Option<Call<A>> {
+        self.wait_to_ask(shard).await;
+        self.try_ask(shard, question)
     }
 
     fn try_call<A: Answer>(

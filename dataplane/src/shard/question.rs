@@ -13,9 +13,14 @@ use crate::shard::consumer_question::{BeatAnswer, ConsumerDescriptions};
 use crate::shard::group_question::{
     ChangeAnswer, Descriptions, GroupAnswer, JoinAnswer, LeaveAnswer, ListedGroups, SyncAnswer,
 };
+use crate::shard::transaction_messages::{
+    AbortAnswer, CoordinatorAnswer, FirstOffsets, MarkerResult,
+};
 use crate::task::abandon::Asked;
 use control_api::ids::TopicId;
 use control_api::message::{ControlError, Response};
+use control_api::transactions::calls::MarkerSafety;
+use control_api::transactions::{Marker, Producer};
 use std::rc::Rc;
 use std::sync::Arc;
 use wire::ErrorCode;
@@ -44,6 +49,16 @@ pub enum Question {
     DeleteRecords(CallId<LogStartAnswer>, PartitionKey, i64, Instant),
     Producers(CallId<ProducersAnswer>, PartitionKey),
     LogSizes(CallId<LogSizes>),
+    /// The reply has one result for each marker, in order.
+    WriteMarkers {
+        call: CallId<Vec<MarkerResult>>,
+        markers: Vec<(PartitionKey, Marker)>,
+        safety: MarkerSafety,
+        deadline: Instant,
+    },
+    /// An operator aborts the producer's open transaction.
+    AbortTransaction(CallId<AbortAnswer>, Box<(PartitionKey, Producer)>, Instant),
+    OpenTransactions(CallId<FirstOffsets>, Producer, Vec<PartitionKey>),
     /// Answers once the shard's metadata has come to `index` and it serves what it is to lead of the topics, or at the deadline.
     Ready {
         call: CallId<NotReady>,
@@ -148,6 +163,10 @@ answers! {
     ListedGroups: ListedGroups, lists;
     Beat: BeatAnswer, beats;
     ConsumerDescriptions: ConsumerDescriptions, consumer_descriptions;
+    Transaction: CoordinatorAnswer, transactions apart;
+    Markers: Vec<MarkerResult>, markers apart;
+    Abort: AbortAnswer, aborts;
+    FirstOffsets: FirstOffsets, first_offsets;
 }
 
 impl OpenCalls {

@@ -3,9 +3,11 @@
 use crate::io::Io;
 use crate::partition::read;
 use crate::partition::routes::ShardId;
+use crate::partition::transactions::abort_open;
 use crate::shard::calls::CallId;
 use crate::shard::question::{Answer, DataArrived, NotReady, Question};
-use crate::shard::{Shard, log_sizes, ready};
+use crate::shard::transaction_messages::AbortAnswer;
+use crate::shard::{Shard, log_sizes, ready, transaction_question};
 use crate::task::select;
 use std::rc::Rc;
 
@@ -54,6 +56,32 @@ pub(crate) fn serve<I: Io>(shard: &Rc<Shard<I>>, from: ShardId, question: Questi
         Question::LogSizes(call) => {
             answer(shard, from, call, async |shard| {
                 log_sizes::on_this_shard(shard)
+            });
+        }
+        Question::WriteMarkers {
+            call,
+            markers,
+            safety,
+            deadline,
+        } => {
+            let writes = transaction_question::begin_markers(shard, markers, safety, deadline);
+            answer(shard, from, call, async move |_| {
+                let mut results = Vec::with_capacity(writes.len());
+                for write in writes {
+                    results.push(write.finish().await);
+                }
+                results
+            });
+        }
+        Question::AbortTransaction(call, target, deadline) => {
+            let (key, producer) = *target;
+            answer(shard, from, call, async move |shard| {
+                AbortAnswer(abort_open(&shard.partitions, key, producer, None, deadline).await)
+            });
+        }
+        Question::OpenTransactions(call, producer, keys) => {
+            answer(shard, from, call, async move |shard| {
+                transaction_question::first_offsets(shard, producer, &keys)
             });
         }
         Question::Ready {

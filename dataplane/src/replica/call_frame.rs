@@ -1,0 +1,188 @@
+//! The frames of a call stream, on which one broker sends transaction requests to another.
+//!
+//! ```text
+//! | length u32 | call number u64 | BrokerRequest or BrokerResponse, as `control_api::codec` encodes it |
+//! | length u32 = 1 | 0 |      a heartbeat, which `link.rs` handles
+//! ```
+//! A response carries the number of its request. Responses come in any order.
+
+use control_api::codec::{self, Format};
+
+use super::link::Link;
+use super::protocol::ProtocolError;
+use super::receiver::StreamError;
+use crate::connection::frame::FrameReader;
+use crate::io::Io;
+use crate::shard::broker_calls::BODY_BYTES_MAX;
+use crate::task::pace::Pace;
+
+const NUMBER_BYTES: usize = size_of::<u64>();
+
+/// Appends a frame.
+pub(super) fn write(number: u64, body: &[u8], bytes: &mut Vec<u8>) {
+    bytes.extend(((NUMBER_BYTES + body.len()) as u32).to_be_bytes());
+    bytes.extend(number.to_be_bytes());
+    bytes.extend_from_slice(body);
+}
+
+/// Decodes what follows the length.
+fn read<T: Format>(content: &[u8]) -> Result<(u64, T), ProtocolError> {
+    let (number, body) = content.split_first_chunk().ok_or(ProtocolError::Value)?;
+    let message = codec::decode(body).map_err(|error| {
+        tracing::debug!(%error, "cannot decode a call between brokers");
+        ProtocolError::Value
+    })?;
+    Ok((u64::from_be_bytes(*number), message))
+}
+
+/// A decoded frame.
+pub(super) struct Received<T> {
+    pub(super) number: u64,
+    pub(super) message: T,
+    pub(super) bytes: usize,
+}
+
+pub(super) struct CallReader<'a, I: Io> {
+    link: &'a Link<I>,
+    frames: FrameReader<I>,
+    pace: Pace,
+}
+
+impl<'a, I: Io> CallReader<'a, I> {
+    pub(super) fn new(link: &'a Link<I>) -> Self {
+        let mut frames = link.reader();
+        frames.limit_frames(Some(NUMBER_BYTES + BODY_BYTES_MAX));
+        let pace = Pace::default();
+        CallReader { link, frames, pace }
+    }
+
+    pub(super) async fn next<T: Format>(&mut self) -> Result<Received<T>, StreamError> {
+        self.pace.step().await;
+        let frame = self.link.receive(&mut self.frames).await?;
+        let frame = frame.ok_or(StreamError::Closed)?;
+        let bytes = frame.bytes();
+        let mut content = Vec::with_capacity(bytes);
+        frame.copy_to(&mut content);
+        self.frames.recycle(frame);
+        let (number, message) = read(&content)?;
+        Ok(Received {
+            number,
+            message,
+            bytes,
+        })
+    }
+
+    /// Returns the receive buffers before a long wait.
+    pub(super) fn release_buffers(&mut self) {
+        self.frames.release_buffers();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::Offset;
+    use crate::replica::protocol::{Slot, ToFollower};
+    use crate::shard::transaction_question::MARKERS_PER_CALL_MAX;
+    use control_api::ids::TopicId;
+    use control_api::level::Level;
+    use control_api::transactions::calls::*;
+    use control_api::transactions::{Marker, PARTITIONS_MAX, PartitionId, Producer};
+    use std::fmt::Debug;
+
+    const PARTITION: PartitionId = (TopicId([7; 16]), 5);
+    const PRODUCER: Producer = Producer { id: 1000, epoch: 3 };
+
+    fn admit(transactional_id: String, partitions: usize) -> BrokerRequest {
+        BrokerRequest::Admit(AdmitRequest {
+            transactional_id,
+            producer: PRODUCER,
+            partitions: vec![PARTITION; partitions],
+            mode: AdmitMode::AddImplicitly,
+        })
+    }
+
+    fn write_markers(count: usize) -> BrokerRequest {
+        let marker = Marker {
+            producer: PRODUCER,
+            number: 42,
+            commit: true,
+        };
+        BrokerRequest::WriteMarkers(WriteMarkersRequest {
+            markers: vec![(PARTITION, marker); count],
+            safety: MarkerSafety::Flushed,
+        })
+    }
+
+    /// The frame is `golden` in hexadecimal, decodes to `message`, and no truncated or changed copy of it causes a panic.
+    fn check<T: Format + Debug + PartialEq>(message: T, golden: &str) {
+        let mut bytes = Vec::new();
+        write(
+            9,
+            &codec::encode_at(Level::TRANSACTIONS, &message),
+            &mut bytes,
+        );
+        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!(hex, golden, "{message:?}");
+        let content = &bytes[4..];
+        assert_eq!(read(content), Ok((9, message)));
+        for position in 0..content.len() {
+            let _ = read::<T>(&content[..position]);
+            for value in [0, 1, 127, 128, 255] {
+                let mut changed = content.to_vec();
+                changed[position] = value;
+                let _ = read::<T>(&changed);
+            }
+        }
+    }
+
+    #[test]
+    fn call_frames_keep_their_format() {
+        check(admit("payments-1".into(), 1), "G1");
+        check(write_markers(1), "G2");
+        let admitted = Admitted {
+            number: 42,
+            missing: vec![PARTITION],
+        };
+        check(BrokerResponse::Admitted(admitted), "G3");
+        let results = vec![Ok(MarkerSafety::Visible), Ok(MarkerSafety::Flushed), Err(6)];
+        check(BrokerResponse::MarkersWritten(results), "G4");
+        check(BrokerResponse::Failed(15), "G5");
+    }
+
+    #[test]
+    fn a_response_is_not_a_request() {
+        let mut bytes = Vec::new();
+        write(9, &codec::encode(&BrokerResponse::Failed(15)), &mut bytes);
+        assert_eq!(
+            read::<BrokerRequest>(&bytes[4..]),
+            Err(ProtocolError::Value)
+        );
+    }
+
+    #[test]
+    fn the_largest_requests_fit_a_frame() {
+        let largest_admit = admit("x".repeat(i16::MAX as usize), PARTITIONS_MAX);
+        for request in [largest_admit, write_markers(MARKERS_PER_CALL_MAX)] {
+            assert!(codec::encode(&request).len() <= BODY_BYTES_MAX);
+        }
+    }
+
+    #[test]
+    fn begin_has_a_new_kind_only_with_producer_state() {
+        let old = b"\0\0\0\x0d\x06\0\0\0\x02\0\0\0\0\0\0\0\x46";
+        let new = b"\0\0\0\x12\x0a\0\0\0\x02\0\0\0\0\0\0\0\x46state";
+        for (producers, golden) in [(&b""[..], &old[..]), (b"state", new)] {
+            let frame = ToFollower::Begin {
+                slot: Slot(2),
+                at: Offset(70),
+                producers,
+            };
+            let mut bytes = Vec::new();
+            frame.write(&mut bytes);
+            assert_eq!(bytes, golden);
+            let read = ToFollower::read(&mut wire::Reader::new(&golden[4..]));
+            assert_eq!(read, Ok(frame));
+        }
+    }
+}

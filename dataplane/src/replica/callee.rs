@@ -1,0 +1,151 @@
+//! The serving end of call streams: runs each transaction request of another broker in a task, and sends the responses as they finish.
+//!
+//! A request beyond the limit of its class gets a retriable error at once. Waiting for room would stop the stream, and with it the
+//! markers that held Admits wait for.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use control_api::codec;
+use control_api::level::Level;
+use control_api::transactions::calls::{BrokerRequest, BrokerResponse};
+use wire::ErrorCode;
+
+use super::call_frame::{self, CallReader, Received};
+use super::link::Link;
+use super::receiver::StreamError;
+use crate::io::{Gather, Io};
+use crate::shard::Shard;
+use crate::shard::broker_calls::{CallError, Class};
+use crate::shard::transaction_question::{admit_here, write_markers_here};
+use crate::task::event::Event;
+use crate::task::select;
+
+/// The memory that the running requests of one class may take on a shard, over all connections.
+const RUNNING_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// An estimate of a task's memory. A request runs in one, and so does each of its markers.
+const TASK_BYTES: usize = 1024;
+
+/// A connection is not read while this many bytes of responses wait to be sent.
+const UNSENT_BYTES_MAX: usize = 1024 * 1024;
+
+pub(super) struct Callee<I: Io> {
+    shard: Rc<Shard<I>>,
+    running_bytes: [Cell<usize>; 2],
+}
+
+/// The encoded responses that wait for one connection.
+#[derive(Default)]
+struct Responses {
+    bytes: RefCell<Vec<u8>>,
+    added: Event,
+    taken: Event,
+}
+
+impl<I: Io> Callee<I> {
+    pub(super) fn new(shard: Rc<Shard<I>>) -> Rc<Self> {
+        let running_bytes = Default::default();
+        Rc::new(Callee {
+            shard,
+            running_bytes,
+        })
+    }
+
+    /// Serves an authenticated stream until it fails. Requests that have begun run to their end.
+    pub(super) async fn serve(self: &Rc<Self>, link: &Link<I>) -> StreamError {
+        let responses = Rc::new(Responses::default());
+        select::either(self.receive(link, &responses), responses.send(link)).await
+    }
+
+    async fn receive(self: &Rc<Self>, link: &Link<I>, responses: &Rc<Responses>) -> StreamError {
+        let mut reader = CallReader::new(link);
+        loop {
+            while responses.bytes.borrow().len() >= UNSENT_BYTES_MAX {
+                reader.release_buffers();
+                let seen = responses.taken.generation();
+                responses.taken.changed_since(seen).await;
+            }
+            match reader.next().await {
+                Ok(request) => self.begin(request, responses),
+                Err(error) => return error,
+            }
+        }
+    }
+
+    fn begin(self: &Rc<Self>, request: Received<BrokerRequest>, responses: &Rc<Responses>) {
+        let (shard, number) = (&self.shard, request.number);
+        let (tasks, refusal) = match &request.message {
+            BrokerRequest::Admit(_) => (1, ErrorCode::CoordinatorNotAvailable),
+            BrokerRequest::WriteMarkers(it) => {
+                (1 + it.markers.len(), ErrorCode::BrokerNotAvailable)
+            }
+        };
+        let class = Class::of(&request.message) as usize;
+        let bytes = request.bytes + tasks * TASK_BYTES;
+        let running_bytes = self.running_bytes[class].get() + bytes;
+        let is_overloaded = running_bytes > RUNNING_BYTES_MAX;
+        if is_overloaded {
+            (shard.broker_calls).report(CallError::Overloaded, shard.io.now());
+        }
+        if is_overloaded || shard.stopping.get() {
+            return responses.add(
+                number,
+                self.level(),
+                &BrokerResponse::Failed(refusal as i16),
+            );
+        }
+        self.running_bytes[class].set(running_bytes);
+        let (callee, responses) = (self.clone(), Rc::downgrade(responses));
+        shard.io.spawn(async move {
+            let response = handle(&callee.shard, request.message).await;
+            let running_bytes = &callee.running_bytes[class];
+            running_bytes.set(running_bytes.get() - bytes);
+            if let Some(responses) = responses.upgrade() {
+                responses.add(number, callee.level(), &response);
+            }
+        });
+    }
+
+    /// A call shows that the cluster has transactions, even if this broker's metadata is behind.
+    fn level(&self) -> Level {
+        (self.shard).with_image(|image| image.feature_level.max(Level::TRANSACTIONS))
+    }
+}
+
+async fn handle<I: Io>(shard: &Shard<I>, request: BrokerRequest) -> BrokerResponse {
+    match request {
+        BrokerRequest::Admit(request) => match admit_here(shard, request).await {
+            Ok(admitted) => BrokerResponse::Admitted(admitted),
+            Err(error) => BrokerResponse::Failed(error as i16),
+        },
+        BrokerRequest::WriteMarkers(request) => {
+            let results = write_markers_here(shard, request.markers, request.safety).await;
+            let results = results.into_iter();
+            BrokerResponse::MarkersWritten(results.map(|it| it.map_err(|it| it as i16)).collect())
+        }
+    }
+}
+
+impl Responses {
+    fn add(&self, number: u64, level: Level, response: &BrokerResponse) {
+        let body = codec::encode_at(level, response);
+        call_frame::write(number, &body, &mut self.bytes.borrow_mut());
+        self.added.notify();
+    }
+
+    async fn send<I: Io>(&self, link: &Link<I>) -> StreamError {
+        loop {
+            let seen = self.added.generation();
+            let bytes = self.bytes.take();
+            if bytes.is_empty() {
+                self.added.changed_since(seen).await;
+                continue;
+            }
+            self.taken.notify();
+            if let (Err(error), _) = link.send(Gather::of(bytes)).await {
+                return error.into();
+            }
+        }
+    }
+}

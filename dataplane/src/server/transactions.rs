@@ -1,0 +1,39 @@
+//! Hands the requests in a shard's inbox to its transaction coordinator.
+
+use crate::io::Io;
+use crate::partition::routes::ShardId;
+use crate::shard::Shard;
+use crate::shard::calls::CallId;
+use crate::shard::transaction_question::{CoordinatorAnswer, CoordinatorRequest};
+use crate::transactions::Coordinator;
+use std::rc::Rc;
+
+/// Each request runs in a task of its own, because the coordinator may hold it.
+pub(super) fn serve<I: Io>(
+    shard: &Shard<I>,
+    coordinator: &Rc<Coordinator<I>>,
+    from: ShardId,
+    call: CallId<CoordinatorAnswer>,
+    request: CoordinatorRequest,
+) {
+    let (peers, coordinator) = (shard.peers.clone(), coordinator.clone());
+    shard.io.spawn(async move {
+        let answer = coordinator.handle(request).await;
+        peers.reply(from, call, answer);
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::groups::ownership;
+    use crate::shard::transaction_question;
+
+    #[test]
+    fn an_admit_goes_to_the_shard_that_handlers_ask() {
+        for (number, shards) in (0..200).zip((1..9).cycle()) {
+            let id = format!("payments-{number}");
+            let home = transaction_question::home_of(&id, shards);
+            assert_eq!(home, ownership::home_of(&id, shards));
+        }
+    }
+}
