@@ -210,3 +210,13 @@ groups:
         annotations:
           summary: "SASL logins keep failing on listener {{ $labels.listener }} of {{ $labels.instance }}."
           runbook: docs/troubleshooting.md#millraceloginsfailing
+  - name: millrace-transactions
+    rules:
+      - alert: MillraceTransactionOpenTooLong
+        # The longest transaction timeout is 15 minutes.
+        expr: max by (cluster, instance) (millrace_partition_transaction_age_seconds_max) > 1200
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A transaction on {{ $labels.instance }} is open beyond any timeout and blocks read_committed consumers."
+          runbook: docs/troubleshooting.md#millracetransactionopentoolong

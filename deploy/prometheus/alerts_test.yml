@@ -314,3 +314,14 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceLoginsFailing",cluster="bad"}', value: 1}]
+  - name: MillraceTransactionOpenTooLong
+    interval: 1m
+    input_series:
+      - {series: 'millrace_partition_transaction_age_seconds_max{shard="0",cluster="bad",instance="1"}', values: 1260+60x30}
+      - {series: 'millrace_partition_transaction_age_seconds_max{shard="0",cluster="good",instance="2"}', values: 900x30}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: MillraceTransactionOpenTooLong, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceTransactionOpenTooLong",cluster="bad"}', value: 1}]

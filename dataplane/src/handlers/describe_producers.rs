@@ -109,9 +109,9 @@ fn states(producers: &[ActiveProducer]) -> Vec<ProducerState> {
         producer_epoch: i32::from(producer.epoch),
         last_sequence: producer.last_sequence,
         last_timestamp: producer.last_ms,
-        // Only transactions have a coordinator.
-        coordinator_epoch: -1,
-        ..Default::default()
+        // Markers carry the transaction number in this field.
+        coordinator_epoch: producer.marker_number.unwrap_or(-1),
+        current_txn_start_offset: producer.first_offset.map_or(-1, |offset| offset.0),
     });
     states.collect()
 }

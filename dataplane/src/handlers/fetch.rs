@@ -1,4 +1,4 @@
-//! Fetch: reads whole batches below the high watermark and sends them from where they lie.
+//! Fetch: reads whole batches below the high watermark, or the last stable offset, and sends them from where they lie.
 //!
 //! ```text
 //! request -> session -> targets -> read -> enough, or an error, or time is over? -> answer
@@ -13,13 +13,14 @@ pub(crate) mod sessions;
 use super::leader_hints::LeaderHints;
 use super::staleness::Staleness;
 use crate::handlers::fetch::sessions::{
-    FetchSessions, FetchTarget, FetchTargets, FetchTopicName, SessionRequest, SessionUse,
+    FetchSessions, FetchTarget, FetchTargets, FetchTopicName, SessionRequest, SessionUse, Told,
 };
 use crate::io::{Gather, Io, Slice};
 use crate::limits::{FETCH_BYTES_MAX, FETCH_WAIT_MS_MAX, MEMORY_WAIT_MS};
 use crate::log::Offset;
 use crate::log::limits::READ_BYTES_MAX;
-use crate::partition::read::{self, PartitionRead, ReadLimit, ReadOutcome};
+use crate::partition::Isolation;
+use crate::partition::read::{self, AbortedList, PartitionRead, ReadLimit, ReadOutcome};
 use crate::partition::routes::{PartitionKey, Place, Readable, ShardId, TopicRoute};
 use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
@@ -175,13 +176,15 @@ async fn fetch<I: Io>(
     let bytes_max = usize::try_from(request.max_bytes)
         .unwrap_or(0)
         .min(FETCH_BYTES_MAX);
+    let isolation = Isolation::of_level(request.isolation_level);
     loop {
         // Every read is authorized anew, so a parked fetch gets nothing that was produced after a revocation.
         let refusals = match access.has_authorizer() {
             true => authorization::refusals(&shard.partitions, access, targets).await,
             false => Vec::new(),
         };
-        let outcomes = read_targets(shard, targets, &refusals, readable, bytes_max).await;
+        let outcomes =
+            read_targets(shard, targets, &refusals, readable, isolation, bytes_max).await;
         let bytes: usize = outcomes.iter().map(ReadOutcome::bytes).sum();
         let now = shard.io.now();
         if bytes >= bytes_min.min(carried_max(targets, &outcomes, bytes_max))
@@ -250,6 +253,7 @@ async fn read_targets<I: Io>(
     targets: &[FetchTarget],
     refusals: &[Option<ErrorCode>],
     readable: &Readable,
+    isolation: Isolation,
     bytes_max: usize,
 ) -> Vec<ReadOutcome> {
     let mut outcomes: Vec<Option<ReadOutcome>> = Vec::with_capacity(targets.len());
@@ -274,6 +278,7 @@ async fn read_targets<I: Io>(
             current_leader_epoch: target.current_leader_epoch,
             last_fetched_epoch: target.last_fetched_epoch,
             readable: readable.clone(),
+            isolation,
         };
         match by_shard.iter_mut().find(|(id, _, _)| *id == place) {
             Some((_, indices, reads)) => {
@@ -379,27 +384,31 @@ async fn encode<I: Io>(
     isolation_level: i8,
     session: Session<'_>,
     targets: &[FetchTarget],
-    outcomes: Vec<ReadOutcome>,
+    mut outcomes: Vec<ReadOutcome>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let to = context.to;
     let mut records: Vec<Slice> = Vec::new();
     let mut partitions = Vec::with_capacity(targets.len());
     let mut topics: Vec<(&FetchTopicName, usize)> = Vec::new();
-    let mut unread: Vec<(&FetchTopicName, PartitionData<'static>)> = Vec::new();
+    let mut unread: Vec<(&FetchTopicName, PartitionData<'_>)> = Vec::new();
     let mut pace = Pace::default();
     let image = shard.image();
     let mut hints = LeaderHints::new(&image, shard.broker, &context.peer.listener.name);
-    for (target, mut outcome) in targets.iter().zip(outcomes) {
+    for (target, outcome) in targets.iter().zip(&mut outcomes) {
         pace.step().await;
-        if !session.wants(target, &outcome) {
+        if !session.wants(target, outcome) {
             continue;
         }
-        count_read(shard, target, &outcome);
+        count_read(shard, target, outcome);
         records.append(&mut outcome.records.slices);
         answer.charges.extend(outcome.records.charge.take());
-        let mut partition = partition_data(isolation_level, target.partition, &outcome);
-        if to.version >= LEADER_HINT_VERSION && is_led_by_another(&outcome) {
+        if let Some(aborted) = &mut outcome.aborted {
+            answer.charges.extend(aborted.charge.take());
+        }
+        let outcome = &*outcome;
+        let mut partition = partition_data(isolation_level, target.partition, outcome);
+        if to.version >= LEADER_HINT_VERSION && is_led_by_another(outcome) {
             partition.current_leader = current_leader(&mut hints, target);
         }
         match is_unknown_or_denied(outcome.error) {
@@ -450,11 +459,11 @@ async fn encode<I: Io>(
 
 /// Adds a partition to the last topic of a response, or to a new one. Each topic has the count of its partitions.
 #[inline]
-fn add<'a>(
+fn add<'a, 'b>(
     topics: &mut Vec<(&'a FetchTopicName, usize)>,
-    partitions: &mut Vec<PartitionData<'static>>,
+    partitions: &mut Vec<PartitionData<'b>>,
     topic: &'a FetchTopicName,
-    partition: PartitionData<'static>,
+    partition: PartitionData<'b>,
 ) {
     partitions.push(partition);
     match topics.last_mut() {
@@ -477,8 +486,11 @@ impl Session<'_> {
             target,
             outcome.bytes() > 0,
             outcome.is_urgent(),
-            outcome.high_watermark,
-            outcome.log_start,
+            Told {
+                high_watermark: outcome.high_watermark,
+                last_stable: outcome.last_stable,
+                log_start: outcome.log_start,
+            },
         );
         match self.used {
             SessionUse::None | SessionUse::Full(_) => true,
@@ -547,7 +559,7 @@ fn partition_data(
     isolation_level: i8,
     partition_index: i32,
     outcome: &ReadOutcome,
-) -> PartitionData<'static> {
+) -> PartitionData<'_> {
     let diverging_epoch = outcome
         .diverging
         .map_or_else(EpochEndOffset::default, |end| EpochEndOffset {
@@ -558,8 +570,7 @@ fn partition_data(
         partition_index,
         error_code: outcome.error as i16,
         high_watermark: outcome.high_watermark,
-        // There are no transactions, so nothing below the high watermark is open.
-        last_stable_offset: outcome.high_watermark,
+        last_stable_offset: outcome.last_stable,
         log_start_offset: outcome.log_start,
         diverging_epoch,
         preferred_read_replica: outcome.nearer.map_or(-1, |nearer| nearer.0),
@@ -568,8 +579,17 @@ fn partition_data(
             ErrorCode::None => isolation_level == 1,
             error => is_unknown_or_denied(error),
         }
-        .then(Array::default),
+        .then(|| {
+            outcome
+                .aborted
+                .as_deref()
+                .map_or_else(Array::default, listed)
+        }),
         records: Some(Records::external(outcome.bytes())),
         ..Default::default()
     }
+}
+
+fn listed(aborted: &AbortedList) -> Array<'_, AbortedTransaction> {
+    Array::from(&aborted.transactions[..])
 }

@@ -3,7 +3,7 @@
 use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::partition::routes::{PartitionKey, Place, TopicRoute};
-use crate::partition::{ListedOffset, OffsetQuery};
+use crate::partition::{Isolation, ListedOffset, OffsetQuery};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
@@ -61,7 +61,15 @@ pub(crate) async fn handle<I: Io>(
             } else if !ISOLATION_LEVELS.contains(&request.isolation_level) {
                 Err(ErrorCode::UnknownServerError)
             } else {
-                list(shard, route.as_deref(), &partition, context.version()).await
+                let isolation = Isolation::of_level(request.isolation_level);
+                list(
+                    shard,
+                    route.as_deref(),
+                    &partition,
+                    isolation,
+                    context.version(),
+                )
+                .await
             };
             partitions.push(partition_response(
                 number,
@@ -90,11 +98,11 @@ pub(crate) async fn handle<I: Io>(
     .await
 }
 
-/// Without transactions the last stable offset is the high watermark, so the isolation level makes no difference.
 async fn list<I: Io>(
     shard: &Shard<I>,
     route: Option<&TopicRoute<I>>,
     partition: &ListOffsetsPartition,
+    isolation: Isolation,
     version: i16,
 ) -> Result<ListedOffset, ErrorCode> {
     check_timestamp(partition.timestamp, version)?;
@@ -106,6 +114,7 @@ async fn list<I: Io>(
     let query = OffsetQuery {
         timestamp: partition.timestamp,
         current_leader_epoch: partition.current_leader_epoch,
+        isolation,
     };
     let listed = match shard.partitions.place_of(key) {
         Ok(Place::Here(_)) => shard.partitions.list_offset(key, query).await,

@@ -3,6 +3,7 @@
 //! [`begin`] runs in the connection's reader and appends; [`PendingProduce::settle`] runs in its writer and waits. Batches for
 //! the partitions of another shard are checked here and go there together, by pointer (`produce/remote.rs`).
 
+mod admission;
 mod messages;
 mod pending;
 mod remote;
@@ -14,6 +15,7 @@ pub use pending::PendingProduce;
 pub(crate) use traffic::Traffic;
 pub(crate) use walk::Walk;
 
+use self::admission::Admission;
 use self::pending::{PendingPartition, PendingState, PendingTopic, Prepared};
 use self::remote::RemoteAppends;
 use crate::connection::frame::Frame;
@@ -59,6 +61,8 @@ pub(crate) enum Blocked<I: Io> {
     Inspection(Box<(BatchHeader, SharedRecords)>),
     /// The topic wants the batch compressed otherwise.
     Recompression(Box<Recompression>),
+    /// Its transactional batches need tickets from other shards or from the coordinator.
+    Admission,
 }
 
 impl<I: Io> Blocked<I> {
@@ -82,6 +86,12 @@ impl<I: Io> Blocked<I> {
                 let recompressed = batch.run(&shard.io, &shard.frame_memory).await;
                 pending.prepared().recompressed = Some(recompressed);
             }
+            Blocked::Admission => {
+                if let Some(admission) = &mut pending.admission {
+                    // Boxed, so that other requests do not carry this future.
+                    Box::pin(admission.complete(shard)).await;
+                }
+            }
         }
     }
 }
@@ -103,11 +113,9 @@ pub(crate) fn begin<'a, I: Io>(
     access: Access<'_>,
 ) -> Result<(), Blocked<I>> {
     if let Some(id) = request.transactional_id
-        && access.has_authorizer()
         && pending.topics.is_empty()
     {
-        pending.is_transaction_denied = has_transactional_batch(request)
-            && !access.may(Operation::Write, ResourceType::TransactionalId, id);
+        begin_transactional(shard, request, id, pending, &access)?;
     }
     let (peers, acks, deadline) = (&shard.peers, request.acks, pending.deadline);
     let send = |remote: &mut RemoteAppends| remote.send(peers, acks, deadline);
@@ -126,6 +134,37 @@ pub(crate) fn begin<'a, I: Io>(
     begun
 }
 
+/// Authorizes a request with a transactional id and gets its tickets. It runs again after [`Blocked::Admission`].
+#[inline(never)]
+fn begin_transactional<I: Io>(
+    shard: &Shard<I>,
+    request: &ProduceRequest<'_>,
+    id: &str,
+    pending: &mut PendingProduce<I>,
+    access: &Access<'_>,
+) -> Result<(), Blocked<I>> {
+    if access.has_authorizer()
+        && has_transactional_batch(request)
+        && !access.may(Operation::Write, ResourceType::TransactionalId, id)
+    {
+        pending.refusal = Some(ErrorCode::TransactionalIdAuthorizationFailed);
+        return Ok(());
+    }
+    if pending.admission.is_none() {
+        match Admission::begin(shard, request, id, pending.to.version, access) {
+            Ok(admission) => pending.admission = admission,
+            Err(error) => {
+                shard.partitions.transaction_metrics.count_refusal(error);
+                pending.refusal = Some(error);
+            }
+        }
+    }
+    match &pending.admission {
+        Some(admission) if !admission.is_complete() => Err(Blocked::Admission),
+        Some(_) | None => Ok(()),
+    }
+}
+
 #[inline]
 #[expect(
     clippy::too_many_arguments,
@@ -141,10 +180,10 @@ fn begin_batches<I: Io>(
     pending: &mut PendingProduce<I>,
     access: &Access<'_>,
 ) -> Result<(), Blocked<I>> {
-    let (version, is_transaction_denied) = (pending.to.version, pending.is_transaction_denied);
-    let find = |topic: &TopicProduceData<'_>| match is_transaction_denied {
-        true => Err(ErrorCode::TransactionalIdAuthorizationFailed),
-        false => find_topic(&shard.partitions, access, version, topic),
+    let (version, refusal) = (pending.to.version, pending.refusal);
+    let find = |topic: &TopicProduceData<'_>| match refusal {
+        Some(error) => Err(error),
+        None => find_topic(&shard.partitions, access, version, topic),
     };
     let may_append = shard.partitions.lease.holds(now);
     let mut turn = Turn::default();
@@ -161,7 +200,8 @@ fn begin_batches<I: Io>(
                     // A denied batch must leave no trace in the partition's producer state.
                     Err(
                         error @ (ErrorCode::TopicAuthorizationFailed
-                        | ErrorCode::TransactionalIdAuthorizationFailed),
+                        | ErrorCode::TransactionalIdAuthorizationFailed
+                        | ErrorCode::InvalidProducerIdMapping),
                     ) => PendingState::refused(*error),
                     _ if !may_append => PendingState::refused(ErrorCode::NotLeaderOrFollower),
                     Err(error) => {
@@ -175,6 +215,7 @@ fn begin_batches<I: Io>(
                             traffic,
                             remote: &mut pending.remote,
                             prepared: &mut prepared,
+                            admission: pending.admission.as_deref(),
                         };
                         match begin_partition(shard, frame, route, &partition, begun) {
                             Ok(state) => {
@@ -277,6 +318,7 @@ struct Begun<'a> {
     traffic: &'a Traffic,
     remote: &'a mut RemoteAppends,
     prepared: &'a mut Prepared,
+    admission: Option<&'a Admission>,
 }
 
 fn begin_partition<I: Io>(
@@ -293,6 +335,7 @@ fn begin_partition<I: Io>(
         traffic,
         remote,
         prepared,
+        admission,
     } = begun;
     // Earlier releases let clients create these topics. They stay readable.
     if is_reserved_topic(route.name()) {
@@ -331,13 +374,32 @@ fn begin_partition<I: Io>(
         &mut batch,
         &mut prepared.times,
     );
-    let verdict = match checked {
+    let mut verdict = match checked {
         Ok(verdict) => verdict,
         Err(Unsettled::Refused(error)) => return refused(error),
         Err(Unsettled::TakesLong) => {
             return Err(inspection(shard, frame, &batch));
         }
     };
+    let key = PartitionKey {
+        topic: route.id,
+        partition: data.index,
+    };
+    if batch.header.attributes.is_transactional() {
+        let ticket = match admission {
+            Some(admission) if batch.header.producer_id >= 0 => admission.ticket(key),
+            Some(_) | None => {
+                let error = ErrorCode::TransactionalIdAuthorizationFailed;
+                shard.partitions.transaction_metrics.count_refusal(error);
+                return refused(error);
+            }
+        };
+        match ticket {
+            Ok(ticket) => verdict.ticket = ticket,
+            // The partition still acknowledges a batch that it has already.
+            Err(error) => verdict.refusal = verdict.refusal.or(Some(error)),
+        }
+    }
     let codec = recompression::wanted(route.config.compression, batch.header.attributes);
     let anew = match (
         codec.filter(|_| verdict.refusal.is_none()),
@@ -389,10 +451,6 @@ fn begin_partition<I: Io>(
                 return Err(Blocked::FrameMemory(records.len()));
             };
             traffic.add(other, records.bytes());
-            let key = PartitionKey {
-                topic: route.id,
-                partition: data.index,
-            };
             let batch = ForeignBatch {
                 key,
                 records,

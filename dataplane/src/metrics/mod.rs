@@ -14,6 +14,8 @@ pub mod requests;
 pub mod sasl;
 pub mod sends;
 pub mod tls;
+pub mod transaction_coordinator;
+pub mod transactions;
 mod writes;
 
 use self::cleaner::CleanerFamilies;
@@ -92,6 +94,8 @@ pub struct Metrics {
     pub sasl: sasl::SaslMetrics,
     pub authorization: authorization::AuthorizationMetrics,
     pub quotas: quotas::QuotaMetrics,
+    pub transactions: transactions::TransactionMetrics,
+    pub transaction_coordinator: transaction_coordinator::TransactionCoordinatorMetrics,
     pub unauthenticated_closes: IntCounterVec,
     pub connections: IntGaugeVec,
     pub shard_busy: GaugeVec,
@@ -225,6 +229,10 @@ impl Metrics {
             sasl: sasl::SaslMetrics::new(&registry)?,
             authorization: authorization::AuthorizationMetrics::new(&registry)?,
             quotas: quotas::QuotaMetrics::new(&registry)?,
+            transactions: transactions::TransactionMetrics::new(&registry)?,
+            transaction_coordinator: transaction_coordinator::TransactionCoordinatorMetrics::new(
+                &registry,
+            )?,
             unauthenticated_closes,
             connections: gauges(
                 "millrace_connections_open",

@@ -112,6 +112,16 @@ impl AnswerMemory {
             charge: Some(charge),
         })
     }
+
+    /// Charges memory that an answer keeps beside its records.
+    pub fn charge(&self, bytes: usize) -> Option<Charge> {
+        let charge = self.copied.try_charge(bytes);
+        if charge.is_none() {
+            self.note_shortage();
+        }
+        charge
+    }
+
     fn note_shortage(&self) {
         self.pinned.note_shortage();
         self.copied.note_shortage();

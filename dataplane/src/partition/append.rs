@@ -8,6 +8,7 @@ use crate::partition::errors;
 use crate::partition::interruption::Gap;
 use crate::partition::partitions::Partitions;
 use crate::partition::routes::TopicRoute;
+use crate::partition::tickets;
 use std::rc::Rc;
 use wire::{Batch, ErrorCode};
 
@@ -68,7 +69,12 @@ pub(crate) fn append<I: Io>(
     verdict: Verdict,
     partitions: &Partitions<I>,
 ) -> Result<Appended, Refused> {
-    if let Some(refusal) = verdict.refusal {
+    let is_transactional = batch.header.attributes.is_transactional();
+    if is_transactional {
+        if let Some(known) = tickets::redeem(route, partition, batch, verdict, partitions)? {
+            return Ok(known);
+        }
+    } else if let Some(refusal) = verdict.refusal {
         let known = partition.appended_before(batch);
         return known.ok_or(Refused::Code(refusal));
     }
@@ -90,8 +96,16 @@ pub(crate) fn append<I: Io>(
             let refusal = partitions.doubts_gap(route, partition, gap);
             Refused::Code(refusal.unwrap_or(ErrorCode::OutOfOrderSequenceNumber))
         }
+        AppendError::TooManyProducers => {
+            let refusal = errors::append_error_code(&error);
+            partition.interruption.over(refusal, partitions.io.now());
+            Refused::Code(refusal)
+        }
         other => Refused::Code(errors::append_error_code(&other)),
     })?;
+    if is_transactional {
+        partition.deferred.forget(batch.header.producer_id);
+    }
     if !appended.duplicate {
         (partition.interruption).appended(batch.header.producer_id, || partitions.io.now());
         route.metrics.bytes_in.inc_by(batch.bytes.len() as u64);

@@ -3,6 +3,7 @@
 
 use crate::log::limits::BATCH_BYTES_MAX;
 use crate::partition::inspection::Inspector;
+use crate::partition::tickets::Ticket;
 use control_api::topic_config::{TimestampType, TopicConfig};
 use wire::{Batch, ErrorCode, NO_TIMESTAMP, RecordTimes, Records};
 
@@ -14,6 +15,8 @@ pub struct Verdict {
     /// A setting of the topic forbids the batch. One that was appended before, when it was allowed, is acknowledged again all the
     /// same: its producer never heard of that.
     pub refusal: Option<ErrorCode>,
+    /// For a transactional batch. The Produce handler sets it, or a refusal in its place.
+    pub ticket: Ticket,
 }
 
 /// Why there is no verdict.
@@ -59,10 +62,6 @@ pub(crate) fn check(
     *times = Some(known);
     let known = known?;
     batch.set_times(&known);
-    if batch.header.attributes.is_transactional() {
-        // There are no transactions here, and whoever asked for one was told so.
-        return Err(ErrorCode::TransactionalIdAuthorizationFailed.into());
-    }
     let refusal = match size_refusal {
         None if is_record_too_large(config, batch, &known) => Some(ErrorCode::InvalidRecord),
         None if config.compaction.is_some() && known.has_null_key() => {
@@ -76,6 +75,7 @@ pub(crate) fn check(
         refusal => Ok(Verdict {
             max_timestamp: batch.max_timestamp,
             refusal,
+            ticket: Ticket::None,
         }),
     }
 }
@@ -178,6 +178,7 @@ mod tests {
         Ok(Verdict {
             max_timestamp,
             refusal: None,
+            ticket: Ticket::None,
         })
     }
 
@@ -308,9 +309,8 @@ mod tests {
             assert_eq!(verdict(&config, &bytes), Err(ErrorCode::InvalidRecord));
         }
         let transactional = sealed(good, 22, &[0x10]);
-        assert_eq!(
-            verdict(&config, &transactional),
-            Err(ErrorCode::TransactionalIdAuthorizationFailed)
-        );
+        assert_eq!(verdict(&config, &transactional), accepted(NOW_MS));
+        let control = sealed(transactional, 22, &[0x30]);
+        assert_eq!(verdict(&config, &control), Err(ErrorCode::InvalidRecord));
     }
 }

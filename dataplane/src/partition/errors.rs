@@ -14,6 +14,9 @@ pub(super) fn append_error_code(error: &AppendError) -> ErrorCode {
         AppendError::Invalid | AppendError::OutOfOrder => ErrorCode::InvalidRecord,
         AppendError::OutOfOrderSequence { .. } => ErrorCode::OutOfOrderSequenceNumber,
         AppendError::InvalidProducerEpoch { .. } => ErrorCode::InvalidProducerEpoch,
+        AppendError::InsideTransaction => ErrorCode::InvalidTxnState,
+        // Retriable: there is room again when a transaction ends.
+        AppendError::TooManyProducers => ErrorCode::NotEnoughReplicas,
     }
 }
 

@@ -17,6 +17,7 @@ use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch};
 use crate::io::Instant;
 use crate::log::{Level, LogOffsets, LogOwner, Offset};
 use crate::partition::news::Subscription;
+use crate::partition::transactions::MarkerFlush;
 use crate::partition::watermark::{Stored, Watermark};
 use crate::task::event::Event;
 
@@ -34,6 +35,7 @@ pub struct Leadership {
     /// A follower has deleted records, or there are others, or another leader.
     pub(super) deletions: Event,
     pub(super) hand_over: Cell<HandOver>,
+    pub(super) marker_flush: Cell<MarkerFlush>,
     /// The followers that a reassignment is adding, and the partition epoch for which the controllers have confirmed that.
     pub(super) adding: RefCell<Vec<BrokerId>>,
     pub(super) adding_confirmed: Cell<Option<PartitionEpoch>>,
@@ -116,6 +118,7 @@ impl Default for Leadership {
             streams: RefCell::default(),
             deletions: Event::default(),
             hand_over: Cell::default(),
+            marker_flush: Cell::default(),
             adding: RefCell::default(),
             adding_confirmed: Cell::default(),
             hindered: RefCell::default(),

@@ -26,6 +26,8 @@ pub(crate) mod recompression;
 mod roll_call;
 pub mod routes;
 pub mod scrub;
+pub mod tickets;
+pub(crate) mod transactions;
 mod truncation_guard;
 pub mod watermark;
 
@@ -33,7 +35,7 @@ pub use crate::log::ActiveProducer;
 
 pub use self::cleaned_offsets::CleaningProgress;
 pub use self::leadership::{FetchWaiter, Followers, Leadership};
-pub use self::offsets::{EpochEnd, EpochQuery, ListedOffset, OffsetQuery};
+pub use self::offsets::{EpochEnd, EpochQuery, Isolation, ListedOffset, OffsetQuery};
 pub use self::truncation_guard::Permission;
 
 use crate::io::{Instant, Io};
@@ -48,6 +50,7 @@ use crate::partition::interruption::Interruption;
 use crate::partition::leadership::SuccessorDeletion;
 use crate::partition::news::Subscription;
 use crate::partition::roll_call::RollCall;
+use crate::partition::tickets::DeferredBatches;
 use crate::partition::truncation_guard::TruncationGuard;
 use crate::partition::watermark::{Follower, Stored, Watermark};
 use crate::task::event::Event;
@@ -85,6 +88,7 @@ pub struct Partition<I: Io> {
     /// It takes nothing more; what it has taken is still answered.
     closing: Cell<bool>,
     interruption: Interruption,
+    deferred: DeferredBatches,
     guard: TruncationGuard,
     /// The log has not been compared with a leader's since this process opened it.
     is_unverified: Cell<bool>,
@@ -122,6 +126,7 @@ impl<I: Io> Partition<I> {
             leadership,
             closing: Cell::new(false),
             interruption: Interruption::default(),
+            deferred: DeferredBatches::default(),
             guard: TruncationGuard::default(),
             is_unverified: Cell::new(true),
             roll_call: RollCall::default(),
@@ -383,7 +388,11 @@ impl<I: Io> Partition<I> {
         if self.leadership.leads() {
             return Err(AppendError::Closed);
         }
-        self.log.append_as_follower(batch)
+        let appended = self.log.append_as_follower(batch);
+        if batch.header.attributes.is_control() {
+            self.flush_markers();
+        }
+        appended
     }
 
     /// Whether the log has a batch of its leader's already: in one leader epoch there is one at an offset.

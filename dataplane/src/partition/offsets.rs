@@ -11,12 +11,32 @@ use crate::log::{FoundRecord, Offset, ReadError, Supply};
 use crate::task::event::Event;
 use crate::task::select;
 
+/// How far a consumer reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Isolation {
+    /// To the high watermark.
+    ReadUncommitted,
+    /// To the last stable offset.
+    ReadCommitted,
+}
+
+impl Isolation {
+    /// From a request's `isolation_level`.
+    pub fn of_level(level: i8) -> Isolation {
+        match level {
+            1 => Isolation::ReadCommitted,
+            _ => Isolation::ReadUncommitted,
+        }
+    }
+}
+
 /// What ListOffsets asks of one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OffsetQuery {
     /// A time in milliseconds, or one of the negative markers of ListOffsetsRequest.
     pub timestamp: i64,
     pub current_leader_epoch: i32,
+    pub isolation: Isolation,
 }
 
 impl OffsetQuery {
@@ -76,7 +96,7 @@ impl<I: Io> Partition<I> {
             OffsetQuery::LATEST => {
                 self.show_what_was_answered().await;
                 self.check_high_watermark()?;
-                return Ok(end(self.high_watermark()));
+                return Ok(end(self.readable_end(query.isolation)));
             }
             OffsetQuery::LATEST_TIERED | OffsetQuery::EARLIEST_PENDING_UPLOAD => {
                 return Ok(ListedOffset::NONE);
@@ -84,10 +104,19 @@ impl<I: Io> Partition<I> {
             OffsetQuery::MAX_TIMESTAMP => self.visible_max_timestamp().await?,
             timestamp => self.first_visible_since(timestamp).await?,
         };
+        let found = found.filter(|it| it.offset < self.readable_end(query.isolation));
         if found.is_none() {
             self.check_high_watermark()?;
         }
         Ok(found.map_or(ListedOffset::NONE, listed))
+    }
+
+    /// Consumers of this isolation level read below this offset.
+    pub(super) fn readable_end(&self, isolation: Isolation) -> Offset {
+        match isolation {
+            Isolation::ReadUncommitted => self.high_watermark(),
+            Isolation::ReadCommitted => self.last_stable_offset(),
+        }
     }
 
     /// Fails while an earlier leader, or an earlier process of this broker, may have shown consumers more than this one does (KIP-207).

@@ -1,6 +1,7 @@
 //! The partitions of one shard, and what all requests to them share, whichever shard their clients are on.
 
 use crate::io::{Instant, Io};
+use crate::metrics::transactions::TransactionMetrics;
 use crate::partition::answer_memory::AnswerMemory;
 use crate::partition::errors;
 use crate::partition::inspection::Inspector;
@@ -21,10 +22,17 @@ pub struct Partitions<I: Io> {
     pub answer_memory: AnswerMemory,
     pub(crate) inspector: Inspector,
     pub(crate) routes: RefCell<Routes<I>>,
+    pub(crate) transaction_metrics: TransactionMetrics,
 }
 
 impl<I: Io> Partitions<I> {
-    pub fn new(io: I, lease: Lease, early: EarlyBatches, answer_memory: AnswerMemory) -> Self {
+    pub fn new(
+        io: I,
+        lease: Lease,
+        early: EarlyBatches,
+        answer_memory: AnswerMemory,
+        transaction_metrics: TransactionMetrics,
+    ) -> Self {
         Partitions {
             io,
             lease,
@@ -32,6 +40,7 @@ impl<I: Io> Partitions<I> {
             answer_memory,
             inspector: Inspector::default(),
             routes: RefCell::default(),
+            transaction_metrics,
         }
     }
 

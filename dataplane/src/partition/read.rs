@@ -1,19 +1,20 @@
 //! Reading from partitions of one shard, for fetches that came to it or to another one.
 
-use crate::io::Io;
+use crate::io::{Charge, Io};
 use crate::log::limits::READ_BYTES_MAX;
-use crate::log::{Bound, Offset};
-use crate::partition::answer_memory::KeptRecords;
+use crate::log::{self, Bound, Offset, ReadError};
+use crate::partition::answer_memory::{AnswerMemory, KeptRecords};
 use crate::partition::errors;
 use crate::partition::partitions::Partitions;
 use crate::partition::routes::{PartitionKey, Readable};
-use crate::partition::{EpochEnd, Partition};
+use crate::partition::{EpochEnd, Isolation, Partition};
 use crate::task::event::Event;
 use crate::task::pace::Pace;
 use crate::task::select;
 use control_api::ids::BrokerId;
 use std::rc::Rc;
 use wire::ErrorCode;
+use wire::messages::fetch::AbortedTransaction;
 
 /// What a fetch asks of one partition.
 #[derive(Clone, Debug)]
@@ -26,6 +27,14 @@ pub struct PartitionRead {
     /// -1: not checked. Otherwise the epoch of the last record the client has, to find a divergence by (KIP-595).
     pub last_fetched_epoch: i32,
     pub readable: Readable,
+    pub isolation: Isolation,
+}
+
+/// The aborted transactions that overlap the records of one partition, and the charge for this list and its encoding.
+#[derive(Debug)]
+pub struct AbortedList {
+    pub transactions: Vec<AbortedTransaction>,
+    pub charge: Option<Charge>,
 }
 
 /// What a fetch may still take.
@@ -41,12 +50,15 @@ pub struct ReadLimit {
 pub struct ReadOutcome {
     pub error: ErrorCode,
     pub high_watermark: i64,
+    pub last_stable: i64,
     pub log_start: i64,
     pub diverging: Option<EpochEnd>,
     /// Where the client is to read instead.
     pub nearer: Option<BrokerId>,
     pub records: KeptRecords,
-    /// There is more below the high watermark, which a limit has kept out of this answer.
+    /// `None` if there are none.
+    pub aborted: Option<Box<AbortedList>>,
+    /// There is more that the client may read, which a limit has kept out of this answer.
     pub cut: bool,
     /// Nothing was read because answers keep all the memory that they may.
     pub starved: bool,
@@ -57,10 +69,12 @@ impl ReadOutcome {
         ReadOutcome {
             error,
             high_watermark: -1,
+            last_stable: -1,
             log_start: -1,
             diverging: None,
             nearer: None,
             records: KeptRecords::default(),
+            aborted: None,
             cut: false,
             starved: false,
         }
@@ -114,9 +128,15 @@ async fn read_one<I: Io>(
     let partition = partitions.readable_here(read.key, &read.readable)?;
     errors::check_leader_epoch(read.current_leader_epoch, partition.leader_epoch())?;
     let high_watermark = partition.high_watermark();
+    let last_stable = partition.last_stable_offset();
+    let end = match read.isolation {
+        Isolation::ReadUncommitted => high_watermark,
+        Isolation::ReadCommitted => last_stable,
+    };
     let mut outcome = ReadOutcome {
         error: ErrorCode::None,
         high_watermark: high_watermark.0,
+        last_stable: last_stable.0,
         log_start: partition.log_start().0,
         diverging: divergence(&partition, read)?,
         nearer: match &read.readable {
@@ -124,7 +144,8 @@ async fn read_one<I: Io>(
             Readable::Any { near } => partition.nearer_replica(near, Offset(read.offset)),
         },
         records: KeptRecords::default(),
-        cut: Offset(read.offset) < high_watermark,
+        aborted: None,
+        cut: Offset(read.offset) < end,
         starved: false,
     };
     // What was committed before a log failed can be read still; nothing will come after it.
@@ -151,21 +172,34 @@ async fn read_one<I: Io>(
         false => None,
     };
     outcome.starved = outcome.cut && permit.is_none();
-    let found = partition
-        .read(
-            Offset(read.offset),
-            permit.as_ref().map_or(0, |permit| permit.bytes_max),
-            limit.at_least_one && permit.is_some(),
-            Bound::HighWatermark,
-        )
-        .await;
+    let from = Offset(read.offset);
+    let bytes_max = permit.as_ref().map_or(0, |permit| permit.bytes_max);
+    let at_least_one = limit.at_least_one && permit.is_some();
+    let mut aborted = Vec::new();
+    let bound = match read.isolation {
+        Isolation::ReadUncommitted => Ok(Bound::HighWatermark),
+        // Listed before the read: retention or the cleaner may remove a transaction between the two, and the records must not outlast
+        // their entry. Boxed, so that other reads do not carry this future.
+        Isolation::ReadCommitted if permit.is_some() && has_aborts(&partition, from) => {
+            let listed = Box::pin(partition.log.aborted_transactions(from, end)).await;
+            listed.map(|(transactions, end)| {
+                aborted = transactions;
+                Bound::Below(end)
+            })
+        }
+        Isolation::ReadCommitted => Ok(Bound::Below(end)),
+    };
+    let found = match bound {
+        Ok(bound) => partition.read(from, bytes_max, at_least_one, bound).await,
+        Err(error) => Err(error),
+    };
     let found = found.map_err(|error| {
         // The partition may have left meanwhile.
         if let Err(gone) = partitions.readable_here(read.key, &read.readable) {
             return gone;
         }
         // The log reports each corrupt range once.
-        if let crate::log::ReadError::Io(_) = &error {
+        if let ReadError::Io(_) = &error {
             tracing::error!(partition = %partition.identity(), %error, "cannot read from the log");
         }
         errors::read_error_code(&error)
@@ -178,9 +212,42 @@ async fn read_one<I: Io>(
             Some(records) => outcome.records = records,
             None => outcome.starved = true,
         }
-        outcome.cut = outcome.starved || found.next_offset < high_watermark;
+        if !aborted.is_empty() && outcome.bytes() > 0 {
+            aborted.retain(|it| it.first_offset < found.next_offset);
+            add_aborted(&partitions.answer_memory, &aborted, &mut outcome);
+        }
+        outcome.cut = outcome.starved || found.next_offset < end;
     }
     Ok(outcome)
+}
+
+/// False also where the read itself is going to fail.
+fn has_aborts<I: Io>(partition: &Partition<I>, from: Offset) -> bool {
+    partition.log.may_have_aborts(from)
+        && from >= partition.log_start()
+        && !partition.is_being_cut()
+}
+
+/// Records must not be sent without their aborted transactions, so they are dropped if there is no memory for the list.
+fn add_aborted(memory: &AnswerMemory, aborted: &[log::AbortedTransaction], to: &mut ReadOutcome) {
+    if aborted.is_empty() {
+        return;
+    }
+    // The list, and its encoding with one byte of tagged fields for each entry.
+    let charge = memory.charge(aborted.len() * (2 * size_of::<AbortedTransaction>() + 1));
+    if charge.is_none() {
+        (to.records, to.starved) = (KeptRecords::default(), true);
+        return;
+    }
+    let transactions = aborted.iter().map(|it| AbortedTransaction {
+        producer_id: it.producer_id,
+        first_offset: it.first_offset.0,
+    });
+    let transactions = transactions.collect();
+    to.aborted = Some(Box::new(AbortedList {
+        transactions,
+        charge,
+    }));
 }
 
 /// Where the client's log departs from ours, if it does.
@@ -200,6 +267,7 @@ fn divergence<I: Io>(
 }
 
 /// Waits until one of the partitions has a high watermark beyond the offset given or can no longer be read here, or the time is over.
+/// This serves `read_committed` too: the last stable offset moves when the high watermark passes a marker.
 pub async fn wait_for_data<I: Io>(
     partitions: &Partitions<I>,
     positions: &[(PartitionKey, Offset)],

@@ -46,13 +46,15 @@ pub(crate) struct FetchTarget {
 
 /// What the client knows of a partition, so that only news is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Told {
-    high_watermark: i64,
-    log_start: i64,
+pub(crate) struct Told {
+    pub(crate) high_watermark: i64,
+    pub(crate) last_stable: i64,
+    pub(crate) log_start: i64,
 }
 
 const NOTHING_TOLD: Told = Told {
     high_watermark: -1,
+    last_stable: -1,
     log_start: -1,
 };
 
@@ -208,18 +210,13 @@ impl FetchSessions {
         target: &FetchTarget,
         has_records: bool,
         error: bool,
-        high_watermark: i64,
-        log_start: i64,
+        now: Told,
     ) -> bool {
         let Some(session) = self.sessions.get_mut(&id) else {
             return true;
         };
         let Some(place) = session.place(&target.topic, target.partition) else {
             return true;
-        };
-        let now = Told {
-            high_watermark,
-            log_start,
         };
         let told = &mut session.targets[place].1;
         if error {
@@ -499,11 +496,20 @@ mod tests {
     fn a_partition_is_news_once() {
         let mut sessions = FetchSessions::new(1);
         let (session, _) = sessions.begin(request(0, 0, vec![target(0, 5)])).unwrap();
-        assert!(sessions.is_news(session.id(), &target(0, 5), false, false, 10, 0));
-        assert!(!sessions.is_news(session.id(), &target(0, 5), false, false, 10, 0));
-        assert!(sessions.is_news(session.id(), &target(0, 5), false, false, 11, 0));
-        assert!(sessions.is_news(session.id(), &target(0, 5), false, true, -1, -1));
-        assert!(sessions.is_news(session.id(), &target(0, 5), false, false, 11, 0));
+        let mut is_news = |error, high_watermark, last_stable| {
+            let now = Told {
+                high_watermark,
+                last_stable,
+                log_start: 0,
+            };
+            sessions.is_news(session.id(), &target(0, 5), false, error, now)
+        };
+        assert!(is_news(false, 10, 5));
+        assert!(!is_news(false, 10, 5));
+        assert!(is_news(false, 11, 5));
+        assert!(is_news(false, 11, 11));
+        assert!(is_news(true, -1, -1));
+        assert!(is_news(false, 11, 11));
     }
 
     #[test]

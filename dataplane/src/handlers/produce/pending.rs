@@ -1,5 +1,6 @@
 //! A Produce request between its appends and its response: the state of each batch, the wait for them, and the response.
 
+use super::admission::Admission;
 use super::messages::error_message;
 use super::remote::{Receipt, RemoteAppends};
 use crate::handlers::leader_hints::LeaderHints;
@@ -38,8 +39,10 @@ pub struct PendingProduce<I: Io> {
     pub(super) prepared: Option<Box<Prepared>>,
     /// Decides the addresses in leader hints.
     listener: Arc<Listener>,
-    /// It has transactional batches, and the client may not write with its transactional id.
-    pub(super) is_transaction_denied: bool,
+    /// The error of all its batches: the client may not write with its transactional id, or they name several producers.
+    pub(super) refusal: Option<ErrorCode>,
+    /// The tickets of its transactional batches, if it has a transactional id.
+    pub(super) admission: Option<Box<Admission>>,
     /// For its own memory, if it is of some size.
     charge: Option<Charge>,
 }
@@ -86,7 +89,7 @@ impl<I: Io> Answered<I> {
         pending.topics.clear();
         pending.partitions.clear();
         pending.remote.clear();
-        pending.is_transaction_denied = false;
+        (pending.refusal, pending.admission) = (None, None);
         (pending.prepared, pending.charge) = (None, None);
         let mut kept = self.0.borrow_mut();
         let capacity = pending.topics.capacity().max(pending.partitions.capacity());
@@ -146,7 +149,8 @@ impl<I: Io> PendingProduce<I> {
             remote: RemoteAppends::default(),
             prepared: None,
             listener: context.peer.listener.clone(),
-            is_transaction_denied: false,
+            refusal: None,
+            admission: None,
             charge: None,
         }
     }

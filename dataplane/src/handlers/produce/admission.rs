@@ -1,0 +1,226 @@
+//! Gets a ticket for each transactional batch of a Produce request, before any of its batches is appended (KIP-890).
+//!
+//! A partition in which the producer has an open transaction needs no coordinator. One call to the coordinator covers all others: it
+//! verifies that they are in the transaction or, from version 12 on, adds them. The connection is not read meanwhile.
+
+use crate::io::Io;
+use crate::partition::routes::{PartitionKey, Place, ShardId, TopicRoute};
+use crate::partition::tickets::{Ticket, UNVERIFIED};
+use crate::request::access::Access;
+use crate::shard::Shard;
+use crate::shard::transaction_question::{admit, open_transactions};
+use control_api::ids::TopicId;
+use control_api::level::Level;
+use control_api::security::acl::{Operation, ResourceType};
+use control_api::topic_config::is_reserved_topic;
+use control_api::transactions::calls::{AdmitMode, AdmitRequest};
+use control_api::transactions::{PartitionId, Producer};
+use std::collections::{BTreeMap, BTreeSet};
+use wire::messages::produce::ProduceRequest;
+use wire::{Batch, ErrorCode};
+
+/// From this version on clients know TRANSACTION_ABORTABLE.
+const ABORTABLE_VERSION: i16 = 11;
+
+/// From this version on Produce adds its partitions to the transaction.
+const IMPLICIT_ADD_VERSION: i16 = 12;
+
+/// The tickets of one request.
+pub(super) struct Admission {
+    transactional_id: String,
+    producer: Producer,
+    version: i16,
+    tickets: BTreeMap<PartitionKey, Result<Ticket, ErrorCode>>,
+    /// The partitions that have no ticket yet, by the shard that holds them.
+    waiting: BTreeMap<ShardId, BTreeSet<PartitionKey>>,
+}
+
+impl Admission {
+    /// Gives out the tickets that this shard can give at once. `None` if no batch is transactional. An error is for the whole request.
+    #[inline(never)]
+    pub(super) fn begin<I: Io>(
+        shard: &Shard<I>,
+        request: &ProduceRequest<'_>,
+        transactional_id: &str,
+        version: i16,
+        access: &Access<'_>,
+    ) -> Result<Option<Box<Admission>>, ErrorCode> {
+        let mut admission: Option<Box<Admission>> = None;
+        let may_append =
+            shard.partitions.lease.holds(shard.io.now()) && (-1..=1).contains(&request.acks);
+        for topic in request.topic_data.iter() {
+            let route = match version >= 13 {
+                true => shard.partitions.topic_with_id(TopicId(topic.topic_id.0)),
+                false => shard.partitions.topic_named(topic.name),
+            };
+            // The append checks the permission again, and audits a denial.
+            let route = route.filter(|route| {
+                may_append
+                    && access.may_silently(Operation::Write, ResourceType::Topic, route.name())
+            });
+            for data in topic.partition_data.iter() {
+                let Some((batch, bytes)) = (data.records)
+                    .and_then(|records| Some((Batch::first(&records).ok()?, records.len())))
+                else {
+                    continue;
+                };
+                let producer = Producer {
+                    id: batch.header.producer_id,
+                    epoch: batch.header.producer_epoch,
+                };
+                if !batch.header.attributes.is_transactional() || producer.id < 0 {
+                    continue;
+                }
+                let admission = admission.get_or_insert_with(|| {
+                    Box::new(Admission {
+                        transactional_id: transactional_id.to_owned(),
+                        producer,
+                        version,
+                        tickets: BTreeMap::new(),
+                        waiting: BTreeMap::new(),
+                    })
+                });
+                if admission.producer != producer {
+                    return Err(ErrorCode::InvalidProducerIdMapping);
+                }
+                if let Some(route) = &route
+                    && (request.acks != -1 || route.has_enough_in_sync(data.index))
+                    && may_be_accepted(route, &batch, bytes)
+                {
+                    admission.add(shard.id, route, data.index);
+                }
+            }
+        }
+        Ok(admission)
+    }
+
+    /// Whether [`Admission::complete`] has nothing to do.
+    pub(super) fn is_complete(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Asks the other shards, and then the coordinator.
+    pub(super) async fn complete<I: Io>(&mut self, shard: &Shard<I>) {
+        let mut closed = Vec::new();
+        for (owner, keys) in std::mem::take(&mut self.waiting) {
+            let asked = keys.iter().copied().collect();
+            let open = open_transactions(shard, owner, self.producer, asked).await;
+            for (key, first_offset) in keys.into_iter().zip(open) {
+                match first_offset {
+                    Some(offset) => drop(self.tickets.insert(key, Ok(Ticket::open(offset)))),
+                    None => closed.push(key),
+                }
+            }
+        }
+        if !closed.is_empty() {
+            self.ask_coordinator(shard, closed).await;
+        }
+    }
+
+    fn add<I: Io>(&mut self, here: ShardId, route: &TopicRoute<I>, partition: i32) {
+        let (owner, open) = match route.leader(partition) {
+            Ok(Place::Here(partition)) => (here, partition.open_transaction(self.producer)),
+            Ok(Place::There(owner)) => (owner, None),
+            Err(_) => return,
+        };
+        let topic = route.id;
+        let key = PartitionKey { topic, partition };
+        if let Some(first_offset) = open {
+            self.tickets.insert(key, Ok(Ticket::open(first_offset)));
+        } else {
+            self.waiting.entry(owner).or_default().insert(key);
+        }
+    }
+
+    async fn ask_coordinator<I: Io>(&mut self, shard: &Shard<I>, keys: Vec<PartitionKey>) {
+        if shard.image().feature_level < Level::TRANSACTIONS {
+            let error = match shard.complete.get() {
+                true => ErrorCode::TransactionalIdAuthorizationFailed,
+                false => UNVERIFIED,
+            };
+            return (self.tickets).extend(keys.into_iter().map(|key| (key, Err(error))));
+        }
+        let id = |key: &PartitionKey| -> PartitionId { (key.topic, key.partition.unsigned_abs()) };
+        let (mode, ticket): (_, fn(i32) -> Ticket) = match self.version >= IMPLICIT_ADD_VERSION {
+            true => (AdmitMode::AddImplicitly, Ticket::added),
+            false => (AdmitMode::Verify, Ticket::verified),
+        };
+        let request = AdmitRequest {
+            transactional_id: std::mem::take(&mut self.transactional_id),
+            producer: self.producer,
+            partitions: keys.iter().map(id).collect(),
+            mode,
+        };
+        let answer = admit(shard, request).await;
+        let answer = answer.map(|it| (it.number, BTreeSet::from_iter(it.missing)));
+        for key in keys {
+            let result = match &answer {
+                Ok((_, missing)) if missing.contains(&id(&key)) => {
+                    Err(ErrorCode::TransactionAbortable)
+                }
+                Ok((number, _)) => Ok(ticket(*number)),
+                Err(error) => Err(*error),
+            };
+            let result = result.map_err(|error| produce_error(error, self.version));
+            self.tickets.insert(key, result);
+        }
+    }
+
+    /// A partition has no ticket if its batch could not be accepted when the request arrived. The partition then asks for a retry.
+    pub(super) fn ticket(&self, key: PartitionKey) -> Result<Ticket, ErrorCode> {
+        self.tickets.get(&key).copied().unwrap_or(Ok(Ticket::None))
+    }
+}
+
+/// The checks that need only the header. A batch that fails them does not add its partition to a transaction.
+fn may_be_accepted<I: Io>(route: &TopicRoute<I>, batch: &Batch<'_>, bytes: usize) -> bool {
+    let header = &batch.header;
+    !is_reserved_topic(route.name())
+        && !header.attributes.is_control()
+        && header.base_offset == 0
+        && header.base_sequence >= 0
+        && batch.bytes.len() == bytes
+        && bytes <= route.config.max_message_bytes as usize
+}
+
+/// What a producer is told of a coordinator's error. Whatever is not a verdict on the transaction is retriable.
+fn produce_error(error: ErrorCode, version: i16) -> ErrorCode {
+    match error {
+        ErrorCode::ProducerFenced => ErrorCode::InvalidProducerEpoch,
+        ErrorCode::TransactionAbortable if version < ABORTABLE_VERSION => {
+            ErrorCode::InvalidTxnState
+        }
+        ErrorCode::ConcurrentTransactions if version >= IMPLICIT_ADD_VERSION => error,
+        ErrorCode::TransactionAbortable
+        | ErrorCode::InvalidTxnState
+        | ErrorCode::InvalidProducerEpoch
+        | ErrorCode::InvalidProducerIdMapping
+        | ErrorCode::TransactionalIdAuthorizationFailed
+        | ErrorCode::InvalidRequest
+        | ErrorCode::PolicyViolation => error,
+        _ => UNVERIFIED,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_producer_gets_only_errors_that_its_version_knows() {
+        use ErrorCode::*;
+        for (error, version, told) in [
+            (TransactionAbortable, 10, InvalidTxnState),
+            (TransactionAbortable, 11, TransactionAbortable),
+            (ConcurrentTransactions, 11, NotEnoughReplicas),
+            (ConcurrentTransactions, 12, ConcurrentTransactions),
+            (ProducerFenced, 13, InvalidProducerEpoch),
+            (InvalidProducerIdMapping, 3, InvalidProducerIdMapping),
+            (CoordinatorNotAvailable, 13, NotEnoughReplicas),
+            (CoordinatorLoadInProgress, 13, NotEnoughReplicas),
+            (NotCoordinator, 3, NotEnoughReplicas),
+        ] {
+            assert_eq!(produce_error(error, version), told, "{error:?} v{version}");
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Metrics of the transactions in the partitions that this broker leads.
+
+use super::corruption::register;
+use prometheus::{IntCounter, IntCounterVec, IntGaugeVec, Opts, Registry};
+use wire::ErrorCode;
+
+const CAUSES: [&str; 4] = ["fenced", "not_in_transaction", "unverified", "invalid"];
+
+#[derive(Clone)]
+pub struct TransactionMetrics {
+    pub open: IntGaugeVec,
+    pub age_seconds_max: IntGaugeVec,
+    pub last_stable_lag_max: IntGaugeVec,
+    pub orphans_aborted: IntCounter,
+    refused_batches: IntCounterVec,
+}
+
+impl TransactionMetrics {
+    pub fn new(registry: &Registry) -> prometheus::Result<TransactionMetrics> {
+        let gauge = |name, help| {
+            let family = IntGaugeVec::new(Opts::new(name, help), &["shard"])?;
+            register(registry, family)
+        };
+        let refused_batches = Opts::new(
+            "millrace_transactional_batches_refused_total",
+            "Transactional batches that were refused, by cause: fenced, not_in_transaction, unverified (the producer retries) or invalid.",
+        );
+        let refused_batches = IntCounterVec::new(refused_batches, &["cause"])?;
+        for cause in CAUSES {
+            refused_batches.with_label_values(&[cause]);
+        }
+        let orphans_aborted = IntCounter::new(
+            "millrace_orphan_transactions_aborted_total",
+            "Open transactions that a partition's leader aborted because their producer came back with a newer epoch.",
+        )?;
+        Ok(TransactionMetrics {
+            open: gauge(
+                "millrace_partition_transactions_open",
+                "Open transactions in the partitions that the shard leads, counted once for each partition.",
+            )?,
+            age_seconds_max: gauge(
+                "millrace_partition_transaction_age_seconds_max",
+                "Age of the oldest open transaction in the partitions that the shard leads; 0 if there is none.",
+            )?,
+            last_stable_lag_max: gauge(
+                "millrace_last_stable_offset_lag_max",
+                "Largest distance from the last stable offset to the high watermark among the partitions that the shard leads.",
+            )?,
+            orphans_aborted: register(registry, orphans_aborted)?,
+            refused_batches: register(registry, refused_batches)?,
+        })
+    }
+
+    pub(crate) fn count_refusal(&self, error: ErrorCode) {
+        let [fenced, not_in_transaction, unverified, invalid] = CAUSES;
+        let cause = match error {
+            ErrorCode::InvalidProducerEpoch | ErrorCode::InvalidProducerIdMapping => fenced,
+            ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable => not_in_transaction,
+            ErrorCode::NotEnoughReplicas | ErrorCode::ConcurrentTransactions => unverified,
+            _ => invalid,
+        };
+        self.refused_batches.with_label_values(&[cause]).inc();
+    }
+}

@@ -1,0 +1,294 @@
+//! A partition's open transactions and last stable offset, and the markers that its leader writes.
+//!
+//! Coordinators repeat markers freely: one whose transaction number is not above the producer's last appends nothing, and is
+//! acknowledged once that last marker is as safe as asked.
+
+use super::append::Refused;
+use super::partitions::Partitions;
+use super::routes::PartitionKey;
+use super::{Partition, errors};
+use crate::io::{Instant, Io};
+use crate::log::{
+    AppendError, Appended, Level, Offset, OpenTransaction, ProducerTransaction, WaitError,
+};
+use crate::metrics::transactions::TransactionMetrics;
+use crate::task::select;
+use control_api::ids::LeaderEpoch;
+use control_api::transactions::calls::MarkerSafety;
+use control_api::transactions::{Marker, Producer, is_after};
+use std::rc::Rc;
+use wire::marker::{self, TransactionMarker};
+use wire::{Batch, ErrorCode, Records};
+
+/// The number in an abort marker that no coordinator decided, if the producer has no earlier marker in the partition.
+const NO_NUMBER: i32 = -1;
+
+/// A marker that waits for flushes polls for them, so that acknowledgements from followers need not look for such waiters.
+const FLUSH_POLL_MS_MIN: u64 = 1;
+const FLUSH_POLL_MS_MAX: u64 = 50;
+
+/// The background flush that markers start under `write.caching`.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum MarkerFlush {
+    #[default]
+    Idle,
+    Running,
+    /// Another flush must follow the one that is running.
+    Due,
+}
+
+impl<I: Io> Partition<I> {
+    /// `read_committed` consumers read below this offset.
+    pub fn last_stable_offset(&self) -> Offset {
+        self.log.last_stable_offset(self.high_watermark())
+    }
+
+    /// The first offset of the transaction that the producer has open in this epoch, if this broker leads.
+    pub(crate) fn open_transaction(&self, producer: Producer) -> Option<Offset> {
+        let state = self.log.transaction_of(producer.id)?;
+        let is_current = self.leads() && !self.is_being_cut() && state.epoch == producer.epoch;
+        state.first_offset.filter(|_| is_current)
+    }
+
+    /// Empty unless this broker leads.
+    pub(crate) fn open_transactions(&self) -> Vec<OpenTransaction> {
+        match self.leads() && self.log.has_open_transactions() {
+            true => self.log.open_transactions(),
+            false => Vec::new(),
+        }
+    }
+
+    /// Aborts the producer's open transaction. The marker keeps the last number, so the coordinator's markers are not affected.
+    pub(super) fn append_abort(
+        &self,
+        producer_id: i64,
+        state: &ProducerTransaction,
+    ) -> Result<Offset, Refused> {
+        self.append_marker(Marker {
+            producer: Producer {
+                id: producer_id,
+                epoch: state.epoch,
+            },
+            number: last_marker(state).map_or(NO_NUMBER, |(number, _)| number),
+            commit: false,
+        })
+    }
+
+    /// Returns the offset behind the marker.
+    fn append_marker(&self, marker: Marker) -> Result<Offset, Refused> {
+        let Producer { id, epoch } = marker.producer;
+        let content = TransactionMarker {
+            commit: marker.commit,
+            coordinator_epoch: marker.number,
+        };
+        let bytes = marker::encode(id, epoch, content, self.io.wall_clock_ms());
+        let batch = Batch::first(&Records::from_slice(&bytes));
+        let batch = batch.map_err(|error| Refused::Code(error.code()))?;
+        let appended = self.append(&batch).map_err(|error| match error {
+            AppendError::Busy => Refused::Busy,
+            other => Refused::Code(errors::append_error_code(&other)),
+        })?;
+        self.deferred.forget(id);
+        self.flush_markers();
+        Ok(appended.next_offset)
+    }
+
+    /// Under `write.caching`, starts a flush now: coordinators wait for it, and `flush.ms` may be long.
+    #[cold]
+    pub(super) fn flush_markers(&self) {
+        let phase = &self.leadership.marker_flush;
+        if !self.write_caching() || phase.replace(MarkerFlush::Due) != MarkerFlush::Idle {
+            return;
+        }
+        let (log, leadership) = (self.log.clone(), Rc::clone(&self.leadership));
+        self.io.spawn(async move {
+            while leadership.marker_flush.replace(MarkerFlush::Running) == MarkerFlush::Due {
+                // The log reports its own failure, and the waits for markers see it.
+                drop(log.flush().await);
+            }
+            leadership.marker_flush.set(MarkerFlush::Idle);
+        });
+    }
+
+    /// Whether the leader and every in-sync follower have flushed everything before `end`.
+    fn is_flushed_in_sync(&self, end: Offset) -> bool {
+        let own = self.stored();
+        let flushed = match self.leadership.is_alone() {
+            true => Some(own.flushed),
+            false => self.with_followers(|it| it.end(own, false)).flatten(),
+        };
+        flushed >= Some(end)
+    }
+
+    /// Waits until everything before `end`, in the log that this broker leads in `epoch`, is as safe as asked.
+    async fn wait_until_safe(
+        &self,
+        (end, epoch): (Offset, LeaderEpoch),
+        safety: MarkerSafety,
+        deadline: Instant,
+    ) -> Result<MarkerSafety, ErrorCode> {
+        let last = Appended {
+            base_offset: Offset(end.0 - 1),
+            next_offset: end,
+            leader_epoch: epoch,
+            log_append_time_ms: -1,
+            duplicate: false,
+            forgotten: false,
+        };
+        let mut poll_ms = FLUSH_POLL_MS_MIN;
+        loop {
+            let visible = self.wait_until(&last, Level::Visible, deadline).await;
+            visible.map_err(wait_error_code)?;
+            if self.is_flushed_in_sync(end) {
+                return Ok(MarkerSafety::Flushed);
+            }
+            let now = self.io.now();
+            if safety == MarkerSafety::Visible {
+                return Ok(MarkerSafety::Visible);
+            } else if self.is_poisoned() {
+                return Err(ErrorCode::KafkaStorageError);
+            } else if now >= deadline {
+                return Err(ErrorCode::RequestTimedOut);
+            }
+            if self.log.flushed() < end {
+                self.flush_markers();
+            }
+            let next = deadline.min(now.after_ms(poll_ms));
+            self.io.sleep_until(next).await;
+            poll_ms = (2 * poll_ms).min(FLUSH_POLL_MS_MAX);
+        }
+    }
+}
+
+/// Appends a coordinator's marker unless it is a repeat, and returns the safety that it has reached.
+///
+/// A producer without an open transaction gets the marker too, because the marker fences batches that are still on their way.
+pub(crate) async fn write_marker<I: Io>(
+    partitions: &Partitions<I>,
+    key: PartitionKey,
+    marker: Marker,
+    safety: MarkerSafety,
+    deadline: Instant,
+) -> Result<MarkerSafety, ErrorCode> {
+    if marker.producer.id < 0 || marker.producer.epoch < 0 || marker.number < 0 {
+        return Err(ErrorCode::InvalidRequest);
+    }
+    let write = |partition: &Partition<I>| {
+        let state = partition.log.transaction_of(marker.producer.id);
+        if let Some((number, offset)) = state.as_ref().and_then(last_marker)
+            && !is_after(marker.number, number)
+        {
+            return Ok(Offset(offset.0 + 1).min(partition.log_end()));
+        }
+        // The marker's transaction has ended here, and the marker would end the one of a newer epoch.
+        if state.is_some_and(|it| it.first_offset.is_some() && marker.producer.epoch < it.epoch) {
+            return Ok(partition.log_end());
+        }
+        partition.append_marker(marker)
+    };
+    write_and_wait(partitions, key, safety, deadline, write).await
+}
+
+/// Aborts the producer's open transaction without its coordinator; with `first_offset`, only the one that starts there.
+pub(crate) async fn abort_open<I: Io>(
+    partitions: &Partitions<I>,
+    key: PartitionKey,
+    producer: Producer,
+    first_offset: Option<Offset>,
+    deadline: Instant,
+) -> Result<(), ErrorCode> {
+    let write = |partition: &Partition<I>| match partition.log.transaction_of(producer.id) {
+        Some(state) if first_offset.is_none() && producer.epoch < state.epoch => {
+            Err(Refused::Code(ErrorCode::InvalidProducerEpoch))
+        }
+        Some(state)
+            if (state.first_offset).is_some_and(|open| first_offset.unwrap_or(open) == open) =>
+        {
+            partition.append_abort(producer.id, &state)
+        }
+        // The marker of an earlier attempt may not be visible yet.
+        Some(_) | None => Ok(partition.log_end()),
+    };
+    let written = write_and_wait(partitions, key, MarkerSafety::Visible, deadline, write);
+    written.await.map(drop)
+}
+
+/// Sets one shard's gauges from its partitions.
+pub(crate) fn publish_metrics<I: Io>(
+    partitions: &[Rc<Partition<I>>],
+    metrics: &TransactionMetrics,
+    shard: &str,
+) {
+    let (mut open, mut age_ms, mut lag) = (0, 0, 0);
+    for partition in partitions.iter().filter(|it| it.leads()) {
+        lag = lag.max(partition.high_watermark().0 - partition.last_stable_offset().0);
+        for transaction in partition.open_transactions() {
+            let now_ms = partition.io.wall_clock_ms();
+            open += 1;
+            age_ms = age_ms.max(now_ms.saturating_sub(transaction.started_ms));
+        }
+    }
+    for (family, value) in [
+        (&metrics.open, open),
+        (&metrics.age_seconds_max, age_ms / 1000),
+        (&metrics.last_stable_lag_max, lag),
+    ] {
+        family.with_label_values(&[shard]).set(value);
+    }
+}
+
+/// The number and offset of the producer's last marker that has a number.
+pub(super) fn last_marker(state: &ProducerTransaction) -> Option<(i32, Offset)> {
+    state.last_marker.filter(|(number, _)| *number >= 0)
+}
+
+/// `write` returns the offset before which the log must become safe. It runs again after a wait for memory, on the state of then.
+async fn write_and_wait<I: Io>(
+    partitions: &Partitions<I>,
+    key: PartitionKey,
+    safety: MarkerSafety,
+    deadline: Instant,
+    write: impl Fn(&Partition<I>) -> Result<Offset, Refused>,
+) -> Result<MarkerSafety, ErrorCode> {
+    loop {
+        let partition = led_partition(partitions, key)?;
+        match write(&partition) {
+            Ok(end) => {
+                let position = (end, partition.epoch());
+                let reached = partition
+                    .wait_until_safe(position, safety, deadline)
+                    .await?;
+                return led_partition(partitions, key).map(|_| reached);
+            }
+            Err(Refused::Code(error)) => return Err(error),
+            Err(Refused::Busy) => {
+                let room = partition.room(marker::BATCH_BYTES);
+                let waited = select::until(&partitions.io, deadline, room).await;
+                waited.ok_or(ErrorCode::RequestTimedOut)?;
+            }
+        }
+    }
+}
+
+fn led_partition<I: Io>(
+    partitions: &Partitions<I>,
+    key: PartitionKey,
+) -> Result<Rc<Partition<I>>, ErrorCode> {
+    if !partitions.lease.holds(partitions.io.now()) {
+        return Err(ErrorCode::NotLeaderOrFollower);
+    }
+    let partition = partitions.held_here(key)?;
+    match partition.leads() && !partition.is_being_cut() {
+        true => Ok(partition),
+        false => Err(ErrorCode::NotLeaderOrFollower),
+    }
+}
+
+fn wait_error_code(error: WaitError) -> ErrorCode {
+    match error {
+        WaitError::Poisoned => ErrorCode::KafkaStorageError,
+        WaitError::Stalled => ErrorCode::RequestTimedOut,
+        WaitError::LeaderEpochChanged => ErrorCode::NotLeaderOrFollower,
+        WaitError::TooFewReplicas => ErrorCode::NotEnoughReplicasAfterAppend,
+    }
+}
