@@ -1,8 +1,9 @@
 //! A Raft group's log and vote on disk, kept by `raft-log`.
 //!
-//! openraft calls it. Appends return at once and report through a callback when they are on stable storage; the crate's
-//! worker groups them into one flush.
+//! openraft calls it. Appends return at once and report through a callback when they are on stable storage; `flusher.rs`
+//! groups them into one flush.
 
+use super::flusher::Flusher;
 use super::repair;
 use super::types::{Entry, EntryPayload, LogId, Proposal, TypeConfig, Vote};
 use super::wire::{WireLogId, WireMembership, WireVote};
@@ -25,8 +26,6 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// How long the worker collects appends for one flush. Without it each append is flushed alone, at a tenth of the rate.
-const FLUSH_WAIT: Duration = Duration::from_millis(1);
 /// A file of the log. Whole files are deleted once a snapshot covers them.
 const FILE_BYTES: usize = 8 << 20;
 const READ_BUFFER_BYTES: usize = 1 << 20;
@@ -39,7 +38,8 @@ const PAYLOAD_BYTES_MAX: usize = COMMAND_BYTES_MAX + 1024;
 /// Cheap to clone; all clones are one log.
 #[derive(Clone)]
 pub(crate) struct LogStore {
-    log: Arc<Mutex<raft_log::RaftLog<LogTypes>>>,
+    flusher: Arc<Flusher>,
+    log: Arc<SharedLog>,
     /// From a write to its being on stable storage.
     flush_seconds: Option<Histogram>,
 }
@@ -67,8 +67,11 @@ impl LogStore {
                 directory.display()
             )));
         }
+        let log = Arc::new(Mutex::new(log));
+        let flushed = log.clone();
         Ok(LogStore {
-            log: Arc::new(Mutex::new(log)),
+            flusher: Arc::new(Flusher::start(move || flush(&flushed))?),
+            log,
             flush_seconds: None,
         })
     }
@@ -97,7 +100,6 @@ impl LogStore {
         entries: Vec<Entry>,
     ) -> io::Result<()> {
         let log = LogStore::open(directory)?;
-        let (sender, receiver) = oneshot::channel();
         {
             let mut log = log.log();
             log.save_user_data(Some(disk.to_owned()))?;
@@ -108,9 +110,8 @@ impl LogStore {
                 log.purge(store_id(&purged))?;
             }
             log.append(entries.into_iter().map(record))?;
-            log.flush(true, Some(Flushed(Awaiter::Waiting(sender), None)))?;
         }
-        futures::executor::block_on(receiver).map_err(io::Error::other)?
+        flush(&log.log)
     }
 
     /// Whether the log was begun with this disk and has its files still.
@@ -135,10 +136,18 @@ impl LogStore {
     }
 
     fn log(&self) -> MutexGuard<'_, raft_log::RaftLog<LogTypes>> {
-        // A panic inside the log leaves it in an unknown state: nothing may be acknowledged from it any more.
-        self.log
-            .lock()
-            .expect("a log that panicked is not used again")
+        lock(&self.log)
+    }
+
+    /// Calls `done` when everything written so far is on stable storage.
+    fn after_flush(&self, done: impl FnOnce(io::Result<()>) + Send + 'static) -> io::Result<()> {
+        let timer = self.timer();
+        self.flusher.request(move |result| {
+            if let Some(timer) = timer {
+                timer.observe_duration();
+            }
+            done(result);
+        })
     }
 
     /// Makes one change and waits until it is on stable storage.
@@ -147,12 +156,9 @@ impl LogStore {
         change: impl FnOnce(&mut raft_log::RaftLog<LogTypes>) -> io::Result<T>,
     ) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
-        {
-            let mut log = self.log();
-            change(&mut log)?;
-            let waiting = Awaiter::Waiting(sender);
-            log.flush(true, Some(Flushed(waiting, self.timer())))?;
-        }
+        change(&mut self.log())?;
+        // Nobody waits any more when the node is being stopped.
+        self.after_flush(|result| drop(sender.send(result)))?;
         receiver.await.map_err(io::Error::other)?
     }
 }
@@ -228,10 +234,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut log = self.log();
-        log.append(entries.into_iter().map(record))?;
-        let waiting = Awaiter::Append(callback);
-        log.flush(true, Some(Flushed(waiting, self.timer())))
+        self.log().append(entries.into_iter().map(record))?;
+        self.after_flush(|result| callback.io_completed(result))
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
@@ -354,26 +358,28 @@ fn damaged(why: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// Whom to tell that a write is on stable storage, and what times it.
-pub(super) struct Flushed(Awaiter, Option<HistogramTimer>);
-
-enum Awaiter {
-    Append(IOFlushed<TypeConfig>),
-    Waiting(oneshot::Sender<io::Result<()>>),
-}
+/// Receives the result of a flush.
+pub(super) struct Flushed(oneshot::Sender<io::Result<()>>);
 
 impl raft_log::Callback for Flushed {
     fn send(self, result: io::Result<()>) {
-        let Flushed(waiting, timer) = self;
-        if let Some(timer) = timer {
-            timer.observe_duration();
-        }
-        match waiting {
-            Awaiter::Append(callback) => callback.io_completed(result),
-            // Nobody waits any more when the node is being stopped.
-            Awaiter::Waiting(sender) => drop(sender.send(result)),
-        }
+        // Nobody waits any more when the flush thread has panicked.
+        drop(self.0.send(result));
     }
+}
+
+type SharedLog = Mutex<raft_log::RaftLog<LogTypes>>;
+
+fn lock(log: &SharedLog) -> MutexGuard<'_, raft_log::RaftLog<LogTypes>> {
+    // A panic inside the log leaves it in an unknown state: nothing may be acknowledged from it any more.
+    log.lock().expect("a log that panicked is not used again")
+}
+
+/// Blocks until everything written so far is on stable storage. The log is not locked meanwhile.
+fn flush(log: &SharedLog) -> io::Result<()> {
+    let (sender, receiver) = oneshot::channel();
+    lock(log).flush(true, Some(Flushed(sender)))?;
+    futures::executor::block_on(receiver).map_err(io::Error::other)?
 }
 
 /// One record of a log's files, for those who only look at them.
@@ -465,7 +471,8 @@ fn readable(record: RaftLogRecord<LogTypes>) -> Record {
 fn config(directory: &Path) -> raft_log::Config {
     let mut config = raft_log::Config::new(directory.display());
     config.wal.read_buffer_size = Some(READ_BUFFER_BYTES);
-    config.wal.flush_batch_wait = Some(FLUSH_WAIT);
+    // The crate would wait even for a lone append, so `Flusher` groups them instead.
+    config.wal.flush_batch_wait = Some(Duration::ZERO);
     config.log_cache_capacity = Some(CACHE_BYTES);
     config.log_cache_max_items = Some(CACHE_ENTRIES);
     config

@@ -2,6 +2,7 @@
 
 pub(crate) mod addresses;
 mod digest;
+mod flusher;
 pub(crate) mod log;
 pub(crate) mod machine;
 mod machines;
