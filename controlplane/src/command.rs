@@ -20,6 +20,7 @@ use control_api::security::Endpoint;
 use control_api::security::acl::{Acl, AclFilter};
 use control_api::security::quota::QuotaChange;
 use control_api::security::scram::UserChange;
+use control_api::transactions::record::TransactionChange;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -212,6 +213,7 @@ pub enum OffsetsCommand {
     ClaimCoordinators(Vec<CoordinatorClaim>),
     ChangeGroups(Vec<GroupChange>),
     ExpireUnsubscribed(UnsubscribedOffsets),
+    ChangeTransactions(Vec<TransactionChange>),
 }
 
 formats! {
@@ -229,6 +231,7 @@ formats! {
         166 ClaimCoordinators(Vec<CoordinatorClaim>),
         167 ChangeGroups(Vec<GroupChange>),
         168 ExpireUnsubscribed(UnsubscribedOffsets),
+        169 ChangeTransactions(Vec<TransactionChange>),
     }
 }
 
@@ -247,11 +250,16 @@ impl Command for OffsetsCommand {
                 levels.fold(Level::GROUPS, Level::max)
             }
             OffsetsCommand::ExpireUnsubscribed(_) => Level::SECTIONS,
+            OffsetsCommand::ChangeTransactions(_) => Level::TRANSACTIONS,
         }
     }
 
     fn bytes_max(&self, level: Level) -> usize {
-        match matches!(self, OffsetsCommand::ChangeGroups(_)) && level >= Level::SECTIONS {
+        let is_batch = matches!(
+            self,
+            OffsetsCommand::ChangeGroups(_) | OffsetsCommand::ChangeTransactions(_)
+        );
+        match is_batch && level >= Level::SECTIONS {
             true => COMMAND_BYTES_MAX,
             false => PLAIN_COMMAND_BYTES_MAX,
         }

@@ -27,6 +27,7 @@ use values::{
 
 mod replica_health;
 mod security;
+mod transactions;
 mod values;
 
 fn directory() -> PathBuf {
@@ -91,6 +92,7 @@ fn every_version_of_everything_is_still_read() {
             replica_health::requests(),
             vec![Request::DescribeSettings],
             security::requests(),
+            transactions::requests(),
         ]
         .concat(),
         &mut known,
@@ -102,6 +104,7 @@ fn every_version_of_everything_is_still_read() {
             replica_health::responses(),
             vec![settings],
             security::responses(),
+            transactions::responses(),
         ]
         .concat(),
         &mut known,
@@ -127,7 +130,8 @@ fn every_version_of_everything_is_still_read() {
         .concat(),
         &mut known,
     );
-    check("offsets-command", offsets_commands(), &mut known);
+    let commands = [offsets_commands(), vec![transactions::command()]];
+    check("offsets-command", commands.concat(), &mut known);
     check("state", vec![replica_health::state()], &mut known);
     check("state", vec![offsets_image()], &mut known);
     check::<WireVote>("peer", samples::votes(), &mut known);
@@ -144,7 +148,7 @@ fn every_version_of_everything_is_still_read() {
     let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
     let others = ["snapshot.1", "log.1", "metadata.image.1", GROUP_CONFIGS];
     known.extend(others.map(str::to_owned));
-    known.extend([GROUP_PARTS, SECURITY_SECTIONS].map(str::to_owned));
+    known.extend([GROUP_PARTS, SECURITY_SECTIONS, STAGE, TRANSACTION_SECTIONS].map(str::to_owned));
     known.extend(quorum_changes().into_iter().map(|(file, _)| file));
     // Those of a partition's log and of the journal are the data plane's.
     let is_ours = |name: &str| !name.starts_with("log-") && !name.starts_with("journal-");
@@ -222,6 +226,22 @@ fn the_security_sections_are_still_read() {
     let stored = golden(SECURITY_SECTIONS, || bytes.clone());
     assert_eq!(stored, bytes);
     assert_eq!(codec::decode(&stored), Ok(image));
+}
+
+const STAGE: &str = "offsets-command-ChangeGroups-Stage.1";
+const TRANSACTION_SECTIONS: &str = "state-OffsetsImage-Transactions.3";
+
+/// The action was added to an existing kind, and the sections to an existing version.
+#[test]
+fn staged_offsets_and_the_transaction_sections_are_still_read() {
+    fn check_file<T: Format + PartialEq + Debug>(file: &str, sample: T) {
+        let bytes = codec::encode_at(Level::TRANSACTIONS, &sample);
+        let stored = golden(file, || bytes.clone());
+        assert_eq!(stored, bytes, "{file}");
+        assert_eq!(codec::decode(&stored), Ok(sample));
+    }
+    check_file(STAGE, transactions::stage());
+    check_file(TRANSACTION_SECTIONS, transactions::state().to_image());
 }
 
 /// Which brokers keep; they have a test of their own that reads it.

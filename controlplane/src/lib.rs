@@ -44,4 +44,5 @@ mod settings;
 mod supervise;
 #[cfg(test)]
 mod testing;
+mod transaction_requests;
 mod watch;

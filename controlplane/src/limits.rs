@@ -9,6 +9,8 @@ use std::time::Duration;
 pub const GROUPS_PER_ANSWER_MAX: usize = 10_000;
 /// A page of stored group members ends once it is longer than this.
 pub const GROUP_PAGE_BYTES: usize = 1 << 20;
+/// A page of transaction records ends once it is this long.
+pub const TRANSACTION_PAGE_BYTES: usize = 1 << 20;
 /// Changes of in-sync sets that one command makes.
 pub const IN_SYNC_CHANGES_PER_COMMAND: usize = 1_000;
 /// Partitions that get their first replicas back as leaders by one command.

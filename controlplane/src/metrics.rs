@@ -4,8 +4,10 @@
 
 mod kraft;
 pub(crate) mod topics;
+mod transactions;
 
 use self::kraft::KraftMetrics;
+use self::transactions::TransactionMetrics;
 use crate::group::{Group, Times, follower_lag};
 use crate::member::node_of;
 use crate::meta::{Elections, MetaState};
@@ -38,6 +40,7 @@ pub struct Metrics {
     raft: RaftGauges,
     cluster: ClusterGauges,
     kraft: KraftMetrics,
+    pub(crate) transactions: TransactionMetrics,
 }
 
 /// Each by group; the lag by follower too.
@@ -341,6 +344,7 @@ impl Metrics {
                 kafka: KafkaGauges::new(&registry)?,
             },
             kraft: KraftMetrics::default(),
+            transactions: TransactionMetrics::new(&registry)?,
             registry,
         })
     }
@@ -349,7 +353,7 @@ impl Metrics {
         for error in results.iter().filter_map(|result| result.as_ref().err()) {
             let reason = match error {
                 ControlError::LimitReached(_) => "limit",
-                ControlError::FencedCommit => "fenced",
+                ControlError::FencedCommit | ControlError::TransactionEnded => "fenced",
                 _ => "invalid",
             };
             self.refused_commits.with_label_values(&[reason]).inc();
@@ -386,6 +390,9 @@ impl Metrics {
         self.raft.read(meta);
         self.raft.read(offsets);
         self.cluster.read(meta, offsets, brokers_live);
+        let read = |state: &OffsetsState| (state.transaction_store(), state.feature_level());
+        let (store, level) = offsets.shared.read(read);
+        self.transactions.read(&store.summary(), Rules::of(level));
         self.read_elections(meta.shared.elections());
         let mut families = self.registry.gather();
         if self.cluster.kafka.active_controllers.get() == 1 {

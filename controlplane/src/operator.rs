@@ -17,6 +17,7 @@ mod reset_target;
 mod security;
 mod table;
 mod topics;
+mod transactions;
 mod users;
 
 pub use answers::{Answer, Form};
@@ -38,6 +39,7 @@ use control_api::client::ControlClient;
 use control_api::level::Level;
 use control_api::message::{NodeStatus, RaftGroupStatus, Request, Response};
 use control_api::security::SecuritySummary;
+use control_api::transactions::TransactionSummary;
 use partition_health::Findings;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,16 +91,28 @@ pub async fn ask(
     };
     Ok(match question {
         Question::Status => {
-            let (mut findings, summary) = tokio::join!(
+            let (mut findings, summary, transactions) = tokio::join!(
                 partition_health::find(client, &newest.image),
-                security::summary(client, &answers, newest)
+                security::summary(client, &answers, newest),
+                transactions::summary(client, &answers)
             );
+            findings.warnings.extend(match &transactions {
+                Ok(transactions) => transactions::warnings(transactions),
+                Err(error) => vec![format!("cannot fetch the transactions: {error}")],
+            });
             if let Err(error) = &summary {
                 let warning =
                     format!("cannot fetch the listeners, users, ACLs and quotas: {error}");
                 findings.warnings.push(warning);
             }
-            status(&answers, newest, findings, summary.ok().as_ref(), form)
+            status(
+                &answers,
+                newest,
+                findings,
+                summary.ok().as_ref(),
+                transactions.ok().as_ref(),
+                form,
+            )
         }
         Question::Topics => print(&topics::table(&newest.image), form),
         Question::Features { .. } => features::describe(&answers, form),
@@ -189,6 +203,7 @@ fn status(
     newest: &NodeStatus,
     findings: Findings,
     summary: Option<&SecuritySummary>,
+    transactions: Option<&TransactionSummary>,
     form: Form,
 ) -> Answer {
     let problems = [health::problems(answers), findings.problems].concat();
@@ -222,6 +237,7 @@ fn status(
                 "partitions": partitions,
                 "groups": newest.offset_groups,
                 "committed_offsets": newest.committed_offsets,
+                "transactions": transactions.map(transactions::to_json),
                 "listeners": listeners,
                 "users": summary.map(|it| it.users.len()),
                 "acls": summary.map(|it| it.acl_count),
@@ -244,6 +260,7 @@ fn status(
                 newest.offset_groups,
                 newest.committed_offsets,
             ));
+            text.extend(transactions.map(transactions::to_text));
             text.extend(summary.map(|it| {
                 let (users, acls, entities) = (it.users.len(), it.acl_count, it.quota_entity_count);
                 format!("{users} users, {acls} ACLs, {entities} entities with quotas\n")

@@ -13,6 +13,7 @@ use crate::proposal;
 use crate::quorum;
 use crate::replica_reports;
 use crate::security_requests;
+use crate::transaction_requests;
 use control_api::frame::{FRAME_BYTES_MAX, META_GROUP, OFFSETS_GROUP};
 use control_api::groups::parts::PageStart;
 use control_api::groups::{
@@ -175,6 +176,17 @@ pub(crate) async fn answer(node: &Node, request: Request) -> Response {
         Request::DescribeSecurity { linearizable } => {
             security_requests::describe(node, linearizable).await
         }
+        Request::ChangeTransactions(changes) => transaction_requests::change(node, changes).await,
+        Request::LoadTransactions { shards, after } => {
+            transaction_requests::load(node, shards, after).await
+        }
+        Request::ResolveTransactions(entries) => {
+            transaction_requests::resolve(node, &entries).await
+        }
+        Request::FetchStableOffsets { group, which } => {
+            transaction_requests::fetch_stable(node, &group, &which).await
+        }
+        Request::SummarizeTransactions => transaction_requests::summarize(node).await,
         Request::WatchMetadata { .. } => Err(ControlError::InvalidRequest(
             "a metadata stream needs a dedicated connection".to_owned(),
         )),
@@ -499,6 +511,7 @@ async fn load_group_page(node: &Node, shards: &[u32], start: &PageStart) -> Answ
 async fn change_groups(node: &Node, changes: Vec<GroupChange>) -> Answer {
     let committed = changes.iter().map(|change| match &change.action {
         GroupAction::Commit(offsets) => offsets.len() as u64,
+        GroupAction::Stage(staged) => staged.offsets.len() as u64,
         GroupAction::Complete(_)
         | GroupAction::ChangeConsumers(_)
         | GroupAction::AmendGeneration(_)
@@ -549,7 +562,7 @@ async fn summarize_groups(node: &Node, groups: &[String]) -> Answer {
     }))
 }
 
-async fn propose_offsets(node: &Node, command: &OffsetsCommand) -> Answer {
+pub(crate) async fn propose_offsets(node: &Node, command: &OffsetsCommand) -> Answer {
     node.metrics.proposals.with_label_values(&["offsets"]).inc();
     accepted(node.offsets.propose(command).await?)
 }

@@ -71,11 +71,18 @@ pub async fn restore(
         None if meta.voters() > 1 => {
             bail!("the quorum has several voters: pass the same backup to each with --offsets-from")
         }
-        None => None,
+        None => {
+            let own = StoppedGroup::<OffsetsState>::open(&directory.group("offsets")).await;
+            let own = own.with_context(|| format!("cannot read the offsets group in {shown}"))?;
+            let (at, state) = (image::position_after(own.last()), own.state().clone());
+            let has_transactions = state.transactions().next().is_some();
+            has_transactions.then_some((own, at, state))
+        }
     };
 
     directory.begin_restore()?;
-    if let Some((own, at, state)) = offsets {
+    if let Some((own, at, mut state)) = offsets {
+        state.retire_producers();
         let installed = own.install(at, state).await;
         installed.with_context(|| format!("cannot write in {shown}"))?;
     }

@@ -56,6 +56,12 @@ pub struct Rules {
     pub acl_visits_max: usize,
     /// How many ACLs one DeleteAcls may match, as in Kafka. Heartbeats wait while a command is applied.
     pub acl_deletions_max: usize,
+    pub transactional_ids_max: usize,
+    pub transactional_id_bytes_max: usize,
+    /// Once all transaction state has this size, transactions can end but not begin or grow.
+    pub transaction_bytes_max: usize,
+    /// Over all open transactions. Staged offsets count against `offsets_max` too.
+    pub staged_offsets_max: usize,
 }
 
 const OF_LEVEL_1: Rules = Rules {
@@ -88,6 +94,10 @@ const OF_LEVEL_1: Rules = Rules {
     quota_bytes_max: 0,
     acl_visits_max: 0,
     acl_deletions_max: 0,
+    transactional_ids_max: 0,
+    transactional_id_bytes_max: 0,
+    transaction_bytes_max: 0,
+    staged_offsets_max: 0,
 };
 
 /// Partitions have replicas from here on.
@@ -134,6 +144,10 @@ const OF_LEVEL_9: Rules = Rules {
     quota_bytes_max: 4 << 20,
     acl_visits_max: 2_000_000,
     acl_deletions_max: 10_000,
+    transactional_ids_max: 1_000_000,
+    transactional_id_bytes_max: 32_767,
+    transaction_bytes_max: 256 << 20,
+    staged_offsets_max: 1_000_000,
     ..OF_LEVEL_8
 };
 
@@ -200,6 +214,10 @@ mod tests {
             quota_bytes_max: 0,
             acl_visits_max: 0,
             acl_deletions_max: 0,
+            transactional_ids_max: 0,
+            transactional_id_bytes_max: 0,
+            transaction_bytes_max: 0,
+            staged_offsets_max: 0,
         };
         assert_eq!(*Rules::of(Level(1)), rules);
         assert_eq!(*Rules::of(Level(2)), rules);
@@ -246,6 +264,10 @@ mod tests {
             quota_bytes_max: 4 << 20,
             acl_visits_max: 2_000_000,
             acl_deletions_max: 10_000,
+            transactional_ids_max: 1_000_000,
+            transactional_id_bytes_max: 32_767,
+            transaction_bytes_max: 256 << 20,
+            staged_offsets_max: 1_000_000,
             ..rules
         };
         assert_eq!(*Rules::of(Level(9)), rules);

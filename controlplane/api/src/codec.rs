@@ -31,7 +31,7 @@ const TRIAL_VERSION: u8 = 200;
 const TRIAL_FIELD: [u8; 4] = *b"more";
 
 /// What is said of a kind: which numbers are whose. None is ever given again.
-const FAMILIES: [(std::ops::RangeInclusive<u8>, &str); 13] = [
+const FAMILIES: [(std::ops::RangeInclusive<u8>, &str); 15] = [
     (0..=1, "data in an old format without a type tag"),
     (2..=2, "an empty message"),
     (3..=47, "a request"),
@@ -41,7 +41,9 @@ const FAMILIES: [(std::ops::RangeInclusive<u8>, &str); 13] = [
     (120..=123, "a metadata image"),
     (124..=127, "a broker checkpoint"),
     (128..=159, "a metadata command"),
-    (160..=191, "an offsets command"),
+    (160..=175, "an offsets command"),
+    (176..=183, "a request"),
+    (184..=191, "a message between brokers"),
     (192..=223, "a Raft message"),
     (224..=239, "a snapshot"),
     (240..=255, "data of an unknown program"),

@@ -12,6 +12,7 @@ use self::as_list::AsList;
 use self::parts::{ConsumersUpdate, GenerationAmendment};
 use crate::ids::TopicId;
 use crate::level::Level;
+use crate::transactions::StagedOffsets;
 use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,6 +56,8 @@ pub enum GroupAction {
     // The variants from here on are boxed so that the archive of the enum keeps its size.
     AmendGeneration(Box<GenerationAmendment>),
     UpdateConsumers(Box<ConsumersUpdate>),
+    /// Fails with `TransactionEnded` unless that transaction is open.
+    Stage(Box<StagedOffsets>),
 }
 
 impl GroupAction {
@@ -67,6 +70,7 @@ impl GroupAction {
             | GroupAction::Delete
             | GroupAction::ChangeConsumers(_) => Level::GROUPS,
             GroupAction::AmendGeneration(_) | GroupAction::UpdateConsumers(_) => Level::SECTIONS,
+            GroupAction::Stage(_) => Level::TRANSACTIONS,
         }
     }
 }

@@ -50,6 +50,8 @@ impl Level {
     pub const COMPACTION: Level = Level(9);
     /// From here on the metadata has ACLs, SCRAM users, client quotas and the listeners of brokers.
     pub const SECURITY: Level = Level(9);
+    /// From here on `offsets` stores transactions, and logs may contain transactional batches and markers.
+    pub const TRANSACTIONS: Level = Level(9);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 }

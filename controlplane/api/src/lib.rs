@@ -39,3 +39,4 @@ pub mod stored_status;
 pub mod throttled_replicas;
 pub mod tls;
 pub mod topic_config;
+pub mod transactions;

@@ -28,6 +28,10 @@ use crate::security::scram::UserChange;
 use crate::security::{Endpoint, SecuritySummary};
 use crate::stored_image::{ImageV1, ImageV2};
 use crate::stored_status::{AsSections, OldStatus};
+use crate::transactions::record::TransactionChange;
+use crate::transactions::{
+    PartitionId, Resolution, StableOffsets, TransactionPage, TransactionSummary,
+};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -171,6 +175,23 @@ pub enum Request {
     },
     /// Answered by `Response::Security`: by any node, or only by the leader if `linearizable`.
     DescribeSecurity { linearizable: bool },
+    /// Answered by `Response::Done`, one result per change in order. It may be repeated. This and the following go to group `offsets`
+    /// and need [`Level::TRANSACTIONS`].
+    ChangeTransactions(Vec<TransactionChange>),
+    /// Linearizable: the records of these coordinator shards. Answered by `Response::Transactions`.
+    LoadTransactions {
+        shards: Vec<u32>,
+        after: Option<String>,
+    },
+    /// Linearizable. Each entry has a producer id. Answered by `Response::Resolutions`, in order.
+    ResolveTransactions(Vec<(i64, PartitionId)>),
+    /// Linearizable. Answered by `Response::StableOffsets`.
+    FetchStableOffsets {
+        group: String,
+        which: OffsetSelection,
+    },
+    /// Any node answers, from its own state, with `Response::TransactionSummary`.
+    SummarizeTransactions,
 }
 
 crate::formats! {
@@ -218,6 +239,11 @@ crate::formats! {
         10 AlterQuotas { changes: Vec<QuotaChange>, validate_only: bool },
         11 SetEndpoints { broker: RegisteredBroker, endpoints: Vec<Endpoint> },
         12 DescribeSecurity { linearizable: bool },
+        176 ChangeTransactions(Vec<TransactionChange>),
+        177 LoadTransactions { shards: Vec<u32>, after: Option<String> },
+        178 ResolveTransactions(Vec<(i64, PartitionId)>),
+        179 FetchStableOffsets { group: String, which: OffsetSelection },
+        180 SummarizeTransactions,
     }
 }
 
@@ -236,6 +262,11 @@ impl Request {
             | Request::LoadGroups { .. }
             | Request::LoadGroupPage { .. }
             | Request::ChangeGroups(_)
+            | Request::ChangeTransactions(_)
+            | Request::LoadTransactions { .. }
+            | Request::ResolveTransactions(_)
+            | Request::FetchStableOffsets { .. }
+            | Request::SummarizeTransactions
             | Request::ReportLogEnds(_) => OFFSETS_GROUP,
             Request::Barrier { group }
             | Request::DescribeQuorum { group, .. }
@@ -318,6 +349,10 @@ pub enum Response {
     /// For each filter in order, the ACLs that it matched.
     AclsDeleted(Vec<Result<Vec<Acl>, ControlError>>),
     Security(SecuritySummary),
+    Transactions(TransactionPage),
+    Resolutions(Vec<Resolution>),
+    StableOffsets(StableOffsets),
+    TransactionSummary(TransactionSummary),
 }
 
 /// One member of a Raft group: a disk of a node, and where the node is.
@@ -399,6 +434,10 @@ crate::formats! {
         68 GroupPage(GroupPage),
         69 AclsDeleted(Vec<Result<Vec<Acl>, ControlError>>),
         70 Security(SecuritySummary),
+        71 Transactions(TransactionPage),
+        72 Resolutions(Vec<Resolution>),
+        73 StableOffsets(StableOffsets),
+        74 TransactionSummary(TransactionSummary),
     }
 }
 

@@ -67,6 +67,11 @@ impl OffsetsState {
             GroupAction::AmendGeneration(amendment) => self.amend_generation(group, *by, amendment),
             GroupAction::UpdateConsumers(update) => self.update_consumers(group, *by, update),
             GroupAction::DeleteOffsets(partitions) => self.delete_decided(group, *by, partitions),
+            GroupAction::Stage(staged) => self.stage(group, *by, staged),
+            // A delayed copy must not take the offsets out of a later transaction.
+            GroupAction::Delete if self.staged.has_later(group, *by) => {
+                Err(ControlError::FencedCommit)
+            }
             GroupAction::Delete => {
                 let known = self.groups.contains_key(group.as_str());
                 self.remove_group(group);
@@ -112,16 +117,7 @@ impl OffsetsState {
             if by < last {
                 continue;
             }
-            let expires_ms =
-                (one.retention_ms >= 0).then(|| one.timestamp_ms.saturating_add(one.retention_ms));
-            let committed = Committed {
-                offset: one.offset,
-                leader_epoch: one.leader_epoch,
-                metadata: one.metadata.clone(),
-                timestamp_ms: one.timestamp_ms,
-                expires_ms,
-                by,
-            };
+            let committed = Committed::of(one, by);
             self.size.add(committed.size());
             match group.offsets.insert(key, committed) {
                 Some(replaced) => self.size.take(replaced.size()),
@@ -170,11 +166,15 @@ impl OffsetsState {
         };
         let earlier: Vec<_> = partitions.iter().filter(is_earlier).copied().collect();
         self.remove_offsets(name, &earlier);
+        let partitions: BTreeSet<_> = partitions.iter().collect();
+        self.drop_staged(name, |key, staged| {
+            staged.by < by && partitions.contains(key)
+        });
         Ok(())
     }
 
     /// Whether there may be a group of that name, if there is none yet.
-    fn check_name(&self, name: &str) -> Outcome {
+    pub(super) fn check_name(&self, name: &str) -> Outcome {
         let rules = Rules::of(self.feature_level);
         if name.len() > rules.group_name_bytes_max {
             return Err(invalid("the group id is too long"));

@@ -38,6 +38,9 @@ impl OffsetsState {
         let mut portions = vec![Vec::new()];
         let (mut count, mut bytes) = (0, 0);
         for (name, group) in self.groups.iter().filter(|(_, group)| group.may_expire()) {
+            if self.staged.has_group(name) {
+                continue;
+            }
             let over = group.offsets.iter();
             let over = over.filter(|(_, committed)| expiry.is_over(group, committed));
             let partitions: Vec<_> = over.map(|(key, _)| *key).collect();
@@ -73,7 +76,9 @@ impl OffsetsState {
     pub(super) fn expire(&mut self, expiry: Expiry, groups: &[ExpiredGroup]) {
         for ExpiredGroup { group, partitions } in groups {
             let known = self.groups.get(group.as_str());
-            let Some(known) = known.filter(|known| known.may_expire()) else {
+            let Some(known) =
+                known.filter(|known| known.may_expire() && !self.staged.has_group(group))
+            else {
                 continue;
             };
             let over = |key| {

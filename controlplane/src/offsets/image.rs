@@ -2,12 +2,14 @@
 //!
 //! The stored types, and the entry types that they hold, never change. New state goes into a new section.
 
+use super::staged::Offsets;
 use super::{Committed, Completed, ConsumerGroup, OffsetsState};
 use control_api::codec::{CodecError, check_level};
 use control_api::groups::Authority;
 use control_api::ids::TopicId;
 use control_api::level::Level;
 use control_api::sections::{SectionId, Sectioned, Sections};
+use control_api::transactions::record::TransactionRecord;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +19,10 @@ const GROUPS: SectionId = SectionId::new(2, 1);
 const REMOVED: SectionId = SectionId::new(3, 1);
 const CLAIMED: SectionId = SectionId::new(4, 1);
 const ASSIGNMENT_EPOCHS: SectionId = SectionId::new(5, 1);
+const TRANSACTIONS: SectionId = SectionId::new(6, 1);
+const STAGED_OFFSETS: SectionId = SectionId::new(7, 1);
+const EXPIRED_TRANSACTIONS: SectionId = SectionId::new(8, 1);
+const REFUSED_TRANSACTIONS: SectionId = SectionId::new(9, 1);
 
 /// By group name: the assignment epochs (KIP-1251) of each member, in the order of the stored members.
 type AssignmentEpochs = BTreeMap<String, Vec<Vec<i32>>>;
@@ -29,6 +35,17 @@ pub struct OffsetsImage {
     groups: Vec<(String, GroupImage)>,
     removed: BTreeMap<u32, Authority>,
     claimed: BTreeMap<u32, i32>,
+    transactions: TransactionsImage,
+}
+
+/// Empty below feature level 9.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct TransactionsImage {
+    records: Vec<TransactionRecord>,
+    /// Each with its group and its transactional id.
+    staged: Vec<(String, String, Offsets)>,
+    expired: BTreeMap<u32, Authority>,
+    refused: BTreeMap<u32, Authority>,
 }
 
 control_api::sectioned! { OffsetsImage: 226 was [1 below 5: ImageWithoutMembers, 2 below 9: ImageV2] }
@@ -40,6 +57,10 @@ impl Sectioned for OffsetsImage {
         sections.put(REMOVED, &self.removed);
         sections.put(CLAIMED, &self.claimed);
         sections.put(ASSIGNMENT_EPOCHS, &assignment_epochs(&self.groups));
+        sections.put(TRANSACTIONS, &self.transactions.records);
+        sections.put(STAGED_OFFSETS, &self.transactions.staged);
+        sections.put(EXPIRED_TRANSACTIONS, &self.transactions.expired);
+        sections.put(REFUSED_TRANSACTIONS, &self.transactions.refused);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
@@ -57,6 +78,12 @@ impl Sectioned for OffsetsImage {
             groups,
             removed: sections.take(REMOVED)?,
             claimed: sections.take(CLAIMED)?,
+            transactions: TransactionsImage {
+                records: sections.take(TRANSACTIONS)?,
+                staged: sections.take(STAGED_OFFSETS)?,
+                expired: sections.take(EXPIRED_TRANSACTIONS)?,
+                refused: sections.take(REFUSED_TRANSACTIONS)?,
+            },
         })
     }
 }
@@ -131,6 +158,7 @@ impl From<ImageV2> for OffsetsImage {
             groups: stored.groups,
             removed: stored.removed,
             claimed: stored.claimed,
+            transactions: TransactionsImage::default(),
         }
     }
 }
@@ -162,7 +190,16 @@ struct PlainOffset {
 impl OffsetsState {
     pub fn to_image(&self) -> OffsetsImage {
         let groups = self.groups.iter();
+        let staged = self.staged.iter();
+        let staged =
+            staged.map(|(group, id, offsets)| (group.clone(), id.clone(), offsets.clone()));
         OffsetsImage {
+            transactions: TransactionsImage {
+                records: self.transactions().cloned().collect(),
+                staged: staged.collect(),
+                expired: self.transactions.expired.clone(),
+                refused: self.transactions.refused.clone(),
+            },
             groups: groups
                 .map(|(name, group)| (name.to_string(), GroupImage::from(&**group)))
                 .collect(),
@@ -188,6 +225,14 @@ impl OffsetsState {
             state.size.add(group.generation_size());
             state.groups.insert(name.into(), Arc::new(group));
         }
+        for record in image.transactions.records {
+            state.transactions.insert(record);
+        }
+        for (group, id, offsets) in image.transactions.staged {
+            state.insert_staged(&group, &id, offsets);
+        }
+        state.transactions.expired = image.transactions.expired;
+        state.transactions.refused = image.transactions.refused;
         state
     }
 }
@@ -215,6 +260,7 @@ impl From<ImageWithoutMembers> for OffsetsImage {
             groups: groups.map(|(name, group)| (name, group.into())).collect(),
             removed: removed.collect(),
             claimed: BTreeMap::new(),
+            transactions: TransactionsImage::default(),
         }
     }
 }

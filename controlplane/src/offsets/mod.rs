@@ -1,4 +1,4 @@
-//! The `offsets` state machine: what consumer groups have committed.
+//! The `offsets` state machine: what consumer groups have committed, and the state of transactions.
 //!
 //! Pure, like the `meta` one. A group remembers the highest coordinator epoch and generation under which anything was
 //! committed and refuses lower ones, so a coordinator that was replaced without noticing can do no harm. A group that is
@@ -10,13 +10,17 @@ mod decided;
 mod expiry;
 mod image;
 mod members;
+mod staged;
+mod transactions;
 mod unsubscribed;
 
 pub use image::OffsetsImage;
+pub(crate) use transactions::TransactionStore;
 
+use self::staged::Staged;
 use crate::command::{Commit, GroupClaim, GroupDeletion, OffsetsCommand};
 use crate::rules::Rules;
-use control_api::groups::{Authority, GroupSummary, StoredMembers};
+use control_api::groups::{Authority, GroupSummary, PartitionOffset, StoredMembers};
 use control_api::ids::TopicId;
 use control_api::image::coordinator_shard;
 use control_api::level::Level;
@@ -37,8 +41,10 @@ pub struct OffsetsState {
     /// Which commands may be in the log; none until `meta` has told.
     feature_level: Level,
     size: Size,
-    /// How many offsets each topic has.
+    /// How many offsets each topic has. This and `size` include the staged ones.
     topics: BTreeMap<TopicId, usize>,
+    transactions: TransactionStore,
+    staged: Staged,
 }
 
 /// What some offsets and generations come to, which is bounded over all groups.
@@ -139,6 +145,10 @@ impl OffsetsState {
                 let results = claims.iter().map(|claim| self.claim_coordinator(claim));
                 Response::Done(results.collect())
             }
+            OffsetsCommand::ChangeTransactions(changes) => {
+                let results = changes.iter().map(|change| self.change_transaction(change));
+                Response::Done(results.collect())
+            }
             OffsetsCommand::ChangeGroups(changes) => {
                 let results = changes.iter().map(|change| self.change_group(change));
                 Response::Done(results.collect())
@@ -202,7 +212,7 @@ impl OffsetsState {
     }
 
     pub fn offset_count(&self) -> usize {
-        self.size.offsets
+        self.size.offsets - self.transactions.staged_offsets
     }
 
     /// The topics that any offset is for.
@@ -335,6 +345,7 @@ impl OffsetsState {
             let keys = keys.filter(|(topic, _)| topics.contains(topic));
             let keys: Vec<_> = keys.copied().collect();
             self.remove_offsets(&name, &keys);
+            self.drop_staged(&name, |(topic, _), _| topics.contains(topic));
         }
     }
 
@@ -354,6 +365,7 @@ impl OffsetsState {
 
     /// Removes a group with all that it has, and keeps its fence.
     fn remove_group(&mut self, name: &str) {
+        self.drop_staged(name, |_, _| true);
         let Some(group) = self.groups.remove(name) else {
             return;
         };
@@ -407,6 +419,19 @@ impl ConsumerGroup {
 }
 
 impl Committed {
+    fn of(one: &PartitionOffset, by: Authority) -> Committed {
+        let expires_ms =
+            (one.retention_ms >= 0).then(|| one.timestamp_ms.saturating_add(one.retention_ms));
+        Committed {
+            offset: one.offset,
+            leader_epoch: one.leader_epoch,
+            metadata: one.metadata.clone(),
+            timestamp_ms: one.timestamp_ms,
+            expires_ms,
+            by,
+        }
+    }
+
     fn size(&self) -> Size {
         Size {
             offsets: 1,

@@ -5,6 +5,7 @@ use crate::command::Expiry;
 
 mod decided;
 mod members;
+mod transactions;
 
 const TOPIC: TopicId = TopicId([1; 16]);
 const OTHER: TopicId = TopicId([2; 16]);

@@ -50,6 +50,7 @@ impl OffsetsState {
         keys.retain(|key| {
             let committed = group.offsets.get(key);
             committed.is_some_and(|committed| is_old(committed, offsets.expiry))
+                && !self.staged.has_partition(&offsets.group, key)
         });
         self.remove_offsets(&offsets.group, &keys);
     }

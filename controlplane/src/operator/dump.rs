@@ -224,6 +224,13 @@ impl<W: Write> Lines<'_, W> {
                 self.line("offset", None, &text)?;
             }
         }
+        for record in state.transactions() {
+            self.line("transaction", None, &format!("{record:?}"))?;
+        }
+        for (group, id, (topic, partition), offset) in state.staged_offsets() {
+            let text = format!("{group:?} {topic}-{partition} offset {offset} by {id:?}");
+            self.line("staged", None, &text)?;
+        }
         Ok(())
     }
 }

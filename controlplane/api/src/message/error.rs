@@ -47,6 +47,8 @@ pub enum ControlError {
     UnsupportedLevel(String),
     #[error("Attempt to delete a user credential that does not exist")]
     UnknownCredential,
+    #[error("the transaction is no longer open")]
+    TransactionEnded,
 }
 
 impl ControlError {
@@ -75,6 +77,7 @@ impl ControlError {
             | ControlError::FencedCommit
             | ControlError::UnsupportedVersion
             | ControlError::UnknownCredential
+            | ControlError::TransactionEnded
             | ControlError::UnknownGroup => self.clone(),
         }
     }

@@ -307,6 +307,7 @@ fn every_short_history_ends_as_if_nothing_had_come_late_or_twice() {
                     | GroupAction::ChangeConsumers(_)
                     | GroupAction::AmendGeneration(_)
                     | GroupAction::UpdateConsumers(_)
+                    | GroupAction::Stage(_)
                     | GroupAction::Delete,
                     Ok(()),
                 ) => {}
