@@ -18,6 +18,7 @@ sys.path.append(str(HERE.parent / "clients"))
 import acl_rows_cluster  # noqa: E402, F401
 import acl_rows_groups  # noqa: E402, F401
 import acl_rows_topics  # noqa: E402, F401
+import acl_rows_transactions  # noqa: E402, F401
 import normal  # noqa: E402
 import protocol  # noqa: E402
 import real  # noqa: E402
@@ -90,6 +91,7 @@ class Server:
 
             wait_until(are_loaded, "the groups to be loaded")
             wait_until(lambda: admin.call("InitProducerId", 4, transactional_id=None)["error_code"] == 0, "a producer id")
+            wait_until(lambda: admin.call("FindCoordinator", 3, key="id", key_type=1)["error_code"] == 0, "a transaction coordinator")
 
     def connect(self) -> Client:
         client = Client(self.client_port)
@@ -136,10 +138,7 @@ def millrace() -> Iterator[Server]:
 def kafka(port: int) -> Iterator[Server]:
     """It uses three ports from `port` on."""
     with real.Kafka(port, settings=real.ASSIGN_AT_ONCE + KAFKA_SETTINGS.replace("CLIENT_PORT", str(port + 2))):
-        server = Server(port, port + 2)
-        with Client(port) as admin:
-            wait_until(lambda: admin.call("FindCoordinator", 3, key="id", key_type=1)["error_code"] == 0, "a transaction coordinator")
-        yield server
+        yield Server(port, port + 2)
 
 
 def read_golden() -> dict[str, Results]:

@@ -49,7 +49,7 @@ def produce_without_acks(probe: Probe) -> None:
 
 @row("Produce", "Write Topic", "Write TransactionalId", versions=(9, 13))
 def produce_in_transaction(probe: Probe) -> None:
-    """Millrace has no transactions, so the partition does not exist: the checks of ACLs come before that of the partition."""
+    """The partition does not exist: the checks of ACLs come before that of the partition."""
     batch = records.batch(b"value", attributes=0x10, producer_id=1, producer_epoch=0, base_sequence=0)
     data = [{"name": topic.name, "topic_id": topic.id, "partition_data": [{"index": 7, "records": batch}]} for topic in probe.topics()]
     for case, transactional_id in ("own id", probe.name("own-id")), ("other id", probe.name("other-id")), ("no id", None):

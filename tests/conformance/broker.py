@@ -158,11 +158,11 @@ class Broker:
         """Called when the scenario has ended."""
         self.close()
 
-    def until(self, what, condition):
+    def until(self, what, condition, seconds=SECONDS_MAX):
         """Brokers learn of changes a moment after they were made."""
-        deadline = time.monotonic() + SECONDS_MAX
+        deadline = time.monotonic() + seconds
         while not (found := condition()):
-            assert time.monotonic() < deadline, f"waited {SECONDS_MAX} s for {what}"
+            assert time.monotonic() < deadline, f"waited {seconds} s for {what}"
             time.sleep(0.02)
         return found
 

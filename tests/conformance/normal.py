@@ -11,7 +11,7 @@ from protocol import NO_UUID
 
 # What an element of an array is known by; arrays are put in this order, because brokers answer in that of their hash tables.
 KEYS = ("api_key", "name", "topic", "topic_name", "resource_type", "resource_name", "group_id", "host", "node_id", "broker_id", "member_id",
-        "partition_index", "partition_id", "partition", "index", "key")
+        "partition_index", "partition_id", "partition", "index", "key", "transactional_id")
 # Whose numbers are drawn: the field, what stands for it, and what none is.
 DRAWN = {"producer_id": -1, "session_id": 0, "broker_epoch": -1}
 # What counts on within a group, from wherever: a group that was forgotten may come back by its name.
