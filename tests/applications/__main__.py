@@ -11,13 +11,15 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from applications import connect, mirror_maker, streams
+from applications import connect, exactly_once, flink, mirror_maker, streams
 from cluster import Cluster, running_cluster
 
 APPLICATIONS: dict[str, Callable[[Cluster, Path], str]] = {
     **{name: partial(streams.run, name) for name in streams.WORKLOADS},
     "connect": connect.run,
     "mirror-maker": mirror_maker.run,
+    "flink": flink.run,
+    "exactly-once": exactly_once.run_on_own_cluster,
 }
 
 

@@ -7,9 +7,6 @@ import pytest
 
 import java_clients
 
-# Steps that need what is not there yet.
-MISSING = ("a transaction",)
-
 
 @pytest.mark.parametrize("version", ["4.4.0", "3.9.1"])
 def test_the_java_client_gets_through_its_steps(cluster, version):
@@ -25,5 +22,5 @@ def test_the_java_client_gets_through_its_steps(cluster, version):
                 cluster.restart("broker")
                 process.stdin.write("done\n")
                 process.stdin.flush()
-    failed = [line for line in steps if "FAILED" in line and not line.startswith(MISSING)]
+    failed = [line for line in steps if "FAILED" in line]
     assert steps[-1].endswith("failed\n") and not failed, "".join(failed)

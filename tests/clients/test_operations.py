@@ -1,14 +1,9 @@
 """What an operator relies on: metrics that Prometheus takes, and messages that say what is wrong."""
 
-import asyncio
 import subprocess
 import time
 
-import aiokafka
-import aiokafka.errors
 import confluent_kafka
-import kafka
-import kafka.errors
 import pytest
 
 from cluster import wait_until
@@ -71,28 +66,6 @@ def test_commits_are_counted_and_timed(cluster, topic):
     consumer.commit(offsets=[confluent_kafka.TopicPartition(topic, number, 7) for number in range(3)], asynchronous=False)
     consumer.close()
     wait_until(lambda: commits() == (offsets + 3, requests + 1), "one commit of three offsets to be shown")
-
-
-def test_transactions_are_refused_in_words(cluster):
-    """Each client ends at once, and what it shows says that there are no transactions, where it shows what a broker says."""
-    started = time.monotonic()
-    producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap, "transactional.id": "payments"})
-    with pytest.raises(confluent_kafka.KafkaException, match="Transactions are not available on this cluster"):
-        producer.init_transactions(30)
-    producer = kafka.KafkaProducer(bootstrap_servers=cluster.bootstrap, transactional_id="payments", max_block_ms=30_000)
-    with pytest.raises(kafka.errors.KafkaError, match="UnsupportedVersion"):
-        producer.init_transactions()
-    producer.close(timeout=1)
-
-    async def work():
-        producer = aiokafka.AIOKafkaProducer(bootstrap_servers=cluster.bootstrap, transactional_id="payments")
-        try:
-            await producer.start()
-        finally:
-            await producer.stop()
-    with pytest.raises(aiokafka.errors.KafkaError, match="UnsupportedVersion"):
-        asyncio.run(asyncio.wait_for(work(), 30))
-    assert time.monotonic() - started < 30, "none asked until its patience ended"
 
 
 def test_check_takes_the_settings_behind_its_name_and_fails_where_no_broker_could_run(cluster, tmp_path):
