@@ -51,7 +51,9 @@ def add_partitions_to_txn(probe: Probe) -> None:
     for name in IDS:
         for case, topics in ("own topic", [probe.own]), ("four topics", probe.topics()):
             identity = producer(probe, probe.fresh(name))
-            probe.ask(f"{name}, {case}", **old_fields({**identity, "topics": [{"name": topic.name, "partitions": [0]} for topic in topics]}))
+            probe.ask(
+                f"{name}, {case}", **old_fields({**identity, "topics": [{"name": topic.name, "partitions": [0]} for topic in topics]})
+            )
             note_transaction(probe, f"{name}, {case}", identity)
 
 
@@ -95,7 +97,9 @@ def txn_offset_commit(probe: Probe) -> None:
         probe.admin.call("AddOffsetsToTxn", 3, **identity, group_id=group)
         probe.ask(f"{name}, {group}", **identity, group_id=group, topics=topics)
         fetched = probe.admin.call("OffsetFetch", 7, group_id=group, topics=wanted, require_stable=True)["topics"]
-        probe.note(f"{name}, {group}, staged afterwards", sorted(topic["name"] for topic in fetched if topic["partitions"][0]["error_code"]))
+        probe.note(
+            f"{name}, {group}, staged afterwards", sorted(topic["name"] for topic in fetched if topic["partitions"][0]["error_code"])
+        )
 
 
 @row("EndTxn", "Write TransactionalId", versions=(0, 5))

@@ -1,6 +1,6 @@
 """Transactional producers, and the requests that show their effect, for the transaction scenarios.
 
-The scenarios name the rows of this table, which is the coordinator's state machine. V1 is the protocol before KIP-890, and V2 is that of KIP-890.
+The scenarios name the rows of the coordinator's state table below. V1 is the protocol before KIP-890, and V2 is that of KIP-890.
 
     row  state             event
     1    none, idle        InitProducerId
@@ -99,7 +99,9 @@ class Session:
     def __init__(self, broker: Broker, versions: Versions) -> None:
         self.broker, self.versions = broker, versions
         ready(broker)
-        broker.until("a transaction coordinator", lambda: broker.plain("FindCoordinator", 3, {"key": "id", "key_type": 1})["error_code"] == 0)
+        broker.until(
+            "a transaction coordinator", lambda: broker.plain("FindCoordinator", 3, {"key": "id", "key_type": 1})["error_code"] == 0
+        )
         self.topic = broker.topic(partitions=3)
         self.topic_id = broker.topic_id(self.topic)
         self.group = broker.prefix
@@ -128,7 +130,9 @@ class Session:
         shown = "closed" if response is None else comparable(self.broker.normal.answer(response))
         self.broker.note(f"{api} {version}" + (f": {case}" if case else ""), shown)
 
-    def fetch(self, case: str = "", offset: int = 0, partition: int = 0, isolation: int = READ_COMMITTED, version: int = 12, size: int = 1 << 20) -> None:
+    def fetch(
+        self, case: str = "", offset: int = 0, partition: int = 0, isolation: int = READ_COMMITTED, version: int = 12, size: int = 1 << 20
+    ) -> None:
         self.ask("Fetch", version, case, **self.fetch_fields(offset, partition, isolation, size))
 
     def fetch_fields(self, offset: int, partition: int = 0, isolation: int = READ_COMMITTED, size: int = 1 << 20) -> Message:
@@ -145,7 +149,9 @@ class Session:
     def fetch_offsets(self, case: str = "", stable: bool = True, version: int = 9, everything: bool = False) -> None:
         named = {"name": self.topic, "partition_indexes": [0, 1]}
         groups = [{"group_id": self.group, "topics": None if everything else [{**named, "topic_id": self.topic_id}]}]
-        self.ask("OffsetFetch", version, case, group_id=self.group, topics=None if everything else [named], groups=groups, require_stable=stable)
+        self.ask(
+            "OffsetFetch", version, case, group_id=self.group, topics=None if everything else [named], groups=groups, require_stable=stable
+        )
 
     def offsets(self, offsets: dict[int, int], **fields: Any) -> list[Message]:
         partitions = [{"partition_index": index, "committed_offset": offset, **fields} for index, offset in offsets.items()]
@@ -182,10 +188,17 @@ class Producer:
 
     def add(self, case: str = "", partitions: tuple[int, ...] = (0,), topics: list[Message] | None = None) -> None:
         fields = {**self.identity(), "topics": [{"name": self.session.topic, "partitions": list(partitions)}] if topics is None else topics}
-        self.session.ask("AddPartitionsToTxn", self.versions.add_partitions, case, **{f"v3_and_below_{name}": it for name, it in fields.items()})
+        self.session.ask(
+            "AddPartitionsToTxn", self.versions.add_partitions, case, **{f"v3_and_below_{name}": it for name, it in fields.items()}
+        )
 
     def batch(self, partition: int = 0, **fields: Any) -> bytes:
-        own = {"attributes": TRANSACTIONAL, "producer_id": self.id, "producer_epoch": self.epoch, "base_sequence": self.sequences.get(partition, 0)}
+        own = {
+            "attributes": TRANSACTIONAL,
+            "producer_id": self.id,
+            "producer_epoch": self.epoch,
+            "base_sequence": self.sequences.get(partition, 0),
+        }
         return bytes(records.batch(b"value", **{**own, **fields}))
 
     def produce(self, case: str = "", partitions: tuple[int, ...] = (0,), acks: int = -1, **fields: Any) -> None:
@@ -205,7 +218,9 @@ class Producer:
         self.produce(case, partitions, **fields)
 
     def add_offsets(self, case: str = "", **fields: Any) -> None:
-        self.session.ask("AddOffsetsToTxn", self.versions.add_offsets, case, **{**self.identity(), "group_id": self.session.group, **fields})
+        self.session.ask(
+            "AddOffsetsToTxn", self.versions.add_offsets, case, **{**self.identity(), "group_id": self.session.group, **fields}
+        )
 
     def commit_offsets(self, case: str, offsets: dict[int, int], **fields: Any) -> None:
         request = {**self.identity(), "group_id": self.session.group, "topics": self.session.offsets(offsets), **fields}
@@ -244,5 +259,7 @@ class Producer:
         """Leaves out `__consumer_offsets`, which Millrace does not have."""
         response = self.description()
         for state in response["transaction_states"]:
-            state["topics"] = [{**it, "partitions": sorted(it["partitions"])} for it in state["topics"] if it["topic"] != "__consumer_offsets"]
+            state["topics"] = [
+                {**it, "partitions": sorted(it["partitions"])} for it in state["topics"] if it["topic"] != "__consumer_offsets"
+            ]
         self.session.note("DescribeTransactions", 0, case, response)

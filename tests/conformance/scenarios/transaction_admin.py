@@ -23,7 +23,12 @@ def producers_of_partitions(session: Session) -> None:
 @scenario_in(V2)
 def describe_transactions(session: Session) -> None:
     known = session.producer().transactional_id
-    for case, ids in {"no ids": [], "an empty id": [""], "a known and an unknown id": [known, f"{known}-unknown"], "an id twice": [known] * 2}.items():
+    for case, ids in {
+        "no ids": [],
+        "an empty id": [""],
+        "a known and an unknown id": [known, f"{known}-unknown"],
+        "an id twice": [known] * 2,
+    }.items():
         session.ask("DescribeTransactions", 0, case, transactional_ids=ids)
 
 
@@ -62,9 +67,18 @@ def list_transactions(session: Session) -> None:
 def write_marker(session: Session, version: int, case: str, producer: Producer, **fields: Any) -> None:
     """As `kafka-transactions abort` does, it sends the coordinator epoch that DescribeProducers shows, or 0 if there is none."""
     described = session.call("DescribeProducers", 0, topics=[{"name": session.topic, "partition_indexes": [0]}])
-    epochs = [it["coordinator_epoch"] for it in described["topics"][0]["partitions"][0]["active_producers"] if it["producer_id"] == producer.id]
-    marker = {"producer_id": producer.id, "producer_epoch": producer.epoch, "coordinator_epoch": max([0, *epochs]), "transaction_result": False}
-    session.ask("WriteTxnMarkers", version, case, markers=[{**marker, "topics": [{"name": session.topic, "partition_indexes": [0]}], **fields}])
+    epochs = [
+        it["coordinator_epoch"] for it in described["topics"][0]["partitions"][0]["active_producers"] if it["producer_id"] == producer.id
+    ]
+    marker = {
+        "producer_id": producer.id,
+        "producer_epoch": producer.epoch,
+        "coordinator_epoch": max([0, *epochs]),
+        "transaction_result": False,
+    }
+    session.ask(
+        "WriteTxnMarkers", version, case, markers=[{**marker, "topics": [{"name": session.topic, "partition_indexes": [0]}], **fields}]
+    )
 
 
 @scenario_in(V1, V2)
@@ -87,7 +101,9 @@ def invalid_markers(session: Session) -> None:
     for version in 1, 2:
         session.ask("WriteTxnMarkers", version, "no markers", markers=[])
         write_marker(session, version, "an unknown partition", producer, topics=[{"name": session.topic, "partition_indexes": [7]}])
-        write_marker(session, version, "an unknown topic", producer, topics=[{"name": f"{session.topic}-missing", "partition_indexes": [0]}])
+        write_marker(
+            session, version, "an unknown topic", producer, topics=[{"name": f"{session.topic}-missing", "partition_indexes": [0]}]
+        )
     write_marker(session, 1, "no open transaction", producer)
     producer.send(partitions=(1,))
     write_marker(session, 1, "a commit", producer, transaction_result=True, topics=[{"name": session.topic, "partition_indexes": [1]}])

@@ -124,7 +124,9 @@ def wrong_producer(session: Session) -> None:
     producer.send()
     try_everything(producer.but(epoch=7), "a future epoch")
     try_everything(producer.but(id=producer.id + 1_000_000), "another producer id")
-    try_everything(producer.but(transactional_id=f"{producer.transactional_id}-unknown", id=producer.id + 1_000_000), "an unknown transactional id")
+    try_everything(
+        producer.but(transactional_id=f"{producer.transactional_id}-unknown", id=producer.id + 1_000_000), "an unknown transactional id"
+    )
     producer.describe()
     producer.commit()
     session.fetch()
