@@ -4,6 +4,7 @@
 //! broker      the process
 //! server      one thread: its loop and its clients
 //! handlers    one file per API
+//! transactions  the transactional ids that this broker coordinates
 //! request     what a handler is given and gives back
 //! control     the link to the control plane
 //! groups      the consumer groups that this broker coordinates
@@ -34,3 +35,4 @@ pub mod security;
 pub mod server;
 pub mod shard;
 pub mod task;
+pub mod transactions;

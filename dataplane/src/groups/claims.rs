@@ -42,6 +42,11 @@ impl Claims {
     }
 }
 
+/// Whether the controllers have committed this claim. The transaction coordinator relies on the same claims.
+pub(crate) fn is_claimed<I: Io>(coordinator: &Coordinator<I>, claim: CoordinatorClaim) -> bool {
+    coordinator.claims.0.borrow().get(&claim.shard) == Some(&claim.epoch)
+}
+
 /// Takes over what the metadata says, and lets go of what it says is another's, for as long as the shard runs.
 pub(crate) async fn follow_metadata<I: Io>(coordinator: Rc<Coordinator<I>>) {
     let shard = &coordinator.shard;
@@ -70,7 +75,10 @@ pub(crate) async fn follow_metadata<I: Io>(coordinator: Rc<Coordinator<I>>) {
 }
 
 /// What this shard is to claim, as far as the metadata knows.
-fn owned<I: Io>(coordinator: &Coordinator<I>, image: &MetadataImage) -> Vec<CoordinatorClaim> {
+pub(crate) fn owned<I: Io>(
+    coordinator: &Coordinator<I>,
+    image: &MetadataImage,
+) -> Vec<CoordinatorClaim> {
     let shard = &coordinator.shard;
     // What an earlier process of this broker coordinates is not this one's yet.
     if image.feature_level < Level::GROUPS || !shard.is_registered() {

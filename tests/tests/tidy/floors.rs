@@ -21,6 +21,7 @@ const FLOORS: [Floors; 2] = [
             "broker",
             "server",
             "handlers",
+            "transactions",
             "request",
             "control",
             "groups",

@@ -1,0 +1,505 @@
+//! The transactional ids that one shard coordinates.
+//!
+//! Each request runs in its own task, which applies `rules.rs` to the committed record and waits while the id has a change in flight.
+//! A response that no committed change backs is sent only after the controllers have confirmed this coordinator's claim, because a
+//! deposed coordinator's records may be stale.
+
+mod changes;
+mod loading;
+mod markers;
+mod timers;
+
+use self::changes::Confirmation;
+use self::markers::Lanes;
+use super::batches::Batches;
+use super::producer_ids::{self, ProducerIds};
+use super::rules::{self, Step};
+use super::slot::{Outcome, Slot, State};
+use crate::groups::{self, claims, ownership};
+use crate::io::{Instant, Io};
+use crate::metrics::transaction_coordinator::TransactionCoordinatorMetrics;
+use crate::shard::Shard;
+use crate::shard::transaction_question::{
+    CoordinatorAnswer, CoordinatorRequest, CoordinatorResponse,
+};
+use crate::task::event::Event;
+use crate::task::log_limit::LogLimit;
+use crate::task::select;
+use control_api::groups::CoordinatorClaim;
+use control_api::image::coordinator_shard;
+use control_api::level::Level;
+use control_api::transactions::Producer;
+use control_api::transactions::calls::{AdmitMode, AdmitRequest};
+use control_api::transactions::record::TransactionAction;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::rc::Rc;
+use wire::ErrorCode;
+
+/// How long a request is held before it gets a retriable error.
+const HOLD_MS_MAX: u64 = 5_000;
+/// Held requests of the shard, and of one id.
+const HELD_MAX: usize = 16_384;
+const HELD_PER_ID_MAX: usize = 256;
+/// Ids in one page of a listing.
+const LISTED_MAX: usize = 256;
+/// The longest string of the non-flexible protocol versions.
+const ID_BYTES_MAX: usize = i16::MAX as usize;
+
+/// The retriable error for a request whose outcome is unknown.
+const UNKNOWN_OUTCOME: ErrorCode = ErrorCode::CoordinatorNotAvailable;
+
+pub(crate) struct Coordinator<I: Io> {
+    shard: Rc<Shard<I>>,
+    groups: Rc<groups::coordinator::Coordinator<I>>,
+    /// By coordinator shard.
+    loaded: RefCell<BTreeMap<u32, Loaded>>,
+    unloaded: Event,
+    /// By coordinator shard: changes that were sent and have no definite result yet.
+    unsettled: RefCell<BTreeMap<u32, usize>>,
+    /// The number of the last change's authority.
+    decisions: Cell<u64>,
+    /// At most one entry per id.
+    changes: Batches<Rc<Slot>>,
+    confirmations: Batches<Confirmation>,
+    lanes: Lanes,
+    timers: RefCell<BTreeMap<(Instant, Rc<str>), Rc<Slot>>>,
+    earlier_timer: Event,
+    producer_ids: RefCell<ProducerIds>,
+    /// An unused producer id, taken from `producer_ids` in advance.
+    unused_id: Cell<Option<i64>>,
+    held: Cell<usize>,
+    failure_log: LogLimit,
+    timeout_log: LogLimit,
+}
+
+struct Loaded {
+    epoch: i32,
+    slots: BTreeMap<Rc<str>, Rc<Slot>>,
+}
+
+/// Counts a held request until it is dropped.
+struct Held<'a>([&'a Cell<usize>; 2]);
+
+impl Drop for Held<'_> {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|count| count.set(count.get() - 1));
+    }
+}
+
+impl<I: Io> Coordinator<I> {
+    pub(crate) fn new(
+        shard: Rc<Shard<I>>,
+        groups: Rc<groups::coordinator::Coordinator<I>>,
+    ) -> Rc<Self> {
+        Rc::new(Coordinator {
+            shard,
+            groups,
+            loaded: RefCell::default(),
+            unloaded: Event::default(),
+            unsettled: RefCell::default(),
+            decisions: Cell::new(0),
+            changes: Batches::new(changes::REQUESTS_IN_FLIGHT_MAX),
+            confirmations: Batches::new(1),
+            lanes: Lanes::default(),
+            timers: RefCell::default(),
+            earlier_timer: Event::default(),
+            producer_ids: RefCell::default(),
+            unused_id: Cell::new(None),
+            held: Cell::new(0),
+            failure_log: LogLimit::default(),
+            timeout_log: LogLimit::default(),
+        })
+    }
+
+    /// Follows the metadata and runs the timers, for as long as the shard runs.
+    pub(crate) async fn run(self: Rc<Self>) {
+        select::first(self.follow_metadata(), self.run_timers()).await;
+    }
+
+    pub(crate) async fn handle(self: &Rc<Self>, request: CoordinatorRequest) -> CoordinatorAnswer {
+        let deadline = self.shard.io.now().after_ms(HOLD_MS_MAX);
+        match request {
+            CoordinatorRequest::Init {
+                transactional_id,
+                timeout_ms,
+                current,
+                connection,
+            } => {
+                self.init(&transactional_id, timeout_ms, current, connection, deadline)
+                    .await
+            }
+            CoordinatorRequest::Admit {
+                request,
+                connection,
+            } => self.admit(&request, connection, deadline).await,
+            CoordinatorRequest::End {
+                transactional_id,
+                producer,
+                commit,
+                bumps_epoch,
+                connection,
+            } => {
+                self.end(
+                    &transactional_id,
+                    producer,
+                    commit,
+                    bumps_epoch,
+                    connection,
+                    deadline,
+                )
+                .await
+            }
+            CoordinatorRequest::Describe(id) => self.describe(&id),
+            CoordinatorRequest::List { after } => self.list(after.as_deref()),
+        }
+    }
+
+    async fn init(
+        self: &Rc<Self>,
+        id: &str,
+        timeout_ms: i32,
+        current: Option<Producer>,
+        connection: u64,
+        deadline: Instant,
+    ) -> CoordinatorAnswer {
+        loop {
+            let slot = self.settled_slot(id, deadline).await?;
+            let step = {
+                let state = slot.state.borrow();
+                rules::init(
+                    state.record.as_ref(),
+                    &state.markers,
+                    timeout_ms,
+                    current,
+                    self.unused_id.get(),
+                )
+            };
+            if let Step::Propose(action @ TransactionAction::Init { .. }) = step {
+                let answer = self.commit_producer(&slot, action, deadline).await?;
+                slot.connection.set(slot.connection.get().max(connection));
+                return Ok(answer);
+            }
+            if let Some(answer) = self.perform(&slot, step, deadline).await? {
+                return Ok(answer);
+            }
+        }
+    }
+
+    async fn admit(
+        self: &Rc<Self>,
+        request: &AdmitRequest,
+        connection: Option<u64>,
+        deadline: Instant,
+    ) -> CoordinatorAnswer {
+        let (mut joined, mut has_committed) = (None, false);
+        loop {
+            let slot = self.slot(&request.transactional_id)?;
+            note_connection(&slot, request.producer, connection.unwrap_or(0));
+            let (step, open, is_settled, stays_open) = {
+                let state = slot.state.borrow();
+                let record = state.record.as_ref();
+                let pending = state.pending.as_ref().map(|one| &one.change.action);
+                (
+                    rules::admit(record, &state.markers, request, joined),
+                    record.and_then(|record| record.open.as_ref().map(|_| record.number)),
+                    pending.is_none(),
+                    matches!(
+                        pending,
+                        None | Some(TransactionAction::Add(_) | TransactionAction::Finish)
+                    ),
+                )
+            };
+            joined = joined.or(open.filter(|_| stays_open));
+            match step {
+                Step::Admitted(admitted) if stays_open && admitted.missing.is_empty() => {
+                    if !has_committed && !self.may_admit_unconfirmed(request) {
+                        self.confirm(&slot, deadline).await?;
+                    }
+                    return Ok(CoordinatorResponse::Admitted(admitted));
+                }
+                Step::Propose(TransactionAction::Add(partitions)) => {
+                    let outcome = match is_settled {
+                        true => Some(self.propose(&slot, TransactionAction::Add(partitions))),
+                        false => slot.state.borrow_mut().merge(&partitions),
+                    };
+                    let Some(outcome) = outcome else {
+                        self.wait(&slot, deadline, UNKNOWN_OUTCOME).await?;
+                        continue;
+                    };
+                    joined = Some(self.outcome(&slot, &outcome, deadline).await?);
+                    has_committed = true;
+                }
+                _ if !is_settled => self.wait(&slot, deadline, UNKNOWN_OUTCOME).await?,
+                step => {
+                    if let Some(answer) = self.perform(&slot, step, deadline).await? {
+                        return Ok(answer);
+                    }
+                }
+            }
+        }
+    }
+
+    /// A stale admission is harmless where its transaction number is checked again: by the partition against its last marker, and by
+    /// the controllers for offsets. That is not so for AddPartitionsToTxn, which tells the producer that the previous marker is visible.
+    fn may_admit_unconfirmed(&self, request: &AdmitRequest) -> bool {
+        (request.mode != AdmitMode::Add || request.partitions.is_empty()) && self.has_lease()
+    }
+
+    async fn end(
+        self: &Rc<Self>,
+        id: &str,
+        producer: Producer,
+        commit: bool,
+        bumps_epoch: bool,
+        connection: u64,
+        deadline: Instant,
+    ) -> CoordinatorAnswer {
+        loop {
+            let slot = self.settled_slot(id, deadline).await?;
+            note_connection(&slot, producer, connection);
+            let unused_id = self.unused_id.get();
+            let step = rules::end(
+                slot.state.borrow().record.as_ref(),
+                producer,
+                commit,
+                bumps_epoch,
+                unused_id,
+            );
+            if let Step::Propose(action) = step {
+                // Without an epoch bump, a delayed EndTxn is indistinguishable from that of the next transaction (KAFKA-17754).
+                if !bumps_epoch && connection < slot.connection.get() {
+                    self.count_refusal("superseded_connection");
+                    return Ok(CoordinatorResponse::Superseded);
+                }
+                return self.commit_producer(&slot, action, deadline).await;
+            }
+            if let Some(answer) = self.perform(&slot, step, deadline).await? {
+                return Ok(answer);
+            }
+        }
+    }
+
+    /// `None` means that the rules must be applied again.
+    async fn perform(
+        self: &Rc<Self>,
+        slot: &Rc<Slot>,
+        step: Step,
+        deadline: Instant,
+    ) -> Result<Option<CoordinatorResponse>, ErrorCode> {
+        let answer = match step {
+            Step::Producer(producer) => Ok(CoordinatorResponse::Producer(producer)),
+            Step::Admitted(admitted) => Ok(CoordinatorResponse::Admitted(admitted)),
+            Step::Refuse(error) => Err(error),
+            Step::Hold => {
+                self.wait(slot, deadline, ErrorCode::ConcurrentTransactions)
+                    .await?;
+                return Ok(None);
+            }
+            Step::NeedsProducerId => {
+                let _held = self.hold(slot)?;
+                // The allocation ends by itself, well within the time that callers wait.
+                self.fetch_unused_id().await?;
+                return Ok(None);
+            }
+            Step::Propose(action) => {
+                self.outcome(slot, &self.propose(slot, action), deadline)
+                    .await?;
+                return Ok(None);
+            }
+        };
+        if answer
+            .as_ref()
+            .is_err_and(|error| *error == rules::LIMIT_REACHED)
+        {
+            self.count_refusal("limit");
+        }
+        self.confirm(slot, deadline).await?;
+        answer.map(Some)
+    }
+
+    /// Commits an `Init` or a `Decide`, and responds with the producer that it sets.
+    async fn commit_producer(
+        self: &Rc<Self>,
+        slot: &Rc<Slot>,
+        action: TransactionAction,
+        deadline: Instant,
+    ) -> CoordinatorAnswer {
+        let producer = producer_of(&action).expect("the action should set the producer");
+        self.outcome(slot, &self.propose(slot, action), deadline)
+            .await?;
+        Ok(CoordinatorResponse::Producer(producer))
+    }
+
+    async fn fetch_unused_id(&self) -> Result<(), ErrorCode> {
+        let id = producer_ids::producer_id(&self.shard, &self.producer_ids).await?;
+        self.unused_id.set(Some(id));
+        Ok(())
+    }
+
+    fn describe(&self, id: &str) -> CoordinatorAnswer {
+        let description = self.slot(id)?.state.borrow().describe(true);
+        match description {
+            _ if !self.has_lease() => Err(ErrorCode::CoordinatorNotAvailable),
+            Some(description) => Ok(CoordinatorResponse::Described(description)),
+            None => Err(ErrorCode::TransactionalIdNotFound),
+        }
+    }
+
+    fn list(&self, after: Option<&str>) -> CoordinatorAnswer {
+        let owned = self.owned();
+        if !self.shard.is_registered() || !owned.iter().all(|claim| self.is_loaded(*claim)) {
+            return Err(ErrorCode::CoordinatorLoadInProgress);
+        }
+        let loaded = self.loaded.borrow();
+        let range = (
+            after.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        );
+        let mut slots = Vec::new();
+        for loaded in owned.iter().filter_map(|claim| loaded.get(&claim.shard)) {
+            let later = loaded.slots.range::<str, _>(range).map(|(_, slot)| slot);
+            slots.extend(
+                later
+                    .filter(|slot| slot.state.borrow().record.is_some())
+                    .take(LISTED_MAX),
+            );
+        }
+        slots.sort_by(|one, other| one.id.cmp(&other.id));
+        let page = slots.iter().take(LISTED_MAX);
+        let page = page.filter_map(|slot| slot.state.borrow().describe(false));
+        Ok(CoordinatorResponse::Listed(page.collect()))
+    }
+
+    /// The slot of an id that this shard coordinates. That of an unknown id is kept only once a change is proposed for it.
+    fn slot(&self, id: &str) -> Result<Rc<Slot>, ErrorCode> {
+        if id.is_empty() || id.len() > ID_BYTES_MAX {
+            return Err(ErrorCode::InvalidRequest);
+        }
+        let broker = self.shard.broker;
+        let epoch =
+            self.shard
+                .with_image(|image| match image.feature_level >= Level::TRANSACTIONS {
+                    true => ownership::check_coordinator(image, broker, id),
+                    false => Err(ErrorCode::CoordinatorNotAvailable),
+                })?;
+        let shard = coordinator_shard(id);
+        let loaded = self.loaded.borrow();
+        let loaded = loaded.get(&shard).filter(|loaded| loaded.epoch == epoch);
+        let slots = &loaded.ok_or(ErrorCode::CoordinatorLoadInProgress)?.slots;
+        let unknown = || Slot::new(id, CoordinatorClaim { shard, epoch }, State::default());
+        Ok(slots.get(id).cloned().unwrap_or_else(unknown))
+    }
+
+    /// The slot, once it has no change in flight.
+    async fn settled_slot(&self, id: &str, deadline: Instant) -> Result<Rc<Slot>, ErrorCode> {
+        loop {
+            let slot = self.slot(id)?;
+            if slot.state.borrow().pending.is_none() {
+                return Ok(slot);
+            }
+            self.wait(&slot, deadline, UNKNOWN_OUTCOME).await?;
+        }
+    }
+
+    /// Waits for the result of a change. The change goes on if the request gives up.
+    async fn outcome(
+        &self,
+        slot: &Slot,
+        outcome: &Outcome,
+        deadline: Instant,
+    ) -> Result<i32, ErrorCode> {
+        loop {
+            match outcome.get() {
+                Some(result) => return result,
+                None if slot.is_dropped.get() => return Err(ErrorCode::NotCoordinator),
+                None => self.wait(slot, deadline, UNKNOWN_OUTCOME).await?,
+            }
+        }
+    }
+
+    /// Holds a request until the slot changes. Fails with `late` at the deadline.
+    async fn wait(&self, slot: &Slot, deadline: Instant, late: ErrorCode) -> Result<(), ErrorCode> {
+        let _held = self.hold(slot)?;
+        let changed = slot.changed.changed_since(slot.changed.generation());
+        let woken = select::until(&self.shard.io, deadline, changed).await;
+        woken.ok_or_else(|| {
+            self.count_refusal("held_too_long");
+            late
+        })
+    }
+
+    fn hold<'a>(&'a self, slot: &'a Slot) -> Result<Held<'a>, ErrorCode> {
+        if self.held.get() >= HELD_MAX || slot.held.get() >= HELD_PER_ID_MAX {
+            self.count_refusal("too_many_held");
+            return Err(ErrorCode::CoordinatorLoadInProgress);
+        }
+        let counts = [&self.held, &slot.held];
+        counts.iter().for_each(|count| count.set(count.get() + 1));
+        Ok(Held(counts))
+    }
+
+    /// The coordinator shards that the metadata assigns to this shard.
+    fn owned(&self) -> Vec<CoordinatorClaim> {
+        self.shard
+            .with_image(|image| match image.feature_level >= Level::TRANSACTIONS {
+                true => claims::owned(&self.groups, image),
+                false => Vec::new(),
+            })
+    }
+
+    fn is_loaded(&self, claim: CoordinatorClaim) -> bool {
+        let loaded = self.loaded.borrow();
+        loaded
+            .get(&claim.shard)
+            .is_some_and(|loaded| loaded.epoch == claim.epoch)
+    }
+
+    fn has_lease(&self) -> bool {
+        self.shard.partitions.lease.holds(self.shard.io.now())
+    }
+
+    fn metrics(&self) -> &TransactionCoordinatorMetrics {
+        &self.shard.metrics.families.transaction_coordinator
+    }
+
+    fn count_refusal(&self, cause: &str) {
+        self.metrics().refused.with_label_values(&[cause]).inc();
+    }
+
+    fn report_failure(&self, operation: &str, error: &dyn std::fmt::Display) {
+        let failures = &self.metrics().controller_failures;
+        failures.with_label_values(&[operation]).inc();
+        if let Some(suppressed) = self.failure_log.allow(self.shard.io.now()) {
+            tracing::warn!(operation, %error, suppressed, "a transaction coordinator's request to the controllers failed");
+        }
+    }
+
+    /// Exponential backoff from 10 ms to 640 ms.
+    async fn back_off(&self, failures: u32) {
+        let end = self.shard.io.now().after_ms(10 << failures.min(6));
+        self.shard.io.sleep_until(end).await;
+    }
+}
+
+/// Fenced producers do not count, or they could make the coordinator close the current producer's connection.
+fn note_connection(slot: &Slot, producer: Producer, connection: u64) {
+    let state = slot.state.borrow();
+    if state
+        .record
+        .as_ref()
+        .is_some_and(|record| record.producer == producer)
+    {
+        slot.connection.set(slot.connection.get().max(connection));
+    }
+}
+
+fn producer_of(action: &TransactionAction) -> Option<Producer> {
+    match action {
+        TransactionAction::Init { producer, .. } | TransactionAction::Decide { producer, .. } => {
+            Some(*producer)
+        }
+        TransactionAction::Add(_) | TransactionAction::Finish | TransactionAction::Expire => None,
+    }
+}

@@ -1,0 +1,175 @@
+//! Ends transactions that would otherwise stay open in a partition and block its last stable offset.
+//!
+//! A leader asks the controllers about every transaction that has been open for a while. It writes the marker of a decided one, and aborts
+//! one that they do not know.
+
+use crate::io::{Instant, Io};
+use crate::log::Offset;
+use crate::partition::routes::PartitionKey;
+use crate::partition::transactions::{abort_open, write_marker};
+use crate::shard::Shard;
+use crate::task::log_limit::LogLimit;
+use crate::task::pace::Pace;
+use control_api::level::Level;
+use control_api::message::{ControlError, Request, Response};
+use control_api::transactions::calls::MarkerSafety;
+use control_api::transactions::{Producer, RESOLUTIONS_MAX, Resolution};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+const ROUND_MS: u64 = 5_000;
+/// How long a transaction is seen open before the controllers are asked, and asked again.
+const OPEN_MS_MIN: u64 = 10_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Open {
+    key: PartitionKey,
+    producer: Producer,
+    first_offset: Offset,
+}
+
+/// Runs for as long as the shard does.
+pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
+    let log = Rc::new(LogLimit::default());
+    // When to ask about each transaction. The monotonic clock makes this independent of jumps of the wall clock.
+    let mut watched: BTreeMap<Open, Instant> = BTreeMap::new();
+    loop {
+        shard
+            .io
+            .sleep_until(shard.io.now().after_ms(ROUND_MS))
+            .await;
+        if !shard.complete.get()
+            || shard.with_image(|image| image.feature_level < Level::TRANSACTIONS)
+        {
+            continue;
+        }
+        let open = open_transactions(&shard).await;
+        let now = shard.io.now();
+        let later = now.after_ms(OPEN_MS_MIN);
+        let with_time = |open| (open, watched.get(&open).copied().unwrap_or(later));
+        watched = open.into_iter().map(with_time).collect();
+        let mut due: Vec<Open> = watched
+            .iter()
+            .filter(|(_, at)| **at <= now)
+            .map(|(open, _)| *open)
+            .collect();
+        due.sort_by_key(|open| watched.get(open).copied());
+        due.truncate(RESOLUTIONS_MAX);
+        if due.is_empty() {
+            continue;
+        }
+        match ask(&shard, &due).await {
+            Ok(resolutions) => {
+                for (open, resolution) in due.into_iter().zip(resolutions) {
+                    watched.insert(open, later);
+                    shard
+                        .io
+                        .spawn(resolve(shard.clone(), log.clone(), open, resolution));
+                }
+            }
+            Err(error) => {
+                let metrics = &shard.metrics.families.transaction_coordinator;
+                metrics
+                    .controller_failures
+                    .with_label_values(&["resolve"])
+                    .inc();
+                tracing::warn!(%error, transactions = due.len(), "cannot check long-running transactions with the controllers; retrying");
+            }
+        }
+    }
+}
+
+/// In the partitions that this shard leads.
+async fn open_transactions<I: Io>(shard: &Shard<I>) -> Vec<Open> {
+    let (mut all, mut pace) = (Vec::new(), Pace::default());
+    for partition in shard.open_partitions() {
+        pace.step().await;
+        let transactions = partition.open_transactions();
+        if transactions.is_empty() {
+            continue;
+        }
+        let identity = partition.identity();
+        let topic = shard.with_image(|image| image.topic_ids.get(identity.topic.as_str()).copied());
+        let key = topic.map(|topic| PartitionKey {
+            topic,
+            partition: identity.partition,
+        });
+        // The name may belong to a newer topic by now.
+        let is_same = |key: &PartitionKey| {
+            shard
+                .open_partition(*key)
+                .is_some_and(|held| Rc::ptr_eq(&held, &partition))
+        };
+        let Some(key) = key.filter(is_same) else {
+            continue;
+        };
+        all.extend(transactions.iter().map(|open| Open {
+            key,
+            producer: Producer {
+                id: open.producer_id,
+                epoch: open.epoch,
+            },
+            first_offset: open.first_offset,
+        }));
+    }
+    all
+}
+
+async fn ask<I: Io>(shard: &Shard<I>, due: &[Open]) -> Result<Vec<Resolution>, ControlError> {
+    let entry = |open: &Open| {
+        (
+            open.producer.id,
+            (open.key.topic, open.key.partition as u32),
+        )
+    };
+    let request = Request::ResolveTransactions(due.iter().map(entry).collect());
+    match shard.peers.ask_control(request).await? {
+        Response::Resolutions(resolutions) if resolutions.len() == due.len() => Ok(resolutions),
+        _ => Err(ControlError::UnsupportedVersion),
+    }
+}
+
+async fn resolve<I: Io>(
+    shard: Rc<Shard<I>>,
+    log: Rc<LogLimit>,
+    open: Open,
+    resolution: Resolution,
+) {
+    let (partitions, deadline) = (&shard.partitions, shard.io.now().after_ms(ROUND_MS));
+    let result = match resolution {
+        Resolution::Open => Ok("open"),
+        Resolution::Decided(marker) => {
+            let written = write_marker(
+                partitions,
+                open.key,
+                marker,
+                MarkerSafety::Visible,
+                deadline,
+            );
+            written.await.map(|_| "decided")
+        }
+        // The transaction may have finished since it was seen, so only the one with this first offset is aborted.
+        Resolution::Unknown => {
+            let aborted = abort_open(
+                partitions,
+                open.key,
+                open.producer,
+                Some(open.first_offset),
+                deadline,
+            );
+            aborted.await.map(|()| "unknown")
+        }
+    };
+    let metrics = &shard.metrics.families.transaction_coordinator;
+    metrics
+        .resolutions
+        .with_label_values(&[result.unwrap_or("failed")])
+        .inc();
+    if let Err(error) = result
+        && let Some(partition) = shard.open_partition(open.key)
+        && let Some(suppressed) = log.allow(shard.io.now())
+    {
+        let (partition, producer_id) = (partition.identity(), open.producer.id);
+        tracing::warn!(%partition, producer_id, ?error, suppressed, "cannot end a long-running transaction; retrying if it stays open");
+    }
+}

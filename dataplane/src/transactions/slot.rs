@@ -1,0 +1,200 @@
+//! What a coordinator holds in memory for one transactional id: its committed record, its change in flight and its deadlines.
+
+use super::marker_progress::MarkerProgress;
+use crate::io::Instant;
+use crate::shard::transaction_question::TransactionDescription;
+use crate::task::event::Event;
+use control_api::groups::CoordinatorClaim;
+use control_api::transactions::record::{
+    Ending, TransactionAction, TransactionChange, TransactionRecord,
+};
+use control_api::transactions::{ID_EXPIRATION_MS, PARTITIONS_MAX, PartitionId};
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use wire::ErrorCode;
+
+/// How long flushed markers wait for another change to report them.
+const FINISH_IDLE_MS: u64 = 500;
+
+/// The least time that a loaded transaction and a loaded id have left, in case this broker's wall clock is ahead.
+const TIMEOUT_GRACE_MS: i64 = 5_000;
+const EXPIRATION_GRACE_MS: i64 = 600_000;
+
+/// Set when a change has a definite result: the record's transaction number after it.
+pub(super) type Outcome = Rc<Cell<Option<Result<i32, ErrorCode>>>>;
+
+pub(super) struct Slot {
+    pub(super) id: Rc<str>,
+    pub(super) claim: CoordinatorClaim,
+    pub(super) state: RefCell<State>,
+    /// Wakes the requests that are held.
+    pub(super) changed: Event,
+    pub(super) held: Cell<usize>,
+    /// The coordinator has forgotten this slot.
+    pub(super) is_dropped: Cell<bool>,
+    /// Its entry among the timers, which may be earlier than needed.
+    pub(super) timer: Cell<Option<Instant>>,
+    /// The newest connection on which the current producer has sent a request.
+    pub(super) connection: Cell<u64>,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    /// `None` until the first `Init` is committed.
+    pub(super) record: Option<TransactionRecord>,
+    pub(super) markers: MarkerProgress,
+    pub(super) pending: Option<Pending>,
+    /// Deadlines use the monotonic clock, so a jump of the wall clock does not move them.
+    times_out_at: Instant,
+    expires_at: Instant,
+    changed_at: Instant,
+}
+
+pub(super) struct Pending {
+    pub(super) change: TransactionChange,
+    pub(super) is_sent: bool,
+    pub(super) outcome: Outcome,
+}
+
+/// What the coordinator does for an id without a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Duty {
+    TimeOut,
+    Finish,
+    Expire,
+}
+
+impl Slot {
+    pub(super) fn new(id: &str, claim: CoordinatorClaim, state: State) -> Rc<Slot> {
+        Rc::new(Slot {
+            id: id.into(),
+            claim,
+            state: RefCell::new(state),
+            changed: Event::default(),
+            held: Cell::new(0),
+            is_dropped: Cell::new(false),
+            timer: Cell::new(None),
+            connection: Cell::new(0),
+        })
+    }
+}
+
+impl State {
+    /// Only here are stored wall-clock times compared with this broker's clock.
+    pub(super) fn loaded(record: TransactionRecord, now: Instant, wall_clock_ms: i64) -> State {
+        let deadline = |since_ms: i64, period_ms: i64, grace_ms: i64| {
+            let left_ms = period_ms.saturating_sub(wall_clock_ms.saturating_sub(since_ms));
+            now.after_ms(left_ms.max(grace_ms).min(period_ms).max(0) as u64)
+        };
+        let started_ms = record.open.as_ref().map_or(0, |open| open.started_ms);
+        let mut markers = MarkerProgress::default();
+        record.unfinished.iter().for_each(|one| markers.add(one));
+        State {
+            times_out_at: deadline(started_ms, record.timeout_ms.into(), TIMEOUT_GRACE_MS),
+            expires_at: deadline(record.updated_ms, ID_EXPIRATION_MS, EXPIRATION_GRACE_MS),
+            changed_at: now,
+            record: Some(record),
+            markers,
+            pending: None,
+        }
+    }
+
+    /// Applies a committed change. Returns the partitions that need a marker because of it.
+    pub(super) fn apply(&mut self, change: &TransactionChange, now: Instant) -> Vec<PartitionId> {
+        self.changed_at = now;
+        self.expires_at = now.after_ms(ID_EXPIRATION_MS as u64);
+        if change.action == TransactionAction::Expire {
+            self.record = None;
+        }
+        let Some(record) = &mut self.record else {
+            self.record = TransactionRecord::create(change);
+            return Vec::new();
+        };
+        let was_open = record.open.is_some();
+        record.apply(change);
+        if !was_open {
+            self.times_out_at = now.after_ms(record.timeout_ms.max(0) as u64);
+        }
+        match record.unfinished.last() {
+            Some(decided) if was_open && decided.marker.number == record.number => {
+                self.markers.add(decided);
+                decided.partitions.iter().copied().collect()
+            }
+            Some(_) | None => Vec::new(),
+        }
+    }
+
+    /// Adds partitions to an `Add` that has not been sent yet, if they fit.
+    pub(super) fn merge(&mut self, partitions: &[PartitionId]) -> Option<Outcome> {
+        let open = self.record.as_ref()?.open.as_ref();
+        let present = open.map_or(0, |open| open.partitions.len());
+        let pending = self.pending.as_mut().filter(|pending| !pending.is_sent)?;
+        let TransactionAction::Add(added) = &mut pending.change.action else {
+            return None;
+        };
+        (present + added.len() + partitions.len() <= PARTITIONS_MAX).then(|| {
+            added.extend(partitions);
+            pending.outcome.clone()
+        })
+    }
+
+    /// What the next change reports as finished, if the record does not have that yet.
+    pub(super) fn newly_finished(&self) -> Option<i32> {
+        let stored = self.record.as_ref()?.unfinished.len();
+        self.markers
+            .finished_through()
+            .filter(|_| stored > self.markers.unfinished())
+    }
+
+    /// `None` while a change is in flight, or while only markers are awaited.
+    pub(super) fn next_duty(&self) -> Option<(Instant, Duty)> {
+        let record = self.record.as_ref().filter(|_| self.pending.is_none())?;
+        let finish_at = self.changed_at.after_ms(FINISH_IDLE_MS);
+        let is_idle = record.open.is_none() && record.unfinished.is_empty();
+        let duties = [
+            record
+                .open
+                .as_ref()
+                .map(|_| (self.times_out_at, Duty::TimeOut)),
+            self.newly_finished().map(|_| (finish_at, Duty::Finish)),
+            is_idle.then_some((self.expires_at, Duty::Expire)),
+        ];
+        duties.into_iter().flatten().min()
+    }
+
+    /// Uses Kafka's state names. A transaction is complete once its markers are visible.
+    pub(super) fn describe(&self, with_partitions: bool) -> Option<TransactionDescription> {
+        let record = self.record.as_ref()?;
+        let is_complete = self.markers.awaited().next().is_none();
+        let state = match (&record.open, record.last, is_complete) {
+            (Some(_), _, _) => "Ongoing",
+            (None, None, _) => "Empty",
+            (None, Some(Ending::Committed), false) => "PrepareCommit",
+            (None, Some(Ending::Committed), true) => "CompleteCommit",
+            (None, Some(_), false) => "PrepareAbort",
+            (None, Some(_), true) => "CompleteAbort",
+        };
+        let started_ms = match (&record.open, record.last) {
+            (Some(open), _) => open.started_ms,
+            (None, None) => -1,
+            // The start of a finished transaction is not stored.
+            (None, Some(_)) => record
+                .unfinished
+                .last()
+                .map_or(record.updated_ms, |last| last.started_ms),
+        };
+        let partitions = match &record.open {
+            _ if !with_partitions => Vec::new(),
+            Some(open) => open.partitions.iter().copied().collect(),
+            None => self.markers.awaited().collect(),
+        };
+        Some(TransactionDescription {
+            id: record.id.clone(),
+            state,
+            producer: record.producer,
+            timeout_ms: record.timeout_ms,
+            started_ms,
+            partitions,
+        })
+    }
+}
