@@ -41,7 +41,7 @@ use millrace_tests::cluster::by_id::Place;
 use millrace_tests::cluster::client::Client;
 use millrace_tests::cluster::control::Way;
 use millrace_tests::cluster::customer::Customer;
-use millrace_tests::cluster::kinds::Kinds;
+use millrace_tests::cluster::kinds::{Kind, Kinds};
 use millrace_tests::cluster::operator::PREFERRED;
 use millrace_tests::cluster::run::{Length, run};
 use millrace_tests::cluster::{Cluster, host, port};
@@ -50,12 +50,14 @@ use millrace_tests::sweep::{for_each_seed, for_new_seeds};
 use wire::{BatchBuilder, ErrorCode};
 
 const LENGTH: Length = Length::Steps(20);
+/// Histories with transactions are in `transactions_simulated`.
+const KINDS: Kinds = Kinds::ALL.without(Kind::Transactions);
 
 /// In some histories nobody is served, because nothing works for as long as they last.
 fn sweep(seeds: u64, factor: i16) {
     let acknowledged = Cell::new(0);
     for_new_seeds(seeds, |seed| {
-        let outcome = run(seed, LENGTH, factor, Kinds::ALL);
+        let outcome = run(seed, LENGTH, factor, KINDS);
         acknowledged.set(acknowledged.get() + outcome.acknowledged);
     });
     assert!(acknowledged.get() > 0, "somebody was served");
@@ -73,8 +75,8 @@ fn nothing_acknowledged_or_seen_is_lost_whichever_replica_leads() {
 
 #[test]
 fn one_seed_is_one_run() {
-    assert_eq!(run(3, LENGTH, 1, Kinds::ALL), run(3, LENGTH, 1, Kinds::ALL));
-    assert_eq!(run(4, LENGTH, 3, Kinds::ALL), run(4, LENGTH, 3, Kinds::ALL));
+    assert_eq!(run(3, LENGTH, 1, KINDS), run(3, LENGTH, 1, KINDS));
+    assert_eq!(run(4, LENGTH, 3, KINDS), run(4, LENGTH, 3, KINDS));
 }
 
 const TOPIC: &str = "t";

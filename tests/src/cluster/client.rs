@@ -19,7 +19,7 @@ use wire::{
 };
 
 use super::broker::{PORT, address};
-use super::keyed;
+use super::{keyed, transactional};
 use crate::batches;
 use crate::sim::{SimIo, SimSocket};
 
@@ -37,7 +37,7 @@ pub(super) const ALL: i16 = -1;
 /// A record as it was fetched.
 pub struct Produced {
     pub offset: i64,
-    /// For a tombstone, the label that stands for it.
+    /// For a tombstone or a marker, the label that stands for it.
     pub value: Vec<u8>,
     /// Of the leader that appended it.
     pub leader_epoch: i32,
@@ -418,11 +418,16 @@ impl Client {
 
     /// The answer to the request sent last, without its length, taken with a pause before each piece; `None` when the connection ends.
     pub async fn answer(&mut self, pause_ms: u64) -> Option<Vec<u8>> {
+        self.earlier_answer(0, pause_ms).await
+    }
+
+    /// The same for a request after which `later` others were sent.
+    pub async fn earlier_answer(&mut self, later: i32, pause_ms: u64) -> Option<Vec<u8>> {
         let socket = self.connected().await?;
         let length = self.take(&socket, 4, pause_ms).await?;
         let length = i32::from_be_bytes(length.try_into().unwrap());
         let answer = self.take(&socket, length as usize, pause_ms).await?;
-        assert_eq!(answer[..4], self.correlation.to_be_bytes());
+        assert_eq!(answer[..4], (self.correlation - later).to_be_bytes());
         Some(answer)
     }
 
@@ -467,7 +472,15 @@ pub fn answer_reader(answer: &[u8], api: ApiKey, version: i16) -> Reader<'_> {
 /// The records at `offset` and after it; the last batch may be cut.
 pub(super) fn records_of(records: Records<'_>, offset: i64) -> Vec<Produced> {
     let batches = records.batches().map_while(Result::ok);
-    let records = batches.flat_map(|batch| batches::decode(&batch));
+    let records = batches.flat_map(|batch| {
+        let mut records = batches::decode(&batch);
+        if batch.header.attributes.is_control() {
+            for marker in &mut records {
+                marker.value = Some(transactional::marker_value(&batch));
+            }
+        }
+        records
+    });
     let produced = |record: batches::Record| Produced {
         offset: record.offset,
         value: keyed::value_of(&record),

@@ -39,7 +39,7 @@ pub enum Way {
 
 pub struct ControlPlane {
     meta: MetaState,
-    offsets: OffsetsState,
+    pub offsets: OffsetsState,
     /// Where the log ends.
     last: Position,
     /// Decides how a broker goes on.

@@ -55,6 +55,22 @@ pub enum Effect {
     CleanerFileRemoved,
     /// At the end of a history, all replicas held only the last value of each key.
     PartitionFullyCleaned,
+    TransactionCommittedV1,
+    TransactionCommittedV2,
+    TransactionAborted,
+    /// Its producer stopped, and no other instance took the transactional id.
+    TransactionAbandoned,
+    /// A producer that was still running found its transaction expired.
+    TransactionTimedOut,
+    ZombieFenced,
+    /// A request of a transaction was sent again after that had ended.
+    RequestRepeated,
+    /// OffsetFetch with `require_stable` was refused.
+    OffsetUnstable,
+    CommittedRecordRead,
+    CommittedReadFromFollower,
+    AbortedRecordSkipped,
+    AbortedRecordCompacted,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -14,6 +14,7 @@ use wire::{ApiKey, Array, ErrorCode, Uuid};
 use super::by_id::Place;
 use super::client::{Client, answer_reader};
 use super::port;
+use super::transactional::calls::CoordinatorType;
 use crate::sim::SimIo;
 
 const METADATA_VERSION: i16 = 12;
@@ -47,6 +48,11 @@ impl Customer {
             leaders: BTreeMap::new(),
             epochs: BTreeMap::new(),
         }
+    }
+
+    /// A client on the same host, with connections of its own.
+    pub fn another(&self) -> Customer {
+        Customer::new(self.io.clone(), self.brokers)
     }
 
     pub fn draw(&self, below: u64) -> u64 {
@@ -106,6 +112,20 @@ impl Customer {
                 None
             }
         }
+    }
+
+    /// Who leads the partition. Asks any broker if it does not know.
+    pub async fn find_leader(&mut self, place: &Place) -> Option<Leader> {
+        self.ask_leader(place, async |_, leader| Some(leader)).await
+    }
+
+    /// Asks any broker.
+    pub async fn find_coordinator(&mut self, of: CoordinatorType, key: &str) -> Option<BrokerId> {
+        let broker = self.any_broker();
+        let found = self.ask(broker, async |client| {
+            client.find_coordinator(of, key).await
+        });
+        found.await
     }
 
     /// Who leads the partition, as far as it was told.

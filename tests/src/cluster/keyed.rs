@@ -122,7 +122,7 @@ pub(super) fn draw_topic_configs(customer: &Customer) -> Vec<(&'static str, &'st
 }
 
 /// The cleaners look for work often. Some have a key map of a few slots, and some are so slow that faults hit them during a pass.
-pub(super) fn configure_cleaners(cluster: &Cluster) {
+pub fn configure_cleaners(cluster: &Cluster) {
     let backoff_ms = ["20", "100", "500"][cluster.draw(3) as usize];
     let mut configs = vec![("log.cleaner.backoff.ms", backoff_ms)];
     let map_bytes = ["400", "1600", "100000", "100000"][cluster.draw(4) as usize];

@@ -26,9 +26,11 @@ pub enum Kind {
     Journal,
     /// Most topics are compacted, and their `cleanup.policy` changes.
     Compaction,
+    /// Transactional producers and `read_committed` consumers take the place of some other clients.
+    Transactions,
 }
 
-const NAMES: [(Kind, &str); 12] = [
+const NAMES: [(Kind, &str); 13] = [
     (Kind::Retention, "retention"),
     (Kind::Recycling, "recycling"),
     (Kind::DeleteRecords, "delete-records"),
@@ -41,12 +43,14 @@ const NAMES: [(Kind, &str); 12] = [
     (Kind::SilentConnection, "silent-connection"),
     (Kind::Journal, "journal"),
     (Kind::Compaction, "compaction"),
+    (Kind::Transactions, "transactions"),
 ];
 
 /// Recycling takes megabytes of records, so fewer seeds draw it.
 const RECYCLING_ONE_IN: u64 = 12;
 /// Compaction replaces most topics, so most seeds do without it.
 const COMPACTION_ONE_IN: u64 = 4;
+const TRANSACTIONS_ONE_IN: u64 = 3;
 
 /// A set of kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +85,14 @@ impl Kinds {
         Kinds(self.0 | other.0)
     }
 
+    pub const fn with(self, kind: Kind) -> Kinds {
+        Kinds(self.0 | 1 << kind as u16)
+    }
+
+    pub const fn without(self, kind: Kind) -> Kinds {
+        Kinds(self.0 & !(1 << kind as u16))
+    }
+
     pub fn iter(self) -> impl Iterator<Item = Kind> {
         let all = NAMES.into_iter().map(|(kind, _)| kind);
         all.filter(move |kind| self.has(*kind))
@@ -96,6 +108,7 @@ impl Kinds {
         let is_drawn = |kind: &Kind| match kind {
             Kind::Recycling => random.below(RECYCLING_ONE_IN) == 0,
             Kind::Compaction => random.below(COMPACTION_ONE_IN) == 0,
+            Kind::Transactions => random.below(TRANSACTIONS_ONE_IN) == 0,
             _ => random.coin(),
         };
         Kinds::of(&self.iter().filter(is_drawn).collect::<Vec<_>>())

@@ -4,6 +4,7 @@
 //!   run.rs        one history: clients at work, while things go wrong, until all is well again
 //!     ├── workload.rs  producers, consumers, topics that come and go; operator.rs: replicas that move, leaders that are elected
 //!     │     └── keyed.rs  compacted topics and their records
+//!     ├── transactional/  transactional producers, zombies and `read_committed` consumers
 //!     ├── troubles.rs  crashes, lost power and disks, cuts, stops, clocks
 //!     │     └── scenarios.rs, damage.rs  unclean elections, restored disks, flipped bits, missing files (kinds.rs says which)
 //!     ├── checks/      what must hold, one file each
@@ -32,6 +33,7 @@ pub mod operator;
 pub mod run;
 mod scenarios;
 pub mod stored;
+pub mod transactional;
 pub mod troubles;
 pub mod workload;
 

@@ -1,4 +1,4 @@
-//! What controllers keep of consumer groups, as brokers see it.
+//! What controllers keep of consumer groups and transactions, as brokers see it.
 
 use control_api::groups::GroupSummaries;
 use control_api::level::Level;
@@ -16,7 +16,7 @@ pub(super) fn at_newest_level() -> OffsetsState {
     state
 }
 
-/// `Err` for what is not about groups.
+/// `Err` for what is not about groups or transactions.
 pub(super) fn answer(state: &mut OffsetsState, request: Request) -> Result<Response, ControlError> {
     Ok(match request {
         Request::ClaimCoordinators(claims) => {
@@ -35,6 +35,19 @@ pub(super) fn answer(state: &mut OffsetsState, request: Request) -> Result<Respo
         Request::ListGroups { after } => {
             let groups = state.groups_after(after.as_deref());
             Response::Groups(GroupSummaries(groups.take(GROUPS_PER_ANSWER).collect()))
+        }
+        Request::ChangeTransactions(changes) => {
+            tracing::debug!(?changes, "applying");
+            state.apply(&OffsetsCommand::ChangeTransactions(changes))
+        }
+        Request::LoadTransactions { shards, after } => {
+            Response::Transactions(state.transaction_page(&shards, after.as_deref(), PAGE_BYTES))
+        }
+        Request::ResolveTransactions(entries) => {
+            Response::Resolutions(state.resolve_transactions(&entries))
+        }
+        Request::FetchStableOffsets { group, which } => {
+            Response::StableOffsets(state.fetch_stable(&group, &which))
         }
         _ => return Err(ControlError::Unavailable),
     })

@@ -13,12 +13,12 @@ use super::by_id::Place;
 use super::checks::deleted::Deleted;
 use super::checks::elections::Elections;
 use super::checks::service::Service;
-use super::checks::{compaction, replicas};
+use super::checks::{compaction, replicas, stable};
 use super::coverage::Coverage;
 use super::kinds::{Kind, Kinds};
 use super::troubles::Troubles;
 use super::workload::{self, Habits, Work, look_through};
-use super::{Cluster, keyed, logged_effects, operator, stored};
+use super::{Cluster, keyed, logged_effects, operator, stored, transactional};
 use crate::sim::{CrashKind, FaultPlan, SimOptions};
 
 const PRODUCERS_MAX: u64 = 5;
@@ -105,7 +105,10 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     if kinds.has(Kind::Compaction) {
         keyed::configure_cleaners(&cluster);
     }
-    let producers = 1 + cluster.clients.random_u64() % PRODUCERS_MAX;
+    let (producers, consumers) = match kinds.has(Kind::Transactions) {
+        true => (1, 1),
+        false => (1 + cluster.clients.random_u64() % PRODUCERS_MAX, CONSUMERS),
+    };
     let mut habits = draw_habits(&cluster, seed, factor, is_tight, kinds);
     if kinds.has(Kind::Recycling) {
         (habits.topics_max, habits.partitions_max) = (1, 1);
@@ -120,7 +123,10 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
         work.start(cluster.customer(), workload::delete_records);
     }
     (0..producers).for_each(|_| work.start(cluster.customer(), workload::produce));
-    (0..CONSUMERS).for_each(|_| work.start(cluster.customer(), workload::consume));
+    (0..consumers).for_each(|_| work.start(cluster.customer(), workload::consume));
+    if kinds.has(Kind::Transactions) {
+        transactional::workload::start(&cluster, &work);
+    }
     if kinds.has(Kind::Recycling) {
         cluster.pass(RECYCLING_WARM_UP_MS);
     }
@@ -252,6 +258,10 @@ fn recover(cluster: &mut Cluster, work: &Rc<Work>, troubles: &mut Troubles) {
     // A leader lets consumers see all that was acknowledged once enough replicas are in sync, and it has heard of that.
     wait_for_replicas(cluster);
     cluster.pass(500);
+    let has_transactions = work.habits.kinds.has(Kind::Transactions);
+    if has_transactions {
+        stable::check(cluster, work);
+    }
     let mut customer = cluster.customer();
     for place in work.records.places() {
         let looking = look_through(work, &mut customer, &place, RECOVERY_MS_MAX);
@@ -267,6 +277,9 @@ fn recover(cluster: &mut Cluster, work: &Rc<Work>, troubles: &mut Troubles) {
     if work.habits.kinds.has(Kind::Compaction) && work.habits.factor > 1 {
         replace_a_disk(cluster);
         compaction::check_final(cluster, work);
+    }
+    if has_transactions && work.habits.kinds.has(Kind::Compaction) {
+        stable::check(cluster, work);
     }
 }
 

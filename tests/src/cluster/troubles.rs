@@ -88,7 +88,12 @@ impl Troubles {
         if kinds.has(Kind::Restore) {
             self.take_backups(cluster);
         }
-        let is_fault = |kind: &Kind| !matches!(kind, Kind::Recycling | Kind::DeleteRecords);
+        let is_fault = |kind: &Kind| {
+            !matches!(
+                kind,
+                Kind::Recycling | Kind::DeleteRecords | Kind::Transactions
+            )
+        };
         let optional = cluster.pick(kinds.iter().filter(is_fault).collect());
         if let Some(kind) = optional.filter(|_| cluster.draw(OPTIONAL_ONE_IN) == 0) {
             return self.inject(cluster, work, kind);
@@ -141,7 +146,9 @@ impl Troubles {
         tracing::debug!(?kind, %broker, %place, "drawn");
         let may_lose = work.habits.factor > 1 && self.nothing_is_lost(cluster, work);
         match kind {
-            Kind::Recycling | Kind::DeleteRecords => unreachable!("{kind:?} is workload"),
+            Kind::Recycling | Kind::DeleteRecords | Kind::Transactions => {
+                unreachable!("{kind:?} is workload")
+            }
             Kind::Retention if cluster.draw(2) == 0 => scenarios::idle(cluster, work, LONG_MS),
             Kind::UncleanElection if may_lose => {
                 scenarios::elect_uncleanly(cluster, work, broker, &place);

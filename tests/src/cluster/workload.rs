@@ -13,6 +13,7 @@ use wire::{BatchBuilder, ErrorCode};
 use super::by_id::Place;
 use super::checks::log_start::Deletion;
 use super::checks::records::{Attempt, Records};
+use super::checks::transactions::Transactions;
 use super::client::Produced;
 use super::control::ControlPlane;
 use super::coverage::Effect;
@@ -58,6 +59,7 @@ pub struct Habits {
 pub struct Work {
     pub habits: Habits,
     pub records: Records,
+    pub transactions: Transactions,
     pub control: Rc<RefCell<ControlPlane>>,
     pub stop: Cell<bool>,
     resting: Cell<bool>,
@@ -72,6 +74,7 @@ impl Work {
         Rc::new(Work {
             habits,
             records: Records::default(),
+            transactions: Transactions::default(),
             control,
             stop: Cell::new(false),
             resting: Cell::new(false),
@@ -117,6 +120,11 @@ impl Work {
         (!places.is_empty()).then(|| places.swap_remove(chosen))
     }
 
+    /// Whether the partition still exists, and has had no unclean election.
+    pub fn is_intact(&self, place: &Place) -> bool {
+        self.records.has(place) && self.records.counts_from(place) == 0
+    }
+
     fn topic(&self, name: &str) -> Option<TopicRecord> {
         self.control.borrow().image().topic(name).cloned()
     }
@@ -148,8 +156,10 @@ pub async fn administer(work: Rc<Work>, mut customer: Customer) {
             }
             delete(&work, &mut customer, &topic[0]).await;
         } else {
+            // Transactional requests name their topics, so a late one must not find another topic of that name.
+            let reuses_names = !keeps_topics && !work.habits.kinds.has(Kind::Transactions);
             let name = match customer.draw(2) {
-                0 if !keeps_topics => format!("again-{}", customer.draw(NAMES)),
+                0 if reuses_names => format!("again-{}", customer.draw(NAMES)),
                 _ => format!("{UNIQUE_PREFIX}{number}"),
             };
             if !places.iter().any(|place| *place.topic == *name) {

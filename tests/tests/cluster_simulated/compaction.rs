@@ -22,7 +22,9 @@ const DELETE_RETENTION_MS: u64 = 1_000;
 /// Random histories that all have compacted topics, and draw the other kinds as usual.
 fn sweep(seeds: u64, factor: i16) {
     for_new_seeds(seeds, |seed| {
-        let kinds = Kinds::ALL.draw(seed).union(Kinds::of(&[Kind::Compaction]));
+        let kinds = super::KINDS
+            .draw(seed)
+            .union(Kinds::of(&[Kind::Compaction]));
         run_with(seed, LENGTH, factor, kinds);
     });
 }

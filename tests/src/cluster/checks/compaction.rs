@@ -14,13 +14,14 @@ use crate::cluster::coverage::Effect;
 use crate::cluster::keyed::{self, Label};
 use crate::cluster::kinds::Kind;
 use crate::cluster::stored::{self, StoredLog};
+use crate::cluster::transactional::is_transactional;
 use crate::cluster::workload::{Work, look_through};
 use crate::cluster::{Cluster, host};
 
 /// Without faults, every replica is fully cleaned within this time.
 const CLEANING_MS_MAX: u64 = 30_000;
 
-/// The committed records on one replica's disk at one moment.
+/// The committed records on one replica's disk at one moment, without those of transactions, which have other keys.
 struct Snapshot {
     /// From the log start to the high watermark, or to the first offset that the disk lacks.
     offsets: Range<i64>,
@@ -36,7 +37,8 @@ impl Snapshot {
         }
         let (log, start) = (StoredLog::read(cluster, broker, place), replica.log_start());
         let offsets = start.0..log.covered_end(start.0..replica.high_watermark().0);
-        let records = log.records(offsets.clone());
+        let mut records = log.records(offsets.clone());
+        records.retain(|record| !is_transactional(&record.value));
         Some(Snapshot { offsets, records })
     }
 
@@ -188,7 +190,10 @@ fn compare_cleaned(cluster: &Cluster, work: &Work, place: &Place, replicas: &[Br
         return;
     }
     let end = snapshots[0].offsets.end;
-    let checked = work.records.table(place, |it| it.check_idempotence(end));
+    let is_shared = work.transactions.has_written(place);
+    let checked = work
+        .records
+        .table(place, |it| it.check_idempotence(end, is_shared));
     assert_eq!(checked, Some(Ok(())), "{place}");
     let producers = |broker: BrokerId| -> Vec<_> {
         let active = stored::replica(cluster, broker, place).unwrap().producers();

@@ -7,4 +7,6 @@ pub mod log_start;
 pub mod records;
 pub mod replicas;
 pub mod service;
+pub mod stable;
 pub mod table;
+pub mod transactions;

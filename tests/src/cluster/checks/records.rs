@@ -4,7 +4,8 @@
 //! A record says who produced it and as which of his: `producer:number:...`. Producers are idempotent and number what they send, so in a
 //! partition the numbers of each grow. Where a topic allows it, an unclean election gives up what was known of a partition: only what
 //! leaders say in that epoch or later counts from then on. A record before the log start is not lost if `log_start.rs` justifies that,
-//! nor is one that compaction has removed if `table.rs` does.
+//! nor is one that compaction has removed if `table.rs` does. Transactional records and markers count like any other, except that
+//! `transactions.rs` judges their compaction.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,7 @@ use crate::cluster::client::Produced;
 use crate::cluster::coverage::Coverage;
 use crate::cluster::customer::Leader;
 use crate::cluster::keyed::Label;
+use crate::cluster::transactional::{is_marker, is_transactional};
 
 /// What clients were told, by topic. One that is to be deleted goes before anybody is asked to.
 #[derive(Default)]
@@ -281,7 +283,11 @@ impl Records {
             assert!(!before, "{place}@{offset} was acknowledged twice");
             known.leader = attempt.is_first.then_some(leader.broker);
             known.created_ms = Some(attempt.created_ms);
-            if let Some(table) = &mut partition.table {
+            if let Some(table) = partition
+                .table
+                .as_mut()
+                .filter(|_| !is_transactional(value))
+            {
                 table.note_acknowledged(offset, attempt.created_ms);
             }
         });
@@ -309,8 +315,9 @@ impl Records {
         let now_ms = now_ms + self.clock_spread_ms();
         let checked = self.table(place, |it| it.check_gaps(offsets.clone(), found, now_ms));
         // Nobody knows any more whether a deleted topic was compacted, but its records tell.
-        let may_have_keys =
-            !self.has(place) && found.iter().all(|it| Label::parse(&it.value).is_some());
+        let has_key =
+            |it: &Produced| Label::parse(&it.value).is_some() || is_transactional(&it.value);
+        let may_have_keys = !self.has(place) && found.iter().all(has_key);
         match checked {
             Some(result) => assert_eq!(result, Ok(()), "{place}: {leader:?}"),
             None => assert!(
@@ -400,7 +407,7 @@ impl Partition {
             "{place}@{offset} was another record before"
         );
         known.is_new |= is_new;
-        if let Some(table) = &mut self.table {
+        if let Some(table) = self.table.as_mut().filter(|_| !is_transactional(value)) {
             table.note_stored(offset, value, is_new);
         }
         known
@@ -413,6 +420,9 @@ impl Partition {
         for (expected, record) in (start..).zip(found) {
             let offset = record.offset;
             assert!(offset == expected || may_have_gaps, "a gap in {place}");
+            if is_marker(&record.value) {
+                continue;
+            }
             let (producer, number) = author(&record.value);
             let last = numbers.insert(producer, number);
             // What was sent to a log that was given up may have been sent again, and that log may be back.

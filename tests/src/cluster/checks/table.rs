@@ -146,11 +146,14 @@ impl Table {
     }
 
     /// Once every record is acknowledged, each offset must belong to one, in its producer's order. Compaction hides a duplicate from
-    /// consumers, but the duplicate still takes an offset.
-    pub fn check_idempotence(&self, end: i64) -> Result<(), String> {
+    /// consumers, but the duplicate still takes an offset. `is_shared`: transactions have taken an unknown number of offsets too.
+    pub fn check_idempotence(&self, end: i64, is_shared: bool) -> Result<(), String> {
         let mut numbers = BTreeMap::new();
         for offset in 0..end {
             let entry = self.entries.get(&offset);
+            if entry.is_none() && is_shared {
+                continue;
+            }
             let Some(Entry { label, .. }) = entry.filter(|it| it.created_ms.is_some()) else {
                 return Err(format!("offset {offset} was never acknowledged"));
             };
