@@ -5,6 +5,7 @@
 //!   plan.rs             what is cleanable, and whether a pass is due
 //!   pass.rs             maps the dirty keys, then rewrites and merges segments
 //!     filter.rs         decides about the records of one batch, by key_map.rs
+//!     transactions.rs   finds aborted batches and removable markers
 //!     input.rs          reads a segment; output.rs writes one, and swap.rs puts it in place
 //!   job.rs              exclusive use of the closed segments, cancellation and the throttle
 //!   status.rs           the state that a log keeps between passes
@@ -22,4 +23,5 @@ mod plan;
 mod rebuild;
 pub(crate) mod status;
 mod swap;
+mod transactions;
 pub(crate) mod types;

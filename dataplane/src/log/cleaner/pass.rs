@@ -14,6 +14,7 @@ use crate::log::cleaner::job::Job;
 use crate::log::cleaner::key_map::KeyMap;
 use crate::log::cleaner::output::Output;
 use crate::log::cleaner::plan::Plan;
+use crate::log::cleaner::transactions::{AbortedBatches, Markers};
 use crate::log::cleaner::types::CleanError;
 use crate::log::decompress::Decompressor;
 use crate::log::format::filler::emptied;
@@ -43,13 +44,19 @@ pub(super) async fn run<I: Io>(
     let records = (dirty.end.0 - dirty.start.0) as u64;
     let mut map = KeyMap::new(&job.state().io, dirty.start, records, map_bytes).await?;
     let result = async {
-        let map_end = map_keys(job, &segments, dirty.clone(), &mut map).await?;
+        let mapped = map_keys(job, &segments, dirty.clone(), &mut map).await?;
+        if mapped.has_transactions {
+            depend_on_markers(log).await?;
+        }
+        let map_end = mapped.end;
         segments.retain(|segment| segment.base < map_end);
         let mut pass = Pass {
             job,
             log_start,
             filter: Filter::new(&map, map_end, plan.tombstones_end),
             producer_batches: log.0.producers.borrow().batch_offsets(),
+            aborted: AbortedBatches::new(log, dirty.end),
+            markers: Markers::new(plan.markers_end),
             unprepared_end: Some(dirty.end),
         };
         pass.rewrite(segments).await?;
@@ -70,18 +77,35 @@ pub(super) async fn run<I: Io>(
     Ok(stored.await?)
 }
 
-/// Returns the offset up to which the keys fit.
+/// The pass relies on markers that may lie beyond its end. If an unclean election takes one back, this replica must copy its log again.
+async fn depend_on_markers<I: Io>(log: &Log<I>) -> Result<(), CleanError> {
+    let (end, epoch) = (log.high_watermark(), log.latest_epoch().unwrap_or_default());
+    let stored = log.store_cleaner_state(|state| {
+        state.copied_end = state.copied_end.max(end);
+        state.copied_epoch = state.copied_epoch.max(epoch);
+    });
+    Ok(stored.await?)
+}
+
+struct Mapped {
+    /// The offset up to which the keys fit.
+    end: Offset,
+    has_transactions: bool,
+}
+
 async fn map_keys<I: Io>(
     job: &Job<I>,
     segments: &[Rc<Segment<I>>],
     dirty: Range<Offset>,
     map: &mut KeyMap,
-) -> Result<Offset, CleanError> {
+) -> Result<Mapped, CleanError> {
+    let (mut aborted, mut has_transactions) = (AbortedBatches::new(&job.log, dirty.end), false);
     let (mut decompressor, mut pace) = (Decompressor::default(), Pace::default());
     for segment in segments.iter().filter(|it| it.next.get() > dirty.start) {
         let mut input = Input::open(job, segment, dirty.start).await?;
         while let Some(header) = input.advance().await? {
-            if header.attributes.is_control() {
+            has_transactions |= header.attributes.is_transactional();
+            if header.attributes.is_control() || aborted.contain(&header).await? {
                 continue;
             }
             let failed = |error| CleanError::Batch(Offset(header.base_offset), error);
@@ -96,13 +120,20 @@ async fn map_keys<I: Io>(
                 };
                 let is_dirty = record.has_key && record.offset >= dirty.start;
                 if is_dirty && let Err(end) = map.add(&key, record.offset) {
-                    return Ok(end);
+                    return Ok(Mapped {
+                        end,
+                        has_transactions,
+                    });
                 }
                 pace.step().await;
             }
         }
     }
-    Ok(map.flush().err().unwrap_or(dirty.end))
+    let end = map.flush().err().unwrap_or(dirty.end);
+    Ok(Mapped {
+        end,
+        has_transactions,
+    })
 }
 
 struct Pass<'a, I: Io> {
@@ -112,6 +143,8 @@ struct Pass<'a, I: Io> {
     filter: Filter<'a>,
     /// The base offsets of the batches that the producer state remembers. They stay, even empty, so that a new replica learns it too.
     producer_batches: BTreeSet<Offset>,
+    aborted: AbortedBatches<'a, I>,
+    markers: Markers,
     /// The planned end, until it was stored before the first swap.
     unprepared_end: Option<Offset>,
 }
@@ -176,12 +209,15 @@ impl<'a, I: Io> Pass<'a, I> {
     /// Reads up to the first batch that loses something.
     async fn would_change(&mut self, segment: &Rc<Segment<I>>) -> Result<bool, CleanError> {
         let mut input = Input::open(self.job, segment, self.log_start).await?;
+        let markers_at_start = self.markers.clone();
         while let Some(header) = input.advance().await? {
+            let filtered = self.filter(&header, &input).await?;
             let changes = match header.records_count {
                 0 => header.producer_id >= 0 && !self.is_producer_batch(&header),
-                _ => !matches!(self.filter(&header, &input).await?, Filtered::Unchanged),
+                _ => !matches!(filtered, Filtered::Unchanged),
             };
             if changes {
+                self.markers = markers_at_start;
                 self.filter.removed_tombstones = 0;
                 return Ok(true);
             }
@@ -234,6 +270,11 @@ impl<'a, I: Io> Pass<'a, I> {
         input: &Input<'_, I>,
     ) -> Result<Filtered, CleanError> {
         let payload = &input.batch()[BATCH_HEADER_BYTES..];
+        if self.markers.removes(&self.job.log, header, payload)
+            || self.aborted.contain(header).await?
+        {
+            return Ok(Filtered::Empty);
+        }
         let filtered = self.filter.apply(header, payload).await;
         filtered.map_err(|error| CleanError::Batch(Offset(header.base_offset), error))
     }

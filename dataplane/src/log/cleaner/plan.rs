@@ -13,6 +13,8 @@ pub(super) struct Plan {
     pub(super) dirty: std::ops::Range<Offset>,
     /// Tombstones below this offset are removed.
     pub(super) tombstones_end: Offset,
+    /// Commit markers below this offset are removed, if earlier passes have removed all batches of their transactions.
+    pub(super) markers_end: Offset,
     pub(super) delete_retention_ms: u64,
     pub(super) need: CleaningNeed,
 }
@@ -21,7 +23,8 @@ impl Plan {
     pub(super) fn of<I: Io>(log: &Log<I>, config: CompactionConfig) -> Plan {
         let (cleaner, now_ms) = (&log.0.cleaner, log.0.state.io.wall_clock_ms());
         let stored = cleaner.state.borrow();
-        let (start, committed) = (log.cleaned(), log.high_watermark());
+        // A record of an open transaction must not supersede another.
+        let (start, committed) = (log.cleaned(), log.last_stable_offset(log.high_watermark()));
         let is_old_enough = |segment: &Segment<I>| {
             let deadline = now_ms.saturating_sub_unsigned(config.min_lag_ms);
             config.min_lag_ms == 0
@@ -56,9 +59,15 @@ impl Plan {
         let expired_end = stored.expired_end(now_ms, config.delete_retention_ms);
         let tombstones_end = expired_end.min(stored.floor);
         let has_tombstone_below = |end| stored.first_tombstone.is_some_and(|first| first < end);
+        // A replica that has cleaned less may still have those batches, and may not have copied their marker yet.
+        let markers_end = match stored.floor >= start && !log.is_copying() {
+            true => tombstones_end,
+            false => Offset(0),
+        };
         Plan {
             dirty: start..end,
             tombstones_end,
+            markers_end,
             delete_retention_ms: config.delete_retention_ms,
             need: CleaningNeed {
                 dirty_bytes,

@@ -5,6 +5,7 @@ mod crashes;
 mod passes;
 mod planning;
 mod repair;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
