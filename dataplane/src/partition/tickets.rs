@@ -70,9 +70,9 @@ impl Ticket {
     }
 }
 
-/// For each producer, the first batch that got a retriable error and has not been appended since.
+/// For each producer, the first batch that was refused for want of a ticket and has not been appended since.
 ///
-/// The batches that were pipelined behind it must neither overtake it nor be told that they are out of order. Each of them may wait for
+/// The batches that were pipelined behind it must not overtake it, nor get a fatal error if its own was retriable. Each of them may wait for
 /// the coordinator for longer than an interruption counts as recent, so `interruption.rs` alone does not protect them.
 #[derive(Default)]
 pub(super) struct DeferredBatches(RefCell<BTreeMap<i64, Deferred>>);
@@ -84,21 +84,36 @@ struct Deferred {
     producer_epoch: i16,
     sequence: i32,
     expires: Instant,
+    /// What the later batches are told.
+    error: ErrorCode,
 }
 
 impl DeferredBatches {
-    /// Whether an earlier batch of the same producer has to be appended first.
-    fn blocks(&self, header: &BatchHeader, leader_epoch: LeaderEpoch, now: Instant) -> bool {
-        self.0.borrow().get(&header.producer_id).is_some_and(|it| {
+    /// The error for a batch that must wait for an earlier one of its producer.
+    fn refusal(
+        &self,
+        header: &BatchHeader,
+        leader_epoch: LeaderEpoch,
+        now: Instant,
+    ) -> Option<ErrorCode> {
+        let first = self.0.borrow().get(&header.producer_id).copied();
+        let first = first.filter(|it| {
             (it.leader_epoch, it.producer_epoch) == (leader_epoch, header.producer_epoch)
                 && now < it.expires
                 && is_after(header.base_sequence, it.sequence)
-        })
+        });
+        first.map(|it| it.error)
     }
 
     /// Returns false if there is no room to track the producer.
-    fn defer(&self, header: &BatchHeader, leader_epoch: LeaderEpoch, now: Instant) -> bool {
-        if self.blocks(header, leader_epoch, now) {
+    fn defer(
+        &self,
+        header: &BatchHeader,
+        error: ErrorCode,
+        leader_epoch: LeaderEpoch,
+        now: Instant,
+    ) -> bool {
+        if self.refusal(header, leader_epoch, now).is_some() {
             return true;
         }
         let mut all = self.0.borrow_mut();
@@ -111,6 +126,7 @@ impl DeferredBatches {
             producer_epoch: header.producer_epoch,
             sequence: header.base_sequence,
             expires: now.after_ms(DEFERRED_MS_MAX),
+            error,
         };
         all.insert(header.producer_id, deferred);
         true
@@ -144,12 +160,21 @@ pub(super) fn redeem<I: Io>(
             Err(ErrorCode::InvalidProducerEpoch)
         }
         Some(error) => Err(error),
-        None if deferred.blocks(header, partition.epoch(), now) => Err(UNVERIFIED),
-        None => verdict.ticket.check(state.as_ref()),
+        None => match deferred.refusal(header, partition.epoch(), now) {
+            Some(error) => Err(error),
+            None => verdict.ticket.check(state.as_ref()),
+        },
     };
     if let Err(error) = checked {
-        let is_retriable = matches!(error, UNVERIFIED | ErrorCode::ConcurrentTransactions);
-        if is_retriable && !deferred.defer(header, partition.epoch(), now) {
+        let later = match error {
+            UNVERIFIED | ErrorCode::ConcurrentTransactions => Some(UNVERIFIED),
+            // The log would let an unknown producer start at the next batch.
+            ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable if state.is_none() => {
+                Some(ErrorCode::OutOfOrderSequenceNumber)
+            }
+            _ => None,
+        };
+        if later.is_some_and(|later| !deferred.defer(header, later, partition.epoch(), now)) {
             partition.interruption.over(UNVERIFIED, now);
         }
         partitions.transaction_metrics.count_refusal(error);
@@ -229,24 +254,36 @@ mod tests {
     #[test]
     fn a_deferred_batch_blocks_only_the_later_batches_of_its_producer() {
         let (deferred, epoch, now) = (DeferredBatches::default(), LeaderEpoch(1), Instant(0));
-        assert!(deferred.defer(&header(1, 0, 5), epoch, now));
-        assert!(deferred.defer(&header(1, 0, 6), epoch, now));
+        assert!(deferred.defer(&header(1, 0, 5), UNVERIFIED, epoch, now));
+        assert!(deferred.defer(&header(1, 0, 6), UNVERIFIED, epoch, now));
         let later = header(1, 0, 6);
-        assert!(deferred.blocks(&later, epoch, now.after_ms(60_000)));
+        assert_eq!(
+            deferred.refusal(&later, epoch, now.after_ms(60_000)),
+            Some(UNVERIFIED)
+        );
         for free in [header(1, 0, 5), header(1, 1, 6), header(2, 0, 6)] {
-            assert!(!deferred.blocks(&free, epoch, now));
+            assert_eq!(deferred.refusal(&free, epoch, now), None);
         }
-        assert!(!deferred.blocks(&later, LeaderEpoch(2), now));
-        assert!(!deferred.blocks(&later, epoch, now.after_ms(DEFERRED_MS_MAX)));
+        assert_eq!(deferred.refusal(&later, LeaderEpoch(2), now), None);
+        assert_eq!(
+            deferred.refusal(&later, epoch, now.after_ms(DEFERRED_MS_MAX)),
+            None
+        );
         deferred.forget(1);
-        assert!(!deferred.blocks(&later, epoch, now));
+        assert_eq!(deferred.refusal(&later, epoch, now), None);
     }
 
     #[test]
     fn the_number_of_deferred_batches_is_bounded() {
         let deferred = DeferredBatches::default();
-        let defer =
-            |id, ms| deferred.defer(&header(id, 0, 0), LeaderEpoch(0), Instant(0).after_ms(ms));
+        let defer = |id, ms| {
+            deferred.defer(
+                &header(id, 0, 0),
+                UNVERIFIED,
+                LeaderEpoch(0),
+                Instant(0).after_ms(ms),
+            )
+        };
         assert_eq!((0..2_000).filter(|id| defer(*id, 0)).count(), DEFERRED_MAX);
         assert!(defer(5_000, DEFERRED_MS_MAX));
     }
