@@ -34,10 +34,6 @@ struct Confirmed {
 struct Sent {
     slot: Rc<Slot>,
     change: TransactionChange,
-    /// An earlier attempt may still be on its way to the controllers.
-    is_repeated: bool,
-    /// The change only fences a delayed attempt; the record must be read again afterwards.
-    reloads: bool,
 }
 
 impl<I: Io> Coordinator<I> {
@@ -129,17 +125,12 @@ impl<I: Io> Coordinator<I> {
             let mut failures = 0;
             while !batch.is_empty() {
                 let changes = batch.iter().map(|sent| sent.change.clone()).collect();
-                match self
-                    .ask("change", Request::ChangeTransactions(changes), batch.len())
-                    .await
-                {
-                    Some(results) => {
-                        let results = batch.into_iter().zip(results);
-                        batch = results
-                            .filter_map(|(sent, result)| self.settle(sent, result))
-                            .collect();
-                    }
-                    None => batch.iter_mut().for_each(|sent| sent.is_repeated = true),
+                let request = Request::ChangeTransactions(changes);
+                if let Some(results) = self.ask("change", request, batch.len()).await {
+                    let results = batch.into_iter().zip(results);
+                    batch = results
+                        .filter_map(|(sent, result)| self.settle(sent, result))
+                        .collect();
                 }
                 if !batch.is_empty() {
                     self.back_off(failures).await;
@@ -177,16 +168,11 @@ impl<I: Io> Coordinator<I> {
             .borrow_mut()
             .entry(slot.claim.shard)
             .or_default() += 1;
-        Some(Sent {
-            slot,
-            change,
-            is_repeated: false,
-            reloads: false,
-        })
+        Some(Sent { slot, change })
     }
 
     /// Returns the change if it must be sent again.
-    fn settle(self: &Rc<Self>, mut sent: Sent, result: Result<(), ControlError>) -> Option<Sent> {
+    fn settle(self: &Rc<Self>, sent: Sent, result: Result<(), ControlError>) -> Option<Sent> {
         let slot = sent.slot.clone();
         let is_known = slot.state.borrow().record.is_some();
         let result = match result {
@@ -204,20 +190,10 @@ impl<I: Io> Coordinator<I> {
                 ControlError::Unavailable
                 | ControlError::NotLeader { .. }
                 | ControlError::UnsupportedVersion,
-            ) => {
-                sent.is_repeated = true;
-                return Some(sent);
-            }
-            // A delayed attempt could still succeed when there is room again, unless a later change precedes it.
-            Err(ControlError::LimitReached(_)) if sent.is_repeated && is_known => {
-                sent.change.action = TransactionAction::Finish;
-                sent.change.by = self.next_authority(&slot);
-                sent.reloads = true;
-                return Some(sent);
-            }
+            ) => return Some(sent),
             _ if slot.is_dropped.get() => {}
-            Ok(()) if sent.reloads => self.unload(slot.claim.shard),
             Ok(()) => self.apply(&slot, &sent.change),
+            // This is definite: the controllers also refuse delayed copies of a change that hit a limit.
             Err(ControlError::LimitReached(_)) => {
                 self.count_refusal("limit");
                 self.complete(&slot, Err(LIMIT_REACHED));

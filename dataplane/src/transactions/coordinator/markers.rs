@@ -8,7 +8,7 @@ use crate::transactions::slot::Slot;
 use control_api::ids::BrokerId;
 use control_api::image::{MetadataImage, PartitionRecord};
 use control_api::message::{Request, Response};
-use control_api::printable;
+use control_api::printable::Printable;
 use control_api::transactions::calls::MarkerSafety;
 use control_api::transactions::{Marker, PartitionId};
 use std::cell::RefCell;
@@ -189,7 +189,7 @@ impl<I: Io> Coordinator<I> {
             let image = self.shard.image();
             let (topic, partition) = job.partition;
             tracing::warn!(
-                transactional_id = %printable(&job.slot.id),
+                transactional_id = %Printable(&job.slot.id),
                 topic = image.topics.get(&topic).map(|topic| topic.name.as_str()),
                 partition,
                 leader = ?lane.leader,

@@ -8,7 +8,7 @@ use crate::task::pace::Pace;
 use crate::task::select;
 use crate::transactions::rules::{self, Step};
 use crate::transactions::slot::{Duty, Slot};
-use control_api::printable;
+use control_api::printable::Printable;
 use control_api::transactions::record::TransactionAction;
 use std::rc::Rc;
 
@@ -92,7 +92,7 @@ impl<I: Io> Coordinator<I> {
         };
         if let Some(Step::Propose(action)) = step {
             if let Some(suppressed) = self.timeout_log.allow(self.shard.io.now()) {
-                let transactional_id = printable(&slot.id);
+                let transactional_id = Printable(&slot.id);
                 tracing::info!(%transactional_id, suppressed, "aborting a transaction that exceeded its transaction.timeout.ms");
             }
             self.propose(slot, action);
