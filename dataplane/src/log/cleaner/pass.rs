@@ -18,6 +18,7 @@ use crate::log::cleaner::transactions::{AbortedBatches, Markers};
 use crate::log::cleaner::types::CleanError;
 use crate::log::decompress::Decompressor;
 use crate::log::format::filler::emptied;
+use crate::log::handle::Log;
 use crate::log::limits::{CLEANER_MERGED_SEGMENTS_MAX, CLEANER_RETENTION_PERIODS};
 use crate::log::record_stream::RecordStream;
 use crate::log::segments::segment::Segment;
