@@ -14,6 +14,8 @@ use crate::security::{Listener, Principal};
 pub struct Peer {
     pub listener: Arc<Listener>,
     pub address: SocketAddr,
+    /// Higher for a connection that this broker accepted later.
+    pub number: u64,
     pub sasl: RefCell<SaslState>,
     pub grants: GrantCache,
     pub quota: QuotaCache,
@@ -36,6 +38,7 @@ impl Peer {
         Peer {
             listener,
             address,
+            number: 0,
             sasl: RefCell::default(),
             grants: GrantCache::default(),
             quota: QuotaCache::default(),

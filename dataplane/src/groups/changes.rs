@@ -8,6 +8,7 @@ use crate::shard::group_question::{Change, Commit};
 use crate::shard::peers::Peers;
 use control_api::groups::{GroupAction, GroupChange, PartitionOffset};
 use control_api::message::{ControlError, OffsetCommit, Request, Response};
+use control_api::transactions::StagedOffsets;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -81,6 +82,10 @@ fn bytes_of(action: &GroupAction) -> usize {
     CHANGE_BYTES
         + match action {
             GroupAction::Commit(offsets) => offsets.iter().map(bytes_of_offset).sum(),
+            GroupAction::Stage(staged) => {
+                let offsets = staged.offsets.iter().map(bytes_of_offset);
+                staged.transactional_id.len() + offsets.sum::<usize>()
+            }
             GroupAction::Complete(generation) => generation.bytes(),
             GroupAction::ChangeConsumers(change) => change.bytes(),
             GroupAction::AmendGeneration(amendment) => amendment.bytes(),
@@ -93,6 +98,19 @@ fn bytes_of(action: &GroupAction) -> usize {
 pub(crate) fn bytes_of_offset(offset: &PartitionOffset) -> usize {
     const OFFSET_BYTES: usize = 96;
     OFFSET_BYTES + offset.metadata.len()
+}
+
+/// Commits the offsets, or stages them if they belong to a transaction.
+pub(super) fn commit_action(commit: Commit) -> GroupAction {
+    match commit.transaction {
+        None => GroupAction::Commit(commit.offsets),
+        Some(transaction) => GroupAction::Stage(Box::new(StagedOffsets {
+            transactional_id: transaction.transactional_id,
+            producer: transaction.producer,
+            number: transaction.number,
+            offsets: commit.offsets,
+        })),
+    }
 }
 
 /// As it is said below feature level 5.

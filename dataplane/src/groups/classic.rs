@@ -412,6 +412,14 @@ impl ClassicGroup {
         Ok(())
     }
 
+    /// Unlike a plain commit, it is accepted during any phase of a rebalance and does not count as a heartbeat.
+    pub fn check_transactional_commit(&self, sender: &Sender) -> Result<(), ErrorCode> {
+        match sender.generation < 0 && self.is_empty() {
+            true => Ok(()),
+            false => self.check_sender(sender),
+        }
+    }
+
     /// One result for each, in order.
     pub fn leave(&mut self, now: Instant, leaving: &[Leaving]) -> Vec<Result<(), ErrorCode>> {
         let results = leaving.iter().map(|leaving| self.leave_one(leaving));

@@ -403,7 +403,9 @@ impl ConsumerGroup {
         let stale = match (member.classic.is_some(), commit.knows_member_epochs) {
             (true, _) => ErrorCode::IllegalGeneration,
             (false, true) => ErrorCode::StaleMemberEpoch,
-            (false, false) if member.is_protocol_unknown => ErrorCode::IllegalGeneration,
+            (false, false) if member.is_protocol_unknown || commit.transaction.is_some() => {
+                ErrorCode::IllegalGeneration
+            }
             (false, false) => return Err(ErrorCode::UnsupportedVersion),
         };
         let has_owned_all = || {

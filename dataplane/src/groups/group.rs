@@ -204,7 +204,13 @@ impl Group {
 
     /// Whether offsets may be committed in the sender's name.
     pub fn check_commit(&mut self, now: Instant, commit: &Commit) -> Result<(), ErrorCode> {
+        let is_transactional = commit.transaction.is_some();
         match self {
+            // A producer need not name the consumer, and before KIP-447 it could not.
+            _ if is_transactional && commit.sender.is_anonymous() => Ok(()),
+            Group::Classic(classic) if is_transactional => {
+                classic.check_transactional_commit(&commit.sender)
+            }
             Group::Classic(classic) => classic.check_commit(now, &commit.sender),
             Group::Consumer(consumer) => consumer.check_commit(commit),
         }

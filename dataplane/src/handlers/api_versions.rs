@@ -12,6 +12,13 @@ use wire::messages::api_versions::{
 };
 use wire::{ApiKey, Array, ErrorCode};
 
+/// Kafka's feature for the transaction protocol. Clients use KIP-890 when it is finalized at [`TRANSACTION_VERSION`].
+pub(super) const TRANSACTION_FEATURE: &str = "transaction.version";
+pub(super) const TRANSACTION_VERSION: i16 = 2;
+
+/// The first version whose clients accept a supported feature with minimum 0 (KAFKA-17011).
+const FEATURE_ZERO_VERSION: i16 = 4;
+
 /// The versions that are served.
 pub(crate) const VERSIONS: Versions = 0..=5;
 
@@ -38,7 +45,7 @@ pub(crate) async fn handle<I: Io>(
     }
     // What the controllers last said; the epoch is where in their log (KIP-584).
     let (level, epoch) = (shard.image().feature_level, shard.image().index);
-    let (supported, finalized) = features(level);
+    let (supported, finalized) = features(level, context.version());
     let refusal = match context.version() >= 3 && !named {
         true => Some(ErrorCode::InvalidRequest),
         false => misrouted(&shard.image().cluster_id, shard.broker.0, request),
@@ -92,11 +99,12 @@ pub(crate) fn unsupported(correlation_id: i32, answer: &mut Gather) -> Result<()
     })
 }
 
-/// The one feature there is: what this program supports of it, and where the cluster is, once it is anywhere.
+/// The supported and the finalized features. `transaction.version` follows the feature level.
 fn features(
     level: Level,
+    version: i16,
 ) -> (
-    [SupportedFeatureKey<'static>; 1],
+    Vec<SupportedFeatureKey<'static>>,
     Vec<FinalizedFeatureKey<'static>>,
 ) {
     let number = |level: Level| i16::try_from(level.0).unwrap_or(i16::MAX);
@@ -112,10 +120,23 @@ fn features(
         min_version_level: number(level),
     };
     let known = level != Level::default();
-    (
-        [supported],
-        known.then_some(finalized).into_iter().collect(),
-    )
+    let mut supported = vec![supported];
+    let mut finalized = Vec::from_iter(known.then_some(finalized));
+    if version >= FEATURE_ZERO_VERSION {
+        supported.push(SupportedFeatureKey {
+            name: TRANSACTION_FEATURE,
+            min_version: 0,
+            max_version: TRANSACTION_VERSION,
+        });
+    }
+    if level >= Level::TRANSACTIONS {
+        finalized.push(FinalizedFeatureKey {
+            name: TRANSACTION_FEATURE,
+            max_version_level: TRANSACTION_VERSION,
+            min_version_level: TRANSACTION_VERSION,
+        });
+    }
+    (supported, finalized)
 }
 
 fn api_version(api: ApiKey, versions: &Versions) -> ApiVersion {
@@ -148,6 +169,20 @@ mod tests {
         for bad in ["", "-a", "a.", "a b", "a_b", "é"] {
             assert!(!is_software_name(bad), "{bad}");
         }
+    }
+
+    #[test]
+    fn the_transaction_version_is_finalized_from_its_feature_level_on() {
+        let finalized = |level| {
+            let mut all = features(level, 3).1.into_iter();
+            all.find(|it| it.name == TRANSACTION_FEATURE)
+                .map(|it| it.max_version_level)
+        };
+        assert_eq!(finalized(Level(Level::TRANSACTIONS.0 - 1)), None);
+        assert_eq!(finalized(Level::TRANSACTIONS), Some(2));
+        let supported = |version| features(Level::TRANSACTIONS, version).0;
+        assert!(supported(3).iter().all(|it| it.min_version > 0));
+        assert!(supported(4).iter().any(|it| it.name == TRANSACTION_FEATURE));
     }
 
     #[test]

@@ -143,6 +143,7 @@ fn failure(error: &ControlError) -> Option<ErrorCode> {
         | ControlError::UnknownGroup
         | ControlError::UnknownCredential
         | ControlError::LimitReached(_)
+        | ControlError::TransactionEnded
         | ControlError::UnsupportedLevel(_) => ErrorCode::UnknownTopicOrPartition,
     })
 }

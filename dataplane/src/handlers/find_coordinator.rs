@@ -1,7 +1,7 @@
-//! FindCoordinator: which broker coordinates a group.
+//! FindCoordinator: which broker coordinates a group or a transactional id.
 
-use super::admin;
 use super::leader_hints::Node;
+use super::{admin, transactions};
 use crate::groups::ownership;
 use crate::io::{Gather, Io};
 use crate::request::access::Access;
@@ -22,7 +22,8 @@ const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 const SHARE: i8 = 2;
 
-const NO_TRANSACTIONS: &str = "Transactions are not available on this cluster.";
+const NO_TRANSACTIONS: &str =
+    "Transactions are not available on this cluster. Raise its feature level to enable them.";
 
 /// In this version, the one that librdkafka speaks, a client asks again without end after any error but one of authorization, and shows
 /// the message of that.
@@ -46,9 +47,13 @@ pub(crate) async fn handle<I: Io>(
     let image = shard.image();
     let (version, key_type) = (context.version(), request.key_type);
     let listener = &*context.peer.listener.name;
+    let is_disabled = transactions::check_enabled(shard) == Err(ErrorCode::UnsupportedVersion);
     let find = |key| {
         let denied = denial(&context.access, version, key_type, key);
-        denied.unwrap_or_else(|| find(&image, listener, version, key_type, key))
+        denied.unwrap_or_else(|| match key_type {
+            TRANSACTION if is_disabled => transactions_disabled(version, key),
+            _ => find(&image, listener, version, key_type, key),
+        })
     };
     if version >= BATCHED_VERSION {
         let mut pace = Pace::default();
@@ -112,18 +117,12 @@ fn find<'a>(
     key: &'a str,
 ) -> Coordinator<'a> {
     let coordinator = match key_type {
-        GROUP => ownership::coordinator_of(image, key)
+        GROUP | TRANSACTION => ownership::coordinator_of(image, key)
             .and_then(|it| Node::on(image, listener, it.broker))
             .ok_or((
                 ErrorCode::CoordinatorNotAvailable,
                 "The coordinator is not available.",
             )),
-        TRANSACTION if version == ASKS_ON_VERSION => Err((
-            ErrorCode::TransactionalIdAuthorizationFailed,
-            NO_TRANSACTIONS,
-        )),
-        // The Java client shows the message, and others the code, which after an error of authorization would read as a missing permission.
-        TRANSACTION => Err((ErrorCode::UnsupportedVersion, NO_TRANSACTIONS)),
         // Share groups among them, for which Kafka's answer is the same where they are not enabled.
         _ => Err((
             ErrorCode::InvalidRequest,
@@ -144,6 +143,16 @@ fn find<'a>(
         },
         Err((code, message)) => nowhere(key, code, message),
     }
+}
+
+/// The response below the feature level of transactions.
+fn transactions_disabled(version: i16, key: &str) -> Coordinator<'_> {
+    let code = match version {
+        ASKS_ON_VERSION => ErrorCode::TransactionalIdAuthorizationFailed,
+        // The Java client shows the message, and others the code, which after an error of authorization would read as a missing permission.
+        _ => ErrorCode::UnsupportedVersion,
+    };
+    nowhere(key, code, NO_TRANSACTIONS)
 }
 
 fn nowhere<'a>(key: &'a str, code: ErrorCode, message: &'static str) -> Coordinator<'a> {
@@ -167,6 +176,7 @@ mod tests {
         for version in 0..=6 {
             let code = |key_type| find(&image, "PLAINTEXT", version, key_type, "key").error_code;
             assert_eq!(code(GROUP), ErrorCode::CoordinatorNotAvailable as i16);
+            assert_eq!(code(TRANSACTION), code(GROUP));
             for other in [2, 3, -1] {
                 assert_eq!(code(other), ErrorCode::InvalidRequest as i16);
             }
@@ -174,9 +184,8 @@ mod tests {
     }
 
     #[test]
-    fn a_transactional_id_is_refused_in_words_and_by_what_ends_each_clients_questions() {
-        let image = MetadataImage::default();
-        let found = |version| find(&image, "PLAINTEXT", version, TRANSACTION, "id");
+    fn below_the_feature_level_a_transactional_id_gets_an_error_that_no_client_retries() {
+        let found = |version| transactions_disabled(version, "id");
         for version in 0..=6 {
             let code = match version {
                 ASKS_ON_VERSION => ErrorCode::TransactionalIdAuthorizationFailed,

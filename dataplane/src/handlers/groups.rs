@@ -233,6 +233,8 @@ pub(super) fn error_code(error: &ControlError) -> ErrorCode {
         }
         // A later coordinator or generation is in the way. Who asks the coordinator again learns which.
         ControlError::FencedCommit => ErrorCode::NotCoordinator,
+        // The transaction ended after it was verified. The retry is verified again, and learns why.
+        ControlError::TransactionEnded => ErrorCode::CoordinatorLoadInProgress,
         other => control_error_code(other),
     }
 }

@@ -1,5 +1,7 @@
 //! One file per API. A handler takes a decoded request, does the work, and encodes the answer.
 
+pub(crate) mod add_offsets_to_txn;
+pub(crate) mod add_partitions_to_txn;
 pub(crate) mod add_raft_voter;
 pub(crate) mod alter_client_quotas;
 pub(crate) mod alter_configs;
@@ -24,8 +26,10 @@ pub(crate) mod describe_log_dirs;
 pub(crate) mod describe_producers;
 pub(crate) mod describe_quorum;
 pub(crate) mod describe_topic_partitions;
+pub(crate) mod describe_transactions;
 pub(crate) mod describe_user_scram_credentials;
 pub(crate) mod elect_leaders;
+pub(crate) mod end_txn;
 pub(crate) mod fetch;
 pub(crate) mod find_coordinator;
 pub(crate) mod heartbeat;
@@ -37,6 +41,7 @@ pub(crate) mod list_config_resources;
 pub(crate) mod list_groups;
 pub(crate) mod list_offsets;
 pub(crate) mod list_partition_reassignments;
+pub(crate) mod list_transactions;
 pub(crate) mod metadata;
 pub(crate) mod offset_commit;
 pub(crate) mod offset_delete;
@@ -49,8 +54,10 @@ pub(crate) mod sasl_handshake;
 mod settings_in_force;
 pub(crate) mod staleness;
 pub(crate) mod sync_group;
+pub(crate) mod txn_offset_commit;
 pub(crate) mod unregister_broker;
 pub(crate) mod update_features;
+pub(crate) mod write_txn_markers;
 
 mod acl_fields;
 mod admin;
@@ -68,16 +75,17 @@ mod quorum;
 mod sasl_login;
 mod security_admin;
 pub mod served;
+mod transactions;
 
 use self::fetch::sessions::FetchSessions;
-use self::init_producer_id::ProducerIdBlock;
+use crate::transactions::producer_ids::ProducerIds;
 use std::cell::RefCell;
 use std::rc::Rc;
 
 /// What handlers keep from one request to the next, on one shard. Each is given its own part.
 pub(crate) struct HandlerState {
     pub(crate) fetch_sessions: RefCell<FetchSessions>,
-    pub(crate) producer_ids: Rc<RefCell<ProducerIdBlock>>,
+    pub(crate) producer_ids: Rc<RefCell<ProducerIds>>,
     pub(crate) new_topics: auto_create::UnderWay,
 }
 

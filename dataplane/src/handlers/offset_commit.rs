@@ -6,6 +6,7 @@ use super::groups::{authorize, change, sender};
 use super::staleness::Staleness;
 use crate::groups::changes::bytes_of_offset;
 use crate::io::{Gather, Io};
+use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
@@ -17,8 +18,8 @@ use control_api::ids::TopicId;
 use control_api::image::{MetadataImage, TopicRecord};
 use control_api::security::acl::{Operation, ResourceType};
 use wire::messages::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-    OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse,
+    OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
 use wire::{Array, ErrorCode, Uuid};
 
@@ -35,7 +36,7 @@ const MEMBER_EPOCH_VERSION: i16 = 9;
 const TOPIC_ID_VERSION: i16 = 10;
 
 /// Where a commit's result goes: the positions of its topic and its partition in the request.
-type ResultSlot = (usize, usize);
+pub(super) type ResultSlot = (usize, usize);
 
 /// The versions that are served.
 pub(crate) const VERSIONS: Versions = 2..=10;
@@ -56,7 +57,8 @@ pub(crate) async fn handle<I: Io>(
     for topic in &request.topics {
         let topic_place = topics.len();
         let mut partitions = Vec::with_capacity(topic.partitions.len());
-        let known = may_commit.and_then(|()| find(&image, context, &topic));
+        let id = (context.version() >= TOPIC_ID_VERSION).then_some(topic.topic_id);
+        let known = may_commit.and_then(|()| find(&image, &context.access, topic.name, id));
         pace.step().await;
         for (place, partition) in topic.partitions.iter().enumerate() {
             pace.step().await;
@@ -105,26 +107,27 @@ pub(crate) async fn handle<I: Io>(
 }
 
 /// The topic, if the client may read it. Whether a name exists is looked at only then.
-fn find<'a>(
+pub(super) fn find<'a>(
     image: &'a MetadataImage,
-    context: &RequestContext<'_>,
-    topic: &OffsetCommitRequestTopic<'_>,
+    access: &Access<'_>,
+    name: &str,
+    id: Option<Uuid>,
 ) -> Result<&'a TopicRecord, ErrorCode> {
-    let name: &str = match context.version() {
-        TOPIC_ID_VERSION.. => {
-            let known = image.topics.get(&TopicId(topic.topic_id.0));
+    let name: &str = match id {
+        Some(id) => {
+            let known = image.topics.get(&TopicId(id.0));
             &known.ok_or(ErrorCode::UnknownTopicId)?.name
         }
-        _ => topic.name,
+        None => name,
     };
-    match (context.access).may(Operation::Read, ResourceType::Topic, name) {
+    match access.may(Operation::Read, ResourceType::Topic, name) {
         true => image.topic(name).ok_or(ErrorCode::UnknownTopicOrPartition),
         false => Err(ErrorCode::TopicAuthorizationFailed),
     }
 }
 
 /// One partition's commit, whose times are still to be filled in.
-fn commit(
+pub(super) fn commit(
     topic: Result<&TopicRecord, ErrorCode>,
     partition: &OffsetCommitRequestPartition<'_>,
 ) -> Result<PartitionOffset, ErrorCode> {
@@ -160,15 +163,7 @@ async fn store<I: Io>(
     commits: Vec<(ResultSlot, PartitionOffset)>,
 ) -> Vec<(ResultSlot, ErrorCode)> {
     let mut failed = Vec::new();
-    let mut commits = commits.into_iter().peekable();
-    while commits.peek().is_some() {
-        let mut bytes = 0;
-        let (mut places, mut offsets) = (Vec::new(), Vec::new());
-        while let Some((place, commit)) = commits.next_if(|_| bytes < COMMIT_BYTES_MAX) {
-            bytes += bytes_of_offset(&commit);
-            places.push(place);
-            offsets.push(commit);
-        }
+    for (places, offsets) in in_portions(commits) {
         let sender = sender(
             request.member_id,
             request.group_instance_id,
@@ -178,6 +173,7 @@ async fn store<I: Io>(
             sender,
             offsets,
             knows_member_epochs: version >= MEMBER_EPOCH_VERSION,
+            transaction: None,
         });
         // All of them or none.
         if let Err(error) = change(shard, request.group_id, commit).await {
@@ -185,6 +181,24 @@ async fn store<I: Io>(
         }
     }
     failed
+}
+
+/// Splits commits into portions of about [`COMMIT_BYTES_MAX`] at most.
+pub(super) fn in_portions(
+    commits: Vec<(ResultSlot, PartitionOffset)>,
+) -> impl Iterator<Item = (Vec<ResultSlot>, Vec<PartitionOffset>)> {
+    let mut commits = commits.into_iter().peekable();
+    std::iter::from_fn(move || {
+        commits.peek()?;
+        let mut bytes = 0;
+        let (mut places, mut offsets) = (Vec::new(), Vec::new());
+        while let Some((place, commit)) = commits.next_if(|_| bytes < COMMIT_BYTES_MAX) {
+            bytes += bytes_of_offset(&commit);
+            places.push(place);
+            offsets.push(commit);
+        }
+        Some((places, offsets))
+    })
 }
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
 //! OffsetFetch: the offsets that groups have committed. Version 8 and later ask for several groups at once.
 
+mod response;
+
+use self::response::{encode_group, encode_groups};
 use super::groups::{ask_coordinator, authorize, error_code, sender};
 use super::staleness::Staleness;
 use crate::groups::ownership::check_coordinator;
@@ -8,21 +11,17 @@ use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
-use crate::request::respond::AnswerTo;
-use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::shard::group_question::{GroupQuestion, Sender};
 use crate::task::pace::Pace;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
+use control_api::level::Level;
 use control_api::message::{CommittedOffset, OffsetSelection, Request, Response};
 use control_api::security::acl::{Operation, ResourceType};
+use control_api::transactions::{PartitionId, StableOffsets};
 use std::collections::{BTreeMap, HashMap};
-use wire::messages::offset_fetch::{
-    OffsetFetchRequest, OffsetFetchResponse, OffsetFetchResponseGroup,
-    OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic,
-    OffsetFetchResponseTopics,
-};
+use wire::messages::offset_fetch::OffsetFetchRequest;
 use wire::{Array, ErrorCode, Uuid};
 
 /// The first version that asks for several groups.
@@ -99,7 +98,7 @@ pub(crate) async fn handle<I: Io>(
         pace.step().await;
         let committed = match authorize(&context.access, group).and(is_current) {
             _ if too_many => Err(ErrorCode::InvalidRequest),
-            Ok(()) => fetch(shard, &image, &wanted, &mut pace).await,
+            Ok(()) => fetch(shard, &image, &wanted, request.require_stable, &mut pace).await,
             Err(error) => Err(error),
         };
         // librdkafka does not retry this request after COORDINATOR_NOT_AVAILABLE.
@@ -108,10 +107,11 @@ pub(crate) async fn handle<I: Io>(
             error => error,
         });
         groups.push(match committed {
-            Ok(committed) => {
+            Ok(StableOffsets { offsets, unstable }) => {
                 let are_named = wanted.topics.is_some();
                 let mut topics =
-                    topic_answers(&image, wanted.topics, committed, unknown, &mut pace).await;
+                    topic_answers(&image, wanted.topics, offsets, unknown, &mut pace).await;
+                withhold_unstable(&image, &mut topics, &unstable, &mut pace).await;
                 if context.access.has_authorizer() {
                     topics = without_hidden(&image, context, topics, are_named, &mut pace).await;
                 }
@@ -237,8 +237,9 @@ async fn fetch<I: Io>(
     shard: &Shard<I>,
     image: &MetadataImage,
     wanted: &Wanted<'_>,
+    require_stable: bool,
     pace: &mut Pace,
-) -> Result<Vec<CommittedOffset>, ErrorCode> {
+) -> Result<StableOffsets, ErrorCode> {
     check_coordinator(image, shard.broker, wanted.group)?;
     if let Some(reader) = &wanted.reader {
         let question = |call, group| GroupQuestion::CheckReader(call, group, reader.clone());
@@ -246,10 +247,74 @@ async fn fetch<I: Io>(
             ask_coordinator(shard, wanted.group, question).await?;
         may_know?;
     }
-    let request = Request::FetchOffsets {
-        group: wanted.group.to_owned(),
-        which: selection(image, wanted, pace).await,
+    let (group, which) = (wanted.group, selection(image, wanted, pace).await);
+    if require_stable && image.feature_level >= Level::TRANSACTIONS {
+        return fetch_stable(shard, group, which, pace).await;
+    }
+    Ok(StableOffsets {
+        offsets: fetch_committed(shard, group, which).await?,
+        unstable: Vec::new(),
+    })
+}
+
+/// Also returns the partitions for which an open transaction has staged an offset (KIP-447).
+async fn fetch_stable<I: Io>(
+    shard: &Shard<I>,
+    group: &str,
+    which: OffsetSelection,
+    pace: &mut Pace,
+) -> Result<StableOffsets, ErrorCode> {
+    let is_all = matches!(which, OffsetSelection::All);
+    let request = Request::FetchStableOffsets {
+        group: group.to_owned(),
+        which,
     };
+    let mut stable = match shard.peers.ask_control(request).await {
+        Ok(Response::StableOffsets(stable)) => stable,
+        Ok(_) => return Err(ErrorCode::UnsupportedVersion),
+        Err(error) => return Err(error_code(&error)),
+    };
+    if is_all && !stable.unstable.is_empty() {
+        // Kafka lists an unstable partition only if it also has a committed offset.
+        let which = OffsetSelection::Partitions(stable.unstable.clone());
+        let committed = fetch_committed(shard, group, which).await?;
+        pace.steps(stable.offsets.len() + committed.len()).await;
+        stable.offsets.extend(committed);
+        stable.offsets.sort_by_key(|it| (it.topic, it.partition));
+    }
+    Ok(stable)
+}
+
+/// Replaces the results of the partitions in `unstable`, which is sorted, with an error that clients retry.
+async fn withhold_unstable(
+    image: &MetadataImage,
+    topics: &mut [(Topic<'_>, Vec<PartitionAnswer>)],
+    unstable: &[PartitionId],
+    pace: &mut Pace,
+) {
+    if unstable.is_empty() {
+        return;
+    }
+    for (topic, partitions) in topics {
+        pace.step().await;
+        let id = topic.find(image);
+        for partition in partitions {
+            pace.step().await;
+            let key = id.zip(u32::try_from(partition.number).ok());
+            if key.is_some_and(|key| unstable.binary_search(&key).is_ok()) {
+                *partition = nothing(partition.number, ErrorCode::UnstableOffsetCommit);
+            }
+        }
+    }
+}
+
+async fn fetch_committed<I: Io>(
+    shard: &Shard<I>,
+    group: &str,
+    which: OffsetSelection,
+) -> Result<Vec<CommittedOffset>, ErrorCode> {
+    let group = group.to_owned();
+    let request = Request::FetchOffsets { group, which };
     match shard.peers.ask_control(request).await {
         Ok(Response::Offsets(committed)) => Ok(committed),
         // Only a controller of another version answers with anything else.
@@ -410,108 +475,6 @@ async fn refused<'a>(
     }
 }
 
-async fn encode_group(
-    to: AnswerTo,
-    group: &GroupAnswer<'_>,
-    answer: &mut Gather,
-    pace: &mut Pace,
-) -> Result<(), RequestError> {
-    let mut partitions: Vec<Vec<OffsetFetchResponsePartition<'_>>> =
-        Vec::with_capacity(group.topics.len());
-    for (_, answers) in &group.topics {
-        let mut own = Vec::with_capacity(answers.len());
-        for partition in answers {
-            pace.step().await;
-            own.push(OffsetFetchResponsePartition {
-                partition_index: partition.number,
-                committed_offset: partition.offset,
-                committed_leader_epoch: partition.leader_epoch,
-                metadata: Some(&partition.metadata),
-                error_code: partition.error as i16,
-            });
-        }
-        partitions.push(own);
-    }
-    let topics: Vec<OffsetFetchResponseTopic<'_>> = group
-        .topics
-        .iter()
-        .zip(&partitions)
-        .map(|((topic, _), partitions)| OffsetFetchResponseTopic {
-            name: topic.name,
-            partitions: Array::from(partitions),
-        })
-        .collect();
-    let response = OffsetFetchResponse {
-        topics: Array::from(&topics),
-        error_code: group.error as i16,
-        ..Default::default()
-    };
-    respond_in_turns(answer, to, async |writer, version| {
-        response.encode_in_turns(writer, version).await
-    })
-    .await
-}
-
-async fn encode_groups(
-    to: AnswerTo,
-    groups: &[GroupAnswer<'_>],
-    answer: &mut Gather,
-    pace: &mut Pace,
-) -> Result<(), RequestError> {
-    let mut partitions: Vec<Vec<Vec<OffsetFetchResponsePartitions<'_>>>> =
-        Vec::with_capacity(groups.len());
-    for group in groups {
-        let mut of_group = Vec::with_capacity(group.topics.len());
-        for (_, answers) in &group.topics {
-            let mut own = Vec::with_capacity(answers.len());
-            for partition in answers {
-                pace.step().await;
-                own.push(partition_response(partition));
-            }
-            of_group.push(own);
-        }
-        partitions.push(of_group);
-    }
-    let mut topics: Vec<Vec<OffsetFetchResponseTopics<'_>>> = Vec::with_capacity(groups.len());
-    for (group, partitions) in groups.iter().zip(&partitions) {
-        pace.steps(1 + partitions.len()).await;
-        let own = group.topics.iter().zip(partitions);
-        let own = own.map(|((topic, _), partitions)| OffsetFetchResponseTopics {
-            name: topic.name,
-            topic_id: topic.id,
-            partitions: Array::from(partitions),
-        });
-        topics.push(own.collect());
-    }
-    let groups: Vec<OffsetFetchResponseGroup<'_>> = groups
-        .iter()
-        .zip(&topics)
-        .map(|(group, topics)| OffsetFetchResponseGroup {
-            group_id: group.group,
-            topics: Array::from(topics),
-            error_code: group.error as i16,
-        })
-        .collect();
-    let response = OffsetFetchResponse {
-        groups: Array::from(&groups),
-        ..Default::default()
-    };
-    respond_in_turns(answer, to, async |writer, version| {
-        response.encode_in_turns(writer, version).await
-    })
-    .await
-}
-
-fn partition_response(partition: &PartitionAnswer) -> OffsetFetchResponsePartitions<'_> {
-    OffsetFetchResponsePartitions {
-        partition_index: partition.number,
-        committed_offset: partition.offset,
-        committed_leader_epoch: partition.leader_epoch,
-        metadata: Some(&partition.metadata),
-        error_code: partition.error as i16,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -616,6 +579,23 @@ mod tests {
         let answers = at_once(topic_answers(&image, None, all, ErrorCode::None, &mut pace));
         assert_eq!(answers.len(), 1);
         assert_eq!((answers[0].0.name, answers[0].1[0].number), ("t", 3));
+    }
+
+    #[test]
+    fn an_unstable_partition_has_an_error_and_no_offset() {
+        let answer = |number| partition_answer(number, committed(TOPIC, 0, 7));
+        let mut topics = [named("t"), with_id(TOPIC)].map(|it| (it, vec![answer(0), answer(1)]));
+        let mut pace = Pace::default();
+        at_once(withhold_unstable(
+            &image(),
+            &mut topics,
+            &[(TOPIC, 1)],
+            &mut pace,
+        ));
+        for (_, partitions) in topics {
+            let unstable = nothing(1, ErrorCode::UnstableOffsetCommit);
+            assert_eq!(partitions, [answer(0), unstable]);
+        }
     }
 
     #[test]

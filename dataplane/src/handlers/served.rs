@@ -122,6 +122,11 @@ apis! {
     DeleteRecords needs [Delete on Topic]: delete_records::DeleteRecordsRequest { timeout: timeout_ms, };
     InitProducerId needs [IdempotentWrite on Cluster]: init_producer_id::InitProducerIdRequest { with: &call.state.producer_ids, };
     OffsetForLeaderEpoch needs [Describe on Topic]: offset_for_leader_epoch::OffsetForLeaderEpochRequest;
+    AddPartitionsToTxn needs [Write on TransactionalId]: add_partitions_to_txn::AddPartitionsToTxnRequest;
+    AddOffsetsToTxn needs [Write on TransactionalId]: add_offsets_to_txn::AddOffsetsToTxnRequest;
+    EndTxn needs [Write on TransactionalId]: end_txn::EndTxnRequest;
+    WriteTxnMarkers needs [ClusterAction on Cluster]: write_txn_markers::WriteTxnMarkersRequest;
+    TxnOffsetCommit needs [Write on TransactionalId]: txn_offset_commit::TxnOffsetCommitRequest;
     DescribeAcls needs [Describe on Cluster]: describe_acls::DescribeAclsRequest { unnamed: |_| describe_acls::response_elements(call.shard), };
     CreateAcls needs [Alter on Cluster]: create_acls::CreateAclsRequest;
     DeleteAcls needs [Alter on Cluster]: delete_acls::DeleteAclsRequest { unnamed: |_| describe_acls::response_elements(call.shard), };
@@ -149,6 +154,12 @@ apis! {
     DescribeCluster needs [nothing]: describe_cluster::DescribeClusterRequest;
     DescribeProducers needs [Read on Topic]: describe_producers::DescribeProducersRequest;
     UnregisterBroker needs [Alter on Cluster]: unregister_broker::UnregisterBrokerRequest;
+    DescribeTransactions needs [Describe on TransactionalId]: describe_transactions::DescribeTransactionsRequest {
+        unnamed: |_| describe_transactions::RESPONSE_PARTITIONS_MAX,
+    };
+    ListTransactions needs [Describe on TransactionalId]: list_transactions::ListTransactionsRequest {
+        unnamed: |_| list_transactions::LISTING_BYTES_MAX / element_bytes(ApiKey::ListTransactions),
+    };
     ConsumerGroupHeartbeat needs [Read on Group]: consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
     ConsumerGroupDescribe needs [Describe on Group]: consumer_group_describe::ConsumerGroupDescribeRequest;
     ListConfigResources needs [DescribeConfigs on Cluster]: list_config_resources::ListConfigResourcesRequest { unnamed: |_| call.topics(), };

@@ -1,6 +1,7 @@
-//! UpdateFeatures: raises the cluster's feature level, the one feature there is (KIP-584).
+//! UpdateFeatures: raises the cluster's feature level (KIP-584). `transaction.version` follows that level and cannot be changed.
 
 use super::admin::{self, Refusal, outcome};
+use super::api_versions::{TRANSACTION_FEATURE, TRANSACTION_VERSION};
 use super::quorum;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
@@ -98,6 +99,16 @@ fn wanted(current: Level, update: &FeatureUpdateKey<'_>, version: i16) -> Result
         let text = format!("Invalid update version {level} for feature {feature}. {why}");
         Err(Refusal::new(ErrorCode::InvalidUpdateVersion, text))
     };
+    if update.feature == TRANSACTION_FEATURE {
+        let enabled_at = Level::TRANSACTIONS;
+        return match current >= enabled_at && update.max_version_level == TRANSACTION_VERSION {
+            true => Ok(current),
+            false => refuse(&format!(
+                "The feature cannot be set directly. It is {TRANSACTION_VERSION} when {FEATURE_NAME} is {} or higher.",
+                enabled_at.0
+            )),
+        };
+    }
     if update.feature != FEATURE_NAME {
         return refuse("The controllers do not support this feature.");
     }
@@ -146,6 +157,23 @@ mod tests {
             ..Default::default()
         };
         wanted(Level(2), &update, 1).map_err(|refusal| refusal.code)
+    }
+
+    #[test]
+    fn the_transaction_version_can_be_set_only_to_what_it_is() {
+        let accepted = |current, max_version_level| {
+            let update = FeatureUpdateKey {
+                feature: TRANSACTION_FEATURE,
+                max_version_level,
+                ..Default::default()
+            };
+            wanted(current, &update, 1).ok()
+        };
+        assert_eq!(accepted(Level::TRANSACTIONS, 2), Some(Level::TRANSACTIONS));
+        assert_eq!(accepted(Level(Level::TRANSACTIONS.0 - 1), 2), None);
+        for other in [0, 1, 3] {
+            assert_eq!(accepted(Level::TRANSACTIONS, other), None);
+        }
     }
 
     #[test]

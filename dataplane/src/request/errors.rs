@@ -24,6 +24,9 @@ pub enum RequestError {
     Encode(#[from] EncodeError),
     #[error("a produce request with acks=0 failed; closing the connection to notify the producer")]
     UnacknowledgedFailed,
+    /// Its EndTxn may be a delayed one that would end the producer's next transaction (KAFKA-17754).
+    #[error("the transactional producer has moved to a newer connection")]
+    Superseded,
     #[error("the SASL login was aborted")]
     LoginAborted,
     #[error("{0}")]
@@ -52,6 +55,7 @@ pub fn control_error_code(error: &ControlError) -> ErrorCode {
         ControlError::UnsupportedLevel(_) => ErrorCode::InvalidUpdateVersion,
         ControlError::UnknownCredential => ErrorCode::ResourceNotFound,
         ControlError::UnknownGroup => ErrorCode::GroupIdNotFound,
+        ControlError::TransactionEnded => ErrorCode::InvalidTxnState,
         // As Kafka for what is more than a cluster should have.
         ControlError::LimitReached(_) => ErrorCode::PolicyViolation,
     }

@@ -5,6 +5,7 @@ use crate::shard::consumer_question::{Beat, BeatAnswer, ConsumerDescriptions, De
 use control_api::groups::PartitionOffset;
 use control_api::ids::TopicId;
 use control_api::message::ControlError;
+use control_api::transactions::Producer;
 use std::sync::Arc;
 use wire::ErrorCode;
 
@@ -42,13 +43,24 @@ pub enum Change {
     Delete,
 }
 
-/// OffsetCommit.
+/// OffsetCommit or TxnOffsetCommit.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Commit {
     pub sender: Sender,
     pub offsets: Vec<PartitionOffset>,
-    /// Whether the request's version is one that members of the consumer protocol may use (KIP-848, version 9).
+    /// Whether the request's version is one that members of the consumer protocol may use (KIP-848, version 9). For a
+    /// transactional commit, whether it has their error codes (KIP-1319, version 6).
     pub knows_member_epochs: bool,
+    /// If set, the offsets are only staged, and are committed with this transaction.
+    pub transaction: Option<Box<Transaction>>,
+}
+
+/// A transaction that its coordinator has confirmed to be open.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Transaction {
+    pub transactional_id: String,
+    pub producer: Producer,
+    pub number: i32,
 }
 
 pub type ChangeAnswer = Result<(), ChangeRefusal>;
@@ -218,6 +230,13 @@ pub struct GenerationMember {
     /// For the protocol of the generation.
     pub metadata: Opaque,
     pub assignment: Opaque,
+}
+
+impl Sender {
+    /// Whether it names no member, instance or generation.
+    pub fn is_anonymous(&self) -> bool {
+        self.generation < 0 && self.member_id.is_empty() && self.instance_id.is_none()
+    }
 }
 
 impl Join {

@@ -516,6 +516,26 @@ fn only_an_empty_group_takes_commits_of_who_is_in_no_generation() {
 }
 
 #[test]
+fn a_transactional_commit_needs_the_generation_but_not_the_assignment() {
+    let mut world = World::stable(1);
+    world.join("m1");
+    let rebalancing = Err(ErrorCode::RebalanceInProgress);
+    assert_eq!(
+        world.group.check_commit(world.now, &from("m1", 2)),
+        rebalancing
+    );
+    let check = |id, generation| {
+        world
+            .group
+            .check_transactional_commit(&from(id, generation))
+    };
+    assert_eq!(check("m1", 2), Ok(()));
+    assert_eq!(check("m1", 1), Err(ErrorCode::IllegalGeneration));
+    assert_eq!(check("m1", -1), Err(ErrorCode::IllegalGeneration));
+    assert_eq!(check("m9", 2), Err(ErrorCode::UnknownMemberId));
+}
+
+#[test]
 fn a_stored_generation_goes_on_under_the_next_coordinator() {
     let before = World::stable(2);
     let mut world = World::new();

@@ -92,6 +92,15 @@ impl<I: Io> Coordinator<I> {
         then: impl FnOnce(ChangeAnswer) + 'static,
     ) {
         let then = self.measured(&change, then);
+        // The shard that sent the offsets may have newer metadata than this one.
+        if let Change::Commit(commit) = &change
+            && commit.transaction.is_some()
+            && self.shard.image().feature_level < Level::TRANSACTIONS
+        {
+            return then(Err(ChangeRefusal::Now(
+                ErrorCode::CoordinatorLoadInProgress,
+            )));
+        }
         if let Change::Commit(commit) = &change
             && commit.sender.generation >= 0
             && self.is_unloaded(name)
@@ -117,7 +126,7 @@ impl<I: Io> Coordinator<I> {
         let Shard { io, peers, .. } = &*self.shard;
         if self.takes_changes() {
             let action = match change {
-                Change::Commit(commit) => GroupAction::Commit(commit.offsets),
+                Change::Commit(commit) => changes::commit_action(commit),
                 Change::DeleteOffsets(partitions) => GroupAction::DeleteOffsets(partitions),
                 Change::Delete => GroupAction::Delete,
             };

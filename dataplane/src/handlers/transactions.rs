@@ -1,0 +1,143 @@
+//! What the handlers of the transaction APIs share: the checks before a request goes to its coordinator, and the error codes that
+//! older clients know.
+
+use super::staleness::Staleness;
+use crate::groups::ownership::{check_coordinator, home_of};
+use crate::io::Io;
+use crate::request::access::Access;
+use crate::shard::Shard;
+use crate::shard::transaction_question::{
+    self, CoordinatorAnswer, CoordinatorRequest, CoordinatorResponse,
+};
+use control_api::level::Level;
+use control_api::security::acl::{Operation, ResourceType};
+use control_api::transactions::calls::{AdmitRequest, Admitted};
+use wire::ErrorCode;
+
+/// For a coordinator's response that does not belong to the request.
+pub(super) const UNEXPECTED_RESPONSE: ErrorCode = ErrorCode::UnknownServerError;
+
+/// The first versions of an API whose clients know two error codes.
+#[derive(Clone, Copy)]
+pub(super) struct ErrorVersions {
+    /// KIP-588.
+    pub(super) producer_fenced: i16,
+    /// KIP-890.
+    pub(super) transaction_abortable: i16,
+}
+
+impl ErrorVersions {
+    pub(super) fn translate(self, error: ErrorCode, version: i16) -> ErrorCode {
+        match error {
+            ErrorCode::ProducerFenced if version < self.producer_fenced => {
+                ErrorCode::InvalidProducerEpoch
+            }
+            ErrorCode::TransactionAbortable if version < self.transaction_abortable => {
+                ErrorCode::InvalidTxnState
+            }
+            error => error,
+        }
+    }
+}
+
+/// Checks that the client may produce under the transactional id.
+pub(super) fn authorize(access: &Access<'_>, transactional_id: &str) -> Result<(), ErrorCode> {
+    let kind = ResourceType::TransactionalId;
+    match access.may(Operation::Write, kind, transactional_id) {
+        true => Ok(()),
+        false => Err(ErrorCode::TransactionalIdAuthorizationFailed),
+    }
+}
+
+/// Checks that the cluster's feature level includes transactions.
+pub(super) fn check_enabled<I: Io>(shard: &Shard<I>) -> Result<(), ErrorCode> {
+    Staleness::of(shard).check_coordinator()?;
+    check_level(shard.with_image(|image| image.feature_level))
+}
+
+fn check_level(level: Level) -> Result<(), ErrorCode> {
+    if level >= Level::TRANSACTIONS {
+        Ok(())
+    } else if level == Level::default() {
+        // The controllers of a new cluster have not set a level yet.
+        Err(ErrorCode::CoordinatorLoadInProgress)
+    } else {
+        Err(ErrorCode::UnsupportedVersion)
+    }
+}
+
+/// Sends a request to the shard that coordinates the transactional id, if this broker does.
+pub(super) async fn ask<I: Io>(
+    shard: &Shard<I>,
+    transactional_id: &str,
+    request: CoordinatorRequest,
+) -> CoordinatorAnswer {
+    if transactional_id.is_empty() {
+        return Err(ErrorCode::InvalidRequest);
+    }
+    check_enabled(shard)?;
+    shard.with_image(|image| check_coordinator(image, shard.broker, transactional_id))?;
+    let home = home_of(transactional_id, shard.peers.count());
+    transaction_question::ask_coordinator(shard, home, request).await
+}
+
+/// Adds to or verifies a transaction that this broker coordinates. `connection` is the producer's, if it sent the request itself.
+pub(super) async fn admit<I: Io>(
+    shard: &Shard<I>,
+    request: AdmitRequest,
+    connection: Option<u64>,
+) -> Result<Admitted, ErrorCode> {
+    let transactional_id = request.transactional_id.clone();
+    let request = CoordinatorRequest::Admit {
+        request,
+        connection,
+    };
+    let CoordinatorResponse::Admitted(admitted) = ask(shard, &transactional_id, request).await?
+    else {
+        return Err(UNEXPECTED_RESPONSE);
+    };
+    Ok(admitted)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_gets_only_error_codes_that_its_version_knows() {
+        let versions = ErrorVersions {
+            producer_fenced: 2,
+            transaction_abortable: 4,
+        };
+        for (error, version, expected) in [
+            (
+                ErrorCode::ProducerFenced,
+                1,
+                ErrorCode::InvalidProducerEpoch,
+            ),
+            (ErrorCode::ProducerFenced, 2, ErrorCode::ProducerFenced),
+            (
+                ErrorCode::TransactionAbortable,
+                3,
+                ErrorCode::InvalidTxnState,
+            ),
+            (
+                ErrorCode::TransactionAbortable,
+                4,
+                ErrorCode::TransactionAbortable,
+            ),
+            (ErrorCode::NotCoordinator, 0, ErrorCode::NotCoordinator),
+        ] {
+            assert_eq!(versions.translate(error, version), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_known_lower_level_refuses_transactions_for_good() {
+        let lower = Level(Level::TRANSACTIONS.0 - 1);
+        assert_eq!(check_level(Level::TRANSACTIONS), Ok(()));
+        assert_eq!(check_level(lower), Err(ErrorCode::UnsupportedVersion));
+        let retriable = Err(ErrorCode::CoordinatorLoadInProgress);
+        assert_eq!(check_level(Level::default()), retriable);
+    }
+}
