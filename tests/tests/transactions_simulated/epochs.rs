@@ -22,7 +22,7 @@ fn exhausted(rig: &mut Rig, protocol: Protocol, timeout_ms: i32) -> Instance {
     rig.restart_all(|rig| {
         let record = rig.record();
         let mut by = record.by;
-        by.sequence += 1;
+        by.number += 1;
         let change = TransactionChange {
             id: record.id,
             by,
