@@ -8,6 +8,7 @@ use crate::log::format::stamp::{Stamp, stamped_header};
 use crate::log::handle::Log;
 use crate::log::limits::{BATCH_BYTES_MAX, SEGMENT_BYTES_MAX};
 use crate::log::producers::{Repeated, Sequenced};
+use crate::log::transactions::state::marker_of;
 use crate::log::types::{AppendError, Appended, Offset};
 
 impl<I: Io> Log<I> {
@@ -23,6 +24,7 @@ impl<I: Io> Log<I> {
         if let Some(known) = self.appended_before(batch)? {
             return Ok(known);
         }
+        self.0.producers.borrow().check_transaction(&batch.header)?;
         let now_ms = state.io.wall_clock_ms();
         let stamp = Stamp {
             base_offset: state.progress.log_end(),
@@ -105,6 +107,9 @@ impl<I: Io> Log<I> {
                 .borrow_mut()
                 .append(&batch, base_offset, log_append_time_ms, now_ms);
         }
+        if header.attributes.is_transactional() {
+            self.note_transactional(batch, base_offset, now_ms);
+        }
         Ok(Appended {
             base_offset,
             next_offset,
@@ -113,6 +118,20 @@ impl<I: Io> Log<I> {
             duplicate: false,
             forgotten: false,
         })
+    }
+
+    #[inline(never)]
+    fn note_transactional(&self, batch: &Batch<'_>, offset: Offset, now_ms: i64) {
+        let is_compacted = self.config().compaction.is_some();
+        let transactions = &mut self.0.producers.borrow_mut().transactions;
+        transactions.settle(self.high_watermark());
+        transactions.append(
+            &batch.header,
+            offset,
+            marker_of(batch),
+            now_ms,
+            is_compacted,
+        );
     }
 
     /// Where a batch stands that an idempotent producer sends again (KIP-98).

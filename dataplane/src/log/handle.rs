@@ -24,6 +24,7 @@ use crate::log::segments::allocator::SegmentAllocator;
 use crate::log::segments::set::SegmentSet;
 use crate::log::shared::LogShared;
 use crate::log::state::{Lifecycle, LogState};
+use crate::log::transactions::PageCache;
 use crate::log::types::{Bound, Level, LogConfig, LogError, Offset, ReadError, WaitError};
 use crate::log::write::writer::Writer;
 
@@ -44,6 +45,7 @@ pub(super) struct Parts<I: Io> {
     pub(super) checkpointer: Checkpointer<I>,
     pub(super) cleaner: CleanerStatus,
     pub(super) producers: RefCell<Producers>,
+    pub(super) abort_page: PageCache,
     pub(super) loss: Cell<Option<Loss>>,
     opened_clean: bool,
 }
@@ -89,6 +91,7 @@ impl<I: Io> Log<I> {
             checkpointer,
             cleaner: CleanerStatus::new(found.cleaner),
             producers: RefCell::new(found.producers),
+            abort_page: PageCache::default(),
             loss: Cell::new(found.loss),
             opened_clean: found.clean,
         })))
@@ -207,6 +210,10 @@ impl<I: Io> Log<I> {
     }
 
     pub(super) async fn store_checkpoint(&self, clean: bool) -> Result<(), LogError> {
+        if let Err(error) = Box::pin(self.store_abort_pages()).await {
+            let directory = self.0.state.directory.display();
+            tracing::warn!(%directory, %error, "cannot update the index of aborted transactions; the checkpoint keeps its new entries");
+        }
         self.0.checkpointer.store(&self.0.producers, clean).await
     }
 

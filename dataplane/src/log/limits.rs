@@ -243,3 +243,10 @@ const _: () = assert!(SCAN_BYTES >= BATCH_BYTES_MIN && LOOKUP_BYTES >= BATCH_BYT
 
 const _: () = assert!(SHORTAGE_RETRY_MS < SHORTAGE_STALL_MS);
 const _: () = assert!(SHARD_WRITES_IN_FLIGHT < SHARD_WRITES_IN_FLIGHT_MAX);
+
+/// Markers above the high watermark that a truncation can undo. Beyond that it reads the whole log again.
+pub const RECENT_MARKERS_MAX: usize = 16_384;
+
+/// Aborted transactions in one file of their index, and in the result of one search.
+pub const ABORTS_PER_FILE: usize = 1_024;
+pub const ABORTS_PER_READ: usize = 1_024;

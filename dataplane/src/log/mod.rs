@@ -6,6 +6,7 @@
 //! ```text
 //! Log (handle.rs)    appends, retention, truncation, closing
 //!   cleaner/         compaction, and the repair of compacted segments
+//!   transactions/    open and aborted transactions, and the last stable offset
 //!   Checkpointer     the checkpoint and the active segment's index
 //!   read/            Reader: fetches, lookups by time, corrupt ranges
 //!   write/           Writer: unwritten bytes, segment writes, flushes, journal write-back
@@ -44,6 +45,7 @@ mod rewind;
 mod segments;
 mod shared;
 mod state;
+mod transactions;
 mod truncate;
 mod types;
 mod write;
@@ -66,6 +68,7 @@ pub use self::recovery::shared_memory::Remains;
 pub(crate) use self::segments::segment::ignore_missing;
 pub use self::segments::spare::{self, SpareSegments};
 pub use self::shared::{KeptMemory, LogShared, WriteCounts};
+pub use self::transactions::state::{AbortedTransaction, OpenTransaction, ProducerTransaction};
 pub use self::types::{
     AppendError, Appended, Bound, Level, LogConfig, LogError, Offset, ReadError, WaitError,
     is_shortage,

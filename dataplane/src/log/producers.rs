@@ -1,7 +1,7 @@
 //! What idempotent producers have appended (KIP-98): enough to refuse gaps and to recognise what is sent twice.
 //!
 //! The append path checks and notes every batch that carries a producer id; the checkpoint stores the state and recovery rebuilds
-//! it. The rules are those of Kafka's `ProducerStateManager` without transactions: a producer that is not known (any more) may begin
+//! it. The rules are those of Kafka's `ProducerStateManager`: a producer that is not known (any more) may begin
 //! with any sequence, a new epoch begins with 0, and within an epoch each batch continues the one before.
 //!
 //! In one thing it knows more than Kafka: a batch that is older than those that are remembered was appended all the same if it belongs to
@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::log::limits::{PRODUCER_BATCHES, PRODUCERS_MAX};
+use crate::log::transactions::state::{ProducerTransaction, Transactions};
 use crate::log::types::{AppendError, Offset};
 
 /// One batch as its producer numbers it.
@@ -156,18 +157,29 @@ pub struct ActiveProducer {
     pub epoch: i16,
     pub last_sequence: i32,
     pub last_ms: i64,
+    /// Of its open transaction.
+    pub first_offset: Option<Offset>,
+    pub marker_number: Option<i32>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Producers {
     states: BTreeMap<i64, Producer>,
+    pub(crate) transactions: Transactions,
 }
 
 impl Producers {
     /// `Ok(None)`: the batch may be appended. `Ok(Some(_))`: it has been before.
     pub(crate) fn check(&self, batch: &Sequenced) -> Result<Option<Repeated>, AppendError> {
+        let marker = self.transactions.last_markers.get(&batch.producer_id);
+        if let Some(marker) = marker.filter(|it| batch.epoch < it.epoch) {
+            return Err(AppendError::InvalidProducerEpoch {
+                current: marker.epoch,
+                found: batch.epoch,
+            });
+        }
         let Some(producer) = self.states.get(&batch.producer_id) else {
-            return Ok(None);
+            return marker.map_or(Ok(None), |_| expect_sequence(0, batch.first_sequence));
         };
         if batch.epoch < producer.epoch {
             return Err(AppendError::InvalidProducerEpoch {
@@ -199,6 +211,23 @@ impl Producers {
         match producer.batches.back() {
             Some(last) => expect_sequence(next_sequence(last.last_sequence), batch.first_sequence),
             None => Ok(None),
+        }
+    }
+
+    /// What a leader checks beside the sequence. Open transactions are never evicted, so there must be room for another.
+    #[inline]
+    pub(crate) fn check_transaction(&self, header: &wire::BatchHeader) -> Result<(), AppendError> {
+        let open = self.transactions.open();
+        if open.is_empty() || header.attributes.is_control() {
+            return Ok(());
+        }
+        match (
+            header.attributes.is_transactional(),
+            open.contains_key(&header.producer_id),
+        ) {
+            (false, true) => Err(AppendError::InsideTransaction),
+            (true, false) if open.len() + 1 >= PRODUCERS_MAX => Err(AppendError::TooManyProducers),
+            _ => Ok(()),
         }
     }
 
@@ -250,11 +279,45 @@ impl Producers {
     /// Forgets the batches from `offset` on. `first_removed` has the first of them for the producers of [`Producers::only_from`].
     pub(crate) fn rewind(&mut self, offset: Offset, first_removed: &BTreeMap<i64, Sequenced>) {
         (self.states).retain(|id, producer| producer.rewind(offset, first_removed.get(id)));
+        self.transactions.rewind(offset);
+    }
+
+    /// What a log that starts at `offset` cannot derive about the transactional producers. Each keeps its last batch before it.
+    pub(crate) fn transactional_before(&self, offset: Offset) -> Producers {
+        let all = &self.transactions;
+        let is_transactional =
+            |id: &i64| all.open().contains_key(id) || all.last_markers.contains_key(id);
+        let states = self.iter().filter(|(id, _)| is_transactional(id));
+        let states = states.filter_map(|(id, producer)| {
+            let last = producer
+                .batches
+                .back()
+                .filter(|it| it.last_offset < offset)?;
+            Some((
+                id,
+                Producer {
+                    batches: [*last].into(),
+                    ..*producer
+                },
+            ))
+        });
+        Producers {
+            states: states.collect(),
+            transactions: all.before(offset),
+        }
     }
 
     pub(crate) fn expire(&mut self, now_ms: i64, expiration_ms: i64) {
-        self.states
-            .retain(|_, producer| now_ms.saturating_sub(producer.last_ms) < expiration_ms);
+        let is_recent = |ms: i64| now_ms.saturating_sub(ms) < expiration_ms;
+        let mut markers = std::mem::take(&mut self.transactions.last_markers);
+        let open = self.transactions.open();
+        self.states.retain(|id, producer| {
+            is_recent(producer.last_ms)
+                || open.contains_key(id)
+                || markers.get(id).is_some_and(|it| is_recent(it.written_ms))
+        });
+        markers.retain(|id, marker| is_recent(marker.written_ms) || self.states.contains_key(id));
+        self.transactions.last_markers = markers;
     }
 
     /// The base offsets of all remembered batches.
@@ -265,6 +328,20 @@ impl Producers {
 
     pub(crate) fn knows(&self, producer_id: i64) -> bool {
         self.states.contains_key(&producer_id)
+            || self.transactions.last_markers.contains_key(&producer_id)
+    }
+
+    pub(crate) fn transaction_of(&self, producer_id: i64) -> Option<ProducerTransaction> {
+        let open = self.transactions.open().get(&producer_id);
+        let marker = self.transactions.last_markers.get(&producer_id);
+        let of_batches = self.states.get(&producer_id).map(|it| it.epoch);
+        Some(ProducerTransaction {
+            epoch: of_batches
+                .max(open.map(|it| it.epoch))
+                .max(marker.map(|it| it.epoch))?,
+            first_offset: open.map(|it| it.first_offset),
+            last_marker: marker.map(|it| (it.number, it.offset)),
+        })
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -276,14 +353,23 @@ impl Producers {
     }
 
     pub(crate) fn active(&self) -> Vec<ActiveProducer> {
-        let active = self.iter().map(|(id, producer)| ActiveProducer {
-            id,
-            epoch: producer.epoch,
-            last_sequence: producer
-                .batches
-                .back()
-                .map_or(-1, |last| last.last_sequence),
-            last_ms: producer.last_ms,
+        let markers = &self.transactions.last_markers;
+        let ids: BTreeSet<i64> = self.states.keys().chain(markers.keys()).copied().collect();
+        let active = ids.into_iter().filter_map(|id| {
+            let (state, producer) = (self.transaction_of(id)?, self.states.get(&id));
+            let current = producer.filter(|it| it.epoch == state.epoch);
+            Some(ActiveProducer {
+                id,
+                epoch: state.epoch,
+                last_sequence: current
+                    .and_then(|it| it.batches.back())
+                    .map_or(-1, |last| last.last_sequence),
+                last_ms: producer
+                    .map(|it| it.last_ms)
+                    .max(markers.get(&id).map(|it| it.written_ms))?,
+                first_offset: state.first_offset,
+                marker_number: state.last_marker.map(|(number, _)| number),
+            })
         });
         active.collect()
     }
@@ -300,9 +386,15 @@ impl Producers {
         let silent = self
             .states
             .iter()
-            .min_by_key(|(_, producer)| producer.last_ms)
+            .min_by_key(|(id, producer)| {
+                (self.transactions.open().contains_key(id), producer.last_ms)
+            })
             .map(|(id, _)| *id);
-        silent.map(|id| self.states.remove(&id));
+        if let Some(id) = silent {
+            self.states.remove(&id);
+            // A marker alone would make the producer's next sequence look like a gap.
+            self.transactions.last_markers.remove(&id);
+        }
     }
 }
 

@@ -19,6 +19,7 @@ use crate::log::format::checkpoint::{Checkpoint, RecoveryPoint};
 use crate::log::gate::Pass;
 use crate::log::handle::Log;
 use crate::log::limits::READ_AT_OPEN_BYTES_MAX;
+use crate::log::producers::Producers;
 use crate::log::recovery::loader;
 use crate::log::recovery::witness;
 use crate::log::segments::segment::{Segment, ignore_missing};
@@ -42,9 +43,26 @@ impl<I: Io> Log<I> {
     /// Removes every batch, and starts the log at `at`, which may lie before its present start or behind its end. After a crash at any
     /// step the log is what it was up to some batch, or empty, there or here.
     pub async fn begin_at(&self, at: Offset) -> Result<Offset, LogError> {
+        self.begin_with_producers(at, &[]).await
+    }
+
+    /// As [`Log::begin_at`], with the producer state of [`Log::producer_snapshot`].
+    pub async fn begin_with_producers(
+        &self,
+        at: Offset,
+        snapshot: &[u8],
+    ) -> Result<Offset, LogError> {
+        let producers = match snapshot {
+            [] => Producers::default(),
+            bytes => {
+                Checkpoint::decode(bytes)
+                    .map_err(io::Error::other)?
+                    .producers
+            }
+        };
         self.alone(async {
             let _guard = self.exclude_writers().await?;
-            self.restart_at(at).await
+            self.restart_at(at, producers).await
         })
         .await
     }
@@ -100,12 +118,15 @@ impl<I: Io> Log<I> {
     }
 
     /// All segments are gone before the new start is stored: recovery would take one behind it for a part of the log.
-    async fn restart_at(&self, at: Offset) -> Result<Offset, LogError> {
+    async fn restart_at(&self, at: Offset, producers: Producers) -> Result<Offset, LogError> {
         let forget = async || self.forget_all_but_the_start().await;
         self.0.state.despite_shortage(forget).await?;
         let remove = async || self.remove_behind(None).await;
         self.0.state.despite_shortage(remove).await?;
-        let start = Checkpoint::of_start(at, at);
+        let start = Checkpoint {
+            producers,
+            ..Checkpoint::of_start(at, at)
+        };
         let store = async || self.0.checkpointer.replace(&start).await;
         self.0.state.despite_shortage(store).await?;
         self.0
@@ -115,21 +136,27 @@ impl<I: Io> Log<I> {
         Ok(self.log_end())
     }
 
+    /// A transaction whose batches were deleted stays open, and markers that were deleted still fence their producers.
+    async fn remove_all(&self) -> Result<Offset, LogError> {
+        let producers = (self.0.producers.borrow()).transactional_before(self.log_start());
+        self.restart_at(self.log_start(), producers).await
+    }
+
     async fn truncate_quiet(&self, to: Offset) -> Result<Offset, LogError> {
         let _guard = self.exclude_writers().await?;
         if to <= self.log_start() {
-            return self.restart_at(self.log_start()).await;
+            return self.remove_all().await;
         }
         // The records that the removed ones superseded are gone, so only another replica can supply what is left.
         if to < self.0.cleaner.planned_end() {
             let directory = self.0.state.directory.display();
             tracing::warn!(%directory, %to, "the truncation reaches into compacted records; discarding the log");
-            return self.restart_at(self.log_start()).await;
+            return self.remove_all().await;
         }
         let locate = async || self.first_removed_batch(to).await.map_err(unreadable);
         let (segment, point) = self.0.state.despite_shortage(locate).await?;
         if point.offset <= self.log_start() {
-            return self.restart_at(self.log_start()).await;
+            return self.remove_all().await;
         }
         let index = segment
             .index
@@ -177,6 +204,10 @@ impl<I: Io> Log<I> {
     /// A checkpoint behind the cut must go: it would be believed once the log is that long again. One before it is replaced only to
     /// spare recovery work, so a full disk does not hold up that truncation.
     async fn rewind_checkpoint(&self, point: RecoveryPoint) -> io::Result<()> {
+        if !(self.0.producers.borrow().transactions).can_rewind(point.offset) {
+            // Markers below the high watermark go, as after an unclean election. Reopening reads the whole log.
+            return self.forget_all_but_the_start().await;
+        }
         let must_go = self.0.checkpointer.stored_end() > point.offset;
         if !must_go && !self.wants_checkpoint() {
             return Ok(());
@@ -241,6 +272,7 @@ impl<I: Io> Log<I> {
         parts.reader.forget_positions();
         (parts.checkpointer).reset(found.checkpointed, found.bytes_since_checkpoint);
         parts.producers.replace(found.producers);
+        parts.abort_page.take();
         parts.cleaner.state.replace(found.cleaner);
         parts.loss.set(found.loss);
         Ok(())

@@ -102,6 +102,8 @@ impl Level {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bound {
     HighWatermark,
+    /// Only the batches that start below this offset, and below the high watermark.
+    Below(Offset),
     LogEnd,
 }
 
@@ -141,6 +143,10 @@ pub enum AppendError {
     OutOfOrderSequence { expected: i32, found: i32 },
     #[error("producer epoch {found} is older than {current}")]
     InvalidProducerEpoch { current: i16, found: i16 },
+    #[error("the producer has an open transaction, and the batch is not transactional")]
+    InsideTransaction,
+    #[error("the partition has too many open transactions")]
+    TooManyProducers,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -9,7 +9,7 @@ use super::routes::PartitionKey;
 use super::{Partition, errors};
 use crate::io::{Instant, Io};
 use crate::log::{
-    AppendError, Appended, Level, Offset, OpenTransaction, ProducerTransaction, WaitError,
+    AppendError, Appended, Level, LogError, Offset, OpenTransaction, ProducerTransaction, WaitError,
 };
 use crate::metrics::transactions::TransactionMetrics;
 use crate::task::select;
@@ -56,6 +56,21 @@ impl<I: Io> Partition<I> {
             true => self.log.open_transactions(),
             false => Vec::new(),
         }
+    }
+
+    /// See [`crate::log::Log::producer_snapshot`].
+    pub fn producer_snapshot(&self, offset: Offset) -> Vec<u8> {
+        self.log.producer_snapshot(offset)
+    }
+
+    /// As [`Partition::begin_at`], with the leader's producer state at that offset.
+    pub async fn begin_with_producers(
+        self: &Rc<Self>,
+        at: Offset,
+        snapshot: Vec<u8>,
+    ) -> Result<Offset, LogError> {
+        self.cut(async move |log| log.begin_with_producers(at, &snapshot).await)
+            .await
     }
 
     /// Aborts the producer's open transaction. The marker keeps the last number, so the coordinator's markers are not affected.

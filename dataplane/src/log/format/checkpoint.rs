@@ -8,8 +8,9 @@
 //!        | epochs: count u32 x { epoch i32, start i64 }
 //!        | closed segments: count u32 x { base i64, next i64, bytes u64, max timestamp i64, its batch's offset i64 }
 //!        | producers: count u32 x { id i64, epoch i16, last ms i64, records in a row u32, count u8 x { sequences 2 x i32, offsets 2 x i64, time i64 } }
-//!        | crc32c
+//!        | transactions (transactions.rs) | crc32c
 //! ```
+//! A log without transaction state is stored as version 3, which ends after the producers, so that earlier programs can open it.
 //! Version 1 had no high watermark: of a log that no other broker had a copy of, it is the recovery point. Up to version 2 nobody knew of
 //! producers' records beyond their batches here.
 
@@ -20,6 +21,7 @@ use control_api::ids::LeaderEpoch;
 use crate::log::epochs::{EpochStart, Epochs};
 use crate::log::format::codec::{CodecError, Decoder, Encoder};
 use crate::log::format::index::Index;
+use crate::log::format::transactions;
 use crate::log::limits::{EPOCHS_MAX, PRODUCER_BATCHES, PRODUCERS_MAX, SEGMENTS_MAX};
 use crate::log::producers::{Producer, ProducerBatch, Producers};
 use crate::log::types::Offset;
@@ -28,7 +30,8 @@ use crate::log::types::Offset;
 pub(crate) const CHECKPOINT_FILE: &str = "checkpoint";
 
 const MAGIC: u32 = u32::from_be_bytes(*b"MRCP");
-const VERSION: u16 = 3;
+const VERSION: u16 = 4;
+const VERSION_WITHOUT_TRANSACTIONS: u16 = 3;
 const EPOCH_BYTES: usize = 12;
 const SEGMENT_BYTES: usize = 40;
 const PRODUCER_BYTES_MIN: usize = 19;
@@ -106,7 +109,11 @@ impl Checkpoint {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let bytes = 64 + self.segments.len() * SEGMENT_BYTES + self.producers.len() * 180;
-        let mut encoder = Encoder::new(MAGIC, VERSION, bytes);
+        let version = match self.producers.transactions.is_empty() {
+            true => VERSION_WITHOUT_TRANSACTIONS,
+            false => VERSION,
+        };
+        let mut encoder = Encoder::new(MAGIC, version, bytes);
         encoder.u8(u8::from(self.clean));
         encoder.i64(self.log_start.0);
         encoder.i64(self.high_watermark.0);
@@ -129,6 +136,9 @@ impl Checkpoint {
         encoder.u32(self.producers.len() as u32);
         for (id, producer) in self.producers.iter() {
             encode_producer(&mut encoder, id, producer);
+        }
+        if version > VERSION_WITHOUT_TRANSACTIONS {
+            transactions::encode_state(&mut encoder, &self.producers.transactions);
         }
         encoder.finish()
     }
@@ -248,6 +258,9 @@ fn decode_producers(decoder: &mut Decoder<'_>, version: u16) -> Result<Producers
                 batches,
             },
         );
+    }
+    if version > VERSION_WITHOUT_TRANSACTIONS {
+        producers.transactions = transactions::decode_state(decoder)?;
     }
     Ok(producers)
 }

@@ -7,3 +7,4 @@ pub(crate) mod filler;
 pub(crate) mod index;
 pub(crate) mod stamp;
 pub(crate) mod start_marker;
+pub(crate) mod transactions;

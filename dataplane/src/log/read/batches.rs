@@ -77,7 +77,11 @@ impl<I: Io> Reader<I> {
         loop {
             let read = self.despite_swaps(|| self.read_once(from, bytes_max, at_least_one, bound));
             let read = read.await?;
-            let skips = bound == Bound::HighWatermark && read.next_offset < read.high_watermark;
+            let skips = match bound {
+                Bound::HighWatermark => read.next_offset < read.high_watermark,
+                Bound::Below(end) => read.next_offset < end.min(read.high_watermark),
+                Bound::LogEnd => false,
+            };
             if !read.is_emptied || !skips {
                 return Ok(read);
             }
@@ -97,6 +101,7 @@ impl<I: Io> Reader<I> {
         self.check_range(from)?;
         let upper = match bound {
             Bound::HighWatermark => log.progress.high_watermark(),
+            Bound::Below(end) => end.min(log.progress.high_watermark()),
             Bound::LogEnd => log.progress.log_end(),
         };
         if from >= upper || bytes_max == 0 && !at_least_one {
@@ -177,7 +182,7 @@ impl<I: Io> Reader<I> {
             window = self.window(segment, start, first_bytes, ahead).await?;
         }
         let limit = window.end().min(start + bytes_max.max(first_bytes) as u64);
-        let is_consumer = bound == Bound::HighWatermark;
+        let is_consumer = bound != Bound::LogEnd;
         let needs_headers =
             window.is_from_disk(start) || is_consumer && log.config.get().compaction.is_some();
         let known = (!needs_headers).then(|| window.known_end(segment, start, limit, upper));

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use wire::BatchHeader;
+use wire::marker::{self, TransactionMarker};
 
 use crate::io::Io;
 use crate::log::format::checkpoint::{Checkpoint, SegmentSummary};
@@ -14,13 +15,14 @@ use crate::log::segments::segment::Segment;
 use crate::log::types::Offset;
 
 /// `None` if the file lacks some of the offsets in its name. Unless a `checkpoint` covers the file, `accept` sees each batch header.
-/// CRCs are left to the reads and the scrub, which can have a corrupt batch repaired.
+/// CRCs are left to the reads and the scrub, which can have a corrupt batch repaired. Only a marker must be intact now,
+/// because it decides what consumers see.
 pub(super) async fn open<I: Io>(
     io: &I,
     directory: &Path,
     name: CleanedName,
     checkpoint: Option<&Checkpoint>,
-    mut accept: impl FnMut(&BatchHeader) -> bool,
+    mut accept: impl FnMut(&BatchHeader, Option<TransactionMarker>) -> bool,
 ) -> io::Result<Option<Segment<I>>> {
     let mut scanner = Scanner::open(io, &directory.join(name.file_name())).await?;
     let bytes = scanner.file_bytes();
@@ -44,12 +46,19 @@ pub(super) async fn open<I: Io>(
         let Some(header) = scanner.header(position, offset..=offset).await? else {
             break;
         };
-        let (Ok(length), true) = (
-            header.batch_bytes(),
-            checkpoint.is_some() || accept(&header),
-        ) else {
+        let Ok(length) = header.batch_bytes() else {
             break;
         };
+        if checkpoint.is_none() {
+            let attributes = header.attributes;
+            let may_be_marker = length == marker::BATCH_BYTES
+                && (attributes.is_control() || attributes.is_transactional());
+            if may_be_marker && !scanner.is_whole(position, &header).await?
+                || !accept(&header, scanner.marker(position, &header).await?)
+            {
+                break;
+            }
+        }
         // Only the summary is used, so the index needs no entries.
         let next = Offset(header.last_offset() + 1);
         index.append(offset, next, length, header.max_timestamp, u32::MAX);

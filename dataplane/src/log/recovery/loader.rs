@@ -19,6 +19,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use control_api::ids::LeaderEpoch;
+use wire::marker::{self, TransactionMarker};
 use wire::{BatchHeader, TimestampType};
 
 use crate::io::{Io, OpenMode};
@@ -312,8 +313,11 @@ impl<'a, I: Io> Recovery<'a, I> {
         let is_recovery_point = |known: &Checkpoint| known.recovery.offset == name.base;
         self.reached_checkpoint |= self.checkpoint.is_some_and(is_recovery_point);
         let before = (covering.is_none()).then(|| (self.epochs.clone(), self.producers.clone()));
-        let accept =
-            |header: &BatchHeader| self.is_ours(header).then(|| self.note(header)).is_some();
+        let accept = |header: &BatchHeader, marker| {
+            self.is_ours(header)
+                .then(|| self.note(header, marker))
+                .is_some()
+        };
         let Some(segment) = cleaned::open(io, directory, name, covering, accept).await? else {
             if let Some(before) = before {
                 (self.epochs, self.producers) = before;
@@ -383,7 +387,7 @@ impl<'a, I: Io> Recovery<'a, I> {
                 {
                     break;
                 }
-                self.note(&header);
+                self.note(&header, scanner.marker(position, &header).await?);
             }
             let Ok(bytes) = header.batch_bytes() else {
                 break;
@@ -453,6 +457,10 @@ impl<'a, I: Io> Recovery<'a, I> {
         let (Ok(bytes), true) = (header.batch_bytes(), next <= self.config.flushed_before) else {
             return Ok(false);
         };
+        // It may be a marker, without which an aborted transaction would end with its producer's next commit.
+        if bytes == marker::BATCH_BYTES && !self.producers.transactions.open().is_empty() {
+            return Ok(false);
+        }
         let end = position + bytes as u64;
         if end == scanner.file_bytes() {
             return Ok(self.files.has(next));
@@ -483,7 +491,12 @@ impl<'a, I: Io> Recovery<'a, I> {
         }
     }
 
-    fn note(&mut self, header: &BatchHeader) {
+    fn note(&mut self, header: &BatchHeader, marker: Option<TransactionMarker>) {
+        if header.attributes.is_transactional() {
+            let (offset, now_ms) = (Offset(header.base_offset), self.io.wall_clock_ms());
+            let is_compacted = self.config.compaction.is_some();
+            (self.producers.transactions).append(header, offset, marker, now_ms, is_compacted);
+        }
         self.epochs.begin(
             LeaderEpoch(header.partition_leader_epoch),
             Offset(header.base_offset),

@@ -4,6 +4,7 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
+use wire::marker::{self, TransactionMarker};
 use wire::{BATCH_HEADER_BYTES, Batch, BatchHeader, Records};
 
 use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Io, OpenMode, Slice};
@@ -84,6 +85,19 @@ impl<I: Io> Scanner<I> {
             return Ok(false);
         };
         Ok(Batch::first(&Records::from_slice(&bytes)).is_ok_and(|batch| batch.check_crc().is_ok()))
+    }
+
+    /// The content of the batch with this plausible header, if it is an intact transaction marker.
+    pub(crate) async fn marker(
+        &mut self,
+        position: u64,
+        header: &BatchHeader,
+    ) -> io::Result<Option<TransactionMarker>> {
+        if !header.attributes.is_control() || !self.is_whole(position, header).await? {
+            return Ok(None);
+        }
+        let bytes = self.bytes(position, marker::BATCH_BYTES).await?;
+        Ok(bytes.and_then(|bytes| marker::decode(&bytes[BATCH_HEADER_BYTES..])))
     }
 
     /// Whether the invalid batch at `position`, where `offset` was due, is followed by a valid one. A torn write rarely leaves that;

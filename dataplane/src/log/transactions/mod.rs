@@ -1,0 +1,7 @@
+//! Transactions in a log: which are open, each producer's last marker, and which were aborted. All of it is derived from the batches.
+
+mod abort_index;
+mod api;
+pub(crate) mod state;
+
+pub(super) use self::abort_index::PageCache;
