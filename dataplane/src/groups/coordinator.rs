@@ -136,7 +136,9 @@ impl<I: Io> Coordinator<I> {
             }
             GroupQuestion::Change(call, name, change) => {
                 let peers = peers.clone();
-                self.change(&name, change, move |result| peers.reply(from, call, result));
+                self.change(&name, *change, move |result| {
+                    peers.reply(from, call, result)
+                });
             }
             GroupQuestion::Describe(call, names) => {
                 let described = names.iter().map(|name| self.describe(name));

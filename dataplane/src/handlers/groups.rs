@@ -92,7 +92,7 @@ pub(super) async fn change<I: Io>(
     change: Change,
 ) -> Result<(), ErrorCode> {
     let changed: ChangeAnswer = ask_coordinator(shard, group, |call, group| {
-        GroupQuestion::Change(call, group, change)
+        GroupQuestion::Change(call, group, Box::new(change))
     })
     .await?;
     changed.map_err(|refusal| match refusal {

@@ -52,7 +52,8 @@ impl<I: Io> Acceptor<I> {
         loop {
             match io.accept(&listening).await {
                 Ok((socket, address)) => {
-                    let peer = Peer::new(listener.clone(), address);
+                    let mut peer = Peer::new(listener.clone(), address);
+                    peer.number = io.now().0;
                     self.admit(socket, peer).await;
                     if listener.tls.is_some() || listener.sasl.is_some() {
                         wait_for_logins(io).await;

@@ -63,11 +63,13 @@ pub(crate) struct BrokerCalls {
     failure_lines: LogLimit,
 }
 
+type Caller = (Rc<Calls<Outcome>>, CallId<Outcome>);
+
 /// The open calls to one broker.
 #[derive(Default)]
 pub(crate) struct CallQueue {
     next_number: Cell<u64>,
-    waiting: RefCell<BTreeMap<u64, (Rc<Calls<Outcome>>, CallId<Outcome>)>>,
+    waiting: RefCell<BTreeMap<u64, Caller>>,
     unsent: RefCell<BTreeMap<(Class, u64), Vec<u8>>>,
     unsent_bytes: [Cell<usize>; 2],
     queued: Event,

@@ -16,7 +16,7 @@ pub enum GroupQuestion {
     Heartbeat(CallId<GroupAnswer>, String, Sender),
     Leave(CallId<LeaveAnswer>, String, Vec<Leaving>),
     /// Answered once the control plane has it.
-    Change(CallId<ChangeAnswer>, String, Change),
+    Change(CallId<ChangeAnswer>, String, Box<Change>),
     /// In the order of the names; `None` for a group that is not in memory.
     Describe(CallId<Descriptions>, Vec<String>),
     /// All that are in memory.

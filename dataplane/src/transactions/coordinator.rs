@@ -9,9 +9,9 @@ mod loading;
 mod markers;
 mod timers;
 
-use self::changes::Confirmation;
 use self::markers::Lanes;
 use super::batches::Batches;
+use super::confirmation::Confirmation;
 use super::producer_ids::{self, ProducerIds};
 use super::rules::{self, Step};
 use super::slot::{Outcome, Slot, State};
@@ -42,6 +42,8 @@ const HOLD_MS_MAX: u64 = 5_000;
 /// Held requests of the shard, and of one id.
 const HELD_MAX: usize = 16_384;
 const HELD_PER_ID_MAX: usize = 256;
+/// Requests with changes that are on their way to the controllers at once.
+const REQUESTS_IN_FLIGHT_MAX: usize = 4;
 /// Ids in one page of a listing.
 const LISTED_MAX: usize = 256;
 /// The longest string of the non-flexible protocol versions.
@@ -49,6 +51,9 @@ const ID_BYTES_MAX: usize = i16::MAX as usize;
 
 /// The retriable error for a request whose outcome is unknown.
 const UNKNOWN_OUTCOME: ErrorCode = ErrorCode::CoordinatorNotAvailable;
+
+/// When it is due, and for which id.
+type Timer = (Instant, Rc<str>);
 
 pub(crate) struct Coordinator<I: Io> {
     shard: Rc<Shard<I>>,
@@ -64,7 +69,7 @@ pub(crate) struct Coordinator<I: Io> {
     changes: Batches<Rc<Slot>>,
     confirmations: Batches<Confirmation>,
     lanes: Lanes,
-    timers: RefCell<BTreeMap<(Instant, Rc<str>), Rc<Slot>>>,
+    timers: RefCell<BTreeMap<Timer, Rc<Slot>>>,
     earlier_timer: Event,
     producer_ids: RefCell<ProducerIds>,
     /// An unused producer id, taken from `producer_ids` in advance.
@@ -100,7 +105,7 @@ impl<I: Io> Coordinator<I> {
             unloaded: Event::default(),
             unsettled: RefCell::default(),
             decisions: Cell::new(0),
-            changes: Batches::new(changes::REQUESTS_IN_FLIGHT_MAX),
+            changes: Batches::new(REQUESTS_IN_FLIGHT_MAX),
             confirmations: Batches::new(1),
             lanes: Lanes::default(),
             timers: RefCell::default(),

@@ -5,6 +5,7 @@
 //! otherwise stay open.
 
 mod batches;
+mod confirmation;
 mod coordinator;
 mod marker_progress;
 pub(crate) mod producer_ids;

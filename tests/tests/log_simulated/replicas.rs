@@ -7,7 +7,7 @@ use control_api::ids::{BrokerId, PartitionEpoch};
 use dataplane::io::Instant;
 use dataplane::log::{FoundRecord, Level, WaitError};
 use dataplane::metrics::partitions::PartitionFamilies;
-use dataplane::partition::{Followers, OffsetQuery, Partition, PartitionIdentity};
+use dataplane::partition::{Followers, Isolation, OffsetQuery, Partition, PartitionIdentity};
 use dataplane::task::{pace, select};
 use millrace_tests::sim::CrashKind;
 
@@ -578,6 +578,7 @@ fn a_leader_whose_log_is_being_cut_tells_nobody_of_what_goes() {
             let latest = OffsetQuery {
                 timestamp: OffsetQuery::LATEST,
                 current_leader_epoch: -1,
+                isolation: Isolation::ReadUncommitted,
             };
             let read = partition.read(Offset(0), 1 << 20, true, Bound::HighWatermark);
             let again = Batch::first(&Records::from_slice(again)).unwrap();

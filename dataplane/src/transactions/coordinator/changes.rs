@@ -2,33 +2,21 @@
 
 use super::{Coordinator, UNKNOWN_OUTCOME, producer_of};
 use crate::io::{Instant, Io};
-use crate::task::event::Event;
 use crate::task::select;
+use crate::transactions::confirmation::{Confirmation, Confirmed};
 use crate::transactions::rules::LIMIT_REACHED;
 use crate::transactions::slot::{Outcome, Pending, Slot};
-use control_api::groups::{Authority, CoordinatorClaim};
+use control_api::groups::Authority;
 use control_api::message::{ControlError, Request, Response};
 use control_api::transactions::record::{
     Ending, PARTITION_BYTES, TransactionAction, TransactionChange,
 };
-use std::cell::Cell;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use wire::ErrorCode;
-
-pub(super) const REQUESTS_IN_FLIGHT_MAX: usize = 4;
 
 /// A single change may be larger.
 const REQUEST_BYTES_MAX: usize = 256 * 1024;
 const CHANGE_BYTES: usize = 128;
-
-/// A request that waits for its claim to be confirmed. The reference is weak because the request may give up.
-pub(super) struct Confirmation(CoordinatorClaim, Weak<Confirmed>);
-
-#[derive(Default)]
-struct Confirmed {
-    result: Cell<Option<Result<(), ErrorCode>>>,
-    done: Event,
-}
 
 /// A change that was sent and has no definite result.
 struct Sent {

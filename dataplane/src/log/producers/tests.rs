@@ -1,0 +1,187 @@
+//! The sequence rules of idempotent producers.
+
+use super::*;
+
+const ID: i64 = 7;
+
+fn batch(epoch: i16, first_sequence: i32, records: i32) -> Sequenced {
+    Sequenced {
+        producer_id: ID,
+        epoch,
+        first_sequence,
+        last_offset_delta: records - 1,
+    }
+}
+
+fn append(producers: &mut Producers, batch: Sequenced, base_offset: i64) {
+    assert_eq!(producers.check(&batch), Ok(None));
+    producers.append(&batch, Offset(base_offset), -1, 0);
+}
+
+#[test]
+fn each_of_the_last_five_batches_is_recognised_and_an_older_one_by_what_came_after_it() {
+    let mut producers = Producers::default();
+    for number in 0..6 {
+        append(
+            &mut producers,
+            batch(0, number * 10, 10),
+            100 + i64::from(number) * 10,
+        );
+    }
+    for number in 1..6 {
+        let Ok(Some(Repeated::This(known))) = producers.check(&batch(0, number * 10, 10)) else {
+            panic!("{number} is not known")
+        };
+        assert_eq!(known.base_offset, Offset(100 + i64::from(number) * 10));
+        assert_eq!(known.last_offset, Offset(109 + i64::from(number) * 10));
+    }
+    let Ok(Some(Repeated::Before(later))) = producers.check(&batch(0, 0, 10)) else {
+        panic!("it was appended")
+    };
+    assert_eq!(later.base_offset, Offset(110));
+    let half = producers.check(&batch(0, 5, 10));
+    assert!(half.is_err(), "nobody sent such a batch: {half:?}");
+}
+
+/// It failed while the producer was not known yet, and a later one was taken.
+#[test]
+fn what_is_older_than_a_producers_first_batch_was_never_appended() {
+    let mut producers = Producers::default();
+    for number in 1..20 {
+        append(&mut producers, batch(0, number, 1), i64::from(number));
+    }
+    assert!(matches!(
+        producers.check(&batch(0, 1, 1)),
+        Ok(Some(Repeated::Before(_)))
+    ));
+    assert!(producers.check(&batch(0, 0, 1)).is_err());
+    // A leader that had forgotten it has let it begin anew.
+    producers.append(&batch(0, 100, 1), Offset(20), -1, 0);
+    for number in 101..110 {
+        append(&mut producers, batch(0, number, 1), i64::from(number));
+    }
+    assert!(producers.check(&batch(0, 19, 1)).is_err());
+    assert!(producers.check(&batch(0, 99, 1)).is_err());
+    assert!(producers.check(&batch(0, 100, 1)).is_ok());
+}
+
+#[test]
+fn older_batches_are_recognised_across_the_last_sequence() {
+    let mut producers = Producers::default();
+    for number in -10..10i32 {
+        let sequence = if number < 0 {
+            i32::MAX + (number + 1)
+        } else {
+            number
+        };
+        append(
+            &mut producers,
+            batch(0, sequence, 1),
+            i64::from(number + 10),
+        );
+    }
+    for sequence in [i32::MAX - 9, i32::MAX, 0, 4] {
+        let known = producers.check(&batch(0, sequence, 1));
+        assert!(matches!(known, Ok(Some(Repeated::Before(_)))), "{sequence}");
+    }
+    for sequence in [i32::MAX - 10, 11, 1 << 30] {
+        assert!(producers.check(&batch(0, sequence, 1)).is_err());
+    }
+}
+
+#[test]
+fn a_gap_or_a_batch_of_another_length_is_out_of_order() {
+    let mut producers = Producers::default();
+    append(&mut producers, batch(0, 0, 10), 0);
+    for wrong in [
+        batch(0, 11, 1),
+        batch(0, 9, 1),
+        batch(0, 0, 9),
+        batch(0, 0, 11),
+    ] {
+        assert!(matches!(
+            producers.check(&wrong),
+            Err(AppendError::OutOfOrderSequence { expected: 10, .. })
+        ));
+    }
+}
+
+#[test]
+fn an_unknown_producer_may_begin_anywhere() {
+    let mut producers = Producers::default();
+    append(&mut producers, batch(3, 1234, 1), 0);
+    append(&mut producers, batch(3, 1235, 1), 1);
+}
+
+#[test]
+fn without_an_epoch_sequences_have_no_order_and_any_may_begin_the_first() {
+    let mut producers = Producers::default();
+    append(&mut producers, batch(-1, 5, 1), 0);
+    append(&mut producers, batch(-1, 9, 1), 1);
+    append(&mut producers, batch(0, 2, 1), 2);
+    assert!(producers.check(&batch(0, 4, 1)).is_err());
+}
+
+#[test]
+fn a_new_epoch_begins_at_zero_and_ends_the_old_one() {
+    let mut producers = Producers::default();
+    append(&mut producers, batch(0, 0, 10), 0);
+    assert_eq!(
+        producers.check(&batch(1, 10, 1)),
+        Err(AppendError::OutOfOrderSequence {
+            expected: 0,
+            found: 10
+        })
+    );
+    append(&mut producers, batch(1, 0, 10), 10);
+    assert_eq!(
+        producers.check(&batch(0, 10, 1)),
+        Err(AppendError::InvalidProducerEpoch {
+            current: 1,
+            found: 0
+        })
+    );
+}
+
+#[test]
+fn sequences_wrap_after_the_largest() {
+    let mut producers = Producers::default();
+    append(&mut producers, batch(0, i32::MAX - 1, 1), 0);
+    append(&mut producers, batch(0, i32::MAX, 3), 1);
+    assert!(producers.check(&batch(0, i32::MAX, 3)).unwrap().is_some());
+    append(&mut producers, batch(0, 2, 1), 4);
+    append(&mut producers, batch(0, 3, 1), 5);
+}
+
+#[test]
+fn silent_producers_expire_and_the_longest_silent_one_makes_room() {
+    let mut producers = Producers::default();
+    for id in 0..PRODUCERS_MAX as i64 {
+        producers.append(
+            &Sequenced {
+                producer_id: id,
+                ..batch(0, 0, 1)
+            },
+            Offset(id),
+            -1,
+            1000 - id % 900,
+        );
+    }
+    producers.append(
+        &Sequenced {
+            producer_id: -5,
+            ..batch(0, 0, 1)
+        },
+        Offset(0),
+        -1,
+        1000,
+    );
+    assert_eq!(producers.len(), PRODUCERS_MAX);
+    assert!(!producers.states.contains_key(&899));
+    producers.expire(1100, 100);
+    assert!(
+        producers
+            .iter()
+            .all(|(_, producer)| producer.last_ms > 1000)
+    );
+}
