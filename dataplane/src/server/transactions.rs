@@ -13,13 +13,13 @@ pub(super) fn serve<I: Io>(
     shard: &Shard<I>,
     coordinator: &Rc<Coordinator<I>>,
     from: ShardId,
-    call: CallId<CoordinatorAnswer>,
+    call: CallId<Box<CoordinatorAnswer>>,
     request: CoordinatorRequest,
 ) {
     let (peers, coordinator) = (shard.peers.clone(), coordinator.clone());
     shard.io.spawn(async move {
         let answer = coordinator.handle(request).await;
-        peers.reply(from, call, answer);
+        peers.reply(from, call, Box::new(answer));
     });
 }
 

@@ -42,10 +42,10 @@ pub enum Message<I: Io> {
         from: ShardId,
         question: GroupQuestion,
     },
-    /// For a transactional id that this shard coordinates.
+    /// For a transactional id that this shard coordinates. Request and answer are boxed, so that other messages do not grow.
     TransactionQuestion {
         from: ShardId,
-        call: CallId<CoordinatorAnswer>,
+        call: CallId<Box<CoordinatorAnswer>>,
         request: Box<CoordinatorRequest>,
     },
     /// The answer to a call of this shard.

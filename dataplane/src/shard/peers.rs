@@ -196,7 +196,7 @@ impl<I: Io> Peers<I> {
             call,
             request,
         });
-        call.ok_or(ErrorCode::CoordinatorLoadInProgress)?.await
+        *call.ok_or(ErrorCode::CoordinatorLoadInProgress)?.await
     }
 
     /// Sends a question once there is room, and does not wait for the reply.

@@ -163,7 +163,7 @@ answers! {
     ListedGroups: ListedGroups, lists;
     Beat: BeatAnswer, beats;
     ConsumerDescriptions: ConsumerDescriptions, consumer_descriptions;
-    Transaction: CoordinatorAnswer, transactions apart;
+    Transaction: Box<CoordinatorAnswer>, transactions apart;
     Markers: Vec<MarkerResult>, markers apart;
     Abort: AbortAnswer, aborts;
     FirstOffsets: FirstOffsets, first_offsets;
