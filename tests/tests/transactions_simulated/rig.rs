@@ -57,6 +57,7 @@ pub(crate) fn in_both_protocols(configs: &[(&str, &str)], test: impl Fn(&mut Rig
 impl Rig {
     fn new(seed: u64, configs: &[(&str, &str)]) -> Rig {
         let cluster = Cluster::new(SimOptions::seeded(seed), 3, 1 + seed as usize % 2);
+        workload::allow_follower_reads(&cluster);
         cluster.pass(1_000);
         let habits = Habits {
             factor: 3,

@@ -5,7 +5,8 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use control_api::ids::{BrokerId, TopicId};
-use control_api::message::NewTopic;
+use control_api::message::{ConfigResource, NewTopic};
+use control_api::topic_config::RACK_AWARE_SELECTOR;
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 use wire::{BatchBuilder, ErrorCode};
@@ -39,6 +40,7 @@ enum Next {
 
 /// Starts producers, one consume-transform-produce loop and a `read_committed` consumer.
 pub fn start(cluster: &Cluster, work: &Rc<Work>) {
+    allow_follower_reads(cluster);
     for number in 0..=PRODUCERS {
         let is_processor = number == PRODUCERS;
         work.start(cluster.customer(), async move |work, customer| {
@@ -46,6 +48,11 @@ pub fn start(cluster: &Cluster, work: &Rc<Work>) {
         });
     }
     work.start(cluster.customer(), consume);
+}
+
+pub fn allow_follower_reads(cluster: &Cluster) {
+    let configs = [("replica.selector.class", RACK_AWARE_SELECTOR)];
+    cluster.set_configs(ConfigResource::Broker(None), &configs);
 }
 
 /// The partition that the consume-transform-produce loop reads.
