@@ -137,6 +137,10 @@ pub(super) fn end(
 ) -> Step {
     let repeat = |record: &TransactionRecord| match record.last {
         Some(last) if (last == Ending::Committed) == commit => Step::Producer(record.producer),
+        // The coordinator aborted it. Kafka Streams recovers from this error, but not from INVALID_TXN_STATE (KAFKA-20785).
+        Some(Ending::TimedOut | Ending::Fenced) if record.producer != producer => {
+            Step::Refuse(ErrorCode::ProducerFenced)
+        }
         Some(_) | None => Step::Refuse(ErrorCode::InvalidTxnState),
     };
     let is_retry = |record: &&TransactionRecord| {

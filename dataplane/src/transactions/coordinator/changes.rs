@@ -189,7 +189,7 @@ impl<I: Io> Coordinator<I> {
             Err(ControlError::InvalidRequest(_)) if !is_known => {
                 self.complete(&slot, Err(ErrorCode::InvalidRequest))
             }
-            // The expiration of another id can overtake a new id's Init and fence it.
+            // The expiration or the refusal of another id can overtake a new id's Init and fence it.
             Err(_) if !is_known => self.complete(&slot, Err(ErrorCode::CoordinatorNotAvailable)),
             Err(_) => self.unload(slot.claim.shard),
         }

@@ -403,7 +403,7 @@ fn a_timed_out_producer_cannot_commit_and_recovers_with_abort_or_init() {
         assert_eq!(id.add(at(epoch), &[0]), FENCED);
         assert_eq!(id.end(at(epoch), COMMIT, V1), FENCED);
         assert_eq!(id.end(at(epoch), ABORT, V1), FENCED);
-        assert_eq!(id.end(at(epoch), COMMIT, V2), INVALID_STATE);
+        assert_eq!(id.end(at(epoch), COMMIT, V2), FENCED);
         assert_eq!(id.end(at(epoch), ABORT, V2), Step::Producer(next));
         id.markers_reach(MarkerSafety::Visible);
         assert_eq!(id.init(Some(at(epoch))), Step::Producer(next));
