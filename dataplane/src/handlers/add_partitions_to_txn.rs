@@ -145,7 +145,9 @@ async fn add<'a, I: Io>(
         false => Err(ErrorCode::OperationNotAttempted),
     };
     let mut results = Vec::with_capacity(topics.len());
-    for (name, checked) in topics.into_iter().filter(|(_, it)| !it.is_empty()) {
+    // Kafka leaves out a topic without partitions only if it refuses a partition.
+    topics.retain(|(_, checked)| is_valid || !checked.is_empty());
+    for (name, checked) in topics {
         pace.steps(checked.len()).await;
         let result = |(partition_index, found)| AddPartitionsToTxnPartitionResult {
             partition_index,
