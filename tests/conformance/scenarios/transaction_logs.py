@@ -71,7 +71,6 @@ def other_batches(session: Session) -> None:
     producer.produce("not transactional, inside a transaction", attributes=0)
     producer.but(transactional_id=None).produce("not transactional and without a transactional id, inside a transaction", attributes=0)
     producer.but(transactional_id=None).produce("transactional, without a transactional id")
-    producer.produce("without a producer id", producer_id=-1, producer_epoch=-1, base_sequence=-1)
     producer.produce("without a sequence", base_sequence=-1)
     marker = records.record(bytes(6), key=b"\0\0\0\1")
     producer.produce("a commit marker", attributes=TRANSACTIONAL | CONTROL, records=marker, base_sequence=-1)
@@ -81,6 +80,7 @@ def other_batches(session: Session) -> None:
     producer.commit()
     producer.produce("not transactional, after the transaction", attributes=0)
     session.fetch()
+    producer.produce("without a producer id", producer_id=-1, producer_epoch=-1, base_sequence=-1)
 
 
 @scenario_in(V1, V2)

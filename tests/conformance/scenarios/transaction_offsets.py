@@ -51,11 +51,11 @@ def offsets_without_adding(session: Session) -> None:
 
 @scenario_in(V1)
 def group_not_added(session: Session) -> None:
-    """Row 6: the transaction is open, but AddOffsetsToTxn was not sent."""
+    """Row 6: whether an offset takes effect if the transaction is open, but AddOffsetsToTxn was not sent."""
     producer = session.producer()
     producer.send()
-    producer.commit_offsets("", {0: 5})
-    producer.abort()
+    session.call("TxnOffsetCommit", V1.commit_offsets, **producer.identity(), group_id=session.group, topics=session.offsets({0: 5}))
+    producer.commit()
     session.fetch_offsets()
 
 
