@@ -114,8 +114,8 @@ mod tests {
         })
     }
 
-    /// The frame is `golden` in hexadecimal, decodes to `message`, and no truncated or changed copy of it causes a panic.
-    fn check<T: Format + Debug + PartialEq>(message: T, golden: &str) {
+    /// The frame in hexadecimal. Checks that it decodes to `message`, and that no truncated or changed copy of it causes a panic.
+    fn checked_hex<T: Format + Debug + PartialEq>(message: T) -> String {
         let mut bytes = Vec::new();
         write(
             9,
@@ -123,7 +123,6 @@ mod tests {
             &mut bytes,
         );
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex, golden, "{message:?}");
         let content = &bytes[4..];
         assert_eq!(read(content), Ok((9, message)));
         for position in 0..content.len() {
@@ -134,20 +133,31 @@ mod tests {
                 let _ = read::<T>(&changed);
             }
         }
+        hex
     }
 
     #[test]
     fn call_frames_keep_their_format() {
-        check(admit("payments-1".into(), 1), "G1");
-        check(write_markers(1), "G2");
         let admitted = Admitted {
             number: 42,
             missing: vec![PARTITION],
         };
-        check(BrokerResponse::Admitted(admitted), "G3");
         let results = vec![Ok(MarkerSafety::Visible), Ok(MarkerSafety::Flushed), Err(6)];
-        check(BrokerResponse::MarkersWritten(results), "G4");
-        check(BrokerResponse::Failed(15), "G5");
+        let frames = [
+            checked_hex(admit("payments-1".into(), 1)),
+            checked_hex(write_markers(1)),
+            checked_hex(BrokerResponse::Admitted(admitted)),
+            checked_hex(BrokerResponse::MarkersWritten(results)),
+            checked_hex(BrokerResponse::Failed(15)),
+        ];
+        let golden = [
+            "000000430000000000000009b8017061796d656e74732d3107070707070707070707070707070707050000008a000000e2ffffffe8030000000000000300daffffff0100000001",
+            "000000360000000000000009b9010707070707070707070707070707070705000000e80300000000000003002a00000001ddffffff0100000001",
+            "0000002a0000000000000009bc0107070707070707070707070707070707050000002a000000e8ffffff01000000",
+            "0000001b0000000000000009bd01000000000100010600f7ffffff03000000",
+            "0000000c0000000000000009be010f00",
+        ];
+        assert_eq!(frames, golden);
     }
 
     #[test]
