@@ -32,6 +32,8 @@ mod shortages;
 mod spares;
 #[path = "log_simulated/sweep.rs"]
 mod sweep;
+#[path = "log_simulated/transactions.rs"]
+mod transactions;
 #[path = "log_simulated/truncation.rs"]
 mod truncation;
 #[path = "log_simulated/volume.rs"]
@@ -145,7 +147,11 @@ fn value(number: u64, bytes: usize) -> Vec<u8> {
 
 fn try_append(log: &Log<SimIo>, bytes: &[u8]) -> Result<Appended, AppendError> {
     let batch = Batch::first(&Records::from_slice(bytes)).unwrap();
-    batch.validate().unwrap();
+    // Only a broker writes markers, so the validation of clients' batches refuses them.
+    match batch.header.attributes.is_control() {
+        true => batch.check_crc().unwrap(),
+        false => drop(batch.validate().unwrap()),
+    }
     log.append_as_leader(&batch, log.latest_epoch().unwrap())
 }
 
