@@ -250,3 +250,6 @@ pub const RECENT_MARKERS_MAX: usize = 16_384;
 /// Aborted transactions in one file of their index, and in the result of one search.
 pub const ABORTS_PER_FILE: usize = 1_024;
 pub const ABORTS_PER_READ: usize = 1_024;
+
+/// Aborted transactions that a checkpoint may hold, so that it stays below [`CHECKPOINT_BYTES_MAX`].
+pub const CHECKPOINT_ABORTS_MAX: usize = 256 * 1024;

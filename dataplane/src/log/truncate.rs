@@ -18,7 +18,7 @@ use crate::io::{Io, OpenMode};
 use crate::log::format::checkpoint::{Checkpoint, RecoveryPoint};
 use crate::log::gate::Pass;
 use crate::log::handle::Log;
-use crate::log::limits::READ_AT_OPEN_BYTES_MAX;
+use crate::log::limits::{CHECKPOINT_ABORTS_MAX, READ_AT_OPEN_BYTES_MAX};
 use crate::log::producers::Producers;
 use crate::log::recovery::loader;
 use crate::log::recovery::witness;
@@ -211,6 +211,13 @@ impl<I: Io> Log<I> {
         let must_go = self.0.checkpointer.stored_end() > point.offset;
         if !must_go && !self.wants_checkpoint() {
             return Ok(());
+        }
+        // After a recovery without a checkpoint, no aborted transaction is in a file yet.
+        if self.0.producers.borrow().transactions.aborts.len() > CHECKPOINT_ABORTS_MAX {
+            return match must_go {
+                true => self.forget_all_but_the_start().await,
+                false => Ok(()),
+            };
         }
         let checkpoint = self.checkpoint_at(point).await?;
         match self.0.checkpointer.replace(&checkpoint).await {
