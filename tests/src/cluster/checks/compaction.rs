@@ -181,8 +181,9 @@ fn compare_cleaned(cluster: &Cluster, work: &Work, place: &Place, replicas: &[Br
         assert_eq!(
             snapshot.offsets_from(start),
             snapshots[0].offsets_from(start),
-            "{place} differs on brokers {broker} and {}",
-            replicas[0]
+            "brokers {broker} and {} differ in {}",
+            replicas[0],
+            describe(cluster, place)
         );
     }
     // Deleted records and unclean elections take producer state with them.
