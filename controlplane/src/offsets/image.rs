@@ -2,7 +2,7 @@
 //!
 //! The stored types, and the entry types that they hold, never change. New state goes into a new section.
 
-use super::staged::Offsets;
+use super::staged_index::Offsets;
 use super::{Committed, Completed, ConsumerGroup, OffsetsState};
 use control_api::codec::{CodecError, check_level};
 use control_api::groups::Authority;

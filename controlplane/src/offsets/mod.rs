@@ -6,18 +6,22 @@
 //! number for each shard does for all groups that were ever removed. From feature level 5 on, coordinators say more
 //! (`decided.rs`), and whatever is in the way it was said before is refused once they have.
 
+mod committed;
 mod decided;
 mod expiry;
 mod image;
 mod members;
 mod staged;
+mod staged_index;
+mod transaction_store;
 mod transactions;
 mod unsubscribed;
 
 pub use image::OffsetsImage;
-pub(crate) use transactions::TransactionStore;
+pub(crate) use transaction_store::TransactionStore;
 
-use self::staged::Staged;
+use self::committed::Committed;
+use self::staged_index::Staged;
 use crate::command::{Commit, GroupClaim, GroupDeletion, OffsetsCommand};
 use crate::rules::Rules;
 use control_api::groups::{Authority, GroupSummary, PartitionOffset, StoredMembers};
@@ -71,17 +75,6 @@ struct ConsumerGroup {
 struct Completed {
     by: Authority,
     members: StoredMembers,
-}
-
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
-struct Committed {
-    offset: i64,
-    leader_epoch: i32,
-    metadata: String,
-    timestamp_ms: i64,
-    /// When it goes, if its client said so; otherwise that follows from `timestamp_ms`.
-    expires_ms: Option<i64>,
-    by: Authority,
 }
 
 impl Default for ConsumerGroup {

@@ -12,6 +12,7 @@ use crate::io::{Instant, Io};
 use crate::log::checkpointer::Checkpointer;
 use crate::log::cleaner::status::CleanerStatus;
 use crate::log::epochs::EpochStart;
+use crate::log::limits::CHECKPOINT_ABORTS_MAX;
 use crate::log::producers::{ActiveProducer, Producers};
 use crate::log::progress::{LogOwner, Progress, Supply};
 use crate::log::read::batches::Read;
@@ -24,7 +25,7 @@ use crate::log::segments::allocator::SegmentAllocator;
 use crate::log::segments::set::SegmentSet;
 use crate::log::shared::LogShared;
 use crate::log::state::{Lifecycle, LogState};
-use crate::log::transactions::PageCache;
+use crate::log::transactions::state::PageCache;
 use crate::log::types::{Bound, Level, LogConfig, LogError, Offset, ReadError, WaitError};
 use crate::log::write::writer::Writer;
 
@@ -211,6 +212,9 @@ impl<I: Io> Log<I> {
 
     pub(super) async fn store_checkpoint(&self, clean: bool) -> Result<(), LogError> {
         if let Err(error) = Box::pin(self.store_abort_pages()).await {
+            if self.0.producers.borrow().transactions.aborts.len() > CHECKPOINT_ABORTS_MAX {
+                return Err(error.into());
+            }
             let directory = self.0.state.directory.display();
             tracing::warn!(%directory, %error, "cannot update the index of aborted transactions; the checkpoint keeps its new entries");
         }

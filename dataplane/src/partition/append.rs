@@ -8,7 +8,7 @@ use crate::partition::errors;
 use crate::partition::interruption::Gap;
 use crate::partition::partitions::Partitions;
 use crate::partition::routes::TopicRoute;
-use crate::partition::tickets;
+use crate::partition::transactional_append;
 use std::rc::Rc;
 use wire::{Batch, ErrorCode};
 
@@ -71,7 +71,9 @@ pub(crate) fn append<I: Io>(
 ) -> Result<Appended, Refused> {
     let is_transactional = batch.header.attributes.is_transactional();
     if is_transactional {
-        if let Some(known) = tickets::redeem(route, partition, batch, verdict, partitions)? {
+        if let Some(known) =
+            transactional_append::redeem(route, partition, batch, verdict, partitions)?
+        {
             return Ok(known);
         }
     } else if let Some(refusal) = verdict.refusal {

@@ -17,9 +17,18 @@ use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch};
 use crate::io::Instant;
 use crate::log::{Level, LogOffsets, LogOwner, Offset};
 use crate::partition::news::Subscription;
-use crate::partition::transactions::MarkerFlush;
 use crate::partition::watermark::{Stored, Watermark};
 use crate::task::event::Event;
+
+/// The background flush that markers start under `write.caching`.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum MarkerFlush {
+    #[default]
+    Idle,
+    Running,
+    /// Another flush must follow the one that is running.
+    Due,
+}
 
 /// Where a partition stands among its replicas. The log and those who wait share it.
 pub struct Leadership {

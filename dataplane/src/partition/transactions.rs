@@ -4,8 +4,10 @@
 //! acknowledged once that last marker is as safe as asked.
 
 use super::append::Refused;
+use super::leadership::MarkerFlush;
 use super::partitions::Partitions;
 use super::routes::PartitionKey;
+use super::tickets::last_marker;
 use super::{Partition, errors};
 use crate::io::{Instant, Io};
 use crate::log::{
@@ -26,16 +28,6 @@ const NO_NUMBER: i32 = -1;
 /// A marker that waits for flushes polls for them, so that acknowledgements from followers need not look for such waiters.
 const FLUSH_POLL_MS_MIN: u64 = 1;
 const FLUSH_POLL_MS_MAX: u64 = 50;
-
-/// The background flush that markers start under `write.caching`.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum MarkerFlush {
-    #[default]
-    Idle,
-    Running,
-    /// Another flush must follow the one that is running.
-    Due,
-}
 
 impl<I: Io> Partition<I> {
     /// `read_committed` consumers read below this offset.
@@ -250,11 +242,6 @@ pub(crate) fn publish_metrics<I: Io>(
     ] {
         family.with_label_values(&[shard]).set(value);
     }
-}
-
-/// The number and offset of the producer's last marker that has a number.
-pub(super) fn last_marker(state: &ProducerTransaction) -> Option<(i32, Offset)> {
-    state.last_marker.filter(|(number, _)| *number >= 0)
 }
 
 /// `write` returns the offset before which the log must become safe. It runs again after a wait for memory, on the state of then.

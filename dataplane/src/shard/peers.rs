@@ -91,6 +91,10 @@ impl<I: Io> Peers<I> {
     }
 
     /// Gives the message back when the other shard's inbox is full.
+    #[expect(
+        clippy::result_large_err,
+        reason = "the error is the message itself, and boxing it would allocate on a busy shard"
+    )]
     pub(crate) fn try_tell(&self, shard: ShardId, message: Message<I>) -> Result<(), Message<I>> {
         self.shards[shard.0].try_send(message)
     }

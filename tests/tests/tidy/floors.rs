@@ -53,6 +53,7 @@ const FLOORS: [Floors; 2] = [
             "requests",
             "replica_reports",
             "security_requests",
+            "transaction_requests",
             "settings",
             "raft_timers",
             "supervise",

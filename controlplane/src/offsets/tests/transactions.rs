@@ -2,7 +2,6 @@
 
 use crate::command::{ExpiredGroup, Expiry, OffsetsCommand, proposed};
 use crate::offsets::OffsetsState;
-use crate::raft::machine::Machine;
 use crate::rules::Rules;
 use control_api::groups::{
     Authority, CoordinatorClaim, GroupAction, GroupChange, PartitionOffset, StoredGeneration,
@@ -57,8 +56,8 @@ impl Cluster {
             panic!("every command is answered with Done")
         };
         if self.checks_snapshots {
-            let restored = OffsetsState::from_bytes(&self.state.to_bytes());
-            assert_eq!(restored.as_ref(), Ok(&self.state));
+            let restored = OffsetsState::from_image(self.state.to_image());
+            assert_eq!(restored, self.state);
         }
         results.remove(0)
     }
@@ -320,6 +319,17 @@ fn at_the_limits_a_transaction_cannot_grow_but_still_commits() {
     cluster.state.transactions.bytes -= RULES.transaction_bytes_max;
     assert!(is_limit(cluster.apply(&refused)));
     cluster.change("u", other).unwrap();
+}
+
+#[test]
+fn a_change_that_a_refusal_overtook_is_fenced_and_not_blamed_on_a_limit() {
+    let mut cluster = Cluster::open();
+    let overtaken = cluster.command("t", add(1));
+    let all = (0..=PARTITIONS_MAX as u32).map(|partition| (TOPIC, partition));
+    let too_many = TransactionAction::Add(all.collect());
+    assert!(is_limit(cluster.change("t", too_many)));
+    assert_eq!(cluster.apply(&overtaken), Err(ControlError::FencedCommit));
+    cluster.change("t", add(1)).unwrap();
 }
 
 #[test]
