@@ -1,7 +1,6 @@
 //! The index of aborted transactions. The newest entries are in memory and in the checkpoint. Older ones are in files that never change,
 //! and that are rebuilt from the segments if they are lost or corrupt.
 
-use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 
@@ -17,9 +16,6 @@ use crate::log::segments::segment::ignore_missing;
 use crate::log::transactions::state::{AbortPage, AbortedTransaction, Transactions, marker_of};
 use crate::log::types::{Bound, Offset, ReadError, is_shortage};
 use crate::task::pace::give_way;
-
-/// The file that was read last.
-pub(in crate::log) type PageCache = RefCell<Option<(AbortPage, Rc<[AbortedTransaction]>)>>;
 
 impl<I: Io> Log<I> {
     /// Whether [`Log::aborted_transactions`] can find anything from this offset on.

@@ -3,5 +3,3 @@
 mod abort_index;
 mod api;
 pub(crate) mod state;
-
-pub(super) use self::abort_index::PageCache;

@@ -1,6 +1,8 @@
 //! The transaction state at the end of a log. Appends and recovery advance it, a truncation rewinds it, and the checkpoint stores it.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
 
 use control_api::transactions::is_after;
 use wire::BatchHeader;
@@ -60,6 +62,9 @@ pub(crate) struct AbortPage {
     pub(crate) last_marker: Offset,
     pub(crate) first_offset_min: Offset,
 }
+
+/// The file that was read last.
+pub(crate) type PageCache = RefCell<Option<(AbortPage, Rc<[AbortedTransaction]>)>>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Transactions {
