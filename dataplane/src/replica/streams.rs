@@ -64,6 +64,8 @@ struct Broker<I: Io> {
     id: BrokerId,
     /// The process that answered last.
     incarnation: Cell<Option<Incarnation>>,
+    /// The same for each of its shards. A stream forgets what an earlier process stored only when it connects again.
+    answered: RefCell<BTreeMap<usize, Incarnation>>,
     /// One until it has said how many.
     shards: Cell<u32>,
     senders: RefCell<Vec<Rc<Sender<I>>>>,
@@ -139,6 +141,7 @@ impl<I: Io> Streams<I> {
             Rc::new(Broker {
                 id,
                 incarnation: Cell::new(None),
+                answered: RefCell::default(),
                 shards: Cell::new(1),
                 senders: RefCell::default(),
                 redirected: RefCell::default(),
@@ -185,6 +188,7 @@ impl<I: Io> Streams<I> {
         let senders = broker.senders.borrow().clone();
         for fed in senders.iter().flat_map(|sender| sender.take_all()) {
             if fed.is_current(broker.id) {
+                fed.partition.unheard(fed.epoch, broker.id);
                 let sender = self.sender(broker, fed.key);
                 sender.feed(fed.key, fed.partition.clone());
             }
@@ -289,7 +293,8 @@ impl<I: Io> Streams<I> {
                 };
                 !broker.fenced
                     && !broker.shutting_down
-                    && known.incarnation.get() == Some(broker.incarnation)
+                    && known.answered.borrow().get(&known.shard_of(*key))
+                        == Some(&broker.incarnation)
                     && (image.feature_level < Level::GROUPS
                         || partition.has_followed_deletions(*id))
                     && (is_pressing || known.has_caught_up(now))
@@ -458,6 +463,7 @@ async fn keep<I: Io>(
             }
             Ok((stream, welcome, (host, port))) => {
                 broker.incarnation.set(Some(welcome.incarnation));
+                (broker.answered.borrow_mut()).insert(to_shard, welcome.incarnation);
                 let opened = io.now();
                 let memory = streams.shard.replica_frame_memory.clone();
                 let link = Link::new(io.clone(), stream, memory, Role::Leader);
