@@ -96,6 +96,7 @@ impl ReplicaFamilies {
             "Transaction calls between brokers that got no response or were refused for overload, by cause.",
         );
         let call_failures = IntCounterVec::new(failures, &["cause"])?;
+        call_failures.with_label_values(&["timeout"]);
         registry.register(Box::new(call_failures.clone()))?;
         Ok(ReplicaFamilies {
             counts: [a?, b?, c?, d?, e?, f?],

@@ -21,11 +21,13 @@ pub struct TransactionCoordinatorMetrics {
 
 impl TransactionCoordinatorMetrics {
     pub fn new(registry: &Registry) -> prometheus::Result<TransactionCoordinatorMetrics> {
-        let by = |label, name: &str, help: &str| {
-            register(
-                registry,
-                IntCounterVec::new(Opts::new(name, help), &[label])?,
-            )
+        // The series start at zero, so that a rate shows the first event.
+        let by = |label, values: &[&str], name: &str, help: &str| {
+            let family = IntCounterVec::new(Opts::new(name, help), &[label])?;
+            for value in values {
+                family.with_label_values(&[value]);
+            }
+            register(registry, family)
         };
         let ids = IntGauge::new(
             "millrace_transaction_coordinator_ids",
@@ -37,6 +39,7 @@ impl TransactionCoordinatorMetrics {
         )?;
         let ended = by(
             "outcome",
+            &["committed", "aborted", "timed_out", "fenced"],
             "millrace_transactions_ended_total",
             "Transactions that this broker has decided as their coordinator, by outcome.",
         )?;
@@ -49,16 +52,24 @@ impl TransactionCoordinatorMetrics {
             marker_retries: register(registry, marker_retries)?,
             controller_failures: by(
                 "operation",
+                &["change", "confirm", "load", "resolve"],
                 "millrace_transaction_controller_failures_total",
                 "Requests about transactions that the controllers refused or did not answer, by operation.",
             )?,
             refused: by(
                 "cause",
+                &[
+                    "limit",
+                    "held_too_long",
+                    "too_many_held",
+                    "superseded_connection",
+                ],
                 "millrace_transaction_requests_refused_total",
                 "Requests that the transaction coordinator refused because of a limit, a long wait or a superseded connection, by cause.",
             )?,
             resolutions: by(
                 "result",
+                &["open", "decided", "unknown", "failed"],
                 "millrace_transaction_resolutions_total",
                 "Long-running transactions that a partition leader checked with the controllers, by result.",
             )?,
