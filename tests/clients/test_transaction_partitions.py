@@ -70,14 +70,15 @@ class Producer:
         wait_until(lambda: self.fetch()["last_stable_offset"] == offset, f"the last stable offset to be {offset}")
 
 
-def test_a_retried_batch_gets_its_offset_after_its_transaction_has_ended(cluster, topic):
+def test_a_retried_batch_gets_its_offset_until_its_transaction_ends(cluster, topic):
     KeyedLog(cluster.port, topic, cleanup_policy="delete")
     producer = Producer(cluster, topic)
     producer.add()
-    assert [producer.produce(0), producer.produce(1)] == [(0, 0), (0, 1)]
+    assert [producer.produce(0), producer.produce(1), producer.produce(1)] == [(0, 0), (0, 1), (0, 1)]
     producer.end(commit=True)
     producer.await_stable(3)
-    assert [producer.produce(1), producer.produce(2)] == [(0, 1), (INVALID_TXN_STATE, -1)]
+    # Kafka verifies the transaction before it looks for duplicates.
+    assert [producer.produce(1), producer.produce(2)] == [(INVALID_TXN_STATE, -1), (INVALID_TXN_STATE, -1)]
     assert producer.fetch()["high_watermark"] == 3
 
 

@@ -307,6 +307,21 @@ impl Producers {
         }
     }
 
+    /// After recovery, a producer that is known only by a marker may have lost its batches to retention or a truncation. Like an unknown
+    /// producer, it may then continue with any sequence.
+    pub(crate) fn allow_unknown_sequences(&mut self) {
+        for (id, marker) in &self.transactions.last_markers {
+            if self.states.len() < PRODUCERS_MAX {
+                self.states.entry(*id).or_insert_with(|| Producer {
+                    epoch: marker.epoch,
+                    last_ms: marker.written_ms,
+                    in_row: 0,
+                    batches: VecDeque::new(),
+                });
+            }
+        }
+    }
+
     pub(crate) fn expire(&mut self, now_ms: i64, expiration_ms: i64) {
         let is_recent = |ms: i64| now_ms.saturating_sub(ms) < expiration_ms;
         let mut markers = std::mem::take(&mut self.transactions.last_markers);

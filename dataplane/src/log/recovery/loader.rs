@@ -98,6 +98,7 @@ pub(crate) async fn recover<I: Io>(
     }
     let loss = Loss::marked(&names).or((is_missing || is_short).then_some(Loss::Suffix));
     let mut recovered = recover_segments(io, directory, config, &names, checkpoint, loss).await?;
+    recovered.producers.allow_unknown_sequences();
     let last_cleaned = recovered.segments.iter().rfind(|it| it.generation > 0);
     let files_end = last_cleaned.map_or(Offset(0), |segment| segment.next.get());
     let offsets = recovered.log_start..recovered.log_end;
