@@ -105,7 +105,8 @@ impl Producer {
     fn rewind(&mut self, offset: Offset, first_removed: Option<&Sequenced>) -> bool {
         let kept = self.batches.partition_point(|it| it.base_offset < offset);
         let (Some(removed), Some(last)) = (self.batches.get(kept), self.batches.back()) else {
-            return true;
+            // Without batches its epoch is that of a marker, which may be removed. Recovery adds it again.
+            return !self.batches.is_empty();
         };
         let (epoch, next) = first_removed.map_or((self.epoch, removed.first_sequence), |it| {
             (it.epoch, it.first_sequence)
