@@ -105,7 +105,7 @@ class Benchmark:
                     progress(f"warm-up: {table_row(client, 'kafka', [run])}")
             for number, (client, producers) in itertools.product(range(self.options.rounds), self.lines):
                 for name in reversed(names) if number % 2 else names:
-                    with contextlib.nullcontext(kafka) if name == "kafka" else millrace(self.options.port) as target:
+                    with contextlib.nullcontext(kafka) if kafka and name == "kafka" else millrace(self.options.port) as target:
                         run = self.measure(target, client, producers, self.options.seconds)
                     line = f"{client}, {producers}"
                     self.runs.setdefault(line, {}).setdefault(name, []).append(run)

@@ -4,7 +4,6 @@ use crate::command::{
     Commit, GroupClaim, GroupDeletion, MetaCommand, OffsetsCommand, PLAIN_COMMAND_BYTES_MAX,
     RegisteredBroker,
 };
-use crate::group::accepted;
 use crate::levels;
 use crate::limits::{GROUP_PAGE_BYTES, GROUPS_PER_ANSWER_MAX, IN_SYNC_CHANGES_PER_COMMAND};
 use crate::meta::MetaState;
@@ -13,7 +12,7 @@ use crate::proposal;
 use crate::quorum;
 use crate::replica_reports;
 use crate::security_requests;
-use crate::transaction_requests;
+use crate::transaction_requests::{self, propose_offsets};
 use control_api::frame::{FRAME_BYTES_MAX, META_GROUP, OFFSETS_GROUP};
 use control_api::groups::parts::PageStart;
 use control_api::groups::{
@@ -560,11 +559,6 @@ async fn summarize_groups(node: &Node, groups: &[String]) -> Answer {
         let known = groups.iter().filter_map(|group| state.summary(group));
         Response::Groups(GroupSummaries(known.map(short).collect()))
     }))
-}
-
-pub(crate) async fn propose_offsets(node: &Node, command: &OffsetsCommand) -> Answer {
-    node.metrics.proposals.with_label_values(&["offsets"]).inc();
-    accepted(node.offsets.propose(command).await?)
 }
 
 fn describe_quorum(node: &Node, group: u8, by_leader: bool) -> Answer {

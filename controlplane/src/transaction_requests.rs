@@ -1,10 +1,10 @@
 //! Responses to the requests about transactions.
 
 use crate::command::OffsetsCommand;
+use crate::group::accepted;
 use crate::limits::TRANSACTION_PAGE_BYTES;
 use crate::node::Node;
 use crate::offsets::{OffsetsState, TransactionStore};
-use crate::requests::propose_offsets;
 use control_api::message::{ControlError, OffsetSelection, Response};
 use control_api::transactions::record::TransactionChange;
 use control_api::transactions::{PartitionId, RESOLUTIONS_MAX};
@@ -64,4 +64,9 @@ async fn scan(
         error!(%error, "cannot read the transaction records");
         ControlError::Unavailable
     })
+}
+
+pub(crate) async fn propose_offsets(node: &Node, command: &OffsetsCommand) -> Answer {
+    node.metrics.proposals.with_label_values(&["offsets"]).inc();
+    accepted(node.offsets.propose(command).await?)
 }

@@ -18,7 +18,10 @@ const STABLE_MS_MAX: u64 = 45_000;
 pub fn wait_until_stable(cluster: &Cluster) {
     let deadline = cluster.clients.now().after_ms(STABLE_MS_MAX);
     while let Some(unstable) = find_unstable(cluster) {
-        assert!(cluster.clients.now() < deadline, "stuck LSO: {unstable}");
+        assert!(
+            cluster.clients.now() < deadline,
+            "stuck last stable offset: {unstable}"
+        );
         cluster.pass(250);
     }
 }
