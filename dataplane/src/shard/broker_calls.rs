@@ -1,4 +1,4 @@
-//! The calls that one shard has open to other brokers: queued requests, and who waits for each response.
+//! The calls that one shard has open to other brokers: queued requests, and the task that awaits each response.
 //!
 //! It knows no sockets; `replica/caller.rs` sends what is queued here. Admits and markers have separate limits, because a coordinator
 //! holds an Admit until earlier markers are written.

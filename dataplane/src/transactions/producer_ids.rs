@@ -38,7 +38,7 @@ impl ProducerIds {
     }
 }
 
-/// The next id of the block. An empty block is filled by the first who finds it so, for whom the others wait.
+/// The next id of the block. The first caller that finds the block empty refills it, and the others wait.
 pub(crate) async fn producer_id<I: Io>(
     shard: &Shard<I>,
     ids: &RefCell<ProducerIds>,

@@ -55,7 +55,7 @@ fn what_is_older_than_a_producers_first_batch_was_never_appended() {
         Ok(Some(Repeated::Before(_)))
     ));
     assert!(producers.check(&batch(0, 0, 1)).is_err());
-    // A leader that had forgotten it has let it begin anew.
+    // A leader that had evicted the producer accepted a new first sequence.
     producers.append(&batch(0, 100, 1), Offset(20), -1, 0);
     for number in 101..110 {
         append(&mut producers, batch(0, number, 1), i64::from(number));
