@@ -62,6 +62,32 @@ fn a_follower_that_restarts_at_the_log_start_knows_the_open_transaction() {
     });
 }
 
+/// The checkpoint's recovery point is in a deleted segment, so recovery cannot start from it.
+#[test]
+fn an_open_transaction_survives_a_restart_after_all_its_records_were_deleted() {
+    in_both_protocols(&[], |rig, protocol| {
+        let mut instance = rig.instance(protocol, LONG_TIMEOUT_MS);
+        rig.open(&mut instance);
+        let end = rig.replica(rig.leader()).log_end();
+        let mut customer = rig.cluster.customer();
+        let deleted = customer.ask(rig.leader(), async |client| {
+            client.delete_records(&rig.place, end.0).await
+        });
+        assert_eq!(rig.run(deleted), Some(ErrorCode::None));
+        rig.cluster.pass(25_000);
+
+        rig.restart_all(|_| {});
+        for broker in rig.cluster.brokers() {
+            let producers = rig.replica(broker).producers();
+            let open = producers.iter().filter(|it| it.first_offset.is_some());
+            assert_eq!(open.count(), 1, "on broker {broker}");
+        }
+        rig.run(instance.abort()).unwrap();
+        let committed = rig.commit_one(&mut instance);
+        rig.assert_committed(&[committed]);
+    });
+}
+
 /// The final check finds a committed record that was removed in favour of an aborted or open one.
 #[test]
 fn compaction_removes_aborted_records_and_waits_for_open_ones() {

@@ -100,6 +100,17 @@ impl Checkpoint {
         }
     }
 
+    /// The transactional state that a scan of the segments with these base offsets cannot derive, because its batches were deleted.
+    /// Empty if the checkpoint ends before the scan starts: the batches in between are unknown.
+    pub(crate) fn producers_before(&self, bases: &[Offset]) -> Producers {
+        let first = bases.iter().rfind(|base| **base <= self.log_start);
+        let scan_start = first.copied().unwrap_or(self.log_start);
+        match self.recovery.offset >= scan_start {
+            true => self.producers.transactional_before(scan_start),
+            false => Producers::default(),
+        }
+    }
+
     /// Without the last one if nothing was appended in it up to the recovery point: whoever led after it may have older batches to follow there.
     pub(crate) fn epochs_of_records(&self) -> Epochs {
         let mut epochs = self.epochs.clone();

@@ -144,7 +144,11 @@ async fn recover_segments<I: Io>(
         let directory = directory.display();
         tracing::warn!(%directory, "the segments end before the checkpoint; recovering all segments");
     }
-    let recovered = attempt(None).run(&bases).await?;
+    let mut rescan = attempt(None);
+    if let Some(known) = checkpoint {
+        rescan.producers = known.producers_before(&bases);
+    }
+    let recovered = rescan.run(&bases).await?;
     let mut recovered = recovered.expect("recovery without a checkpoint should not be rejected");
     recovered.high_watermark = checkpoint
         .map_or(recovered.log_start, |known| known.high_watermark)
