@@ -1,6 +1,7 @@
 //! Transactions in logs whose start moves, or which are compacted.
 
 use control_api::ids::BrokerId;
+use dataplane::log::Offset;
 use millrace_tests::cluster::keyed;
 use millrace_tests::cluster::stored::StoredLog;
 use millrace_tests::cluster::transactional::RecordId;
@@ -25,6 +26,17 @@ fn stored_transactions(rig: &Rig, broker: BrokerId) -> Vec<usize> {
     transactions
 }
 
+/// Returns the new log start.
+fn delete_all_records(rig: &Rig) -> Offset {
+    let end = rig.replica(rig.leader()).log_end();
+    let mut customer = rig.cluster.customer();
+    let deleted = customer.ask(rig.leader(), async |client| {
+        client.delete_records(&rig.place, end.0).await
+    });
+    assert_eq!(rig.run(deleted), Some(ErrorCode::None));
+    end
+}
+
 /// The follower gets no batch of the transaction before it has to know that it is open.
 #[test]
 fn a_follower_that_restarts_at_the_log_start_knows_the_open_transaction() {
@@ -33,12 +45,7 @@ fn a_follower_that_restarts_at_the_log_start_knows_the_open_transaction() {
         rig.kill(follower);
         let mut instance = rig.instance(protocol, LONG_TIMEOUT_MS);
         rig.open(&mut instance);
-        let start = rig.replica(rig.leader()).log_end();
-        let mut customer = rig.cluster.customer();
-        let deleted = customer.ask(rig.leader(), async |client| {
-            client.delete_records(&rig.place, start.0).await
-        });
-        assert_eq!(rig.run(deleted), Some(ErrorCode::None));
+        let start = delete_all_records(rig);
 
         rig.start(follower);
         rig.wait_for_replicas();
@@ -68,12 +75,7 @@ fn an_open_transaction_survives_a_restart_after_all_its_records_were_deleted() {
     in_both_protocols(&[], |rig, protocol| {
         let mut instance = rig.instance(protocol, LONG_TIMEOUT_MS);
         rig.open(&mut instance);
-        let end = rig.replica(rig.leader()).log_end();
-        let mut customer = rig.cluster.customer();
-        let deleted = customer.ask(rig.leader(), async |client| {
-            client.delete_records(&rig.place, end.0).await
-        });
-        assert_eq!(rig.run(deleted), Some(ErrorCode::None));
+        delete_all_records(rig);
         rig.cluster.pass(25_000);
 
         rig.restart_all(|_| {});
