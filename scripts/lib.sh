@@ -2,6 +2,7 @@
 # Sourced by the other scripts: installs missing tools, builds the programs and finds the millrace command.
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+TOOLS=$ROOT/.tools
 export PATH="$PATH:$HOME/.cargo/bin"
 
 fail() {
@@ -34,6 +35,17 @@ needs() {
 needs_rust() {
   command -v cargo >/dev/null || fail "needs a Rust toolchain: see https://rustup.rs"
   needs cc build-essential
+}
+
+# needs_cargo_tool NAME VERSION: installs it into .tools/ if it is absent. conda-forge's build takes seconds, and compiling it minutes.
+needs_cargo_tool() {
+  PATH=$PATH:$TOOLS/$1/bin
+  command -v "$1" >/dev/null && return
+  if command -v micromamba >/dev/null &&
+    micromamba create --quiet --yes --prefix "$TOOLS/$1" --override-channels --channel conda-forge "$1=$2"; then
+    return
+  fi
+  cargo install --locked --quiet --root "$TOOLS/$1" "$1@$2"
 }
 
 # build PROFILE PACKAGE...: builds their programs and sets bin, the directory that they are in. MILLRACE_PROFILE names another profile of
