@@ -69,6 +69,9 @@ pub(crate) fn append<I: Io>(
     verdict: Verdict,
     partitions: &Partitions<I>,
 ) -> Result<Appended, Refused> {
+    if partition.defers_appends() {
+        return Err(Refused::Code(ErrorCode::NotEnoughReplicas));
+    }
     let is_transactional = batch.header.attributes.is_transactional();
     if is_transactional {
         if let Some(known) =

@@ -127,6 +127,15 @@ impl<I: Io> Partition<I> {
         self.is_roll_call_open(None)
     }
 
+    /// Whether this leader must append nothing yet. A record of its own epoch would make its log look newer than a complete one.
+    #[inline]
+    pub(super) fn defers_appends(&self) -> bool {
+        self.roll_call.is_due()
+            && !self.leadership.has_enough_in_sync()
+            && (self.awaits_followers()
+                || matches!(self.leadership.hand_over.get(), HandOver::To(_)))
+    }
+
     fn is_roll_call_open(&self, next: Option<BrokerId>) -> bool {
         self.roll_call.is_due()
             && self.has_roll_call_time()

@@ -81,8 +81,11 @@ impl<I: Io> Partition<I> {
         })
     }
 
-    /// Returns the offset behind the marker.
+    /// Returns the offset behind the marker. Like a batch with `acks=all`, it needs `min.insync.replicas`.
     fn append_marker(&self, marker: Marker) -> Result<Offset, Refused> {
+        if !self.leadership.has_enough_in_sync() {
+            return Err(Refused::Code(ErrorCode::NotEnoughReplicas));
+        }
         let Producer { id, epoch } = marker.producer;
         let content = TransactionMarker {
             commit: marker.commit,

@@ -21,7 +21,7 @@ use wire::messages::produce::{
 };
 use wire::{ApiKey, Array, ErrorCode, Records, Uuid};
 
-use super::client::{ALL, Client, Produced, TIMEOUT_MS, answer_reader, records_of};
+use super::client::{Client, Produced, TIMEOUT_MS, answer_reader, records_of};
 
 const PRODUCE_VERSION: i16 = 13;
 const FETCH_VERSION: i16 = 13;
@@ -55,7 +55,7 @@ pub struct Fetched {
 }
 
 impl Client {
-    /// Produces with acks=all.
+    /// Produces with the client's `acks`.
     pub async fn produce_to(&mut self, place: &Place, batch: &[u8]) -> Option<(ErrorCode, i64)> {
         let partitions = [PartitionProduceData {
             index: place.partition,
@@ -67,7 +67,7 @@ impl Client {
             ..Default::default()
         }];
         let request = AnyRequest::Produce(ProduceRequest {
-            acks: ALL,
+            acks: self.acks,
             timeout_ms: TIMEOUT_MS,
             topic_data: Array::from(&topics),
             ..Default::default()

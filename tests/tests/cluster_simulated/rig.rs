@@ -119,11 +119,17 @@ impl Rig {
 
     /// Produces a batch that the leader stores and cannot acknowledge, because the caller has made a member of the ISR unreachable.
     pub(crate) fn write_unacknowledged(&mut self) {
+        self.write_once(-1);
+    }
+
+    /// Sends one batch that need not survive, whatever the response.
+    pub(crate) fn write_once(&mut self, acks: i16) {
         let timestamp = SimOptions::seeded(0).wall_clock_ms + self.batches;
         let mut batch = BatchBuilder::new(timestamp);
         batch.record(timestamp, None, Some(b"unacknowledged"), &[]);
         let (batch, place) = (batch.build(), &self.place);
         let producing = (self.customer).ask_leader(place, async |client, _| {
+            client.acks = acks;
             client.produce_to(place, &batch).await
         });
         let io = &self.cluster.clients;

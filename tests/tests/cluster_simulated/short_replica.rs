@@ -192,6 +192,17 @@ fn a_short_leader_still_waits_after_a_clean_restart() {
     });
 }
 
+/// A record of the short leader's own epoch would make its log look newer than the complete one.
+#[test]
+fn a_short_leader_takes_no_records_that_could_displace_committed_ones() {
+    short_leader_waits(|rig| {
+        // The first request finds the connection of the killed process.
+        (0..2).for_each(|_| rig.write_once(1));
+        rig.stop(1);
+        rig.start(1);
+    });
+}
+
 #[test]
 fn a_short_leader_waits_for_a_complete_follower_that_dies_during_each_hand_over() {
     short_leader_waits(|rig| {

@@ -123,3 +123,19 @@ fn compaction_removes_aborted_records_and_waits_for_open_ones() {
         rig.assert_committed(committed);
     });
 }
+
+#[test]
+fn a_marker_waits_for_enough_in_sync_replicas() {
+    in_both_protocols(&[("min.insync.replicas", "3")], |rig, protocol| {
+        let mut instance = rig.instance(protocol, LONG_TIMEOUT_MS);
+        let transaction = rig.open(&mut instance);
+        rig.kill(BrokerId(3));
+        rig.cluster.pass(1_000);
+        let end = rig.replica(rig.leader()).log_end();
+        rig.run(instance.commit()).unwrap();
+        rig.cluster.pass(2_000);
+        assert_eq!(rig.replica(rig.leader()).log_end(), end);
+        rig.start(BrokerId(3));
+        rig.assert_committed(&[transaction]);
+    });
+}

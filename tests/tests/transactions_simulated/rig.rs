@@ -72,7 +72,7 @@ impl Rig {
         };
         let work = Work::new(habits, cluster.control.clone());
         cluster.run(workload::create_input(&work, &cluster.customer()));
-        let configs = [configs, &[("min.insync.replicas", "2")]].concat();
+        let configs = [&[("min.insync.replicas", "2")], configs].concat();
         let place = create_topic(&cluster, &work, 1, &[1, 2, 3], &configs);
         Rig {
             cluster,
