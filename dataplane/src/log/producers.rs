@@ -232,6 +232,25 @@ impl Producers {
         }
     }
 
+    /// Whether the header of a batch that fails its CRC check can be relied on for transactions: either it continues its producer's
+    /// batches, or it has nothing to do with any. A wrong one would hide a transaction's start, or open one that never ends.
+    pub(crate) fn confirms(&self, header: &wire::BatchHeader) -> bool {
+        let is_transactional = header.attributes.is_transactional();
+        if !is_transactional && (header.producer_id == -1 || self.transactions.is_empty()) {
+            return true;
+        }
+        let known = self.transaction_of(header.producer_id);
+        Sequenced::of(header)
+            .zip(known)
+            .is_some_and(|(batch, known)| {
+                let uses_transactions = known.first_offset.is_some() || known.last_marker.is_some();
+                is_transactional == uses_transactions
+                    && !header.attributes.is_control()
+                    && batch.epoch == known.epoch
+                    && matches!(self.check(&batch), Ok(None))
+            })
+    }
+
     /// Notes a batch that was appended.
     pub(crate) fn append(
         &mut self,

@@ -226,14 +226,18 @@ impl<I: Io> Log<I> {
         }
     }
 
-    /// Stores a checkpoint that says only where the log starts.
+    /// Stores a checkpoint that says only where the log starts, and what was known of transactions before its first segment.
     async fn forget_all_but_the_start(&self) -> io::Result<()> {
         let log_start = self.log_start();
         let bases: Vec<Offset> = (self.0.state.segments.snapshot().iter())
             .map(|it| it.base)
             .collect();
         let first = bases.into_iter().rfind(|base| *base <= log_start);
-        let start = Checkpoint::of_start(log_start, first.unwrap_or(log_start));
+        let first = first.unwrap_or(log_start);
+        let start = Checkpoint {
+            producers: self.0.producers.borrow().transactional_before(first),
+            ..Checkpoint::of_start(log_start, first)
+        };
         self.0.checkpointer.replace(&start).await
     }
 

@@ -465,3 +465,63 @@ fn a_truncation_into_a_file_of_aborts_reopens_the_transactions_there() {
     };
     io.run(truncating).unwrap();
 }
+
+#[test]
+fn a_truncation_of_committed_markers_keeps_the_state_from_deleted_segments() {
+    let (simulation, mut model) = (simulation(1), Model::default());
+    let io = simulation.boot(HOST);
+    let truncating = async {
+        let replica = Replica::open(&io, tiny_segments()).await;
+        let log = &replica.log;
+        model.append(log, model.data(0), 10).await;
+        for _ in 0..30 {
+            model.append(log, Event::Plain, 900).await;
+        }
+        model.append(log, model.data(1), 10).await;
+        model.append(log, model.marker(1, true), 0).await;
+        replica.commit(log.log_end()).await;
+        // From here on the marker cannot be rewound.
+        model.append(log, model.data(1), 10).await;
+        log.delete_before(Offset(25)).await.unwrap();
+        log.checkpoint().await.unwrap();
+        model.truncate(log.truncate(Offset(32)).await.unwrap());
+        model.compare(&io, log).await;
+    };
+    io.run(truncating).unwrap();
+}
+
+/// Recovery keeps a corrupt batch for repair only if the earlier batches confirm its header.
+#[test]
+fn a_corrupt_header_neither_hides_nor_invents_a_transaction() {
+    let (transactional_bit, control_bit) = ((22, 4), (22, 5));
+    let (producer_id, epoch, payload) = ((50, 6), (52, 2), (100, 0));
+    for flipped in [transactional_bit, control_bit, producer_id, epoch, payload] {
+        for producer in 0..2 {
+            let (simulation, mut model) = (simulation(1), Model::default());
+            let io = simulation.boot(HOST);
+            let writing = async {
+                let log = Replica::open(&io, durable()).await.log;
+                model.append(&log, model.data(producer), 100).await;
+                model.append(&log, model.marker(producer, true), 0).await;
+                let position = stored(&log).await.len() as u64;
+                model.append(&log, model.data(producer), 100).await;
+                model.append(&log, model.marker(producer, false), 0).await;
+                log.flush().await.unwrap();
+                position
+            };
+            let position = io.run(writing).unwrap();
+            simulation.crash(HOST, CrashKind::PowerLost);
+            let segment = format!("{DIRECTORY}/{:020}.log", 0);
+            assert!(simulation.flip_bit(HOST, segment, position + flipped.0, flipped.1));
+            let io = simulation.boot(HOST);
+            let config = LogConfig {
+                flushed_before: Offset(4),
+                ..durable()
+            };
+            let log = io.run(Replica::open(&io, config)).unwrap().log;
+            model.truncate(log.log_end());
+            io.run(model.compare(&io, &log)).unwrap();
+            assert_eq!(log.loss().is_none(), flipped == payload);
+        }
+    }
+}

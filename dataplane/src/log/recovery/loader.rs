@@ -463,7 +463,9 @@ impl<'a, I: Io> Recovery<'a, I> {
             return Ok(false);
         };
         // It may be a marker, without which an aborted transaction would end with its producer's next commit.
-        if bytes == marker::BATCH_BYTES && !self.producers.transactions.open().is_empty() {
+        let may_be_marker =
+            bytes == marker::BATCH_BYTES && !self.producers.transactions.open().is_empty();
+        if may_be_marker || !self.producers.confirms(header) {
             return Ok(false);
         }
         let end = position + bytes as u64;
