@@ -17,6 +17,7 @@ use control_api::groups::{
 };
 use control_api::ids::TopicId;
 use control_api::image::{COORDINATOR_SHARDS, coordinator_shard};
+use control_api::level::Level;
 use control_api::message::ControlError;
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -68,8 +69,10 @@ impl OffsetsState {
             GroupAction::UpdateConsumers(update) => self.update_consumers(group, *by, update),
             GroupAction::DeleteOffsets(partitions) => self.delete_decided(group, *by, partitions),
             GroupAction::Stage(staged) => self.stage(group, *by, staged),
-            // A delayed copy must not take the offsets out of a later transaction.
-            GroupAction::Delete if self.staged.has_later(group, *by) => {
+            // A delayed copy must not take the offsets out of a later transaction, or delete a group that was created again.
+            GroupAction::Delete
+                if self.staged.has_later(group, *by) || self.has_later_commit(group, *by) =>
+            {
                 Err(ControlError::FencedCommit)
             }
             GroupAction::Delete => {
@@ -79,6 +82,13 @@ impl OffsetsState {
                 known.then_some(()).ok_or(ControlError::UnknownGroup)
             }
         }
+    }
+
+    /// False below the level of transactions, where earlier versions may apply the same commands.
+    fn has_later_commit(&self, name: &str, by: Authority) -> bool {
+        self.feature_level >= Level::TRANSACTIONS
+            && (self.groups.get(name))
+                .is_some_and(|group| group.offsets.values().any(|it| it.by > by))
     }
 
     fn commit_offsets(

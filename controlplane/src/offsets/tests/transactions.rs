@@ -394,3 +394,15 @@ fn nothing_about_transactions_is_proposed_below_their_level() {
         assert!(proposed(&command, Level::TRANSACTIONS).is_ok());
     }
 }
+
+#[test]
+fn a_repeated_deletion_spares_the_offsets_of_a_recreated_group() {
+    let mut cluster = Cluster::open();
+    let commit = |offset| GroupAction::Commit(offsets(&[(0, offset)]));
+    cluster.group(commit(1)).unwrap();
+    let deletion = cluster.group_command(GroupAction::Delete);
+    cluster.apply(&deletion).unwrap();
+    cluster.group(commit(2)).unwrap();
+    assert_eq!(cluster.apply(&deletion), Err(ControlError::FencedCommit));
+    assert_eq!(cluster.committed(), [(0, 2)]);
+}
