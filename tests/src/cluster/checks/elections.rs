@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use control_api::ids::{BrokerId, TopicId};
+use control_api::ids::{BrokerId, LeaderEpoch, TopicId};
 use control_api::image::PartitionRecord;
 use controlplane::command::MetaCommand;
 use controlplane::meta::MetaState;
@@ -16,6 +16,8 @@ pub struct Elections {
     work: Rc<Work>,
     /// Each partition's state, and who had everything, after the last command.
     known: BTreeMap<(TopicId, u32), (PartitionRecord, Vec<BrokerId>)>,
+    /// The last leader epoch in which each partition had one replica, and that replica. A reassignment may add others before it is elected.
+    sole: BTreeMap<(TopicId, u32), (LeaderEpoch, BrokerId)>,
 }
 
 impl Elections {
@@ -23,6 +25,7 @@ impl Elections {
         Elections {
             work,
             known: BTreeMap::new(),
+            sole: BTreeMap::new(),
         }
     }
 
@@ -52,7 +55,8 @@ impl Elections {
                     let is_allowed = if health[0].unclean_epoch == Some(record.leader_epoch) {
                         let epoch = record.leader_epoch.0;
                         // A sole replica must be elected even if it cannot prove that it is complete. The record checks still accept no loss.
-                        let is_sole = record.replicas == [leader];
+                        let is_sole = record.replicas == [leader]
+                            || self.sole.get(&place) == Some(&(before.leader_epoch, leader));
                         self.work.records.give_up(topic.id, number, epoch) || is_wanted || is_sole
                     } else {
                         had_all.contains(&leader) || had_all.is_empty() || changes_complete
@@ -62,6 +66,9 @@ impl Elections {
                         "{}-{number} is led by {leader}, and {had_all:?} had everything",
                         topic.name
                     );
+                }
+                if let [only] = record.replicas[..] {
+                    self.sole.insert(place, (record.leader_epoch, only));
                 }
                 now.insert(place, (record.clone(), complete(state, topic.id, number)));
             }
