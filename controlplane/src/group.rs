@@ -293,7 +293,8 @@ impl<M: Machine> Group<M> {
 
     /// Without this, every attempt on a leader that lost its majority would leave one more entry in its log.
     fn refuse_without_majority(&self) -> Result<(), ControlError> {
-        let metrics = self.metrics();
+        let watch = self.raft.metrics();
+        let metrics = watch.borrow_watched();
         match metrics.state == ServerState::Leader && !has_majority(&metrics) {
             true => Err(ControlError::Unavailable),
             false => Ok(()),

@@ -50,7 +50,7 @@ fn transactions_are_atomic_under_all_faults() {
         Effect::AbortedRecordSkipped,
     ];
     let kinds = |seed| Kinds::ALL.draw(seed).union(TRANSACTIONS);
-    sweep(6, 3, kinds, &expected);
+    sweep(12, 3, kinds, &expected);
 }
 
 #[test]

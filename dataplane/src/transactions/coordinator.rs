@@ -42,8 +42,9 @@ const HOLD_MS_MAX: u64 = 5_000;
 /// Held requests of the shard, and of one id.
 const HELD_MAX: usize = 16_384;
 const HELD_PER_ID_MAX: usize = 256;
-/// Requests with changes that are on their way to the controllers at once.
-const REQUESTS_IN_FLIGHT_MAX: usize = 4;
+/// Requests with changes that are on their way to the controllers at once. More would make each one smaller, and a Raft entry costs
+/// about the same CPU time whatever its size.
+const REQUESTS_IN_FLIGHT_MAX: usize = 1;
 /// Ids in one page of a listing.
 const LISTED_MAX: usize = 256;
 /// The longest string of the non-flexible protocol versions.
