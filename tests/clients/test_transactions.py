@@ -160,7 +160,9 @@ def test_kafkas_tool_lists_describes_and_aborts(cluster, topic):
     (described,) = tool("describe", "--transactional-id", topic)
     assert set(described[-1].split(",")) == {f"{topic}-{partition}" for partition in range(PARTITIONS)}
     partition = ("--topic", topic, "--partition", 0)
-    assert [row[-1] for row in tool("describe-producers", *partition)] == ["0"]
+    for broker in (1, 2, 3):
+        assert [row[-1] for row in tool("describe-producers", *partition, "--broker-id", broker)] == ["0"]
+    assert tool("find-hanging", "--broker-id", 1) == []
     tool("abort", *partition, "--start-offset", 0)
     assert [row[-1] for row in tool("describe-producers", *partition)] == ["None"]
     producer.abort_transaction(SECONDS)

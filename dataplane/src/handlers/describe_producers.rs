@@ -5,7 +5,7 @@ use super::new_topics::is_topic_name;
 use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::partition::ActiveProducer;
-use crate::partition::routes::{PartitionKey, Place, TopicRoute};
+use crate::partition::routes::{PartitionKey, Place, Readable, TopicRoute};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
@@ -94,7 +94,7 @@ async fn producers<I: Io>(
         topic: route.id,
         partition,
     };
-    match shard.partitions.place_of(key)? {
+    match route.replica(partition, &Readable::any())? {
         Place::Here(partition) => Ok(partition.producers()),
         Place::There(other) => {
             let ask = |call| Question::Producers(call, key);

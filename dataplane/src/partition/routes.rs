@@ -42,6 +42,14 @@ pub enum Readable {
     },
 }
 
+impl Readable {
+    /// Any replica, with none preferred.
+    pub(crate) fn any() -> Readable {
+        let near = Arc::default();
+        Readable::Any { near }
+    }
+}
+
 /// A partition as one shard sees it.
 pub enum PartitionSlot<I: Io> {
     /// Led by another broker, or by none, and not here.

@@ -2,7 +2,7 @@
 
 use crate::io::Io;
 use crate::partition::read;
-use crate::partition::routes::ShardId;
+use crate::partition::routes::{Readable, ShardId};
 use crate::partition::transactions::abort_open;
 use crate::shard::calls::CallId;
 use crate::shard::question::{Answer, DataArrived, NotReady, Question};
@@ -50,7 +50,7 @@ pub(crate) fn serve<I: Io>(shard: &Rc<Shard<I>>, from: ShardId, question: Questi
             });
         }
         Question::Producers(call, key) => answer(shard, from, call, async move |shard| {
-            let partition = shard.partitions.held_here(key);
+            let partition = shard.partitions.readable_here(key, &Readable::any());
             partition.map(|partition| partition.producers())
         }),
         Question::LogSizes(call) => {
