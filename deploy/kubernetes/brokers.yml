@@ -1,0 +1,134 @@
+# The brokers. Clients inside the Kubernetes cluster bootstrap from millrace:9092.
+apiVersion: v1
+kind: Service
+metadata:
+  name: millrace
+spec:
+  selector: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: broker}
+  ports:
+    - {name: kafka, port: 9092}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: millrace-broker
+spec:
+  clusterIP: None
+  # The pods must reach each other before they are ready.
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: broker}
+  ports:
+    - {name: kafka, port: 9092}
+    - {name: metrics, port: 10092}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: millrace-broker
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: broker}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: millrace-broker
+spec:
+  serviceName: millrace-broker
+  replicas: 3
+  # A pod's ordinal is its id, and ids start at 1.
+  ordinals: {start: 1}
+  podManagementPolicy: Parallel
+  # Time to catch up before a rolling update stops the next pod.
+  minReadySeconds: 60
+  selector:
+    matchLabels: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: broker}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: broker}
+    spec:
+      terminationGracePeriodSeconds: 120
+      automountServiceAccountToken: false
+      # Service links would add MILLRACE_* variables that are not settings.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65534
+        runAsGroup: 65534
+        fsGroup: 65534
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: broker}
+      containers:
+        - name: broker
+          image: millrace
+          command:
+            - millrace-broker
+            - --id=$(ORDINAL)
+            - --listen=0.0.0.0:9092
+            - --advertise=$(POD).millrace-broker.$(NAMESPACE).svc:9092
+            - --tail-dir=/run/millrace
+            - --metrics=0.0.0.0:10092
+            - --data=/var/lib/millrace/broker
+          env:
+            - name: MILLRACE_SECRET_FILE
+              value: /var/lib/millrace-secret/secret
+            - name: MILLRACE_CONTROLLERS
+              value: millrace-controller-1.millrace-controller:12092,millrace-controller-2.millrace-controller:12092,millrace-controller-3.millrace-controller:12092
+            - name: ORDINAL
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            - name: POD
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
+          ports:
+            - {name: kafka, containerPort: 9092}
+            - {name: metrics, containerPort: 10092}
+          resources:
+            requests: {cpu: "2", memory: 2048Mi}
+            limits: {cpu: "2", memory: 2048Mi}
+          startupProbe:
+            httpGet: {path: /healthz, port: metrics}
+            periodSeconds: 5
+            timeoutSeconds: 5
+            failureThreshold: 120
+          livenessProbe:
+            httpGet: {path: /healthz, port: metrics}
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: secret, mountPath: /var/lib/millrace-secret, readOnly: true}
+            - {name: data, mountPath: /var/lib/millrace}
+            - {name: tail, mountPath: /run/millrace}
+      volumes:
+        - name: secret
+          secret: {secretName: millrace, defaultMode: 288} # 0440
+        # Survives a restart of the container. What it holds counts against the memory limit.
+        - name: tail
+          emptyDir: {medium: Memory, sizeLimit: 512Mi}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 100Gi}

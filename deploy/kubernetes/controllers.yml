@@ -1,0 +1,113 @@
+# The controllers. Changing `replicas` does not change the quorum: see docs/cluster-operations.md.
+apiVersion: v1
+kind: Service
+metadata:
+  name: millrace-controller
+spec:
+  clusterIP: None
+  # The pods must reach each other before they are ready.
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: controller}
+  ports:
+    - {name: control, port: 12092}
+    - {name: metrics, port: 11092}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: millrace-controller
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: controller}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: millrace-controller
+spec:
+  serviceName: millrace-controller
+  replicas: 3
+  # A pod's ordinal is its id, and ids start at 1.
+  ordinals: {start: 1}
+  podManagementPolicy: Parallel
+  # Time to catch up before a rolling update stops the next pod.
+  minReadySeconds: 10
+  selector:
+    matchLabels: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: controller}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: controller}
+    spec:
+      terminationGracePeriodSeconds: 30
+      automountServiceAccountToken: false
+      # Service links would add MILLRACE_* variables that are not settings.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65534
+        runAsGroup: 65534
+        fsGroup: 65534
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: controller}
+      containers:
+        - name: controller
+          image: millrace
+          command:
+            - millrace-controller
+            - serve
+            - --id=$(ORDINAL)
+            - --listen=0.0.0.0:12092
+            - --peers=1=millrace-controller-1.millrace-controller:12092,2=millrace-controller-2.millrace-controller:12092,3=millrace-controller-3.millrace-controller:12092
+            - --metrics=0.0.0.0:11092
+            - --data=/var/lib/millrace/controller
+          env:
+            - name: MILLRACE_SECRET_FILE
+              value: /var/lib/millrace-secret/secret
+            - name: MILLRACE_CONTROLLERS
+              value: millrace-controller-1.millrace-controller:12092,millrace-controller-2.millrace-controller:12092,millrace-controller-3.millrace-controller:12092
+            - name: ORDINAL
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+          ports:
+            - {name: control, containerPort: 12092}
+            - {name: metrics, containerPort: 11092}
+          resources:
+            requests: {cpu: 500m, memory: 1024Mi}
+            limits: {memory: 1024Mi}
+          startupProbe:
+            httpGet: {path: /healthz, port: metrics}
+            periodSeconds: 5
+            timeoutSeconds: 5
+            failureThreshold: 120
+          livenessProbe:
+            httpGet: {path: /healthz, port: metrics}
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: secret, mountPath: /var/lib/millrace-secret, readOnly: true}
+            - {name: data, mountPath: /var/lib/millrace}
+      volumes:
+        - name: secret
+          secret: {secretName: millrace, defaultMode: 288} # 0440
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 10Gi}

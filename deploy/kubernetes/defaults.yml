@@ -1,0 +1,43 @@
+# Gives new topics three replicas. It is retried until the controllers have formed the cluster.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: millrace-defaults
+spec:
+  backoffLimit: 20
+  # A Job's image cannot be changed, so it must be gone before an upgrade. A later `apply` runs it again.
+  ttlSecondsAfterFinished: 600
+  template:
+    spec:
+      restartPolicy: OnFailure
+      automountServiceAccountToken: false
+      # Service links would add MILLRACE_* variables that are not settings.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65534
+        runAsGroup: 65534
+        fsGroup: 65534
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: defaults
+          image: millrace
+          command: [millrace-controller, configs, set, default.replication.factor=3, min.insync.replicas=2]
+          env:
+            - name: MILLRACE_SECRET_FILE
+              value: /var/lib/millrace-secret/secret
+            - name: MILLRACE_CONTROLLERS
+              value: millrace-controller-1.millrace-controller:12092,millrace-controller-2.millrace-controller:12092,millrace-controller-3.millrace-controller:12092
+          resources:
+            requests: {cpu: 100m, memory: 128Mi}
+            limits: {memory: 128Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: secret, mountPath: /var/lib/millrace-secret, readOnly: true}
+      volumes:
+        - name: secret
+          secret: {secretName: millrace, defaultMode: 288} # 0440
