@@ -114,7 +114,14 @@ impl PartitionIntegrity {
         // Of equal logs the last one wins, which is the first in assignment order.
         let ends = (candidates.iter().rev()).map(|id| Some((self.logs.get(id)?.end(), *id)));
         let ends: Vec<_> = ends.collect::<Option<_>>()?;
-        let newest = ends.into_iter().max_by_key(|(end, _)| *end);
+        // A log that retention has emptied has no epoch, but everything before its end was committed.
+        let emptied = ends
+            .iter()
+            .filter(|(end, id)| end.epoch == LogPosition::NO_EPOCH && !self.logs[id].lacks_prefix);
+        let committed = emptied.map(|(end, _)| end.offset).max().unwrap_or(0);
+        let newest = ends
+            .into_iter()
+            .max_by_key(|(end, _)| (end.offset >= committed, *end));
         newest.map(|(_, id)| id)
     }
 
@@ -125,5 +132,30 @@ impl PartitionIntegrity {
         (self.absent_disks).retain(|(id, _)| is_replica(id) && !is_committing);
         (self.logs).retain(|id, _| is_replica(id) && record.leader.is_none());
         self.committed = self.committed.filter(|_| record.leader.is_none());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_that_retention_has_emptied_is_newer_than_a_shorter_one() {
+        let log = |epochs, log_end| LogSummary {
+            epochs,
+            log_end,
+            lacks_prefix: false,
+        };
+        let first = LogPosition {
+            epoch: LeaderEpoch(0),
+            offset: 36,
+        };
+        let ids = [BrokerId(1), BrokerId(2)];
+        for (log_end, newest) in [(123, ids[1]), (227, ids[0])] {
+            let mut integrity = PartitionIntegrity::default();
+            integrity.logs.insert(ids[0], log(vec![first], log_end));
+            integrity.logs.insert(ids[1], log(Vec::new(), 226));
+            assert_eq!(integrity.newest_log(&ids), Some(newest));
+        }
     }
 }
