@@ -69,3 +69,12 @@ fn one_seed_is_one_run() {
     let history = || run_with(1, Length::Steps(8), 3, TRANSACTIONS);
     assert_eq!(history(), history());
 }
+
+/// In 1824 a leader that truncated committed markers forgets a transaction with deleted records, which its follower still has open.
+/// In 1958 an unclean election chooses between a short log and one that retention has emptied.
+#[test]
+fn seeds_that_found_faults_pass() {
+    for seed in [1824, 1958] {
+        run_with(seed, LENGTH, 3, Kinds::ALL.draw(seed).union(TRANSACTIONS));
+    }
+}

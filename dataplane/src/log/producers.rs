@@ -361,6 +361,10 @@ impl Producers {
         batches.map(|batch| batch.base_offset).collect()
     }
 
+    pub(crate) fn last_offset_of(&self, producer_id: i64) -> Option<Offset> {
+        Some(self.states.get(&producer_id)?.batches.back()?.last_offset)
+    }
+
     pub(crate) fn knows(&self, producer_id: i64) -> bool {
         self.states.contains_key(&producer_id)
             || self.transactions.last_markers.contains_key(&producer_id)

@@ -42,12 +42,17 @@ impl<I: Io> Partition<I> {
         state.first_offset.filter(|_| is_current)
     }
 
-    /// Empty unless this broker leads.
+    /// Those that this replica may have to end by itself. For a follower, they are the ones whose batches were all deleted: a leader that
+    /// has rebuilt its state from its segments does not know them, and writes no marker.
     pub(crate) fn open_transactions(&self) -> Vec<OpenTransaction> {
-        match self.leads() && self.log.has_open_transactions() {
-            true => self.log.open_transactions(),
-            false => Vec::new(),
-        }
+        let mut open = self.log.open_transactions();
+        open.retain(|it| self.leads() || self.log.has_deleted_batches_of(it.producer_id));
+        open
+    }
+
+    /// See [`crate::log::Log::forget_transaction`].
+    pub(crate) fn forget_transaction(&self, producer_id: i64) -> bool {
+        !self.is_being_cut() && self.log.forget_transaction(producer_id)
     }
 
     /// See [`crate::log::Log::producer_snapshot`].

@@ -79,7 +79,6 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
     }
 }
 
-/// In the partitions that this shard leads.
 async fn open_transactions<I: Io>(shard: &Shard<I>) -> Vec<Open> {
     let (mut all, mut pace) = (Vec::new(), Pace::default());
     for partition in shard.open_partitions() {
@@ -136,6 +135,15 @@ async fn resolve<I: Io>(
     resolution: Resolution,
 ) {
     let (partitions, deadline) = (&shard.partitions, shard.io.now().after_ms(ROUND_MS));
+    if let Some(follower) = shard.open_partition(open.key).filter(|it| !it.leads()) {
+        if matches!(resolution, Resolution::Unknown)
+            && follower.forget_transaction(open.producer.id)
+        {
+            let (partition, producer_id) = (follower.identity(), open.producer.id);
+            tracing::info!(%partition, producer_id, "forgot a finished transaction whose records were all deleted");
+        }
+        return;
+    }
     let result = match resolution {
         Resolution::Open => Ok("open"),
         Resolution::Decided(marker) => {

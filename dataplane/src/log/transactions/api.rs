@@ -24,6 +24,28 @@ impl<I: Io> Log<I> {
         producers.transactions.open().values().copied().collect()
     }
 
+    /// Whether all batches of the producer lie before the log start.
+    pub fn has_deleted_batches_of(&self, producer_id: i64) -> bool {
+        let producers = self.0.producers.borrow();
+        let open = producers.transactions.open().get(&producer_id);
+        let last = producers
+            .last_offset_of(producer_id)
+            .max(open.map(|it| it.first_offset));
+        last < Some(self.log_start())
+    }
+
+    /// Ends an open transaction without a marker, if all its batches were deleted. Returns whether it did.
+    pub fn forget_transaction(&self, producer_id: i64) -> bool {
+        self.has_deleted_batches_of(producer_id)
+            && self
+                .0
+                .producers
+                .borrow_mut()
+                .transactions
+                .end(producer_id)
+                .is_some()
+    }
+
     pub fn has_open_transactions(&self) -> bool {
         !self.0.producers.borrow().transactions.open().is_empty()
     }

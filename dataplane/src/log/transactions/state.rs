@@ -166,7 +166,7 @@ impl Transactions {
         self.open.insert(transaction.producer_id, transaction);
     }
 
-    fn end(&mut self, producer_id: i64) -> Option<OpenTransaction> {
+    pub(super) fn end(&mut self, producer_id: i64) -> Option<OpenTransaction> {
         let ended = self.open.remove(&producer_id)?;
         self.first_offsets
             .remove(&(ended.first_offset, producer_id));
