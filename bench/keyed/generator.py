@@ -1,4 +1,4 @@
-"""Runs `millrace-bench produce --keyed` against a cluster."""
+"""Runs `millrace-bench produce` against a cluster."""
 
 import json
 import subprocess
@@ -24,17 +24,18 @@ class Generator:
     program: Path
     records_per_second: int
 
-    def run(self, bootstrap: str, pids: list[int], seconds: int, peak: bool) -> Report:
+    def run(self, bootstrap: str, pids: list[int], seconds: int, peak: bool, bulk: bool = False) -> Report:
         """The report also of a run that ended early; its `error` then says why."""
         rate = [] if peak else ["--records-per-second", self.records_per_second]
         measured = ",".join(map(str, pids))
-        return self.produce(bootstrap, "--connections", PRODUCERS, "--seconds", seconds, "--pid", measured, *rate)
+        shape = "--batch-bytes=65536" if bulk else "--keyed"
+        return self.produce(bootstrap, shape, "--connections", PRODUCERS, "--seconds", seconds, "--pid", measured, *rate)
 
     def open_partitions(self, bootstrap: str, partitions: int) -> None:
         """Writes one record to each partition, and retries until the brokers have opened them all and hand out producer ids."""
         flags = ["--partitions", partitions, "--connections", 1, "--keys", "round-robin", "--bytes", partitions * RECORD_BYTES]
         deadline = time.monotonic() + OPEN_SECONDS_MAX
-        while error := self.produce(bootstrap, *flags, "--buffer-bytes", OPEN_BUFFER_BYTES, "--linger-ms", 0)["error"]:
+        while error := self.produce(bootstrap, "--keyed", *flags, "--buffer-bytes", OPEN_BUFFER_BYTES, "--linger-ms", 0)["error"]:
             if time.monotonic() > deadline or "cannot connect" in error or "see --help" in error:
                 raise RuntimeError(f"cannot write to all {partitions} partitions: {error}")
             print(f"waiting for {partitions} partitions: {error}", file=sys.stderr, flush=True)
@@ -42,7 +43,7 @@ class Generator:
 
     def produce(self, bootstrap: str, *flags: object) -> Report:
         with tempfile.NamedTemporaryFile() as file:
-            command = [self.program, "produce", "--keyed", "--bootstrap", bootstrap, "--topic", TOPIC, "--create=false"]
+            command = [self.program, "produce", "--bootstrap", bootstrap, "--topic", TOPIC, "--create=false"]
             command += ["--idempotence", "--record-bytes", str(RECORD_BYTES), "--json", file.name, *map(str, flags)]
             done = subprocess.run(list(map(str, command)), capture_output=True, text=True, check=False)
             report: Report = json.loads(file.read() or "{}")

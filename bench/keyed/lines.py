@@ -5,7 +5,7 @@ import re
 from dataclasses import dataclass
 
 PARTITIONS_MAX = 10_000
-GRAMMAR = "keyed-PARTITIONS[-limited|-spread|-replicated][-peak]"
+GRAMMAR = "keyed-PARTITIONS[-limited|-spread|-replicated][-peak] or bulk-PARTITIONS"
 
 DEFAULT_NAMES = [
     *(f"keyed-{count}{disk}{load}" for count in (100, 1000, 10_000) for disk in ("", "-limited") for load in ("", "-peak")),
@@ -26,9 +26,13 @@ class Line:
     limited: bool
     # Maximum throughput instead of the fixed rate.
     peak: bool
+    # One batch of 64 KiB in each request, instead of keyed records.
+    bulk: bool = False
 
 
 def parse(name: str) -> Line:
+    if bulk := re.fullmatch(r"bulk-([1-9][0-9]{0,3})", name):
+        return Line(name, partitions=int(bulk[1]), brokers=1, replicas=1, limited=False, peak=True, bulk=True)
     found = re.fullmatch(r"keyed-([0-9]{1,5})(?:-(limited|spread|replicated))?(-peak)?", name)
     if not found or not 1 <= int(found[1]) <= PARTITIONS_MAX:
         raise argparse.ArgumentTypeError(f"unknown benchmark '{name}'; expected {GRAMMAR} with 1 to {PARTITIONS_MAX} partitions")

@@ -47,7 +47,7 @@ def parse_options() -> argparse.Namespace:
     add = parser.add_argument
     add("--keyed", action="store_true", help=argparse.SUPPRESS)
     add("--only", action="append", type=lines.parse, metavar="LINE", help=f"{lines.GRAMMAR}; may be repeated")
-    add("--server", action="append", choices=SERVERS, help="measure only this server; may be repeated")
+    add("--server", action="append", choices=[*SERVERS, "millrace-epoll"], help="measure only this server; may be repeated")
     add("--baseline", type=Path, metavar="DIR", help="also measure the Millrace programs in this directory, flushed")
     add("--rounds", type=positive, default=3, metavar="N", help="runs for each server (default: %(default)s)")
     add("--seconds", type=positive, default=10, metavar="N", help="duration of a run (default: %(default)s)")
@@ -127,13 +127,14 @@ class Benchmark:
             return contextlib.nullcontext(kafka.target)
         programs = self.options.baseline.absolute() if name == "baseline" else self.programs
         configs = {"write.caching": "true"} if name == "millrace-cached" else {}
+        os.environ["MILLRACE_IO"] = "epoll" if name == "millrace-epoll" else "uring"
         return servers.millrace(programs, self.options.port, line, configs, self.generator)
 
     def measure_run(self, line: Line, target: servers.Target) -> Report:
         with disk.limited(target.broker_pids) if line.limited else contextlib.nullcontext():
-            self.generator.run(target.bootstrap, target.pids, self.options.lead_in_seconds, line.peak)
+            self.generator.run(target.bootstrap, target.pids, self.options.lead_in_seconds, line.peak, line.bulk)
             before, journal_before = disk.writes(), target.journal_bytes()
-            run = self.generator.run(target.bootstrap, target.pids, self.options.seconds, line.peak)
+            run = self.generator.run(target.bootstrap, target.pids, self.options.seconds, line.peak, line.bulk)
             if not run["bytes"]:
                 return run
             after, journal_after = disk.writes(), target.journal_bytes()

@@ -32,6 +32,8 @@ pub struct NodeConfig {
     pub leader_balance: Option<Duration>,
     /// How many entries stay in the log behind a snapshot, for followers that are a little behind.
     pub log_entries_kept: u64,
+    /// The memory that the Raft logs are sized for.
+    pub memory_bytes: usize,
 }
 
 /// How soon a dead leader or broker is noticed. They depend on each other.

@@ -5,10 +5,11 @@
 
 use crate::command::RegisteredBroker;
 use crate::node::Node;
+use control_api::resolver::resolve;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 const CONNECT_TIME_MAX: Duration = Duration::from_millis(200);
@@ -24,10 +25,13 @@ pub(crate) async fn look(node: &Node, broker: RegisteredBroker, machine: IpAddr)
     let Some((host, port)) = listened else {
         return;
     };
-    let Ok(mut addresses) = lookup_host((host.as_str(), port)).await else {
+    let Ok(addresses) = resolve(&format!("{host}:{port}")).await else {
         return;
     };
-    let Some(address) = addresses.find(|address| address.ip() == machine.to_canonical()) else {
+    let Some(address) = addresses
+        .into_iter()
+        .find(|address| address.ip() == machine.to_canonical())
+    else {
         return;
     };
     let last = node.sessions().last_heard(broker);

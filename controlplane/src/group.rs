@@ -102,7 +102,8 @@ impl<M: Machine> GroupFiles<M> {
         let name = group_name(id);
         let damaged = || damaged(config);
         let times = Times::new(name)?;
-        let log = LogStore::open(&directory.join("log")).with_context(damaged)?;
+        let log = LogStore::open_within(&directory.join("log"), config.memory_bytes)
+            .with_context(damaged)?;
         let log = log.timed(times.flush.clone());
         anyhow::ensure!(
             log.is_of(&disk_text(data.disk)),

@@ -43,6 +43,10 @@ pub const ENTRIES_PER_BATCH_MAX: usize = 128;
 pub const BATCH_BYTES_SOFT_MAX: usize = 4 << 20;
 /// A snapshot is due when so many entries lie behind the last one, however short they are: the log has each in memory.
 pub const LOG_ENTRIES_MAX: u64 = 1_000_000;
+/// With little memory it is due after one entry for each so many bytes. An entry takes about a twentieth of that.
+pub const MEMORY_BYTES_PER_LOG_ENTRY: usize = 4 << 10;
+/// What a committed offset takes while a snapshot is built, which copies the state.
+pub const MEMORY_BYTES_PER_OFFSET: usize = 650;
 pub const SNAPSHOT_BYTES_MAX: usize = 1536 << 20;
 pub const SNAPSHOT_PART_BYTES: usize = 1 << 20;
 

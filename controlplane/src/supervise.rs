@@ -4,7 +4,9 @@ use crate::clock::wall_clock_ms;
 use crate::command::{Expiry, MetaCommand, OffsetsCommand, RegisteredBroker};
 use crate::group::Group;
 use crate::levels;
-use crate::limits::{ELECTIONS_PER_COMMAND, LOG_ENTRIES_MAX};
+use crate::limits::{
+    ELECTIONS_PER_COMMAND, LOG_ENTRIES_MAX, MEMORY_BYTES_PER_LOG_ENTRY, MEMORY_BYTES_PER_OFFSET,
+};
 use crate::member::node_of;
 use crate::meta::led_by_another;
 use crate::node::Node;
@@ -263,8 +265,18 @@ fn expiry_commands(
 
 /// Takes a snapshot of a group once its log has grown enough.
 pub(crate) async fn take_snapshots(node: Arc<Node>) {
+    let (capacity, mut was_over) = (node.config.memory_bytes / MEMORY_BYTES_PER_OFFSET, false);
     loop {
         sleep(SNAPSHOT_LOOK).await;
+        let offsets = node.offsets.shared.read(|state| state.offset_count());
+        if offsets > capacity && !was_over {
+            warn!(
+                offsets,
+                capacity,
+                "too many committed offsets for the memory; a snapshot may get this controller OOM-killed. Give it more, or delete unused groups"
+            );
+        }
+        was_over = offsets > capacity;
         take_snapshot(&node, &node.meta).await;
         take_snapshot(&node, &node.offsets).await;
     }
@@ -281,7 +293,9 @@ async fn take_snapshot<M: Machine>(node: &Node, group: &Group<M>) {
     let metrics = group.metrics();
     let index = |id: &Option<LogId>| id.as_ref().map_or(0, |id| id.index);
     let entries = index(&metrics.last_applied).saturating_sub(index(&metrics.snapshot));
-    if group.shared.unsaved_bytes() < due_bytes && entries < LOG_ENTRIES_MAX {
+    let due_entries =
+        LOG_ENTRIES_MAX.min((node.config.memory_bytes / MEMORY_BYTES_PER_LOG_ENTRY) as u64);
+    if group.shared.unsaved_bytes() < due_bytes && entries < due_entries {
         return;
     }
     // A failure is fatal to the group and reported there.

@@ -1,7 +1,10 @@
 //! Every limit of the data plane, and how they relate.
 //!
-//! Full means backpressure (the socket is not read) or a Kafka error, never growth.
+//! Full means backpressure (the socket is not read) or a Kafka error, never growth. A shard with little memory has smaller [`Budgets`].
 
+mod budgets;
+
+pub use budgets::Budgets;
 use std::time::Duration;
 
 /// The largest request frame, as Kafka's `socket.request.max.bytes`.
@@ -58,9 +61,6 @@ pub const LARGE_FRAME_CONTENDED_CHECKS_MAX: u32 = 20;
 
 /// Bytes in each of a shard's budgets for what is copied out of the receive buffers; `connection/frame_memory.rs` lists them.
 pub const MOVED_FRAME_BYTES_MAX: usize = 32 * 1024 * 1024;
-
-/// The budget for copies of batches on their way to other shards is smaller: they also fill the tails there.
-pub const HOP_BYTES_MAX: usize = MOVED_FRAME_BYTES_MAX * 3 / 4;
 
 /// Frames are read only while the budget of parked frames has this much left: enough to empty every receive buffer into whole blocks.
 pub const PARKED_HEADROOM_BYTES: usize = 2 * RECEIVE_BUFFER_BYTES * RECEIVE_BUFFERS;
@@ -160,6 +160,14 @@ pub fn connections_max(open_files: u64) -> usize {
     usize::try_from(open_files.saturating_sub(reserved)).unwrap_or(usize::MAX)
 }
 
+/// Segment files that each shard may keep open. The rest of what connections leave is for health checks, the controller client,
+/// outgoing replication streams and short-lived files.
+pub fn segment_files_max(open_files: u64, shards: usize) -> usize {
+    let reserved = open_files as usize - connections_max(open_files);
+    let others = (reserved / 4).max(128);
+    (reserved.saturating_sub(others) / shards).max(16)
+}
+
 /// Connections on which metrics and health are asked for. Each may hold a page in memory, for a minute.
 pub const SCRAPERS_MAX: usize = 16;
 
@@ -233,6 +241,9 @@ pub const PLAIN_REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Elements of all arrays of a request together: topics, partitions, names, keys. Memory and time go by these rather than by bytes.
 pub const REQUEST_ELEMENTS_MAX: usize = 250_000;
+
+/// The memory that one element may take on its way to the response.
+pub const REQUEST_ELEMENT_BYTES: usize = 640;
 
 /// Bytes of what the requests of one shard come to, from the time that they are taken apart until their answers are sent; of a small one
 /// nothing is counted.
@@ -315,8 +326,8 @@ const _: () = assert!(
 );
 const _: () = assert!(FRAME_BYTES_COPIED_MAX < RECEIVE_BUFFER_BYTES);
 const _: () = assert!(
-    FRAME_BYTES_HELD_MAX <= HOP_BYTES_MAX,
-    "any batch that is not large can hop"
+    PARKED_HEADROOM_BYTES < PLAIN_REQUEST_BYTES_MAX,
+    "the smallest budget for moved frames lets frames be read"
 );
 const _: () = assert!(TAIL_BUFFER_BYTES.is_multiple_of(crate::io::BLOCK_BYTES));
 const _: () = assert!(

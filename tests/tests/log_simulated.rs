@@ -12,6 +12,8 @@ mod corruption;
 mod crashes;
 #[path = "log_simulated/files.rs"]
 mod files;
+#[path = "log_simulated/index_memory.rs"]
+mod index_memory;
 #[path = "log_simulated/journal.rs"]
 mod journal;
 #[path = "log_simulated/journal_histories.rs"]

@@ -60,6 +60,7 @@ const IMPORT_RULES: [ImportRule; 7] = [
         allowed: &[
             "dataplane/src/io/",
             "dataplane/src/broker/check.rs",
+            "dataplane/src/broker/config.rs",
             "dataplane/src/broker/kept_tails.rs",
             "dataplane/src/broker/mod.rs",
             "dataplane/src/broker/tail_size.rs",

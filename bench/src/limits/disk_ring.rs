@@ -9,6 +9,7 @@ use super::timing::{Repeated, Repeats};
 
 pub(super) fn run(job: &Job<'_>) -> Result<Repeated> {
     let ring = Ring::new(RingConfig {
+        backend: Some(ring::Backend::Uring),
         receive_buffers: 1,
         pool_buffer_bytes: job.request_bytes,
         pool_buffers: job.depth,

@@ -98,6 +98,7 @@ fn ring_sides(timing: &Timing) -> Result<Histogram<u64>> {
     let turns = Turns::new(timing);
     both(|side, own, other| {
         let ring = Ring::new(RingConfig {
+            backend: Some(ring::Backend::Uring),
             receive_buffers: 1,
             pool_buffers: 1,
             ..RingConfig::default()

@@ -20,6 +20,7 @@ const STEP_BYTES: usize = 4096;
 
 pub(super) fn run(port: u16) -> Result<()> {
     let ring = Ring::new(RingConfig {
+        backend: Some(ring::Backend::Uring),
         pool_buffer_bytes: SENT_BYTES_MAX,
         pool_buffers: BUFFERS,
         ..RingConfig::default()

@@ -27,6 +27,7 @@ const _: () = assert!(
 
 pub(super) fn run(plan: &Plan) -> Result<()> {
     let ring = Ring::new(RingConfig {
+        backend: Some(ring::Backend::Uring),
         receive_buffers: RECEIVE_BUFFERS,
         pool_buffer_bytes: BUFFER_BYTES,
         pool_buffers: plan.logs as usize * BUFFERS_PER_LOG,

@@ -4,6 +4,7 @@ use super::credentials::CredentialArgs;
 use crate::server_args::MonitoringArgs;
 use anyhow::Context;
 use clap::Args;
+use control_api::host_memory::MemoryLimit;
 use control_api::parse::{self, Addresses, BYTES, MILLISECONDS, MINUTES, SECONDS};
 use controlplane::config::{NodeConfig, Peers, Times};
 use controlplane::member::NODE_MAX;
@@ -103,6 +104,10 @@ pub(super) struct ServeArgs {
     )]
     #[arg(value_parser = parse::number(0..=u64::MAX))]
     log_entries_kept: u64,
+    /// Memory to size the Raft logs' caches for, in MiB or with a unit [default: the cgroup's limit, or the host's memory]
+    #[arg(long, env = "MILLRACE_MEMORY", value_name = "SIZE")]
+    #[arg(value_parser = parse::size(parse::MIB, 32..=MemoryLimit::MIB_MAX))]
+    memory: Option<usize>,
     #[command(flatten)]
     pub(super) monitoring: MonitoringArgs,
 }
@@ -152,6 +157,10 @@ impl ServeArgs {
             times: Times::derive(self.session_ms, self.election_ms, self.raft_heartbeat_ms),
             snapshot_log_bytes: self.snapshot_log_bytes,
             log_entries_kept: self.log_entries_kept,
+            memory_bytes: MemoryLimit::resolve(self.memory)
+                .map_err(anyhow::Error::msg)?
+                .mib
+                << 20,
             offsets_retention: Duration::from_secs(60 * u64::from(self.offsets_retention_minutes)),
             leader_balance: (self.leader_balance_seconds > 0)
                 .then(|| Duration::from_secs(self.leader_balance_seconds.into())),

@@ -8,6 +8,7 @@
 
 mod http;
 mod layout;
+mod memory;
 mod process;
 mod security;
 mod startup;

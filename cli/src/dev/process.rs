@@ -77,7 +77,9 @@ pub(super) fn spawn(cluster: &Cluster, member: Member) -> Result<Process> {
     let path = cluster.log_file(member);
     let log = File::options().create(true).append(true).open(&path);
     let log = log.with_context(|| format!("cannot open {}", path.display()))?;
+    let memory = super::memory::variable(cluster, member.kind)?;
     let child = command(cluster, member)
+        .envs(memory)
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log)

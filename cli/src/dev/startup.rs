@@ -41,7 +41,7 @@ pub(super) struct Options {
     /// The number of controllers [default: 3]
     #[arg(long, value_name = "N", value_parser = PossibleValuesParser::new(["1", "3", "5"]).try_map(|it| it.parse::<u16>()))]
     controllers: Option<u16>,
-    /// The number of shards (threads) in each broker [default: one per core]
+    /// The number of shards (threads) in each broker [default: one per core, within the CPU quota and the memory]
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=1024))]
     shards: Option<u16>,
     /// The directory that contains millrace-broker and millrace-controller [default: the directory of this program]
@@ -54,8 +54,9 @@ pub(super) fn run(data: &Path, options: &Options) -> Result<()> {
     let mut cluster = Cluster::load_or_default(data)?;
     let lock = lock(&cluster)?;
     options.apply(&mut cluster)?;
-    // Before saving, so that the same directory can be used with another port.
+    // Before saving, so that the same directory can be used with another port or size.
     check_ports(&cluster)?;
+    super::memory::variable(&cluster, Kind::Broker)?;
     if cluster.secure {
         security::prepare(&cluster)?;
     }

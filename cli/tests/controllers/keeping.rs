@@ -41,6 +41,7 @@ impl Alone {
             offsets_retention,
             leader_balance: None,
             log_entries_kept: 10,
+            memory_bytes: 4 << 30,
         })
         .await
         .unwrap();

@@ -5,11 +5,12 @@
 //! [`Stream`] afterwards.
 
 use crate::handshake::{self, Client, HandshakeError, Party, Role, Server};
+use crate::resolver;
 use crate::secret::Secret;
 use crate::tls::{self, Tls, TlsFiles};
 use std::fmt::Display;
 use std::io;
-use std::net::{IpAddr, ToSocketAddrs};
+use std::net::IpAddr;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,6 +22,7 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tracing::{debug, warn};
 
+const LOOKUP_TIME_MAX: Duration = Duration::from_millis(500);
 /// Refusals are not worth more than a line in so long.
 const REFUSAL_LOG_PAUSE: Duration = Duration::from_secs(1);
 /// For so long whoever was refused may take up why, and so many bytes of what it had to say are thrown away meanwhile.
@@ -90,10 +92,14 @@ impl Credentials {
         &self,
         addresses: impl IntoIterator<Item = &'a str>,
     ) -> Result<(), String> {
-        for address in addresses {
-            // A name that says nothing now is looked at again when it is connected to.
-            let mut resolved = address.to_socket_addrs().into_iter().flatten();
-            if resolved.any(|one| !self.admits(one.ip())) {
+        if self.secret.is_some() || self.tls.is_some() {
+            return Ok(());
+        }
+        let addresses = Vec::from_iter(addresses);
+        // A name that does not resolve in time is checked when it is connected to.
+        let resolved = resolver::resolve_within(&addresses, LOOKUP_TIME_MAX);
+        for (address, resolved) in addresses.iter().zip(resolved) {
+            if resolved.iter().any(|one| !self.admits(one.ip())) {
                 return Err(format!(
                     "{address} is not a loopback address, so authentication is required; set --secret-file or --tls-cert"
                 ));
@@ -154,7 +160,7 @@ pub async fn connect(
     time: Duration,
 ) -> Result<(Stream, Server), HandshakeError> {
     let late = |_| io::Error::from(io::ErrorKind::TimedOut);
-    let tcp = timeout(time, TcpStream::connect(address))
+    let tcp = timeout(time, resolver::connect(address))
         .await
         .map_err(late)??;
     tcp.set_nodelay(true)?;

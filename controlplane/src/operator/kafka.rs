@@ -32,7 +32,7 @@ impl Broker {
         let record = image.brokers.get(&id);
         let record = record.with_context(|| format!("broker {id} is not registered"))?;
         let address = format!("{}:{}", record.host, record.port);
-        let connecting = timeout(ANSWER_TIME_MAX, TcpStream::connect(&address)).await;
+        let connecting = timeout(ANSWER_TIME_MAX, control_api::resolver::connect(&address)).await;
         let stream = connecting
             .with_context(|| format!("timed out connecting to broker {id} at {address}"))?
             .with_context(|| format!("cannot connect to broker {id} at {address}"))?;

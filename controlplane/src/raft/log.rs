@@ -30,7 +30,7 @@ use std::time::Duration;
 const FILE_BYTES: usize = 8 << 20;
 const READ_BUFFER_BYTES: usize = 1 << 20;
 /// Recent entries kept in memory, which is where followers are served from.
-const CACHE_BYTES: usize = 64 << 20;
+const CACHE_FILES: usize = 8;
 const CACHE_ENTRIES: usize = 100_000;
 /// A membership is far smaller than this, a command no longer.
 const PAYLOAD_BYTES_MAX: usize = COMMAND_BYTES_MAX + 1024;
@@ -50,11 +50,17 @@ impl LogStore {
         LogStore::open_sized(directory, FILE_BYTES)
     }
 
+    /// For a controller with this much memory. The entries of the newest file are always cached, so the files shrink with the cache.
+    pub(crate) fn open_within(directory: &Path, memory_bytes: usize) -> io::Result<Self> {
+        LogStore::open_sized(directory, FILE_BYTES.min(memory_bytes / 16 / CACHE_FILES))
+    }
+
     /// With files of about so many bytes.
     pub(crate) fn open_sized(directory: &Path, file_bytes: usize) -> io::Result<Self> {
         std::fs::create_dir_all(directory)?;
         let mut config = config(directory);
         config.wal.chunk_max_size = Some(file_bytes);
+        config.log_cache_capacity = Some(CACHE_FILES * file_bytes);
         repair::mend::<LogTypes>(&config.wal)?;
         // It would also cut what no loss of power explains.
         config.wal.truncate_incomplete_record = Some(false);
@@ -473,7 +479,6 @@ fn config(directory: &Path) -> raft_log::Config {
     config.wal.read_buffer_size = Some(READ_BUFFER_BYTES);
     // The crate would wait even for a lone append, so `Flusher` groups them instead.
     config.wal.flush_batch_wait = Some(Duration::ZERO);
-    config.log_cache_capacity = Some(CACHE_BYTES);
     config.log_cache_max_items = Some(CACHE_ENTRIES);
     config
 }

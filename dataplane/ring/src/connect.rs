@@ -50,8 +50,9 @@ impl PeerAddress {
         }
     }
 
-    pub(crate) fn entry(&self, socket: types::Fd) -> squeue::Entry {
-        let (address, bytes): (*const libc::sockaddr, usize) = match self {
+    /// Its place and its length.
+    pub(crate) fn raw(&self) -> (*const libc::sockaddr, usize) {
+        match self {
             PeerAddress::V4(address) => (
                 (&raw const **address).cast(),
                 size_of::<libc::sockaddr_in>(),
@@ -60,7 +61,11 @@ impl PeerAddress {
                 (&raw const **address).cast(),
                 size_of::<libc::sockaddr_in6>(),
             ),
-        };
+        }
+    }
+
+    pub(crate) fn entry(&self, socket: types::Fd) -> squeue::Entry {
+        let (address, bytes) = self.raw();
         opcode::Connect::new(socket, address, bytes as libc::socklen_t).build()
     }
 }

@@ -6,7 +6,7 @@ use io_uring::{Parameters, Probe, opcode};
 
 #[derive(Debug, thiserror::Error)]
 pub enum RingError {
-    #[error("io_uring is not available in kernel {kernel}: Linux 6.1 or later is required")]
+    #[error("io_uring is not available: kernel {kernel} lacks it, or a seccomp profile hides it")]
     NoIoUring { kernel: String },
     #[error("io_uring in kernel {kernel} lacks {feature}: Linux 6.1 or later is required")]
     MissingFeature {
@@ -36,6 +36,20 @@ pub enum RingError {
 }
 
 impl RingError {
+    /// A label for metrics.
+    pub fn cause(&self) -> &'static str {
+        match self {
+            RingError::NoIoUring { .. } => "unavailable",
+            RingError::MissingFeature { .. } => "old_kernel",
+            RingError::SwitchedOff { .. } => "sysctl",
+            RingError::Forbidden => "forbidden",
+            RingError::MemoryLimit => "memlock",
+            RingError::DescriptorLimit | RingError::Configuration(_) | RingError::Other { .. } => {
+                "error"
+            }
+        }
+    }
+
     pub(crate) fn other(action: &'static str) -> impl FnOnce(io::Error) -> RingError {
         move |source| RingError::Other { action, source }
     }

@@ -292,7 +292,7 @@ impl Ring {
             .await?;
         self.write_bytes(&file, bytes).await?;
         self.run(Request::Sync {
-            file: Rc::clone(&file.0),
+            file: file.0,
             data_only: false,
         })
         .await?;

@@ -2,18 +2,18 @@
 
 use std::io;
 
-use crate::error::{io_uring_disabled, kernel_release};
-use crate::{Ring, RingConfig, RingError};
+use crate::error::kernel_release;
+use crate::{Backend, Ring, RingConfig, RingError};
 
 /// What an operator may want to change before running a broker here.
 #[derive(Debug)]
 pub struct HostReport {
     /// As `uname -r` prints it.
     pub kernel: String,
-    /// The sysctl kernel.io_uring_disabled: 0 on, 1 off for most users, 2 off; absent before Linux 6.6.
-    pub io_uring_disabled: Option<u32>,
     /// Whether a ring could be made, with every feature that is needed.
-    pub ring: Result<(), RingError>,
+    pub ring: Result<Backend, RingError>,
+    /// Why it fell back to epoll, if it did.
+    pub fallback: Option<String>,
     /// Whether `memory_bytes` could be registered, if a ring could be made.
     pub memory_is_registered: bool,
     /// `None` is without limit.
@@ -30,10 +30,9 @@ pub struct OpenFiles {
 }
 
 /// Tries a ring with a pool of `pool_bytes` and looks at the limits around it.
-pub fn probe(pool_bytes: usize) -> io::Result<HostReport> {
+pub fn probe(backend: Option<Backend>, pool_bytes: usize) -> io::Result<HostReport> {
     let config = RingConfig {
-        entries: 8,
-        completions: 16,
+        backend,
         receive_buffers: 1,
         ..RingConfig::default()
     };
@@ -44,9 +43,13 @@ pub fn probe(pool_bytes: usize) -> io::Result<HostReport> {
     });
     Ok(HostReport {
         kernel: kernel_release(),
-        io_uring_disabled: io_uring_disabled(),
         memory_is_registered: ring.as_ref().is_ok_and(Ring::memory_is_registered),
-        ring: ring.map(drop),
+        fallback: ring
+            .as_ref()
+            .ok()
+            .and_then(Ring::fallback)
+            .map(RingError::to_string),
+        ring: ring.map(|ring| ring.backend()),
         memlock_bytes: memlock_bytes()?,
         open_files: open_files()?,
     })
@@ -80,6 +83,14 @@ pub fn fill_random(bytes: &mut [u8]) -> io::Result<()> {
 pub fn user() -> u32 {
     // SAFETY: it takes nothing and cannot fail.
     unsafe { libc::geteuid() }
+}
+
+/// How many CPUs the calling thread may run on, whatever its CPU quota.
+pub fn cpu_count() -> io::Result<usize> {
+    let allowed = allowed_cpus()?;
+    Ok((0..libc::CPU_SETSIZE as usize)
+        .filter(|cpu| has_cpu(&allowed, *cpu))
+        .count())
 }
 
 /// Keeps the calling thread on one of the CPUs that the process may use, counted from 0 and around.
@@ -180,7 +191,7 @@ mod tests {
 
     #[test]
     fn this_host_is_described() {
-        let report = probe(1 << 20).unwrap();
+        let report = probe(None, 1 << 20).unwrap();
         assert!(report.ring.is_ok(), "{:?}", report.ring);
         assert!(report.kernel.contains('.'));
         assert!(report.open_files.soft <= report.open_files.hard);
@@ -192,10 +203,7 @@ mod tests {
         for index in [0, 1, 1000] {
             let thread = std::thread::Builder::new().spawn(move || {
                 pin_to_cpu(index).unwrap();
-                let allowed = allowed_cpus().unwrap();
-                (0..libc::CPU_SETSIZE as usize)
-                    .filter(|cpu| has_cpu(&allowed, *cpu))
-                    .count()
+                cpu_count().unwrap()
             });
             assert_eq!(thread.unwrap().join().unwrap(), 1);
         }

@@ -15,6 +15,7 @@ enum Leases {
     Several(Box<Several>),
 }
 
+#[derive(Default)]
 struct Several {
     leases: Vec<WriteLease>,
     vectors: Vec<libc::iovec>,
@@ -57,6 +58,22 @@ impl WriteLeases {
     /// Of all leases together.
     pub fn bytes(&self) -> usize {
         self.as_slice().iter().map(WriteLease::len).sum()
+    }
+
+    /// What is left after `done` bytes, for `pwritev2`. The vectors are on the heap, so they stay in place when `self` moves.
+    pub(crate) fn vectors(&mut self, done: usize) -> &[libc::iovec] {
+        if let Leases::One(_) = self.0
+            && let Leases::One(only) =
+                std::mem::replace(&mut self.0, Leases::Several(Box::default()))
+            && let Leases::Several(several) = &mut self.0
+        {
+            several.leases.push(only);
+        }
+        let Leases::Several(several) = &mut self.0 else {
+            unreachable!("a single lease was just moved to the heap");
+        };
+        several.gather(done);
+        &several.vectors
     }
 
     /// The submission for what is left after `done` bytes, to be written at `position`. Its pointers lead into leased memory and into what

@@ -1,4 +1,4 @@
-//! The reactor under a shard: one io_uring, one thread, one executor, and the memory that the kernel shares with it.
+//! The reactor under a shard: one io_uring or epoll instance, one thread, one executor, and the memory that the kernel shares with it.
 //!
 //! The only crate of the project with `unsafe`. Everything it offers is safe to call: an operation owns its buffers, paths and
 //! descriptors until its completion has been seen, whatever happens to the future that waits for it.
@@ -11,13 +11,17 @@
 //!   operation.rs -- what is in flight, and who waits for it     request.rs, leases.rs, outgoing.rs -- what the kernel is told
 //!     |
 //!   zero_copy.rs -- sends whose memory the kernel keeps after their result
+//!     |
+//!   driver.rs -- chooses the backend: uring.rs or epoll/
 //! ```
 
 pub mod allocations;
 mod connect;
 pub mod directory;
+mod driver;
 mod elsewhere;
 mod enter;
+mod epoll;
 mod error;
 mod executor;
 mod file;
@@ -37,19 +41,20 @@ mod socket;
 mod socket_options;
 mod task_memory;
 mod timer;
+mod uring;
 mod wake;
 mod zero_copy;
 
 use std::fs::OpenOptions;
 use std::future::{Future, poll_fn};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
+pub use driver::Backend;
 pub use error::RingError;
 pub use file::File;
 pub use leases::WriteLeases;
@@ -66,6 +71,8 @@ use reactor::Reactor;
 /// Sizes of a ring. All memory is mapped when the ring is made and becomes resident with use, or at once if it is registered.
 #[derive(Clone, Debug)]
 pub struct RingConfig {
+    /// `None`: io_uring if this process can use it, and otherwise epoll.
+    pub backend: Option<Backend>,
     /// Submissions per turn; more wait for the next one. The kernel rounds up to a power of two.
     pub entries: u32,
     pub completions: u32,
@@ -129,6 +136,7 @@ impl PoolFile {
 impl Default for RingConfig {
     fn default() -> RingConfig {
         RingConfig {
+            backend: None,
             entries: 1024,
             completions: 4096,
             receive_buffer_bytes: 32 << 10,
@@ -148,7 +156,7 @@ impl Default for RingConfig {
 /// What a ring has done since it was made.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// System calls.
+    /// Turns. With io_uring, each is one system call.
     pub enters: u64,
     pub submissions: u64,
     pub completions: u64,
@@ -162,7 +170,7 @@ pub struct Counters {
     pub sends: SendCounters,
 }
 
-/// An io_uring with its executor. Clones are handles to the same ring, all on the thread that made it.
+/// An I/O backend with its executor. Clones are handles to the same ring, all on the thread that made it.
 #[derive(Clone)]
 pub struct Ring(Rc<Reactor>);
 
@@ -172,10 +180,22 @@ impl Ring {
         Reactor::new(&config).map(Ring)
     }
 
+    pub fn backend(&self) -> Backend {
+        self.0
+            .driver
+            .uring()
+            .map_or(Backend::Epoll, |_| Backend::Uring)
+    }
+
+    /// Why the ring fell back to epoll, if it did.
+    pub fn fallback(&self) -> Option<&RingError> {
+        self.0.fallback.as_ref()
+    }
+
     /// Has the kernel keep an open file until the ring's last operation has ended, even if the process is killed before. With a lock on it,
     /// whoever takes the lock next finds files that nobody writes any more. Of one file a ring.
     pub fn hold(&self, file: &std::fs::File) -> io::Result<()> {
-        self.0.hold(file.as_raw_fd())
+        self.0.hold(file)
     }
 
     /// Runs the ring's tasks until `future` is done.

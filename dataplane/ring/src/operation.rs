@@ -39,6 +39,31 @@ const PAUSE_NANOS: u64 = 1_000_000;
 /// A request that found no worker thread is started again after a pause that doubles up to this.
 const NO_WORKER_PAUSE_NANOS_MAX: u64 = 100_000_000;
 
+/// The result of an operation, in the format of io_uring.
+#[derive(Clone, Copy)]
+pub(crate) struct Completion {
+    pub(crate) key: Key,
+    pub(crate) result: i32,
+    pub(crate) flags: u32,
+}
+
+impl Completion {
+    pub(crate) fn last(key: Key, result: i32) -> Completion {
+        let flags = 0;
+        Completion { key, result, flags }
+    }
+
+    /// One result of a multishot operation that continues, with the receive buffer that it has filled.
+    pub(crate) fn partial(key: Key, result: i32, buffer: Option<u16>) -> Completion {
+        const IORING_CQE_F_BUFFER: u32 = 1;
+        const IORING_CQE_F_MORE: u32 = 2;
+        const IORING_CQE_BUFFER_SHIFT: u32 = 16;
+        let selected = |number| IORING_CQE_F_BUFFER | u32::from(number) << IORING_CQE_BUFFER_SHIFT;
+        let flags = IORING_CQE_F_MORE | buffer.map_or(0, selected);
+        Completion { key, result, flags }
+    }
+}
+
 /// What a completion belongs to.
 pub(crate) enum InFlight {
     Single {

@@ -212,6 +212,12 @@ impl Outgoing {
             .build()
     }
 
+    /// The argument of `sendmsg` for what is left. Its pointers lead into `self`.
+    pub(crate) fn header(&mut self) -> *const libc::msghdr {
+        self.fill_header();
+        &self.header
+    }
+
     fn fill_header(&mut self) {
         let mut vectors = std::mem::take(&mut self.vectors);
         vectors.clear();

@@ -1,4 +1,4 @@
-//! One io_uring, driven by the thread that made it: submissions, completions, and the turn between them.
+//! One ring, driven by the thread that made it: submissions, completions, and the turn between them.
 //!
 //! ```text
 //!   +--> run ready tasks --> settle receivers --> io_uring_enter: submit, sleep until --> completions --> due sleeps --+
@@ -6,39 +6,37 @@
 //!   |     submissions)        the kernel)         or another thread                                                  |
 //!   +-----------------------------------------------------------------------------------------------------------------+
 //! ```
-//! There is one system call per turn and no other on the path of a record.
+//! With io_uring there is one system call per turn and no other on the path of a record.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::future::Future;
 use std::io;
-use std::os::fd::{FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use io_uring::types::CancelBuilder;
-use io_uring::{IoUring, Probe, cqueue, opcode, squeue};
+use io_uring::cqueue;
 
+use crate::driver::Driver;
 use crate::elsewhere::Elsewhere;
-use crate::enter::Enter;
-use crate::error::{RingError, io_uring_disabled, kernel_release, missing_feature};
+use crate::epoll::Operations;
+use crate::error::RingError;
 use crate::executor::Executor;
 use crate::memory::{Buffer, Pool};
-use crate::operation::{InFlight, Stage};
+use crate::operation::{Completion, InFlight, Stage};
 use crate::outgoing::Outgoing;
 use crate::receive_buffers::ReceiveBuffers;
-use crate::registered::{PIECE_BYTES_MAX, Registered};
+use crate::registered::PIECE_BYTES_MAX;
 use crate::request::Request;
 use crate::slots::{Key, Slots};
 use crate::socket::{self, SocketState};
 use crate::timer::{Alarm, Timers, cpu_nanos, now_nanos};
+use crate::uring::NO_OPERATION;
 use crate::wake::RemoteWaker;
 use crate::zero_copy::ZeroCopy;
 use crate::{Counters, RingConfig};
-
-/// Completions that nobody waits for: those of cancellations.
-const NOBODY: u64 = u64::MAX;
 
 /// Messages kept for reuse, so that a send does not allocate.
 const SPARE_MESSAGES_MAX: usize = 256;
@@ -47,18 +45,16 @@ const SPARE_MESSAGES_MAX: usize = 256;
 const FAREWELL_NANOS_MAX: u64 = 10_000_000_000;
 
 pub(crate) struct Reactor {
-    // Dropped first: it is registered with the ring.
-    enter: Enter,
-    uring: RefCell<IoUring>,
-    /// Submissions that found the queue full, in order.
-    backlog: RefCell<VecDeque<squeue::Entry>>,
+    // Dropped first: the kernel may know the memory of the other fields.
+    pub(crate) driver: Driver,
+    /// Why io_uring could not be used.
+    pub(crate) fallback: Option<RingError>,
     in_flight: RefCell<Slots<InFlight>>,
     completed: RefCell<Vec<Completion>>,
     pub(crate) executor: Executor,
     pub(crate) remote: RemoteWaker,
     timers: RefCell<Timers>,
     pub(crate) pool: Pool,
-    registered: Option<Registered>,
     pool_waiters: RefCell<VecDeque<Waker>>,
     notified_waiters: RefCell<Vec<Waker>>,
     pub(crate) receive_buffers: RefCell<ReceiveBuffers>,
@@ -84,13 +80,6 @@ pub(crate) struct Reactor {
     counts: Counts,
 }
 
-#[derive(Clone, Copy)]
-struct Completion {
-    user_data: u64,
-    result: i32,
-    flags: u32,
-}
-
 #[derive(Default)]
 struct Counts {
     started_nanos: u64,
@@ -99,31 +88,11 @@ struct Counts {
     submissions: Cell<u64>,
     completions: Cell<u64>,
     receive_starvations: Cell<u64>,
-    backlogged: Cell<u64>,
 }
 
 impl Reactor {
     pub(crate) fn new(config: &RingConfig) -> Result<Rc<Reactor>, RingError> {
         check(config)?;
-        let uring = IoUring::builder()
-            .setup_single_issuer()
-            .setup_defer_taskrun()
-            .setup_submit_all()
-            .setup_cqsize(config.completions)
-            .setup_clamp()
-            .build(config.entries)
-            .map_err(|error| RingError::of_setup(error, io_uring_disabled(), kernel_release()))?;
-        let mut probe = Probe::new();
-        uring
-            .submitter()
-            .register_probe(&mut probe)
-            .map_err(RingError::other("cannot probe io_uring features"))?;
-        if let Some(feature) = missing_feature(uring.params(), &probe) {
-            return Err(RingError::MissingFeature {
-                feature,
-                kernel: kernel_release(),
-            });
-        }
         let memory_error = RingError::other("cannot map the buffer pool");
         let file = config.pool_file.as_ref();
         let (notes, file) = file.map_or((0, None), |file| (file.notes, Some(&*file.file)));
@@ -135,31 +104,26 @@ impl Reactor {
             file,
         )
         .map_err(memory_error)?;
-        let registered = if config.register_memory {
-            Registered::register(&uring, &pool)?
-        } else {
-            None
-        };
         let memory_error = RingError::other("cannot map receive buffers");
         let receive_pool =
             Pool::new(config.receive_buffer_bytes, config.receive_buffers).map_err(memory_error)?;
-        let receive_buffers = ReceiveBuffers::new(&uring, receive_pool)?;
+        let mut receive_buffers = ReceiveBuffers::new(receive_pool)?;
         let remote = RemoteWaker::new().map_err(RingError::other("cannot create an eventfd"))?;
         for pool in [&pool, receive_buffers.pool()] {
             let remote = remote.clone();
             pool.on_return(Box::new(move || remote.wake()));
         }
+        let (driver, fallback) = Driver::new(config, &pool, &mut receive_buffers, &remote)?;
         let reactor = Rc::new(Reactor {
-            enter: Enter::new(&uring),
-            uring: RefCell::new(uring),
-            backlog: RefCell::default(),
+            truncates: driver.uring().is_none_or(|uring| uring.truncates),
+            driver,
+            fallback,
             in_flight: RefCell::new(Slots::new()),
             completed: RefCell::default(),
             executor: Executor::new(remote.clone()),
             remote,
             timers: RefCell::default(),
             pool,
-            registered,
             pool_waiters: RefCell::default(),
             notified_waiters: RefCell::default(),
             receive_buffers: RefCell::new(receive_buffers),
@@ -171,7 +135,6 @@ impl Reactor {
             spare_messages: RefCell::default(),
             zero_copy: ZeroCopy::new(config.zero_copy, config.pool_buffers),
             elsewhere: Elsewhere::new().map_err(RingError::other("cannot start a thread"))?,
-            truncates: probe.is_supported(opcode::Ftruncate::CODE),
             unbuffered_files: config.unbuffered_files,
             on_no_worker: OnceCell::new(),
             closing: Cell::new(false),
@@ -181,12 +144,17 @@ impl Reactor {
                 ..Counts::default()
             },
         });
-        reactor.read_remote_wakes();
+        if reactor.driver.uring().is_some() {
+            reactor.read_remote_wakes();
+        }
         Ok(reactor)
     }
 
-    pub(crate) fn hold(&self, file: RawFd) -> io::Result<()> {
-        self.uring.borrow().submitter().register_files(&[file])
+    pub(crate) fn hold(&self, file: &std::fs::File) -> io::Result<()> {
+        match &self.driver {
+            Driver::Uring(uring) => uring.hold(file.as_raw_fd()),
+            Driver::Epoll(epoll) => epoll.hold(file),
+        }
     }
 
     pub(crate) fn block_on<F: Future>(&self, future: F) -> F::Output {
@@ -205,7 +173,9 @@ impl Reactor {
     }
 
     pub(crate) fn memory_is_registered(&self) -> bool {
-        self.registered.is_some()
+        self.driver
+            .uring()
+            .is_some_and(|uring| uring.registered.is_some())
     }
 
     /// One system call ends a turn.
@@ -224,7 +194,10 @@ impl Reactor {
             parked_nanos: total_nanos.saturating_sub(busy_nanos),
             total_nanos,
             receive_starvations: self.counts.receive_starvations.get(),
-            submissions_backlogged: self.counts.backlogged.get(),
+            submissions_backlogged: self
+                .driver
+                .uring()
+                .map_or(0, |uring| uring.backlogged.get()),
             sends: self.zero_copy.counters(),
         }
     }
@@ -238,9 +211,11 @@ impl Reactor {
         let operation = in_flight
             .get_mut(key)
             .expect("the operation was just inserted");
-        let entry = operation.entry(self.registered).user_data(key.0);
-        drop(in_flight);
-        self.submit(entry);
+        self.counts.submissions.update(|count| count + 1);
+        match &self.driver {
+            Driver::Uring(uring) => uring.start(key, operation),
+            Driver::Epoll(epoll) => epoll.start(key),
+        }
         key
     }
 
@@ -287,7 +262,11 @@ impl Reactor {
 
     /// Asks the kernel to end an operation, whose completion says how it ended.
     pub(crate) fn cancel(&self, key: Key) {
-        self.submit(opcode::AsyncCancel::new(key.0).build().user_data(NOBODY));
+        self.counts.submissions.update(|count| count + 1);
+        match &self.driver {
+            Driver::Uring(uring) => uring.cancel(key),
+            Driver::Epoll(epoll) => epoll.cancel(key),
+        }
     }
 
     // What waits for something other than a completion.
@@ -352,10 +331,7 @@ impl Reactor {
         self.receive_buffers.borrow_mut().provide();
         self.restart_starved_receivers();
         self.wake_pool_waiters();
-        self.flush_backlog();
-        let timeout = self.sleep_nanos();
-        self.enter_kernel(timeout);
-        if self.remote.was_notified() {
+        if self.enter_kernel(self.sleep_nanos()) {
             self.executor.collect_remote_wakes();
             let waiters = self.notified_waiters.take();
             waiters.into_iter().for_each(Waker::wake);
@@ -371,9 +347,7 @@ impl Reactor {
 
     /// How long this turn may sleep: 0 for not at all, `None` for as long as nothing happens.
     fn sleep_nanos(&self) -> Option<u64> {
-        let busy = self.executor.has_ready()
-            || !self.backlog.borrow().is_empty()
-            || self.buffers_can_move();
+        let busy = self.executor.has_ready() || self.buffers_can_move();
         if busy {
             return Some(0);
         }
@@ -397,41 +371,48 @@ impl Reactor {
             || (waiting && self.pool.available() > 0)
     }
 
-    fn enter_kernel(&self, timeout: Option<u64>) {
-        let submissions = self.uring.borrow_mut().submission().len() as u32;
-        let sleeps = timeout != Some(0) && self.remote.fall_asleep();
-        let result = if sleeps {
-            self.enter.enter(submissions, 1, timeout)
-        } else {
-            self.enter.enter(submissions, 0, None)
-        };
+    /// Submits, sleeps for at most `timeout`, and collects completions. Returns whether another thread has woken the ring.
+    fn enter_kernel(&self, timeout: Option<u64>) -> bool {
         self.counts.enters.set(self.counts.enters.get() + 1);
-        if let Err(error) = result {
-            match error.raw_os_error() {
-                // The time is up, a signal came, or completions must be taken before more can be submitted: all go on below.
-                Some(libc::ETIME | libc::EINTR | libc::EBUSY | libc::EAGAIN) => {}
-                _ => panic!("io_uring_enter failed unexpectedly: {error}"),
+        let completed = &mut *self.completed.borrow_mut();
+        let timeout_if =
+            |is_idle: bool| match is_idle && timeout != Some(0) && self.remote.fall_asleep() {
+                true => timeout,
+                false => Some(0),
+            };
+        match &self.driver {
+            Driver::Uring(uring) => {
+                uring.wait(timeout_if(uring.flush_backlog()), completed);
+                self.remote.was_notified()
+            }
+            Driver::Epoll(epoll) => {
+                let mut operations = Operations {
+                    in_flight: &mut self.in_flight.borrow_mut(),
+                    receive_buffers: &mut self.receive_buffers.borrow_mut(),
+                    completed,
+                };
+                epoll.submit(&mut operations);
+                if epoll.files.lacked_thread.take()
+                    && let Some(report) = self.on_no_worker.get()
+                {
+                    report();
+                }
+                epoll.wait(timeout_if(operations.completed.is_empty()));
+                // Before the results are collected, so that the wake for a later one is not lost.
+                let was_notified = self.remote.was_notified();
+                epoll.reap(&mut operations);
+                was_notified
             }
         }
     }
 
     fn reap(&self) {
         let mut completed = self.completed.take();
-        completed.extend(
-            self.uring
-                .borrow_mut()
-                .completion()
-                .map(|entry| Completion {
-                    user_data: entry.user_data(),
-                    result: entry.result(),
-                    flags: entry.flags(),
-                }),
-        );
         self.counts
             .completions
             .set(self.counts.completions.get() + completed.len() as u64);
         for completion in completed.drain(..) {
-            if completion.user_data != NOBODY {
+            if completion.key != NO_OPERATION {
                 self.complete(completion);
             }
         }
@@ -439,12 +420,7 @@ impl Reactor {
     }
 
     fn complete(&self, completion: Completion) {
-        let Completion {
-            user_data,
-            result,
-            flags,
-        } = completion;
-        let key = Key(user_data);
+        let Completion { key, result, flags } = completion;
         let ended = !cqueue::more(flags);
         let mut in_flight = self.in_flight.borrow_mut();
         match in_flight.get_mut(key) {
@@ -539,36 +515,6 @@ impl Reactor {
             waker.wake();
         }
     }
-
-    fn submit(&self, entry: squeue::Entry) {
-        let mut backlog = self.backlog.borrow_mut();
-        if !backlog.is_empty() || !self.push(&entry) {
-            self.counts.backlogged.set(self.counts.backlogged.get() + 1);
-            backlog.push_back(entry);
-        }
-    }
-
-    fn flush_backlog(&self) {
-        let mut backlog = self.backlog.borrow_mut();
-        while let Some(entry) = backlog.front() {
-            if !self.push(entry) {
-                return;
-            }
-            backlog.pop_front();
-        }
-    }
-
-    /// False when the submission queue is full.
-    fn push(&self, entry: &squeue::Entry) -> bool {
-        let mut uring = self.uring.borrow_mut();
-        // SAFETY: entries come from `InFlight::entry`, whose pointers lead into what the operation owns, and from `cancel`, without any. The
-        // table of operations gives nothing up before the last completion, and outlives the ring's use of it (`drop`).
-        let pushed = unsafe { uring.submission().push(entry) }.is_ok();
-        self.counts
-            .submissions
-            .set(self.counts.submissions.get() + u64::from(pushed));
-        pushed
-    }
 }
 
 impl Drop for Reactor {
@@ -576,19 +522,16 @@ impl Drop for Reactor {
     fn drop(&mut self) {
         self.closing.set(true);
         self.zero_copy.reset_all();
-        self.submit(
-            opcode::AsyncCancel2::new(CancelBuilder::any())
-                .build()
-                .user_data(NOBODY),
-        );
+        match &self.driver {
+            Driver::Uring(uring) => uring.cancel_all(),
+            Driver::Epoll(epoll) => epoll.cancel_all(),
+        }
         let deadline = now_nanos() + FAREWELL_NANOS_MAX;
         while self.in_flight.borrow().len() > 0 {
             let left = deadline.saturating_sub(now_nanos());
             if left == 0 {
                 return self.leak();
             }
-            self.flush_backlog();
-            self.remote.was_notified();
             self.enter_kernel(Some(left));
             self.reap();
         }

@@ -27,37 +27,51 @@ pub(crate) struct ReceiveBuffers {
     provided: Vec<Option<Buffer>>,
     /// Numbers that are not with the kernel.
     idle: Vec<u16>,
+    /// With epoll, in place of the entries: the provided buffers that have received nothing.
+    empty: Option<Vec<u16>>,
 }
 
 impl ReceiveBuffers {
-    pub(crate) fn new(uring: &IoUring, pool: Pool) -> Result<ReceiveBuffers, RingError> {
+    pub(crate) fn new(pool: Pool) -> Result<ReceiveBuffers, RingError> {
         let count = u16::try_from(pool.count())
             .ok()
             .filter(|count| count.is_power_of_two() && *count <= 1 << 15);
         let count = count.ok_or(RingError::Configuration(
             "the number of receive buffers must be a power of two, at most 32768",
         ))?;
-        let mut entries = Buffer::allocate(usize::from(count) * size_of::<BufRingEntry>())
+        let entries = Buffer::allocate(usize::from(count) * size_of::<BufRingEntry>())
             .ok_or(RingError::MemoryLimit)?;
-        let address = entries.spare().expose_provenance() as u64;
-        // SAFETY: the entries are zeroed, page-aligned memory for `count` entries, kept for as long as the ring.
-        unsafe {
-            uring
-                .submitter()
-                .register_buf_ring_with_flags(address, count, GROUP, 0)
-        }
-        .map_err(RingError::other(
-            "cannot register receive buffers with io_uring",
-        ))?;
-        let provided = (0..count).map(|_| None).collect();
         Ok(ReceiveBuffers {
             pool,
             entries,
             count,
             tail: 0,
-            provided,
+            provided: (0..count).map(|_| None).collect(),
             idle: (0..count).collect(),
+            empty: Some(Vec::new()),
         })
+    }
+
+    /// Lets io_uring choose the buffers. Must precede [`ReceiveBuffers::provide`].
+    pub(crate) fn register(&mut self, uring: &IoUring) -> Result<(), RingError> {
+        let address = self.entries.spare().expose_provenance() as u64;
+        let submitter = uring.submitter();
+        // SAFETY: the entries are zeroed, page-aligned memory for `count` entries, kept for as long as the ring.
+        unsafe { submitter.register_buf_ring_with_flags(address, self.count, GROUP, 0) }.map_err(
+            RingError::other("cannot register receive buffers with io_uring"),
+        )?;
+        self.empty = None;
+        Ok(())
+    }
+
+    /// With epoll: the provided buffer to receive into next.
+    pub(crate) fn next_empty(&mut self) -> Option<&mut Buffer> {
+        self.provided[usize::from(*self.empty.as_ref()?.last()?)].as_mut()
+    }
+
+    /// That buffer has received bytes. Returns its number.
+    pub(crate) fn mark_filled(&mut self) -> Option<u16> {
+        self.empty.as_mut()?.pop()
     }
 
     /// Gives the kernel every free buffer.
@@ -67,7 +81,10 @@ impl ReceiveBuffers {
             let Some(mut buffer) = self.pool.take() else {
                 break;
             };
-            self.write_entry(number, &mut buffer);
+            match &mut self.empty {
+                Some(empty) => empty.push(number),
+                None => self.write_entry(number, &mut buffer),
+            }
             self.provided[usize::from(number)] = Some(buffer);
             self.idle.pop();
         }

@@ -19,6 +19,10 @@ use crate::registered::Registered;
 /// The kernel moves at most this much per call, rounded down to whole blocks.
 pub(crate) const TRANSFER_BYTES_MAX: usize = 1 << 30;
 
+pub(crate) const FILE_MODE: u32 = 0o644;
+pub(crate) const DIRECTORY_MODE: u32 = 0o755;
+pub(crate) const STATUS_FIELDS: u32 = libc::STATX_SIZE | libc::STATX_MTIME | libc::STATX_NLINK;
+
 pub(crate) enum Request {
     Open {
         path: CString,
@@ -97,7 +101,7 @@ impl Request {
         match self {
             Request::Open { path, flags } => opcode::OpenAt::new(here, path.as_ptr())
                 .flags(*flags | libc::O_CLOEXEC)
-                .mode(0o644)
+                .mode(FILE_MODE)
                 .build(),
             Request::Read {
                 file,
@@ -160,7 +164,7 @@ impl Request {
                 let target: *mut libc::statx = &mut **status;
                 opcode::Statx::new(descriptor(file), c"".as_ptr(), target.cast())
                     .flags(libc::AT_EMPTY_PATH)
-                    .mask(libc::STATX_SIZE | libc::STATX_MTIME | libc::STATX_NLINK)
+                    .mask(STATUS_FIELDS)
                     .build()
             }
             Request::Rename { from, to } => {
@@ -171,7 +175,7 @@ impl Request {
                 .flags(libc::AT_REMOVEDIR)
                 .build(),
             Request::MakeDirectory { path } => opcode::MkDirAt::new(here, path.as_ptr())
-                .mode(0o755)
+                .mode(DIRECTORY_MODE)
                 .build(),
             Request::Connect { socket, address } => address.entry(descriptor(socket)),
             Request::Receive {

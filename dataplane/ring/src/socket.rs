@@ -287,7 +287,7 @@ impl SocketHandle {
 
     /// `None` if this message is to be copied.
     fn sender_for(&self, message: &Outgoing) -> Option<&Rc<Sender>> {
-        if !message.may_use_zero_copy() {
+        if !message.may_use_zero_copy() || self.reactor.driver.uring().is_none() {
             return None;
         }
         let decide = || self.reactor.zero_copy.sender(&self.state.descriptor);

@@ -312,7 +312,11 @@ fn under_a_small_memlock_limit_memory_stays_unregistered_and_writes_work() {
             }
             let ring = Ring::new(RingConfig::default()).unwrap();
             assert!(!ring.memory_is_registered());
-            assert!(!ring::host::probe(16 << 20).unwrap().memory_is_registered);
+            assert!(
+                !ring::host::probe(None, 16 << 20)
+                    .unwrap()
+                    .memory_is_registered
+            );
             ring.block_on(async {
                 let file = ring.create_direct(&path).await.unwrap();
                 let mut buffer = ring.wait_buffer().await;

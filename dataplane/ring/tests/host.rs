@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use ring::{Ring, RingConfig, RingError};
+use ring::{Backend, Ring, RingConfig, RingError};
 
 /// Runs one test of this file again in a process of its own.
 fn in_child(test: &str, body: impl FnOnce()) {
@@ -60,8 +60,43 @@ fn refuse(system_call: libc::c_long, errno: i32) {
     assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
 }
 
+/// Why io_uring is refused. A ring that may choose falls back for the same reason.
 fn refusal() -> RingError {
-    Ring::new(RingConfig::default()).err().unwrap()
+    let demanded = Ring::new(RingConfig {
+        backend: Some(Backend::Uring),
+        ..RingConfig::default()
+    });
+    let (error, ring) = (
+        demanded.err().unwrap(),
+        Ring::new(RingConfig::default()).unwrap(),
+    );
+    assert_eq!(ring.backend(), Backend::Epoll);
+    assert_eq!(ring.fallback().unwrap().cause(), error.cause());
+    error
+}
+
+#[test]
+fn a_profile_that_refuses_only_later_calls_causes_a_fallback() {
+    in_child(
+        "a_profile_that_refuses_only_later_calls_causes_a_fallback",
+        || {
+            for call in [libc::SYS_io_uring_enter, libc::SYS_io_uring_register] {
+                refuse(call, libc::EPERM);
+                assert_eq!(refusal().cause(), "forbidden");
+            }
+        },
+    );
+}
+
+#[test]
+fn epoll_sleeps_without_the_precise_wait() {
+    in_child("epoll_sleeps_without_the_precise_wait", || {
+        refuse(libc::SYS_io_uring_setup, libc::ENOSYS);
+        refuse(libc::SYS_epoll_pwait2, libc::ENOSYS);
+        let ring = Ring::new(RingConfig::default()).unwrap();
+        ring.block_on(ring.sleep_until(ring.now() + 20_900_000));
+        assert!(ring.counters().enters < 10, "it spins");
+    });
 }
 
 #[test]
@@ -73,7 +108,7 @@ fn a_kernel_without_io_uring_is_told_from_others() {
             "{}",
             refusal()
         );
-        let report = ring::host::probe(1 << 20).unwrap();
+        let report = ring::host::probe(Some(Backend::Uring), 1 << 20).unwrap();
         assert!(report.ring.is_err());
         assert!(!report.memory_is_registered);
     });

@@ -54,7 +54,13 @@ fn file_operations_wait_until_a_worker_thread_can_be_started() {
             }
         }
     });
-    assert!(retries.get() > 3, "the limit had an effect");
+    // The file pool goes on with the thread that it has.
+    let reports_min = if ring.backend() == ring::Backend::Uring {
+        4
+    } else {
+        1
+    };
+    assert!(retries.get() >= reports_min, "the limit had an effect");
     assert_eq!(std::fs::read(&path).unwrap(), b"new");
     std::fs::remove_file(&path).unwrap();
 }

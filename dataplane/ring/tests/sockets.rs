@@ -549,7 +549,8 @@ fn more_operations_than_the_queue_has_entries_all_complete() {
         }
         until(&ring, || done.get() == 40).await;
     });
-    assert!(ring.counters().submissions_backlogged > 0);
+    let has_queue = ring.backend() == ring::Backend::Uring;
+    assert_eq!(ring.counters().submissions_backlogged > 0, has_queue);
 }
 
 #[test]

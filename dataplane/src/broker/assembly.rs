@@ -5,7 +5,7 @@
 
 use crate::control::{LinkMetrics, LinkParts};
 use crate::io::{BLOCK_BYTES, Io};
-use crate::limits::TAIL_BUFFER_BYTES;
+use crate::limits::{Budgets, TAIL_BUFFER_BYTES};
 use crate::log::journal::{self, JournalConfig};
 use crate::log::limits::{BATCH_BYTES_MAX, CHUNKS_MAX, CHUNKS_MIN, JOURNAL_SLOTS_MAX};
 use crate::log::{KeptMemory, LogShared, SpareSegments, spare};
@@ -41,6 +41,7 @@ pub struct Shape {
     pub shards: usize,
     /// Pooled buffers of each shard, for recent and for old bytes.
     pub buffers: usize,
+    pub budgets: Budgets,
     /// Segment files that are kept prepared, over all shards, and how much of each is.
     pub spare_segments: usize,
     pub spare_segment_bytes: u64,
@@ -232,6 +233,7 @@ impl<I: Io> ShardSeat<I> {
             metrics: common.metrics,
             opening: common.opening,
             log_shared,
+            budgets: shape.budgets,
             tail_buffers: shape.buffers - chunks,
             secret: shape.secret.clone(),
             security: shape.security.clone(),
@@ -258,7 +260,7 @@ impl<I: Io> ShardSeat<I> {
 fn thread_shortages(metrics: &Metrics) -> IntCounter {
     let counter = IntCounter::new(
         "millrace_io_thread_shortages_total",
-        "File operations that were retried because the kernel could not start an io_uring worker thread.",
+        "Times that a file operation was delayed because no worker thread could be started.",
     );
     let counter = counter.expect("the name is valid");
     let registered = metrics.registry.register(Box::new(counter.clone()));

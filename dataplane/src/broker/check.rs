@@ -6,12 +6,12 @@ use crate::broker::kept_tails::try_memory;
 use crate::broker::listeners::overlap;
 use crate::control::disk_file::{DISK_FILE, parse_disk};
 use crate::control::load_image;
-use crate::limits::CONNECTIONS_MAX;
+use crate::limits::{CONNECTIONS_MAX, connections_max, segment_files_max};
 use anyhow::{Context, bail};
-use ring::RingError;
 use ring::directory::{FileSystem, probe_directory};
 use ring::host::{HostReport, probe};
 use ring::memory::require_tmpfs;
+use ring::{Backend, RingError};
 use std::fmt::Display;
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -49,14 +49,18 @@ impl Finding {
 /// A missing setting, or a port or directory that is in use, is only a warning: a host may be checked before it is configured, or while
 /// its broker runs.
 pub fn run(settings: &Settings) -> anyhow::Result<()> {
-    let config = settings.resolve_partial()?;
-    let report = probe(config.tail_bytes).context("cannot inspect this host")?;
+    let mut config = settings.resolve_partial()?;
+    config.fit_tail();
+    let report =
+        probe(config.backend, config.sizing.tail_bytes).context("cannot inspect this host")?;
     let missing = settings.missing();
     let mut findings = vec![
-        kernel(&report),
-        switch(&report),
+        Finding::new("kernel", &report.kernel, None),
+        backend(&report),
+        memory(&config),
+        shards(&config),
         memory_lock(&report),
-        open_files(&report),
+        open_files(&report, config.sizing.shards),
         shared_memory(&config),
     ];
     if let Some(data) = &settings.data {
@@ -93,30 +97,42 @@ pub fn run(settings: &Settings) -> anyhow::Result<()> {
     }
 }
 
-fn kernel(report: &HostReport) -> Finding {
-    let version = &report.kernel;
-    match &report.ring {
-        Ok(()) => Finding::new("kernel", version, None),
-        Err(error @ RingError::Other { source, .. }) if source.kind() == ErrorKind::OutOfMemory => {
+fn backend(report: &HostReport) -> Finding {
+    let what = "io_uring";
+    match (&report.ring, &report.fallback) {
+        (Ok(Backend::Uring), _) => Finding::new(what, "io_uring is enabled", None),
+        (Ok(Backend::Epoll), None) => Finding::new(what, "not used: --io is epoll", None),
+        (Ok(Backend::Epoll), Some(reason)) => {
+            let advice = "the broker falls back to epoll, which is as durable but uses more CPU";
+            Finding::new(what, reason, Some(advice))
+        }
+        (Err(error @ RingError::Other { source, .. }), _)
+            if source.kind() == ErrorKind::OutOfMemory =>
+        {
             Finding::fatal("memory", error, "lower --tail-mib or --shards")
         }
-        Err(error) => {
-            let advice =
-                "the broker needs io_uring; check the kernel version and any seccomp profile";
-            Finding::fatal("kernel", format!("{version}: {error}"), advice)
-        }
+        (Err(error), _) => Finding::fatal(what, error, "allow io_uring, or set --io to auto"),
     }
 }
 
-fn switch(report: &HostReport) -> Finding {
-    match report.io_uring_disabled {
-        None | Some(0) => Finding::new("io_uring", "io_uring is enabled", None),
-        Some(value) => Finding::new(
-            "io_uring",
-            format!("kernel.io_uring_disabled = {value}"),
-            Some("run `sysctl -w kernel.io_uring_disabled=0`"),
-        ),
-    }
+fn memory(config: &BrokerConfig) -> Finding {
+    let (sizing, memory) = (config.sizing, config.sizing.memory);
+    let partitions = sizing.budgets.partitions * sizing.shards;
+    let (tail, frame) = (sizing.tail_bytes >> 20, sizing.budgets.frame >> 20);
+    let state = format!(
+        "{} MiB ({}): a tail of {tail} MiB, requests up to {frame} MiB, about {partitions} partitions",
+        memory.mib, memory.source
+    );
+    Finding::new("memory", state, None)
+}
+
+fn shards(config: &BrokerConfig) -> Finding {
+    let pinning = if config.pins { "pinned" } else { "not pinned" };
+    Finding::new(
+        "shards",
+        format!("{}, {pinning}", config.sizing.shards),
+        None,
+    )
 }
 
 fn memory_lock(report: &HostReport) -> Finding {
@@ -125,16 +141,17 @@ fn memory_lock(report: &HostReport) -> Finding {
         .map_or("unlimited".to_owned(), |bytes| {
             format!("{} KiB", bytes >> 10)
         });
-    let advice = (!report.memory_is_registered && report.ring.is_ok()).then_some(
+    let advice = (!report.memory_is_registered && matches!(report.ring, Ok(Backend::Uring))).then_some(
         "too low to register buffers, so writes use about 25% more CPU; set `LimitMEMLOCK=infinity` for the service",
     );
     Finding::new("memlock", limit, advice)
 }
 
-fn open_files(report: &HostReport) -> Finding {
+fn open_files(report: &HostReport, shards: usize) -> Finding {
     let (soft, hard) = (report.open_files.soft, report.open_files.hard);
     let advice = (hard < CONNECTIONS_MAX as u64).then(|| {
-        format!("each connection and segment needs a file descriptor; set `LimitNOFILE={CONNECTIONS_MAX}` for the service")
+        let (connections, segments) = (connections_max(hard), shards * segment_files_max(hard, shards));
+        format!("enough for {connections} connections and {segments} open segments; further segments are reopened on demand. For more, set `LimitNOFILE={CONNECTIONS_MAX}` for the service, or `--ulimit nofile` for a container")
     });
     let state = format!("soft limit {soft}, hard limit {hard}");
     Finding::new("open files", state, advice.as_deref())
@@ -146,12 +163,13 @@ fn shared_memory(config: &BrokerConfig) -> Finding {
     let Some(directory) = &config.tail_dir else {
         return Finding::new(what, "not used: acknowledgements wait for the disk", None);
     };
-    let (shown, mib) = (directory.display(), (config.tail_bytes >> 20) + 1);
-    match try_memory(directory, config.tail_bytes) {
+    let (shown, mib) = (directory.display(), (config.sizing.tail_bytes >> 20) + 1);
+    match try_memory(directory, config.sizing.tail_bytes) {
         Ok(()) => Finding::new(what, format!("{shown} has room for {mib} MiB"), None),
         Err(error) => {
+            let mib = config.sizing.tmpfs_mib_min();
             let advice = format!(
-                "the broker starts, but acks=1 and write.caching wait for the disk; set --tail-dir to a tmpfs with {mib} MiB free"
+                "the broker starts, but acks=1 and write.caching wait for the disk; set --tail-dir to a tmpfs with {mib} MiB free (for a container, --shm-size)"
             );
             Finding::new(what, format!("{shown}: {error}"), Some(&advice))
         }

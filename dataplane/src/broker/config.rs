@@ -2,14 +2,17 @@
 
 use super::listeners::{self, ListenerSettings, address};
 use super::secure::SecuritySettings;
+use super::sizing::{Sizing, TAIL_MIB_PER_SHARD_MIN};
 use crate::log::limits::SPARE_BYTES_MAX;
 use crate::security::Security;
 use anyhow::{Context, bail};
-use clap::Args;
 use clap::builder::BoolishValueParser;
+use clap::{Args, ValueEnum};
+use control_api::host_memory::MemoryLimit;
 use control_api::parse::{self, Addresses, MIB, MILLISECONDS};
 use control_api::secured::Credentials;
 use control_api::tls::TlsFiles;
+use ring::Backend;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -67,12 +70,30 @@ pub struct Settings {
     /// PEM file with the CA that signed the certificates of the cluster
     #[arg(long, global = true, env = "MILLRACE_TLS_CA", value_name = "FILE", value_parser = parse::path())]
     pub tls_ca: Option<PathBuf>,
-    /// Number of shards. A shard is a thread that is pinned to one core and owns a part of the partitions [default: one per core]
+    /// Number of shards. A shard is a thread that owns a part of the partitions [default: one per core, within the CPU quota and the memory]
     #[arg(long, global = true, env = "MILLRACE_SHARDS", value_name = "N")]
     #[arg(value_parser = parse::number(1..=SHARDS_MAX))]
     pub shards: Option<usize>,
+    /// Pin each shard to a core. `auto` does so if there is a shard for every core that the broker may use, and no smaller CPU quota
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_PIN",
+        value_name = "WHEN",
+        ignore_case = true
+    )]
+    #[arg(default_value = "auto", num_args = 0..=1, default_missing_value = "on")]
+    pin: Pinning,
+    /// I/O backend. `auto` uses io_uring, and falls back to epoll where that is refused
+    #[arg(long, global = true, env = "MILLRACE_IO", value_name = "BACKEND")]
+    #[arg(default_value = "auto", ignore_case = true)]
+    io: IoSetting,
+    /// Memory to size the shards, the tail and all buffers for, in MiB or with a unit [default: the cgroup's limit, or the host's memory]
+    #[arg(long, global = true, env = "MILLRACE_MEMORY", value_name = "SIZE")]
+    #[arg(value_parser = parse::size(MIB, 1..=MemoryLimit::MIB_MAX))]
+    memory: Option<usize>,
     /// Fixed size of the tail, the write buffer and cache for recent records, in MiB or with a unit. Each shard needs 32MiB
-    /// [default: 128MiB or 32MiB per shard, whichever is more, growing to an eighth of the memory while consumers lag]
+    /// [default: 128MiB, or less if memory or --tail-dir is small, but 32MiB per shard; it grows to an eighth of the memory while consumers lag]
     #[arg(long, global = true, env = "MILLRACE_TAIL_MIB", value_name = "SIZE")]
     #[arg(value_parser = parse::size(MIB, TAIL_MIB_PER_SHARD_MIN..=TAIL_MIB_MAX))]
     pub tail_mib: Option<usize>,
@@ -126,6 +147,23 @@ pub struct Settings {
     security: SecuritySettings,
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Pinning {
+    Auto,
+    #[value(aliases = ["true", "yes", "1"])]
+    On,
+    #[value(aliases = ["false", "no", "0"])]
+    Off,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum IoSetting {
+    Auto,
+    #[value(aliases = ["io_uring", "io-uring"])]
+    Uring,
+    Epoll,
+}
+
 /// The settings in force.
 #[derive(Debug, Clone)]
 pub struct BrokerConfig {
@@ -137,10 +175,11 @@ pub struct BrokerConfig {
     pub controllers: Vec<String>,
     pub credentials: Credentials,
     pub data: PathBuf,
-    pub shards: usize,
-    pub tail_bytes: usize,
-    /// What that may grow by.
-    pub tail_bytes_extra: usize,
+    pub sizing: Sizing,
+    /// Whether each shard is pinned to a core.
+    pub pins: bool,
+    /// `None`: io_uring where it is available.
+    pub backend: Option<Backend>,
     /// `None`: it ends with the process.
     pub tail_dir: Option<PathBuf>,
     /// `None`: there is no journal.
@@ -155,6 +194,13 @@ pub struct BrokerConfig {
 }
 
 impl BrokerConfig {
+    /// Call it once the files of the previous process are gone from the tail's directory.
+    pub(super) fn fit_tail(&mut self) {
+        if let Some(Ok(volume)) = self.tail_dir.as_deref().map(ring::directory::volume_bytes) {
+            self.sizing.fit_tail_into(volume.usable);
+        }
+    }
+
     /// The journal directory, unless it is inside the data directory.
     pub(super) fn external_journal_dir(&self) -> Option<&Path> {
         let is_inside = |it: &Path| !self.data.as_os_str().is_empty() && it.starts_with(&self.data);
@@ -163,9 +209,6 @@ impl BrokerConfig {
 }
 
 const NO_DIRECTORY: &str = "none";
-const TAIL_MIB_DEFAULT: usize = 128;
-/// Room for the largest batch a log takes and the ones that are being written before it.
-const TAIL_MIB_PER_SHARD_MIN: usize = 32;
 const TAIL_MIB_MAX: usize = 1 << 20;
 const SHARDS_MAX: usize = 256;
 const SPARE_SEGMENT_MIB_MAX: u64 = SPARE_BYTES_MAX >> 20;
@@ -200,14 +243,16 @@ impl Settings {
         let metrics = self.metrics.as_deref().map(|it| address("--metrics", it));
         let plan = listeners::plan(&self.listeners, &self.listen, self.advertise.as_deref())?;
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
-        let shards = self.shards.unwrap_or(cores.min(SHARDS_MAX));
-        let tail_mib_min = shards * TAIL_MIB_PER_SHARD_MIN;
-        let tail_mib = self.tail_mib.unwrap_or(TAIL_MIB_DEFAULT.max(tail_mib_min));
-        if tail_mib < tail_mib_min {
-            bail!(
-                "--tail-mib {tail_mib} is too small for {shards} shards: raise it to {tail_mib_min} or lower --shards"
-            );
-        }
+        let memory = MemoryLimit::resolve(self.memory).map_err(anyhow::Error::msg)?;
+        let sizing = Sizing::new(memory, cores.min(SHARDS_MAX), self.shards, self.tail_mib)?;
+        let pins = match self.pin {
+            // `cores` is also limited by a CPU quota.
+            Pinning::Auto => {
+                ring::host::cpu_count().is_ok_and(|cpus| cpus <= cores.min(sizing.shards))
+            }
+            Pinning::On => true,
+            Pinning::Off => false,
+        };
         Ok(BrokerConfig {
             id: self.id.unwrap_or_default(),
             listen_flag: plan.flag,
@@ -216,11 +261,12 @@ impl Settings {
             controllers,
             credentials,
             data: self.data.clone().unwrap_or_default(),
-            shards,
-            tail_bytes: tail_mib << 20,
-            tail_bytes_extra: match self.tail_mib {
-                Some(_) => 0,
-                None => super::tail_size::bytes_max().saturating_sub(tail_mib << 20),
+            sizing,
+            pins,
+            backend: match self.io {
+                IoSetting::Auto => None,
+                IoSetting::Uring => Some(Backend::Uring),
+                IoSetting::Epoll => Some(Backend::Epoll),
             },
             tail_dir: (self.tail_dir.as_os_str() != NO_DIRECTORY).then(|| self.tail_dir.clone()),
             journal_dir: self.journal_dir()?,

@@ -57,11 +57,11 @@ struct TailFile {
 
 impl KeptTails {
     /// Writes to the logs what an earlier process left in shared memory and journals, before any of them is opened, and before anybody asks what the disk has lost.
-    pub(super) fn recover(data: &Path, boot: &str, unbuffered_files: bool) -> anyhow::Result<()> {
+    pub(super) fn recover(data: &Path, boot: &str, ring: &RingConfig) -> anyhow::Result<()> {
         let paths = data.join(PATHS_FILE);
         let text = match fs::read_to_string(&paths) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return replay_all(data, &[], unbuffered_files);
+                return replay_all(data, &[], ring);
             }
             text => text.with_context(|| format!("cannot read {}", paths.display()))?,
         };
@@ -91,7 +91,7 @@ impl KeptTails {
                 }
             }
         }
-        KeptTails::new(data, files).end(unbuffered_files)
+        KeptTails::new(data, files).end(ring)
     }
 
     fn new(data: &Path, files: Vec<TailFile>) -> KeptTails {
@@ -151,8 +151,8 @@ impl KeptTails {
     }
 
     /// Writes to the logs what they lack, which is nothing after an orderly stop unless writes have failed, and removes the files.
-    pub(super) fn end(self, unbuffered_files: bool) -> anyhow::Result<()> {
-        replay_all(&self.data, &self.files, unbuffered_files)?;
+    pub(super) fn end(self, ring: &RingConfig) -> anyhow::Result<()> {
+        replay_all(&self.data, &self.files, ring)?;
         self.remove();
         Ok(())
     }
@@ -177,12 +177,11 @@ impl KeptTails {
     }
 }
 
-fn replay_all(data: &Path, files: &[TailFile], unbuffered_files: bool) -> anyhow::Result<()> {
+fn replay_all(data: &Path, files: &[TailFile], ring: &RingConfig) -> anyhow::Result<()> {
     let ring = Ring::new(RingConfig {
         pool_buffers: 1,
-        unbuffered_files,
         register_memory: false,
-        ..RingConfig::default()
+        ..ring.clone()
     })?;
     let io = RingIo::new(ring.clone());
     let memories = Vec::from_iter(files.iter().map(|tail| Remains {
@@ -354,18 +353,18 @@ mod tests {
         assert!(!lost());
         drop(begin(boot));
         assert_eq!(left(), 2);
-        KeptTails::recover(&data, boot, false).unwrap();
+        KeptTails::recover(&data, boot, &RingConfig::default()).unwrap();
         assert_eq!((left(), lost()), (0, false));
         drop(begin(boot));
         // As a process that was killed between making its files and noting them.
         fs::remove_file(data.join(PATHS_FILE)).unwrap();
         let running = begin(boot);
         assert_eq!(left(), 2);
-        running.end(false).unwrap();
+        running.end(&RingConfig::default()).unwrap();
         assert_eq!((left(), lost()), (0, false));
         drop(begin(boot));
         fs::remove_file(memory.join(format!("millrace-{}-1", "01".repeat(16)))).unwrap();
-        KeptTails::recover(&data, boot, false).unwrap();
+        KeptTails::recover(&data, boot, &RingConfig::default()).unwrap();
         assert_eq!((left(), lost()), (0, true));
         fs::remove_dir_all(&data).unwrap();
     }
@@ -394,13 +393,13 @@ mod tests {
         start();
         drop(begin());
         start();
-        KeptTails::recover(&data, "this", false).unwrap();
+        KeptTails::recover(&data, "this", &RingConfig::default()).unwrap();
         assert!(!lost());
         drop(begin());
         // As versions without such memory take the lock.
         drop(File::create(data.join("lock")).unwrap());
         start();
-        KeptTails::recover(&data, "this", false).unwrap();
+        KeptTails::recover(&data, "this", &RingConfig::default()).unwrap();
         assert!(lost());
         fs::remove_dir_all(&data).unwrap();
     }
@@ -416,7 +415,7 @@ mod tests {
         drop(KeptTails::begin(&data, &memory, DiskId([1; 16]), "this", 1, 3, 0).unwrap());
         meanwhile(&data);
         drop(DataDirectory::open(&data, 1).unwrap());
-        KeptTails::recover(&data, "this", false).unwrap();
+        KeptTails::recover(&data, "this", &RingConfig::default()).unwrap();
         let disk = open_disk(&data, "this", || Ok([1; 16])).unwrap();
         fs::remove_dir_all(&data).unwrap();
         disk.lost_power

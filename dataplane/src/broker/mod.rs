@@ -6,12 +6,12 @@ pub mod assembly;
 pub mod check;
 pub mod config;
 pub mod data_directory;
-mod host_memory;
 pub mod http;
 mod kept_tails;
 mod listeners;
 mod lock_guard;
 mod secure;
+mod sizing;
 pub mod smoke;
 mod tail_size;
 mod tail_watch;
@@ -44,11 +44,11 @@ use control_api::process::BUILD;
 use prometheus::IntCounter;
 use ring::directory::probe_directory;
 use ring::signals::Termination;
-use ring::{PoolFile, Ring, RingConfig};
+use ring::{Backend, Ring, RingConfig};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Once, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -57,16 +57,27 @@ const BLOCKING_THREAD_KEPT: Duration = Duration::from_secs(100 * 365 * 86_400);
 const LISTEN_BACKLOG: u32 = 4096;
 
 /// Runs a broker until SIGTERM or SIGINT; everything is flushed when it returns.
-pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
+pub fn run(mut config: BrokerConfig) -> anyhow::Result<()> {
     // Before any thread is started: they inherit the blocked signals.
     let termination = ring::signals::termination().context("cannot install the signal handlers")?;
     ring::allocations::limit_kept_memory();
     let open_files = ring::host::raise_open_files().context("cannot raise the open file limit")?;
     let directory = DataDirectory::open(&config.data, config.id)?;
     let boot = boot_of_host().context("cannot read the host's boot id from /proc")?;
-    let unusable = || format!("cannot use the data directory {}", config.data.display());
+    let data = config.data.display().to_string();
+    let unusable = || format!("cannot use the data directory {data}");
     let file_system = probe_directory(&config.data).with_context(unusable)?;
-    KeptTails::recover(&config.data, &boot, file_system.unbuffered)?;
+    let ring_config = RingConfig {
+        backend: config.backend,
+        receive_buffer_bytes: RECEIVE_BUFFER_BYTES,
+        receive_buffers: RECEIVE_BUFFERS,
+        unread_bytes_max: config.sizing.budgets.unread,
+        pool_buffer_bytes: TAIL_BUFFER_BYTES,
+        unbuffered_files: file_system.unbuffered,
+        ..RingConfig::default()
+    };
+    KeptTails::recover(&config.data, &boot, &ring_config)?;
+    config.fit_tail();
     // Only now: the replay must notice a directory that is missing.
     if let Some(directory) = config.external_journal_dir() {
         check::journal_directory(directory, &config.data)?;
@@ -88,6 +99,10 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
     }
     let stored = load_image(&config.data)?.unwrap_or_default();
     let metrics = Metrics::new().context("cannot register the metrics")?;
+    metrics
+        .resources
+        .memory_limit_bytes
+        .set((config.sizing.memory.mib << 20) as i64);
     secure::start(&config.security, &metrics)?;
     let link_metrics =
         LinkMetrics::new(&metrics.registry).context("cannot register the metrics")?;
@@ -135,13 +150,14 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
     let places = Places {
         lock: &directory,
         tails: tails.as_ref(),
-        unbuffered_files: file_system.unbuffered,
+        ring: &ring_config,
+        files_max: segment_files_max(open_files, config.sizing.shards),
     };
     let started = start_shards(&config, &places, shards, &metrics);
     // Nobody has appended anything yet.
     let threads = started.inspect_err(|_| tails.iter().for_each(KeptTails::remove))?;
     give_back_freed_memory()?;
-    tracing::info!(id = config.id, build = BUILD, listen = %config.security.registered().bind, listeners = config.security.described.get("listeners"), shards = config.shards, "broker started");
+    tracing::info!(id = config.id, build = BUILD, listen = %config.security.registered().bind, listeners = config.security.described.get("listeners"), shards = config.sizing.shards, pinned = config.pins, memory_mib = config.sizing.memory.mib, tail_mib = config.sizing.tail_bytes >> 20, "broker started");
     let serve = async { Link::run(TokioDoor::open(controllers), link).await };
     let ended = tokio::task::LocalSet::new().block_on(&runtime, serve);
     for thread in threads {
@@ -149,7 +165,7 @@ pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
         let _ = thread.join();
     }
     if let Some(tails) = tails {
-        tails.end(file_system.unbuffered)?;
+        tails.end(&ring_config)?;
     }
     ended.map_err(anyhow::Error::msg)?;
     tracing::info!("broker stopped");
@@ -175,10 +191,18 @@ fn keep_tails(config: &BrokerConfig, disk: DiskId, boot: &str) -> Option<KeptTai
     let (data, directory) = (&config.data, config.tail_dir.as_ref()?);
     let (buffers, extra) = (buffers_of_shard(config), extra_buffers_of_shard(config));
     let begun = ring::memory::require_tmpfs(directory).and_then(|()| {
-        KeptTails::begin(data, directory, disk, boot, config.shards, buffers, extra)
+        KeptTails::begin(
+            data,
+            directory,
+            disk,
+            boot,
+            config.sizing.shards,
+            buffers,
+            extra,
+        )
     });
     let refused = |error: &io::Error| {
-        tracing::warn!(directory = %directory.display(), %error, "cannot use shared memory, so every acknowledgement waits for the disk; set --tail-dir to a tmpfs with enough free space");
+        tracing::warn!(directory = %directory.display(), %error, needed_mib = config.sizing.tmpfs_mib_min(), "cannot use shared memory, so every acknowledgement waits for the disk; set --tail-dir to a tmpfs with enough free space (for a container, --shm-size)");
     };
     begun.inspect_err(refused).ok()
 }
@@ -192,8 +216,9 @@ fn shape(
     Shape {
         broker: BrokerId(config.id),
         data: config.data.clone(),
-        shards: config.shards,
+        shards: config.sizing.shards,
         buffers: buffers_of_shard(config),
+        budgets: config.sizing.budgets,
         spare_segments: config.spare_segments,
         spare_segment_bytes: config.spare_segment_bytes,
         journal: config.journal_dir.clone().map(|directory| JournalConfig {
@@ -215,11 +240,11 @@ fn shape(
 }
 
 fn buffers_of_shard(config: &BrokerConfig) -> usize {
-    config.tail_bytes / config.shards / TAIL_BUFFER_BYTES
+    config.sizing.tail_bytes / config.sizing.shards / TAIL_BUFFER_BYTES
 }
 
 fn extra_buffers_of_shard(config: &BrokerConfig) -> usize {
-    config.tail_bytes_extra / config.shards / TAIL_BUFFER_BYTES
+    config.sizing.tail_bytes_extra / config.sizing.shards / TAIL_BUFFER_BYTES
 }
 
 fn registration(
@@ -297,14 +322,18 @@ fn start_shards(
                 _ => Vec::new(),
             },
             listen_flag: config.listen_flag,
-            buffers: buffers_of_shard(config),
-            extra_buffers: extra_buffers_of_shard(config),
+            ring: RingConfig {
+                pool_buffers: buffers_of_shard(config),
+                pool_buffers_extra: extra_buffers_of_shard(config),
+                pool_file: places.tails.map(|tails| tails.pool_file(seat.id.0)),
+                ..places.ring.clone()
+            },
+            pins: config.pins,
             tail_dir: places.tails.and(config.tail_dir.clone()),
             lock: places.lock.lock()?,
-            pool_file: places.tails.map(|tails| tails.pool_file(seat.id.0)),
             listed_tail: places.tails.map(|tails| tails.listed(seat.id.0)),
             tails_removed: tails_removed.clone(),
-            unbuffered_files: places.unbuffered_files,
+            files_max: places.files_max,
             metrics: metrics.clone(),
             seat,
         };
@@ -326,7 +355,9 @@ fn start_shards(
 struct Places<'a> {
     lock: &'a DataDirectory,
     tails: Option<&'a KeptTails>,
-    unbuffered_files: bool,
+    ring: &'a RingConfig,
+    /// Open segment files of each shard.
+    files_max: usize,
 }
 
 /// What a shard's thread needs to start.
@@ -335,16 +366,15 @@ struct ShardThread {
     /// Where clients come in, if they do so here.
     listeners: Vec<Arc<Listener>>,
     listen_flag: &'static str,
-    buffers: usize,
-    extra_buffers: usize,
-    /// Where `pool_file` is.
+    ring: RingConfig,
+    pins: bool,
+    /// Where the file of the ring's pool is.
     tail_dir: Option<PathBuf>,
     /// Of the data directory.
     lock: File,
-    pool_file: Option<PoolFile>,
     listed_tail: Option<ListedTail>,
     tails_removed: IntCounter,
-    unbuffered_files: bool,
+    files_max: usize,
     metrics: Metrics,
 }
 
@@ -359,22 +389,17 @@ impl ShardThread {
 
     fn serve(self, started: &mpsc::Sender<anyhow::Result<()>>) -> anyhow::Result<()> {
         let id = self.seat.id;
-        if let Err(error) = ring::host::pin_to_cpu(id.0) {
+        if self.pins
+            && let Err(error) = ring::host::pin_to_cpu(id.0)
+        {
             tracing::warn!(shard = id.0, %error, "cannot pin the shard to a CPU core; running unpinned");
         }
-        let ring = Ring::new(RingConfig {
-            receive_buffer_bytes: RECEIVE_BUFFER_BYTES,
-            receive_buffers: RECEIVE_BUFFERS,
-            pool_buffer_bytes: TAIL_BUFFER_BYTES,
-            pool_buffers: self.buffers,
-            pool_buffers_extra: self.extra_buffers,
-            pool_file: self.pool_file,
-            unbuffered_files: self.unbuffered_files,
-            ..RingConfig::default()
-        })?;
+        let extra_buffers = self.ring.pool_buffers_extra;
+        let ring = Ring::new(self.ring)?;
+        report_backend(&ring, &self.metrics);
         ring.hold(&self.lock)
             .context("cannot keep the data directory locked")?;
-        if id.0 == 0 && !ring.memory_is_registered() {
+        if id.0 == 0 && ring.backend() == Backend::Uring && !ring.memory_is_registered() {
             tracing::warn!(
                 "the memlock limit is too low to register buffers, so writes use more CPU; set LimitMEMLOCK=infinity or `ulimit -l unlimited`"
             );
@@ -383,7 +408,7 @@ impl ShardThread {
         let sockets = sockets.map(|listener| ring.listen(listener.bind, LISTEN_BACKLOG));
         let sockets = sockets.collect::<Result<_, _>>();
         let sockets = sockets.with_context(|| format!("--{}", self.listen_flag))?;
-        let io = RingIo::new(ring.clone());
+        let io = RingIo::with_files_max(ring.clone(), self.files_max);
         let (shard, serving) = self.seat.start(io.clone(), sockets);
         if let Some(tail) = self.listed_tail {
             tail_watch::start(&shard, tail, self.tails_removed);
@@ -393,7 +418,7 @@ impl ShardThread {
         ring.spawn(tail_size::follow_readers(
             ring.clone(),
             shard.log_shared.clone(),
-            self.extra_buffers,
+            extra_buffers,
             self.tail_dir,
             self.metrics
                 .tail_bytes
@@ -403,6 +428,20 @@ impl ShardThread {
         ring.block_on(serving);
         ring.drop_tasks();
         Ok(())
+    }
+}
+
+fn report_backend(ring: &Ring, metrics: &Metrics) {
+    static LOGGED: Once = Once::new();
+    let cause = ring.fallback().map_or("none", |reason| reason.cause());
+    let labels = [&ring.backend().to_string(), cause];
+    metrics
+        .resources
+        .io_backend
+        .with_label_values(&labels)
+        .inc();
+    if let Some(reason) = ring.fallback() {
+        LOGGED.call_once(|| tracing::warn!(%reason, "falling back to epoll, which is as durable as io_uring but uses more CPU"));
     }
 }
 
@@ -424,6 +463,10 @@ async fn report_ring(ring: Ring, io: RingIo, metrics: Metrics, shard: ShardId) {
         shard_busy.set(busy.clamp(0.0, 1.0));
         ring_enters.inc_by(now.enters - enters_shown);
         enters_shown = now.enters;
+        metrics
+            .resources
+            .file_evictions
+            .inc_by(io.take_file_evictions());
         sends.publish(now.sends, io.now());
         let allocated = ring::allocations::of_this_thread();
         allocations.inc_by(allocated - allocations_shown);

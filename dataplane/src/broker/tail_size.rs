@@ -6,17 +6,15 @@
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use control_api::host_memory::HostMemory;
 use prometheus::IntGauge;
 use ring::Ring;
 use ring::directory::volume_bytes;
 
-use super::host_memory::HostMemory;
 use crate::limits::{TAIL_BUFFER_BYTES, TAIL_STEP_BUFFERS};
 use crate::log::LogShared;
 
-/// All shards together may have one part in so many of the host's memory.
-const MEMORY_PARTS: u64 = 8;
-/// They grow while more than one part in so many is left, and shrink with less than one in so many.
+/// Tails grow while more than one part in so many is left, and shrink with less than one in so many.
 const PLENTY_PARTS: u64 = 4;
 const SHORT_PARTS: u64 = 8;
 
@@ -30,11 +28,6 @@ enum Room {
     Short,
     Enough,
     Plenty,
-}
-
-/// What all shards together may grow to, unless an operator names a size.
-pub(super) fn bytes_max() -> usize {
-    HostMemory::now().map_or(0, |memory| (memory.total / MEMORY_PARTS) as usize)
 }
 
 /// Runs as long as the shard does, whose pool may grow by `extra` buffers. `directory` is where it lies, if in a file.

@@ -207,8 +207,8 @@ impl<I: Io> FrameReader<I> {
         FrameReader {
             io,
             stream,
+            bytes_max: memory.budgets.frame,
             memory,
-            bytes_max: FRAME_BYTES_MAX,
             head: Vec::new(),
             head_taken: 0,
             pieces: VecDeque::new(),
@@ -225,9 +225,11 @@ impl<I: Io> FrameReader<I> {
         }
     }
 
-    /// Limits the length of the frames that follow. `None` restores [`FRAME_BYTES_MAX`].
+    /// Limits the length of the frames that follow. `None` restores the shard's limit.
     pub fn limit_frames(&mut self, bytes_max: Option<usize>) {
-        self.bytes_max = bytes_max.map_or(FRAME_BYTES_MAX, |bytes| bytes.min(FRAME_BYTES_MAX));
+        self.bytes_max = bytes_max
+            .unwrap_or(usize::MAX)
+            .min(self.memory.budgets.frame);
     }
 
     /// The next frame, or `None` when the client closed the connection between frames.

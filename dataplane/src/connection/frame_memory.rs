@@ -23,6 +23,7 @@ use crate::connection::tls::memory::TlsMemory;
 use crate::io::{BLOCK_BYTES, Buffer, Charge, Io, MemoryBudget, Pool, Slice};
 use crate::limits::*;
 use crate::task::line::Line;
+use control_api::topic_config::BATCH_BYTES_MAX;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ pub struct FrameMemory {
     held_bytes: Rc<Cell<usize>>,
     large: MemoryBudget,
     reserve: MemoryBudget,
-    reserve_bytes: usize,
+    pub(super) budgets: Budgets,
     pinned: MemoryBudget,
     unfinished: MemoryBudget,
     parked: MemoryBudget,
@@ -77,21 +78,28 @@ pub struct Lent {
 
 impl Default for FrameMemory {
     fn default() -> Self {
-        FrameMemory::new(
-            LARGE_FRAME_BYTES_MAX - LARGE_FRAME_RESERVE_BYTES,
-            LARGE_FRAME_RESERVE_BYTES,
-        )
+        FrameMemory::within(Budgets::default())
     }
 }
 
 impl FrameMemory {
     /// For large frames, and for one of them beyond that.
-    pub fn new(large_bytes_max: usize, reserve_bytes: usize) -> FrameMemory {
-        let large = MemoryBudget::new(large_bytes_max);
-        let reserve = MemoryBudget::new(reserve_bytes);
-        let hops = MemoryBudget::new(HOP_BYTES_MAX);
-        let [unfinished, parked, requests, recompressed] =
-            [MOVED_FRAME_BYTES_MAX; 4].map(MemoryBudget::new);
+    pub fn new(large_frames: usize, frame: usize) -> FrameMemory {
+        FrameMemory::within(Budgets {
+            large_frames,
+            frame,
+            ..Budgets::default()
+        })
+    }
+
+    pub fn within(budgets: Budgets) -> FrameMemory {
+        let moved = budgets.moved_frames;
+        let large = MemoryBudget::new(budgets.large_frames);
+        let reserve = MemoryBudget::new(budgets.frame);
+        // Smaller, because these batches also fill the tails of other shards.
+        let hops = MemoryBudget::new(moved * 3 / 4);
+        let [unfinished, parked, requests] = [moved; 3].map(MemoryBudget::new);
+        let recompressed = MemoryBudget::new(moved.max(BATCH_BYTES_MAX));
         FrameMemory {
             line_of_large: Line::new([large.released(), reserve.released()]),
             line_of_huge: Line::new([large.released(), reserve.released()]),
@@ -102,7 +110,7 @@ impl FrameMemory {
             held_bytes: Rc::default(),
             large,
             reserve,
-            reserve_bytes,
+            budgets,
             pinned: MemoryBudget::new(PINNED_BYTES_MAX),
             unfinished,
             parked,
@@ -111,9 +119,13 @@ impl FrameMemory {
             recompressed,
             small: RefCell::default(),
             large_buffers: Pool::new(LARGE_FRAME_BUFFER_BYTES, LARGE_FRAME_BUFFERS).ok(),
-            moved_buffers: Pool::new(MOVED_FRAME_BUFFER_BYTES, MOVED_FRAME_BUFFERS).ok(),
+            moved_buffers: Pool::new(
+                MOVED_FRAME_BUFFER_BYTES,
+                MOVED_FRAME_BUFFERS * moved / MOVED_FRAME_BYTES_MAX,
+            )
+            .ok(),
             decrypted_buffers: OnceCell::new(),
-            tls: TlsMemory::default(),
+            tls: TlsMemory::new(budgets.tls_sends),
         }
     }
 
@@ -122,7 +134,10 @@ impl FrameMemory {
         FrameMemory {
             held_bytes: self.held_bytes.clone(),
             pinned: self.pinned.clone(),
-            ..FrameMemory::new(REPLICA_FRAME_BYTES_MAX, LARGE_FRAME_RESERVE_BYTES)
+            ..FrameMemory::within(Budgets {
+                large_frames: self.budgets.replica_frames,
+                ..self.budgets
+            })
         }
     }
 
@@ -293,7 +308,7 @@ impl FrameMemory {
         if lent.reserve.is_some() || (fits && lent.charge.resize(lent.charge.bytes() + bytes)) {
             return true;
         }
-        lent.reserve = self.reserve.try_charge(self.reserve_bytes);
+        lent.reserve = self.reserve.try_charge(self.budgets.frame);
         // The reserve covers the whole frame.
         lent.reserve.is_some() && lent.charge.resize(0)
     }

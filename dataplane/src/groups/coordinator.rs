@@ -16,7 +16,7 @@ use super::consumer::{self, ConsumerConfig, ConsumerGroup, Migration};
 use super::group::{Effect, Group};
 use super::{ownership, stored};
 use crate::io::{Instant, Io};
-use crate::limits::{GROUPS_BYTES_MAX, GROUPS_HELD_UP_MS};
+use crate::limits::GROUPS_HELD_UP_MS;
 use crate::partition::routes::ShardId;
 use crate::shard::Shard;
 use crate::shard::calls::CallId;
@@ -246,7 +246,7 @@ impl<I: Io> Coordinator<I> {
         name: &str,
         action: impl FnOnce(&mut Group, Instant) -> Result<(), ErrorCode>,
     ) -> Result<(), ErrorCode> {
-        match self.bytes.get() < GROUPS_BYTES_MAX {
+        match self.bytes.get() < self.shard.budgets.groups {
             true => self.step(name, action),
             false => Err(ErrorCode::GroupMaxSizeReached),
         }
@@ -461,7 +461,7 @@ impl<I: Io> Coordinator<I> {
             session_ms: of_group(SESSION_TIMEOUT_MS),
             interval_ms: of_group(HEARTBEAT_INTERVAL_MS),
             members_max: number(&configs, "group.consumer.max.size"),
-            has_room: self.bytes.get() < GROUPS_BYTES_MAX,
+            has_room: self.bytes.get() < self.shard.budgets.groups,
             migration: match broker_value(&configs, "group.consumer.migration.policy") {
                 "upgrade" => Migration::new(true, false),
                 "downgrade" => Migration::new(false, true),

@@ -5,7 +5,7 @@
 
 use super::*;
 use crate::io::{Charge, Gather, Instant, Io};
-use crate::limits::{FETCH_WAIT_UNDER_PRESSURE_MS_MAX, REQUEST_ELEMENTS_MAX};
+use crate::limits::FETCH_WAIT_UNDER_PRESSURE_MS_MAX;
 use crate::request::access::Rule;
 use crate::request::context::{self, RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -81,7 +81,7 @@ macro_rules! apis {
                     let request = messages::$request::decode_in_turns(reader, context.version()).await?;
                     $($(context.deadline = context::deadline($call.at, request.$timeout_ms);)?)?
                     let unnamed = 0 $($(+ elements(&request, $unnamed))?)?;
-                    let elements = REQUEST_ELEMENTS_MAX - reader.elements_left() + unnamed;
+                    let elements = shard.budgets.request_elements() - reader.elements_left() + unnamed;
                     let bytes = elements.saturating_mul(element_bytes(api));
                     let _charge = $call.request_memory.charge(&shard.io, bytes).await;
                     $($(let request = $limit(request, shard, &context, [$call.copied, _charge.as_ref()]);)?)?

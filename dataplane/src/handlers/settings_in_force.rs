@@ -2,8 +2,8 @@
 
 use crate::io::Io;
 use crate::limits::{
-    FETCH_BYTES_MAX, FETCH_SESSIONS_MAX, FRAME_BYTES_MAX, REPLICA_HEARTBEAT_MS,
-    REPLICA_SILENT_TICKS_MAX, RETENTION_CHECK_MS,
+    FETCH_BYTES_MAX, FETCH_SESSIONS_MAX, REPLICA_HEARTBEAT_MS, REPLICA_SILENT_TICKS_MAX,
+    RETENTION_CHECK_MS,
 };
 use crate::shard::Shard;
 use crate::task::select;
@@ -42,7 +42,7 @@ pub(super) async fn collect<I: Io>(shard: &Shard<I>) -> BTreeMap<String, String>
             "replica.socket.timeout.ms",
             (REPLICA_HEARTBEAT_MS * REPLICA_SILENT_TICKS_MAX).to_string(),
         ),
-        ("socket.request.max.bytes", FRAME_BYTES_MAX.to_string()),
+        ("socket.request.max.bytes", shard.budgets.frame.to_string()),
     ];
     let mut values = BTreeMap::from(built_in.map(|(name, value)| (name.to_owned(), value)));
     values.extend(shard.security.described.clone());

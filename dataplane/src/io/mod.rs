@@ -1,6 +1,6 @@
 //! The seam between a shard and the world: files, sockets, time, randomness and spawning.
 //!
-//! Shards, connections and logs are written against [`Io`] and nothing else. `RingIo` is the io_uring implementation that the
+//! Shards, connections and logs are written against [`Io`] and nothing else. `RingIo` is the implementation that the
 //! broker runs on; the simulator in `tests/` is another, which runs the same code in one thread under a virtual clock.
 //!
 //! Buffers move into an operation and come back with its result (io_uring keeps using a buffer after a future is dropped, so a
@@ -8,6 +8,7 @@
 //! memory that no one changes any more.
 
 pub mod budget;
+mod open_files;
 mod resolver;
 pub mod ring;
 pub mod workers;
@@ -222,6 +223,15 @@ pub trait Io: Clone + 'static {
     fn count_thread_shortages(&self, _counter: prometheus::IntCounter) {}
 
     fn open(&self, path: &Path, mode: OpenMode) -> impl Future<Output = io::Result<Self::File>>;
+    /// As [`Io::open`], for a file that keeps its path while it is used. It may be closed while idle and opened again, so each operation
+    /// can fail as an open does.
+    fn open_closable(
+        &self,
+        path: &Path,
+        mode: OpenMode,
+    ) -> impl Future<Output = io::Result<Self::File>> {
+        self.open(path, mode)
+    }
     /// Writes a lease, or several one behind the other, whole at `at`: one write, which is flushed once if it is durable. One that ends
     /// short is an error.
     fn write(

@@ -1,4 +1,4 @@
-//! [`Io`] on io_uring: a thin, safe layer over the `ring` crate, one per shard thread.
+//! [`Io`] on the real system: a thin, safe layer over the `ring` crate, one per shard thread.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -10,8 +10,9 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use ::ring::{File, Listener, Reservation, Ring, Socket};
+use ::ring::{Listener, Reservation, Ring, Socket};
 
+use super::open_files::{OpenFiles, RingFile};
 use super::{
     Buffer, Charge, FilePosition, Gather, GatherPart, Instant, Io, OpenMode, Slice, VolumeBytes,
     WriteDurability, WriteLeases,
@@ -27,6 +28,7 @@ pub fn now() -> Instant {
 #[derive(Clone)]
 pub struct RingIo {
     ring: Ring,
+    files: Rc<OpenFiles>,
     random_state: Rc<Cell<u64>>,
     /// The ring's turn in which the wall clock was read last, and what it said.
     wall_clock: Rc<Cell<(u64, i64)>>,
@@ -35,9 +37,20 @@ pub struct RingIo {
 impl RingIo {
     /// On the thread that made the ring.
     pub fn new(ring: Ring) -> RingIo {
+        RingIo::with_files_max(ring, usize::MAX)
+    }
+
+    /// How many idle files were closed to free their descriptors, since the last call.
+    pub fn take_file_evictions(&self) -> u64 {
+        self.files.evictions.take()
+    }
+
+    /// Keeps at most `files_max` closable files open.
+    pub fn with_files_max(ring: Ring, files_max: usize) -> RingIo {
         // The standard library's hasher takes its keys from the operating system's randomness.
         let seed = RandomState::new().hash_one(std::process::id());
         RingIo {
+            files: OpenFiles::new(ring.clone(), files_max),
             ring,
             random_state: Rc::new(Cell::new(seed)),
             wall_clock: Rc::new(Cell::new((0, read_wall_clock_ms()))),
@@ -74,7 +87,7 @@ impl Reservation for PinnedCharges {
 }
 
 impl Io for RingIo {
-    type File = File;
+    type File = RingFile;
     type Socket = Socket;
     type Listener = Listener;
     type Handoff = RingHandoff;
@@ -230,63 +243,71 @@ impl Io for RingIo {
             counter.inc();
             if now() >= next_warning.get() {
                 next_warning.set(now().after_ms(WARN_INTERVAL_MS));
-                tracing::warn!("io_uring cannot start a worker thread; file operations are paused, raise `ulimit -u` or the cgroup's pids.max");
+                tracing::warn!("cannot start a worker thread; file operations are delayed, raise `ulimit -u` or the cgroup's pids.max");
             }
         });
     }
 
-    async fn open(&self, path: &Path, mode: OpenMode) -> io::Result<File> {
-        match mode {
-            OpenMode::Direct => self.ring.open_direct(path).await,
-            OpenMode::DirectCreate => self.ring.create_direct(path).await,
-            OpenMode::ReadDirect => self.ring.open_direct_to_read(path).await,
-            OpenMode::ReadCached => self.ring.open_cached(path).await,
-        }
+    async fn open(&self, path: &Path, mode: OpenMode) -> io::Result<RingFile> {
+        let _permit = self.files.permit().await;
+        self.files.open(path, mode).await.map(RingFile::Open)
+    }
+
+    async fn open_closable(&self, path: &Path, mode: OpenMode) -> io::Result<RingFile> {
+        self.files.open_closable(path, mode).await
     }
 
     async fn write(
         &self,
-        file: &File,
+        file: &RingFile,
         at: FilePosition,
         leases: impl Into<WriteLeases>,
         durability: WriteDurability,
     ) -> io::Result<()> {
         let synced = durability == WriteDurability::Synced;
-        self.ring.write(file, at.0, leases, synced).await
+        self.files.write(file, at.0, leases.into(), synced).await
     }
 
     async fn read(
         &self,
-        file: &File,
+        file: &RingFile,
         at: FilePosition,
         buffer: Buffer,
         bytes: usize,
     ) -> (io::Result<usize>, Buffer) {
-        self.ring.read(file, at.0, buffer, bytes).await
+        match self.files.acquire(file).await {
+            Ok(in_use) => self.ring.read(&in_use.file, at.0, buffer, bytes).await,
+            Err(error) => (Err(error), buffer),
+        }
     }
 
-    async fn sync(&self, file: &File) -> io::Result<()> {
-        self.ring.sync(file).await
+    async fn sync(&self, file: &RingFile) -> io::Result<()> {
+        self.files.sync(file).await
     }
 
-    async fn allocate(&self, file: &File, at: FilePosition, bytes: u64) -> io::Result<()> {
-        self.ring.allocate(file, at.0, bytes).await
+    async fn allocate(&self, file: &RingFile, at: FilePosition, bytes: u64) -> io::Result<()> {
+        let in_use = self.files.acquire(file).await?;
+        self.ring.allocate(&in_use.file, at.0, bytes).await
     }
 
-    async fn truncate(&self, file: &File, bytes: u64) -> io::Result<()> {
-        self.ring.truncate(file, bytes).await
+    async fn truncate(&self, file: &RingFile, bytes: u64) -> io::Result<()> {
+        let in_use = self.files.acquire(file).await?;
+        self.ring.truncate(&in_use.file, bytes).await
     }
 
-    async fn file_bytes(&self, file: &File) -> io::Result<u64> {
-        self.ring.file_bytes(file).await
+    async fn file_bytes(&self, file: &RingFile) -> io::Result<u64> {
+        let in_use = self.files.acquire(file).await?;
+        self.ring.file_bytes(&in_use.file).await
     }
 
-    async fn changed_ms(&self, file: &File) -> io::Result<i64> {
-        self.ring.changed_ms(file).await
+    async fn changed_ms(&self, file: &RingFile) -> io::Result<i64> {
+        let in_use = self.files.acquire(file).await?;
+        self.ring.changed_ms(&in_use.file).await
     }
 
-    async fn links(&self, file: &File) -> io::Result<u32> {
-        self.ring.links(file).await
+    async fn links(&self, file: &RingFile) -> io::Result<u32> {
+        let in_use = self.files.acquire(file).await?;
+        self.ring.links(&in_use.file).await
     }
 
     async fn volume_bytes(&self, path: &Path) -> Option<VolumeBytes> {
@@ -314,14 +335,17 @@ impl Io for RingIo {
     }
 
     async fn read_file(&self, path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
+        let _permit = self.files.permit().await;
         self.ring.read_file(path, bytes_max).await
     }
 
     async fn replace_file(&self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
+        let _permit = self.files.permit().await;
         self.ring.replace_file(path, bytes).await
     }
 
     async fn sync_directory(&self, path: &Path) -> io::Result<()> {
+        let _permit = self.files.permit().await;
         self.ring.sync_directory(path).await
     }
 }

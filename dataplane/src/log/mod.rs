@@ -31,6 +31,7 @@ mod epochs;
 mod format;
 pub(crate) mod gate;
 mod handle;
+pub mod index_memory;
 mod io_watch;
 pub mod journal;
 pub mod limits;

@@ -11,6 +11,7 @@ pub mod partitions;
 pub mod quotas;
 pub mod replicas;
 pub mod requests;
+pub mod resources;
 pub mod sasl;
 pub mod sends;
 pub mod tls;
@@ -89,6 +90,7 @@ pub struct Metrics {
     pub cleaner: CleanerFamilies,
     pub corruption: CorruptionFamilies,
     pub writes: WriteFamilies,
+    pub resources: resources::ResourceMetrics,
     pub sends: SendFamilies,
     pub tls: tls::TlsMetrics,
     pub sasl: sasl::SaslMetrics,
@@ -224,6 +226,7 @@ impl Metrics {
             cleaner: CleanerFamilies::new(&registry)?,
             corruption: CorruptionFamilies::new(&registry)?,
             writes: WriteFamilies::new(&registry)?,
+            resources: resources::ResourceMetrics::new(&registry)?,
             sends: SendFamilies::new(&registry)?,
             tls: tls::TlsMetrics::new(&registry)?,
             sasl: sasl::SaslMetrics::new(&registry)?,

@@ -9,7 +9,7 @@
 //! most a small part of it: many clients that do not read leave something for those that do.
 
 use crate::io::{Buffer, Charge, MemoryBudget, Slice};
-use crate::limits::{COPIED_BYTES_MAX, COPYING_ANSWERS, TAIL_BUFFER_BYTES};
+use crate::limits::{COPYING_ANSWERS, TAIL_BUFFER_BYTES};
 
 pub struct AnswerMemory {
     pinned: MemoryBudget,
@@ -32,10 +32,10 @@ pub struct KeptRecords {
 }
 
 impl AnswerMemory {
-    pub fn new(pinned_bytes_max: usize) -> AnswerMemory {
+    pub fn new(pinned_bytes_max: usize, copied_bytes_max: usize) -> AnswerMemory {
         AnswerMemory {
             pinned: MemoryBudget::new(pinned_bytes_max),
-            copied: MemoryBudget::new(COPIED_BYTES_MAX),
+            copied: MemoryBudget::new(copied_bytes_max),
         }
     }
 
@@ -136,6 +136,7 @@ fn buffers_of(bytes: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::COPIED_BYTES_MAX;
 
     fn slices(count: usize) -> Vec<Slice> {
         let mut buffer = Buffer::allocate(10).expect("memory");
@@ -150,7 +151,7 @@ mod tests {
 
     #[test]
     fn an_answer_is_charged_the_buffers_that_it_keeps_and_not_those_it_might_have_kept() {
-        let memory = AnswerMemory::new(64 * TAIL_BUFFER_BYTES);
+        let memory = AnswerMemory::new(64 * TAIL_BUFFER_BYTES, COPIED_BYTES_MAX);
         let kept = read(&memory, 30 * TAIL_BUFFER_BYTES, 2).expect("there is room");
         assert_eq!(memory.pinned_bytes(), 2 * TAIL_BUFFER_BYTES);
         assert_eq!((kept.slices.len(), kept.bytes), (2, 20));
@@ -160,7 +161,7 @@ mod tests {
 
     #[test]
     fn what_can_no_more_be_pinned_is_copied_and_what_can_no_more_be_copied_waits() {
-        let memory = AnswerMemory::new(4 * TAIL_BUFFER_BYTES);
+        let memory = AnswerMemory::new(4 * TAIL_BUFFER_BYTES, COPIED_BYTES_MAX);
         let pinned = read(&memory, 1, 4).expect("there is room");
         assert_eq!(memory.share(), COPIED_BYTES_MAX / COPYING_ANSWERS);
         let copied = read(&memory, 4 * TAIL_BUFFER_BYTES, 3).expect("there is memory");
@@ -178,7 +179,7 @@ mod tests {
 
     #[test]
     fn each_answer_leaves_something_for_the_next() {
-        let memory = AnswerMemory::new(256 * TAIL_BUFFER_BYTES);
+        let memory = AnswerMemory::new(256 * TAIL_BUFFER_BYTES, COPIED_BYTES_MAX);
         let mut held = Vec::new();
         for _ in 0..100 {
             let share = memory.share();

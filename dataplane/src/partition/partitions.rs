@@ -149,3 +149,9 @@ impl<I: Io> Partitions<I> {
         }
     }
 }
+
+/// See [`crate::log::index_memory::trim`].
+pub(crate) fn trim_indexes<I: Io>(partitions: &[Rc<Partition<I>>], bytes_max: usize) -> u64 {
+    let mut logs: Vec<_> = partitions.iter().map(|it| &it.log).collect();
+    crate::log::index_memory::trim(&mut logs, bytes_max)
+}

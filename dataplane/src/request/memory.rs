@@ -14,12 +14,6 @@ pub struct RequestMemory {
     line: Line,
 }
 
-impl Default for RequestMemory {
-    fn default() -> Self {
-        RequestMemory::new(REQUEST_MEMORY_BYTES_MAX)
-    }
-}
-
 impl RequestMemory {
     pub fn new(bytes_max: usize) -> RequestMemory {
         let budget = MemoryBudget::new(bytes_max);
@@ -66,7 +60,7 @@ pub(crate) fn element_bytes(api: ApiKey) -> usize {
     match api {
         // Each resource is answered with all of its keys.
         ApiKey::DescribeConfigs | ApiKey::CreateTopics => 16 * 1024,
-        _ => 640,
+        _ => REQUEST_ELEMENT_BYTES,
     }
 }
 

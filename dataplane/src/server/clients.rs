@@ -50,6 +50,7 @@ pub struct Clients<I: Io> {
     /// TLS handshakes and first logins.
     pub(super) logins: BoundedTasks,
     pub(super) failed_logins: LogLimit,
+    pub(super) large_requests: LogLimit,
     /// Connections in a TLS handshake, which are not in `connections` yet.
     pub(super) handshakes: Cell<usize>,
     /// When this shard, if saturated, may give away its next connection.
@@ -63,9 +64,10 @@ impl<I: Io> Clients<I> {
         connections_idle_ms_max: Option<u64>,
     ) -> Rc<Self> {
         Rc::new(Clients {
-            request_memory: RequestMemory::default(),
+            request_memory: RequestMemory::new(shard.budgets.requests),
             state: HandlerState::new(shard.io.random_u64()),
             answered_produces: produce::Answered::default(),
+            large_requests: LogLimit::default(),
             produced_at: Cell::new(None),
             connections: Registry::default(),
             loads,

@@ -135,6 +135,14 @@ async fn read<I: Io>(client: Rc<Client<I>>) {
         Err(RequestError::Frame(error @ FrameError::UnexpectedTls)) => {
             login::log(&client.clients, &client.peer, &error);
         }
+        Err(RequestError::Frame(FrameError::BadLength(wire::FrameError::TooLong {
+            length,
+            max,
+        }))) if max == shard.budgets.frame && length <= crate::limits::FRAME_BYTES_MAX => {
+            if let Some(suppressed) = client.clients.large_requests.allow(shard.io.now()) {
+                tracing::warn!(client = %client.peer, length, max, suppressed, "closed a connection whose request is too large for the memory; raise --memory or lower --shards");
+            }
+        }
         // A client's mistake or a lost connection: nothing for an operator to act on.
         Err(error) => tracing::debug!(client = %client.peer, %error, "connection closed"),
     }

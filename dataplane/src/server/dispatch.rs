@@ -305,7 +305,7 @@ async fn handle<I: Io>(
         connections_idle_ms_max,
         ..
     } = &*client.clients;
-    let mut reader = Reader::new(&frame).with_elements_max(REQUEST_ELEMENTS_MAX);
+    let mut reader = Reader::new(&frame).with_elements_max(shard.budgets.request_elements());
     let header = RequestHeader::decode(&mut reader)?;
     let api = ApiKey::from_i16(header.api_key);
     let served = api.map(|api| (api, served::versions(api)));

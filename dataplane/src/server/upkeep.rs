@@ -2,6 +2,7 @@
 
 use crate::io::{Instant, Io};
 use crate::limits::RETENTION_CHECK_MS;
+use crate::partition::partitions::trim_indexes;
 use crate::partition::{PartitionIdentity, transactions};
 use crate::server::clients::Clients;
 use crate::shard::cleaner::Cleaner;
@@ -26,6 +27,8 @@ pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
         shard.io.sleep_until(shard.io.now().after_ms(TICK_MS)).await;
         publish_metrics(&clients);
         cleaner.tick();
+        let rolls = trim_indexes(&shard.open_partitions(), shard.budgets.indexes);
+        shard.metrics.families.resources.early_rolls.inc_by(rolls);
         connections.end_hoarder(&shard.io);
         if let Some(idle_ms_max) = clients.connections_idle_ms_max {
             connections.end_idle(&shard.io, idle_ms_max);

@@ -101,7 +101,8 @@ impl<I: Io> Cleaner<I> {
         let share = |name| number(name).map(|value| (value / shards) as u64);
         let rate = share("log.cleaner.io.max.bytes.per.second");
         let limits = CleanerLimits {
-            map_bytes: share("log.cleaner.dedupe.buffer.size").unwrap_or(0) as usize,
+            map_bytes: (share("log.cleaner.dedupe.buffer.size").unwrap_or(0) as usize)
+                .min(self.shard.budgets.cleaner_map),
             bytes_per_second: rate.unwrap_or(u64::MAX),
         };
         let backoff_ms = number("log.cleaner.backoff.ms").unwrap_or(0.0);

@@ -40,6 +40,7 @@ use self::placement::Placement;
 use self::report::Openings;
 use crate::connection::frame_memory::FrameMemory;
 use crate::io::{Instant, Io};
+use crate::limits::Budgets;
 use crate::log::LogShared;
 use crate::metrics::{Metrics, ShardMetrics};
 use crate::partition::Partition;
@@ -83,6 +84,7 @@ pub struct ShardParts<I: Io> {
     pub log_shared: Rc<LogShared>,
     /// Buffers that the tails of this shard's partitions may use.
     pub tail_buffers: usize,
+    pub budgets: Budgets,
     /// Authenticates replication streams.
     pub secret: SecretSource,
     pub security: Arc<Security>,
@@ -96,6 +98,7 @@ pub struct Shard<I: Io> {
     pub data: PathBuf,
     pub io: I,
     pub metrics: ShardMetrics,
+    pub budgets: Budgets,
     pub frame_memory: Rc<FrameMemory>,
     /// Replication has budgets of its own, because clients may hold theirs while they wait for replication.
     pub replica_frame_memory: Rc<FrameMemory>,
@@ -131,13 +134,17 @@ pub struct Shard<I: Io> {
     health: Health,
     watermarks: Watermarks,
     opening_turns: OpeningTurns,
+    is_over_capacity: Cell<bool>,
     pub(crate) stopping: Cell<bool>,
     reached: Arc<[AtomicU64]>,
 }
 
 impl<I: Io> Shard<I> {
     pub fn new(parts: ShardParts<I>) -> Rc<Self> {
-        let answer_memory = AnswerMemory::new(parts.tail_buffers * parts.io.buffer_bytes() / 2);
+        let answer_memory = AnswerMemory::new(
+            parts.tail_buffers * parts.io.buffer_bytes() / 2,
+            parts.budgets.copied_records,
+        );
         let partitions = Partitions::new(
             parts.io.clone(),
             parts.lease,
@@ -146,11 +153,12 @@ impl<I: Io> Shard<I> {
             parts.metrics.transactions.clone(),
         );
         let partitions = Rc::new(partitions);
-        let frame_memory = Rc::new(FrameMemory::default());
+        let frame_memory = Rc::new(FrameMemory::within(parts.budgets));
         Rc::new(Shard {
             id: parts.id,
             broker: parts.broker,
             data: parts.data,
+            budgets: parts.budgets,
             broker_calls: BrokerCalls::new(parts.metrics.replicas.call_failures.clone()),
             metrics: ShardMetrics::new(parts.metrics),
             replica_frame_memory: Rc::new(frame_memory.for_replication()),
@@ -178,10 +186,25 @@ impl<I: Io> Shard<I> {
             health: Health::default(),
             watermarks: Watermarks::default(),
             opening_turns: OpeningTurns::new(),
+            is_over_capacity: Cell::new(false),
             stopping: Cell::new(false),
             reached: parts.reached,
             io: parts.io,
         })
+    }
+
+    /// Warns once each time that the partitions outgrow the memory.
+    fn check_partition_count(&self) {
+        let (partitions, capacity) = (self.held.borrow().len(), self.budgets.partitions);
+        let is_over = partitions > capacity;
+        if !self.is_over_capacity.replace(is_over) && is_over {
+            tracing::warn!(
+                shard = self.id.0,
+                partitions,
+                capacity,
+                "too many partitions for the memory; the broker may be OOM-killed unless it gets more"
+            );
+        }
     }
 
     pub fn image(&self) -> Arc<MetadataImage> {

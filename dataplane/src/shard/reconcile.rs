@@ -338,6 +338,7 @@ async fn open<I: Io>(
     let held = match open_in_time(&shard, &directory, &identity, config, let_go).await {
         Ok(partition) => {
             shard.opening_turns.last_opened.set(shard.io.now());
+            shard.check_partition_count();
             partition.tell_when_hindered(&shard.hindered);
             if shard.is_unclean_restart {
                 partition.note_unclean_restart();

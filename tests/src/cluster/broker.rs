@@ -188,6 +188,7 @@ async fn run(
         disk: Some(disk),
     };
     let shape = Shape {
+        budgets: Default::default(),
         broker: options.id,
         data,
         shards: options.shards,

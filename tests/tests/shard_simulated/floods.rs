@@ -109,6 +109,7 @@ fn replies_that_find_an_inbox_full_arrive_once_there_is_room() {
     let (asker, replies) = inbox();
     let (control, _from_shard) = inbox();
     let shard = ShardParts {
+        budgets: Default::default(),
         id: ShardId(0),
         broker: BROKER,
         data: DATA.into(),

@@ -24,6 +24,12 @@ const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// Puts huge pages where there are small ones now (Linux 6.1); `libc` has no name for it.
 const MADV_COLLAPSE: libc::c_int = 25;
 
+/// 4 KiB on x86-64, and up to 64 KiB on arm64.
+fn page_bytes() -> usize {
+    // SAFETY: a plain call without pointers, which cannot fail for this name.
+    unsafe { libc::sysconf(libc::_SC_PAGESIZE) as usize }
+}
+
 /// Maps memory where the kernel likes.
 fn map_anywhere(bytes: usize, protection: libc::c_int) -> io::Result<NonNull<u8>> {
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
@@ -107,7 +113,11 @@ impl Mapping {
     /// # Safety
     /// Its bytes become zeros: nobody may refer to them.
     pub(super) unsafe fn discard(&self, range: Range<usize>) -> io::Result<()> {
+        // A page that the range covers only in part holds other bytes too.
+        let page = page_bytes();
+        let range = range.start.next_multiple_of(page)..range.end / page * page;
         match self.is_shared {
+            _ if range.is_empty() => Ok(()),
             true => self.advise(range, libc::MADV_REMOVE),
             false => self.advise(range, libc::MADV_DONTNEED),
         }
@@ -116,7 +126,7 @@ impl Mapping {
     /// Of all pages that the range touches.
     fn advise(&self, range: Range<usize>, advice: libc::c_int) -> io::Result<()> {
         assert!(range.end <= self.bytes, "madvise range is out of bounds");
-        let start = range.start - range.start % super::BLOCK_BYTES;
+        let start = range.start - range.start % page_bytes();
         // SAFETY: advice on our own mapping. Only that of `discard` changes bytes, for which its caller answers.
         match unsafe { libc::madvise(self.at(start).as_ptr().cast(), range.end - start, advice) } {
             0 => Ok(()),

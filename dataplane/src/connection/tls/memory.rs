@@ -10,7 +10,6 @@ use std::cell::RefCell;
 /// Bytes that a connection encrypts or decrypts in one turn. They stay in the CPU's second-level cache.
 const TURN_BYTES: usize = 256 * 1024;
 
-const SEND_BYTES_MAX: usize = 64 * 1024 * 1024;
 const RECEIVE_BYTES_MAX: usize = 32 * TURN_BYTES;
 
 /// A send takes at most this fraction of what is left of its budget.
@@ -35,18 +34,16 @@ pub(super) struct SendBuffer {
     _charge: Option<Charge>,
 }
 
-impl Default for TlsMemory {
-    fn default() -> Self {
+impl TlsMemory {
+    pub(in crate::connection) fn new(send_bytes_max: usize) -> Self {
         TlsMemory {
-            sends: MemoryBudget::new(SEND_BYTES_MAX),
+            sends: MemoryBudget::new(send_bytes_max),
             receives: MemoryBudget::new(RECEIVE_BYTES_MAX),
             spare_sends: RefCell::default(),
             spare_receives: RefCell::default(),
         }
     }
-}
 
-impl TlsMemory {
     pub(in crate::connection) fn charged(&self) -> usize {
         self.sends.charged() + self.receives.charged()
     }

@@ -38,6 +38,10 @@ pub(crate) struct Index {
 }
 
 impl Index {
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.entries.capacity() * size_of::<Entry>()
+    }
+
     pub(crate) fn new(base: Offset) -> Index {
         Index {
             base,

@@ -277,6 +277,10 @@ impl<I: Io> Reader<I> {
             _ => self.rebuild_index(segment).await?,
         };
         segment.index.replace(Some(index));
+        // It may have been cooled meanwhile, and only the indexes of warm segments are counted and freed.
+        if self.state.segments.is_live(segment) {
+            self.state.segments.keep_warm(segment);
+        }
         Ok(())
     }
 
@@ -424,7 +428,9 @@ impl<I: Io> Reader<I> {
                 Found::Absent => {
                     let (position, bytes) = (old.range.start, wanted.len());
                     let reading = async {
-                        let cached = io.open(segment.path(), OpenMode::ReadCached).await?;
+                        let cached = io
+                            .open_closable(segment.path(), OpenMode::ReadCached)
+                            .await?;
                         match read_exactly(io, &cached, position, bytes).await {
                             Err(error) if !is_transient(&error) => {
                                 read_until_error(io, &file, position, bytes).await

@@ -78,7 +78,9 @@ impl<I: Io> ActiveSegment<I> {
 
     /// The file, made if absent: where the segment begins and nowhere else, or a file that was deleted would come back.
     pub(crate) async fn create(&self, io: &I) -> io::Result<I::File> {
-        let file = io.open(self.path(), OpenMode::DirectCreate).await?;
+        let file = io
+            .open_closable(self.path(), OpenMode::DirectCreate)
+            .await?;
         self.file.replace(Some(file.clone()));
         Ok(file)
     }
@@ -87,7 +89,7 @@ impl<I: Io> ActiveSegment<I> {
         if let Some(file) = self.file.borrow().as_ref() {
             return Ok(file.clone());
         }
-        let file = io.open(self.path(), OpenMode::Direct).await?;
+        let file = io.open_closable(self.path(), OpenMode::Direct).await?;
         self.file.replace(Some(file.clone()));
         Ok(file)
     }

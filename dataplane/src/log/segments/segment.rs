@@ -267,7 +267,7 @@ impl<I: Io> Segment<I> {
         if let Some(file) = self.reader.borrow().as_ref() {
             return Ok(file.clone());
         }
-        let file = io.open(&self.path, OpenMode::ReadDirect).await?;
+        let file = io.open_closable(&self.path, OpenMode::ReadDirect).await?;
         self.reader.replace(Some(file.clone()));
         Ok(file)
     }
@@ -282,6 +282,11 @@ impl<I: Io> Segment<I> {
     pub(crate) fn drop_cached_bytes(&self) {
         self.reader.replace(None);
         self.chunk_key.set(None);
+    }
+
+    /// The memory that its index takes.
+    pub(crate) fn index_bytes(&self) -> usize {
+        self.index.borrow().as_ref().map_or(0, Index::memory_bytes)
     }
 
     /// Lets go of what only readers need.

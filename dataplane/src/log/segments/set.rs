@@ -131,6 +131,15 @@ impl<I: Io> SegmentSet<I> {
         }
     }
 
+    /// The memory that the indexes of the warm segments take.
+    pub(crate) fn warm_index_bytes(&self) -> usize {
+        self.warm.borrow().iter().map(|it| it.index_bytes()).sum()
+    }
+
+    pub(crate) fn cool_all(&self) {
+        self.warm.take().iter().for_each(|it| it.cool());
+    }
+
     /// Hides the oldest `count` segments from readers, and returns the base offset of the first one that is left.
     pub(crate) fn expire(&self, count: usize) -> Offset {
         let (mut live, mut warm) = (self.live.borrow_mut(), self.warm.borrow_mut());

@@ -1,0 +1,71 @@
+//! The memory budgets of one shard, scaled to the memory that it has.
+
+use super::{
+    COPIED_BYTES_MAX, FRAME_BYTES_MAX, GROUPS_BYTES_MAX, LARGE_FRAME_BYTES_MAX,
+    LARGE_FRAME_RESERVE_BYTES, MOVED_FRAME_BYTES_MAX, PLAIN_REQUEST_BYTES_MAX,
+    REPLICA_FRAME_BYTES_MAX, REQUEST_ELEMENT_BYTES, REQUEST_ELEMENTS_MAX, REQUEST_MEMORY_BYTES_MAX,
+};
+use control_api::topic_config::BATCH_BYTES_MAX;
+
+const MIB: usize = 1 << 20;
+
+/// With this much working memory, a shard's buffers have the full sizes of `limits.rs`. It is about their sum.
+const FULL_BYTES: usize = 1536 * MIB;
+
+/// An open partition takes about half of this.
+const WORKING_BYTES_PER_PARTITION: usize = 16 << 10;
+
+/// In bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Budgets {
+    /// The largest frame, and so the reserve for large frames.
+    pub frame: usize,
+    pub large_frames: usize,
+    pub replica_frames: usize,
+    pub moved_frames: usize,
+    pub unread: usize,
+    pub tls_sends: usize,
+    pub requests: usize,
+    pub copied_records: usize,
+    pub groups: usize,
+    pub cleaner_map: usize,
+    pub indexes: usize,
+    /// A count. More partitions are served, with a warning.
+    pub partitions: usize,
+}
+
+impl Budgets {
+    /// `working_bytes`: the shard's memory besides its tail. Each budget keeps a minimum with which the largest batch still passes.
+    pub fn new(working_bytes: usize, shards: usize) -> Budgets {
+        let scaled = |full: usize, min: usize| {
+            (full / MIB * working_bytes.min(FULL_BYTES) / FULL_BYTES * MIB).max(min)
+        };
+        Budgets {
+            frame: (working_bytes / 4 / MIB * MIB).clamp(BATCH_BYTES_MAX + MIB, FRAME_BYTES_MAX),
+            large_frames: scaled(LARGE_FRAME_BYTES_MAX - LARGE_FRAME_RESERVE_BYTES, 8 * MIB),
+            replica_frames: scaled(REPLICA_FRAME_BYTES_MAX, 4 * MIB),
+            moved_frames: scaled(MOVED_FRAME_BYTES_MAX, PLAIN_REQUEST_BYTES_MAX + MIB),
+            unread: scaled(32 * MIB, 16 * MIB),
+            tls_sends: scaled(64 * MIB, 8 * MIB),
+            requests: scaled(REQUEST_MEMORY_BYTES_MAX, 16 * MIB),
+            copied_records: scaled(COPIED_BYTES_MAX, BATCH_BYTES_MAX + 4 * MIB),
+            // One large group lies on one shard, so it may take the shares of up to four.
+            groups: (working_bytes / 8 * shards.min(4)).min(GROUPS_BYTES_MAX),
+            cleaner_map: working_bytes / 4,
+            indexes: working_bytes / 8,
+            partitions: working_bytes / WORKING_BYTES_PER_PARTITION,
+        }
+    }
+
+    /// The array elements that one request may have.
+    pub fn request_elements(&self) -> usize {
+        (self.requests / REQUEST_ELEMENT_BYTES).min(REQUEST_ELEMENTS_MAX)
+    }
+}
+
+impl Default for Budgets {
+    /// For unlimited memory.
+    fn default() -> Budgets {
+        Budgets::new(usize::MAX, 1)
+    }
+}

@@ -1,0 +1,89 @@
+"""A broker as a user without privileges, with io_uring refused and with limits on memory, CPU, shared memory and open files."""
+
+import os
+import re
+import socket
+
+import confluent_kafka.admin
+import pytest
+from cluster import free_port, running_cluster, wait_until
+from container import container
+from container_soak import Soak
+from test_moves import metric
+
+BROKER = ["millrace-broker", "--id=1", "--data=data", "--controllers=127.0.0.1:1"]
+
+
+@pytest.fixture
+def box():
+    if os.geteuid() != 0:
+        pytest.skip("needs root")
+    with container() as made:
+        yield made
+
+
+def test_check_reports_the_fallback_and_the_limits(box):
+    report = box.output("millrace-broker", "check")
+    assert "seccomp" in report and "falls back to epoll" in report
+    assert "512 MiB (the cgroup's limit): a tail of 58 MiB" in report
+    assert re.search(r"ok +shared memory", report)
+    assert ("1, not pinned" in report) == (len(os.sched_getaffinity(0)) > 1)
+    report = box.output("millrace-broker", "check", "--io=epoll", "--memory=256MiB", "--pin")
+    assert "falls back" not in report and "256 MiB (--memory)" in report and "1, pinned" in report
+
+
+def test_what_cannot_work_is_refused_by_the_start_and_by_check(box):
+    refusals = {"--io=uring": "seccomp", "--shards=16": "limit is 512 MiB", "--tail-mib=400": "not enough memory", "--memory=1GiB": "512"}
+    for flag, message in refusals.items():
+        for command in (BROKER, [*BROKER, "check"]):
+            done = box.run(*command, flag)
+            assert done.returncode > 0 and message in done.stderr, done
+    assert "512 MiB of memory is not enough" in box.run("millrace", "dev", "--brokers=4", f"--port={free_port(3, 4)}").stderr
+    assert box.output("ls", "/dev/shm") == ""
+
+
+def test_dev_serves_more_partitions_than_it_may_open_files(box):
+    soak = Soak(box, free_port(3, 1), partitions=1200)
+    soak.run(seconds=3, records_per_second=500, kills=1)
+    assert 'millrace_io_backend_shards{backend="epoll",fallback="forbidden"} 1' in soak.page("/metrics")
+    wait_until(lambda: re.search(r"^millrace_segment_file_evictions_total [1-9]", soak.page("/metrics"), re.MULTILINE), "closed files")
+    log = box.output("cat", ".millrace/logs/broker-1.log")
+    assert log.count("falling back to epoll") == 2, "once for each start"
+    assert "Too many open files" not in log and "cannot use shared memory" not in log
+
+
+def test_the_smallest_broker_replicates_the_largest_batch(monkeypatch, topic):
+    monkeypatch.setenv("MILLRACE_MEMORY", "424MiB")
+    value, limit = os.urandom((16 << 20) - 1000), 16 << 20
+    with running_cluster(controllers=1, brokers=3) as cluster:
+        assert metric(cluster, 1, "millrace_memory_limit_bytes") == 128 << 20
+        settings = {"bootstrap.servers": cluster.bootstrap, "message.max.bytes": limit}
+        admin = confluent_kafka.admin.AdminClient(settings)
+        admin.create_topics([confluent_kafka.admin.NewTopic(topic, 1, 3, config={"max.message.bytes": str(limit)})])[topic].result()
+        producer = confluent_kafka.Producer(settings)
+        producer.produce(topic, value)
+        assert producer.flush(60) == 0
+        consumer = confluent_kafka.Consumer({**settings, "group.id": topic})
+        consumer.assign([confluent_kafka.TopicPartition(topic, 0, 0)])
+        assert consumer.poll(60).value() == value
+        consumer.close()
+
+
+def test_what_exceeds_the_memory_is_logged(monkeypatch, topic):
+    def await_line(process, text):
+        wait_until(lambda: text in (cluster.data / "logs" / f"{process}-1.log").read_text(), text)
+
+    monkeypatch.setenv("MILLRACE_MEMORY", "168MiB")
+    with running_cluster(controllers=1) as cluster:
+        with socket.create_connection(("127.0.0.1", cluster.port)) as connection:
+            connection.sendall((20 << 20).to_bytes(4))
+            await_line("broker", "request is too large for the memory")
+        admin = confluent_kafka.admin.AdminClient({"bootstrap.servers": cluster.bootstrap})
+        admin.create_topics([confluent_kafka.admin.NewTopic(topic, 3100, 1)])[topic].result()
+        await_line("broker", "too many partitions")
+        offsets = [confluent_kafka.TopicPartition(topic, partition, 0) for partition in range(3100)]
+        for group in map(str, range(21)):
+            admin.alter_consumer_group_offsets([confluent_kafka.ConsumerGroupTopicPartitions(group, offsets)])[group].result()
+        await_line("controller", "too many committed offsets")
+        # A clean stop would close every partition.
+        cluster.kill("broker")
