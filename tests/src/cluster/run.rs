@@ -174,6 +174,26 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     }
 }
 
+/// The checks read segment files. A transaction that times out without records still appends markers, which are in the journal at first.
+fn await_write_back(cluster: &Cluster) {
+    let log_ends = || {
+        let places = cluster.places().into_iter();
+        let replicas = places.flat_map(|place| {
+            cluster
+                .brokers()
+                .filter_map(move |id| stored::replica(cluster, id, &place))
+        });
+        Vec::from_iter(replicas.map(|replica| replica.log_end()))
+    };
+    loop {
+        let before = log_ends();
+        cluster.pass(STAGED_MS_MAX);
+        if log_ends() == before {
+            return;
+        }
+    }
+}
+
 /// Few troubles last for as long as a leader waits by default before it has a follower leave the in-sync set.
 fn make_leaders_impatient(cluster: &Cluster) {
     let lag = [("replica.lag.time.max.ms", "1000")];
@@ -269,7 +289,7 @@ fn recover(cluster: &mut Cluster, work: &Rc<Work>, troubles: &mut Troubles) {
         assert!(cluster.run(looking), "{place} is not there up to {end}");
     }
     if work.habits.kinds.has(Kind::Journal) {
-        cluster.pass(STAGED_MS_MAX);
+        await_write_back(cluster);
     }
     replicas::check(cluster, work);
     compaction::check_running(cluster, work, true);
