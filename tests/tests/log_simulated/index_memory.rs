@@ -9,7 +9,7 @@ fn an_active_segment_is_rolled_when_its_index_exceeds_the_budget() {
     let simulation = simulation(1);
     let io = simulation.boot(HOST);
     let trimming = async {
-        let log = open(&io, durable()).await;
+        let log = open(&io, LogConfig::default()).await;
         let written = Vec::from_iter((0..301).map(|number| value(number, 5_000)));
         for value in &written[..300] {
             append(&log, &one(value)).await;
