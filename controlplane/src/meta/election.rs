@@ -233,7 +233,10 @@ fn unclean_leader(
         .collect();
     let kept_its_log = |id: &&BrokerId| !partition.reserve.emptied.contains(id);
     let first = ready.iter().find(kept_its_log).or(ready.first()).copied();
-    partition.integrity.newest_log(&ready).or(first)
+    // A replica that has not reported may have any log. One that has must not be preferred to a newer one.
+    let mut compared = ready;
+    compared.retain(|id| Some(*id) == first || partition.integrity.logs.contains_key(id));
+    partition.integrity.newest_log(&compared).or(first)
 }
 
 fn remaining(
