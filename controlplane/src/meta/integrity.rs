@@ -92,7 +92,8 @@ impl PartitionIntegrity {
     }
 
     /// The replica whose log contains every other replica's log and everything known to be committed. Electing it loses no record that a
-    /// replica still holds. There is none until all replicas have reported, or while a complete disk may return.
+    /// replica still holds, except those that an unclean election gave up. There is none until all replicas have reported, or while a
+    /// complete disk may return.
     pub(super) fn longest_log(
         &self,
         replicas: &[BrokerId],
@@ -104,7 +105,18 @@ impl PartitionIntegrity {
         let ends = replicas.iter().map(|id| Some(self.logs.get(id)?.end()));
         let mut required: Vec<LogPosition> = ends.collect::<Option<_>>()?;
         required.extend(self.committed);
-        let has_all = |log: &LogSummary| required.iter().all(|end| log.contains(*end));
+        let has_all = |log: &LogSummary| {
+            // Older records that the winner of an unclean election lacked were given up then.
+            let unclean = self
+                .unclean_epoch
+                .filter(|at| log.epochs.iter().any(|it| it.epoch == *at));
+            let is_given_up = |end: &LogPosition| {
+                end.epoch != LogPosition::NO_EPOCH && unclean.is_some_and(|at| end.epoch < at)
+            };
+            required
+                .iter()
+                .all(|end| log.contains(*end) || is_given_up(end))
+        };
         let mut candidates = replicas.iter().copied().filter(may_lead);
         candidates.find(|id| !self.logs[id].lacks_prefix && has_all(&self.logs[id]))
     }
@@ -138,6 +150,32 @@ impl PartitionIntegrity {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_history_that_was_given_up_is_ignored() {
+        let log = |epoch, log_end| LogSummary {
+            epochs: vec![LogPosition {
+                epoch: LeaderEpoch(epoch),
+                offset: 0,
+            }],
+            log_end,
+            lacks_prefix: false,
+        };
+        let ids = [BrokerId(1), BrokerId(2)];
+        for (unclean, other_epoch, elected) in [
+            (Some(2), 0, Some(ids[1])),
+            (None, 0, None),
+            (Some(1), 0, None),
+            (Some(2), 3, None),
+        ] {
+            let integrity = PartitionIntegrity {
+                unclean_epoch: unclean.map(LeaderEpoch),
+                logs: [(ids[0], log(other_epoch, 64)), (ids[1], log(2, 4))].into(),
+                ..Default::default()
+            };
+            assert_eq!(integrity.longest_log(&ids, |_| true), elected);
+        }
+    }
 
     #[test]
     fn a_log_that_retention_has_emptied_is_newer_than_a_shorter_one() {

@@ -89,6 +89,12 @@ pub fn has_newer_records(leader: History<'_>, follower: History<'_>, elected: Ep
     theirs > last_before(leader, elected.start) && theirs.0.is_some_and(|it| it < elected.epoch)
 }
 
+/// Whether the follower has deleted all its records, up to an offset that the leader has not reached. No epoch tells which history they
+/// belonged to, so only a follower that is known to be complete may take over for this reason.
+pub fn is_emptied_beyond(leader: History<'_>, follower: History<'_>) -> bool {
+    follower.log_start == follower.log_end && follower.log_start > leader.log_end
+}
+
 /// Whether a follower that resumes at `resume` needs the leader's producer state, because it keeps no batch. An empty log outside the
 /// ISR counts too: the follower may have crashed before it stored the state that came with an earlier `Begin`.
 pub fn lacks_producers(resume: Option<Offset>, theirs: History<'_>, in_sync: bool) -> bool {

@@ -579,8 +579,10 @@ impl<I: Io> Sender<I> {
             .filter(|_| may_hand_over && !lacks_prefix);
         let elected = elected.map(|(start, _)| EpochStart { epoch, start });
         (fed.is_extended).set(elected.is_some_and(|it| divergence::extends(ours, theirs, it)));
+        let is_emptied = divergence::is_emptied_beyond(ours, theirs);
         // A leader that got the partition by a hand-over is not known to be complete, and an eligible replica is.
-        let is_ahead = elected.is_some_and(|it| divergence::has_newer_records(ours, theirs, it));
+        let is_ahead =
+            elected.is_some_and(|it| is_emptied || divergence::has_newer_records(ours, theirs, it));
         let is_newer = |it: EpochStart| {
             is_ahead
                 && (it.start == ours.log_end || partition.may_lack_records())
@@ -596,7 +598,10 @@ impl<I: Io> Sender<I> {
                 None
             }
             false if elected.is_some_and(is_newer) => {
-                fed.eligibility.get(&self.shard, fed.key, self.follower)
+                match is_emptied && partition.counts_on(self.follower) {
+                    true => Some(true),
+                    false => fed.eligibility.get(&self.shard, fed.key, self.follower),
+                }
             }
             should_lead => Some(should_lead),
         };
