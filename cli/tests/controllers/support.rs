@@ -250,10 +250,10 @@ impl Cluster {
 
     /// Waits for a process that ends by itself; answers with the exit status.
     pub(crate) async fn ended(&mut self, node: u64) -> Option<i32> {
-        let mut child = self.processes.remove(&node).unwrap();
-        eventually("the process to end", async || child.try_wait().unwrap())
-            .await
-            .code()
+        let child = self.processes.get_mut(&node).unwrap();
+        let status = eventually("the process to end", async || child.try_wait().unwrap()).await;
+        self.processes.remove(&node);
+        status.code()
     }
 
     /// SIGKILL.
@@ -334,7 +334,8 @@ impl Cluster {
         .await
     }
 
-    /// Waits until the node has applied all that the leaders have.
+    /// Waits until the node has applied all that the leaders have, and they have its acknowledgements. A follower applies what the
+    /// others have committed before its own flush ends.
     pub(crate) async fn caught_up(&self, node: u64) {
         let meta = self.status(self.leader_of("meta").await).await.unwrap();
         let offsets = self.status(self.leader_of("offsets").await).await.unwrap();
@@ -351,6 +352,16 @@ impl Cluster {
             reached.then_some(())
         })
         .await;
+        for (index, name) in ["meta", "offsets"].into_iter().enumerate() {
+            eventually("the node's acknowledgements", async || {
+                let status = self.status(self.leader_of(name).await).await?;
+                let group = &status.groups[index];
+                let lag = group.follower_lag.iter().find(|(id, _)| *id == node);
+                lag.is_none_or(|(_, lag)| goal[index] + lag <= group.last_log_index)
+                    .then_some(())
+            })
+            .await;
+        }
     }
 
     /// Waits until every member votes that follows.
