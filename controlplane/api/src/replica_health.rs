@@ -58,7 +58,9 @@ impl LogSummary {
     pub fn contains(&self, end: LogPosition) -> bool {
         let listed_from = self.epochs.first().map_or(self.log_end, |it| it.offset);
         if end.offset <= listed_from || end.epoch == LogPosition::NO_EPOCH {
-            return end.offset <= self.log_end;
+            // Epochs never fall, so no deleted record was newer than the last one.
+            let is_newer = self.epochs.last().is_some_and(|it| it.epoch < end.epoch);
+            return end.offset <= self.log_end && !is_newer;
         }
         let Some(place) = self.epochs.iter().position(|it| it.epoch == end.epoch) else {
             return false;
@@ -123,7 +125,7 @@ pub enum ReplicaEvent {
         committed: LogPosition,
     },
     Condition(ReplicaCondition),
-    /// The partition has neither a leader nor an ISR in `leader_epoch`.
+    /// The partition has no leader in `leader_epoch`, and the replica is outside the ISR.
     LogEnd {
         leader_epoch: LeaderEpoch,
         log: LogSummary,
@@ -197,7 +199,14 @@ mod tests {
         for prefix in [at(0, 10), at(2, 40), at(5, 60), at(-1, 60)] {
             assert!(log.contains(prefix), "{prefix:?}");
         }
-        for other in [at(0, 11), at(2, 41), at(3, 45), at(5, 61), at(-1, 61)] {
+        for other in [
+            at(0, 11),
+            at(2, 41),
+            at(3, 45),
+            at(5, 61),
+            at(-1, 61),
+            at(6, 4),
+        ] {
             assert!(!log.contains(other), "{other:?}");
         }
     }

@@ -106,7 +106,8 @@ impl PartitionIntegrity {
         let mut required: Vec<LogPosition> = ends.collect::<Option<_>>()?;
         required.extend(self.committed);
         let has_all = |log: &LogSummary| {
-            // Older records that the winner of an unclean election lacked were given up then.
+            // Older records that the winner of an unclean election lacked were given up then. A later epoch does not show
+            // what the winner had, because its leader may have run from an older copy.
             let unclean = self
                 .unclean_epoch
                 .filter(|at| log.epochs.iter().any(|it| it.epoch == *at));
@@ -118,7 +119,17 @@ impl PartitionIntegrity {
                 .all(|end| log.contains(*end) || is_given_up(end))
         };
         let mut candidates = replicas.iter().copied().filter(may_lead);
-        candidates.find(|id| !self.logs[id].lacks_prefix && has_all(&self.logs[id]))
+        candidates.find(|id| {
+            let log = &self.logs[id];
+            !log.lacks_prefix && !self.may_be_abandoned(log) && has_all(log)
+        })
+    }
+
+    /// An empty log has no epoch that shows its history. If another replica has records from after an unclean election, it may be the
+    /// history which that election gave up.
+    fn may_be_abandoned(&self, log: &LogSummary) -> bool {
+        let has_records_since = |at| self.logs.values().any(|it| it.end().epoch >= at);
+        log.epochs.is_empty() && self.unclean_epoch.is_some_and(has_records_since)
     }
 
     /// For an unclean election: the candidate with the newest records, if all candidates have reported.
@@ -129,7 +140,8 @@ impl PartitionIntegrity {
         // A log that retention has emptied has no epoch, but everything before its end was committed.
         let emptied = ends
             .iter()
-            .filter(|(end, id)| end.epoch == LogPosition::NO_EPOCH && !self.logs[id].lacks_prefix);
+            .filter(|(end, id)| end.epoch == LogPosition::NO_EPOCH && !self.logs[id].lacks_prefix)
+            .filter(|(_, id)| !self.may_be_abandoned(&self.logs[id]));
         let committed = emptied.map(|(end, _)| end.offset).max().unwrap_or(0);
         let newest = ends
             .into_iter()
@@ -174,6 +186,29 @@ mod tests {
                 ..Default::default()
             };
             assert_eq!(integrity.longest_log(&ids, |_| true), elected);
+        }
+    }
+
+    #[test]
+    fn no_deletion_lets_an_abandoned_log_displace_newer_records() {
+        let log = |epoch, offset, log_end| LogSummary {
+            epochs: Vec::from_iter((offset < log_end).then_some(LogPosition {
+                epoch: LeaderEpoch(epoch),
+                offset,
+            })),
+            log_end,
+            lacks_prefix: false,
+        };
+        let ids = [BrokerId(1), BrokerId(2)];
+        for deleted in 0..=12 {
+            let integrity = PartitionIntegrity {
+                unclean_epoch: Some(LeaderEpoch(2)),
+                logs: [(ids[0], log(0, deleted, 12)), (ids[1], log(2, 0, 4))].into(),
+                ..Default::default()
+            };
+            let automatic = (deleted < 12).then_some(ids[1]);
+            assert_eq!(integrity.longest_log(&ids, |_| true), automatic);
+            assert_eq!(integrity.newest_log(&ids), Some(ids[1]));
         }
     }
 

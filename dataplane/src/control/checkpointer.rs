@@ -9,7 +9,7 @@
 use super::door::Door;
 use super::machine::Failure;
 use crate::log::gate::Gate;
-use crate::partition::routes::ShardId;
+use crate::partition::routes::{PartitionKey, ShardId};
 use crate::task::event::Event;
 use control_api::codec::{self, Format};
 use control_api::ids::RegisteredBroker;
@@ -17,6 +17,7 @@ use control_api::level::Level;
 use control_api::message::{Request, Response};
 use control_api::replica_health::{DiskGeneration, ReplicaCheckpoint, StoredWatermark};
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 pub const CHECKPOINT_FILE: &str = "replicas.checkpoint";
@@ -70,6 +71,18 @@ impl Checkpointer {
 
     pub(super) fn set_watermarks(&self, shard: ShardId, watermarks: Vec<StoredWatermark>) {
         self.watermarks.borrow_mut()[shard.0] = watermarks;
+        self.is_dirty.set(true);
+        self.changed.notify();
+    }
+
+    /// Removes the replicas from the lists of all shards: just after a start, the other shards still list them too.
+    pub(super) fn withdraw(&self, keys: &BTreeSet<PartitionKey>) {
+        for list in self.watermarks.borrow_mut().iter_mut() {
+            list.retain(|it| {
+                let (topic, partition) = (it.topic, it.partition as i32);
+                !keys.contains(&PartitionKey { topic, partition })
+            });
+        }
         self.is_dirty.set(true);
         self.changed.notify();
     }

@@ -387,6 +387,15 @@ impl<D: Door> Link<D> {
                 ControlMessage::Watermarks(shard, watermarks) => {
                     self.checkpointer.set_watermarks(shard, watermarks);
                 }
+                ControlMessage::WithdrawWatermarks(from, call, keys) => {
+                    self.checkpointer.withdraw(&keys);
+                    let link = self.clone();
+                    self.door.spawn(async move {
+                        link.checkpointer.store(&link.door).await;
+                        let reply = Reply::Control(call, Ok(Response::Done(Vec::new())));
+                        link.send(&link.shards[from.0], Message::Reply(reply)).await;
+                    });
+                }
                 ControlMessage::Pulse(shard) => self.step(Event::Pulse(shard)),
                 ControlMessage::ShutDown => self.step(Event::WantsShutdown),
             }

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use control_api::ids::LeaderEpoch;
 
 use super::Partition;
-use super::truncation_guard::{GuardState, Permission};
+use super::truncation_guard::{GuardState, Permission, Withdrawal};
 use crate::io::Io;
 use crate::log::{Level, LogError, Offset};
 
@@ -70,8 +70,36 @@ impl<I: Io> Partition<I> {
         (epoch == self.epoch()).then_some(state)
     }
 
+    /// Asks for the high watermark to be removed from the broker's checkpoint, and returns whether it has been. Otherwise a crash just
+    /// after a truncation below it would look like a loss of records.
+    pub(crate) fn withdraw_watermark(&self) -> bool {
+        let (withdrawal, epoch) = (&self.guard.withdrawal, self.epoch());
+        let is_done = withdrawal.get() == Some((epoch, Withdrawal::Done));
+        if !is_done {
+            withdrawal.set(Some((epoch, Withdrawal::Requested)));
+        }
+        is_done
+    }
+
+    pub(crate) fn awaits_withdrawal(&self) -> bool {
+        self.guard.withdrawal.get() == Some((self.epoch(), Withdrawal::Requested))
+    }
+
+    pub(crate) fn confirm_withdrawal(&self, epoch: LeaderEpoch) {
+        if epoch == self.epoch() && self.awaits_withdrawal() {
+            self.guard.withdrawal.set(Some((epoch, Withdrawal::Done)));
+        }
+    }
+
+    /// Whether the broker's checkpoint must leave this replica out.
+    pub(crate) fn is_watermark_withdrawn(&self) -> bool {
+        let withdrawal = self.guard.withdrawal.get();
+        withdrawal.is_some_and(|(epoch, _)| epoch == self.epoch() || self.is_being_cut())
+    }
+
     /// This replica's log is a prefix of its leader's.
     pub fn agreed_with_leader(&self) {
+        self.guard.withdrawal.set(None);
         self.guard.state.set(None);
         self.is_unverified.set(false);
     }

@@ -21,6 +21,14 @@ pub(super) struct TruncationGuard {
     pub(super) state: Cell<Option<(LeaderEpoch, GuardState)>>,
     /// The last unclean election that the controllers named.
     pub(super) unclean_epoch: Cell<Option<LeaderEpoch>>,
+    pub(super) withdrawal: Cell<Option<(LeaderEpoch, Withdrawal)>>,
+}
+
+/// The removal of a replica's high watermark from the broker's checkpoint, before a truncation below it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Withdrawal {
+    Requested,
+    Done,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -86,7 +86,12 @@ pub fn has_newer_records(leader: History<'_>, follower: History<'_>, elected: Ep
         (epochs.rfind(|it| it.start < end).map(|it| it.epoch), end)
     };
     let theirs = last_before(follower, follower.log_end);
-    theirs > last_before(leader, elected.start) && theirs.0.is_some_and(|it| it < elected.epoch)
+    let is_later = match last_before(leader, elected.start) {
+        // The leader has deleted those records, so all of them were committed.
+        (None, end) => follower.log_end > end,
+        ours => theirs > ours,
+    };
+    is_later && theirs.0.is_some_and(|it| it < elected.epoch)
 }
 
 /// Whether the follower has deleted all its records, up to an offset that the leader has not reached. No epoch tells which history they
@@ -117,6 +122,19 @@ mod tests {
         assert!(lacks(Some(10), false));
         assert!(!lacks(Some(10), true));
         assert!(!lacks(Some(11), false));
+    }
+
+    #[test]
+    fn records_that_the_leader_has_deleted_are_not_newer() {
+        let (ours, theirs) = (entries(&[(2, 10)]), entries(&[(0, 0)]));
+        let history = |start, end, epochs| History {
+            log_start: Offset(start),
+            log_end: Offset(end),
+            epochs,
+        };
+        let is_newer =
+            |end| has_newer_records(history(10, 10, &ours), history(0, end, &theirs), ours[0]);
+        assert_eq!([3, 10, 11].map(is_newer), [false, false, true]);
     }
 
     fn entries(epochs: &[(i32, i64)]) -> Vec<EpochStart> {

@@ -236,8 +236,14 @@ impl<I: Io> Receiver<I> {
         followed.check()?;
         let partition = &followed.partition;
         let (identity, high_watermark) = (partition.identity(), partition.high_watermark());
-        if partition.holds_committed_from(to) {
+        let loses_committed = partition.holds_committed_from(to);
+        if loses_committed {
             self.may_lose_committed(followed, to)?;
+        }
+        if to < high_watermark && !partition.withdraw_watermark() {
+            return Err(Refusal::NotYet);
+        }
+        if loses_committed {
             tracing::warn!(partition = %identity, %to, %high_watermark, "truncating committed records that the leader lacks");
             (self.shard.metrics.families.replicas.cuts_below_watermark).inc();
         }
@@ -250,6 +256,7 @@ impl<I: Io> Receiver<I> {
         match partition.must_copy_again(to) {
             Permission::Denied => {}
             Permission::Pending => return Err(Refusal::NotYet),
+            Permission::Granted if !partition.withdraw_watermark() => return Err(Refusal::NotYet),
             Permission::Granted => {
                 tracing::warn!(partition = %identity, %to, "an unclean election gave up records that this log was compacted for; discarding it and replicating from scratch");
                 (self.shard.metrics.families.replicas.health).count(ReplicaEvent::Discarded);

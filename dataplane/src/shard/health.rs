@@ -1,5 +1,5 @@
 //! Watches a shard's replicas and reports to the controllers those that are incomplete, stalled, corrupt or diverged, and the log ends
-//! of partitions that have no ISR. `meta/reports.rs` in the control plane says what comes of each report.
+//! of partitions that have no leader. `meta/reports.rs` in the control plane says what comes of each report.
 
 use crate::io::{Instant, Io};
 use crate::metrics::health::ReplicaEvent as Counted;
@@ -110,7 +110,7 @@ async fn publish_watermarks<I: Io>(shard: Rc<Shard<I>>) {
         if shard.stopping.get() {
             return;
         }
-        watermarks::publish(&shard).await;
+        watermarks::publish_and_withdraw(&shard).await;
         // A replica that was elected counts as it is.
         for partition in shard.open_partitions() {
             if partition.has_lost_records() && partition.leads() {
@@ -225,7 +225,8 @@ impl Reporter {
             }
             let topic = image.topics.get(&key.topic);
             let record = topic.and_then(|topic| topic.partitions.get(key.partition as usize));
-            let Some(record) = record.filter(|it| it.leader.is_none() && it.in_sync.is_empty())
+            let Some(record) =
+                record.filter(|it| it.leader.is_none() && !it.in_sync.contains(&shard.broker))
             else {
                 continue;
             };

@@ -141,6 +141,8 @@ pub enum ControlMessage {
     Reached(ShardId, Reached),
     /// The high watermarks of all replicas of a shard.
     Watermarks(ShardId, Vec<StoredWatermark>),
+    /// Store the checkpoint without these replicas now. The call is also answered if that fails: a full disk must not block a truncation.
+    WithdrawWatermarks(ShardId, CallId<ControlAnswer>, BTreeSet<PartitionKey>),
     /// The shard runs.
     Pulse(ShardId),
     /// The log of a partition has failed, or could not be opened.

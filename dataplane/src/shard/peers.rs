@@ -6,7 +6,7 @@ use crate::limits::{
 };
 use crate::partition::append::ProduceOutcome;
 use crate::partition::foreign_appends::ForeignRequest;
-use crate::partition::routes::ShardId;
+use crate::partition::routes::{PartitionKey, ShardId};
 use crate::shard::calls::{Call, CallId};
 use crate::shard::group_question::GroupQuestion;
 use crate::shard::mesh::Sender;
@@ -16,7 +16,7 @@ use crate::shard::transaction_messages::{CoordinatorAnswer, CoordinatorRequest};
 use crate::task::line::Line;
 use control_api::message::{ControlError, Request, Response};
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use wire::ErrorCode;
 
@@ -83,6 +83,16 @@ impl<I: Io> Peers<I> {
             Ok(Response::Error(error)) => Err(error),
             result => result,
         }
+    }
+
+    /// Waits until the control link has tried to store the checkpoint without these replicas. False if too many calls are open.
+    pub(super) async fn withdraw_watermarks(&self, keys: BTreeSet<PartitionKey>) -> bool {
+        let Some(call) = self.calls.open() else {
+            return false;
+        };
+        self.tell_control(ControlMessage::WithdrawWatermarks(self.id, call.id(), keys))
+            .await;
+        call.await.is_ok()
     }
 
     /// Tells the control link, once there is room in its inbox.

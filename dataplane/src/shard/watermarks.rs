@@ -27,6 +27,25 @@ pub(crate) async fn publish<I: Io>(shard: &Shard<I>) {
     }
 }
 
+/// As [`publish`]. If truncations wait for their watermarks to leave the checkpoint, it is stored at once.
+pub(super) async fn publish_and_withdraw<I: Io>(shard: &Shard<I>) {
+    let mut waiting = Vec::new();
+    for (key, held) in shard.held.borrow().iter() {
+        if let Held::Open(partition) = held
+            && partition.awaits_withdrawal()
+        {
+            waiting.push((*key, partition.epoch(), partition.clone()));
+        }
+    }
+    publish(shard).await;
+    let keys = waiting.iter().map(|(key, ..)| *key).collect();
+    if !waiting.is_empty() && shard.peers.withdraw_watermarks(keys).await {
+        for (_, epoch, partition) in waiting {
+            partition.confirm_withdrawal(epoch);
+        }
+    }
+}
+
 fn collect<I: Io>(shard: &Shard<I>) -> Vec<StoredWatermark> {
     let held = shard.held.borrow();
     let mut unchecked = shard.watermarks.unchecked.borrow_mut();
@@ -36,6 +55,7 @@ fn collect<I: Io>(shard: &Shard<I>) -> Vec<StoredWatermark> {
         unchecked.retain(|key, _| shard.placement.get(*key).is_none_or(|it| it == shard.id));
     }
     let open = held.iter().filter_map(|(key, held)| match held {
+        Held::Open(partition) if partition.is_watermark_withdrawn() => None,
         Held::Open(partition) => Some((*key, partition.committed())),
         Held::Opening(_) | Held::Failed | Held::Leaving(_) => None,
     });

@@ -141,8 +141,11 @@ async fn recover_segments<I: Io>(
         if let Some(recovered) = attempt(checkpoint).run(&bases).await? {
             return Ok(recovered);
         }
-        let directory = directory.display();
-        tracing::warn!(%directory, "the segments end before the checkpoint; recovering all segments");
+        // Retention may have deleted the segment of the recovery point.
+        if checkpoint.is_some_and(|it| it.recovery.offset > log_start) {
+            let directory = directory.display();
+            tracing::warn!(%directory, "the segments end before the checkpoint; recovering all segments");
+        }
     }
     let mut rescan = attempt(None);
     if let Some(known) = checkpoint {
