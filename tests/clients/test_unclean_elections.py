@@ -1,9 +1,11 @@
 """The history that an unclean election gave up never displaces records acknowledged after it."""
 
+import os
+
 import pytest
 
 import wire
-from cluster import running_cluster, wait_until
+from cluster import forget_memory, running_cluster, wait_until
 from test_moves import create
 from test_restore import delete_records_request, first_partition, stop
 from wire import NONE, Connection, batch
@@ -46,7 +48,7 @@ def elect(cluster):
 
 
 def diverge(cluster, deleted):
-    """Leaves broker 1 stopped with a log that ends at 12, and broker 2 as the leader of another history that ends at 4."""
+    """Leaves broker 1 stopped after 12 more records, and broker 2 as the leader with 4 others."""
     stop(cluster, "broker", [2])
     write(cluster, 1, [b"old"] * 12)
     with Connection(cluster, broker=1) as connection:
@@ -82,3 +84,21 @@ def test_a_crash_after_truncating_committed_records_is_not_a_loss(cluster, delet
     cluster.kill("broker", 1)
     cluster.start("broker", 1)
     assert_serves(cluster, 1, b"new")
+
+
+def test_a_loss_just_after_a_truncation_is_noticed(cluster):
+    wait_for_full_isr(cluster)
+    write(cluster, 1, [b"first"])
+    write(cluster, 1, [b"second"])
+    diverge(cluster, deleted=0)
+    cluster.start("broker", 1)
+    wait_for_full_isr(cluster)
+    stop(cluster, "broker", [2])
+    cluster.kill("broker", 1)
+    forget_memory(cluster.data / "broker-1")
+    (segment,) = (cluster.data / "broker-1").glob(f"topics/{TOPIC}-*/0/*.log")
+    os.truncate(segment, segment.read_bytes().index(b"second"))
+    cluster.start("broker", 1)
+    wait_until(lambda: "the log has lost records" in (cluster.data / "logs" / "broker-1.log").read_text(), "the report")
+    cluster.start("broker", 2)
+    assert_serves(cluster, 2, b"second")

@@ -236,6 +236,11 @@ fn unclean_leader(
     // A replica that has not reported may have any log. One that has must not be preferred to a newer one.
     let mut compared = ready;
     compared.retain(|id| Some(*id) == first || partition.integrity.logs.contains_key(id));
+    // The other replicas would delete the records that the winner has lost at its start.
+    if first.is_some_and(|id| kept_its_log(&&id)) {
+        let logs = &partition.integrity.logs;
+        compared.retain(|id| logs.get(id).is_none_or(|log| !log.lacks_prefix));
+    }
     partition.integrity.newest_log(&compared).or(first)
 }
 

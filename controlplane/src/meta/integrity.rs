@@ -145,7 +145,7 @@ impl PartitionIntegrity {
         let committed = emptied.map(|(end, _)| end.offset).max().unwrap_or(0);
         let newest = ends
             .into_iter()
-            .max_by_key(|(end, _)| (end.offset >= committed, *end));
+            .max_by_key(|(end, id)| (end.offset >= committed, *end, !self.logs[id].lacks_prefix));
         newest.map(|(_, id)| id)
     }
 

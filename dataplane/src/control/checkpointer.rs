@@ -9,7 +9,7 @@
 use super::door::Door;
 use super::machine::Failure;
 use crate::log::gate::Gate;
-use crate::partition::routes::{PartitionKey, ShardId};
+use crate::partition::routes::ShardId;
 use crate::task::event::Event;
 use control_api::codec::{self, Format};
 use control_api::ids::RegisteredBroker;
@@ -17,7 +17,6 @@ use control_api::level::Level;
 use control_api::message::{Request, Response};
 use control_api::replica_health::{DiskGeneration, ReplicaCheckpoint, StoredWatermark};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::rc::Rc;
 
 pub const CHECKPOINT_FILE: &str = "replicas.checkpoint";
@@ -75,18 +74,6 @@ impl Checkpointer {
         self.changed.notify();
     }
 
-    /// Removes the replicas from the lists of all shards: just after a start, the other shards still list them too.
-    pub(super) fn withdraw(&self, keys: &BTreeSet<PartitionKey>) {
-        for list in self.watermarks.borrow_mut().iter_mut() {
-            list.retain(|it| {
-                let (topic, partition) = (it.topic, it.partition as i32);
-                !keys.contains(&PartitionKey { topic, partition })
-            });
-        }
-        self.is_dirty.set(true);
-        self.changed.notify();
-    }
-
     /// The last step of a registration from feature level 8 on: the controllers compare the directory's generation with theirs.
     pub(super) async fn check<D: Door>(
         &self,
@@ -138,6 +125,7 @@ impl Checkpointer {
         let mut watermarks = self.watermarks.borrow().concat();
         watermarks.sort_unstable_by_key(|it| (it.topic, it.partition, it.committed));
         watermarks.dedup_by_key(|it| (it.topic, it.partition));
+        watermarks.retain(|it| it.committed.offset > 0);
         let checkpoint = ReplicaCheckpoint {
             generation: self.registration.get().map_or(stored, next),
             watermarks,

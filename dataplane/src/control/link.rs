@@ -387,8 +387,7 @@ impl<D: Door> Link<D> {
                 ControlMessage::Watermarks(shard, watermarks) => {
                     self.checkpointer.set_watermarks(shard, watermarks);
                 }
-                ControlMessage::WithdrawWatermarks(from, call, keys) => {
-                    self.checkpointer.withdraw(&keys);
+                ControlMessage::StoreWatermarks(from, call) => {
                     let link = self.clone();
                     self.door.spawn(async move {
                         link.checkpointer.store(&link.door).await;

@@ -67,6 +67,11 @@ impl<I: Io> Log<I> {
         .await
     }
 
+    /// Whether [`Log::truncate`] at this batch boundary removes every batch.
+    pub fn is_emptied_by_truncation(&self, to: Offset) -> bool {
+        to <= self.log_start() || to < self.0.cleaner.planned_end()
+    }
+
     /// Whether batches are being removed from its end.
     pub fn is_being_cut(&self) -> bool {
         self.0.state.is_truncating()

@@ -19,7 +19,11 @@ const FOLLOWERS_MS_MAX: u64 = 2_000;
 impl<I: Io> Partition<I> {
     /// The high watermark as far as it is flushed here, with the epoch of the record before it.
     pub fn committed(&self) -> LogPosition {
-        let offset = self.high_watermark().min(self.log.flushed()).0;
+        self.committed_before(self.high_watermark())
+    }
+
+    pub(super) fn committed_before(&self, end: Offset) -> LogPosition {
+        let offset = end.min(self.log.flushed()).0;
         let epoch = self.log.epoch_at(Offset(offset - 1));
         let epoch = epoch.unwrap_or(LogPosition::NO_EPOCH);
         LogPosition { epoch, offset }

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use control_api::ids::LeaderEpoch;
 
 use super::Partition;
-use super::truncation_guard::{GuardState, Permission, Withdrawal};
+use super::truncation_guard::{GuardState, Permission, WatermarkCap};
 use crate::io::Io;
 use crate::log::{Level, LogError, Offset};
 
@@ -70,36 +70,36 @@ impl<I: Io> Partition<I> {
         (epoch == self.epoch()).then_some(state)
     }
 
-    /// Asks for the high watermark to be removed from the broker's checkpoint, and returns whether it has been. Otherwise a crash just
-    /// after a truncation below it would look like a loss of records.
-    pub(crate) fn withdraw_watermark(&self) -> bool {
-        let (withdrawal, epoch) = (&self.guard.withdrawal, self.epoch());
-        let is_done = withdrawal.get() == Some((epoch, Withdrawal::Done));
-        if !is_done {
-            withdrawal.set(Some((epoch, Withdrawal::Requested)));
+    /// Asks for the high watermark in the broker's checkpoint to be lowered to what a truncation at `to` keeps, and returns whether it
+    /// has been. Otherwise a crash just after the truncation would look like a loss of records.
+    pub(crate) fn lower_stored_watermark(&self, to: Offset) -> bool {
+        let keeps_nothing = self.lacks_prefix() || self.log.is_emptied_by_truncation(to);
+        let committed = self.committed_before(if keeps_nothing { Offset(0) } else { to });
+        let known = self.watermark_cap().filter(|it| it.committed <= committed);
+        let cap = known.unwrap_or(WatermarkCap {
+            leader_epoch: self.epoch(),
+            committed,
+            is_stored: false,
+        });
+        self.guard.cap.set(Some(cap));
+        cap.is_stored
+    }
+
+    pub(crate) fn watermark_cap(&self) -> Option<WatermarkCap> {
+        let cap = self.guard.cap.get();
+        cap.filter(|it| it.leader_epoch == self.epoch() || self.is_being_cut())
+    }
+
+    pub(crate) fn confirm_watermark_cap(&self, mut cap: WatermarkCap) {
+        if self.guard.cap.get() == Some(cap) {
+            cap.is_stored = true;
+            self.guard.cap.set(Some(cap));
         }
-        is_done
-    }
-
-    pub(crate) fn awaits_withdrawal(&self) -> bool {
-        self.guard.withdrawal.get() == Some((self.epoch(), Withdrawal::Requested))
-    }
-
-    pub(crate) fn confirm_withdrawal(&self, epoch: LeaderEpoch) {
-        if epoch == self.epoch() && self.awaits_withdrawal() {
-            self.guard.withdrawal.set(Some((epoch, Withdrawal::Done)));
-        }
-    }
-
-    /// Whether the broker's checkpoint must leave this replica out.
-    pub(crate) fn is_watermark_withdrawn(&self) -> bool {
-        let withdrawal = self.guard.withdrawal.get();
-        withdrawal.is_some_and(|(epoch, _)| epoch == self.epoch() || self.is_being_cut())
     }
 
     /// This replica's log is a prefix of its leader's.
     pub fn agreed_with_leader(&self) {
-        self.guard.withdrawal.set(None);
+        self.guard.cap.set(None);
         self.guard.state.set(None);
         self.is_unverified.set(false);
     }

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use control_api::ids::LeaderEpoch;
+use control_api::replica_health::LogPosition;
 
 use crate::io::Instant;
 
@@ -21,14 +22,15 @@ pub(super) struct TruncationGuard {
     pub(super) state: Cell<Option<(LeaderEpoch, GuardState)>>,
     /// The last unclean election that the controllers named.
     pub(super) unclean_epoch: Cell<Option<LeaderEpoch>>,
-    pub(super) withdrawal: Cell<Option<(LeaderEpoch, Withdrawal)>>,
+    pub(super) cap: Cell<Option<WatermarkCap>>,
 }
 
-/// The removal of a replica's high watermark from the broker's checkpoint, before a truncation below it.
+/// What the broker's checkpoint lists for a replica that is about to truncate below its high watermark.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Withdrawal {
-    Requested,
-    Done,
+pub(crate) struct WatermarkCap {
+    pub(super) leader_epoch: LeaderEpoch,
+    pub(crate) committed: LogPosition,
+    pub(crate) is_stored: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -240,7 +240,8 @@ impl<I: Io> Receiver<I> {
         if loses_committed {
             self.may_lose_committed(followed, to)?;
         }
-        if to < high_watermark && !partition.withdraw_watermark() {
+        let kept = if restart.is_some() { Offset(0) } else { to };
+        if to < high_watermark && !partition.lower_stored_watermark(kept) {
             return Err(Refusal::NotYet);
         }
         if loses_committed {
@@ -256,7 +257,9 @@ impl<I: Io> Receiver<I> {
         match partition.must_copy_again(to) {
             Permission::Denied => {}
             Permission::Pending => return Err(Refusal::NotYet),
-            Permission::Granted if !partition.withdraw_watermark() => return Err(Refusal::NotYet),
+            Permission::Granted if !partition.lower_stored_watermark(Offset(0)) => {
+                return Err(Refusal::NotYet);
+            }
             Permission::Granted => {
                 tracing::warn!(partition = %identity, %to, "an unclean election gave up records that this log was compacted for; discarding it and replicating from scratch");
                 (self.shard.metrics.families.replicas.health).count(ReplicaEvent::Discarded);

@@ -110,7 +110,7 @@ async fn publish_watermarks<I: Io>(shard: Rc<Shard<I>>) {
         if shard.stopping.get() {
             return;
         }
-        watermarks::publish_and_withdraw(&shard).await;
+        watermarks::publish_for_truncations(&shard).await;
         // A replica that was elected counts as it is.
         for partition in shard.open_partitions() {
             if partition.has_lost_records() && partition.leads() {

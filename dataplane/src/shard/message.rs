@@ -141,8 +141,8 @@ pub enum ControlMessage {
     Reached(ShardId, Reached),
     /// The high watermarks of all replicas of a shard.
     Watermarks(ShardId, Vec<StoredWatermark>),
-    /// Store the checkpoint without these replicas now. The call is also answered if that fails: a full disk must not block a truncation.
-    WithdrawWatermarks(ShardId, CallId<ControlAnswer>, BTreeSet<PartitionKey>),
+    /// Store the watermarks now. The call is also answered if that fails, so that a full disk does not hold up a truncation.
+    StoreWatermarks(ShardId, CallId<ControlAnswer>),
     /// The shard runs.
     Pulse(ShardId),
     /// The log of a partition has failed, or could not be opened.

@@ -6,7 +6,7 @@ use crate::limits::{
 };
 use crate::partition::append::ProduceOutcome;
 use crate::partition::foreign_appends::ForeignRequest;
-use crate::partition::routes::{PartitionKey, ShardId};
+use crate::partition::routes::ShardId;
 use crate::shard::calls::{Call, CallId};
 use crate::shard::group_question::GroupQuestion;
 use crate::shard::mesh::Sender;
@@ -16,7 +16,7 @@ use crate::shard::transaction_messages::{CoordinatorAnswer, CoordinatorRequest};
 use crate::task::line::Line;
 use control_api::message::{ControlError, Request, Response};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use wire::ErrorCode;
 
@@ -85,12 +85,12 @@ impl<I: Io> Peers<I> {
         }
     }
 
-    /// Waits until the control link has tried to store the checkpoint without these replicas. False if too many calls are open.
-    pub(super) async fn withdraw_watermarks(&self, keys: BTreeSet<PartitionKey>) -> bool {
+    /// Waits until the control link has tried to store the published watermarks. False if too many calls are open.
+    pub(super) async fn store_watermarks(&self) -> bool {
         let Some(call) = self.calls.open() else {
             return false;
         };
-        self.tell_control(ControlMessage::WithdrawWatermarks(self.id, call.id(), keys))
+        self.tell_control(ControlMessage::StoreWatermarks(self.id, call.id()))
             .await;
         call.await.is_ok()
     }

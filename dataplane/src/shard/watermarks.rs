@@ -27,21 +27,15 @@ pub(crate) async fn publish<I: Io>(shard: &Shard<I>) {
     }
 }
 
-/// As [`publish`]. If truncations wait for their watermarks to leave the checkpoint, it is stored at once.
-pub(super) async fn publish_and_withdraw<I: Io>(shard: &Shard<I>) {
-    let mut waiting = Vec::new();
-    for (key, held) in shard.held.borrow().iter() {
-        if let Held::Open(partition) = held
-            && partition.awaits_withdrawal()
-        {
-            waiting.push((*key, partition.epoch(), partition.clone()));
-        }
-    }
+/// As [`publish`]. If truncations wait for lower watermarks, the checkpoint is stored at once.
+pub(super) async fn publish_for_truncations<I: Io>(shard: &Shard<I>) {
+    let waiting: Vec<_> = (shard.open_partitions().into_iter())
+        .filter_map(|it| Some((it.watermark_cap().filter(|cap| !cap.is_stored)?, it)))
+        .collect();
     publish(shard).await;
-    let keys = waiting.iter().map(|(key, ..)| *key).collect();
-    if !waiting.is_empty() && shard.peers.withdraw_watermarks(keys).await {
-        for (_, epoch, partition) in waiting {
-            partition.confirm_withdrawal(epoch);
+    if !waiting.is_empty() && shard.peers.store_watermarks().await {
+        for (cap, partition) in waiting {
+            partition.confirm_watermark_cap(cap);
         }
     }
 }
@@ -55,8 +49,11 @@ fn collect<I: Io>(shard: &Shard<I>) -> Vec<StoredWatermark> {
         unchecked.retain(|key, _| shard.placement.get(*key).is_none_or(|it| it == shard.id));
     }
     let open = held.iter().filter_map(|(key, held)| match held {
-        Held::Open(partition) if partition.is_watermark_withdrawn() => None,
-        Held::Open(partition) => Some((*key, partition.committed())),
+        Held::Open(partition) => match partition.watermark_cap() {
+            // Even a cap of 0 is listed: another shard may still list the old watermark, and the lowest is stored.
+            Some(cap) => Some((*key, cap.committed)),
+            None => Some((*key, partition.committed())).filter(|(_, it)| it.offset > 0),
+        },
         Held::Opening(_) | Held::Failed | Held::Leaving(_) => None,
     });
     let all = open.chain(unchecked.iter().map(|(key, it)| (*key, *it)));
@@ -65,5 +62,5 @@ fn collect<I: Io>(shard: &Shard<I>) -> Vec<StoredWatermark> {
         partition: key.partition as u32,
         committed,
     };
-    all.filter(|(_, it)| it.offset > 0).map(stored).collect()
+    all.map(stored).collect()
 }
