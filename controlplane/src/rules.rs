@@ -171,7 +171,7 @@ impl Rules {
             Level(6) => &OF_LEVEL_6,
             Level(7) => &OF_LEVEL_7,
             Level(8) => &OF_LEVEL_8,
-            Level(9) => &OF_LEVEL_9,
+            Level(9 | 10) => &OF_LEVEL_9,
             _ => &OF_LEVEL_1,
         }
     }

@@ -32,8 +32,8 @@ impl Level {
     /// The newest that this program knows. The second one has UnregisterBroker, the third one in-sync sets that change, the fourth one
     /// knows what became of brokers' disks, the fifth one keeps the members of consumer groups, the sixth one
     /// settings of single groups and a default for `write.caching`; at the seventh one a replica that is taken out begins a leader epoch.
-    /// The eighth is [`Level::REPLICA_REPORTS`], and the ninth [`Level::SECTIONS`].
-    pub const NEWEST: Level = Level(9);
+    /// The eighth is [`Level::REPLICA_REPORTS`], the ninth [`Level::SECTIONS`], and the tenth [`Level::RESOURCE_LIMITS`].
+    pub const NEWEST: Level = Level(10);
     /// From here on brokers say which disk they have and what has failed on it, and replicas may be eligible that are not in sync.
     pub const DISKS: Level = Level(4);
     /// From here on a group's coordinator claims it before it acts, and the next one goes on with its members.
@@ -52,6 +52,8 @@ impl Level {
     pub const SECURITY: Level = Level(9);
     /// From here on `offsets` stores transactions, and logs may contain transactional batches and markers.
     pub const TRANSACTIONS: Level = Level(9);
+    /// From here on idle transactional ids are evicted, and brokers report lost records and the state of their disks.
+    pub const RESOURCE_LIMITS: Level = Level(10);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 }
