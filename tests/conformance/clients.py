@@ -1,5 +1,6 @@
 """Client libraries of other languages, one short program each (`tests/go`, `tests/javascript`): a topic, its leader, records there and back."""
 
+import fcntl
 import os
 import platform
 import shutil
@@ -28,8 +29,12 @@ def go_program(name):
 
 def javascript_program(name):
     """Some of them want a newer Node.js than systems have, so that comes from the registry too."""
-    if not (JAVASCRIPT / "node_modules").exists():
-        installed(["npm", "install", "--no-audit", "--no-fund"], JAVASCRIPT)
+    with (JAVASCRIPT / "package.json").open() as lock:
+        # Tests run in several processes, and npm creates the directory long before it is complete.
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (complete := JAVASCRIPT / "node_modules/.complete").exists():
+            installed(["npm", "install", "--no-audit", "--no-fund"], JAVASCRIPT)
+            complete.touch()
     machine = {"x86_64": "x64", "aarch64": "arm64"}[platform.machine()]
     return [JAVASCRIPT / f"node_modules/node-linux-{machine}/bin/node", JAVASCRIPT / f"{name}.mjs"]
 
