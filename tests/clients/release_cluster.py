@@ -17,13 +17,13 @@ SECONDS_MAX = 60
 
 
 class ReleaseCluster:
-    """Three controllers and two brokers on the ports that scripts/run uses. Leaving the `with` block kills them."""
+    """Controllers and brokers on the ports that scripts/run uses. Leaving the `with` block kills them."""
 
-    def __init__(self, programs: Path, data: Path, port: int | None = None) -> None:
-        self.programs, self.data = programs, data
-        self.port = port or free_port(CONTROLLERS, BROKERS)
+    def __init__(self, programs: Path, data: Path, port: int | None = None, controllers: int = CONTROLLERS, brokers: int = BROKERS) -> None:
+        self.programs, self.data, self.brokers = programs, data, brokers
+        self.port = port or free_port(controllers, brokers)
         self.bootstrap = f"127.0.0.1:{self.port}"
-        self.controllers = [f"127.0.0.1:{self.port + 3000 + i}" for i in range(CONTROLLERS)]
+        self.controllers = [f"127.0.0.1:{self.port + 3000 + i}" for i in range(controllers)]
         self.processes: dict[tuple[str, int], subprocess.Popen[bytes]] = {}
 
     def __enter__(self) -> Self:
@@ -54,7 +54,7 @@ class ReleaseCluster:
 
     def start_all(self, *controller_flags: str) -> None:
         """Starts every process that does not run, and waits until all are ready."""
-        for kind, count, flags in [("controller", CONTROLLERS, controller_flags), ("broker", BROKERS, ())]:
+        for kind, count, flags in [("controller", len(self.controllers), controller_flags), ("broker", self.brokers, ())]:
             for number in range(1, count + 1):
                 if (kind, number) not in self.processes:
                     self.start(kind, number, *flags)

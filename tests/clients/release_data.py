@@ -19,7 +19,7 @@ from wire import INCREMENTAL_ALTER_CONFIGS, Connection, array, header, i8, strin
 GROUPS = ["billing", "grüppe 2"]
 # Requested when no majority is left, so it may or may not exist after a restart.
 UNCOMMITTED = "uncommitted"
-# Both releases let clients create it.
+# Releases before bb3ee3d let clients create it.
 RESERVED = "__consumer_offsets"
 DYNAMIC = {ConfigSource.DYNAMIC_TOPIC_CONFIG, ConfigSource.DYNAMIC_BROKER_CONFIG, ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG}
 SET, APPEND = AlterConfigOpType.SET, AlterConfigOpType.APPEND
@@ -119,8 +119,8 @@ def record(cluster: ReleaseCluster, archive: Path) -> None:
     finish(alter(admin, "broker", "2", (SET, "log.roll.jitter.ms", "5")))
     for broker in ("1", "2"):
         finish(alter(admin, "broker", broker, (SET, "unclean.leader.election.enable", "true")))
-    finish(create(RESERVED, 1))
-    # Only 475ee4b accepts a limit above 16 MiB.
+    reserved = [] if create(RESERVED, 1)[RESERVED].exception(SECONDS_MAX) else [(RESERVED, 1)]
+    # 95020d4 rejects a limit above 16 MiB.
     wait(create("large", 1, max_message_bytes="50000000").values())
     finish(create("segments", 2) | create("default.count", -1) | create("deleted", 1) | create("empty", 1))
     finish(create("stamped", 2, message_timestamp_type="LogAppendTime"))
@@ -146,7 +146,7 @@ def record(cluster: ReleaseCluster, archive: Path) -> None:
     followers = [number for number in range(1, CONTROLLERS + 1) if number != leader]
     cluster.stop("controller", followers[0], signal.SIGKILL)
     finish(create("late", 2))
-    for topic, partitions in [("segments", 2), ("stamped", 3), ("assigned", 2), ("late", 2), (RESERVED, 1)]:
+    for topic, partitions in [("segments", 2), ("stamped", 3), ("assigned", 2), ("late", 2), *reserved]:
         produce(bootstrap, topic, partitions, 5)
     produce(bootstrap, "default.count", 3, 10, compression="gzip")
     commit(bootstrap, GROUPS[0], TopicPartition("late", 1, 4))

@@ -16,7 +16,7 @@ from cluster import wait_until
 from release_cluster import SECONDS_MAX, ReleaseCluster
 from release_data import commit, finish, produce
 
-PROGRAMS = ["millrace-broker", "millrace-controller", "millrace-bench"]
+PROGRAMS = ["millrace-broker", "millrace-controller", "millrace-bench", "millrace"]
 # No help text lists these.
 UNLISTED_VARIABLES = ["MILLRACE_LOG", "MILLRACE_TRY_LATER_LEVEL"]
 TOPIC = "names"
@@ -63,7 +63,7 @@ def toml_keys(programs: Path, scratch: Path, flags: set[str], *command: str) -> 
 
 def settings(programs: Path, scripts: Path, scratch: Path) -> set[str]:
     """All names that need no cluster."""
-    names = {name for program in PROGRAMS for name in command_line(programs, program)}
+    names = {name for program in PROGRAMS if (programs / program).exists() for name in command_line(programs, program)}
     names |= set(toml_keys(programs, scratch, names, "millrace-broker"))
     names |= set(toml_keys(programs, scratch, names, "millrace-controller", "serve"))
     for program in PROGRAMS[:2]:

@@ -60,7 +60,8 @@ def test_the_data_of_a_release_opens_and_survives_raising_the_level(release, tmp
         cluster.start_all()
         wait_healthy(cluster)
         assert contents(cluster) == grown
-        check_the_reserved_topic_can_only_be_deleted(cluster)
+        if RESERVED in expected:
+            check_the_reserved_topic_can_only_be_deleted(cluster)
     for number in range(1, BROKERS + 1):
         assert "ahead of the controllers" not in (tmp_path / f"broker-{number}.log").read_text()
 
