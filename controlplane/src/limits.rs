@@ -47,6 +47,9 @@ pub const LOG_ENTRIES_MAX: u64 = 1_000_000;
 pub const MEMORY_BYTES_PER_LOG_ENTRY: usize = 4 << 10;
 /// What a committed offset takes while a snapshot is built, which copies the state.
 pub const MEMORY_BYTES_PER_OFFSET: usize = 650;
+/// The same for a group without its offsets, and for each byte of offset metadata, members and transaction state.
+pub const MEMORY_BYTES_PER_GROUP: usize = 2_000;
+pub const MEMORY_PER_STORED_BYTE: usize = 4;
 pub const SNAPSHOT_BYTES_MAX: usize = 1536 << 20;
 pub const SNAPSHOT_PART_BYTES: usize = 1 << 20;
 

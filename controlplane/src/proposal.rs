@@ -117,7 +117,7 @@ pub fn weave<T>(
     woven
 }
 
-fn sort<T>(settled: impl Iterator<Item = Result<T, ControlError>>) -> (Vec<T>, Refused) {
+pub(crate) fn sort<T>(settled: impl Iterator<Item = Result<T, ControlError>>) -> (Vec<T>, Refused) {
     let mut refused = Refused::new();
     let mut accepted = Vec::new();
     for (place, one) in settled.enumerate() {

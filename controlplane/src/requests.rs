@@ -508,6 +508,14 @@ async fn load_group_page(node: &Node, shards: &[u32], start: &PageStart) -> Answ
 }
 
 async fn change_groups(node: &Node, changes: Vec<GroupChange>) -> Answer {
+    let (changes, refused) = node.offsets.shared.read(|state| {
+        let admit = |change| {
+            state
+                .admit(&change, node.config.memory_bytes)
+                .map(|()| change)
+        };
+        proposal::sort(changes.into_iter().map(admit))
+    });
     let committed = changes.iter().map(|change| match &change.action {
         GroupAction::Commit(offsets) => offsets.len() as u64,
         GroupAction::Stage(staged) => staged.offsets.len() as u64,
@@ -519,12 +527,13 @@ async fn change_groups(node: &Node, changes: Vec<GroupChange>) -> Answer {
         | GroupAction::Delete => 0,
     });
     let committed = committed.sum();
-    let answer = match propose_offsets(node, &OffsetsCommand::ChangeGroups(changes)).await {
+    let mut answer = match propose_offsets(node, &OffsetsCommand::ChangeGroups(changes)).await {
         // Brokers go by the feature level of `meta`, which `offsets` reaches a moment later.
         Err(ControlError::UnsupportedVersion) => return Err(ControlError::Unavailable),
         answer => answer?,
     };
-    if let Response::Done(done) = &answer {
+    if let Response::Done(done) = &mut answer {
+        *done = proposal::weave(std::mem::take(done), refused);
         node.metrics.count_refused_commits(done);
     }
     node.metrics.offset_commits.inc_by(committed);

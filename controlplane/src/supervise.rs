@@ -4,9 +4,7 @@ use crate::clock::wall_clock_ms;
 use crate::command::{Expiry, MetaCommand, OffsetsCommand, RegisteredBroker};
 use crate::group::Group;
 use crate::levels;
-use crate::limits::{
-    ELECTIONS_PER_COMMAND, LOG_ENTRIES_MAX, MEMORY_BYTES_PER_LOG_ENTRY, MEMORY_BYTES_PER_OFFSET,
-};
+use crate::limits::{ELECTIONS_PER_COMMAND, LOG_ENTRIES_MAX, MEMORY_BYTES_PER_LOG_ENTRY};
 use crate::member::node_of;
 use crate::meta::led_by_another;
 use crate::node::Node;
@@ -265,18 +263,28 @@ fn expiry_commands(
 
 /// Takes a snapshot of a group once its log has grown enough.
 pub(crate) async fn take_snapshots(node: Arc<Node>) {
-    let (capacity, mut was_over) = (node.config.memory_bytes / MEMORY_BYTES_PER_OFFSET, false);
+    let (memory_bytes, mut was_over, mut had_room) = (node.config.memory_bytes, false, true);
     loop {
         sleep(SNAPSHOT_LOOK).await;
-        let offsets = node.offsets.shared.read(|state| state.offset_count());
-        if offsets > capacity && !was_over {
+        let (needed_bytes, has_room) = (node.offsets.shared).read(|state| {
+            (
+                state.memory_bytes(),
+                state.has_room_for_groups(memory_bytes),
+            )
+        });
+        if needed_bytes > memory_bytes && !was_over {
             warn!(
-                offsets,
-                capacity,
-                "too many committed offsets for the memory; a snapshot may get this controller OOM-killed. Give it more, or delete unused groups"
+                needed_bytes,
+                memory_bytes,
+                "too many committed offsets and transactional ids for the memory; a snapshot may get this controller OOM-killed. Give it more, delete unused groups, or lower transactional.id.idle.max.bytes"
             );
         }
-        was_over = offsets > capacity;
+        if had_room && !has_room {
+            warn!(
+                "new consumer groups are refused; delete unused groups, or give the controllers more memory"
+            );
+        }
+        (was_over, had_room) = (needed_bytes > memory_bytes, has_room);
         take_snapshot(&node, &node.meta).await;
         take_snapshot(&node, &node.offsets).await;
     }

@@ -9,8 +9,12 @@ import pytest
 from cluster import free_port, running_cluster, wait_until
 from container import container
 from container_soak import Soak
+from release_data import set_default
 from test_moves import metric
+from test_transaction_partitions import Connection as SchemaConnection
+from wire import NONE, Connection
 
+POLICY_VIOLATION, GROUP_MAX_SIZE_REACHED = 44, 81
 BROKER = ["millrace-broker", "--id=1", "--data=data", "--controllers=127.0.0.1:1"]
 
 
@@ -85,5 +89,24 @@ def test_what_exceeds_the_memory_is_logged(monkeypatch, topic):
         for group in map(str, range(21)):
             admin.alter_consumer_group_offsets([confluent_kafka.ConsumerGroupTopicPartitions(group, offsets)])[group].result()
         await_line("controller", "too many committed offsets")
+        await_line("controller", "new consumer groups are refused")
+        with Connection(cluster) as connection:
+            assert [connection.commit(group, topic, 1) for group in ("new", "0")] == [POLICY_VIOLATION, NONE]
         # A clean stop would close every partition.
         cluster.kill("broker")
+
+
+def test_a_group_can_rebalance_when_new_groups_have_used_up_the_memory(monkeypatch):
+    monkeypatch.setenv("MILLRACE_MEMORY", "168MiB")
+    with running_cluster(controllers=1) as cluster:
+        set_default(cluster, "group.initial.rebalance.delay.ms", "0")
+        connection = SchemaConnection("127.0.0.1", cluster.port)
+        fields = {"session_timeout_ms": 600_000, "rebalance_timeout_ms": 600_000, "protocol_type": "test"}
+        fields["protocols"] = [{"name": "any", "metadata": bytes(200_000)}]
+
+        def join(group, member=""):
+            return connection.exchange("JoinGroup", 5, {**fields, "group_instance_id": "one", "group_id": group, "member_id": member})
+
+        member = wait_until(lambda: join("established")["member_id"], "the coordinator")
+        assert any(join(f"new-{number}")["error_code"] == GROUP_MAX_SIZE_REACHED for number in range(100))
+        assert join("established", member)["error_code"] == NONE

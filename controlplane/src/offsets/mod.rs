@@ -6,6 +6,7 @@
 //! number for each shard does for all groups that were ever removed. From feature level 5 on, coordinators say more
 //! (`decided.rs`), and whatever is in the way it was said before is refused once they have.
 
+mod admission;
 mod committed;
 mod decided;
 mod expiry;

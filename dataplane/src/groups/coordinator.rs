@@ -246,10 +246,22 @@ impl<I: Io> Coordinator<I> {
         name: &str,
         action: impl FnOnce(&mut Group, Instant) -> Result<(), ErrorCode>,
     ) -> Result<(), ErrorCode> {
-        match self.bytes.get() < self.shard.budgets.groups {
+        match self.has_room_for(name) {
             true => self.step(name, action),
             false => Err(ErrorCode::GroupMaxSizeReached),
         }
+    }
+
+    /// New groups cannot take the last eighth of the budget, so that existing ones can still rebalance.
+    fn has_room_for(&self, name: &str) -> bool {
+        let (bytes, budget) = (self.bytes.get(), self.shard.budgets.groups);
+        // The table is borrowed only while an existing group takes a step.
+        let exists = || {
+            self.groups
+                .try_borrow()
+                .map_or(true, |all| all.contains_key(name))
+        };
+        bytes < budget - budget / 8 || bytes < budget && exists()
     }
 
     /// Has a group do something, which may be one that nobody is in yet.
@@ -461,7 +473,7 @@ impl<I: Io> Coordinator<I> {
             session_ms: of_group(SESSION_TIMEOUT_MS),
             interval_ms: of_group(HEARTBEAT_INTERVAL_MS),
             members_max: number(&configs, "group.consumer.max.size"),
-            has_room: self.bytes.get() < self.shard.budgets.groups,
+            has_room: self.has_room_for(group),
             migration: match broker_value(&configs, "group.consumer.migration.policy") {
                 "upgrade" => Migration::new(true, false),
                 "downgrade" => Migration::new(false, true),
