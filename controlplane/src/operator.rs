@@ -97,7 +97,7 @@ pub async fn ask(
                 transactions::summary(client, &answers)
             );
             findings.warnings.extend(match &transactions {
-                Ok(transactions) => transactions::warnings(transactions),
+                Ok(transactions) => transactions::warnings(transactions, &newest.image),
                 Err(error) => vec![format!("cannot fetch the transactions: {error}")],
             });
             if let Err(error) = &summary {

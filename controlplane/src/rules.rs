@@ -60,6 +60,8 @@ pub struct Rules {
     pub transactional_id_bytes_max: usize,
     /// Once all transaction state has this size, transactions can end but not begin or grow.
     pub transaction_bytes_max: usize,
+    /// The part of `transaction_bytes_max` that new transactional ids cannot take.
+    pub transaction_bytes_reserved: usize,
     /// Over all open transactions. Staged offsets count against `offsets_max` too.
     pub staged_offsets_max: usize,
 }
@@ -97,6 +99,7 @@ const OF_LEVEL_1: Rules = Rules {
     transactional_ids_max: 0,
     transactional_id_bytes_max: 0,
     transaction_bytes_max: 0,
+    transaction_bytes_reserved: 0,
     staged_offsets_max: 0,
 };
 
@@ -151,13 +154,18 @@ const OF_LEVEL_9: Rules = Rules {
     ..OF_LEVEL_8
 };
 
+const OF_LEVEL_10: Rules = Rules {
+    transaction_bytes_reserved: 32 << 20,
+    ..OF_LEVEL_9
+};
+
 /// More copies than anybody keeps, and few enough that all of them fit the metadata.
 const REPLICAS_MAX: i16 = 16;
 
 /// Other ones than before, so that a program which goes by its own and not by the level's can be told.
 const OF_TRIAL: Rules = Rules {
     producer_ids_per_block: 2_000,
-    ..OF_LEVEL_9
+    ..OF_LEVEL_10
 };
 
 impl Rules {
@@ -171,7 +179,8 @@ impl Rules {
             Level(6) => &OF_LEVEL_6,
             Level(7) => &OF_LEVEL_7,
             Level(8) => &OF_LEVEL_8,
-            Level(9 | 10) => &OF_LEVEL_9,
+            Level(9) => &OF_LEVEL_9,
+            Level(10) => &OF_LEVEL_10,
             _ => &OF_LEVEL_1,
         }
     }
@@ -217,6 +226,7 @@ mod tests {
             transactional_ids_max: 0,
             transactional_id_bytes_max: 0,
             transaction_bytes_max: 0,
+            transaction_bytes_reserved: 0,
             staged_offsets_max: 0,
         };
         assert_eq!(*Rules::of(Level(1)), rules);
@@ -271,5 +281,10 @@ mod tests {
             ..rules
         };
         assert_eq!(*Rules::of(Level(9)), rules);
+        let rules = Rules {
+            transaction_bytes_reserved: 32 << 20,
+            ..rules
+        };
+        assert_eq!(*Rules::of(Level(10)), rules);
     }
 }

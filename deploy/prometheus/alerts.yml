@@ -213,8 +213,11 @@ groups:
   - name: millrace-transactions
     rules:
       - alert: MillraceTransactionOpenTooLong
-        # The longest transaction timeout is 15 minutes.
-        expr: max by (cluster, instance) (millrace_partition_transaction_age_seconds_max) > 1200
+        # Five minutes beyond transaction.max.timeout.ms, and beyond its default.
+        expr: >-
+          max by (cluster, instance) (millrace_partition_transaction_age_seconds_max) > 1200
+          unless max by (cluster, instance) (millrace_partition_transaction_age_seconds_max)
+          <= on (cluster) group_left max by (cluster) (millrace_transaction_timeout_seconds_max) + 300
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -319,6 +319,9 @@ tests:
     input_series:
       - {series: 'millrace_partition_transaction_age_seconds_max{shard="0",cluster="bad",instance="1"}', values: 1260+60x30}
       - {series: 'millrace_partition_transaction_age_seconds_max{shard="0",cluster="good",instance="2"}', values: 900x30}
+      - {series: 'millrace_transaction_timeout_seconds_max{cluster="bad",instance="1"}', values: 900x30}
+      - {series: 'millrace_partition_transaction_age_seconds_max{shard="0",cluster="flink",instance="3"}', values: 3600x30}
+      - {series: 'millrace_transaction_timeout_seconds_max{cluster="flink",instance="3"}', values: 3600x30}
     alert_rule_test:
       - {eval_time: 4m, alertname: MillraceTransactionOpenTooLong, exp_alerts: []}
     promql_expr_test:

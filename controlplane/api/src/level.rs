@@ -52,7 +52,7 @@ impl Level {
     pub const SECURITY: Level = Level(9);
     /// From here on `offsets` stores transactions, and logs may contain transactional batches and markers.
     pub const TRANSACTIONS: Level = Level(9);
-    /// From here on idle transactional ids are evicted, and brokers report lost records and the state of their disks.
+    /// From here on space is reserved for existing transactional ids, and brokers report lost records and the state of their disks.
     pub const RESOURCE_LIMITS: Level = Level(10);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);

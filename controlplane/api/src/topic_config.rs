@@ -252,6 +252,13 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
     string("replica.selector.class", "", &["", RACK_AWARE_SELECTOR], None)
         .shown_unset()
         .documented("The rack-aware selector directs consumers that set client.rack to a replica in that rack."),
+    int("transaction.max.timeout.ms", "900000", 1, None)
+        .documented("Maximum transaction.timeout.ms that a producer may request."),
+    int("transactional.id.expiration.ms", WEEK_MS, 1, None)
+        .documented("Time without a transaction after which a transactional id is removed."),
+    int("transactional.id.idle.max.bytes", "67108864", 1 << 20, None)
+        .at_most(192 << 20)
+        .documented("Size of the cluster's idle transactional ids above which the oldest are evicted. An id counts 256 bytes plus its length."),
     boolean("unclean.leader.election.enable", "false", None)
         .documented("Default for the topic config of the same name. A per-broker value decides whether that broker may win an unclean election."),
     boolean(WRITE_CACHING_DEFAULT, "false", None)

@@ -1,6 +1,7 @@
 //! The transaction state that the `offsets` group stores for coordinators. Needs [`Level::TRANSACTIONS`](crate::level::Level::TRANSACTIONS).
 
 pub mod calls;
+pub mod config;
 pub mod record;
 
 use self::record::TransactionRecord;
@@ -9,9 +10,9 @@ use crate::ids::TopicId;
 use crate::message::CommittedOffset;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Kafka's `transaction.max.timeout.ms`.
+/// The default of `transaction.max.timeout.ms`.
 pub const TIMEOUT_MS_MAX: i32 = 900_000;
-/// Kafka's `transactional.id.expiration.ms`.
+/// The default of `transactional.id.expiration.ms`.
 pub const ID_EXPIRATION_MS: i64 = 7 * 24 * 60 * 60 * 1_000;
 /// Partitions in one transaction.
 pub const PARTITIONS_MAX: usize = 20_000;

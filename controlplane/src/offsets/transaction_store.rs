@@ -128,6 +128,8 @@ impl TransactionStore {
         } else if self.records.len() >= rules.transactional_ids_max {
             let most = rules.transactional_ids_max;
             Some(format!("the limit of {most} transactional ids is reached"))
+        } else if self.bytes + rules.transaction_bytes_reserved >= rules.transaction_bytes_max {
+            Some("the transaction state has no room for a new transactional id".to_owned())
         } else {
             None
         };

@@ -5,13 +5,15 @@ use crate::clock::seconds_since;
 use crate::rules::Rules;
 use anyhow::bail;
 use control_api::client::ControlClient;
+use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{NodeStatus, Request, Response};
-use control_api::transactions::{TIMEOUT_MS_MAX, TransactionSummary};
+use control_api::transactions::TransactionSummary;
+use control_api::transactions::config::TransactionConfig;
 use serde_json::{Value, json};
 
-/// The longest timeout, and a minute to write the markers.
-const STUCK_SECONDS: u64 = TIMEOUT_MS_MAX as u64 / 1_000 + 60;
+/// Time to write the markers, after the longest timeout.
+const MARKER_SECONDS: u64 = 60;
 
 /// Asks the controller that has applied the most of `offsets`, so that it works without a quorum.
 pub(super) async fn summary(
@@ -35,11 +37,14 @@ pub(super) async fn summary(
     }
 }
 
-pub(super) fn warnings(summary: &TransactionSummary) -> Vec<String> {
+pub(super) fn warnings(summary: &TransactionSummary, image: &MetadataImage) -> Vec<String> {
+    let brokers = image.broker_configs.keys().chain([&None]);
+    let timeouts = brokers.map(|broker| TransactionConfig::of(image, *broker).timeout_ms_max);
+    let stuck_seconds = timeouts.max().unwrap_or(0) as u64 / 1_000 + MARKER_SECONDS;
     let stuck = |oldest: &Option<(i64, String)>, advice: &str| {
         let (started_ms, id) = oldest.as_ref()?;
         let age = seconds_since(*started_ms);
-        (age > STUCK_SECONDS)
+        (age > stuck_seconds)
             .then(|| format!("stuck transaction: {id:?} began {age} s ago {advice}"))
     };
     let open = "and is still open; check the log of its coordinator";
@@ -57,7 +62,11 @@ pub(super) fn warnings(summary: &TransactionSummary) -> Vec<String> {
             rules.transactional_ids_max,
             "transactional ids",
         ),
-        nearly_full(summary.bytes, rules.transaction_bytes_max, "bytes"),
+        nearly_full(
+            summary.bytes,
+            rules.transaction_bytes_max - rules.transaction_bytes_reserved,
+            "bytes",
+        ),
     ];
     all.into_iter().flatten().collect()
 }

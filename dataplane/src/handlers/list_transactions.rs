@@ -114,7 +114,10 @@ async fn list<I: Io>(
     for home in (0..shard.peers.count()).map(ShardId) {
         let mut after = None;
         loop {
-            let request = CoordinatorRequest::List { after };
+            let request = match filter.may_match_idle_ids() {
+                true => CoordinatorRequest::List { after },
+                false => CoordinatorRequest::ListActive { after },
+            };
             let CoordinatorResponse::Listed(page) = ask_coordinator(shard, home, request).await?
             else {
                 return Err(UNEXPECTED_RESPONSE);
@@ -125,7 +128,7 @@ async fn list<I: Io>(
             after = Some(last.id.clone());
             for one in page {
                 pace.steps(filter.steps(&one.id)).await;
-                if access.may_silently(Operation::Describe, kind, &one.id) && filter.matches(&one) {
+                if filter.matches(&one) && access.may_silently(Operation::Describe, kind, &one.id) {
                     bytes += ENTRY_BYTES + one.id.len();
                     entries.push(Entry {
                         id: one.id,
@@ -165,6 +168,11 @@ impl<'a> Filter<'a> {
             filter.producer_ids.insert(id);
         }
         Ok(filter)
+    }
+
+    fn may_match_idle_ids(&self) -> bool {
+        let idle = ["Empty", "CompleteCommit", "CompleteAbort"];
+        self.states.is_empty() || idle.iter().any(|state| self.states.contains(state))
     }
 
     fn steps(&self, id: &str) -> usize {

@@ -28,6 +28,8 @@ pub struct Budgets {
     pub requests: usize,
     pub copied_records: usize,
     pub groups: usize,
+    /// The stored size of idle transactional ids. They take about three times as much memory.
+    pub transactional_ids: usize,
     pub cleaner_map: usize,
     pub indexes: usize,
     /// A count. More partitions are served, with a warning.
@@ -51,6 +53,7 @@ impl Budgets {
             copied_records: scaled(COPIED_BYTES_MAX, BATCH_BYTES_MAX + 4 * MIB),
             // One large group lies on one shard, so it may take the shares of up to four.
             groups: (working_bytes / 8 * shards.min(4)).min(GROUPS_BYTES_MAX),
+            transactional_ids: working_bytes / 24,
             cleaner_map: working_bytes / 4,
             indexes: working_bytes / 8,
             partitions: working_bytes / WORKING_BYTES_PER_PARTITION,

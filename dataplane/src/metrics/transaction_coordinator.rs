@@ -6,6 +6,9 @@ use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 #[derive(Clone)]
 pub struct TransactionCoordinatorMetrics {
     pub ids: IntGauge,
+    pub expired: IntCounter,
+    pub evicted: IntCounter,
+    pub timeout_seconds_max: IntGauge,
     pub committed: IntCounter,
     pub aborted: IntCounter,
     pub timed_out: IntCounter,
@@ -43,7 +46,20 @@ impl TransactionCoordinatorMetrics {
             "millrace_transactions_ended_total",
             "Transactions that this broker has decided as their coordinator, by outcome.",
         )?;
+        let removed = by(
+            "cause",
+            &["expired", "evicted"],
+            "millrace_transactional_ids_removed_total",
+            "Idle transactional ids that expired, or were evicted earlier to stay within their budget, by cause.",
+        )?;
+        let timeout_seconds_max = IntGauge::new(
+            "millrace_transaction_timeout_seconds_max",
+            "This broker's transaction.max.timeout.ms, in seconds.",
+        )?;
         Ok(TransactionCoordinatorMetrics {
+            expired: removed.with_label_values(&["expired"]),
+            evicted: removed.with_label_values(&["evicted"]),
+            timeout_seconds_max: register(registry, timeout_seconds_max)?,
             ids: register(registry, ids)?,
             committed: ended.with_label_values(&["committed"]),
             aborted: ended.with_label_values(&["aborted"]),

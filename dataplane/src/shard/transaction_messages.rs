@@ -32,8 +32,10 @@ pub enum CoordinatorRequest {
     },
     /// The response is `Described`.
     Describe(String),
-    /// The response is `Listed`: a bounded page in id order, without partitions. An empty page is the end.
+    /// The response is `Listed`: a bounded page ordered by coordinator shard and id, without partitions. An empty page is the end.
     List { after: Option<String> },
+    /// As `List`, without the idle ids.
+    ListActive { after: Option<String> },
 }
 
 #[derive(Clone, Debug, PartialEq)]

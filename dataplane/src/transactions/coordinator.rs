@@ -5,6 +5,7 @@
 //! deposed coordinator's records may be stale.
 
 mod changes;
+mod expiry;
 mod loading;
 mod markers;
 mod timers;
@@ -12,6 +13,7 @@ mod timers;
 use self::markers::Lanes;
 use super::batches::Batches;
 use super::confirmation::Confirmation;
+use super::idle_ids::IdleIds;
 use super::producer_ids::{self, ProducerIds};
 use super::rules::{self, Step};
 use super::slot::{Outcome, Slot, State};
@@ -30,6 +32,7 @@ use control_api::image::coordinator_shard;
 use control_api::level::Level;
 use control_api::transactions::Producer;
 use control_api::transactions::calls::{AdmitMode, AdmitRequest};
+use control_api::transactions::config::TransactionConfig;
 use control_api::transactions::record::TransactionAction;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -62,6 +65,8 @@ pub(crate) struct Coordinator<I: Io> {
     /// By coordinator shard.
     loaded: RefCell<BTreeMap<u32, Loaded>>,
     unloaded: Event,
+    /// Includes the coordinator shards that are not loaded yet.
+    owned_count: Cell<usize>,
     /// By coordinator shard: changes that were sent and have no definite result yet.
     unsettled: RefCell<BTreeMap<u32, usize>>,
     /// The number of the last change's authority.
@@ -72,17 +77,26 @@ pub(crate) struct Coordinator<I: Io> {
     lanes: Lanes,
     timers: RefCell<BTreeMap<Timer, Rc<Slot>>>,
     earlier_timer: Event,
+    config: Cell<TransactionConfig>,
+    idle: RefCell<IdleIds<Rc<Slot>>>,
+    /// Ids that became idle since the last round of removals, which must keep up with them.
+    newly_idle: Cell<usize>,
+    /// The idle ids or their limits.
+    idle_changed: Event,
     producer_ids: RefCell<ProducerIds>,
     /// An unused producer id, taken from `producer_ids` in advance.
     unused_id: Cell<Option<i64>>,
     held: Cell<usize>,
     failure_log: LogLimit,
     timeout_log: LogLimit,
+    eviction_log: LogLimit,
 }
 
 struct Loaded {
     epoch: i32,
     slots: BTreeMap<Rc<str>, Rc<Slot>>,
+    /// The slots that are not idle.
+    active: BTreeMap<Rc<str>, Rc<Slot>>,
 }
 
 /// Counts a held request until it is dropped.
@@ -99,11 +113,13 @@ impl<I: Io> Coordinator<I> {
         shard: Rc<Shard<I>>,
         groups: Rc<groups::coordinator::Coordinator<I>>,
     ) -> Rc<Self> {
+        let config = shard.with_image(|image| TransactionConfig::of(image, Some(shard.broker)));
         Rc::new(Coordinator {
             shard,
             groups,
             loaded: RefCell::default(),
             unloaded: Event::default(),
+            owned_count: Cell::new(0),
             unsettled: RefCell::default(),
             decisions: Cell::new(0),
             changes: Batches::new(REQUESTS_IN_FLIGHT_MAX),
@@ -111,17 +127,23 @@ impl<I: Io> Coordinator<I> {
             lanes: Lanes::default(),
             timers: RefCell::default(),
             earlier_timer: Event::default(),
+            config: Cell::new(config),
+            idle: RefCell::new(IdleIds::new()),
+            newly_idle: Cell::new(0),
+            idle_changed: Event::default(),
             producer_ids: RefCell::default(),
             unused_id: Cell::new(None),
             held: Cell::new(0),
             failure_log: LogLimit::default(),
             timeout_log: LogLimit::default(),
+            eviction_log: LogLimit::default(),
         })
     }
 
     /// Follows the metadata and runs the timers, for as long as the shard runs.
     pub(crate) async fn run(self: Rc<Self>) {
-        select::first(self.follow_metadata(), self.run_timers()).await;
+        let duties = select::either(self.run_timers(), self.remove_idle_ids());
+        select::first(self.follow_metadata(), duties).await;
     }
 
     pub(crate) async fn handle(self: &Rc<Self>, request: CoordinatorRequest) -> CoordinatorAnswer {
@@ -158,7 +180,10 @@ impl<I: Io> Coordinator<I> {
                 .await
             }
             CoordinatorRequest::Describe(id) => self.describe(&id),
-            CoordinatorRequest::List { after } => self.list(after.as_deref()),
+            CoordinatorRequest::List { after } => self.list(after.as_deref(), |it| &it.slots),
+            CoordinatorRequest::ListActive { after } => {
+                self.list(after.as_deref(), |it| &it.active)
+            }
         }
     }
 
@@ -178,6 +203,7 @@ impl<I: Io> Coordinator<I> {
                     state.record.as_ref(),
                     &state.markers,
                     timeout_ms,
+                    self.config.get().timeout_ms_max,
                     current,
                     self.unused_id.get(),
                 )
@@ -353,29 +379,26 @@ impl<I: Io> Coordinator<I> {
         }
     }
 
-    fn list(&self, after: Option<&str>) -> CoordinatorAnswer {
+    fn list(
+        &self,
+        after: Option<&str>,
+        slots_of: fn(&Loaded) -> &BTreeMap<Rc<str>, Rc<Slot>>,
+    ) -> CoordinatorAnswer {
         let owned = self.owned();
         if !self.shard.is_registered() || !owned.iter().all(|claim| self.is_loaded(*claim)) {
             return Err(ErrorCode::CoordinatorLoadInProgress);
         }
         let loaded = self.loaded.borrow();
-        let range = (
-            after.map_or(Bound::Unbounded, Bound::Excluded),
-            Bound::Unbounded,
-        );
-        let mut slots = Vec::new();
-        for loaded in owned.iter().filter_map(|claim| loaded.get(&claim.shard)) {
-            let later = loaded.slots.range::<str, _>(range).map(|(_, slot)| slot);
-            slots.extend(
-                later
-                    .filter(|slot| slot.state.borrow().record.is_some())
-                    .take(LISTED_MAX),
-            );
-        }
-        slots.sort_by(|one, other| one.id.cmp(&other.id));
-        let page = slots.iter().take(LISTED_MAX);
-        let page = page.filter_map(|slot| slot.state.borrow().describe(false));
-        Ok(CoordinatorResponse::Listed(page.collect()))
+        let first = after.map_or(0, coordinator_shard);
+        let slots = loaded.range(first..).flat_map(|(shard, loaded)| {
+            let after = after.filter(|_| *shard == first);
+            let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+            let is_owned = owned.iter().any(|claim| claim.shard == *shard);
+            let slots = slots_of(loaded).range::<str, _>((start, Bound::Unbounded));
+            slots.take_while(move |_| is_owned)
+        });
+        let page = slots.filter_map(|(_, slot)| slot.state.borrow().describe(false));
+        Ok(CoordinatorResponse::Listed(page.take(LISTED_MAX).collect()))
     }
 
     /// The slot of an id that this shard coordinates. That of an unknown id is kept only once a change is proposed for it.

@@ -112,6 +112,14 @@ impl MarkerProgress {
         }
     }
 
+    /// Frees the memory that emptied collections keep.
+    pub(super) fn shrink(&mut self) {
+        if self.partitions.is_empty() {
+            self.partitions = BTreeMap::new();
+        }
+        self.unflushed.shrink_to_fit();
+    }
+
     /// Whether all of this id's markers for the partition are visible.
     pub(super) fn is_visible(&self, partition: &PartitionId) -> bool {
         let queue = self.partitions.get(partition);

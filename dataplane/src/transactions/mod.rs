@@ -7,6 +7,7 @@
 mod batches;
 mod confirmation;
 mod coordinator;
+mod idle_ids;
 mod marker_progress;
 pub(crate) mod producer_ids;
 pub(crate) mod resolver;

@@ -16,7 +16,7 @@ mod tests;
 use super::marker_progress::MarkerProgress;
 use control_api::transactions::calls::{AdmitMode, AdmitRequest, Admitted};
 use control_api::transactions::record::{Ending, TransactionAction, TransactionRecord};
-use control_api::transactions::{PARTITIONS_MAX, Producer, TIMEOUT_MS_MAX, UNFINISHED_MAX};
+use control_api::transactions::{PARTITIONS_MAX, Producer, UNFINISHED_MAX};
 use wire::ErrorCode;
 
 /// The highest epoch that a producer gets. One more is reserved for the markers that fence it.
@@ -42,10 +42,11 @@ pub(super) fn init(
     record: Option<&TransactionRecord>,
     markers: &MarkerProgress,
     timeout_ms: i32,
+    timeout_ms_max: i32,
     current: Option<Producer>,
     unused_id: Option<i64>,
 ) -> Step {
-    if !(1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {
+    if !(1..=timeout_ms_max).contains(&timeout_ms) {
         return Step::Refuse(ErrorCode::InvalidTransactionTimeout);
     }
     let propose = |producer: Option<Producer>| match producer {

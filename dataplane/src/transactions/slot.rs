@@ -1,5 +1,6 @@
 //! What a coordinator holds in memory for one transactional id: its committed record, its change in flight and its deadlines.
 
+use super::idle_ids::IdleKey;
 use super::marker_progress::MarkerProgress;
 use crate::io::Instant;
 use crate::shard::transaction_question::TransactionDescription;
@@ -8,7 +9,7 @@ use control_api::groups::CoordinatorClaim;
 use control_api::transactions::record::{
     Ending, TransactionAction, TransactionChange, TransactionRecord,
 };
-use control_api::transactions::{ID_EXPIRATION_MS, PARTITIONS_MAX, PartitionId};
+use control_api::transactions::{PARTITIONS_MAX, PartitionId};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use wire::ErrorCode;
@@ -34,6 +35,8 @@ pub(super) struct Slot {
     pub(super) is_dropped: Cell<bool>,
     /// Its entry among the timers, which may be earlier than needed.
     pub(super) timer: Cell<Option<Instant>>,
+    /// Its entry among the idle ids.
+    pub(super) idle: Cell<Option<IdleKey>>,
     /// The newest connection on which the current producer has sent a request.
     pub(super) connection: Cell<u64>,
 }
@@ -46,7 +49,6 @@ pub(super) struct State {
     pub(super) pending: Option<Pending>,
     /// Deadlines use the monotonic clock, so a jump of the wall clock does not move them.
     times_out_at: Instant,
-    expires_at: Instant,
     changed_at: Instant,
 }
 
@@ -61,7 +63,17 @@ pub(super) struct Pending {
 pub(super) enum Duty {
     TimeOut,
     Finish,
-    Expire,
+}
+
+/// Signed, because a loaded id may be idle since before the monotonic clock began.
+pub(super) fn millis(at: Instant) -> i64 {
+    (at.0 / 1_000_000) as i64
+}
+
+/// For how long a loaded record counts as idle.
+pub(super) fn idle_ms(record: &TransactionRecord, wall_clock_ms: i64, expiration_ms: i64) -> i64 {
+    let elapsed_ms = wall_clock_ms.saturating_sub(record.updated_ms);
+    elapsed_ms.min(expiration_ms - EXPIRATION_GRACE_MS).max(0)
 }
 
 impl Slot {
@@ -74,13 +86,14 @@ impl Slot {
             held: Cell::new(0),
             is_dropped: Cell::new(false),
             timer: Cell::new(None),
+            idle: Cell::new(None),
             connection: Cell::new(0),
         })
     }
 }
 
 impl State {
-    /// Only here are stored wall-clock times compared with this broker's clock.
+    /// Stored wall-clock times are compared with this broker's clock only when a record is loaded.
     pub(super) fn loaded(record: TransactionRecord, now: Instant, wall_clock_ms: i64) -> State {
         let deadline = |since_ms: i64, period_ms: i64, grace_ms: i64| {
             let left_ms = period_ms.saturating_sub(wall_clock_ms.saturating_sub(since_ms));
@@ -91,7 +104,6 @@ impl State {
         record.unfinished.iter().for_each(|one| markers.add(one));
         State {
             times_out_at: deadline(started_ms, record.timeout_ms.into(), TIMEOUT_GRACE_MS),
-            expires_at: deadline(record.updated_ms, ID_EXPIRATION_MS, EXPIRATION_GRACE_MS),
             changed_at: now,
             record: Some(record),
             markers,
@@ -102,7 +114,6 @@ impl State {
     /// Applies a committed change. Returns the partitions that need a marker because of it.
     pub(super) fn apply(&mut self, change: &TransactionChange, now: Instant) -> Vec<PartitionId> {
         self.changed_at = now;
-        self.expires_at = now.after_ms(ID_EXPIRATION_MS as u64);
         if change.action == TransactionAction::Expire {
             self.record = None;
         }
@@ -146,18 +157,16 @@ impl State {
             .filter(|_| stored > self.markers.unfinished())
     }
 
-    /// `None` while a change is in flight, or while only markers are awaited.
+    /// `None` while a change is in flight, while only markers are awaited, or while the id is idle.
     pub(super) fn next_duty(&self) -> Option<(Instant, Duty)> {
         let record = self.record.as_ref().filter(|_| self.pending.is_none())?;
         let finish_at = self.changed_at.after_ms(FINISH_IDLE_MS);
-        let is_idle = record.open.is_none() && record.unfinished.is_empty();
         let duties = [
             record
                 .open
                 .as_ref()
                 .map(|_| (self.times_out_at, Duty::TimeOut)),
             self.newly_finished().map(|_| (finish_at, Duty::Finish)),
-            is_idle.then_some((self.expires_at, Duty::Expire)),
         ];
         duties.into_iter().flatten().min()
     }

@@ -153,8 +153,14 @@ impl TransactionRecord {
                 (self.producer, self.previous) = (*producer, *previous);
                 self.last = Some(*ending);
             }
-            TransactionAction::Finish | TransactionAction::Expire => {}
+            TransactionAction::Finish => self.unfinished.shrink_to_fit(),
+            TransactionAction::Expire => {}
         }
+    }
+
+    /// No transaction is open or waits for its markers.
+    pub fn is_idle(&self) -> bool {
+        self.open.is_none() && self.unfinished.is_empty()
     }
 
     /// Estimated memory.

@@ -322,6 +322,19 @@ fn at_the_limits_a_transaction_cannot_grow_but_still_commits() {
 }
 
 #[test]
+fn new_ids_are_refused_while_existing_ones_still_have_room() {
+    let mut cluster = Cluster::open();
+    let raise = OffsetsCommand::RaiseFeatureLevel(Level::RESOURCE_LIMITS);
+    cluster.apply(&raise).unwrap();
+    cluster.checks_snapshots = false;
+    cluster.state.transactions.bytes += RULES.transaction_bytes_max - (1 << 20);
+    let other = init(Producer { id: 8, epoch: 0 });
+    assert!(is_limit(cluster.change("u", other)));
+    cluster.change("t", add(1)).unwrap();
+    cluster.group(stage(&[(0, 5)])).unwrap();
+}
+
+#[test]
 fn a_change_that_a_refusal_overtook_is_fenced_and_not_blamed_on_a_limit() {
     let mut cluster = Cluster::open();
     let overtaken = cluster.command("t", add(1));

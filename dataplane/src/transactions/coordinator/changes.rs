@@ -5,7 +5,7 @@ use crate::io::{Instant, Io};
 use crate::task::select;
 use crate::transactions::confirmation::{Confirmation, Confirmed};
 use crate::transactions::rules::LIMIT_REACHED;
-use crate::transactions::slot::{Outcome, Pending, Slot};
+use crate::transactions::slot::{Outcome, Pending, Slot, millis};
 use control_api::groups::Authority;
 use control_api::message::{ControlError, Request, Response};
 use control_api::transactions::record::{
@@ -32,6 +32,7 @@ impl<I: Io> Coordinator<I> {
         if state.record.is_none() {
             self.keep(slot);
         }
+        self.mark_active(slot);
         if producer_of(&action).map(|producer| producer.id) == self.unused_id.get() {
             self.unused_id.set(None);
         }
@@ -230,6 +231,9 @@ impl<I: Io> Coordinator<I> {
         }
         if slot.state.borrow().record.is_none() {
             self.forget(slot);
+        }
+        if self.mark_if_idle(slot, millis(self.shard.io.now())) {
+            self.newly_idle.set(self.newly_idle.get() + 1);
         }
         self.schedule(slot);
         slot.changed.notify();

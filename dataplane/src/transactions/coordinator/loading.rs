@@ -7,10 +7,11 @@ use crate::groups::claims;
 use crate::io::Io;
 use crate::task::pace::Pace;
 use crate::task::select;
-use crate::transactions::slot::{Slot, State};
+use crate::transactions::slot::{Slot, State, idle_ms, millis};
 use control_api::groups::CoordinatorClaim;
 use control_api::image::coordinator_shard;
 use control_api::message::{ControlError, Request, Response};
+use control_api::transactions::config::TransactionConfig;
 use control_api::transactions::record::TransactionRecord;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -25,8 +26,10 @@ impl<I: Io> Coordinator<I> {
         let shard = &self.shard;
         loop {
             let seen = shard.changed.generation();
+            self.read_config();
             let mut wanted = self.owned();
             self.unload_all_but(&wanted);
+            self.owned_count.set(wanted.len());
             wanted.retain(|claim| !self.is_loaded(*claim));
             let pause_ms = if wanted.is_empty() {
                 let unloaded = self.unloaded.changed_since(self.unloaded.generation());
@@ -48,6 +51,16 @@ impl<I: Io> Coordinator<I> {
                 .io
                 .sleep_until(shard.io.now().after_ms(pause_ms))
                 .await;
+        }
+    }
+
+    fn read_config(&self) {
+        let shard = &self.shard;
+        let config = shard.with_image(|image| TransactionConfig::of(image, Some(shard.broker)));
+        let timeout_seconds = i64::from(config.timeout_ms_max) / 1_000;
+        self.metrics().timeout_seconds_max.set(timeout_seconds);
+        if self.config.replace(config) != config {
+            self.idle_changed.notify();
         }
     }
 
@@ -88,6 +101,7 @@ impl<I: Io> Coordinator<I> {
         let loaded = Loaded {
             epoch: claim.epoch,
             slots: BTreeMap::new(),
+            active: BTreeMap::new(),
         };
         self.loaded.borrow_mut().insert(claim.shard, loaded);
         let (now, wall_clock_ms) = (self.shard.io.now(), self.shard.io.wall_clock_ms());
@@ -95,8 +109,10 @@ impl<I: Io> Coordinator<I> {
             self.decisions
                 .set(self.decisions.get().max(record.by.number));
             let id = record.id.clone();
+            let idle_ms = idle_ms(&record, wall_clock_ms, self.config.get().id_expiration_ms);
             let slot = Slot::new(&id, claim, State::loaded(record, now, wall_clock_ms));
             self.keep(&slot);
+            self.mark_if_idle(&slot, millis(now) - idle_ms);
             self.schedule(&slot);
             let awaited: Vec<_> = slot.state.borrow().markers.awaited().collect();
             for partition in awaited {
@@ -129,6 +145,7 @@ impl<I: Io> Coordinator<I> {
     pub(super) fn keep(&self, slot: &Rc<Slot>) {
         if let Some(loaded) = self.loaded.borrow_mut().get_mut(&slot.claim.shard) {
             loaded.slots.insert(slot.id.clone(), slot.clone());
+            loaded.active.insert(slot.id.clone(), slot.clone());
             self.metrics().ids.inc();
         }
     }
@@ -136,6 +153,10 @@ impl<I: Io> Coordinator<I> {
     pub(super) fn forget(&self, slot: &Slot) {
         if let Some(loaded) = self.loaded.borrow_mut().get_mut(&slot.claim.shard) {
             loaded.slots.remove(&slot.id);
+            loaded.active.remove(&slot.id);
+        }
+        if let Some(key) = slot.idle.take() {
+            self.idle.borrow_mut().remove(key);
         }
         self.metrics().ids.dec();
         self.cancel_timer(slot);

@@ -1,4 +1,4 @@
-//! Transaction timeouts, the report of flushed markers for idle ids, and the expiration of ids.
+//! Transaction timeouts, and the report of flushed markers when no other change carries it.
 //!
 //! An id has one timer. It is not moved when a deadline becomes later, so a busy producer touches it only about twice a second.
 
@@ -78,7 +78,6 @@ impl<I: Io> Coordinator<I> {
             Some((at, _)) if at > self.shard.io.now() => self.set_timer(slot, at),
             Some((_, Duty::TimeOut)) => self.time_out(slot),
             Some((_, Duty::Finish)) => drop(self.propose(slot, TransactionAction::Finish)),
-            Some((_, Duty::Expire)) => drop(self.propose(slot, TransactionAction::Expire)),
         }
     }
 

@@ -7,7 +7,7 @@ use control_api::groups::Authority;
 use control_api::ids::TopicId;
 use control_api::transactions::calls::MarkerSafety;
 use control_api::transactions::record::TransactionChange;
-use control_api::transactions::{ID_EXPIRATION_MS, Marker, PartitionId};
+use control_api::transactions::{ID_EXPIRATION_MS, Marker, PartitionId, TIMEOUT_MS_MAX};
 
 const TIMEOUT_MS: i32 = 60_000;
 const V1: bool = false;
@@ -112,7 +112,14 @@ impl Id {
         let State {
             record, markers, ..
         } = &self.state;
-        match init(record.as_ref(), markers, TIMEOUT_MS, current, Some(NEW.id)) {
+        match init(
+            record.as_ref(),
+            markers,
+            TIMEOUT_MS,
+            TIMEOUT_MS_MAX,
+            current,
+            Some(NEW.id),
+        ) {
             Step::Propose(action @ TransactionAction::Init { producer, .. }) => {
                 self.commit(action);
                 Step::Producer(producer)
@@ -187,7 +194,16 @@ fn an_unknown_id_gets_a_new_producer_id_whatever_the_producer_had() {
 
 #[test]
 fn the_timeout_must_be_positive_and_at_most_the_maximum() {
-    let with = |timeout_ms| init(None, &MarkerProgress::default(), timeout_ms, None, None);
+    let with = |timeout_ms| {
+        init(
+            None,
+            &MarkerProgress::default(),
+            timeout_ms,
+            TIMEOUT_MS_MAX,
+            None,
+            None,
+        )
+    };
     for timeout_ms in [-1, 0, TIMEOUT_MS_MAX + 1] {
         assert_eq!(
             with(timeout_ms),
@@ -417,7 +433,7 @@ fn every_overflow_waits_for_a_producer_id() {
     for id in [Id::idle(EPOCH_MAX), Id::open(EPOCH_MAX)] {
         let record = Some(id.record());
         assert_eq!(
-            init(record, &markers, TIMEOUT_MS, None, None),
+            init(record, &markers, TIMEOUT_MS, TIMEOUT_MS_MAX, None, None),
             Step::NeedsProducerId
         );
         assert_eq!(end(record, last, ABORT, V2, None), Step::NeedsProducerId);
@@ -441,10 +457,14 @@ fn an_id_times_out_then_finishes_then_expires() {
     assert_eq!(id.state.next_duty(), None);
     id.markers_reach(MarkerSafety::Flushed);
     assert_eq!(id.state.next_duty(), Some((after(500), Duty::Finish)));
+    assert!(!id.record().is_idle());
     id.commit(TransactionAction::Finish);
+    assert!(id.record().is_idle());
+    let idle_ms =
+        |clock_ms| crate::transactions::slot::idle_ms(id.record(), clock_ms, ID_EXPIRATION_MS);
     assert_eq!(
-        id.state.next_duty(),
-        Some((after(ID_EXPIRATION_MS), Duty::Expire))
+        [i64::MIN, 1_000_007, i64::MAX].map(idle_ms),
+        [0, 7, ID_EXPIRATION_MS - 600_000]
     );
     id.commit(TransactionAction::Expire);
     assert_eq!(id.state.record, None);
