@@ -84,6 +84,7 @@ def test_a_journal_on_another_disk_is_used_and_its_loss_is_reported(topic, tmp_p
         cluster.kill("broker")
         assert list((tmp_path / "fast").glob("*.journal"))
         assert not (cluster.data / "broker-1/journal").exists()
+        forget_memory(cluster.data)
         shutil.rmtree(tmp_path / "fast")
         with pytest.raises(AssertionError):
             cluster.start("broker")

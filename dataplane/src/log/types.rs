@@ -46,6 +46,8 @@ pub struct LogConfig {
     pub flushed_before: Offset,
     /// For opening only: an earlier process had this log, so a missing directory means lost records.
     pub existed_before: bool,
+    /// For opening only: no other replica can supply lost records, so the log continues after a gap.
+    pub is_sole_replica: bool,
 }
 
 impl LogConfig {
@@ -75,6 +77,7 @@ impl Default for LogConfig {
             compaction: None,
             flushed_before: Offset(0),
             existed_before: false,
+            is_sole_replica: false,
         }
     }
 }

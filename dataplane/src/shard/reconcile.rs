@@ -33,6 +33,9 @@ pub fn take<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
     if metadata.image.feature_level >= Level::JOURNAL {
         shard.log_shared.journal.allow();
     }
+    if metadata.image.feature_level >= Level::RESOURCE_LIMITS {
+        shard.log_shared.journal.allow_backup();
+    }
     apply(shard, metadata);
     pace_openings(shard);
     shard.reached[shard.id.0].store(metadata.image.index, Ordering::Release);
@@ -217,6 +220,7 @@ fn begin_opening<I: Io>(
     let is_replicated = record.is_some_and(|record| record.replicas.len() > 1);
     let config = LogConfig {
         existed_before: is_first && is_replicated && !shard.complete.get(),
+        is_sole_replica: record.is_some_and(|record| record.replicas.len() == 1),
         ..config
     };
     let opening = open(shard.clone(), key, name.to_owned(), config, wanted_at);

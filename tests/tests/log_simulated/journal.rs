@@ -9,6 +9,7 @@ use super::*;
 
 const JOURNAL: &str = "/data/journal/disk-0.journal";
 const MARKER: &str = "/data/journal-0.active";
+const BACKUP: &str = "/data/journal-0.backup";
 const LOGS: usize = 40;
 
 /// Far fewer buffers than logs, and no write-back by age within a test.
@@ -35,6 +36,7 @@ impl Shard {
         let kept = io.run(io.replay(Path::new(DATA))).unwrap();
         let shared = LogShared::new(Vec::new(), SpareSegments::none(), kept);
         journal::start(&io, &shared, OPTIONS.config());
+        shared.journal.allow_backup();
         let open = |log| {
             io.run(open_beside(&io, &shared, &directory(log), config))
                 .unwrap()
@@ -252,6 +254,8 @@ fn a_failed_journal_write_takes_the_shard_offline_and_is_not_retried() {
     simulation.fail_once(FileFault::WriteError, JOURNAL, 0);
     // Its own segment may still make this record durable.
     let _ = shard.try_produce(&shard.logs[..1], 3..4);
+    // A header write may be in flight. A retry would come later than this.
+    shard.pass(dataplane::log::limits::SHORTAGE_RETRY_MS / 2);
     shard.shared.take_write_counts();
     shard.pass(2_000);
     assert_eq!(shard.shared.take_write_counts().journal_writes, 0);
@@ -287,14 +291,15 @@ fn a_replay_that_repairs_a_journaled_batch_leaves_the_direct_one_after_it() {
     let simulation = simulation(17);
     let shard = Shard::with_journal(&simulation, durable());
     shard.produce(1..2);
-    let (log, journaled_bytes) = (&shard.logs[0], shard.logs[0].bytes());
+    // The entries of the logs before it keep its entry from being reclaimed.
+    let (log, journaled_bytes) = (&shard.logs[20], shard.logs[20].bytes());
     shard.io.run(append(log, &one(&value(2, 50_000)))).unwrap();
     shard.io.run(log.flush()).unwrap().unwrap();
     simulation.crash(HOST, CrashKind::PowerLost);
-    let segment = format!("{}/00000000000000000000.log", directory(0));
+    let segment = format!("{}/00000000000000000000.log", directory(20));
     assert!(simulation.flip_bit(HOST, segment, journaled_bytes - 10, 0));
     let shard = Shard::boot(&simulation, durable());
-    assert_eq!(shard.io.run(values(&shard.logs[0])).unwrap().len(), 3);
+    assert_eq!(shard.io.run(values(&shard.logs[20])).unwrap().len(), 3);
 }
 
 #[test]
@@ -339,13 +344,84 @@ fn a_log_that_cannot_be_written_back_keeps_its_entries_and_stops_no_other() {
     shard.assert_holds(1..LOGS, 30);
 }
 
+fn edit(simulation: &Simulation, path: &str, change: impl FnOnce(&mut Vec<u8>)) -> bool {
+    let mut bytes = simulation.file_bytes(HOST, path).unwrap();
+    change(&mut bytes);
+    simulation.plant_file(HOST, path, &bytes);
+    true
+}
+
+fn destroy_first_entry_of_log_20(simulation: &Simulation) -> bool {
+    edit(simulation, JOURNAL, |bytes| {
+        let name = bytes
+            .windows(11)
+            .position(|it| it == b"topics/t/20")
+            .unwrap();
+        bytes[name - 34..name + 100].fill(0);
+    })
+}
+
 #[test]
-fn a_missing_or_corrupt_journal_marks_every_log_as_incomplete() {
-    let damages: [fn(&Simulation) -> bool; 4] = [
-        |simulation| simulation.remove_path(HOST, JOURNAL),
-        |simulation| simulation.flip_bit(HOST, JOURNAL, 8, 0),
-        |simulation| simulation.flip_bit(HOST, JOURNAL, 4096 + 200, 0),
-        |simulation| simulation.flip_bit(HOST, MARKER, 12, 0),
+fn a_flipped_bit_or_a_lost_header_or_marker_costs_nothing() {
+    let damages: [fn(&Simulation) -> bool; 7] = [
+        |it| it.remove_path(HOST, BACKUP) && it.flip_bit(HOST, JOURNAL, 20, 0),
+        |it| it.remove_path(HOST, BACKUP) && it.flip_bit(HOST, MARKER, 12, 0),
+        |it| (0..7).all(|slot| it.flip_bit(HOST, JOURNAL, 4096 + slot * 65_536 + 200, 0)),
+        |it| edit(it, JOURNAL, |bytes| bytes[..4096].fill(0)),
+        |it| edit(it, MARKER, Vec::clear),
+        |it| edit(it, BACKUP, Vec::clear),
+        |it| it.remove_path(HOST, MARKER),
+    ];
+    for (number, damage) in damages.into_iter().enumerate() {
+        let simulation = simulation(18);
+        // The ring wraps, so a stale copy of the header would not do.
+        Shard::with_journal(&simulation, durable()).produce(1..25);
+        simulation.crash(HOST, CrashKind::PowerLost);
+        assert!(damage(&simulation));
+        let shard = Shard::boot(&simulation, durable());
+        assert_eq!(shard.losses(), 0, "damage {number}");
+        shard.assert_holds(0..LOGS, 25);
+    }
+}
+
+#[test]
+fn a_destroyed_entry_costs_a_sole_replica_one_batch() {
+    for is_sole_replica in [true, false] {
+        let simulation = simulation(19);
+        Shard::with_logs_only_in_the_journal(&simulation)
+            .0
+            .produce(2..4);
+        simulation.crash(HOST, CrashKind::PowerLost);
+        destroy_first_entry_of_log_20(&simulation);
+        let shard = Shard::boot(
+            &simulation,
+            LogConfig {
+                is_sole_replica,
+                ..durable()
+            },
+        );
+        shard.assert_holds(0..20, 4);
+        shard.assert_holds(21..LOGS, 4);
+        let found = shard
+            .io
+            .run(read_from(&shard.logs[20], Offset(0), 200_000))
+            .unwrap();
+        let kept = (1..4)
+            .filter(|_| is_sole_replica)
+            .map(|round| (round as i64, value(round, 500)));
+        assert!(found.into_iter().eq(kept));
+        assert_eq!(shard.logs[20].loss(), Some(Loss::Suffix));
+    }
+}
+
+#[test]
+fn lost_entries_mark_every_log_as_incomplete() {
+    let damages: [fn(&Simulation) -> bool; 5] = [
+        |it| it.remove_path(HOST, JOURNAL),
+        |it| edit(it, JOURNAL, |bytes| bytes.fill(0)),
+        destroy_first_entry_of_log_20,
+        |it| edit(it, JOURNAL, |bytes| bytes.truncate(4096 + 65_536)),
+        |it| it.remove_path(HOST, BACKUP) && edit(it, MARKER, Vec::clear),
     ];
     for (number, damage) in damages.into_iter().enumerate() {
         let simulation = simulation(11);
@@ -377,7 +453,8 @@ fn one_corrupt_block_does_not_undo_a_truncation() {
         let mut written = (4096..after.len())
             .step_by(4096)
             .filter(|at| before[*at..][..4096] != after[*at..][..4096]);
-        assert!(simulation.flip_bit(HOST, JOURNAL, written.nth(block).unwrap() as u64 + 10, 0));
+        let at = written.nth(block).unwrap();
+        edit(&simulation, JOURNAL, |bytes| bytes[at..][..4096].fill(0));
         Shard::boot(&simulation, durable()).assert_holds(0..1, 1);
     }
 }

@@ -163,3 +163,44 @@ fn a_log_keeps_its_start_and_its_next_offset_without_its_checkpoint() {
         io.run(deleting).unwrap();
     }
 }
+
+#[test]
+fn a_sole_replica_continues_after_gaps_wherever_its_recovery_is_interrupted() {
+    let config = LogConfig {
+        is_sole_replica: true,
+        ..small_segments()
+    };
+    for operations in (0..).step_by(2) {
+        let simulation = simulation(operations);
+        let io = simulation.boot(HOST);
+        let appending = async {
+            let log = open(&io, config).await;
+            append_numbered(&log, 0..30).await;
+            log.close().await.unwrap();
+        };
+        io.run(appending).unwrap();
+        let bases = bases(&simulation, DIRECTORY);
+        assert!(simulation.remove_path(HOST, format!("{DIRECTORY}/{:020}.log", bases[2])));
+        assert!(simulation.flip_bit(HOST, FIRST_SEGMENT, 1_000, 0));
+        let io = simulation.boot(HOST);
+        simulation.crash_after(HOST, operations, CrashKind::PowerLost);
+        let first = io.run(open(&io, config));
+        let is_uninterrupted = first.is_ok();
+        drop(first);
+        simulation.crash(HOST, CrashKind::PowerLost);
+        let io = simulation.boot(HOST);
+        simulation.crash_after(HOST, 1 << 40, CrashKind::PowerLost);
+        let log = io.run(open(&io, config)).unwrap();
+        let found = io.run(read_from(&log, Offset(0), 200_000)).unwrap();
+        let kept = (0..30).filter(|it| *it != 1 && !(bases[2]..bases[3]).contains(it));
+        assert_eq!(
+            Vec::from_iter(found.iter().map(|it| it.0)),
+            Vec::from_iter(kept),
+            "after {operations}"
+        );
+        assert_eq!(log.loss(), Some(Loss::Suffix));
+        if is_uninterrupted {
+            break;
+        }
+    }
+}

@@ -3,6 +3,7 @@
 //! ```text
 //! JOURNAL_DIR/<prefix>-<shard>.journal   written with zeros once, so that no later write changes metadata. It stays for the next process
 //! DATA/journal-<shard>.active            the marker: while it exists, the journal may hold records that no segment has
+//! DATA/journal-<shard>.backup            copies of the marker and of the header. It also marks the journal as in use
 //! ```
 //! The marker also reserves as much space as the journal has. A replay gives that up first, which usually lets it run on a full disk.
 
@@ -10,8 +11,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Io, OpenMode, WriteDurability};
-use crate::log::journal::format::{Header, Marker};
+use crate::log::journal::format::{Backup, Header, Marker};
 use crate::log::segments::scan::read_exactly;
+use crate::log::segments::segment::ignore_missing;
 
 /// The journal and its reserve may take at most this part of the free space.
 const FREE_SPACE_PARTS: u64 = 4;
@@ -46,18 +48,40 @@ impl JournalConfig {
     }
 }
 
-pub(crate) fn is_marker(name: &str) -> bool {
-    let shard = name
-        .strip_prefix("journal-")
-        .and_then(|rest| rest.strip_suffix(".active"));
-    shard.is_some_and(|shard| shard.parse::<usize>().is_ok())
+/// The name of the marker, if `name` is a marker or its backup.
+pub(crate) fn marker_of(name: &str) -> Option<String> {
+    let (shard, extension) = name.strip_prefix("journal-")?.split_once('.')?;
+    let is_ours = shard.parse::<usize>().is_ok() && matches!(extension, "active" | "backup");
+    is_ours.then(|| format!("journal-{shard}.active"))
+}
+
+pub(crate) fn backup_path(marker: &Path) -> PathBuf {
+    marker.with_extension("backup")
+}
+
+pub(super) struct JournalFiles<I: Io> {
+    pub(super) journal: I::File,
+    backup: Option<I::File>,
+}
+
+impl<I: Io> JournalFiles<I> {
+    /// Slots are reused only after both copies are written, so a replay may start from either.
+    pub(super) async fn write_header(&self, io: &I, header: Header) -> io::Result<()> {
+        write_header(io, &self.journal, header).await?;
+        match &self.backup {
+            // A backup that was removed cannot be stale.
+            Some(backup) => ignore_missing(write_header(io, backup, header).await),
+            None => Ok(()),
+        }
+    }
 }
 
 /// Makes an empty journal and marks it as in use.
 pub(super) async fn prepare<I: Io>(
     io: &I,
     config: &JournalConfig,
-) -> io::Result<(I::File, Header)> {
+    with_backup: bool,
+) -> io::Result<(JournalFiles<I>, Header)> {
     let (path, marker_path) = (config.path(), config.marker_path());
     let bytes = (BLOCK_BYTES + config.slots * io.buffer_bytes()) as u64;
     // An earlier attempt may have left one, which would not match the new header.
@@ -95,6 +119,16 @@ pub(super) async fn prepare<I: Io>(
             .to_path_buf(),
     };
     io.replace_file(&marker_path, marker.encode()).await?;
+    let mut backup = None;
+    if with_backup {
+        let (path, journal_bytes) = (backup_path(&marker_path), bytes);
+        let content = Backup {
+            marker,
+            journal_bytes,
+        };
+        io.replace_file(&path, content.encode(header)).await?;
+        backup = Some(io.open(&path, OpenMode::Direct).await?);
+    }
     // The journal works without the reserve, and some file systems cannot allocate.
     let reserve = async {
         let marker = io.open(&marker_path, OpenMode::Direct).await?;
@@ -103,7 +137,8 @@ pub(super) async fn prepare<I: Io>(
         io.sync(&marker).await
     };
     let _: io::Result<()> = reserve.await;
-    Ok((file, header))
+    let journal = file;
+    Ok((JournalFiles { journal, backup }, header))
 }
 
 async fn fill_with_zeros<I: Io>(
@@ -135,7 +170,7 @@ async fn fill_with_zeros<I: Io>(
     io.sync(file).await
 }
 
-pub(super) async fn write_header<I: Io>(io: &I, file: &I::File, header: Header) -> io::Result<()> {
+async fn write_header<I: Io>(io: &I, file: &I::File, header: Header) -> io::Result<()> {
     let mut block = Buffer::allocate(BLOCK_BYTES).ok_or(io::ErrorKind::OutOfMemory)?;
     block.extend_from_slice(&header.encode());
     block.append(block.remaining(), |padding| padding.fill(0));
@@ -146,10 +181,9 @@ pub(super) async fn write_header<I: Io>(io: &I, file: &I::File, header: Header) 
 
 /// From now on no process reads the marker's journal.
 pub(crate) async fn remove_marker<I: Io>(io: &I, data: &Path, marker: &Path) -> io::Result<()> {
-    match io.remove_file(marker).await {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => io.sync_directory(data).await,
-    }
+    ignore_missing(io.remove_file(&backup_path(marker)).await)?;
+    ignore_missing(io.remove_file(marker).await)?;
+    io.sync_directory(data).await
 }
 
 /// Removes this broker's journals of the shards from `shards` on. All journals must have been replayed.

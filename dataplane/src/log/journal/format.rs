@@ -5,29 +5,39 @@
 //! header   "MRJN" | version | salt u64 | slot bytes u32 | first live entry u64 | crc32c
 //! entry    crc32c | bytes u32 | number u64 | lag u32 | segment i64 | position u32 | name bytes u16 | name | batch
 //! marker   bytes u32 | "MRJM" | version | salt u64 | the journal's path | crc32c | reserved space
+//! backup   header block | "MRJB" | version | the journal's bytes u64 | crc32c | marker
 //! ```
 //! Each write begins at a block and is padded with zeros, so no block with an acknowledged entry is written again. An entry's CRC starts with
 //! the salt, which each process draws anew: neither an earlier process's entries nor a record's value can pass for one. Entries of an earlier
 //! lap have numbers below the first live one. `lag` counts the earlier entries that were not durable yet, which tells a corrupt entry from a
 //! torn write. An entry without a batch is a void: it cancels the earlier entries of its log.
 
+use std::borrow::Cow;
 use std::ffi::OsString;
 use std::ops::Range;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 
+use wire::{Batch, Records};
+
 use crate::io::{BLOCK_BYTES, Buffer};
 use crate::log::format::codec::{CodecError, Decoder, Encoder};
+use crate::log::journal::correction::{correct, corrected_frame, lengths_near};
+use crate::log::limits::JOURNAL_ENTRY_BYTES_MAX;
 use crate::log::types::Offset;
 
 const HEADER_MAGIC: u32 = u32::from_be_bytes(*b"MRJN");
 const MARKER_MAGIC: u32 = u32::from_be_bytes(*b"MRJM");
+const BACKUP_MAGIC: u32 = u32::from_be_bytes(*b"MRJB");
 const VERSION: u16 = 1;
 
 /// Less than a sector, so a write of it is never torn.
 const HEADER_BYTES: usize = 30;
 const ENTRY_HEADER_BYTES: usize = 34;
 const CRC_BYTES: usize = 4;
+const BACKUP_FRAME_BYTES: usize = 18;
+/// Bounds the CRC checks, in one slot, of bytes that only look like an entry.
+const SALVAGE_MISSES_MAX: usize = 4_096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
@@ -56,6 +66,11 @@ impl Header {
         };
         let is_valid = header.slot_bytes > 0 && header.slot_bytes.is_multiple_of(BLOCK_BYTES);
         is_valid.then_some(header).ok_or(CodecError::Malformed)
+    }
+
+    /// Reads a header that has one flipped bit.
+    pub(crate) fn corrected(block: &[u8]) -> Option<Header> {
+        Header::decode(&corrected_frame(block.get(..HEADER_BYTES)?)?).ok()
     }
 }
 
@@ -87,6 +102,42 @@ impl Marker {
         let journal = PathBuf::from(OsString::from_vec(path?));
         decoder.end()?;
         Ok(Marker { salt, journal })
+    }
+
+    /// Reads a marker that has one flipped bit.
+    pub(crate) fn corrected(bytes: &[u8]) -> Option<Marker> {
+        let (length, rest) = bytes.split_first_chunk()?;
+        lengths_near(u32::from_le_bytes(*length)).find_map(|length| {
+            let frame = corrected_frame(rest.get(..length as usize)?)?;
+            Marker::decode(&[&length.to_le_bytes()[..], &frame].concat()).ok()
+        })
+    }
+}
+
+/// The part of a backup file that never changes. It follows the copy of the header.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Backup {
+    pub(crate) marker: Marker,
+    pub(crate) journal_bytes: u64,
+}
+
+impl Backup {
+    pub(crate) fn encode(&self, header: Header) -> Vec<u8> {
+        let mut block = header.encode();
+        block.resize(BLOCK_BYTES, 0);
+        let mut encoder = Encoder::new(BACKUP_MAGIC, VERSION, BACKUP_FRAME_BYTES);
+        encoder.u64(self.journal_bytes);
+        [block, encoder.finish(), self.marker.encode()].concat()
+    }
+
+    pub(crate) fn decode(file: &[u8]) -> Result<Backup, CodecError> {
+        let parts = file.split_at_checked(BLOCK_BYTES + BACKUP_FRAME_BYTES);
+        let (head, marker) = parts.ok_or(CodecError::Malformed)?;
+        let (mut decoder, _) = Decoder::new(&head[BLOCK_BYTES..], BACKUP_MAGIC, VERSION)?;
+        Ok(Backup {
+            marker: Marker::decode(marker)?,
+            journal_bytes: decoder.u64()?,
+        })
     }
 }
 
@@ -164,6 +215,85 @@ pub(crate) fn entries(slot: &[u8], header: Header) -> impl Iterator<Item = Entry
         None
     })
     .filter(move |entry| entry.number >= header.first_entry)
+}
+
+/// As [`entries`], but it also finds those that follow a corrupt one in the same write. It tries every position, so it is slower.
+pub(crate) fn salvaged_entries(slot: &[u8], header: Header) -> impl Iterator<Item = Entry<'_>> {
+    let (mut position, mut misses) = (0, 0);
+    let live = header.first_entry..header.first_entry.saturating_add(u32::MAX.into());
+    std::iter::from_fn(move || {
+        while misses < SALVAGE_MISSES_MAX {
+            let (length, number) = length_and_number(&slot[position..])?;
+            if is_entry_length(length) && live.contains(&number) && has_name(&slot[position..]) {
+                if let Some(entry) = parse_entry(slot, position, header) {
+                    position = entry.batch.end;
+                    return Some(entry);
+                }
+                misses += 1;
+            }
+            position += 1;
+        }
+        None
+    })
+}
+
+/// A copy of the slot in which entries with one flipped bit are corrected. `None` if it has no such entry.
+pub(crate) fn corrected_slot(slot: &[u8], header: Header) -> Option<Vec<u8>> {
+    let mut slot = Cow::Borrowed(slot);
+    let (mut position, mut expected) = (0, None::<u64>);
+    while let Some((_, number)) = slot.get(position..).and_then(length_and_number) {
+        if let Some(entry) = parse_entry(&slot, position, header) {
+            (position, expected) = (entry.batch.end, entry.number.checked_add(1));
+        } else if expected.map_or(position == 0, |it| (it ^ number).count_ones() <= 1)
+            && let Some(entry) = corrected_entry(&slot[position..], header)
+        {
+            slot.to_mut()[position..][..entry.len()].copy_from_slice(&entry);
+        } else {
+            position = (position + 1).next_multiple_of(BLOCK_BYTES);
+        }
+    }
+    matches!(slot, Cow::Owned(_)).then(|| slot.into_owned())
+}
+
+fn corrected_entry(bytes: &[u8], header: Header) -> Option<Vec<u8>> {
+    let (stored, _) = length_and_number(bytes)?;
+    lengths_near(stored)
+        .filter(|it| is_entry_length(*it))
+        .find_map(|length| {
+            let mut copy = bytes.get(..length as usize)?.to_vec();
+            let (crc, covered) = copy.split_first_chunk_mut()?;
+            if length != stored {
+                covered[..size_of::<u32>()].copy_from_slice(&length.to_le_bytes());
+            } else if !correct(seed(header.salt), covered, crc) {
+                return None;
+            }
+            // The batch's own CRC rules out wider damage that looks like one bit.
+            let batch = &copy[parse_entry(&copy, 0, header)?.batch];
+            let is_intact = batch.is_empty()
+                || Batch::first(&Records::from_slice(batch)).is_ok_and(|it| it.check_crc().is_ok());
+            is_intact.then_some(copy)
+        })
+}
+
+/// These fields of what may be an entry, unverified.
+fn length_and_number(bytes: &[u8]) -> Option<(u32, u64)> {
+    let (length, rest) = bytes.get(CRC_BYTES..)?.split_first_chunk()?;
+    Some((
+        u32::from_le_bytes(*length),
+        u64::from_le_bytes(*rest.first_chunk()?),
+    ))
+}
+
+fn is_entry_length(length: u32) -> bool {
+    (ENTRY_HEADER_BYTES..=JOURNAL_ENTRY_BYTES_MAX).contains(&(length as usize))
+}
+
+/// Whether a short path could follow the entry's header.
+fn has_name(bytes: &[u8]) -> bool {
+    matches!(
+        bytes.get(ENTRY_HEADER_BYTES - 1..),
+        Some([0 | 1, b'a'..=b'z', ..])
+    )
 }
 
 fn parse_entry(slot: &[u8], start: usize, header: Header) -> Option<Entry<'_>> {
@@ -267,12 +397,71 @@ mod tests {
     }
 
     #[test]
+    fn a_backup_of_version_1_is_read_and_written() {
+        let marker = Marker {
+            salt: HEADER.salt,
+            journal: "journal/disk-0.journal".into(),
+        };
+        let backup = Backup {
+            marker,
+            journal_bytes: 1 << 20,
+        };
+        let stored = golden("journal-backup.1", || backup.encode(HEADER));
+        assert_eq!(stored, backup.encode(HEADER));
+        assert_eq!(Header::decode(&stored), Ok(HEADER));
+        assert_eq!(Backup::decode(&stored), Ok(backup));
+    }
+
+    #[test]
+    fn any_one_flipped_bit_is_corrected() {
+        fn flips(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+            (0..bytes.len() * 8).map(move |bit| {
+                let mut flipped = bytes.to_vec();
+                flipped[bit / 8] ^= 1 << (bit % 8);
+                flipped
+            })
+        }
+        assert!(flips(&HEADER.encode()).all(|it| Header::corrected(&it) == Some(HEADER)));
+        let marker = Marker {
+            salt: 1,
+            journal: "j".into(),
+        };
+        assert!(flips(&marker.encode()).all(|it| Marker::corrected(&it).as_ref() == Some(&marker)));
+        let batch = crate::log::format::filler::filler(0..1, 0).to_bytes();
+        let mut slot = Buffer::allocate(BLOCK_BYTES).unwrap();
+        for number in [7, 8] {
+            append_entry(
+                &mut slot,
+                HEADER.salt,
+                7..number,
+                PLACE,
+                std::iter::once(&batch[..]),
+                batch.len(),
+            );
+        }
+        let slot = slot.as_slice();
+        assert_eq!(corrected_slot(slot, HEADER), None);
+        assert!(flips(slot).all(|it| corrected_slot(&it, HEADER).as_deref() == Some(slot)));
+    }
+
+    #[test]
+    fn the_entries_after_a_corrupt_one_are_salvaged() {
+        let mut slot = slot();
+        slot[..20].fill(0xff);
+        assert!(
+            salvaged_entries(&slot, HEADER)
+                .map(|it| it.number)
+                .eq([7, 8])
+        );
+    }
+
+    #[test]
     fn entries_with_another_salt_are_not_read() {
         assert!(numbers(&slot(), Header { salt: 1, ..HEADER }).is_empty());
     }
 
     #[test]
-    fn a_flipped_bit_costs_the_rest_of_its_write_and_no_later_one() {
+    fn a_corrupt_entry_is_not_read_and_hides_no_later_write() {
         let entry = entry_bytes(PLACE.log, 11);
         for bit in 8 * entry..16 * entry {
             let mut slot = slot();

@@ -44,6 +44,7 @@ pub struct Journal {
     pub(super) mode: Cell<Mode>,
     /// The cluster's feature level permits a journal.
     is_allowed: Cell<bool>,
+    pub(super) is_backup_allowed: Cell<bool>,
     is_wanted: Cell<bool>,
     /// Logs with small appends.
     active_logs: Activity,
@@ -69,6 +70,11 @@ impl Journal {
         if !self.is_allowed.replace(true) {
             self.changed.notify();
         }
+    }
+
+    /// No broker will be replaced by a version that would leave a stale backup behind. It applies to a journal that is not prepared yet.
+    pub fn allow_backup(&self) {
+        self.is_backup_allowed.set(true);
     }
 
     /// Bytes of the journal that are in use, and its size. Both are 0 until it is prepared.

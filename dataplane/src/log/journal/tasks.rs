@@ -5,7 +5,7 @@ use std::rc::{Rc, Weak};
 
 use crate::io::{BLOCK_BYTES, Instant, Io, WriteDurability};
 use crate::log::io_watch::Operation;
-use crate::log::journal::files::{self, JournalConfig};
+use crate::log::journal::files::{self, JournalConfig, JournalFiles};
 use crate::log::journal::format::Header;
 use crate::log::journal::handle::{Journal, Mode};
 use crate::log::journal::ring::{Ring, Write};
@@ -31,13 +31,13 @@ pub fn start<I: Io>(io: &I, shared: &Rc<LogShared>, config: JournalConfig) {
     assert!(is_first, "the shard's journal is already started");
     let (task_io, shared) = (io.clone(), Rc::clone(shared));
     io.spawn(async move {
-        let Some(file) = prepare(&task_io, &shared, &config).await else {
+        let Some(files) = prepare(&task_io, &shared, &config).await else {
             return;
         };
         let tasks = Rc::new(Tasks {
             io: task_io,
             shared,
-            file,
+            files,
         });
         let maintenance = Rc::clone(&tasks);
         tasks.io.spawn(async move { maintenance.maintain().await });
@@ -60,7 +60,11 @@ pub async fn stop<I: Io>(io: &I, shared: &LogShared) -> io::Result<()> {
 }
 
 /// `None` if the shard stops first.
-async fn prepare<I: Io>(io: &I, shared: &LogShared, config: &JournalConfig) -> Option<I::File> {
+async fn prepare<I: Io>(
+    io: &I,
+    shared: &LogShared,
+    config: &JournalConfig,
+) -> Option<JournalFiles<I>> {
     let journal = &shared.journal;
     let is_closed = || journal.mode.get() == Mode::Closed;
     journal
@@ -68,14 +72,14 @@ async fn prepare<I: Io>(io: &I, shared: &LogShared, config: &JournalConfig) -> O
         .await;
     let mut has_warned = false;
     while !is_closed() {
-        match files::prepare(io, config).await {
-            Ok((file, header)) => {
+        match files::prepare(io, config, journal.is_backup_allowed.get()).await {
+            Ok((files, header)) => {
                 let name = shared.name_of(&config.marker_path());
                 journal
                     .ring
                     .replace(Some(Ring::new(header, config.slots, name)));
                 journal.set_mode(Mode::Open);
-                return Some(file);
+                return Some(files);
             }
             Err(error) if !std::mem::replace(&mut has_warned, true) => tracing::warn!(
                 file = %config.path().display(), %error,
@@ -91,7 +95,7 @@ async fn prepare<I: Io>(io: &I, shared: &LogShared, config: &JournalConfig) -> O
 struct Tasks<I: Io> {
     io: I,
     shared: Rc<LogShared>,
-    file: I::File,
+    files: JournalFiles<I>,
 }
 
 impl<I: Io> Tasks<I> {
@@ -132,7 +136,7 @@ impl<I: Io> Tasks<I> {
             let bytes = leases.bytes();
             let writing = self
                 .io
-                .write(&self.file, at, leases, WriteDurability::Synced);
+                .write(&self.files.journal, at, leases, WriteDurability::Synced);
             if self.attempt(writing, bytes).await {
                 let entries = journal.ring_mut().complete(write);
                 let batch_bytes = journal.ring().batch_slots() * self.io.buffer_bytes();
@@ -266,10 +270,7 @@ impl<I: Io> Tasks<I> {
             ..journal.ring().header()
         };
         if self
-            .attempt(
-                files::write_header(&self.io, &self.file, header),
-                BLOCK_BYTES,
-            )
+            .attempt(self.files.write_header(&self.io, header), BLOCK_BYTES)
             .await
         {
             journal.ring_mut().reclaim(first_entry);

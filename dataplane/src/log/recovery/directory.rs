@@ -61,6 +61,45 @@ impl SegmentFiles {
         }
     }
 
+    /// Segments that do not follow: kept under another name, for an operator to look at.
+    pub(super) async fn set_aside<I: Io>(
+        &self,
+        io: &I,
+        directory: &Path,
+        bases: &[Offset],
+    ) -> io::Result<()> {
+        for base in bases {
+            let path = self.path(directory, *base);
+            tracing::error!(
+                segment = %path.display(),
+                "the segment is not contiguous with the previous one; renaming it to *.log.set-aside"
+            );
+            io.rename(&path, &path.with_extension("log.set-aside"))
+                .await?;
+            ignore_missing(io.remove_file(&path.with_extension("index")).await)?;
+        }
+        if !bases.is_empty() {
+            // One that came back would follow once the log is that long again.
+            io.sync_directory(directory).await?;
+        }
+        Ok(())
+    }
+
+    /// A deletion that a crash interrupted, or undid.
+    pub(super) async fn remove_deleted<I: Io>(
+        &self,
+        io: &I,
+        directory: &Path,
+        bases: &[Offset],
+    ) -> io::Result<()> {
+        for base in bases {
+            let path = self.path(directory, *base);
+            ignore_missing(io.remove_file(&path.with_extension("index")).await)?;
+            ignore_missing(io.remove_file(&path).await)?;
+        }
+        Ok(())
+    }
+
     /// Finishes a swap that a crash interrupted.
     pub(super) async fn remove_superseded<I: Io>(
         &self,

@@ -1,15 +1,24 @@
 //! Reads the journals that an earlier process left in use, from their files and from shared memory.
+//!
+//! A damaged part is taken from its other copy: the marker and the header from the backup, and entries from shared memory. Without a
+//! copy, one flipped bit is corrected, and wider damage is skipped.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Io, OpenMode, Slice};
-use crate::log::journal::files::MARKER_BYTES_MAX;
-use crate::log::journal::format::{Entry, Header, Marker, entries};
+use crate::log::format::codec::CodecError;
+use crate::log::journal::files::{MARKER_BYTES_MAX, backup_path};
+use crate::log::journal::format::{
+    Backup, Entry, Header, Marker, corrected_slot, entries, salvaged_entries,
+};
 use crate::log::recovery::patch::Extent;
 
 const SLOTS_PER_READ: usize = 16;
+/// A block counts as unreadable after this many I/O errors.
+const READ_TRIES: usize = 3;
+const EIO: i32 = 5;
 
 /// What one journal holds.
 #[derive(Default)]
@@ -24,99 +33,132 @@ pub(super) struct Contents {
 pub(super) async fn read<I: Io>(
     io: &I,
     data: &Path,
-    marker: &Path,
+    marker_path: &Path,
     in_memory: Vec<Slice>,
 ) -> io::Result<Contents> {
-    let damaged = |damage: String| {
+    let unusable = |path: &Path| {
         Ok(Contents {
             logs: Vec::new(),
-            damage: Some(damage),
+            damage: Some(format!(
+                "{} is missing, corrupt or from another process, and has no backup",
+                path.display()
+            )),
         })
     };
-    let file = io.open(marker, OpenMode::Direct).await?;
-    // The segments may need the space that it has reserved.
-    if io.file_bytes(&file).await? > MARKER_BYTES_MAX as u64 {
-        io.truncate(&file, MARKER_BYTES_MAX as u64).await?;
-        io.sync(&file).await?;
-    }
-    let Marker { salt, journal } =
-        match Marker::decode(&read_at(io, &file, 0, MARKER_BYTES_MAX).await?) {
-            Ok(marker) => marker,
-            Err(error) => {
-                return damaged(format!(
-                    "{} is corrupt: {}",
-                    marker.display(),
-                    error.damage_of(marker)?
-                ));
-            }
-        };
-    let (is_elsewhere, path) = (journal.is_absolute(), data.join(journal));
-    let file = match io.open(&path, OpenMode::ReadDirect).await {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // Its disk may only be unmounted, and a start without it would give the records up for good.
-            if let Some(directory) = path.parent().filter(|_| is_elsewhere)
-                && let Err(error) = io.list(directory).await
-            {
-                let text = format!(
-                    "cannot read the journal directory {}: {error}. Mount its disk, or create the directory to give up its records",
-                    directory.display()
-                );
-                return Err(io::Error::new(error.kind(), text));
-            }
-            return damaged(format!("{} is missing", path.display()));
-        }
-        file => file?,
+    let (backup_header, backup) = read_backup(io, &backup_path(marker_path)).await?;
+    let expected_bytes = backup.as_ref().map(|it| it.journal_bytes);
+    let marker = read_marker(io, marker_path).await?;
+    let Some(Marker { salt, journal }) = marker.or(backup.map(|it| it.marker)) else {
+        return unusable(marker_path);
     };
-    let header = match Header::decode(&read_at(io, &file, 0, BLOCK_BYTES).await?) {
-        Ok(header) if header.salt == salt => header,
-        Ok(_) => return damaged(format!("{} was written by another process", path.display())),
-        Err(error) => {
-            return damaged(format!(
-                "{} is corrupt: {}",
-                path.display(),
-                error.damage_of(&path)?
-            ));
-        }
-    };
-    let (mut slots, file_bytes) = (in_memory, io.file_bytes(&file).await?);
-    let step = SLOTS_PER_READ * header.slot_bytes;
-    for position in (BLOCK_BYTES as u64..file_bytes).step_by(step) {
-        let mut rest = read_at(io, &file, position, step).await?;
-        while !rest.is_empty() {
-            slots.push(rest.split_to(header.slot_bytes.min(rest.len())));
-        }
+    let path = data.join(&journal);
+    let mut source = Source::open(io, &path, OpenMode::ReadDirect).await?;
+    if source.file.is_none() && journal.is_absolute() {
+        require_directory(io, &path).await?;
     }
-    let (logs, is_complete) = collect(&slots, header);
-    let is_whole = file_bytes > BLOCK_BYTES as u64
-        && (file_bytes - BLOCK_BYTES as u64).is_multiple_of(header.slot_bytes as u64);
+    let block = source.read(0, BLOCK_BYTES).await?;
+    let stored = intact(Header::decode(&block), &path)?.or_else(|| Header::corrected(&block));
+    let mut headers = stored.into_iter().chain(backup_header);
+    let Some(header) = headers.find(|it| it.salt == salt) else {
+        return unusable(&path);
+    };
+    // Shared memory holds every live slot, so the file is then not needed.
+    let from_start = Header {
+        first_entry: 0,
+        ..header
+    };
+    let is_in_memory = in_memory
+        .iter()
+        .any(|slot| entries(slot, from_start).next().is_some());
+    source.has_unreadable_block = false;
+    let on_disk = source.slots(header).await?;
+    let has_all_slots = source.bytes > BLOCK_BYTES as u64
+        && (source.bytes - BLOCK_BYTES as u64).is_multiple_of(header.slot_bytes as u64)
+        && expected_bytes.is_none_or(|bytes| bytes == source.bytes);
+    // Without a header, only an entry shows that the file was not wiped or replaced.
+    let is_ours = match stored {
+        Some(stored) => stored.salt == salt,
+        None => on_disk
+            .iter()
+            .any(|slot| entries(slot, from_start).next().is_some()),
+    };
+    let is_whole = has_all_slots && is_ours && !source.has_unreadable_block;
+    let (logs, is_complete) = collect(
+        &[in_memory, on_disk].concat(),
+        header,
+        is_whole || is_in_memory,
+    );
     let damage =
-        (!is_complete || !is_whole).then(|| format!("{} is corrupt or truncated", path.display()));
+        (!is_complete).then(|| format!("{} is missing, corrupt or truncated", path.display()));
     Ok(Contents { logs, damage })
 }
 
-/// The batches of each log, and whether every entry that is known to have been durable was found.
-fn collect(slots: &[Slice], header: Header) -> (Vec<(PathBuf, Vec<Extent>)>, bool) {
+async fn read_marker<I: Io>(io: &I, path: &Path) -> io::Result<Option<Marker>> {
+    let mut source = Source::open(io, path, OpenMode::Direct).await?;
+    // The segments may need the space that it has reserved.
+    if let Some(file) = &source.file
+        && source.bytes > MARKER_BYTES_MAX as u64
+    {
+        io.truncate(file, MARKER_BYTES_MAX as u64).await?;
+        io.sync(file).await?;
+    }
+    let bytes = source.read(0, MARKER_BYTES_MAX).await?;
+    Ok(intact(Marker::decode(&bytes), path)?.or_else(|| Marker::corrected(&bytes)))
+}
+
+async fn read_backup<I: Io>(io: &I, path: &Path) -> io::Result<(Option<Header>, Option<Backup>)> {
+    let mut source = Source::open(io, path, OpenMode::ReadDirect).await?;
+    if source.file.is_none() {
+        return Ok((None, None));
+    }
+    let bytes = source.read(0, BLOCK_BYTES + MARKER_BYTES_MAX).await?;
+    Ok((
+        intact(Header::decode(&bytes), path)?,
+        intact(Backup::decode(&bytes), path)?,
+    ))
+}
+
+/// `None` for damage, and an error for a file of a later version.
+fn intact<T>(decoded: Result<T, CodecError>, path: &Path) -> io::Result<Option<T>> {
+    if let Err(error) = &decoded {
+        let error = error.damage_of(path)?;
+        tracing::warn!(file = %path.display(), %error, "a journal file is missing or corrupt; recovering from the other copies. Check the disk");
+    }
+    Ok(decoded.ok())
+}
+
+/// The journal's disk may only be unmounted, and a start without it would give the records up for good.
+async fn require_directory<I: Io>(io: &I, journal: &Path) -> io::Result<()> {
+    let directory = journal.parent().unwrap_or(journal);
+    io.list(directory).await.map(drop).map_err(|error| {
+        let text = format!(
+            "cannot read the journal directory {}: {error}. Mount its disk, or create the directory to give up its records",
+            directory.display()
+        );
+        io::Error::new(error.kind(), text)
+    })
+}
+
+/// The batches of each log, and whether every entry that may have been durable was found. `is_whole`: no slot is missing.
+fn collect(slots: &[Slice], header: Header, is_whole: bool) -> (Vec<(PathBuf, Vec<Extent>)>, bool) {
     let all = slots
         .iter()
         .flat_map(|slot| entries(slot, header).map(move |entry| (entry, slot)));
     let mut found: Vec<(Entry<'_>, &Slice)> = all.collect();
-    found.sort_by_key(|(entry, _)| entry.number);
-    found.dedup_by_key(|(entry, _)| entry.number);
-    let numbered = found.iter().zip(header.first_entry..);
-    let first_missing = header.first_entry
-        + numbered
-            .take_while(|((entry, _), due)| entry.number == *due)
-            .count() as u64;
-    let is_complete = found
-        .iter()
-        .all(|(entry, _)| entry.durable <= first_missing);
+    let mut torn_from = order(&mut found, header).filter(|_| is_whole);
+    if torn_from.is_none() {
+        for slot in slots {
+            found.extend(salvaged_entries(slot, header).map(|entry| (entry, slot)));
+        }
+        torn_from = order(&mut found, header).filter(|_| is_whole);
+    }
 
     let mut logs: BTreeMap<&str, Vec<Extent>> = BTreeMap::new();
     for (entry, slot) in found {
         if entry.batch.is_empty() {
             logs.remove(entry.place.log);
         // What follows a gap in a torn write was never acknowledged.
-        } else if entry.number < first_missing || !is_complete {
+        } else if torn_from.is_none_or(|torn| entry.number < torn) {
             logs.entry(entry.place.log).or_default().push(Extent {
                 segment: entry.place.segment,
                 position: entry.place.position,
@@ -131,12 +173,104 @@ fn collect(slots: &[Slice], header: Header) -> (Vec<(PathBuf, Vec<Extent>)>, boo
         log.components()
             .all(|part| matches!(part, Component::Normal(_)))
     };
-    (logs.filter(|(log, _)| is_below(log)).collect(), is_complete)
+    (
+        logs.filter(|(log, _)| is_below(log)).collect(),
+        torn_from.is_some(),
+    )
 }
 
-/// Fewer bytes at the end of the file.
-async fn read_at<I: Io>(io: &I, file: &I::File, position: u64, bytes: usize) -> io::Result<Slice> {
-    let buffer = Buffer::allocate(bytes).ok_or(io::ErrorKind::OutOfMemory)?;
-    let (read, buffer) = io.read(file, FilePosition(position), buffer, bytes).await;
-    Ok(buffer.slice(0..read?))
+/// Sorts the entries and removes duplicates. Returns the first missing number, or `None` if that entry is known to have been durable.
+fn order(found: &mut Vec<(Entry<'_>, &Slice)>, header: Header) -> Option<u64> {
+    found.sort_by_key(|(entry, _)| entry.number);
+    found.dedup_by_key(|(entry, _)| entry.number);
+    let numbered = found.iter().zip(header.first_entry..);
+    let contiguous = numbered.take_while(|((entry, _), expected)| entry.number == *expected);
+    let first_missing = header.first_entry + contiguous.count() as u64;
+    let is_complete = found
+        .iter()
+        .all(|(entry, _)| entry.durable <= first_missing);
+    is_complete.then_some(first_missing)
+}
+
+/// A file that reads as empty if it is missing, and as zeros where it is unreadable.
+struct Source<'a, I: Io> {
+    io: &'a I,
+    path: &'a Path,
+    file: Option<I::File>,
+    bytes: u64,
+    has_unreadable_block: bool,
+}
+
+impl<'a, I: Io> Source<'a, I> {
+    async fn open(io: &'a I, path: &'a Path, mode: OpenMode) -> io::Result<Self> {
+        let (bytes, file) = match io.open(path, mode).await {
+            Ok(file) => (io.file_bytes(&file).await?, Some(file)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => (0, None),
+            Err(error) => return Err(error),
+        };
+        Ok(Source {
+            io,
+            path,
+            file,
+            bytes,
+            has_unreadable_block: false,
+        })
+    }
+
+    async fn slots(&mut self, header: Header) -> io::Result<Vec<Slice>> {
+        let (mut slots, step) = (Vec::new(), SLOTS_PER_READ * header.slot_bytes);
+        for position in (BLOCK_BYTES as u64..self.bytes).step_by(step) {
+            let mut rest = self.read(position, step).await?;
+            while !rest.is_empty() {
+                let mut slot = rest.split_to(header.slot_bytes.min(rest.len()));
+                if let Some(corrected) = corrected_slot(&slot, header) {
+                    tracing::warn!(file = %self.path.display(), slot = slots.len(), "corrected a flipped bit in the journal. Check the disk");
+                    slot = to_slice(&corrected)?;
+                }
+                slots.push(slot);
+            }
+        }
+        Ok(slots)
+    }
+
+    /// Fewer bytes at the end of the file.
+    async fn read(&mut self, position: u64, bytes: usize) -> io::Result<Slice> {
+        if let Some(read) = self.try_read(position, bytes).await? {
+            return Ok(read);
+        }
+        let mut content = Vec::new();
+        for at in (position..position + bytes as u64).step_by(BLOCK_BYTES) {
+            let block = self.try_read(at, BLOCK_BYTES).await?;
+            content.extend_from_slice(block.as_deref().unwrap_or(&[0; BLOCK_BYTES]));
+            if block.is_none() && !std::mem::replace(&mut self.has_unreadable_block, true) {
+                tracing::warn!(file = %self.path.display(), position = at, "skipping unreadable blocks of a journal file. Check the disk");
+            }
+        }
+        to_slice(&content)
+    }
+
+    /// `None` if the device keeps failing.
+    async fn try_read(&self, position: u64, bytes: usize) -> io::Result<Option<Slice>> {
+        let Some(file) = self.file.as_ref().filter(|_| position < self.bytes) else {
+            return Ok(Some(Slice::default()));
+        };
+        for _ in 0..READ_TRIES {
+            let buffer = Buffer::allocate(bytes).ok_or(io::ErrorKind::OutOfMemory)?;
+            match self
+                .io
+                .read(file, FilePosition(position), buffer, bytes)
+                .await
+            {
+                (Err(error), _) if error.raw_os_error() == Some(EIO) => {}
+                (read, buffer) => return Ok(Some(buffer.slice(0..read?))),
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn to_slice(bytes: &[u8]) -> io::Result<Slice> {
+    let mut buffer = Buffer::allocate(bytes.len()).ok_or(io::ErrorKind::OutOfMemory)?;
+    buffer.extend_from_slice(bytes);
+    Ok(buffer.slice(0..bytes.len()))
 }

@@ -8,7 +8,7 @@
 //! from the first segment on, so no good batch is lost.
 //!
 //! A log that ends below its checkpoint, lacks a segment, or has a valid batch behind an invalid one has lost records. That is marked
-//! before any file is changed (`loss.rs`), and the bytes that are cut off are saved.
+//! before any file is changed (`loss.rs`), and the bytes that are cut off are saved. A sole replica continues after the gap (`gaps.rs`).
 //!
 //! The checkpoint also says where the log starts. Files of what ends below may still be there, any of them, because a disk forgets
 //! names in whatever order it likes: they are removed before anything is concluded from a gap.
@@ -34,12 +34,13 @@ use crate::log::recovery::cleaned;
 use crate::log::recovery::directory::{
     SegmentFiles, load_cleaner_state, make_directory_last, read_checkpoint, remove_leftovers,
 };
+use crate::log::recovery::gaps::{Gaps, JOURNAL_GAP_FILE};
 use crate::log::recovery::loss::{self, Loss};
 use crate::log::recovery::witness::{self, Witness};
 use crate::log::segments::active::ActiveSegment;
 use crate::log::segments::cleaned::CleanedName;
 use crate::log::segments::scan::Scanner;
-use crate::log::segments::segment::{Segment, ignore_missing, segment_path};
+use crate::log::segments::segment::{Segment, segment_path};
 use crate::log::types::{LogConfig, Offset, block_floor, is_shortage};
 
 pub(crate) struct Recovered<I: Io> {
@@ -70,7 +71,7 @@ pub(crate) async fn recover<I: Io>(
     config: LogConfig,
 ) -> io::Result<Recovered<I>> {
     let mut is_missing = false;
-    let names = match io.list(directory).await {
+    let mut names = match io.list(directory).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             io.create_directories(directory).await?;
             is_missing = config.existed_before;
@@ -96,8 +97,23 @@ pub(crate) async fn recover<I: Io>(
     if is_short {
         Loss::Suffix.mark(io, directory).await?;
     }
-    let loss = Loss::marked(&names).or((is_missing || is_short).then_some(Loss::Suffix));
-    let mut recovered = recover_segments(io, directory, config, &names, checkpoint, loss).await?;
+    let mut loss = Loss::marked(&names).or((is_missing || is_short).then_some(Loss::Suffix));
+    let gaps = Gaps {
+        io,
+        directory,
+        config,
+        checkpoint,
+        witness,
+        has_journal_gap: names.iter().any(|name| name == JOURNAL_GAP_FILE),
+        bridged: 0.into(),
+    };
+    let mut recovered = loop {
+        if let Some(recovered) = recover_segments(&gaps, &names, loss).await? {
+            break recovered;
+        }
+        (names, loss) = (io.list(directory).await?, loss.or(Some(Loss::Suffix)));
+    };
+    gaps.finish().await?;
     recovered.producers.allow_unknown_sequences();
     let last_cleaned = recovered.segments.iter().rfind(|it| it.generation > 0);
     let files_end = last_cleaned.map_or(Offset(0), |segment| segment.next.get());
@@ -111,20 +127,20 @@ pub(crate) async fn recover<I: Io>(
     let (segment, end) = (recovered.active.segment.base, recovered.active.bytes());
     let first = recovered.segments.front().map_or(segment, |it| it.base);
     let is_in_log = |it: &Witness| it.ends_by(segment, end) && !it.ends_by(first, 0);
-    let witness = witness.filter(|it| !is_short && is_in_log(it));
+    let witness = witness.filter(|it| !is_short && gaps.bridged.get() == 0 && is_in_log(it));
     witness::remove_except(io, directory, &names, witness).await?;
     start_marker::reset(io, directory, &names, recovered.log_start).await?;
     Ok(recovered)
 }
 
+/// `None` if a gap was bridged, which changes the files.
 async fn recover_segments<I: Io>(
-    io: &I,
-    directory: &Path,
-    config: LogConfig,
+    gaps: &Gaps<'_, I>,
     names: &[String],
-    checkpoint: Option<&Checkpoint>,
     loss: Option<Loss>,
-) -> io::Result<Recovered<I>> {
+) -> io::Result<Option<Recovered<I>>> {
+    let (io, directory, config) = (gaps.io, gaps.directory, gaps.config);
+    let (checkpoint, bridged) = (gaps.checkpoint, gaps.bridged.get());
     let files = SegmentFiles::of(names);
     files.remove_superseded(io, directory).await?;
     let bases = files.bases();
@@ -138,7 +154,8 @@ async fn recover_segments<I: Io>(
         ..Recovery::new(io, directory, &files, config, log_start, from)
     };
     if checkpoint.is_some() {
-        if let Some(recovered) = attempt(checkpoint).run(&bases).await? {
+        let recovered = attempt(checkpoint).run(&bases, gaps).await?;
+        if recovered.is_some() || gaps.bridged.get() > bridged {
             return Ok(recovered);
         }
         // Retention may have deleted the segment of the recovery point.
@@ -151,12 +168,14 @@ async fn recover_segments<I: Io>(
     if let Some(known) = checkpoint {
         rescan.producers = known.producers_before(&bases);
     }
-    let recovered = rescan.run(&bases).await?;
-    let mut recovered = recovered.expect("recovery without a checkpoint should not be rejected");
+    let Some(mut recovered) = rescan.run(&bases, gaps).await? else {
+        assert!(gaps.bridged.get() > bridged, "only a gap ends a rescan");
+        return Ok(None);
+    };
     recovered.high_watermark = checkpoint
         .map_or(recovered.log_start, |known| known.high_watermark)
         .clamp(recovered.log_start, recovered.log_end);
-    Ok(recovered)
+    Ok(Some(recovered))
 }
 
 /// One attempt, with a checkpoint or without.
@@ -231,8 +250,12 @@ impl<'a, I: Io> Recovery<'a, I> {
         }
     }
 
-    /// `None` when the files contradict the checkpoint. Changes no file before it is sure.
-    async fn run(mut self, bases: &[Offset]) -> io::Result<Option<Recovered<I>>> {
+    /// `None` when the files contradict the checkpoint, or a gap was bridged. Changes no file before it is sure.
+    async fn run(
+        mut self,
+        bases: &[Offset],
+        gaps: &Gaps<'_, I>,
+    ) -> io::Result<Option<Recovered<I>>> {
         // The one that may hold the log start; those before it end there at the latest.
         let first = bases.partition_point(|base| *base <= self.log_start);
         let mut taken = first.saturating_sub(1);
@@ -261,9 +284,18 @@ impl<'a, I: Io> Recovery<'a, I> {
         {
             return Ok(None);
         }
+        // The gap may hold the abort marker of an open transaction, which its producer's next commit would then include.
+        let epoch = self.epochs.latest().unwrap_or_default();
+        if let Some(last) = self.segments.back()
+            && self.producers.transactions.open().is_empty()
+            && Box::pin(gaps.bridge(last, epoch, self.files)).await?
+        {
+            return Ok(None);
+        }
         self.note_loss(taken < bases.len()).await?;
-        self.set_aside(&bases[taken..]).await?;
-        self.remove_deleted().await?;
+        let (io, directory, files) = (self.io, self.directory, self.files);
+        files.set_aside(io, directory, &bases[taken..]).await?;
+        files.remove_deleted(io, directory, &self.deleted).await?;
         self.cut().await?;
         self.finish().await.map(Some)
     }
@@ -290,7 +322,12 @@ impl<'a, I: Io> Recovery<'a, I> {
             .filter(|cut| lacks_suffix && cut.zeros == 0)
         {
             Some(cut) => {
-                loss::quarantine_rest(self.io, cut.segment.path(), cut.segment.bytes.get()).await
+                loss::quarantine(
+                    self.io,
+                    cut.segment.path(),
+                    cut.segment.bytes.get()..u64::MAX,
+                )
+                .await
             }
             None => Ok(()),
         }
@@ -566,36 +603,6 @@ impl<'a, I: Io> Recovery<'a, I> {
         let end = self.segments.back().map(|last| last.next.get());
         self.checkpoint
             .is_some_and(|known| end.is_none_or(|end| end == known.recovery.offset))
-    }
-
-    /// Segments that do not follow: kept under another name, for an operator to look at.
-    async fn set_aside(&self, bases: &[Offset]) -> io::Result<()> {
-        for base in bases {
-            let path = self.files.path(self.directory, *base);
-            tracing::error!(
-                segment = %path.display(),
-                "the segment is not contiguous with the previous one; renaming it to *.log.set-aside"
-            );
-            self.io
-                .rename(&path, &path.with_extension("log.set-aside"))
-                .await?;
-            ignore_missing(self.io.remove_file(&path.with_extension("index")).await)?;
-        }
-        if !bases.is_empty() {
-            // One that came back would follow once the log is that long again.
-            self.io.sync_directory(self.directory).await?;
-        }
-        Ok(())
-    }
-
-    /// A deletion that a crash interrupted, or undid.
-    async fn remove_deleted(&self) -> io::Result<()> {
-        for base in &self.deleted {
-            let path = self.files.path(self.directory, *base);
-            ignore_missing(self.io.remove_file(&path.with_extension("index")).await)?;
-            ignore_missing(self.io.remove_file(&path).await)?;
-        }
-        Ok(())
     }
 
     /// Ends each scanned file where it has to end. Afterwards all that was found is flushed.

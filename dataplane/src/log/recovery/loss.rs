@@ -4,6 +4,7 @@
 //! the replica has agreed with a leader or has been elected itself. A crash in between then does not hide the loss.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use crate::io::Io;
@@ -45,15 +46,11 @@ impl Loss {
     }
 }
 
-/// Copies what a segment holds from `position` on to files beside it, for an operator to salvage.
-pub(crate) async fn quarantine_rest<I: Io>(
-    io: &I,
-    segment: &Path,
-    position: u64,
-) -> io::Result<()> {
+/// Copies what a segment holds in `range` to files beside it, for an operator to salvage.
+pub(crate) async fn quarantine<I: Io>(io: &I, segment: &Path, range: Range<u64>) -> io::Result<()> {
     let mut scanner = Scanner::open(io, segment).await?;
-    let end = scanner.file_bytes();
-    for start in (position..end).step_by(QUARANTINE_FILE_BYTES as usize) {
+    let end = scanner.file_bytes().min(range.end);
+    for start in (range.start..end).step_by(QUARANTINE_FILE_BYTES as usize) {
         let length = QUARANTINE_FILE_BYTES.min(end - start) as usize;
         let bytes = scanner.bytes(start, length).await?.unwrap_or_default();
         // Zeros follow the last batch.

@@ -2,6 +2,7 @@
 
 mod cleaned;
 mod directory;
+mod gaps;
 mod journals;
 pub(crate) mod loader;
 pub(crate) mod loss;

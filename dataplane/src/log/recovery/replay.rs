@@ -6,21 +6,22 @@
 //! Shared memory also shows what each log's files held at the very end, which `witness.rs` keeps for the loader.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use crate::io::{Buffer, FilePosition, Io, OpenMode, WriteDurability};
-use crate::log::journal::files::{is_marker, remove_marker};
+use crate::log::journal::files::{marker_of, remove_marker};
 use crate::log::limits::{REPLAY_FILES_AT_ONCE, REPLAY_WINDOW_BYTES};
 use crate::log::recovery::directory::read_checkpoint;
+use crate::log::recovery::gaps::JOURNAL_GAP_FILE;
 use crate::log::recovery::journals;
 use crate::log::recovery::loss::Loss;
 use crate::log::recovery::patch::{Extent, Patch};
 use crate::log::recovery::shared_memory::Remains;
 use crate::log::recovery::witness::{self, Witness, is_segment_lost};
-use crate::log::segments::segment::segment_path;
+use crate::log::segments::segment::{ignore_missing, segment_path};
 use crate::task::event::Event;
 
 /// Below the data directory, this holds a directory for each topic, and that one for each partition.
@@ -41,8 +42,8 @@ pub async fn replay<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
                 .push(extent);
         }
     }
-    let mut markers = list(io, data).await?;
-    markers.retain(|name| is_marker(name));
+    let names = list(io, data).await?;
+    let markers: BTreeSet<_> = names.iter().filter_map(|name| marker_of(name)).collect();
     let mut is_damaged = false;
     for name in &markers {
         let mut in_memory = Vec::new();
@@ -53,6 +54,11 @@ pub async fn replay<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
         let contents = journals::read(io, data, &marker, in_memory).await;
         let contents = contents.map_err(|error| naming(&marker, &error))?;
         for (log, extents) in contents.logs {
+            if contents.damage.is_some() {
+                let path = data.join(&log).join(JOURNAL_GAP_FILE);
+                ignore_missing(io.replace_file(&path, Vec::new()).await)
+                    .map_err(|error| naming(&path, &error))?;
+            }
             logs.entry(data.join(log)).or_default().extend(extents);
         }
         if let Some(damage) = contents.damage {
@@ -183,7 +189,7 @@ async fn open_segment<I: Io>(
     if !is_segment_lost(first.segment, end, &names, checkpoint.as_ref()) {
         return Ok(None);
     }
-    if first.position > 0 {
+    if first.position > 0 && !names.iter().any(|name| name == JOURNAL_GAP_FILE) {
         return Loss::Suffix.mark(io, directory).await.map(|()| None);
     }
     io.open(&path, OpenMode::DirectCreate).await.map(Some)

@@ -1,0 +1,252 @@
+//! Keeps the intact records that follow lost ones in a partition's only replica.
+//!
+//! ```text
+//! before   0.log   | 0..40 | damage | 42..90 |
+//! after    0.log   | 0..40 |           40.log   | empty batch 40..42 | 42..90 |
+//! ```
+//! Consumers skip the empty batch as they do in a compacted topic. The new segment appears with one rename, and the loader then starts
+//! again. A replica that has peers is truncated instead, and copies the records from them.
+//!
+//! A torn write can leave a gap too. Nothing after that one was acknowledged, so a gap is bridged only with evidence that it was written.
+
+use std::cell::Cell;
+use std::io;
+use std::path::Path;
+
+use control_api::ids::LeaderEpoch;
+use wire::BATCH_HEADER_BYTES;
+
+use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Io, OpenMode, WriteDurability};
+use crate::log::format::checkpoint::Checkpoint;
+use crate::log::format::filler::filler;
+use crate::log::recovery::directory::SegmentFiles;
+use crate::log::recovery::loss::{self, Loss};
+use crate::log::recovery::witness::Witness;
+use crate::log::segments::scan::Scanner;
+use crate::log::segments::segment::{Segment, ignore_missing, segment_path};
+use crate::log::types::{LogConfig, Offset};
+
+/// An empty file: a damaged journal was replayed into this log, which has not been opened since.
+pub(super) const JOURNAL_GAP_FILE: &str = "journal-gap";
+
+/// Each gap costs a copy of the rest of its segment and another recovery.
+const GAPS_MAX: usize = 100;
+const GAP_BYTES_MAX: u64 = 64 << 20;
+const GAP_OFFSETS_MAX: i64 = 1 << 30;
+/// Bounds the CRC checks of record values that look like batch headers.
+const CANDIDATES_MAX: usize = 1_000;
+const CHUNK_BYTES: usize = 256 << 10;
+const MAGIC_POSITION: u64 = 16;
+
+pub(super) struct Gaps<'a, I: Io> {
+    pub(super) io: &'a I,
+    pub(super) directory: &'a Path,
+    pub(super) config: LogConfig,
+    pub(super) checkpoint: Option<&'a Checkpoint>,
+    pub(super) witness: Option<Witness>,
+    pub(super) has_journal_gap: bool,
+    /// How many gaps this recovery has bridged.
+    pub(super) bridged: Cell<usize>,
+}
+
+/// Where intact records resume.
+#[derive(Clone, Copy)]
+struct Resumption {
+    offset: Offset,
+    /// In the damaged segment. `None` at the start of a later one.
+    position: Option<u64>,
+}
+
+impl<I: Io> Gaps<'_, I> {
+    /// Connects `last`, where the log ends in `epoch`, to the next intact batch. Returns whether the files have changed.
+    pub(super) async fn bridge(
+        &self,
+        last: &Segment<I>,
+        epoch: LeaderEpoch,
+        files: &SegmentFiles,
+    ) -> io::Result<bool> {
+        if !self.config.is_sole_replica
+            || self.bridged.get() >= GAPS_MAX
+            || !self.was_written_after(last)
+        {
+            return Ok(false);
+        }
+        let (io, directory, first) = (self.io, self.directory, last.next.get());
+        let limit = Offset(first.0.saturating_add(GAP_OFFSETS_MAX));
+        let next_base = files
+            .bases()
+            .into_iter()
+            .find(|it| *it > first && *it < limit);
+        let mut scanner = Scanner::open(io, last.path()).await?;
+        let within = find_batch(&mut scanner, last, epoch, next_base.unwrap_or(limit)).await?;
+        let later = next_base.map(|offset| Resumption {
+            offset,
+            position: None,
+        });
+        let Some(next) = within.or(later) else {
+            return Ok(false);
+        };
+        Loss::Suffix.mark(io, directory).await?;
+        let damaged = last.bytes.get()..next.position.unwrap_or(u64::MAX);
+        loss::quarantine(io, last.path(), damaged).await?;
+
+        // Reads compare a batch's epoch with the history, which may come from the checkpoint.
+        let last_lost = Offset(next.offset.0 - 1);
+        let stored = self
+            .checkpoint
+            .and_then(|it| it.epochs_of_records().at(last_lost));
+        let epoch = stored.map_or(epoch, |stored| stored.max(epoch));
+        let head = filler(first.0..next.offset.0, epoch.0).to_bytes();
+        let path = segment_path(directory, first);
+        let temporary = path.with_extension("gap.tmp");
+        let start = next.position.unwrap_or(scanner.file_bytes());
+        if let Err(error) = write_segment(io, &temporary, &head, &mut scanner, start).await {
+            ignore_missing(io.remove_file(&temporary).await)?;
+            // The space is given back, and the caller retries a shortage.
+            return Err(error);
+        }
+        drop(scanner);
+        self.install(&temporary, last, files).await?;
+        tracing::error!(
+            directory = %directory.display(),
+            "lost the records at offsets {first} to {last_lost}, which no other replica has; the log continues after them"
+        );
+        self.bridged.set(self.bridged.get() + 1);
+        Ok(true)
+    }
+
+    fn was_written_after(&self, last: &Segment<I>) -> bool {
+        let checkpointed = self.checkpoint.map_or(Offset(0), |it| it.recovery.offset);
+        self.has_journal_gap
+            || self.bridged.get() > 0
+            || last.next.get() < checkpointed.max(self.config.flushed_before)
+            || self
+                .witness
+                .is_some_and(|it| !it.ends_by(last.base, last.bytes.get()))
+    }
+
+    /// Makes `temporary` the segment after `last`, or its replacement if `last` has no intact batch.
+    async fn install(
+        &self,
+        temporary: &Path,
+        last: &Segment<I>,
+        files: &SegmentFiles,
+    ) -> io::Result<()> {
+        let (io, directory, base) = (self.io, self.directory, last.next.get());
+        if files.cleaned(base).is_some() {
+            files.set_aside(io, directory, &[base]).await?;
+        }
+        let path = segment_path(directory, base);
+        for segment in [last.path(), path.as_path()] {
+            ignore_missing(io.remove_file(&segment.with_extension("index")).await)?;
+        }
+        io.sync_directory(directory).await?;
+        io.rename(temporary, &path).await?;
+        io.sync_directory(directory).await?;
+        if last.base != base {
+            let file = io.open(last.path(), OpenMode::Direct).await?;
+            io.truncate(&file, last.bytes.get()).await?;
+            io.sync(&file).await?;
+        }
+        Ok(())
+    }
+
+    /// The loader is done, so a later gap is no longer explained by the journal.
+    pub(super) async fn finish(&self) -> io::Result<()> {
+        if self.has_journal_gap {
+            ignore_missing(
+                self.io
+                    .remove_file(&self.directory.join(JOURNAL_GAP_FILE))
+                    .await,
+            )?;
+            self.io.sync_directory(self.directory).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The first intact batch after the end of `last` in its file, below offset `limit`.
+async fn find_batch<I: Io>(
+    scanner: &mut Scanner<I>,
+    last: &Segment<I>,
+    epoch: LeaderEpoch,
+    limit: Offset,
+) -> io::Result<Option<Resumption>> {
+    let offsets = Offset(last.next.get().0.saturating_add(1))..=Offset(limit.0 - 1);
+    let mut start = last.bytes.get() + BATCH_HEADER_BYTES as u64;
+    // A record's value may contain a batch, so the damaged batch is skipped whole if the next one confirms its length.
+    let expected = last.next.get()..=last.next.get();
+    if let Some(header) = scanner.header(last.bytes.get(), expected).await?
+        && let Ok(bytes) = header.batch_bytes()
+    {
+        let (end, next) = (
+            last.bytes.get() + bytes as u64,
+            Offset(header.last_offset() + 1),
+        );
+        if scanner.header(end, next..=next).await?.is_some() {
+            start = end;
+        }
+    }
+    let end = (scanner.file_bytes().saturating_sub(MAGIC_POSITION)).min(start + GAP_BYTES_MAX);
+    let mut candidates = 0;
+    for from in (start..end).step_by(CHUNK_BYTES) {
+        let length = CHUNK_BYTES.min((end - from) as usize);
+        let magics = scanner
+            .bytes(from + MAGIC_POSITION, length)
+            .await?
+            .unwrap_or_default();
+        for (position, _) in (from..)
+            .zip(magics.iter())
+            .filter(|(_, magic)| **magic == 2)
+        {
+            let Some(header) = scanner.header(position, offsets.clone()).await? else {
+                continue;
+            };
+            if header.partition_leader_epoch >= epoch.0
+                && scanner.is_whole(position, &header).await?
+            {
+                let (offset, position) = (Offset(header.base_offset), Some(position));
+                return Ok(Some(Resumption { offset, position }));
+            }
+            candidates += 1;
+            if candidates == CANDIDATES_MAX {
+                return Ok(None);
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Durably writes `head`, followed by the bytes of `source` from `position` on.
+async fn write_segment<I: Io>(
+    io: &I,
+    path: &Path,
+    mut head: &[u8],
+    source: &mut Scanner<I>,
+    mut position: u64,
+) -> io::Result<()> {
+    let file = io.open(path, OpenMode::DirectCreate).await?;
+    let total = head.len() as u64 + source.file_bytes() - position;
+    for at in (0..total).step_by(CHUNK_BYTES) {
+        let mut buffer = Buffer::allocate(CHUNK_BYTES).ok_or(io::ErrorKind::OutOfMemory)?;
+        buffer.extend_from_slice(std::mem::take(&mut head));
+        let length = CHUNK_BYTES.min((total - at) as usize);
+        let copied = length - buffer.len();
+        if copied > 0 {
+            let bytes = source.bytes(position, copied).await?;
+            buffer.extend_from_slice(&bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
+            position += copied as u64;
+        }
+        let padded = length.next_multiple_of(BLOCK_BYTES);
+        buffer.append(padded - length, |padding| padding.fill(0));
+        io.write(
+            &file,
+            FilePosition(at),
+            buffer.write_lease(0..padded),
+            WriteDurability::Written,
+        )
+        .await?;
+    }
+    io.truncate(&file, total).await?;
+    io.sync(&file).await
+}
