@@ -10,6 +10,9 @@ pub enum Effect {
     SegmentRecycled,
     JournalWritten,
     JournalFull,
+    FlipInJournal,
+    JournalHeaderOrMarkerLost,
+    JournalEntriesDestroyed,
     DeleteRecordsAcknowledged,
     /// A replica's log start was found inside a batch at the end of a history.
     LogStartInsideBatch,

@@ -4,6 +4,8 @@
 //! So records are destroyed only where another replica's disk verifiably holds them, and not again before the replica is repaired. The
 //! checks of `checks/records.rs` then accept no loss at all.
 
+pub(super) mod journal;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -85,7 +87,7 @@ impl Damage {
         names.collect::<Vec<_>>().join(", ")
     }
 
-    /// Destroys records of one replica, or of all replicas of the broker if its disk is restored. The broker is started by the caller.
+    /// Destroys records of one replica, or of all replicas of the broker if its disk is restored or its journal is hit. The broker is started by the caller.
     pub(super) fn destroy(
         &mut self,
         cluster: &mut Cluster,
@@ -97,7 +99,7 @@ impl Damage {
         let is_alive = cluster.is_alive(broker);
         // Without its checkpoint, a broker cannot vouch for any of its replicas.
         let hits_checkpoint = !is_alive && cluster.draw(6) == 0;
-        let places = match kind == Kind::Restore || hits_checkpoint {
+        let places = match matches!(kind, Kind::Restore | Kind::Journal) || hits_checkpoint {
             true => cluster.places_on(broker),
             false => vec![place.clone()],
         };
@@ -117,6 +119,7 @@ impl Damage {
         }
         let is_done = match kind {
             Kind::Restore => self.restore(cluster, broker, &damaged),
+            Kind::Journal => journal::destroy_entries(cluster, broker),
             _ if hits_checkpoint => {
                 let path = Path::new(DATA).join(CHECKPOINT_FILE);
                 let effects = [

@@ -7,7 +7,7 @@ use controlplane::command::MetaCommand;
 
 use super::by_id::Place;
 use super::coverage::Effect;
-use super::damage::Damage;
+use super::damage::{Damage, journal};
 use super::kinds::Kind;
 use super::workload::Work;
 use super::{Cluster, stored};
@@ -42,6 +42,37 @@ pub(super) fn destroy_records(
         cluster.boot(id);
         cluster.pass(cluster.draw(500));
     }
+}
+
+/// Kills a broker and damages its journal. Entries are destroyed only with `damage`, and where another replica has their records.
+pub(super) fn damage_journal(
+    cluster: &mut Cluster,
+    work: &Work,
+    damage: Option<&mut Damage>,
+    (broker, place): (BrokerId, &Place),
+) {
+    // A process without shards has yet to replay a journal that may be damaged already.
+    if cluster.processes.borrow()[&broker]
+        .shards
+        .borrow()
+        .is_empty()
+    {
+        return;
+    }
+    cluster.crash(broker, CrashKind::ProcessKilled);
+    match damage.filter(|_| cluster.draw(2) == 0) {
+        Some(damage) => {
+            // Only segments count as copies, so the other replicas must write their journals back.
+            idle(
+                cluster,
+                work,
+                cluster.journal.map_or(0, |it| it.staged_ms_max) + cluster.draw(WAIT_MS_MAX),
+            );
+            damage.destroy(cluster, work, Kind::Journal, broker, place);
+        }
+        None => journal::damage_redundant_part(cluster, broker),
+    }
+    cluster.boot(broker);
 }
 
 /// One replica stops and falls behind. Then the others stop, and an operator elects the stale one.

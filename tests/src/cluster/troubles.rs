@@ -164,6 +164,10 @@ impl Troubles {
             Kind::Compaction if cluster.draw(2) == 0 => keyed::change_policy(cluster, work, &place),
             Kind::Compaction => scenarios::miss_tombstones(cluster, work, broker),
             Kind::SilentConnection => silence(cluster, broker),
+            Kind::Journal => {
+                let damage = may_lose.then_some(&mut self.damage);
+                scenarios::damage_journal(cluster, work, damage, (broker, &place));
+            }
             _ => {}
         }
     }
