@@ -1,11 +1,13 @@
 //! `millrace-broker`: runs a broker, checks a host, or tests a running cluster.
 
 use crate::server_args::{MonitoringArgs, Server};
+use anyhow::{Context, ensure};
 use clap::{CommandFactory, Parser, Subcommand};
 use control_api::parse::{self, Addresses};
 use dataplane::broker::config::Settings;
 use dataplane::broker::{check, smoke};
-use std::path::PathBuf;
+use dataplane::control::stray_files;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 #[derive(Parser)]
@@ -37,6 +39,15 @@ enum Command {
         #[arg(long, value_name = "HOST:PORT,...", value_parser = parse::addresses)]
         bootstrap: Addresses,
     },
+    /// List or delete the unassigned partitions in stray/ of the data directory. The broker may be running
+    Strays {
+        /// Only the partitions of this topic
+        #[arg(long, value_name = "TOPIC")]
+        topic: Option<String>,
+        /// Delete the listed partitions permanently
+        #[arg(long)]
+        delete: bool,
+    },
 }
 
 /// The command line's definition, for man pages and reference pages.
@@ -56,6 +67,11 @@ pub fn main() -> ExitCode {
     let result = match command_line.command {
         Some(Command::Check) => check::run(&command_line.settings),
         Some(Command::Smoke { bootstrap }) => bootstrap.0.iter().try_for_each(|it| smoke::run(it)),
+        Some(Command::Strays { topic, delete }) => strays(
+            command_line.settings.data.as_deref(),
+            topic.as_deref(),
+            delete,
+        ),
         None => command_line
             .settings
             .resolve()
@@ -65,6 +81,26 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => Server::Broker.fail(&format!("{error:#}"), monitoring.log_format),
     }
+}
+
+fn strays(data: Option<&Path>, topic: Option<&str>, delete: bool) -> anyhow::Result<()> {
+    let data = data.context("--data is required")?;
+    ensure!(data.is_dir(), "{} is not a directory", data.display());
+    let mut strays = stray_files::list(data)
+        .with_context(|| format!("cannot list stray/ in {}", data.display()))?;
+    strays.retain(|stray| topic.is_none_or(|topic| stray.topic == topic));
+    for stray in &strays {
+        let directory = stray.directory.display();
+        if delete {
+            stray
+                .delete()
+                .with_context(|| format!("cannot delete {directory}"))?;
+        }
+        println!("{:>14} bytes  {directory}", stray.bytes);
+    }
+    let verb = if delete { "deleted" } else { "found" };
+    println!("{verb} {} stray partitions", strays.len());
+    Ok(())
 }
 
 /// A panic is a bug of ours. One shard going on without another would serve a part of the partitions and look healthy, so the

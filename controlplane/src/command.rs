@@ -20,6 +20,7 @@ use control_api::security::Endpoint;
 use control_api::security::acl::{Acl, AclFilter};
 use control_api::security::quota::QuotaChange;
 use control_api::security::scram::UserChange;
+use control_api::storage_health::StorageChange;
 use control_api::transactions::record::TransactionChange;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -115,6 +116,7 @@ pub enum MetaCommand {
         broker: RegisteredBroker,
         endpoints: Vec<Endpoint>,
     },
+    ChangeStorage(StorageChange),
 }
 
 formats! {
@@ -142,6 +144,7 @@ formats! {
         148 AlterUsers(Vec<UserChange>),
         149 AlterQuotas(Vec<QuotaChange>),
         150 SetEndpoints { broker: RegisteredBroker, endpoints: Vec<Endpoint> },
+        151 ChangeStorage(StorageChange),
     }
 }
 
@@ -177,6 +180,7 @@ impl Command for MetaCommand {
             | MetaCommand::AlterUsers(_)
             | MetaCommand::AlterQuotas(_)
             | MetaCommand::SetEndpoints { .. } => Level::SECURITY,
+            MetaCommand::ChangeStorage(_) => Level::RESOURCE_LIMITS,
         }
     }
 

@@ -30,6 +30,7 @@ const IDENTITY_FORMAT: &str = "millrace-controller 3";
 const IDENTITY_FILE: &str = "identity";
 const NEW_IDENTITY_FILE: &str = "identity.new";
 const RESTORING_FILE: &str = "restoring";
+pub(crate) const REMEDY: &str = "to replace a corrupt directory, start with an empty one while the other controllers have a majority, or else restore a backup";
 /// The directories of the Raft groups.
 pub(crate) const GROUPS: [&str; 2] = ["meta", "offsets"];
 
@@ -136,12 +137,14 @@ fn lock(path: &Path) -> anyhow::Result<File> {
 fn read_disk(path: &Path, id: Option<u64>) -> anyhow::Result<Option<u64>> {
     let file = path.join(IDENTITY_FILE);
     let shown = path.display();
-    let found = match fs::read_to_string(&file) {
-        Ok(found) => found,
+    let found = match fs::read(&file) {
+        Ok(found) => String::from_utf8_lossy(&found).into_owned(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let has_data = GROUPS.iter().any(|group| path.join(group).exists());
             if has_data && !path.join(NEW_IDENTITY_FILE).exists() {
-                bail!("data directory {shown} is corrupt: it has data but no identity file");
+                bail!(
+                    "data directory {shown} is corrupt: it has data but no identity file; {REMEDY}"
+                );
             }
             return Ok(None);
         }
@@ -167,7 +170,7 @@ fn read_disk(path: &Path, id: Option<u64>) -> anyhow::Result<Option<u64>> {
         .flatten()
         .and_then(|(node, disk, _)| Some((node.parse::<u64>().ok()?, parse_disk(&disk)?)));
     let Some((node, disk)) = parsed else {
-        bail!("data directory {shown} is corrupt: its identity file cannot be parsed");
+        bail!("data directory {shown} is corrupt: its identity file cannot be parsed; {REMEDY}");
     };
     if let Some(id) = id.filter(|id| *id != node) {
         bail!(

@@ -27,6 +27,7 @@ use values::{
 
 mod replica_health;
 mod security;
+mod storage_health;
 mod transactions;
 mod values;
 
@@ -93,6 +94,7 @@ fn every_version_of_everything_is_still_read() {
             vec![Request::DescribeSettings],
             security::requests(),
             transactions::requests(),
+            storage_health::requests(),
         ]
         .concat(),
         &mut known,
@@ -105,6 +107,7 @@ fn every_version_of_everything_is_still_read() {
             vec![settings],
             security::responses(),
             transactions::responses(),
+            vec![storage_health::response()],
         ]
         .concat(),
         &mut known,
@@ -126,6 +129,7 @@ fn every_version_of_everything_is_still_read() {
             meta_commands(),
             replica_health::commands(),
             security::commands(),
+            vec![storage_health::acknowledge(90)],
         ]
         .concat(),
         &mut known,
@@ -148,6 +152,7 @@ fn every_version_of_everything_is_still_read() {
     let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
     let others = ["snapshot.1", "log.1", "metadata.image.1", GROUP_CONFIGS];
     known.extend(others.map(str::to_owned));
+    known.insert(STORAGE_SECTIONS.to_owned());
     known.extend([GROUP_PARTS, SECURITY_SECTIONS, STAGE, TRANSACTION_SECTIONS].map(str::to_owned));
     known.extend(quorum_changes().into_iter().map(|(file, _)| file));
     // Those of a partition's log and of the journal are the data plane's.
@@ -226,6 +231,17 @@ fn the_security_sections_are_still_read() {
     let stored = golden(SECURITY_SECTIONS, || bytes.clone());
     assert_eq!(stored, bytes);
     assert_eq!(codec::decode(&stored), Ok(image));
+}
+
+const STORAGE_SECTIONS: &str = "state-MetaState-Storage.6";
+
+/// These sections were added to an existing version.
+#[test]
+fn the_sections_of_losses_and_strays_are_still_read() {
+    let state = storage_health::state();
+    let bytes = codec::encode_at(Level::RESOURCE_LIMITS, &state);
+    assert_eq!(golden(STORAGE_SECTIONS, || bytes.clone()), bytes);
+    assert_eq!(codec::decode(&bytes), Ok(state));
 }
 
 const STAGE: &str = "offsets-command-ChangeGroups-Stage.1";

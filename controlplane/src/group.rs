@@ -81,7 +81,8 @@ impl Times {
 
 fn damaged(config: &NodeConfig) -> String {
     let shown = config.data.display();
-    format!("data directory {shown} is corrupt or was written by a newer version")
+    let remedy = crate::data::REMEDY;
+    format!("data directory {shown} is corrupt or was written by a newer version ({remedy})")
 }
 
 /// A group's files, opened and found to be in order.
@@ -107,9 +108,10 @@ impl<M: Machine> GroupFiles<M> {
         let log = log.timed(times.flush.clone());
         anyhow::ensure!(
             log.is_of(&disk_text(data.disk)),
-            "data directory {} is corrupt: the {} log is missing or belongs to a different data directory",
+            "data directory {} is corrupt: the {} log is missing or belongs to a different data directory; {}",
             config.data.display(),
-            group_name(id)
+            group_name(id),
+            crate::data::REMEDY
         );
         let snapshots = SnapshotStore::open(directory).with_context(damaged)?;
         let applier = Applier::open(snapshots, identity.level.clone()).with_context(damaged)?;

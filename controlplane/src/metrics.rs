@@ -66,6 +66,7 @@ struct ClusterGauges {
     topics: IntGauge,
     partitions: IntGauge,
     offline_partitions: IntGauge,
+    data_loss_partitions: IntGauge,
     offset_groups: IntGauge,
     offsets: IntGauge,
     offset_groups_max: IntGauge,
@@ -325,6 +326,10 @@ impl Metrics {
                     "millrace_controller_offline_partitions",
                     "Partitions without a leader, in this controller's metadata.",
                 )?,
+                data_loss_partitions: gauge(
+                    "millrace_controller_data_loss_partitions",
+                    "Partitions that may have lost records, until an operator acknowledges it.",
+                )?,
                 offset_groups: gauge(
                     "millrace_controller_offset_groups",
                     "Consumer groups with committed offsets.",
@@ -465,6 +470,7 @@ impl ClusterGauges {
         meta.shared.read(|state| {
             let image = state.image();
             self.kafka.read(image, leads);
+            set(&self.data_loss_partitions, state.loss_count());
             let live = image.live_brokers().count();
             set(&self.live_brokers, live);
             set(&self.fenced_brokers, image.brokers.len() - live);

@@ -15,6 +15,7 @@ mod placement;
 mod quorum;
 mod reset_target;
 mod security;
+mod storage_health;
 mod table;
 mod topics;
 mod transactions;
@@ -29,6 +30,7 @@ pub use groups::{Target, assignment, delete_groups, describe_group, lag_of, rese
 pub use moves::{Move, move_replicas};
 pub use quorum::{change_quorum, quorum};
 pub use reset_target::TargetArgs;
+pub use storage_health::losses;
 pub use table::Table;
 pub use topics::describe_topic;
 pub use users::{create_user, delete_user, list_users};
@@ -91,11 +93,14 @@ pub async fn ask(
     };
     Ok(match question {
         Question::Status => {
-            let (mut findings, summary, transactions) = tokio::join!(
+            let (mut findings, storage, summary, transactions) = tokio::join!(
                 partition_health::find(client, &newest.image),
+                storage_health::find(client, &newest.image),
                 security::summary(client, &answers, newest),
                 transactions::summary(client, &answers)
             );
+            findings.problems.extend(storage.problems);
+            findings.warnings.extend(storage.warnings);
             findings.warnings.extend(match &transactions {
                 Ok(transactions) => transactions::warnings(transactions, &newest.image),
                 Err(error) => vec![format!("cannot fetch the transactions: {error}")],

@@ -5,7 +5,8 @@ use crate::node::Node;
 use control_api::ids::TopicId;
 use control_api::message::{ControlError, Response};
 use control_api::replica_health::{DiskGeneration, REPORTS_MAX, ReplicaEvent, ReplicaReports};
-use tracing::warn;
+use control_api::storage_health::StorageChange;
+use tracing::{info, warn};
 
 /// A description covers at most this many partitions, as many as a cluster can have.
 const DESCRIBED_MAX: usize = 100_000;
@@ -65,4 +66,31 @@ pub(crate) async fn describe(
     node.meta.read_barrier().await?;
     let described = (node.meta.shared).read(|state| state.replica_health(places.as_deref()));
     Ok(Response::ReplicaHealth(described))
+}
+
+pub(crate) async fn describe_storage(node: &Node) -> Result<Response, ControlError> {
+    node.meta.read_barrier().await?;
+    let health = node.meta.shared.read(|state| state.storage_health());
+    Ok(Response::StorageHealth(health))
+}
+
+pub(crate) async fn change_storage(
+    node: &Node,
+    change: StorageChange,
+) -> Result<Response, ControlError> {
+    // Every broker reports at its start, and most have nothing new.
+    if let StorageChange::ReportStrays { broker, totals } = change {
+        node.meta.read_barrier().await?;
+        if node.meta.shared.read(|state| state.strays(broker)) == totals {
+            return Ok(Response::Done(vec![Ok(())]));
+        }
+    }
+    let response = node
+        .change(MetaCommand::ChangeStorage(change), false)
+        .await?;
+    if let StorageChange::AcknowledgeLosses { topic, .. } = change {
+        let topic = topic.map_or_else(|| "all".to_owned(), |id| id.to_string());
+        info!(%topic, "an operator acknowledged data loss");
+    }
+    Ok(response)
 }

@@ -114,6 +114,8 @@ pub(crate) async fn answer(node: &Node, request: Request) -> Response {
             replica_reports::disk_generation(node, broker, generation).await
         }
         Request::ReportReplicas(reports) => replica_reports::replicas(node, reports).await,
+        Request::DescribeStorage => replica_reports::describe_storage(node).await,
+        Request::ChangeStorage(change) => replica_reports::change_storage(node, change).await,
         Request::DescribeReplicaHealth(places) => replica_reports::describe(node, places).await,
         Request::ElectLeaders {
             partitions,

@@ -109,6 +109,12 @@ groups:
         annotations:
           summary: "{{ $value }} partitions on {{ $labels.instance }} cannot write."
           runbook: docs/troubleshooting.md#millracewritesstalled
+      - alert: MillraceDataLoss
+        expr: max by (cluster) (millrace_controller_data_loss_partitions) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions may have lost acknowledged records."
+          runbook: docs/troubleshooting.md#millracedataloss
       - alert: MillraceCorruptData
         expr: sum by (cluster, instance) (millrace_corrupt_ranges) > 0
         for: 5m

@@ -164,6 +164,15 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceWritesStalled",cluster="bad"}', value: 1}]
+  - name: MillraceDataLoss
+    interval: 1m
+    input_series:
+      - {series: 'millrace_controller_data_loss_partitions{cluster="bad",instance="1"}', values: 1x30}
+      - {series: 'millrace_controller_data_loss_partitions{cluster="good",instance="2"}', values: 1x2 0x27}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceDataLoss",cluster="bad"}', value: 1}]
   - name: MillraceCorruptData
     interval: 1m
     input_series:

@@ -57,6 +57,13 @@ def test_the_lock_file_is_removed_after_a_kill(cluster):
     assert "may be lost" not in broker_log(cluster)
 
 
+def test_the_list_of_files_is_removed_and_the_lock_file_is_corrupt_after_a_kill(cluster):
+    produce_and_kill(cluster)
+    (cluster.data / "broker-1" / "tails").unlink()
+    (cluster.data / "broker-1" / "lock").write_text("keeps tailr\n")
+    assert restart_and_read(cluster) == [b"first", b"last"]
+
+
 def test_the_files_are_removed_under_the_running_broker(cluster):
     listed = cluster.data / "broker-1" / "tails"
     for path in listed.read_text().splitlines():

@@ -39,6 +39,16 @@ pub(super) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::SUCCESS);
         }
         Command::Status(args) => (Question::Status, args),
+        Command::Losses {
+            topic,
+            acknowledge,
+            ask,
+        } => {
+            let (form, client) = (form(ask.json), client(ask)?);
+            return operator::losses(&client, topic.as_deref(), acknowledge, form)
+                .await
+                .map(show);
+        }
         Command::Brokers(BrokersArgs { command, ask }) => match command {
             None => (Question::Brokers, ask),
             Some(BrokersCommand::Remove { id, ask }) => {

@@ -26,6 +26,17 @@ pub(super) enum Command {
     Serve(Box<ServeArgs>),
     /// Show the health of each controller and its Raft groups. Exits with 0 only if all are healthy
     Status(AskArgs),
+    /// List the partitions that may have lost acknowledged records. `status` fails until they are acknowledged
+    Losses {
+        /// Only the partitions of this topic
+        #[arg(long, value_name = "TOPIC")]
+        topic: Option<String>,
+        /// Acknowledge the listed losses
+        #[arg(long)]
+        acknowledge: bool,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
     /// List the registered brokers, or cordon, drain or remove one
     #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
     Brokers(BrokersArgs),

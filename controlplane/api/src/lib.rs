@@ -36,6 +36,7 @@ pub mod secret;
 pub mod sections;
 pub mod secured;
 pub mod security;
+pub mod storage_health;
 pub mod stored_image;
 pub mod stored_status;
 pub mod throttled_replicas;

@@ -26,6 +26,7 @@ use crate::security::acl::{Acl, AclFilter};
 use crate::security::quota::QuotaChange;
 use crate::security::scram::UserChange;
 use crate::security::{Endpoint, SecuritySummary};
+use crate::storage_health::{StorageChange, StorageHealth};
 use crate::stored_image::{ImageV1, ImageV2};
 use crate::stored_status::{AsSections, OldStatus};
 use crate::transactions::record::TransactionChange;
@@ -192,6 +193,10 @@ pub enum Request {
     },
     /// Any node answers, from its own state, with `Response::TransactionSummary`.
     SummarizeTransactions,
+    /// Linearizable. Answered by `Response::StorageHealth`. This and the following need [`Level::RESOURCE_LIMITS`].
+    DescribeStorage,
+    /// Answered by `Response::Done` with one result. It may be repeated.
+    ChangeStorage(StorageChange),
 }
 
 crate::formats! {
@@ -244,6 +249,8 @@ crate::formats! {
         178 ResolveTransactions(Vec<(i64, PartitionId)>),
         179 FetchStableOffsets { group: String, which: OffsetSelection },
         180 SummarizeTransactions,
+        13 DescribeStorage,
+        14 ChangeStorage(StorageChange),
     }
 }
 
@@ -292,6 +299,8 @@ impl Request {
             | Request::ReportDiskGeneration { .. }
             | Request::ReportReplicas(_)
             | Request::DescribeReplicaHealth(_)
+            | Request::DescribeStorage
+            | Request::ChangeStorage(_)
             | Request::CreateAcls(_)
             | Request::DeleteAcls(_)
             | Request::AlterUsers(_)
@@ -353,6 +362,7 @@ pub enum Response {
     Resolutions(Vec<Resolution>),
     StableOffsets(StableOffsets),
     TransactionSummary(TransactionSummary),
+    StorageHealth(StorageHealth),
 }
 
 /// One member of a Raft group: a disk of a node, and where the node is.
@@ -438,6 +448,7 @@ crate::formats! {
         72 Resolutions(Vec<Resolution>),
         73 StableOffsets(StableOffsets),
         74 TransactionSummary(TransactionSummary),
+        75 StorageHealth(StorageHealth),
     }
 }
 

@@ -116,6 +116,7 @@ pub(super) fn unregister(
     }
     change.unpublished.forget_disks(change.image);
     change.integrity.forget_process(broker.id);
+    change.integrity.strays.remove(&broker.id);
     let disks = &change.unpublished.disks;
     (change.integrity.generations).retain(|id, _| disks.contains_key(id));
     Ok(())

@@ -15,7 +15,7 @@
 //! no more to `acks=all`, until it has grown.
 
 use super::unpublished::{Partition, has_enough};
-use super::{Change, configs, partition};
+use super::{Change, configs, partition, storage_health};
 use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord};
 use control_api::partitions::ElectionRefusal;
@@ -67,10 +67,12 @@ pub(super) fn elect(
     }
     let mut candidates = known.record.replicas.clone();
     candidates.retain(|_| unclean);
+    let damaged = known.reserve.emptied.clone();
     let elected = settled(change, place.0, known, &candidates);
     if elected.record.leader.is_none() {
         return Err(ElectionRefusal::NobodyAvailable);
     }
+    storage_health::record_election(change, place, elected.record.leader, &damaged);
     change.push_partition(place, elected);
     Ok(())
 }
@@ -132,7 +134,9 @@ fn settle_where(change: &mut Change, concerned: impl Fn(&PartitionRecord) -> boo
 pub(super) fn settle(change: &mut Change, place: (TopicId, u32), wanted: Partition) {
     let mut candidates = wanted.record.replicas.clone();
     candidates.retain(|id| configs::allows_unclean_election(change, place.0, *id));
+    let damaged = wanted.reserve.emptied.clone();
     let settled = settled(change, place.0, wanted, &candidates);
+    storage_health::record_election(change, place, settled.record.leader, &damaged);
     let before = partition(change.image, place);
     let members = |record: &PartitionRecord| (record.leader, record.in_sync.clone());
     match before.map(members) == Some(members(&settled.record)) {

@@ -4,6 +4,7 @@ use control_api::ids::{BrokerId, DiskId, LeaderEpoch, TopicId};
 use control_api::image::PartitionRecord;
 use control_api::map::Map;
 use control_api::replica_health::{DiskGeneration, LogPosition, LogSummary, ReplicaCondition};
+use control_api::storage_health::{DataLoss, StrayTotals};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -18,6 +19,9 @@ pub(super) struct Integrity {
     pub(super) sequences: BTreeMap<(BrokerId, u32), u64>,
     /// Only partitions whose entry is not the default.
     pub(super) partitions: Map<(TopicId, u32), PartitionIntegrity>,
+    /// Losses that no operator has acknowledged.
+    pub(super) losses: Map<(TopicId, u32), DataLoss>,
+    pub(super) strays: BTreeMap<BrokerId, StrayTotals>,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
@@ -52,7 +56,17 @@ impl Integrity {
         }
     }
 
+    /// Forgets the losses of one topic or of all that were recorded up to `index_max`.
+    pub(super) fn forget_losses(&mut self, topic: Option<TopicId>, index_max: u64) {
+        for (place, loss) in self.losses.clone().iter() {
+            if loss.index <= index_max && topic.is_none_or(|topic| topic == place.0) {
+                self.losses.remove(place);
+            }
+        }
+    }
+
     pub(super) fn forget_topic(&mut self, topic: TopicId) {
+        self.forget_losses(Some(topic), u64::MAX);
         let places = self.partitions.keys().filter(|(of, _)| *of == topic);
         for place in places.copied().collect::<Vec<_>>() {
             self.partitions.remove(&place);

@@ -16,6 +16,7 @@ mod reassignment;
 mod replicas;
 mod reports;
 mod security;
+mod storage_health;
 mod stored;
 mod topics;
 mod unpublished;
@@ -33,6 +34,7 @@ use control_api::level::Level;
 use control_api::message::{ControlError, Response};
 use control_api::partitions::OngoingReassignment;
 use control_api::replica_health::PartitionHealth;
+use control_api::storage_health::{StorageHealth, StrayTotals};
 use integrity::Integrity;
 use security::SecurityBytes;
 use std::collections::BTreeSet;
@@ -114,6 +116,29 @@ impl MetaState {
             .map(describe)
             .filter(has_problem)
             .collect()
+    }
+
+    pub fn storage_health(&self) -> StorageHealth {
+        let losses = self.integrity.losses.iter();
+        StorageHealth {
+            losses: losses
+                .map(|(place, loss)| (place.0, place.1, *loss))
+                .collect(),
+            strays: self.integrity.strays.clone().into_iter().collect(),
+        }
+    }
+
+    /// How many partitions have a loss that no operator has acknowledged.
+    pub fn loss_count(&self) -> usize {
+        self.integrity.losses.len()
+    }
+
+    pub fn strays(&self, broker: BrokerId) -> StrayTotals {
+        self.integrity
+            .strays
+            .get(&broker)
+            .copied()
+            .unwrap_or_default()
     }
 
     /// The disk that the broker had its replicas on last, if it was ever said.
@@ -233,6 +258,7 @@ impl MetaState {
                 or_error(reports::disk_generation(&mut change, *broker, *generation))
             }
             MetaCommand::ReportReplicas(all) => or_error(reports::apply(&mut change, all)),
+            MetaCommand::ChangeStorage(wanted) => done(storage_health::apply(&mut change, *wanted)),
             MetaCommand::CreateAcls(acls) => {
                 Response::Done(security::create_acls(&mut change, acls))
             }

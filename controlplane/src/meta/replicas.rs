@@ -14,10 +14,11 @@
 //! operator who gives up what is missing has one elected that is not in sync (`kafka-leader-election --election-type unclean`).
 
 use super::unpublished::Partition;
-use super::{Change, brokers, configs, election, reports};
+use super::{Change, brokers, configs, election, reports, storage_health};
 use control_api::ids::{BrokerId, RegisteredBroker, TopicId};
 use control_api::image::TopicRecord;
 use control_api::message::{BrokerDisk, ControlError};
+use control_api::storage_health::LossCause;
 
 /// A process says what its logs are on. Once it is in service that changes nothing: it has what it has caught up with.
 pub(super) fn told_disk(change: &mut Change, id: BrokerId, disk: BrokerDisk, in_service: bool) {
@@ -27,6 +28,7 @@ pub(super) fn told_disk(change: &mut Change, id: BrokerId, disk: BrokerDisk, in_
     }
     let tracks_integrity = change.rules.tracks_integrity;
     if let Some(previous) = known.filter(|known| *known != disk.id) {
+        storage_health::record_sole_replicas(change, id, LossCause::OtherDisk);
         leave(change, id, |_, mut partition| {
             let has_others = partition.record.replicas.len() > 1;
             if tracks_integrity && has_others && partition.complete().any(|it| it == id) {

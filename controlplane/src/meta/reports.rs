@@ -12,12 +12,13 @@
 //! ```
 
 use super::unpublished::Partition;
-use super::{Change, brokers, election, replicas};
+use super::{Change, brokers, election, replicas, storage_health};
 use control_api::ids::{BrokerId, DiskId, RegisteredBroker};
 use control_api::message::{ControlError, Response};
 use control_api::replica_health::{
     DiskGeneration, LogPosition, ReplicaCondition, ReplicaEvent, ReplicaReport, ReplicaReports,
 };
+use control_api::storage_health::LossCause;
 
 /// A broker says which generation its data directory has. The first report of a process decides whether that is an older copy.
 pub(super) fn disk_generation(
@@ -33,6 +34,7 @@ pub(super) fn disk_generation(
     let is_starting = record.fenced && known.broker_epoch != broker.epoch;
     let is_older = is_starting && generation < known;
     if is_older {
+        storage_health::record_sole_replicas(change, broker.id, LossCause::OlderCopy);
         replicas::leave(change, broker.id, |_, mut partition| {
             take_absent_disk(&mut partition, broker.id, disk);
             Some(partition.incomplete(broker.id))
@@ -85,6 +87,9 @@ fn apply_one(change: &mut Change, broker: BrokerId, report: &ReplicaReport) {
             let all = integrity.committed.into_iter().chain([*committed]);
             integrity.committed = all.filter(counts).max_by_key(|it| it.offset);
             known = known.incomplete(broker);
+            if known.record.replicas.len() == 1 {
+                storage_health::record_loss(change, place, broker, LossCause::DamagedFiles);
+            }
         }
         ReplicaEvent::Condition(condition) if *condition == ReplicaCondition::default() => {
             integrity.conditions.remove(&broker);

@@ -24,6 +24,8 @@ const DELETED_TOPICS: SectionId = SectionId::new(103, 1);
 const DISK_GENERATIONS: SectionId = SectionId::new(104, 1);
 const REPORT_SEQUENCES: SectionId = SectionId::new(105, 1);
 const PARTITION_INTEGRITY: SectionId = SectionId::new(106, 1);
+const LOSSES: SectionId = SectionId::new(107, 1);
+const STRAYS: SectionId = SectionId::new(108, 1);
 
 control_api::sectioned! {
     MetaState: 225 was [1 below 3: StateV1, 2 below 4: StateV2, 3 below 6: StateV3, 4 below 8: StateV4, 5 below 9: StateV5]
@@ -39,6 +41,8 @@ impl Sectioned for MetaState {
         sections.put(DISK_GENERATIONS, &self.integrity.generations);
         sections.put(REPORT_SEQUENCES, &self.integrity.sequences);
         sections.put(PARTITION_INTEGRITY, &self.integrity.partitions);
+        sections.put(LOSSES, &self.integrity.losses);
+        sections.put(STRAYS, &self.integrity.strays);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
@@ -53,6 +57,8 @@ impl Sectioned for MetaState {
             generations: sections.take(DISK_GENERATIONS)?,
             sequences: sections.take(REPORT_SEQUENCES)?,
             partitions: sections.take(PARTITION_INTEGRITY)?,
+            losses: sections.take(LOSSES)?,
+            strays: sections.take(STRAYS)?,
         };
         Ok(state)
     }

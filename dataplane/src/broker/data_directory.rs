@@ -87,7 +87,8 @@ pub(super) fn mark_keeping(data: &Path) -> io::Result<()> {
 
 /// Whether no version has run here since that knows nothing of such records, and may have written others in their places.
 pub(super) fn is_keeping(data: &Path) -> io::Result<bool> {
-    Ok(fs::read(data.join(LOCK_FILE))? == KEEPS_TAILS.as_bytes())
+    // Such a version leaves the file empty. Any other content is ours, even if it is corrupt.
+    Ok(fs::metadata(data.join(LOCK_FILE))?.len() > 0)
 }
 
 /// Takes the lock, giving a process that was just killed a moment to let go of it.
@@ -108,14 +109,16 @@ fn check_identity(path: &Path, broker: i32) -> anyhow::Result<()> {
         .try_exists()
         .with_context(|| format!("cannot access {shown}"))?
     {
-        let text = fs::read_to_string(&file).with_context(|| format!("cannot read {shown}"))?;
-        return match text.trim().parse::<i32>() {
+        let bytes = fs::read(&file).with_context(|| format!("cannot read {shown}"))?;
+        return match String::from_utf8_lossy(&bytes).trim().parse::<i32>() {
             Ok(owner) if owner == broker => Ok(()),
             Ok(owner) => bail!(
-                "the data directory {} belongs to broker {owner}, not {broker}",
+                "the data directory {} belongs to broker {owner}, not {broker}; check --id and --data, or remove {shown} if it is corrupt",
                 path.display()
             ),
-            Err(_) => bail!("{shown} is corrupt: it must contain the broker id"),
+            Err(_) => bail!(
+                "{shown} is corrupt: it must contain the broker id. If this is the directory of broker {broker}, remove the file"
+            ),
         };
     }
     let mut identity = File::create(&file).with_context(|| format!("cannot write {shown}"))?;

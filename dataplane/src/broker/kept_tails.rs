@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::broker::data_directory::{PATHS_FILE, is_keeping, lock_soon, mark_keeping};
 use crate::broker::lock_guard;
-use crate::control::disk_file::{format_disk, mark_lost};
+use crate::control::disk_file::{format_disk, mark_lost, stored_disk};
 use crate::io::BLOCK_BYTES;
 use crate::io::ring::RingIo;
 use crate::limits::TAIL_BUFFER_BYTES;
@@ -57,19 +57,30 @@ struct TailFile {
 
 impl KeptTails {
     /// Writes to the logs what an earlier process left in shared memory and journals, before any of them is opened, and before anybody asks what the disk has lost.
-    pub(super) fn recover(data: &Path, boot: &str, ring: &RingConfig) -> anyhow::Result<()> {
+    pub(super) fn recover(
+        data: &Path,
+        directory: Option<&Path>,
+        boot: &str,
+        ring: &RingConfig,
+    ) -> anyhow::Result<()> {
         let paths = data.join(PATHS_FILE);
-        let text = match fs::read_to_string(&paths) {
+        let unreadable = || format!("cannot read {}", paths.display());
+        // The process that wrote the list may have run as another user, and some file systems show none.
+        let mut users = vec![ring::host::user()];
+        let list = match fs::read(&paths) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return replay_all(data, &[], ring);
+                if !lock_guard::exists(data) {
+                    return replay_all(data, &[], ring);
+                }
+                Vec::new()
             }
-            text => text.with_context(|| format!("cannot read {}", paths.display()))?,
+            list => {
+                users.push(fs::metadata(&paths).with_context(unreadable)?.uid());
+                list.with_context(unreadable)?
+            }
         };
+        let listed = Vec::from_iter(String::from_utf8_lossy(&list).lines().map(PathBuf::from));
         let is_keeping = is_keeping(data).context("cannot read the lock file")?;
-        let listed =
-            fs::metadata(&paths).with_context(|| format!("cannot read {}", paths.display()))?;
-        // Whoever wrote the list may have been another user, and some file systems show none.
-        let users = [listed.uid(), ring::host::user()];
         let open = |path: &Path| {
             if !is_keeping {
                 let text = "an older broker version has since run on this data directory";
@@ -78,8 +89,8 @@ impl KeptTails {
             TailFile::open(path, boot, &users)
         };
         let mut files = Vec::new();
-        for path in text.lines().map(PathBuf::from) {
-            match open(&path) {
+        for path in &listed {
+            match open(path) {
                 Ok(file) => files.push(file),
                 Err(error) => {
                     tracing::warn!(
@@ -89,6 +100,14 @@ impl KeptTails {
                     mark_lost(data)
                         .context("cannot record the possible data loss in the data directory")?;
                 }
+            }
+        }
+        for path in directory.into_iter().flat_map(|it| files_of_disk(data, it)) {
+            if !listed.contains(&path)
+                && let Ok(file) = open(&path)
+            {
+                tracing::warn!(file = %path.display(), "recovering a shared-memory file that the data directory does not list");
+                files.push(file);
             }
         }
         KeptTails::new(data, files).end(ring)
@@ -112,7 +131,7 @@ impl KeptTails {
         buffers: usize,
         extra: usize,
     ) -> io::Result<KeptTails> {
-        let prefix = format!("millrace-{}-", format_disk(disk).trim());
+        let prefix = file_prefix(disk);
         remove_leftovers(directory, &prefix)?;
         let mut tails = KeptTails::new(data, Vec::new());
         let made = (0..shards).try_for_each(|shard| {
@@ -191,7 +210,7 @@ fn replay_all(data: &Path, files: &[TailFile], ring: &RingConfig) -> anyhow::Res
     }));
     let bytes = ring.block_on(replay(&io, data, &memories)).context(
         "cannot write the acknowledged records in the journal or in shared memory to the logs (free disk space or repair the disk. To give up \
-         the records, move the partition directory named below away, or empty the journal-N.active file)",
+         the records, move the partition directory named below away, or remove journal-N.backup and empty journal-N.active)",
     )?;
     if bytes > 0 {
         tracing::info!(
@@ -256,6 +275,24 @@ pub(super) fn try_memory(directory: &Path, bytes: usize) -> io::Result<()> {
     let (buffers, notes) = (bytes / TAIL_BUFFER_BYTES, words_of(TAIL_BUFFER_BYTES));
     PoolFile::create(&path, TAIL_BUFFER_BYTES, buffers, 0, notes, BLOCK_BYTES)?;
     fs::remove_file(&path)
+}
+
+fn file_prefix(disk: DiskId) -> String {
+    format!("millrace-{}-", format_disk(disk).trim())
+}
+
+/// Finds a data directory's files by their names, in case its list is damaged.
+fn files_of_disk(data: &Path, directory: &Path) -> Vec<PathBuf> {
+    let (Some(disk), Ok(entries)) = (stored_disk(data), fs::read_dir(directory)) else {
+        return Vec::new();
+    };
+    let prefix = file_prefix(disk);
+    let is_ours = |entry: &fs::DirEntry| entry.file_name().to_string_lossy().starts_with(&prefix);
+    entries
+        .flatten()
+        .filter(is_ours)
+        .map(|entry| entry.path())
+        .collect()
 }
 
 /// Files of a process that was killed before it had noted them.
@@ -353,7 +390,7 @@ mod tests {
         assert!(!lost());
         drop(begin(boot));
         assert_eq!(left(), 2);
-        KeptTails::recover(&data, boot, &RingConfig::default()).unwrap();
+        KeptTails::recover(&data, Some(&memory), boot, &RingConfig::default()).unwrap();
         assert_eq!((left(), lost()), (0, false));
         drop(begin(boot));
         // As a process that was killed between making its files and noting them.
@@ -364,7 +401,7 @@ mod tests {
         assert_eq!((left(), lost()), (0, false));
         drop(begin(boot));
         fs::remove_file(memory.join(format!("millrace-{}-1", "01".repeat(16)))).unwrap();
-        KeptTails::recover(&data, boot, &RingConfig::default()).unwrap();
+        KeptTails::recover(&data, Some(&memory), boot, &RingConfig::default()).unwrap();
         assert_eq!((left(), lost()), (0, true));
         fs::remove_dir_all(&data).unwrap();
     }
@@ -393,13 +430,13 @@ mod tests {
         start();
         drop(begin());
         start();
-        KeptTails::recover(&data, "this", &RingConfig::default()).unwrap();
+        KeptTails::recover(&data, Some(&memory), "this", &RingConfig::default()).unwrap();
         assert!(!lost());
         drop(begin());
         // As versions without such memory take the lock.
         drop(File::create(data.join("lock")).unwrap());
         start();
-        KeptTails::recover(&data, "this", &RingConfig::default()).unwrap();
+        KeptTails::recover(&data, Some(&memory), "this", &RingConfig::default()).unwrap();
         assert!(lost());
         fs::remove_dir_all(&data).unwrap();
     }
@@ -415,7 +452,7 @@ mod tests {
         drop(KeptTails::begin(&data, &memory, DiskId([1; 16]), "this", 1, 3, 0).unwrap());
         meanwhile(&data);
         drop(DataDirectory::open(&data, 1).unwrap());
-        KeptTails::recover(&data, "this", &RingConfig::default()).unwrap();
+        KeptTails::recover(&data, Some(&memory), "this", &RingConfig::default()).unwrap();
         let disk = open_disk(&data, "this", || Ok([1; 16])).unwrap();
         fs::remove_dir_all(&data).unwrap();
         disk.lost_power

@@ -45,6 +45,11 @@ fn watch(guard: &Path, lock: &Path) {
     }
 }
 
+/// Whether the last process may have left records in shared memory.
+pub(super) fn exists(data: &Path) -> bool {
+    data.join(GUARD_FILE).exists()
+}
+
 /// A guard that stays behind does no harm: the next start replaces it.
 pub(super) fn remove(data: &Path) {
     let _ = fs::remove_file(data.join(GUARD_FILE));

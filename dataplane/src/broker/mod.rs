@@ -22,6 +22,7 @@ use crate::broker::config::BrokerConfig;
 use crate::broker::data_directory::DataDirectory;
 use crate::broker::kept_tails::{KeptTails, ListedTail};
 use crate::control::disk_file::{BOOT_FILE, boot_of_host, format_disk, open_disk};
+use crate::control::stray_report::StrayReporter;
 use crate::control::{Controllers, Link, LinkMetrics, TokioDoor, load_image};
 use crate::io::Io;
 use crate::io::ring::RingIo;
@@ -76,7 +77,12 @@ pub fn run(mut config: BrokerConfig) -> anyhow::Result<()> {
         unbuffered_files: file_system.unbuffered,
         ..RingConfig::default()
     };
-    KeptTails::recover(&config.data, &boot, &ring_config)?;
+    KeptTails::recover(
+        &config.data,
+        config.tail_dir.as_deref(),
+        &boot,
+        &ring_config,
+    )?;
     config.fit_tail();
     // Only now: the replay must notice a directory that is missing.
     if let Some(directory) = config.external_journal_dir() {
@@ -106,6 +112,8 @@ pub fn run(mut config: BrokerConfig) -> anyhow::Result<()> {
     secure::start(&config.security, &metrics)?;
     let link_metrics =
         LinkMetrics::new(&metrics.registry).context("cannot register the metrics")?;
+    let strays = StrayReporter::new(BrokerId(config.id), config.data.clone(), &metrics.registry)
+        .context("cannot register the metrics")?;
     let controllers = Controllers {
         addresses: config.controllers.clone(),
         credentials: config.credentials.clone(),
@@ -158,7 +166,11 @@ pub fn run(mut config: BrokerConfig) -> anyhow::Result<()> {
     let threads = started.inspect_err(|_| tails.iter().for_each(KeptTails::remove))?;
     give_back_freed_memory()?;
     tracing::info!(id = config.id, build = BUILD, listen = %config.security.registered().bind, listeners = config.security.described.get("listeners"), shards = config.sizing.shards, pinned = config.pins, memory_mib = config.sizing.memory.mib, tail_mib = config.sizing.tail_bytes >> 20, "broker started");
-    let serve = async { Link::run(TokioDoor::open(controllers), link).await };
+    let serve = async {
+        let door = TokioDoor::open(controllers);
+        door.report_strays(strays);
+        Link::run(door, link).await
+    };
     let ended = tokio::task::LocalSet::new().block_on(&runtime, serve);
     for thread in threads {
         // A panic on a shard has already ended the process.

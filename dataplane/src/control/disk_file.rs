@@ -38,6 +38,11 @@ pub fn parse_disk(text: &str) -> Option<DiskId> {
     (text.trim().len() == 32).then_some(DiskId(number.to_be_bytes()))
 }
 
+/// `None` if the id is missing or unreadable.
+pub(crate) fn stored_disk(data: &Path) -> Option<DiskId> {
+    parse_disk(&read(data, DISK_FILE).ok()??)
+}
+
 /// What the directory says of itself. One that has no id yet is given the one that is drawn.
 pub fn open_disk(
     data: &Path,
@@ -47,7 +52,7 @@ pub fn open_disk(
     let id = match read(data, DISK_FILE)? {
         Some(text) => parse_disk(&text).ok_or_else(|| {
             let text = format!(
-                "{} is corrupt: it must contain 32 hexadecimal digits",
+                "{} is corrupt: it must contain 32 hexadecimal digits. Restore it, or remove the file: the broker then keeps its logs and registers as a new disk",
                 data.join(DISK_FILE).display()
             );
             io::Error::new(ErrorKind::InvalidData, text)
@@ -91,8 +96,8 @@ pub fn mark_lost(data: &Path) -> io::Result<()> {
 }
 
 fn read(data: &Path, name: &str) -> io::Result<Option<String>> {
-    match fs::read_to_string(data.join(name)) {
-        Ok(text) => Ok(Some(text)),
+    match fs::read(data.join(name)) {
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }

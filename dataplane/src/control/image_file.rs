@@ -11,6 +11,8 @@ use std::path::Path;
 const FILE: &str = "metadata.image";
 /// The image holds SCRAM keys, so only the owner may read it.
 const MODE: u32 = 0o600;
+/// Not automatic: without its image a broker cannot notice controllers of another cluster, or ones that have lost metadata.
+const REMEDY: &str = ". Check the disk, then remove the file and start the broker again: it keeps its records and fetches the metadata from the controllers";
 
 /// Why a file's bytes are no image.
 #[derive(Debug, thiserror::Error)]
@@ -31,8 +33,15 @@ pub fn load_image(data: &Path) -> io::Result<Option<MetadataImage>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    let unreadable = |reason| {
-        let text = format!("cannot read {}: {reason}", data.join(FILE).display());
+    let unreadable = |reason: ImageError| {
+        let remedy = match reason {
+            ImageError::TooShort | ImageError::WrongChecksum => REMEDY,
+            ImageError::Codec(_) => "",
+        };
+        let text = format!(
+            "cannot read {}: {reason}{remedy}",
+            data.join(FILE).display()
+        );
         io::Error::new(io::ErrorKind::InvalidData, text)
     };
     decode_image(&bytes).map(Some).map_err(unreadable)

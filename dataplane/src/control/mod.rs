@@ -13,6 +13,8 @@ pub mod machine;
 mod metrics;
 mod regression;
 mod rollback;
+pub mod stray_files;
+pub(crate) mod stray_report;
 mod tokio_door;
 mod watchdog;
 

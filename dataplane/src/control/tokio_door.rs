@@ -6,6 +6,7 @@ use super::disk_file::{mark_boot, mark_clean, replace};
 use super::door::Door;
 use super::image_file::store_image;
 use super::machine::Failure;
+use super::stray_report::StrayReporter;
 use crate::io::Instant;
 use crate::io::ring::RingIo;
 use control_api::client::{ClientError, ControlClient};
@@ -84,6 +85,10 @@ impl TokioDoor {
         let clients = [door.client.clone(), door.beats.clone()];
         spawn_local(learn_controllers(clients, door.data.clone(), learnt));
         door
+    }
+
+    pub(crate) fn report_strays(&self, reporter: StrayReporter) {
+        spawn_local(reporter.run(self.client.clone(), self.level.clone()));
     }
 }
 

@@ -14,7 +14,7 @@ use control_api::ids::TopicId;
 use std::io;
 use std::path::{Path, PathBuf};
 
-const STRAY: &str = "stray";
+pub(crate) const STRAY: &str = "stray";
 
 /// The directory of a topic. Its id keeps it apart from an earlier topic of the same name, and a long name is cut to what a file
 /// system takes.
@@ -32,7 +32,7 @@ fn directory_name(name: &str, id: TopicId) -> String {
 }
 
 /// The topic that a directory of this name belongs to, if it is one of ours.
-fn topic_of(directory: &str) -> Option<TopicId> {
+pub(crate) fn topic_of(directory: &str) -> Option<TopicId> {
     let (name, digits) = directory.rsplit_once('-')?;
     let lower_hex = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     if name.is_empty() || digits.len() != 32 || !digits.bytes().all(lower_hex) {

@@ -1,0 +1,53 @@
+//! Storage findings that wait for an operator: lost records and stray partitions (feature level 10).
+
+use crate::ids::{BrokerId, TopicId};
+use rkyv::{Archive, Deserialize, Serialize};
+
+/// Why a partition may lack acknowledged records. New variants go last.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LossCause {
+    /// Recovery found files of the only replica corrupt or missing.
+    DamagedFiles,
+    /// The only replica is in an older copy of the data directory, or in one without a readable replica checkpoint.
+    OlderCopy,
+    /// The broker of the only replica has another disk id.
+    OtherDisk,
+    /// A replica that had lost records was elected before another one could repair it.
+    DamagedLeader,
+}
+
+/// The latest unacknowledged loss of a partition.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DataLoss {
+    pub broker: BrokerId,
+    pub cause: LossCause,
+    /// The index of the command that recorded it.
+    pub index: u64,
+}
+
+/// What a broker's `stray/` directory holds.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StrayTotals {
+    pub partitions: u64,
+    pub bytes: u64,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct StorageHealth {
+    pub losses: Vec<(TopicId, u32, DataLoss)>,
+    /// Only brokers that have stray partitions.
+    pub strays: Vec<(BrokerId, StrayTotals)>,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StorageChange {
+    /// Forgets the losses of one topic or of all. Those after `index_max` stay, because the operator has not seen them.
+    AcknowledgeLosses {
+        topic: Option<TopicId>,
+        index_max: u64,
+    },
+    ReportStrays {
+        broker: BrokerId,
+        totals: StrayTotals,
+    },
+}

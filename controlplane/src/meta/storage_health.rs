@@ -1,0 +1,66 @@
+//! Records lost data and stray partitions for operators (feature level 10). No election depends on this state.
+
+use super::Change;
+use control_api::ids::{BrokerId, TopicId};
+use control_api::level::Level;
+use control_api::message::ControlError;
+use control_api::storage_health::{DataLoss, LossCause, StorageChange, StrayTotals};
+
+pub(super) fn apply(change: &mut Change, wanted: StorageChange) -> Result<(), ControlError> {
+    let integrity = &mut *change.integrity;
+    match wanted {
+        StorageChange::AcknowledgeLosses { topic, index_max } => {
+            integrity.forget_losses(topic, index_max);
+        }
+        StorageChange::ReportStrays { broker, totals } if totals == StrayTotals::default() => {
+            integrity.strays.remove(&broker);
+        }
+        StorageChange::ReportStrays { broker, totals } => {
+            if !change.image.brokers.contains_key(&broker) {
+                return Err(ControlError::UnknownBroker);
+            }
+            integrity.strays.insert(broker, totals);
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn record_loss(
+    change: &mut Change,
+    place: (TopicId, u32),
+    broker: BrokerId,
+    cause: LossCause,
+) {
+    if change.image.feature_level >= Level::RESOURCE_LIMITS {
+        let index = change.at.index;
+        let loss = DataLoss {
+            broker,
+            cause,
+            index,
+        };
+        change.integrity.losses.insert(place, loss);
+    }
+}
+
+/// Records a loss for each partition whose only replica is on this broker.
+pub(super) fn record_sole_replicas(change: &mut Change, broker: BrokerId, cause: LossCause) {
+    for topic in change.image.topics.clone().values() {
+        for (number, record) in (0..).zip(&topic.partitions) {
+            if record.replicas == [broker] {
+                record_loss(change, (topic.id, number), broker, cause);
+            }
+        }
+    }
+}
+
+/// Records a loss if `leader` is one of the replicas that had lost records before the election.
+pub(super) fn record_election(
+    change: &mut Change,
+    place: (TopicId, u32),
+    leader: Option<BrokerId>,
+    damaged: &[BrokerId],
+) {
+    if let Some(leader) = leader.filter(|id| damaged.contains(id)) {
+        record_loss(change, place, leader, LossCause::DamagedLeader);
+    }
+}

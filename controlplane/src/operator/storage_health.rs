@@ -1,0 +1,115 @@
+//! Shows lost data and stray partitions, and acknowledges losses.
+
+use super::answers::{Answer, Form, TIME_MAX, print};
+use super::health::some;
+use super::partition_health::Findings;
+use super::table::Table;
+use anyhow::{Context, bail};
+use control_api::client::ControlClient;
+use control_api::ids::TopicId;
+use control_api::image::MetadataImage;
+use control_api::level::Level;
+use control_api::message::{Request, Response};
+use control_api::storage_health::{LossCause, StorageChange, StorageHealth};
+use serde_json::json;
+use std::time::Duration;
+
+/// Long enough for an election among the controllers.
+const COMMAND_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Lists the unacknowledged losses of one topic or of all, and acknowledges those if asked to.
+pub async fn losses(
+    client: &ControlClient,
+    topic: Option<&str>,
+    acknowledge: bool,
+    form: Form,
+) -> anyhow::Result<Answer> {
+    let image = match client.call(Request::Status, COMMAND_TIME_MAX).await? {
+        Response::Status(status) => status.image,
+        other => bail!("unexpected response from a controller: {other:?}"),
+    };
+    let needed = Level::RESOURCE_LIMITS;
+    if image.feature_level < needed {
+        bail!(
+            "losses are recorded from feature level {needed} on; run `features --raise {needed}`"
+        );
+    }
+    let id_of = |name: &str| {
+        let found = image.topics.values().find(|it| it.name == name);
+        found
+            .map(|it| it.id)
+            .with_context(|| format!("topic {name} does not exist"))
+    };
+    let topic = topic.map(id_of).transpose()?;
+    let mut losses = describe(client, COMMAND_TIME_MAX).await?.losses;
+    losses.retain(|(id, ..)| topic.is_none_or(|topic| topic == *id));
+    if acknowledge && let Some(index_max) = losses.iter().map(|(.., loss)| loss.index).max() {
+        let request = Request::ChangeStorage(StorageChange::AcknowledgeLosses { topic, index_max });
+        let response = client.call(request, COMMAND_TIME_MAX).await;
+        response.context("cannot acknowledge the losses")?;
+    }
+    let mut table = Table::new(&["topic", "partition", "broker", "cause", "acknowledged"]);
+    for (topic, partition, loss) in losses {
+        let cause = match loss.cause {
+            LossCause::DamagedFiles => "damaged-files",
+            LossCause::OlderCopy => "older-copy",
+            LossCause::OtherDisk => "other-disk",
+            LossCause::DamagedLeader => "damaged-leader",
+        };
+        table.row([
+            json!(topic_name(&image, topic)),
+            json!(partition),
+            json!(loss.broker.0),
+            json!(cause),
+            json!(acknowledge),
+        ]);
+    }
+    Ok(print(&table, form))
+}
+
+/// For `status`: a loss is a problem, and stray partitions are a warning.
+pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findings {
+    let mut findings = Findings::default();
+    if image.feature_level < Level::RESOURCE_LIMITS {
+        return findings;
+    }
+    let Ok(health) = describe(client, TIME_MAX).await else {
+        let text = "unknown: the active controller did not report whether records were lost";
+        findings.warnings.push(text.to_owned());
+        return findings;
+    };
+    let names = Vec::from_iter(health.losses.iter().map(|(topic, partition, loss)| {
+        format!(
+            "{}-{partition} (broker {})",
+            topic_name(image, *topic),
+            loss.broker
+        )
+    }));
+    if !names.is_empty() {
+        findings.problems.push(format!(
+            "data loss: {} partitions may have lost acknowledged records: {}; list them with `millrace-controller losses`, and clear this with `millrace-controller losses --acknowledge`",
+            names.len(),
+            some(&names)
+        ));
+    }
+    for (broker, totals) in health.strays {
+        findings.warnings.push(format!(
+            "stray: broker {broker} holds {} unassigned partitions ({} MiB) in stray/; list or delete them with `millrace-broker strays` on its host",
+            totals.partitions,
+            totals.bytes.div_ceil(1 << 20)
+        ));
+    }
+    findings
+}
+
+async fn describe(client: &ControlClient, time: Duration) -> anyhow::Result<StorageHealth> {
+    match client.call(Request::DescribeStorage, time).await? {
+        Response::StorageHealth(health) => Ok(health),
+        other => bail!("unexpected response from a controller: {other:?}"),
+    }
+}
+
+fn topic_name(image: &MetadataImage, id: TopicId) -> String {
+    let topic = image.topics.get(&id);
+    topic.map_or_else(|| id.to_string(), |topic| topic.name.clone())
+}
