@@ -4,6 +4,9 @@ use super::jwks_source::JwksSource;
 use super::jwt_crypto::without_leading_zeros;
 use crate::metrics::sasl::SaslMetrics;
 use anyhow::{Context, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use control_api::parse::without_bom;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyOperations, PublicKeyUse};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind};
 use serde_json::Value;
@@ -15,6 +18,8 @@ use std::time::Duration;
 
 /// 2048 to 8192 bits.
 const RSA_MODULUS_BYTES: RangeInclusive<usize> = 256..=1024;
+
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) struct SigningKey {
     pub(super) id: Option<String>,
@@ -67,8 +72,7 @@ impl KeyStore {
             // Listeners may share one configuration.
             return Ok(());
         }
-        self.fetch()?;
-        metrics.count_jwks_fetch(true);
+        self.fetch_first(&metrics)?;
         let store = self.clone();
         std::thread::Builder::new()
             .name("jwks".to_owned())
@@ -96,6 +100,26 @@ impl KeyStore {
         if let Some(wake) = self.wake.get() {
             let _ = wake.try_send(());
         }
+    }
+
+    /// As in Kafka, the delay between attempts doubles until the delays add up to the backoff.
+    fn fetch_first(&self, metrics: &SaslMetrics) -> anyhow::Result<()> {
+        let (mut delay, mut remaining) = (FIRST_RETRY_DELAY, self.intervals.backoff);
+        let mut last_error = None;
+        while let Err(error) = self.fetch() {
+            metrics.count_jwks_fetch(false);
+            if remaining.is_zero() {
+                return Err(error);
+            }
+            std::thread::sleep(delay.min(remaining));
+            (delay, remaining) = (delay * 2, remaining.saturating_sub(delay));
+            last_error = Some(error);
+        }
+        metrics.count_jwks_fetch(true);
+        if let Some(error) = last_error {
+            tracing::warn!("{error:#}; a retry succeeded");
+        }
+        Ok(())
     }
 
     fn refresh_forever(&self, requests: &Receiver<()>, metrics: &SaslMetrics) {
@@ -131,18 +155,50 @@ impl KeyStore {
 
 /// Skips the keys that cannot verify one of `algorithms`: issuers publish encryption keys in the same set.
 fn parse(document: &[u8], algorithms: &[Algorithm]) -> anyhow::Result<Vec<SigningKey>> {
-    let document: Value = serde_json::from_slice(document).context("invalid JSON")?;
+    let document: Value = serde_json::from_slice(&without_bom(document)).context("invalid JSON")?;
     let listed = document.get("keys").and_then(Value::as_array);
     let keys: Vec<SigningKey> = listed
         .context("the document has no `keys` array")?
         .iter()
-        .filter_map(|jwk| signing_key(serde_json::from_value(jwk.clone()).ok()?, algorithms))
+        .filter_map(|jwk| {
+            signing_key(
+                serde_json::from_value(with_canonical_numbers(jwk)).ok()?,
+                algorithms,
+            )
+        })
         .collect();
     ensure!(
         !keys.is_empty(),
         "it has no public signing key for {algorithms:?}; RSA keys need at least 2048 bits"
     );
     Ok(keys)
+}
+
+/// Some issuers use padding or the standard Base64 alphabet, and some write a coordinate with a sign byte or without its leading zeros.
+fn with_canonical_numbers(jwk: &Value) -> Value {
+    let coordinate_bytes: Option<usize> = match jwk["crv"].as_str() {
+        Some("P-256") => Some(32),
+        Some("P-384") => Some(48),
+        _ => None,
+    };
+    let mut jwk = jwk.clone();
+    for field in ["n", "e", "x", "y"] {
+        let Some(Value::String(text)) = jwk.get_mut(field) else {
+            continue;
+        };
+        *text = text
+            .replace('+', "-")
+            .replace('/', "_")
+            .replace(['=', ' ', '\r', '\n'], "");
+        if let (Some(width), Ok(number)) = (coordinate_bytes, URL_SAFE_NO_PAD.decode(text.as_str()))
+        {
+            let number = without_leading_zeros(&number);
+            let mut padded = vec![0; width.saturating_sub(number.len())];
+            padded.extend_from_slice(number);
+            *text = URL_SAFE_NO_PAD.encode(padded);
+        }
+    }
+    jwk
 }
 
 fn signing_key(jwk: Jwk, configured: &[Algorithm]) -> Option<SigningKey> {

@@ -52,14 +52,29 @@ impl JwtValidator {
         let url = &settings.sasl_oauthbearer_jwks_endpoint_url;
         let url = required(url, "jwks-endpoint-url")?;
         let issuer = &settings.sasl_oauthbearer_expected_issuer;
-        let issuer = required(issuer, "expected-issuer")?;
+        let issuer = expected(
+            issuer,
+            settings.sasl_oauthbearer_allow_unverified_issuer,
+            "issuer",
+        )?;
         let audience = &settings.sasl_oauthbearer_expected_audience;
-        let audience: Vec<&str> = parse::items(required(audience, "expected-audience")?).collect();
+        let audience = expected(
+            audience,
+            settings.sasl_oauthbearer_allow_unverified_audience,
+            "audience",
+        )?;
 
-        let mut validation = Validation::default();
-        validation.set_required_spec_claims(&["exp", "iss", "aud"]);
-        validation.set_issuer(&[issuer]);
-        validation.set_audience(&audience);
+        let (mut validation, mut claims) = (Validation::default(), vec!["exp"]);
+        if let Some(issuer) = issuer {
+            validation.set_issuer(&[issuer]);
+            claims.push("iss");
+        }
+        if let Some(audience) = audience {
+            validation.set_audience(&parse::items(audience).collect::<Vec<_>>());
+            claims.push("aud");
+        }
+        validation.validate_aud = audience.is_some();
+        validation.set_required_spec_claims(&claims);
         validation.validate_nbf = true;
         let skew_seconds = settings.sasl_oauthbearer_clock_skew_seconds;
         validation.leeway = skew_seconds.unwrap_or(CLOCK_SKEW_SECONDS_DEFAULT);
@@ -129,7 +144,7 @@ impl JwtValidator {
 
     fn read_claims(&self, claims: &Value) -> Result<ValidToken, TokenError> {
         // The library also accepts a list that contains the expected issuer.
-        if !claims["iss"].is_string() {
+        if self.validation.iss.is_some() && !claims["iss"].is_string() {
             return Err(TokenError::Invalid("its issuer is not a string"));
         }
         let subject = claims[self.subject_claim.as_str()]
@@ -150,6 +165,19 @@ fn required<'a>(value: &'a Option<String>, flag: &str) -> anyhow::Result<&'a str
     value
         .filter(|value| parse::items(value).next().is_some())
         .with_context(|| format!("OAUTHBEARER needs --sasl-oauthbearer-{flag}"))
+}
+
+/// The value that a claim must have. A configured value is always enforced.
+fn expected<'a>(
+    value: &'a Option<String>,
+    allows_unverified: Option<bool>,
+    claim: &str,
+) -> anyhow::Result<Option<&'a str>> {
+    match required(value, &format!("expected-{claim}")) {
+        Ok(value) => Ok(Some(value)),
+        Err(_) if allows_unverified == Some(true) => Ok(None),
+        Err(error) => anyhow::bail!("{error}, or --sasl-oauthbearer-allow-unverified-{claim}"),
+    }
 }
 
 fn algorithms(names: &str) -> anyhow::Result<Vec<Algorithm>> {

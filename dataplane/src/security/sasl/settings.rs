@@ -1,6 +1,7 @@
 //! The SASL settings of a listener. The doc comments of [`SaslSettings`] are the help text.
 
 use clap::Args;
+use clap::builder::BoolishValueParser;
 use control_api::parse::{self, MILLISECONDS, SECONDS};
 use std::path::PathBuf;
 
@@ -38,7 +39,8 @@ pub struct SaslSettings {
     #[arg(env = "MILLRACE_SASL_OAUTHBEARER_JWKS_ENDPOINT_REFRESH_MS")]
     #[arg(value_parser = parse::duration(MILLISECONDS, 100..=365 * DAY_MS))]
     pub sasl_oauthbearer_jwks_endpoint_refresh_ms: Option<u64>,
-    /// Minimum time between fetches of the key set after a failure or for tokens with an unknown key id [default: 10s]
+    /// Minimum time between fetches of the key set after a failure or for tokens with an unknown key id, and the time for which a starting
+    /// broker retries [default: 10s]
     #[arg(long, global = true, value_name = "DURATION")]
     #[arg(env = "MILLRACE_SASL_OAUTHBEARER_JWKS_ENDPOINT_RETRY_BACKOFF_MAX_MS")]
     #[arg(value_parser = parse::duration(MILLISECONDS, 100..=DAY_MS))]
@@ -51,6 +53,16 @@ pub struct SaslSettings {
     #[arg(long, global = true, value_name = "AUDIENCE,...")]
     #[arg(env = "MILLRACE_SASL_OAUTHBEARER_EXPECTED_AUDIENCE")]
     pub sasl_oauthbearer_expected_audience: Option<String>,
+    /// Without an expected audience, accept tokens with any `aud` claim or none [default: false]
+    #[arg(long, global = true, value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    #[arg(env = "MILLRACE_SASL_OAUTHBEARER_ALLOW_UNVERIFIED_AUDIENCE")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub sasl_oauthbearer_allow_unverified_audience: Option<bool>,
+    /// Without an expected issuer, accept tokens with any `iss` claim or none [default: false]
+    #[arg(long, global = true, value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    #[arg(env = "MILLRACE_SASL_OAUTHBEARER_ALLOW_UNVERIFIED_ISSUER")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub sasl_oauthbearer_allow_unverified_issuer: Option<bool>,
     /// Claim of a token that holds the user name [default: sub]
     #[arg(long, global = true, value_name = "CLAIM")]
     #[arg(env = "MILLRACE_SASL_OAUTHBEARER_SUB_CLAIM_NAME")]
