@@ -56,12 +56,13 @@ pub fn command() -> clap::Command {
 }
 
 pub fn main() -> ExitCode {
-    let command_line: CommandLine = match Server::Broker.parse() {
-        Ok(command_line) => command_line,
+    let (command_line, warnings) = match Server::Broker.parse::<CommandLine>() {
+        Ok(parsed) => parsed,
         Err(status) => return status,
     };
     let monitoring = command_line.monitoring;
     control_api::logging::init("info", monitoring.log_format);
+    warnings.log();
     control_api::scrapers::set_partition_metrics(monitoring.partition_metrics);
     abort_on_panic();
     let result = match command_line.command {

@@ -21,8 +21,8 @@ pub fn command() -> clap::Command {
 }
 
 pub fn main() -> ExitCode {
-    let command = match Server::Controller.parse::<CommandLine>() {
-        Ok(command_line) => command_line.command,
+    let (command, warnings) = match Server::Controller.parse::<CommandLine>() {
+        Ok((command_line, warnings)) => (command_line.command, warnings),
         Err(status) => return status,
     };
     let log_format = match &command {
@@ -30,6 +30,7 @@ pub fn main() -> ExitCode {
         _ => LogFormat::Text,
     };
     control_api::logging::init(LOG_FILTER_DEFAULT, log_format);
+    warnings.log();
     // The Raft log and the snapshots hold SCRAM keys.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let runtime = tokio::runtime::Builder::new_multi_thread()

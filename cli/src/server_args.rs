@@ -4,6 +4,7 @@
 
 mod file;
 pub mod kafka_keys;
+mod variables;
 
 use clap::builder::{BoolishValueParser, Resettable, TypedValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -55,16 +56,28 @@ struct FileSetting {
     origin: String,
 }
 
+/// Problems with the environment, which are found before the log is set up.
+pub(crate) struct Warnings(Vec<String>);
+
+impl Warnings {
+    pub(crate) fn log(self) {
+        for warning in self.0 {
+            tracing::warn!("{warning}");
+        }
+    }
+}
+
 impl Server {
     /// Parses the process's arguments. On an error, or after printing help, returns the exit status.
-    pub(crate) fn parse<T: Parser>(self) -> Result<T, ExitCode> {
+    pub(crate) fn parse<T: Parser>(self) -> Result<(T, Warnings), ExitCode> {
         // Adds a feature level in a form that no other program reads, so that tests can try an upgrade.
         if std::env::var_os("MILLRACE_TRY_LATER_LEVEL").is_some() {
             control_api::level::try_later_level(true);
         }
         let command = T::command();
         let mut arguments = attach_booleans(std::env::args_os(), &command);
-        let from_file = self.file_settings(&command, &arguments);
+        let mut warnings = variables::unknown();
+        let from_file = self.file_settings(&command, &arguments, &mut warnings);
         let from_file = from_file.map_err(|error| self.fail(&error, LogFormat::Text))?;
         let position = match self {
             Server::Broker => 1,
@@ -74,7 +87,8 @@ impl Server {
         for FileSetting { flag, value, .. } in &from_file {
             arguments.insert(position, format!("--{flag}={value}").into());
         }
-        T::try_parse_from(arguments).map_err(|error| {
+        let parsed = T::try_parse_from(arguments).map(|parsed| (parsed, Warnings(warnings)));
+        parsed.map_err(|error| {
             if !error.use_stderr() {
                 error.exit();
             }
@@ -107,6 +121,7 @@ impl Server {
         self,
         command: &Command,
         arguments: &[OsString],
+        warnings: &mut Vec<String>,
     ) -> Result<Vec<FileSetting>, String> {
         // Required settings may be in the file.
         let optional = |arg: Arg| {
@@ -143,13 +158,20 @@ impl Server {
                     value,
                     origin: format!("{}: `{key}`: ", path.display()),
                 });
+            } else if source == Some(ValueSource::EnvVariable)
+                && let Some(name) = arg.get_env()
+                && std::env::var(name).is_ok_and(|it| it.trim().is_empty())
+                && !value.is_empty()
+            {
+                let (name, path) = (name.display(), path.display());
+                warnings.push(format!("the variable {name} is empty and overrides `{key}` in {path}: unset it to use the file's value"));
             }
         }
         Ok(settings)
     }
 }
 
-/// A last flag with the listener settings of the file, the variable and the flags, in that order. A later one replaces only the same key:
+/// A last flag with the listener settings of the file, the variables and the flags, in that order. A later one replaces only the same key:
 /// a flag for one listener must not turn off the client certificates of another.
 fn merged_listener_config(
     command: &Command,
@@ -161,6 +183,7 @@ fn merged_listener_config(
     let matches = command.clone().try_get_matches_from(arguments).ok()?;
     let in_file = from_file.iter().filter(|it| it.flag == LISTENER_CONFIG);
     let mut lines: Vec<OsString> = in_file.map(|it| it.value.clone().into()).collect();
+    lines.extend(variables::listener_lines());
     lines.extend(arg.get_env().and_then(std::env::var_os));
     let given = matches.get_raw(arg.get_id().as_str());
     lines.extend(given.into_iter().flatten().map(OsStr::to_owned));

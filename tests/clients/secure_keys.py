@@ -12,6 +12,9 @@ from typing import Any
 
 KEY_TYPES = {
     "ec": ("-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-256"),
+    "p384": ("-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-384"),
+    "p521": ("-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-521"),
+    "rsa-pss": ("-algorithm", "RSA-PSS", "-pkeyopt", "rsa_keygen_bits:2048"),
     "rsa": ("-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:2048"),
 }
 LOOPBACK = "DNS:localhost,IP:127.0.0.1"
@@ -57,12 +60,20 @@ class Authority:
         self, subject: str, key_type: str = "ec", names: str = LOOPBACK, days: int = 30, usage: str = "serverAuth,clientAuth"
     ) -> Certificate:
         """`subject` is a common name, or a whole name such as `/O=Shop/CN=alice`. With `days=-1` the certificate has expired."""
+        extensions = f"basicConstraints=CA:FALSE\nextendedKeyUsage={usage}\n" + (f"subjectAltName={names}\n" if names else "")
+        return self.sign(subject, extensions, self, key_type, "-days", days)
+
+    def sign(
+        self, subject: str, extensions: str, issuer: "Authority | Certificate | None", key_type: str = "ec", *flags: object
+    ) -> Certificate:
+        """Any kind of certificate. Without an issuer it is self-signed. `flags` are those of `openssl x509`."""
         stem = self.directory / f"{self.name}-{next(self.numbers)}"
-        key, extensions = new_key(Path(f"{stem}.key"), key_type), Path(f"{stem}.ext")
-        extensions.write_text(f"basicConstraints=CA:FALSE\nextendedKeyUsage={usage}\n" + (f"subjectAltName={names}\n" if names else ""))
+        key = new_key(Path(f"{stem}.key"), key_type)
+        if extensions:
+            flags += ("-extfile", write_private(Path(f"{stem}.ext"), extensions.encode()))
         request = openssl("req", "-new", "-utf8", "-key", key, "-subj", subject if subject.startswith("/") else f"/CN={subject}")
-        signer = ("-CA", self.cert, "-CAkey", self.key, "-set_serial", secrets.randbits(63))
-        pem = openssl("x509", "-req", *signer, "-days", days, "-extfile", extensions, stdin=request)
+        signer = ("-CA", issuer.cert, "-CAkey", issuer.key) if issuer else ("-key", key)
+        pem = openssl("x509", "-req", *signer, "-set_serial", secrets.randbits(63), *flags, stdin=request)
         cert = Path(f"{stem}.crt")
         cert.write_bytes(pem)
         return Certificate(cert, key, write_private(Path(f"{stem}.pem"), key.read_bytes() + pem))

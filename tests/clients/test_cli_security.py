@@ -130,7 +130,7 @@ def test_each_mistake_has_its_own_message(secured):
         ("MUTUAL", {"ssl_certificate_location": own.cert}, "needs a private key"),
         ("MUTUAL", {"ssl_certificate_location": own.cert, "ssl_key_location": untrusted.key}, "does not fit the certificate"),
         ("MUTUAL", {"ssl_certificate_location": own.cert, "ssl_key_location": encrypted}, "is encrypted"),
-        ("SECURE", {"ssl_truststore_location": write(secured, "\xfe\xed")}, "is not in PEM format"),
+        ("SECURE", {"ssl_truststore_location": write(secured, "\xfe\xed")}, "holds no certificate in PEM or PKCS12 format"),
         ("SECURE", {"sasl_jaas_config": 'a.B required password="s3cret;'}, "sasl.jaas.config is invalid"),
         ("SECURE", {"sasl_password": None}, "SASL needs sasl.username and sasl.password"),
         ("SECURE", {"sasl_mechanisms": "GSSAPI"}, "sasl.mechanism must be"),
@@ -147,7 +147,8 @@ def test_the_host_name_is_verified_unless_that_is_turned_off(tmp_path):
     [commands] = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/listeners.md").read_text(), re.DOTALL)
     subprocess.run(["bash", "-ec", commands], cwd=tmp_path, capture_output=True, check=True, timeout=SECONDS_MAX)
     ca = tmp_path / "listener-ca.pem"
-    with SecureCluster({"SECURE": "SASL_SSL"}, ssl_keystore_location=tmp_path / "listener.pem", ssl_truststore_location=ca) as cluster:
+    stores = {"ssl_keystore_location": tmp_path / "listener.pem", "ssl_truststore_location": ca}
+    with SecureCluster({"SECURE": "SASL_SSL"}, ssl_endpoint_identification_algorithm="none", **stores) as cluster:
         assert "not valid for this host name" in error("topic", "list", *client(cluster, ssl_ca_location=ca))
         for value in ("", "none"):
             flags = client(cluster, ssl_ca_location=ca, ssl_endpoint_identification_algorithm=value)

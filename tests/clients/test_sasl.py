@@ -6,6 +6,7 @@ import hashlib
 import hmac
 import http.server
 import json
+import signal
 import ssl
 import struct
 import subprocess
@@ -299,7 +300,8 @@ def test_cve_2026_33557_unsigned_and_forged_tokens_are_refused(secured, tmp_path
 
 def test_cve_2026_110985_a_broker_without_keys_does_not_start(unstarted, tmp_path):
     def error(url, **settings):
-        return start_error(unstarted, sasl_oauthbearer_jwks_endpoint_url=url, **settings)
+        short_retries = {"sasl_oauthbearer_jwks_endpoint_retry_backoff_max_ms": 100}
+        return start_error(unstarted, sasl_oauthbearer_jwks_endpoint_url=url, **short_retries, **settings)
 
     assert "needs --sasl-oauthbearer-jwks-endpoint-url" in error(None)
     assert "cannot load the OAuth signing keys" in error((tmp_path / "missing").as_uri())
@@ -485,3 +487,33 @@ def test_a_peer_that_does_not_log_in_is_disconnected(secured):
     assert_closed(silent)
     assert_closed(stalled)
     assert is_served(idle)
+
+
+@pytest.mark.parametrize(("setting", "claim", "other_claim"), [("audience", "aud", "iss"), ("issuer", "iss", "aud")])
+def test_a_claim_is_unverified_only_after_the_opt_in(setting, claim, other_claim):
+    cluster = SecureCluster({"CLIENT": "SASL_PLAINTEXT"}, **{f"sasl_oauthbearer_expected_{setting}": None})
+    cluster.settings[1]["listener_config"] = f"client.oauthbearer.sasl.oauthbearer.allow.unverified.{setting}=true"
+    with cluster:
+        assert f"allow-unverified-{setting}" in start_error(cluster, listener_config=None)
+        for value in (None, "other"):
+            assert accepts(cluster, cluster.signer.token("alice", **{claim: value}))
+            assert not accepts(cluster, cluster.signer.token("alice", **{other_claim: value}))
+
+
+def test_a_starting_broker_retries_the_key_server_and_reads_padded_numbers(tmp_path):
+    def padded(key):
+        numbers = {name: base64.urlsafe_b64decode(key[name] + "==") for name in "nexy" if name in key}
+        return key | {name: base64.b64encode(b"\0" + number).decode() for name, number in numbers.items()}
+
+    signers = TokenSigner(tmp_path, "rsa"), TokenSigner(tmp_path, "ec", "ES256")
+    keys = key_set(*(padded(signer.jwk()) for signer in signers))
+    with key_server() as server, SecureCluster({"CLIENT": "SASL_PLAINTEXT"}) as cluster:
+        server.response = (503, b"")
+        cluster.kill("broker", how=signal.SIGTERM)
+        cluster.settings[1]["sasl_oauthbearer_jwks_endpoint_url"] = server.url
+        cluster.start("broker", wait=False)
+        wait_until(lambda: len(server.paths) > 1 or not cluster.is_running(), "a retry")
+        server.response = (200, keys)
+        cluster.wait_ready()
+        assert "HTTP status 503" in cluster.log()
+        assert all(accepts(cluster, signer.token("alice")) for signer in signers)

@@ -162,7 +162,8 @@ def test_replication_uses_tls_and_says_why_a_follower_cannot_be_reached(topic):
             wait_until(lambda: leader.fetch(topic)["error_code"] == 0, "the leader")
             produce_pipelined(leader, topic, values[:8])
 
-            cluster.restart_broker(2, ssl_keystore_location=cluster.ca.issue("broker", names="DNS:other.test").keystore)
+            misnamed = cluster.ca.issue("broker", names="DNS:other.test").keystore
+            cluster.restart_broker(2, ssl_keystore_location=misnamed, ssl_endpoint_identification_algorithm="none")
             produce_pipelined(leader, topic, values[8:])
             wait_for_line(cluster, 'not valid for name "127.0.0.1"')
             cluster.restart_broker(2, listeners={"OTHER": "SSL"}, ssl_keystore_location=cluster.certificate.keystore)
@@ -215,7 +216,8 @@ def test_files_are_reloaded_after_a_symlink_swap_and_bad_ones_are_not():
         assert "does not belong to the first certificate" in cluster.log()
         assert presented(old_client) == first
 
-        publish(renewed.cert, renewed.key, new_ca.cert)
+        trusted = write_private(cluster.data / "trusted.pem", new_ca.cert.read_bytes() + renewed.cert.read_bytes())
+        publish(renewed.cert, renewed.key, trusted)
         for listener in ("CLIENT", "replication"):
             wait_until(lambda name=listener: cluster.metric(RELOADS, listener=name, result="reloaded"), "the reload")
         second = presented(new_client)
@@ -261,7 +263,7 @@ def test_an_unusable_file_or_setting_is_one_line_at_the_start(secured):
         ("keystore_location", good.key, "holds no certificate"),
         ("keystore_location", file(good.keystore.read_bytes(), 0o644), "chmod 600"),
         ("keystore_location", secured.ca.issue("old", days=-1).keystore, "expired on"),
-        ("keystore_location", file(pkcs12), "is in PKCS12 format, but only PEM is supported: convert it with `openssl pkcs12"),
+        ("keystore_location", file(pkcs12), "password is missing or wrong: set ssl.keystore.password"),
         ("keystore_location", file(openssl("x509", "-in", good.cert, "-outform", "DER")), "openssl x509 -inform DER"),
         ("truststore_location", file(bytes.fromhex("feedfeed0000000200000000")), "keytool -importkeystore"),
         ("truststore_location", None, "--ssl-client-auth needs --ssl-truststore-location"),
@@ -269,7 +271,7 @@ def test_an_unusable_file_or_setting_is_one_line_at_the_start(secured):
         ("key_location", file(openssl(*encrypt)), "decrypt it with `openssl pkey"),
         ("key_location", file(openssl(*encrypt, "-traditional")), "decrypt it with `openssl pkey"),
         ("key_location", file(weak), "use RSA with 2048 to 4096 bits"),
-        ("keystore_type", "JKS", "keytool -importkeystore"),
+        ("keystore_type", "BCFKS", "keytool -importkeystore"),
         ("enabled_protocols", "TLSv1.1", "only TLSv1.2 and TLSv1.3"),
         ("principal_mapping_rules", "RULE:(/x/", "unclosed group"),
         ("endpoint_identification_algorithm", "ldaps", "must be https, none or empty"),

@@ -17,13 +17,23 @@ impl Properties {
         // Java reads such files as Latin-1.
         let text = String::from_utf8(without_bom(bytes))
             .unwrap_or_else(|_| bytes.iter().copied().map(char::from).collect());
+        // A lone CR ends a line too, and a file that was concatenated may have a byte order mark on any line.
+        let text = text
+            .replace("\r\n", "\n")
+            .replace('\r', "\n")
+            .replace('\u{feff}', "");
+        ensure!(
+            !text.contains('\0'),
+            "it contains NUL bytes: save it as UTF-8"
+        );
         let mut properties = HashMap::new();
         let mut lines = text.lines().map(str::trim_start).zip(1..);
         while let Some((line, number)) = lines.next() {
             if line.is_empty() || line.starts_with(['#', '!']) {
                 continue;
             }
-            let end = line.find(['=', ':', ' ', '\t']).unwrap_or(line.len());
+            let end = line.find(|it: char| it == '=' || it == ':' || it.is_whitespace());
+            let end = end.unwrap_or(line.len());
             let (key, rest) = (&line[..end], line[end..].trim_start());
             let mut value = rest.strip_prefix(['=', ':']).unwrap_or(rest).to_owned();
             if !VERBATIM_KEYS.contains(&key) {
@@ -37,6 +47,12 @@ impl Properties {
             properties.insert(key.to_owned(), value.trim().to_owned());
         }
         Ok(Properties(properties))
+    }
+
+    /// Whether a key differs from `expected` by at most its case and two characters.
+    pub(super) fn has_key_like(&self, expected: &str) -> bool {
+        let mut keys = self.0.keys();
+        keys.any(|key| strsim::levenshtein(&key.to_lowercase(), expected) <= 2)
     }
 
     /// The value, even if it is empty.

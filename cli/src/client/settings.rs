@@ -30,8 +30,12 @@ impl Settings {
     }
 
     fn from_properties(properties: &Properties) -> Result<Self> {
-        let protocol = properties.get("security.protocol").unwrap_or("PLAINTEXT");
-        let protocol = protocol.to_uppercase();
+        let protocol = properties.get("security.protocol");
+        ensure!(
+            protocol.is_some() || !properties.has_key_like("security.protocol"),
+            "security.protocol is empty or its key is misspelled: correct it, or remove it to use PLAINTEXT"
+        );
+        let protocol = protocol.unwrap_or("PLAINTEXT").to_uppercase();
         ensure!(
             PROTOCOLS.contains(&protocol.as_str()),
             "security.protocol must be one of {}",

@@ -1,15 +1,14 @@
-//! The client's TLS configuration, from PEM files or inline PEM, and what to do about a failed handshake.
+//! The client's TLS configuration, from PEM or PKCS12 files or inline PEM, and what to do about a failed handshake.
 
 use super::properties::Properties;
 use super::settings::read;
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use control_api::parse::items;
-use dataplane::security::tls::AnyHostName;
+use control_api::tls::{ServerVerifier, Store, Truststore, explain_rejection};
 use rustls::crypto::ring::default_provider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
-use rustls::{AlertDescription, CertificateError, ClientConfig, Error, RootCertStore};
+use rustls::{AlertDescription, CertificateError, ClientConfig, Error};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -40,36 +39,34 @@ pub(super) fn config(properties: &Properties) -> Result<Arc<ClientConfig>> {
         .filter(|(name, _)| enabled.is_none_or(|list| items(list).any(|it| it == *name)))
         .map(|(_, version)| version)
         .collect();
-    let provider = Arc::new(default_provider());
-    let algorithms = provider.signature_verification_algorithms;
-    let roots = Arc::new(roots(properties)?);
-    let builder = ClientConfig::builder_with_provider(provider)
+    let identification = properties.raw("ssl.endpoint.identification.algorithm");
+    let verifies_host_name = match identification.unwrap_or("https").to_lowercase().as_str() {
+        "https" => true,
+        "" | "none" => false,
+        _ => bail!("ssl.endpoint.identification.algorithm must be https, none or empty"),
+    };
+    let verifier = ServerVerifier {
+        truststore: truststore(properties)?,
+        verifies_host_name,
+    };
+    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_protocol_versions(&versions)
         .context("ssl.enabled.protocols must include TLSv1.2 or TLSv1.3")?
-        .with_root_certificates(Arc::clone(&roots));
-    let chain = Pem::find(properties, CHAIN_KEYS)?;
-    let mut config = match (chain, Pem::find(properties, PRIVATE_KEY_KEYS)?) {
-        (None, None) => builder.with_no_client_auth(),
-        (Some(chain), Some(key)) => builder
-            .with_client_auth_cert(chain.certificates()?, key.private_key()?)
-            .with_context(|| format!("the key in {} does not fit the certificate", key.origin))?,
-        (Some(chain), None) => bail!("{} needs a private key too", chain.origin),
-        (None, Some(key)) => bail!("{} needs a certificate too", key.origin),
-    };
-    let identification = properties.raw("ssl.endpoint.identification.algorithm");
-    match identification.unwrap_or("https").to_lowercase().as_str() {
-        "https" => {}
-        "" | "none" => {
-            let verifier = Arc::new(AnyHostName { roots, algorithms });
-            config.dangerous().set_certificate_verifier(verifier);
-        }
-        _ => bail!("ssl.endpoint.identification.algorithm must be https, none or empty"),
-    }
-    Ok(Arc::new(config))
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    Ok(Arc::new(match identity(properties)? {
+        Some(it) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(it))),
+        None => builder.with_no_client_auth(),
+    }))
 }
 
 /// Says which setting to check.
 pub(super) fn explain(error: &Error) -> String {
+    if let Error::InvalidCertificate(why) = error
+        && let Some(cause) = explain_rejection(why)
+    {
+        return format!("cannot trust the broker: {cause}");
+    }
     let advice = match error {
         Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
@@ -98,7 +95,7 @@ pub(super) fn explain(error: &Error) -> String {
 }
 
 /// Without a configured CA, the client trusts those of the system.
-fn roots(properties: &Properties) -> Result<RootCertStore> {
+fn truststore(properties: &Properties) -> Result<Arc<Truststore>> {
     let location = properties.get("ssl.ca.location");
     let directory = location.map(Path::new).filter(|path| path.is_dir());
     let system = || rustls_native_certs::load_native_certs().certs;
@@ -106,79 +103,62 @@ fn roots(properties: &Properties) -> Result<RootCertStore> {
         // librdkafka's word for the system's CAs.
         (Some("probe"), _) => system(),
         (_, Some(_)) => rustls_native_certs::load_certs_from_paths(None, directory).certs,
-        _ => {
-            Pem::find(properties, CA_KEYS)?.map_or_else(|| Ok(system()), |it| it.certificates())?
-        }
+        _ => match find(
+            properties,
+            CA_KEYS,
+            properties.get("ssl.truststore.password"),
+        )? {
+            Some((_, store)) => store.trusted().map_err(anyhow::Error::msg)?,
+            None => system(),
+        },
     };
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates);
-    ensure!(
-        !roots.is_empty(),
-        "found no valid CA certificate; check ssl.truststore.location or ssl.ca.location"
-    );
-    Ok(roots)
+    Truststore::of_bundle(certificates)
+        .context("found no valid CA certificate; check ssl.truststore.location or ssl.ca.location")
 }
 
-struct Pem {
-    /// The key and the file, for messages.
-    origin: String,
-    text: String,
-}
-
-impl Pem {
-    /// The material of the first of these keys that is set.
-    fn find(properties: &Properties, keys: [&str; 4]) -> Result<Option<Self>> {
-        let mut found = keys
-            .into_iter()
-            .filter_map(|it| Some((it, properties.get(it)?)));
-        let Some((key, value)) = found.next() else {
-            return Ok(None);
-        };
-        let (origin, text) = match key.ends_with(".location") {
-            true => {
-                ensure!(
-                    !value.contains("-----BEGIN"),
-                    "{key} must name a file, but holds PEM text"
-                );
-                let bytes = read(Path::new(value)).with_context(|| key.to_owned())?;
-                let text = String::from_utf8_lossy(&bytes).into_owned();
-                (format!("{key} ({value})"), text)
-            }
-            false => (key.to_owned(), restore_lines(value)),
-        };
-        ensure!(
-            text.contains("-----BEGIN "),
-            "{origin} is not in PEM format; convert JKS and PKCS12 stores with keytool or `openssl pkcs12`"
-        );
-        Ok(Some(Pem { origin, text }))
-    }
-
-    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>> {
-        let certificates = CertificateDer::pem_slice_iter(self.text.as_bytes());
-        let certificates = certificates.collect::<Result<Vec<_>, _>>().ok();
-        let certificates = certificates.filter(|found| !found.is_empty());
-        certificates.with_context(|| format!("{} has no valid certificate", self.origin))
-    }
-
-    fn private_key(&self) -> Result<PrivateKeyDer<'static>> {
-        ensure!(
-            !self.text.contains("ENCRYPTED"),
-            "the private key in {} is encrypted; decrypt it with `openssl pkey`",
-            self.origin
-        );
-        // The parser's error can quote the text.
-        PrivateKeyDer::from_pem_slice(self.text.as_bytes())
-            .map_err(|_| anyhow!("{} has no valid private key", self.origin))
-    }
-}
-
-/// Continuation lines in a properties file join PEM text into one line.
-fn restore_lines(pem: &str) -> String {
-    let pieces = pem.split("-----").map(|piece| {
-        match piece.starts_with("BEGIN ") || piece.starts_with("END ") {
-            true => format!("\n-----{piece}-----\n"),
-            false => piece.split_whitespace().collect(),
+fn identity(properties: &Properties) -> Result<Option<CertifiedKey>> {
+    let password = properties.get("ssl.keystore.password");
+    let chain = find(properties, CHAIN_KEYS, password)?;
+    match (chain, find(properties, PRIVATE_KEY_KEYS, password)?) {
+        (None, None) => Ok(None),
+        (Some((_, chain)), Some((origin, key))) => {
+            let password = properties.get("ssl.key.password").or(password);
+            let identity = chain.chain().and_then(|it| key.identity(it, password));
+            let identity = identity.map_err(anyhow::Error::msg)?;
+            ensure!(
+                identity.is_some(),
+                "the key in {origin} does not fit the certificate"
+            );
+            Ok(identity)
         }
-    });
-    pieces.collect()
+        (Some((origin, _)), None) => bail!("{origin} needs a private key too"),
+        (None, Some((origin, _))) => bail!("{origin} needs a certificate too"),
+    }
+}
+
+/// The store of the first of these keys that is set, with its origin for messages.
+fn find(
+    properties: &Properties,
+    keys: [&str; 4],
+    password: Option<&str>,
+) -> Result<Option<(String, Store)>> {
+    let found = keys
+        .into_iter()
+        .find_map(|it| Some((it, properties.get(it)?)));
+    let Some((key, value)) = found else {
+        return Ok(None);
+    };
+    let (origin, bytes) = match key.ends_with(".location") {
+        true => {
+            ensure!(
+                !value.contains("-----BEGIN"),
+                "{key} must name a file, but holds PEM text"
+            );
+            let bytes = read(Path::new(value)).with_context(|| key.to_owned())?;
+            (format!("{key} ({value})"), bytes)
+        }
+        false => (key.to_owned(), value.as_bytes().to_vec()),
+    };
+    let store = Store::parse(origin.clone(), &bytes, password).map_err(anyhow::Error::msg)?;
+    Ok(Some((origin, store)))
 }

@@ -3,6 +3,7 @@
 use super::{LISTENER_CONFIG, Server, kafka_keys};
 use clap::{Arg, Command};
 use control_api::parse;
+use dataplane::security::overrides::flag_name;
 use std::path::Path;
 use toml::{Table, Value};
 
@@ -32,7 +33,8 @@ pub(super) fn read<'a>(
             return Err(format!("{shown}: {}", unknown(&key, server, command)));
         };
         // A setting of one listener takes the same values as that of all.
-        let typed = of_listener.and_then(|rest| setting(command, rest.split_once('.')?.1));
+        let typed =
+            of_listener.and_then(|rest| setting(command, &flag_name(rest.split_once('.')?.1)));
         let value = flag_value(typed.unwrap_or(arg), &value);
         let Some(mut value) = value.map_err(|why| format!("{shown}: `{key}` {why}"))? else {
             continue;
@@ -129,15 +131,19 @@ fn unknown(dotted: &str, server: Server, command: &Command) -> String {
     }
     let keys = settings(command).filter_map(|arg| Some(arg.get_long()?.replace('-', "_")));
     let keys: Vec<String> = keys.collect();
-    let similar = keys
-        .iter()
-        .map(|key| (strsim::jaro_winkler(typed, key), key))
-        .filter(|(similarity, _)| *similarity >= SIMILARITY_MIN)
-        .max_by(|a, b| a.0.total_cmp(&b.0));
-    let hint = match similar {
-        Some((_, key)) => format!("did you mean `{key}`?"),
+    let hint = match most_similar(typed, &keys) {
+        Some(key) => format!("did you mean `{key}`?"),
         None if dotted.contains('.') => "the file has no sections".to_owned(),
         None => format!("the settings are {}", keys.join(", ")),
     };
     format!("unknown setting `{dotted}`: {hint}")
+}
+
+pub(super) fn most_similar<'a>(typed: &str, names: &'a [String]) -> Option<&'a String> {
+    names
+        .iter()
+        .map(|name| (strsim::jaro_winkler(typed, name), name))
+        .filter(|(similarity, _)| *similarity >= SIMILARITY_MIN)
+        .max_by(|a, b| a.0.total_cmp(&b.0))
+        .map(|(_, name)| name)
 }

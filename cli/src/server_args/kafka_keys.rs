@@ -78,7 +78,7 @@ fn unsupported(name: &str, server: Server) -> Option<&'static str> {
     if security.iter().any(|prefix| name.starts_with(prefix)) {
         return Some(match server {
             Server::Broker => {
-                "remove it; keys and certificates are PEM files without a password, users are stored in the cluster, and brokers authenticate to each other with `secret_file` or `tls_cert`"
+                "remove it; keys and certificates are PEM or PKCS12 files, users are stored in the cluster, and brokers authenticate to each other with `secret_file` or `tls_cert`"
             }
             Server::Controller => {
                 "remove it; clients connect only to brokers, and `secret_file`, `tls_cert`, `tls_key` and `tls_ca` secure the connections between servers"

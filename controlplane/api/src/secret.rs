@@ -103,16 +103,34 @@ impl Secret {
     }
 }
 
-/// Checks the mode of a file with a secret. The group may read it, because Kubernetes mounts secrets that way.
+/// Checks the mode of a file with a secret. Its group may read and write it, because the `fsGroup` of Kubernetes sets those bits.
+/// Others may read it only where it is mounted into a container, whose default modes are 644 and 444.
 pub fn check_private(what: &str, path: &Path, mode: u32) -> Result<(), String> {
     let shown = path.display();
-    match mode & 0o037 {
+    match mode & 0o007 {
         0 => Ok(()),
+        0o004 if is_mounted_secret(path) => Ok(()),
         _ => Err(format!(
             "other users have access to the {what} {shown} (mode {:o}): chmod 600 {shown}",
             mode & 0o777
         )),
     }
+}
+
+/// The kubelet keeps a volume's files in a directory named `..TIMESTAMP`. With `subPath`, and in Docker, the file is a read-only mount of
+/// its own. A read-only file system alone is not enough: systemd shows a service all of /etc that way.
+fn is_mounted_secret(path: &Path) -> bool {
+    use rustix::fs::{
+        AtFlags, CWD, StatVfsMountFlags, StatxAttributes, StatxFlags, statvfs, statx,
+    };
+    let resolved = path.canonicalize().unwrap_or_default();
+    let is_in_volume = resolved
+        .iter()
+        .any(|it| it.as_encoded_bytes().starts_with(b".."));
+    let status = statx(CWD, path, AtFlags::empty(), StatxFlags::empty());
+    let is_mount = status.is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT));
+    let is_read_only = statvfs(path).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY));
+    is_in_volume || (is_mount && is_read_only)
 }
 
 impl fmt::Debug for Secret {
@@ -165,7 +183,7 @@ mod tests {
         assert!(!format!("{secret:?}").contains("0123"));
         let cases = [
             (file("open", &[7; 64], 0o604), "chmod 600"),
-            (file("writable", &[7; 64], 0o660), "chmod 600"),
+            (file("writable", &[7; 64], 0o662), "chmod 600"),
             (file("short", b"short\n", 0o600), "holds 5 bytes"),
             (
                 file("long", &[7; SECRET_BYTES_MAX + 1], 0o600),

@@ -4,30 +4,40 @@
 //! is shown without a restart; files that cannot be used are said to be so once, and what was read before goes on. Sessions
 //! are not resumed: connections are few and kept.
 
+mod algorithms;
 mod exchange;
 pub mod pem;
+mod pkcs12;
+mod rejection;
+mod store;
+mod trust;
+mod verifiers;
 
+pub use algorithms::ALGORITHMS;
 pub use exchange::KeyExchange;
+pub use rejection::explain_rejection;
+pub use store::Store;
+pub use trust::{Truststore, is_ca};
+pub use verifiers::{ClientVerifier, ServerVerifier};
 
 use exchange::BrokerVerifier;
-use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::CryptoProvider;
+use rustls::client::{Resumption, verify_server_name};
 use rustls::crypto::ring::default_provider;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
+use rustls::pki_types::{ServerName, UnixTime};
+use rustls::server::{NoServerSessionStorage, ParsedCertificate};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
-use rustls::{
-    AlertDescription, CertificateError, ClientConfig, Error, RootCertStore, ServerConfig,
-};
+use rustls::{AlertDescription, CertificateError, ClientConfig, Error, ServerConfig};
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
+use trust::Role;
 
 /// The files are not looked at more often.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
@@ -77,6 +87,8 @@ pub struct Tls {
 
 struct Shared {
     files: TlsFiles,
+    /// A controller's advertised address, for which a reloaded certificate must be valid too.
+    address: OnceLock<String>,
     current: Mutex<Current>,
 }
 
@@ -111,6 +123,7 @@ impl Tls {
         };
         let shared = Shared {
             files,
+            address: OnceLock::new(),
             current: Mutex::new(current),
         };
         Ok(Tls {
@@ -120,7 +133,16 @@ impl Tls {
 
     /// Whether others that dial this address will take the certificate for its; else one line says why not.
     pub(crate) fn check_serves(&self, address: &str) -> Result<(), String> {
+        self.shared.address.get_or_init(|| address.to_owned());
         Material::read(&self.shared.files)?.check_serves(address)
+    }
+
+    fn reload(&self) -> Result<Configs, String> {
+        let material = Material::read(&self.shared.files)?;
+        if let Some(address) = self.shared.address.get() {
+            material.check_serves(address)?;
+        }
+        material.configs()
     }
 
     /// For a new connection.
@@ -165,7 +187,7 @@ impl Tls {
         let stamps = stamps(files);
         let has_changed = stamps != self.current().stamps;
         let is_due = has_changed || self.current().is_rejected;
-        let read = is_due.then(|| Material::read(files).and_then(Material::configs));
+        let read = is_due.then(|| self.reload());
         let mut current = self.current();
         current.is_rejected = matches!(read, Some(Err(_)));
         match read {
@@ -204,51 +226,57 @@ fn stamps(files: &TlsFiles) -> Stamps {
 /// What the files hold, once they were found to fit each other.
 struct Material {
     files: TlsFiles,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-    roots: Arc<RootCertStore>,
-    provider: Arc<CryptoProvider>,
+    identity: CertifiedKey,
+    truststore: Arc<Truststore>,
 }
 
 impl Material {
     fn read(files: &TlsFiles) -> Result<Self, String> {
         let chain = pem::certificates(&files.cert)?;
-        let key = pem::private_key(&files.key)?;
-        let roots = pem::roots(&files.ca, &pem::certificates(&files.ca)?)?;
+        let identity = Store::open(&files.key, None)?.identity(chain, None)?;
+        let [cert, key, _] = files.all().map(Path::display);
         Ok(Material {
             files: files.clone(),
-            chain,
-            key,
-            roots: Arc::new(roots),
-            provider: Arc::new(default_provider()),
+            identity: identity.ok_or_else(|| {
+                format!("the TLS key file {key} does not belong to the certificate in {cert}")
+            })?,
+            truststore: Store::open(&files.ca, None)?.truststore()?,
         })
+    }
+
+    fn verify(&self, role: Role) -> Result<(), String> {
+        let (chain, now) = (&self.identity.cert, UnixTime::now());
+        let verified = self.truststore.verify(role, &chain[0], &chain[1..], now);
+        verified.map_err(|error| self.unusable(&error))
     }
 
     /// Says so if others of the cluster would refuse the certificate.
     fn configs(self) -> Result<Configs, String> {
+        self.verify(Role::Client)?;
         let unusable = |error: Error| self.unusable(&error);
-        let provider = || self.provider.clone();
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(self.roots.clone(), provider()).build();
-        let verifier = verifier.map_err(|error| error.to_string())?;
-        let mut server = ServerConfig::builder_with_provider(provider())
+        let provider = Arc::new(default_provider());
+        let identity = Arc::new(SingleCertAndKey::from(self.identity.clone()));
+        let verifier = Arc::new(ClientVerifier {
+            truststore: self.truststore.clone(),
+            requires_certificate: true,
+        });
+        let mut server = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
             .map_err(unusable)?
             .with_client_cert_verifier(verifier.clone())
-            .with_single_cert(self.chain.clone(), self.key.clone_key())
-            .map_err(unusable)?;
+            .with_cert_resolver(identity.clone());
         server.send_tls13_tickets = 0;
         server.session_storage = Arc::new(NoServerSessionStorage {});
-        let mut client = ClientConfig::builder_with_provider(provider())
+        let mut client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .map_err(unusable)?
-            .with_root_certificates(self.roots.clone())
-            .with_client_auth_cert(self.chain.clone(), self.key.clone_key())
-            .map_err(unusable)?;
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(ServerVerifier {
+                truststore: self.truststore.clone(),
+                verifies_host_name: true,
+            }))
+            .with_client_cert_resolver(identity);
         client.resumption = Resumption::disabled();
-        verifier
-            .verify_client_cert(&self.chain[0], &self.chain[1..], UnixTime::now())
-            .map_err(unusable)?;
         let mut broker_client = client.clone();
         let verifier = Arc::new(BrokerVerifier(verifier));
         broker_client.dangerous().set_certificate_verifier(verifier);
@@ -261,15 +289,8 @@ impl Material {
 
     fn check_serves(&self, address: &str) -> Result<(), String> {
         let unusable = |error: Error| self.unusable(&error);
-        let certificate = ParsedCertificate::try_from(&self.chain[0]).map_err(unusable)?;
-        verify_server_cert_signed_by_trust_anchor(
-            &certificate,
-            &self.roots,
-            &self.chain[1..],
-            UnixTime::now(),
-            self.provider.signature_verification_algorithms.all,
-        )
-        .map_err(unusable)?;
+        self.verify(Role::Server)?;
+        let certificate = ParsedCertificate::try_from(&self.identity.cert[0]).map_err(unusable)?;
         let name = server_name(address).map_err(|error| error.to_string())?;
         let shown = self.files.cert.display();
         verify_server_name(&certificate, &name).map_err(|_| {
@@ -281,9 +302,6 @@ impl Material {
     fn unusable(&self, error: &Error) -> String {
         let [cert, key, ca] = self.files.all().map(Path::display);
         match error {
-            Error::InconsistentKeys(_) => {
-                format!("the TLS key file {key} does not belong to the certificate in {cert}")
-            }
             Error::InvalidCertificate(
                 CertificateError::Expired | CertificateError::ExpiredContext { .. },
             ) => format!("the TLS certificate file {cert} has expired: renew it"),
@@ -293,6 +311,10 @@ impl Material {
             ) => {
                 format!("the TLS certificate file {cert} is not signed by the CA in {ca}")
             }
+            Error::InvalidCertificate(_) => format!(
+                "peers would refuse a process with the TLS certificate file {cert}: {}",
+                describe(error)
+            ),
             error => format!("cannot use the TLS certificate {cert} with the key {key}: {error}"),
         }
     }
@@ -326,7 +348,8 @@ pub fn describe(error: &Error) -> String {
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
                 "its certificate has expired".to_owned()
             }
-            why => format!("its certificate is invalid: {why}").replace('\n', " "),
+            why => explain_rejection(why)
+                .unwrap_or_else(|| format!("its certificate is invalid: {why}").replace('\n', " ")),
         },
         Error::AlertReceived(AlertDescription::ProtocolVersion) => {
             "it does not speak TLS 1.3".to_owned()

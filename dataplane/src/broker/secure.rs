@@ -14,9 +14,10 @@ use super::listeners::{self, Plan, PlannedListener};
 use crate::io::workers;
 use crate::metrics::Metrics;
 use crate::security::authorizer::{Authorizer, AuthorizerSettings, STANDARD_AUTHORIZER};
+use crate::security::overrides::{VARIABLE_PREFIX, flag_name, variable_key};
 use crate::security::quota::Quotas;
 use crate::security::sasl::{SaslServer, SaslSettings};
-use crate::security::tls::{self, ClientAuth, ClientTls, ServerTls, TlsSettings};
+use crate::security::tls::{self, ClientAuth, ServerTls, TlsSettings};
 use crate::security::{Listener, Security};
 
 // Doc comments on these structs would become the help text of the command.
@@ -25,7 +26,7 @@ pub(super) struct SecuritySettings {
     #[command(flatten)]
     protocols: ProtocolSettings,
     /// A TLS or SASL setting for one listener, such as external.ssl.client.auth=required. May be repeated, or have one on each line.
-    /// In the file, write listener.name.NAME.KEY
+    /// In the file, write listener.name.NAME.KEY. The variable MILLRACE_LISTENER_NAME_NAME_KEY also sets one
     #[arg(
         long,
         global = true,
@@ -57,6 +58,18 @@ struct ProtocolSettings {
 }
 
 impl ProtocolSettings {
+    /// Parses the settings of one listener, without the variables for all listeners.
+    fn parser() -> Command {
+        let command = ProtocolSettings::augment_args_for_update(Command::new("listener"));
+        command.mut_args(|arg| arg.env(Resettable::<OsStr>::Reset))
+    }
+
+    fn has_flag(flag: &str) -> bool {
+        Self::parser()
+            .get_arguments()
+            .any(|arg| arg.get_long() == Some(flag))
+    }
+
     /// Those that were given. The JWKS URL is left out, because it may hold a credential.
     fn describe(&self) -> impl Iterator<Item = (String, String)> {
         let (tls, sasl) = (self.tls.clone(), self.sasl.clone());
@@ -92,23 +105,48 @@ impl ProtocolSettings {
 /// One `--listener-config`.
 struct Override<'a> {
     listener: String,
+    /// As it was written: a key, or the name of a variable.
     key: &'a str,
+    flag: String,
     value: &'a str,
+}
+
+impl<'a> Override<'a> {
+    /// `None` unless the name consists of a listener and a setting. The longest listener name wins, as SASL_PLAIN does over SASL.
+    fn of_variable(name: &'a str, value: &'a str, plan: &Plan) -> Option<Override<'a>> {
+        let candidates = plan.listeners.iter().filter_map(|it| {
+            let flag = flag_name(&variable_key(name, &it.name)?);
+            ProtocolSettings::has_flag(&flag).then(|| Override {
+                listener: it.name.clone(),
+                key: name,
+                flag,
+                value: value.trim(),
+            })
+        });
+        candidates.max_by_key(|it| it.listener.len())
+    }
 }
 
 impl SecuritySettings {
     pub(super) fn load(&self, plan: Plan, secret: &SecretSource) -> anyhow::Result<Security> {
-        let overrides = self.overrides(&plan)?;
-        let mut unused_settings = self.unused(&plan, &overrides);
+        let (overrides, mut unused_settings) = self.overrides(&plan)?;
+        unused_settings.extend(self.unused(&plan, &overrides));
         let (mut listeners, mut replication_tls) = (Vec::new(), None);
         for (index, planned) in plan.listeners.into_iter().enumerate() {
             let context = format!("listener {}", planned.name);
             let settings = self.of_listener(&planned, &overrides);
             let settings = settings.context(context.clone())?;
-            let listener = load_listener(planned, &settings).context(context.clone())?;
-            if index == plan.inter_broker && listener.tls.is_some() {
-                replication_tls = Some(ClientTls::load(&settings.tls).context(context)?);
-            }
+            let tls = if !planned.has_tls {
+                None
+            } else if index == plan.inter_broker {
+                let sides = tls::load_inter_broker(&settings.tls, &planned.host);
+                let (server, client) = sides.context(context.clone())?;
+                replication_tls = Some(client);
+                Some(server)
+            } else {
+                Some(ServerTls::load(&settings.tls).context(context.clone())?)
+            };
+            let listener = load_listener(planned, tls, &settings).context(context)?;
             listeners.push(Arc::new(listener));
         }
         let authorizer = Authorizer::load(&self.authorizer)?;
@@ -164,9 +202,15 @@ impl SecuritySettings {
         ];
         let common = common.into_iter().filter(|(is_unused, _)| *is_unused);
         let mut warnings: Vec<String> = common.map(|(_, text)| text.to_owned()).collect();
-        for Override { listener, key, .. } in overrides {
+        for Override {
+            listener,
+            key,
+            flag,
+            ..
+        } in overrides
+        {
             let planned = plan.listeners.iter().find(|it| it.name == *listener);
-            let (layer, is_used) = match key.to_lowercase().starts_with("ssl") {
+            let (layer, is_used) = match flag.starts_with("ssl") {
                 true => ("TLS", planned.is_some_and(|it| it.has_tls)),
                 false => ("SASL", planned.is_some_and(|it| it.has_sasl)),
             };
@@ -182,10 +226,26 @@ impl SecuritySettings {
         warnings
     }
 
-    fn overrides(&self, plan: &Plan) -> anyhow::Result<Vec<Override<'_>>> {
-        let mut overrides = Vec::new();
+    /// The overrides, and warnings about the variables among them.
+    fn overrides(&self, plan: &Plan) -> anyhow::Result<(Vec<Override<'_>>, Vec<String>)> {
+        let (mut overrides, mut warnings) = (Vec::new(), Vec::new());
         let lines = self.listener_config.iter().map(|line| line.trim());
         for line in lines.filter(|line| !line.is_empty()) {
+            if let Some((name, value)) = line
+                .split_once('=')
+                .filter(|it| it.0.starts_with(VARIABLE_PREFIX))
+            {
+                let parsed = Override::of_variable(name, value, plan);
+                if parsed.is_none() {
+                    warnings.push(format!("the variable {name} has no effect: it must name a listener of --listeners and a TLS or SASL setting"));
+                } else if value.is_empty() {
+                    warnings.push(format!(
+                        "the variable {name} is empty and overrides the listener's setting"
+                    ));
+                }
+                overrides.extend(parsed);
+                continue;
+            }
             let line = line.strip_prefix("listener.name.").unwrap_or(line);
             let parts = line.split_once('=');
             let parts = parts.and_then(|(key, value)| Some((key.split_once('.')?, value)));
@@ -198,10 +258,11 @@ impl SecuritySettings {
             overrides.push(Override {
                 listener,
                 key: key.trim(),
+                flag: flag_name(key.trim()),
                 value: value.trim(),
             });
         }
-        Ok(overrides)
+        Ok((overrides, warnings))
     }
 
     fn of_listener(
@@ -214,13 +275,12 @@ impl SecuritySettings {
         if listener.has_sasl {
             settings.tls.ssl_client_auth = None;
         }
-        for Override { key, value, .. } in
-            overrides.iter().filter(|it| it.listener == listener.name)
+        for Override {
+            key, flag, value, ..
+        } in overrides.iter().filter(|it| it.listener == listener.name)
         {
-            let command = ProtocolSettings::augment_args_for_update(Command::new("listener"));
-            let command = command.mut_args(|arg| arg.env(Resettable::<OsStr>::Reset));
-            let flag = key.to_lowercase().replace(['.', '_'], "-");
-            if !(command.get_arguments()).any(|arg| arg.get_long() == Some(flag.as_str())) {
+            let command = ProtocolSettings::parser();
+            if !ProtocolSettings::has_flag(flag) {
                 bail!("`{key}` is not a TLS or SASL setting of Millrace (see --help)");
             }
             let matches =
@@ -229,7 +289,7 @@ impl SecuritySettings {
             updated.map_err(|error| {
                 let text = error.to_string();
                 let line = text.lines().next().unwrap_or_default();
-                anyhow!("{}", line.trim_start_matches("error: "))
+                anyhow!("{} (from `{key}`)", line.trim_start_matches("error: "))
             })?;
         }
         if listener.has_sasl {
@@ -241,16 +301,16 @@ impl SecuritySettings {
 
 fn load_listener(
     planned: PlannedListener,
+    tls: Option<Arc<ServerTls>>,
     settings: &ProtocolSettings,
 ) -> anyhow::Result<Listener> {
-    let tls = planned.has_tls.then(|| ServerTls::load(&settings.tls));
     let sasl = planned.has_sasl.then(|| SaslServer::load(&settings.sasl));
     Ok(Listener {
         name: planned.name,
         bind: planned.bind,
         host: planned.host,
         port: planned.port,
-        tls: tls.transpose()?,
+        tls,
         sasl: sasl.transpose()?,
     })
 }

@@ -2,6 +2,7 @@
 
 pub mod authorizer;
 mod listener;
+pub mod overrides;
 mod principal;
 pub mod quota;
 pub mod sasl;

@@ -4,6 +4,7 @@
 
 mod error;
 mod mapping;
+mod peer_check;
 mod reload;
 mod settings;
 mod stores;
@@ -12,19 +13,21 @@ mod verifier;
 
 pub use error::TlsError;
 pub use reload::reload_in_background;
-pub use settings::{ClientAuth, TlsSettings};
+pub use settings::{ClientAuth, Password, TlsSettings};
 pub use verifier::AnyHostName;
 
 use super::principal::Principal;
-use anyhow::anyhow;
+use anyhow::Context;
+use control_api::tls::{ClientVerifier, ServerVerifier, Truststore};
 use mapping::MappingRules;
+use peer_check::PeerCheck;
 use reload::Reloadable;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
-use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
+use rustls::{CipherSuite, ClientConfig, ServerConfig};
 use std::fmt;
 use std::sync::Arc;
 use stores::{StoreFiles, Stores};
@@ -41,32 +44,55 @@ pub struct ClientTls {
     config: Reloadable<ClientConfig>,
 }
 
+/// Both sides of the inter-broker listener, which is advertised at `host`. Now and at each reload, they refuse files that other brokers
+/// would refuse.
+pub fn load_inter_broker(
+    settings: &TlsSettings,
+    host: &str,
+) -> anyhow::Result<(Arc<ServerTls>, Arc<ClientTls>)> {
+    let asks_for_certificates = settings
+        .ssl_client_auth
+        .is_some_and(|it| it != ClientAuth::None);
+    let check = Arc::new(PeerCheck {
+        keystore: StoreFiles::of(settings)?.keystore,
+        host: host.to_owned(),
+        verifies_host_name: settings.verifies_host_name()?,
+        rules: asks_for_certificates.then_some(settings.mapping_rules()?),
+    });
+    let server = ServerTls::load_checked(settings, Some(check.clone()))?;
+    Ok((server, ClientTls::load_checked(settings, Some(check))?))
+}
+
 impl ServerTls {
     pub fn load(settings: &TlsSettings) -> anyhow::Result<Arc<ServerTls>> {
+        ServerTls::load_checked(settings, None)
+    }
+
+    fn load_checked(
+        settings: &TlsSettings,
+        check: Option<Arc<PeerCheck>>,
+    ) -> anyhow::Result<Arc<ServerTls>> {
         let client_auth = settings.ssl_client_auth.unwrap_or(ClientAuth::None);
         let mut files = StoreFiles::of(settings)?;
-        if client_auth == ClientAuth::None {
+        anyhow::ensure!(
+            client_auth == ClientAuth::None || files.truststore.is_some(),
+            "--ssl-client-auth needs --ssl-truststore-location, a file with the CAs that sign client certificates"
+        );
+        if client_auth == ClientAuth::None && check.is_none() {
             files.truststore = None;
-        } else if files.truststore.is_none() {
-            anyhow::bail!(
-                "--ssl-client-auth needs --ssl-truststore-location, a PEM file with the CAs that sign client certificates"
-            );
         }
-        let rules = settings.ssl_principal_mapping_rules.as_deref();
-        let rules = MappingRules::parse(rules.unwrap_or("DEFAULT"))
-            .map_err(|error| anyhow!("invalid --ssl-principal-mapping-rules: {error}"))?;
+        let rules = settings.mapping_rules()?;
         let versions = settings.protocol_versions()?;
         let config = Reloadable::load(files, move |stores: Stores| {
-            let verifier = match stores.roots {
+            if let Some(check) = &check {
+                check.run(&stores)?;
+            }
+            let verifier = match stores.roots.filter(|_| client_auth != ClientAuth::None) {
                 None => WebPkiClientVerifier::no_client_auth(),
-                Some(roots) => {
-                    let builder =
-                        WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
-                    match client_auth == ClientAuth::Requested {
-                        true => builder.allow_unauthenticated().build()?,
-                        false => builder.build()?,
-                    }
-                }
+                Some(truststore) => Arc::new(ClientVerifier {
+                    truststore,
+                    requires_certificate: client_auth == ClientAuth::Required,
+                }),
             };
             let mut config = ServerConfig::builder_with_provider(provider())
                 .with_protocol_versions(&versions)?
@@ -95,30 +121,35 @@ impl ServerTls {
 
     /// The principal of a client certificate that was verified.
     pub fn principal(&self, certificate: &CertificateDer<'_>) -> Result<Principal, TlsError> {
-        let subject = subject::rfc2253(certificate).ok_or(TlsError::InvalidSubject)?;
-        match self.rules.apply(&subject) {
-            Some(name) => Ok(Principal::user(&name)),
-            None => Err(TlsError::NoMappingRule(subject)),
-        }
+        principal(&self.rules, certificate)
     }
 }
 
 impl ClientTls {
     pub fn load(settings: &TlsSettings) -> anyhow::Result<Arc<ClientTls>> {
+        ClientTls::load_checked(settings, None)
+    }
+
+    fn load_checked(
+        settings: &TlsSettings,
+        check: Option<Arc<PeerCheck>>,
+    ) -> anyhow::Result<Arc<ClientTls>> {
         let versions = settings.protocol_versions()?;
         let verifies_host_name = settings.verifies_host_name()?;
         let config = Reloadable::load(StoreFiles::of(settings)?, move |stores: Stores| {
-            let roots = Arc::new(stores.roots.map_or_else(system_roots, Ok)?);
+            if let Some(check) = &check {
+                check.run(&stores)?;
+            }
+            let truststore = stores.roots.map_or_else(system_roots, Ok)?;
             let mut config = ClientConfig::builder_with_provider(provider())
                 .with_protocol_versions(&versions)?
-                .with_root_certificates(roots.clone())
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(ServerVerifier {
+                    truststore,
+                    verifies_host_name,
+                }))
                 .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(stores.identity)));
             config.resumption = Resumption::disabled();
-            if !verifies_host_name {
-                let algorithms = provider().signature_verification_algorithms;
-                let verifier = Arc::new(AnyHostName { roots, algorithms });
-                config.dangerous().set_certificate_verifier(verifier);
-            }
             Ok(config)
         })?;
         Ok(Arc::new(ClientTls { config }))
@@ -154,12 +185,16 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-fn system_roots() -> anyhow::Result<RootCertStore> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    anyhow::ensure!(
-        !roots.is_empty(),
-        "replication over TLS needs --ssl-truststore-location, because this host has no CA certificates of its own"
-    );
-    Ok(roots)
+fn system_roots() -> anyhow::Result<Arc<Truststore>> {
+    Truststore::of_bundle(rustls_native_certs::load_native_certs().certs).context(
+        "replication over TLS needs --ssl-truststore-location, because this host has no CA certificates of its own",
+    )
+}
+
+fn principal(rules: &MappingRules, certificate: &[u8]) -> Result<Principal, TlsError> {
+    let subject = subject::rfc2253(certificate).ok_or(TlsError::InvalidSubject)?;
+    match rules.apply(&subject) {
+        Some(name) => Ok(Principal::user(&name)),
+        None => Err(TlsError::NoMappingRule(subject)),
+    }
 }

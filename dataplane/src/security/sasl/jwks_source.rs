@@ -1,8 +1,10 @@
 //! Reads the JSON Web Key Set from a file or over HTTPS, bounded in size and time. It blocks, so it never runs on a shard.
 
 use anyhow::{Context, bail, ensure};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
+use control_api::tls::{ALGORITHMS, Store, is_ca};
+use rustls::client::verify_server_name;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::ParsedCertificate;
 use std::fmt;
 use std::fs::File;
 use std::io::Read;
@@ -49,7 +51,9 @@ impl JwksSource {
             config = config.proxy(None);
         }
         let config = match uri.scheme_str() {
-            Some("https") => config.tls_config(tls_config(ca_file)?),
+            Some("https") => {
+                config.tls_config(tls_config(ca_file, uri.host().unwrap_or_default())?)
+            }
             Some("http") if is_loopback => config,
             _ => {
                 bail!("{FLAG} must be an https: or file: URL; http: is only for loopback addresses")
@@ -106,13 +110,23 @@ fn is_loopback(host: &str) -> bool {
     host == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }
 
-fn tls_config(ca_file: Option<&Path>) -> anyhow::Result<TlsConfig> {
-    let roots: Vec<CertificateDer<'static>> = match ca_file {
-        Some(path) => CertificateDer::pem_file_iter(path)
-            .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-            .with_context(|| format!("cannot read the CA file {}", path.display()))?,
+fn names_host(certificate: &CertificateDer<'_>, host: &str) -> bool {
+    let name = ServerName::try_from(host.trim_matches(['[', ']']));
+    let parsed = ParsedCertificate::try_from(certificate);
+    parsed.is_ok_and(|parsed| name.is_ok_and(|name| verify_server_name(&parsed, &name).is_ok()))
+}
+
+fn tls_config(ca_file: Option<&Path>, host: &str) -> anyhow::Result<TlsConfig> {
+    let mut roots = match ca_file {
+        Some(path) => Store::open(path, None)
+            .and_then(|it| it.trusted())
+            .map_err(anyhow::Error::msg)?,
         None => rustls_native_certs::load_native_certs().certs,
     };
+    // ureq treats every entry as a CA. That is harmless only for the endpoint's own certificate, because no other host is contacted.
+    roots.retain(|it| is_ca(it) || names_host(it, host));
+    let mut provider = rustls::crypto::ring::default_provider();
+    provider.signature_verification_algorithms = *ALGORITHMS;
     ensure!(
         !roots.is_empty(),
         "found no CA certificate for the JWKS endpoint; set --sasl-oauthbearer-jwks-endpoint-ca-location to a PEM file that has one"
@@ -120,7 +134,7 @@ fn tls_config(ca_file: Option<&Path>) -> anyhow::Result<TlsConfig> {
     let roots = roots.iter().map(|it| Certificate::from_der(it).to_owned());
     Ok(TlsConfig::builder()
         .root_certs(RootCerts::Specific(Arc::new(roots.collect())))
-        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .unversioned_rustls_crypto_provider(Arc::new(provider))
         .build())
 }
 

@@ -49,22 +49,12 @@ impl TlsError {
     }
 }
 
-fn describe(error: &Error) -> String {
+pub(super) fn describe(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => "its certificate is not signed by a CA in ssl.truststore.location".to_owned(),
-        // rustls has no variants for these two, which Java accepts.
-        Error::InvalidCertificate(CertificateError::Other(why))
-            if why.to_string().contains("UnsupportedCertVersion") =>
-        {
-            "its certificate is not X.509 version 3: issue it with an extension, such as basicConstraints=CA:FALSE".to_owned()
-        }
-        Error::InvalidCertificate(CertificateError::Other(why))
-            if why.to_string().contains("CaUsedAsEndEntity") =>
-        {
-            "its certificate is that of a CA: issue it with basicConstraints=CA:FALSE".to_owned()
-        }
+        Error::NoCertificatesPresented => "it presented no certificate; it needs one from a trusted issuer, with an RSA, P-256, P-384, P-521 or Ed25519 key".to_owned(),
         Error::PeerIncompatible(why) => {
             format!("it supports none of this broker's TLS versions or algorithms ({why:?})")
         }

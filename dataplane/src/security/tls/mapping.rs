@@ -111,7 +111,7 @@ fn compile(pattern: &str) -> Result<Regex, String> {
     })
 }
 
-/// Rewrites the escapes that mean something else in Java, where `\d`, `\s` and `\w` match only ASCII.
+/// Rewrites the escapes that mean something else in Java, where `\d`, `\s`, `\w` and the POSIX classes match only ASCII.
 fn translate(pattern: &str) -> String {
     let (mut translated, mut characters) = (String::new(), pattern.chars());
     while let Some(character) = characters.next() {
@@ -126,11 +126,50 @@ fn translate(pattern: &str) -> String {
             Some('S') => translated.push_str("[[:^space:]]"),
             Some('w') => translated.push_str("[[:word:]]"),
             Some('W') => translated.push_str("[[:^word:]]"),
+            Some('h') => translated.push_str(r"[\t\p{Zs}]"),
+            Some('H') => translated.push_str(r"[^\t\p{Zs}]"),
+            Some('Q') => {
+                let rest = characters.as_str();
+                let (quoted, rest) = rest.split_once(r"\E").unwrap_or((rest, ""));
+                translated.push_str(&regex::escape(quoted));
+                characters = rest.chars();
+            }
+            Some(letter @ ('p' | 'P')) => {
+                let braced = characters
+                    .as_str()
+                    .strip_prefix('{')
+                    .and_then(|it| it.split_once('}'));
+                match braced.and_then(|(name, rest)| Some((named_class(name)?, rest))) {
+                    Some((class, rest)) => {
+                        let opening = if letter == 'P' { "[^" } else { "[" };
+                        translated.extend([opening, class.as_str(), "]"]);
+                        characters = rest.chars();
+                    }
+                    None => translated.extend(['\\', letter]),
+                }
+            }
             Some(bracket @ ('<' | '>')) => translated.push(bracket),
             other => translated.extend(std::iter::once('\\').chain(other)),
         }
     }
     translated
+}
+
+/// What stands between brackets for Java's `\p{name}`. `None` for the names that both dialects share.
+fn named_class(name: &str) -> Option<String> {
+    let class = match name {
+        "Alnum" | "Alpha" | "ASCII" | "Blank" | "Cntrl" | "Digit" | "Graph" | "Lower" | "Print"
+        | "Punct" | "Space" | "Upper" | "XDigit" => {
+            return Some(format!("[:{}:]", name.to_lowercase()));
+        }
+        "javaLowerCase" => r"\p{Lowercase}",
+        "javaUpperCase" => r"\p{Uppercase}",
+        "javaLetter" => r"\p{L}",
+        "javaDigit" => r"\p{Nd}",
+        "javaLetterOrDigit" => r"\p{L}\p{Nd}",
+        _ => return None,
+    };
+    Some(class.to_owned())
 }
 
 /// `$12` is group 12 if there is one, and otherwise group 1 and a `2`. Kafka keeps a `$4` as text if there are only 1 to 3 groups.

@@ -1,27 +1,41 @@
 //! The TLS settings, under Kafka's names. The doc comments of [`TlsSettings`] are the help text.
 
-use anyhow::{bail, ensure};
+use super::mapping::MappingRules;
+use anyhow::{anyhow, bail, ensure};
 use clap::{Args, ValueEnum};
 use control_api::parse;
 use rustls::SupportedProtocolVersion;
 use rustls::version::{TLS12, TLS13};
+use std::fmt;
 use std::path::PathBuf;
 
 // A doc comment here would become the help text of the command.
 #[derive(Args, Clone, Debug, Default)]
 pub struct TlsSettings {
-    /// PEM file with the certificate chain of the SSL and SASL_SSL listeners, and with its private key unless --ssl-key-location is set
+    /// PEM or PKCS12 file with the certificate chain of the SSL and SASL_SSL listeners, and with its private key unless --ssl-key-location is set
     #[arg(long, global = true, env = "MILLRACE_SSL_KEYSTORE_LOCATION")]
     #[arg(value_name = "FILE", value_parser = parse::path())]
     pub ssl_keystore_location: Option<PathBuf>,
-    /// PEM file with the unencrypted private key of the listeners [default: the keystore]
+    /// PEM file with the private key of the listeners [default: the keystore]
     #[arg(long, global = true, env = "MILLRACE_SSL_KEY_LOCATION")]
     #[arg(value_name = "FILE", value_parser = parse::path())]
     pub ssl_key_location: Option<PathBuf>,
-    /// PEM file with the CAs that sign the certificates of clients and of other brokers [default: the host's CAs, for brokers only]
+    /// PEM or PKCS12 file with the CAs of clients and of other brokers, or with their own certificates [default: the host's CAs, for brokers only]
     #[arg(long, global = true, env = "MILLRACE_SSL_TRUSTSTORE_LOCATION")]
     #[arg(value_name = "FILE", value_parser = parse::path())]
     pub ssl_truststore_location: Option<PathBuf>,
+    /// Password of a PKCS12 keystore. Set it in the file or the variable, because other users can see flags
+    #[arg(long, global = true, env = "MILLRACE_SSL_KEYSTORE_PASSWORD")]
+    #[arg(value_name = "PASSWORD", hide_env_values = true)]
+    pub ssl_keystore_password: Option<Password>,
+    /// Password of an encrypted PKCS#8 key. Set it in the file or the variable, because other users can see flags
+    #[arg(long, global = true, env = "MILLRACE_SSL_KEY_PASSWORD")]
+    #[arg(value_name = "PASSWORD", hide_env_values = true)]
+    pub ssl_key_password: Option<Password>,
+    /// Password of a PKCS12 truststore. Set it in the file or the variable, because other users can see flags
+    #[arg(long, global = true, env = "MILLRACE_SSL_TRUSTSTORE_PASSWORD")]
+    #[arg(value_name = "PASSWORD", hide_env_values = true)]
+    pub ssl_truststore_password: Option<Password>,
     /// Whether clients must present a certificate [default: none]
     #[arg(long, global = true, env = "MILLRACE_SSL_CLIENT_AUTH")]
     #[arg(value_name = "MODE", ignore_case = true)]
@@ -35,11 +49,11 @@ pub struct TlsSettings {
     #[arg(long, global = true, env = "MILLRACE_SSL_ENABLED_PROTOCOLS")]
     #[arg(value_name = "VERSION,...")]
     pub ssl_enabled_protocols: Option<String>,
-    /// Format of the keystore. Only PEM is supported [default: PEM]
+    /// Format of the keystore, PEM or PKCS12 [default: detected from the content]
     #[arg(long, global = true, env = "MILLRACE_SSL_KEYSTORE_TYPE")]
     #[arg(value_name = "TYPE")]
     pub ssl_keystore_type: Option<String>,
-    /// Format of the truststore. Only PEM is supported [default: PEM]
+    /// Format of the truststore, PEM or PKCS12 [default: detected from the content]
     #[arg(long, global = true, env = "MILLRACE_SSL_TRUSTSTORE_TYPE")]
     #[arg(value_name = "TYPE")]
     pub ssl_truststore_type: Option<String>,
@@ -57,7 +71,36 @@ pub enum ClientAuth {
     Required,
 }
 
+/// Its `Debug` output hides the value.
+#[derive(Clone)]
+pub struct Password(String);
+
+impl Password {
+    pub(super) fn expose(password: &Option<Password>) -> Option<&str> {
+        password.as_ref().map(|it| it.0.as_str())
+    }
+}
+
+impl From<String> for Password {
+    /// Kafka trims passwords too. A variable that is filled from a file often ends in a newline.
+    fn from(text: String) -> Password {
+        Password(text.trim().to_owned())
+    }
+}
+
+impl fmt::Debug for Password {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Password(..)")
+    }
+}
+
 impl TlsSettings {
+    pub(super) fn mapping_rules(&self) -> anyhow::Result<MappingRules> {
+        let rules = self.ssl_principal_mapping_rules.as_deref();
+        MappingRules::parse(rules.unwrap_or("DEFAULT"))
+            .map_err(|error| anyhow!("invalid --ssl-principal-mapping-rules: {error}"))
+    }
+
     pub(super) fn protocol_versions(
         &self,
     ) -> anyhow::Result<Vec<&'static SupportedProtocolVersion>> {
@@ -96,15 +139,10 @@ impl TlsSettings {
             ("truststore", &self.ssl_truststore_type),
         ] {
             let format = format.as_deref().unwrap_or("PEM").trim().to_uppercase();
-            let to_pkcs12 = match format.as_str() {
-                "PEM" => continue,
-                "JKS" => {
-                    "keytool -importkeystore -srckeystore store.jks -destkeystore store.p12 -deststoretype PKCS12 && "
-                }
-                _ => "",
-            };
-            bail!(
-                "--ssl-{store}-type is {format:?}, but only PEM is supported: convert the {store} with `{to_pkcs12}openssl pkcs12 -in store.p12 -nodes -out store.pem`"
+            // Java reads a PKCS12 file under the type JKS too, and keytool writes PKCS12 whatever the file's name.
+            ensure!(
+                ["PEM", "PKCS12", "JKS"].contains(&format.as_str()),
+                "--ssl-{store}-type is {format:?}, but only PEM and PKCS12 are supported: convert the {store} with `keytool -importkeystore -deststoretype PKCS12`"
             );
         }
         Ok(())

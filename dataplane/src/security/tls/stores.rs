@@ -1,13 +1,13 @@
 //! Reads a keystore and a truststore, and checks that the certificate is valid now and belongs to the key.
 
-use super::settings::TlsSettings;
+use super::settings::{Password, TlsSettings};
 use anyhow::{Context, Error, anyhow, bail};
 use control_api::tls::pem::{self, Stamp};
-use rustls::RootCertStore;
-use rustls::crypto::ring::default_provider;
+use control_api::tls::{Store, Truststore};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::sign::CertifiedKey;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
 
@@ -16,11 +16,14 @@ pub(super) struct StoreFiles {
     pub(super) keystore: PathBuf,
     key: PathBuf,
     pub(super) truststore: Option<PathBuf>,
+    keystore_password: Option<Password>,
+    key_password: Option<Password>,
+    truststore_password: Option<Password>,
 }
 
 pub(super) struct Stores {
     pub(super) identity: CertifiedKey,
-    pub(super) roots: Option<RootCertStore>,
+    pub(super) roots: Option<Arc<Truststore>>,
     pub(super) expiry: Expiry,
 }
 
@@ -35,12 +38,15 @@ impl StoreFiles {
     pub(super) fn of(settings: &TlsSettings) -> anyhow::Result<StoreFiles> {
         settings.check_store_types()?;
         let keystore = settings.ssl_keystore_location.clone().context(
-            "TLS needs --ssl-keystore-location, a PEM file with the certificate chain and the private key",
+            "TLS needs --ssl-keystore-location, a PEM or PKCS12 file with the certificate chain and the private key",
         )?;
         Ok(StoreFiles {
             key: (settings.ssl_key_location.clone()).unwrap_or_else(|| keystore.clone()),
             keystore,
             truststore: settings.ssl_truststore_location.clone(),
+            keystore_password: settings.ssl_keystore_password.clone(),
+            key_password: settings.ssl_key_password.clone(),
+            truststore_password: settings.ssl_truststore_password.clone(),
         })
     }
 
@@ -54,18 +60,18 @@ impl StoreFiles {
     }
 
     pub(super) fn read(&self) -> anyhow::Result<Stores> {
-        let chain = pem::certificates(&self.keystore).map_err(Error::msg)?;
-        check_certificate(&self.keystore, &chain[0])?;
+        let identity = self.identity().map_err(Error::msg)?;
+        check_certificate(&self.keystore, &identity.cert[0])?;
         let mut expiry = Expiry {
-            keystore: first_expiry(&chain),
+            keystore: first_expiry(&identity.cert),
             truststore: None,
         };
-        let identity = self.identity(chain)?;
         let mut roots = None;
         if let Some(path) = &self.truststore {
-            let certificates = pem::certificates(path).map_err(Error::msg)?;
-            roots = Some(pem::roots(path, &certificates).map_err(Error::msg)?);
-            expiry.truststore = first_expiry(&certificates);
+            let password = Password::expose(&self.truststore_password);
+            let store = Store::open(path, password).map_err(Error::msg)?;
+            roots = Some(store.truststore().map_err(Error::msg)?);
+            expiry.truststore = first_expiry(&store.trusted().map_err(Error::msg)?);
         }
         Ok(Stores {
             identity,
@@ -74,22 +80,18 @@ impl StoreFiles {
         })
     }
 
-    fn identity(&self, chain: Vec<CertificateDer<'static>>) -> anyhow::Result<CertifiedKey> {
-        let (keystore, key_file) = (self.keystore.display(), self.key.display());
-        let key = pem::private_key(&self.key).map_err(Error::msg)?;
-        let Ok(key) = default_provider().key_provider.load_private_key(key) else {
-            bail!(
-                "the key in {key_file} is not supported: use RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519"
-            );
-        };
-        let identity = CertifiedKey::new(chain, key);
-        identity.keys_match().map_err(|error| match error {
-            rustls::Error::InconsistentKeys(_) => anyhow!(
-                "the TLS key in {key_file} does not belong to the first certificate in {keystore}"
-            ),
-            error => anyhow!("cannot use the TLS certificate in {keystore}: {error}"),
-        })?;
-        Ok(identity)
+    fn identity(&self) -> Result<CertifiedKey, String> {
+        let password = Password::expose(&self.keystore_password);
+        let mut store = Store::open(&self.keystore, password)?;
+        let chain = store.chain()?;
+        if self.key != self.keystore {
+            store = Store::open(&self.key, password)?;
+        }
+        let identity = store.identity(chain, Password::expose(&self.key_password).or(password))?;
+        let (keystore, key) = (self.keystore.display(), self.key.display());
+        identity.ok_or_else(|| {
+            format!("the TLS key in {key} does not belong to the first certificate in {keystore}, nor to a later one")
+        })
     }
 }
 

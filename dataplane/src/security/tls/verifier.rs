@@ -1,4 +1,6 @@
-//! Verifies a broker's certificate chain but not its host name, for an empty `ssl.endpoint.identification.algorithm`.
+//! Verifies a broker's certificate chain but not its host name.
+//!
+//! It is part of the released interface. Millrace itself uses [`control_api::tls::ServerVerifier`], which also enforces keyUsage.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
