@@ -344,11 +344,12 @@ impl Machine {
         if now > self.last_turn.after_ms(self.lease_ms) {
             if self.confirmation == Confirmation::Held {
                 tracing::warn!(
-                    "this process was paused for longer than its lease; appends are suspended until a controller confirms its registration"
+                    "this process was paused for longer than its lease; until a controller confirms its registration, only partitions with an in-sync follower accept appends"
                 );
             }
             self.watchdog.excuse(now);
-            self.want_confirmation(now);
+            // The lease has expired by itself. It is not revoked, so replicated appends continue.
+            self.confirmation = Confirmation::Wanted { since: now };
         }
         self.last_turn = now;
         // Shards that were told to stop fall silent.

@@ -26,6 +26,7 @@ use crate::partition::Partition;
 use crate::partition::append::{AppendState, Refused, append};
 use crate::partition::batch_checks::{self, Unsettled};
 use crate::partition::foreign_appends::ForeignBatch;
+use crate::partition::lease::LeaseState;
 use crate::partition::partitions::Partitions;
 use crate::partition::recompression::{self, Recompression};
 use crate::partition::routes::{PartitionKey, Place, ShardId, TopicRoute};
@@ -185,7 +186,9 @@ fn begin_batches<I: Io>(
         Some(error) => Err(error),
         None => find_topic(&shard.partitions, access, version, topic),
     };
-    let may_append = shard.partitions.lease.holds(now);
+    let lease = &shard.partitions.lease;
+    let lease_state = lease.state(now);
+    let acks = lease_state.required_acks(acks);
     let mut turn = Turn::default();
     let mut prepared = pending
         .prepared
@@ -203,7 +206,15 @@ fn begin_batches<I: Io>(
                         | ErrorCode::TransactionalIdAuthorizationFailed
                         | ErrorCode::InvalidProducerIdMapping),
                     ) => PendingState::refused(*error),
-                    _ if !may_append => PendingState::refused(ErrorCode::NotLeaderOrFollower),
+                    _ if lease_state != LeaseState::Held
+                        && !lease.allows_replicated(
+                            route.as_deref().ok(),
+                            partition.index,
+                            now,
+                        ) =>
+                    {
+                        PendingState::refused(ErrorCode::NotLeaderOrFollower)
+                    }
                     Err(error) => {
                         pending.note_early(&shard.partitions.early, partition.index, now);
                         PendingState::refused(*error)

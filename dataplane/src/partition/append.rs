@@ -6,6 +6,7 @@ use crate::partition::Partition;
 use crate::partition::batch_checks::Verdict;
 use crate::partition::errors;
 use crate::partition::interruption::Gap;
+use crate::partition::lease::LeaseState;
 use crate::partition::partitions::Partitions;
 use crate::partition::routes::TopicRoute;
 use crate::partition::transactional_append;
@@ -19,6 +20,8 @@ pub struct ProduceOutcome {
     pub base_offset: i64,
     pub log_append_time_ms: i64,
     pub log_start_offset: i64,
+    /// The whole ISR has stored the batch, and the ISR includes a follower.
+    pub is_replicated: bool,
 }
 
 impl ProduceOutcome {
@@ -28,10 +31,12 @@ impl ProduceOutcome {
             base_offset: -1,
             log_append_time_ms: -1,
             log_start_offset: -1,
+            is_replicated: false,
         }
     }
 
-    pub(crate) fn unless_superseded(self, may_acknowledge: bool) -> Self {
+    pub(crate) fn unless_superseded(self, lease: LeaseState) -> Self {
+        let may_acknowledge = lease.may_acknowledge(self.is_replicated);
         match self.error {
             ErrorCode::None | ErrorCode::DuplicateSequenceNumber if !may_acknowledge => {
                 ProduceOutcome::refused(ErrorCode::NotLeaderOrFollower)
@@ -40,16 +45,27 @@ impl ProduceOutcome {
         }
     }
 
-    fn accepted<I: Io>(partition: &Partition<I>, appended: &Appended) -> Self {
+    fn accepted<I: Io>(
+        partition: &Partition<I>,
+        appended: &Appended,
+        level: Option<Level>,
+    ) -> Self {
+        let is_replicated = level.is_some_and(Level::needs_followers)
+            && partition.with_followers(|all| all.followers().iter().any(|it| it.in_sync))
+                == Some(true);
         if appended.forgotten {
             // Clients take it for what it is: stored, nobody knows where.
-            return ProduceOutcome::refused(ErrorCode::DuplicateSequenceNumber);
+            return ProduceOutcome {
+                is_replicated,
+                ..ProduceOutcome::refused(ErrorCode::DuplicateSequenceNumber)
+            };
         }
         ProduceOutcome {
             error: ErrorCode::None,
             base_offset: appended.base_offset.0,
             log_append_time_ms: appended.log_append_time_ms,
             log_start_offset: partition.log_start().0,
+            is_replicated,
         }
     }
 }
@@ -140,7 +156,7 @@ impl<I: Io> AppendState<I> {
                 appended,
                 level,
             },
-            None => AppendState::Done(ProduceOutcome::accepted(&partition, &appended)),
+            None => AppendState::Done(ProduceOutcome::accepted(&partition, &appended, None)),
         }
     }
 
@@ -166,7 +182,7 @@ impl<I: Io> AppendState<I> {
             return self.outcome();
         };
         match partition.wait_until(appended, *level, deadline).await {
-            Ok(()) => ProduceOutcome::accepted(partition, appended),
+            Ok(()) => ProduceOutcome::accepted(partition, appended, Some(*level)),
             Err(WaitError::Poisoned) => ProduceOutcome::refused(ErrorCode::KafkaStorageError),
             // It may yet be written: nobody can say.
             Err(WaitError::Stalled) => ProduceOutcome::refused(ErrorCode::RequestTimedOut),
@@ -186,8 +202,8 @@ impl<I: Io> AppendState<I> {
             AppendState::Waiting {
                 partition,
                 appended,
-                ..
-            } => ProduceOutcome::accepted(partition, appended),
+                level,
+            } => ProduceOutcome::accepted(partition, appended, Some(*level)),
         }
     }
 }

@@ -8,6 +8,7 @@ use crate::io::{Instant, Io};
 use crate::limits::FRAME_PIECES_MAX;
 use crate::partition::append::{AppendState, ProduceOutcome, Refused, append};
 use crate::partition::batch_checks::Verdict;
+use crate::partition::lease::LeaseState;
 use crate::partition::partitions::Partitions;
 use crate::partition::routes::{PartitionKey, Place};
 use foldhash::HashMap;
@@ -155,7 +156,11 @@ impl<I: Io> ForeignAppends<I> {
         let found = partitions
             .topic_with_id(foreign.key.topic)
             .ok_or(ErrorCode::UnknownTopicOrPartition);
-        let leased = partitions.lease.holds(partitions.io.now());
+        let (lease, now) = (&partitions.lease, partitions.io.now());
+        let lease_state = lease.state(now);
+        let acks = lease_state.required_acks(acks);
+        let leased = lease_state == LeaseState::Held
+            || lease.allows_replicated(found.as_deref().ok(), foreign.key.partition, now);
         let found = found.and_then(|route| match route.leader(foreign.key.partition)? {
             Place::Here(partition) if leased => Ok((route, partition)),
             Place::Here(_) | Place::There(_) => Err(ErrorCode::NotLeaderOrFollower),
@@ -163,7 +168,7 @@ impl<I: Io> ForeignAppends<I> {
         let (route, partition) = match found {
             Ok(found) => found,
             Err(error) => {
-                let (PartitionKey { topic, partition }, now) = (foreign.key, partitions.io.now());
+                let PartitionKey { topic, partition } = foreign.key;
                 partitions.early.refused(topic, partition, now);
                 return refused(error);
             }

@@ -1,27 +1,92 @@
 //! Until when this process may take itself for registered, whatever happens to it meanwhile.
 //!
 //! The control link extends the lease; shards look at it before they append and again before they acknowledge. A process that was
-//! stopped, or whose machine slept, finds it run out, because time went on: another process may have its partitions by now.
+//! stopped, or whose machine slept, finds it run out, because time went on: another process may have its partitions by now. Until a
+//! controller confirms its registration, it acknowledges only what its followers have stored too ([`LeaseState::Expired`]).
 //!
 //! It goes on while no controller answers, so it does not say that the metadata is current. [`Lease::confirmed_at`] does.
 
-use crate::io::Instant;
+use crate::io::{Instant, Io};
+use crate::partition::routes::TopicRoute;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Clones are the same lease; a new one has run out.
+/// Clones are the same lease; a new one is revoked.
 #[derive(Clone, Default)]
 pub struct Lease(Arc<Times>);
 
 #[derive(Default)]
 struct Times {
+    /// 0 while it is revoked.
     end: AtomicU64,
     /// 0 before it was ever missed.
     missed: AtomicU64,
     confirmed: AtomicU64,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeaseState {
+    Held,
+    /// The process was paused, and may have been deposed. A batch that the whole ISR has stored is safe regardless: the next leader is
+    /// one of those replicas, and it stores nothing more of this leader epoch once it leads.
+    Expired,
+    /// The process is unregistered, superseded, halted, or has a stuck shard.
+    Revoked,
+}
+
+impl LeaseState {
+    pub(crate) fn may_acknowledge(self, is_replicated: bool) -> bool {
+        match self {
+            LeaseState::Held => true,
+            LeaseState::Expired => is_replicated,
+            LeaseState::Revoked => false,
+        }
+    }
+
+    /// The `acks` level that a batch must reach.
+    pub(crate) fn required_acks(self, acks: i16) -> i16 {
+        if self == LeaseState::Expired && acks == 1 {
+            -1
+        } else {
+            acks
+        }
+    }
+}
+
 impl Lease {
+    pub(crate) fn state(&self, now: Instant) -> LeaseState {
+        match self.0.end.load(Ordering::Relaxed) {
+            end if now.0 < end => LeaseState::Held,
+            0 => LeaseState::Revoked,
+            _ => LeaseState::Expired,
+        }
+    }
+
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.0.end.load(Ordering::Relaxed) == 0
+    }
+
+    /// Whether a batch may be appended although the lease is not held. A refusal counts as a miss.
+    #[cold]
+    pub(crate) fn allows_replicated<I: Io>(
+        &self,
+        route: Option<&TopicRoute<I>>,
+        partition: i32,
+        now: Instant,
+    ) -> bool {
+        let is_replicated = route.is_some_and(|route| {
+            let record = usize::try_from(partition)
+                .ok()
+                .and_then(|it| route.record.partitions.get(it));
+            record.is_some_and(|it| it.in_sync.len() > 1) && route.has_enough_in_sync(partition)
+        });
+        let is_allowed = is_replicated && !self.is_revoked();
+        if !is_allowed {
+            self.0.missed.fetch_max(now.0, Ordering::Relaxed);
+        }
+        is_allowed
+    }
+
     pub fn holds(&self, now: Instant) -> bool {
         let holds = now.0 < self.0.end.load(Ordering::Relaxed);
         if !holds {

@@ -287,8 +287,8 @@ async fn send_answers<I: Io>(
     if first.api == ApiKey::Produce {
         client.clients.produced_at.set(Some(ready));
     }
-    let may_acknowledge = shard.partitions.lease.holds(ready);
-    first.finish(shard, message, may_acknowledge)?;
+    let lease = shard.partitions.lease.state(ready);
+    first.finish(shard, message, lease)?;
     first.reuse(&client.clients);
     while message.bytes() < SEND_BYTES_MAX
         && answered.requests.len() < ANSWERS_PER_SEND_MAX
@@ -297,7 +297,7 @@ async fn send_answers<I: Io>(
                 return Ok(false);
             }
             answered.add(request, request.hops());
-            request.finish(shard, message, may_acknowledge)?;
+            request.finish(shard, message, lease)?;
             Ok::<_, EncodeError>(true)
         })?
     {

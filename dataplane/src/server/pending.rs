@@ -4,6 +4,7 @@ use crate::connection::outbox::Outbox;
 use crate::handlers::produce::PendingProduce;
 use crate::io::{Gather, Instant, Io};
 use crate::metrics::{ShardMetrics, Stage};
+use crate::partition::lease::LeaseState;
 use crate::request::errors::RequestError;
 use crate::request::later::Later;
 use crate::request::memory::element_bytes;
@@ -112,11 +113,11 @@ impl<I: Io> PendingRequest<I> {
         &mut self,
         shard: &Shard<I>,
         message: &mut Gather,
-        may_acknowledge: bool,
+        lease: LeaseState,
     ) -> Result<(), EncodeError> {
         match &mut self.pending {
             Pending::Answered(gather) => respond::append_gather(message, std::mem::take(gather)),
-            Pending::Produce(produce) => produce.finish(shard, message, may_acknowledge)?,
+            Pending::Produce(produce) => produce.finish(shard, message, lease)?,
             Pending::Later(later) => respond::append_gather(message, later.take()),
         }
         if self.throttle_ms > 0 {

@@ -65,7 +65,7 @@ async fn wait_for_lease<I: Io>(shard: &Shard<I>, wait_ms_max: u64) {
     let deadline = shard.io.now().after_ms(wait_ms_max);
     loop {
         let now = shard.io.now();
-        let is_leased = shard.partitions.lease.nanos_left(now) > 0;
+        let is_leased = !shard.partitions.lease.is_revoked();
         if !shard.registered.get() || is_leased || now >= deadline {
             return;
         }

@@ -8,6 +8,7 @@ use crate::io::{Charge, Gather, Instant, Io};
 use crate::limits::{PRODUCE_PARTITIONS_KEPT_MAX, PRODUCES_KEPT_MAX};
 use crate::partition::append::{AppendState, ProduceOutcome};
 use crate::partition::interruption::EarlyBatches;
+use crate::partition::lease::LeaseState;
 use crate::partition::recompression::Recompressed;
 use crate::partition::routes::TopicRoute;
 use crate::request::context::RequestContext;
@@ -244,7 +245,7 @@ impl<I: Io> PendingProduce<I> {
         &mut self,
         shard: &Shard<I>,
         message: &mut Gather,
-        may_acknowledge: bool,
+        lease: LeaseState,
     ) -> Result<(), EncodeError> {
         message.charges.extend(self.charge.take());
         let mut outcomes: SmallVec<[PartitionProduceResponse<'static>; 1]> = self
@@ -255,7 +256,7 @@ impl<I: Io> PendingProduce<I> {
                     PendingState::Here(state) => state.outcome(),
                     PendingState::OnOtherShard(receipt) => self.remote.outcome(*receipt),
                 };
-                partition_response(partition, outcome.unless_superseded(may_acknowledge))
+                partition_response(partition, outcome.unless_superseded(lease))
             })
             .collect();
         let mut elsewhere = false;
