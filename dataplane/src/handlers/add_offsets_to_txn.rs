@@ -2,7 +2,7 @@
 //!
 //! The group is not recorded. The controllers store staged offsets with their transaction, so no marker has to reach the group.
 
-use super::transactions::{self, ErrorVersions};
+use super::transactions;
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -14,11 +14,6 @@ use control_api::transactions::calls::{AdmitMode, AdmitRequest};
 use wire::ErrorCode;
 use wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 
-const ERRORS: ErrorVersions = ErrorVersions {
-    producer_fenced: 2,
-    transaction_abortable: 4,
-};
-
 /// The versions that are served.
 pub(crate) const VERSIONS: Versions = 0..=4;
 
@@ -29,7 +24,7 @@ pub(crate) async fn handle<I: Io>(
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let error = add(shard, context, request).await.err();
-    let error = ERRORS.translate(error.unwrap_or(ErrorCode::None), context.version());
+    let error = error.unwrap_or(ErrorCode::None);
     let response = AddOffsetsToTxnResponse {
         error_code: error as i16,
         ..Default::default()

@@ -4,7 +4,7 @@
 //! use their own calls instead.
 
 use super::partitions::{self, PartitionId};
-use super::transactions::{self, ErrorVersions};
+use super::transactions;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::context::{RequestContext, Versions};
@@ -21,11 +21,6 @@ use wire::messages::add_partitions_to_txn::{
     AddPartitionsToTxnResult, AddPartitionsToTxnTopicResult, AddPartitionsToTxnTransaction,
 };
 use wire::{Array, ErrorCode};
-
-const ERRORS: ErrorVersions = ErrorVersions {
-    producer_fenced: 2,
-    transaction_abortable: BROKER_VERSION,
-};
 
 /// The first version that is for brokers, with several transactions in one request (KIP-890).
 const BROKER_VERSION: i16 = 4;
@@ -151,8 +146,7 @@ async fn add<'a, I: Io>(
         pace.steps(checked.len()).await;
         let result = |(partition_index, found)| AddPartitionsToTxnPartitionResult {
             partition_index,
-            partition_error_code: ERRORS.translate(outcome(found, &missing), context.version())
-                as i16,
+            partition_error_code: outcome(found, &missing) as i16,
         };
         results.push((name, checked.into_iter().map(result).collect()));
     }

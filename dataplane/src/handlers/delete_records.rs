@@ -116,18 +116,13 @@ async fn delete<I: Io>(
     if image.feature_level < Level::GROUPS && has_followers(&image, key) {
         return Err(ErrorCode::PolicyViolation);
     }
-    let deleted = match place {
+    match place {
         Place::Here(_) => shard.partitions.delete_records(key, before, deadline).await,
         Place::There(other) => {
             let ask = |call| Question::DeleteRecords(call, key, before, deadline);
             shard.peers.ask(other, ask).await.flatten()
         }
-    };
-    deleted.map_err(|error| match error {
-        // A topic that was deleted meanwhile, which the client knows by name only.
-        ErrorCode::UnknownTopicId => ErrorCode::UnknownTopicOrPartition,
-        error => error,
-    })
+    }
 }
 
 /// Below feature level 5 followers are not told what was deleted: one that leads later would have it again.

@@ -1,6 +1,6 @@
 //! EndTxn: commits or aborts a transaction. The response follows the decision; the markers are written afterwards.
 
-use super::transactions::{self, ErrorVersions, UNEXPECTED_RESPONSE};
+use super::transactions::{self, UNEXPECTED_RESPONSE};
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -11,11 +11,6 @@ use crate::shard::transaction_question::{
 };
 use control_api::transactions::Producer;
 use wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
-
-const ERRORS: ErrorVersions = ErrorVersions {
-    producer_fenced: 2,
-    transaction_abortable: 4,
-};
 
 /// The first version that bumps the producer's epoch (KIP-890).
 const EPOCH_BUMP_VERSION: i16 = 5;
@@ -30,7 +25,7 @@ pub(crate) async fn handle<I: Io>(
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let failed = |error| EndTxnResponse {
-        error_code: ERRORS.translate(error, context.version()) as i16,
+        error_code: error as i16,
         ..Default::default()
     };
     let response = match end(shard, context, request).await {

@@ -3,7 +3,7 @@
 //! The control plane hands out blocks of ids, so most idempotent producers get theirs without a round trip. A transactional
 //! producer gets its id from its coordinator.
 
-use super::transactions::{self, ErrorVersions, UNEXPECTED_RESPONSE};
+use super::transactions::{self, UNEXPECTED_RESPONSE};
 use crate::io::{Gather, Io};
 use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
@@ -20,11 +20,6 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use wire::ErrorCode;
 use wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-
-const ERRORS: ErrorVersions = ErrorVersions {
-    producer_fenced: 4,
-    transaction_abortable: 5,
-};
 
 /// What a request of version 3 or later holds when the producer has no id yet.
 const NO_PRODUCER_ID: i64 = -1;
@@ -81,7 +76,7 @@ fn encode(
             ..Default::default()
         },
         Err(error) => InitProducerIdResponse {
-            error_code: ERRORS.translate(error, to.version) as i16,
+            error_code: error as i16,
             producer_id: NO_PRODUCER_ID,
             producer_epoch: NO_PRODUCER_EPOCH,
             ..Default::default()

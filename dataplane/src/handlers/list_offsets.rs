@@ -20,9 +20,6 @@ use wire::{Array, ErrorCode};
 /// The first version whose responses carry a leader epoch.
 const LEADER_EPOCH_VERSION: i16 = 4;
 
-/// The first version that knows OFFSET_NOT_AVAILABLE (KIP-207).
-const OFFSET_NOT_AVAILABLE_VERSION: i16 = 5;
-
 /// The versions that are served.
 pub(crate) const VERSIONS: Versions = 1..=11;
 
@@ -116,22 +113,14 @@ async fn list<I: Io>(
         current_leader_epoch: partition.current_leader_epoch,
         isolation,
     };
-    let listed = match shard.partitions.place_of(key) {
+    match shard.partitions.place_of(key) {
         Ok(Place::Here(_)) => shard.partitions.list_offset(key, query).await,
         Ok(Place::There(other)) => {
             let ask = |call| Question::ListOffset(call, key, query);
             shard.peers.ask(other, ask).await.flatten()
         }
         Err(error) => Err(error),
-    };
-    listed.map_err(|error| match error {
-        // A topic that was deleted meanwhile, which the client knows by name only.
-        ErrorCode::UnknownTopicId => ErrorCode::UnknownTopicOrPartition,
-        ErrorCode::OffsetNotAvailable if version < OFFSET_NOT_AVAILABLE_VERSION => {
-            ErrorCode::LeaderNotAvailable
-        }
-        error => error,
-    })
+    }
 }
 
 /// Each question below zero came with a version: the largest timestamp with KIP-734, the local log's start with KIP-405, the

@@ -86,19 +86,14 @@ async fn epoch_end<I: Io>(
         current_leader_epoch: partition.current_leader_epoch,
         epoch: partition.leader_epoch,
     };
-    let end = match shard.partitions.place_of(key) {
+    match shard.partitions.place_of(key) {
         Ok(Place::Here(_)) => shard.partitions.epoch_end(key, query),
         Ok(Place::There(other)) => {
             let ask = |call| Question::EpochEnd(call, key, query);
             shard.peers.ask(other, ask).await.flatten()
         }
         Err(error) => Err(error),
-    };
-    end.map_err(|error| match error {
-        // A topic that was deleted meanwhile, which the client knows by name only.
-        ErrorCode::UnknownTopicId => ErrorCode::UnknownTopicOrPartition,
-        error => error,
-    })
+    }
 }
 
 fn partition_response(partition: i32, result: Result<EpochEnd, ErrorCode>) -> EpochEndOffset {

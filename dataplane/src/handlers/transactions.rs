@@ -1,5 +1,4 @@
-//! What the handlers of the transaction APIs share: the checks before a request goes to its coordinator, and the error codes that
-//! older clients know.
+//! What the handlers of the transaction APIs share: the checks before a request goes to its coordinator.
 
 use super::staleness::Staleness;
 use crate::groups::ownership::{check_coordinator, home_of};
@@ -16,29 +15,6 @@ use wire::ErrorCode;
 
 /// For a coordinator's response that does not belong to the request.
 pub(super) const UNEXPECTED_RESPONSE: ErrorCode = ErrorCode::UnknownServerError;
-
-/// The first versions of an API whose clients know two error codes.
-#[derive(Clone, Copy)]
-pub(super) struct ErrorVersions {
-    /// KIP-588.
-    pub(super) producer_fenced: i16,
-    /// KIP-890.
-    pub(super) transaction_abortable: i16,
-}
-
-impl ErrorVersions {
-    pub(super) fn translate(self, error: ErrorCode, version: i16) -> ErrorCode {
-        match error {
-            ErrorCode::ProducerFenced if version < self.producer_fenced => {
-                ErrorCode::InvalidProducerEpoch
-            }
-            ErrorCode::TransactionAbortable if version < self.transaction_abortable => {
-                ErrorCode::InvalidTxnState
-            }
-            error => error,
-        }
-    }
-}
 
 /// Checks that the client may produce under the transactional id.
 pub(super) fn authorize(access: &Access<'_>, transactional_id: &str) -> Result<(), ErrorCode> {
@@ -102,35 +78,6 @@ pub(super) async fn admit<I: Io>(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_client_gets_only_error_codes_that_its_version_knows() {
-        let versions = ErrorVersions {
-            producer_fenced: 2,
-            transaction_abortable: 4,
-        };
-        for (error, version, expected) in [
-            (
-                ErrorCode::ProducerFenced,
-                1,
-                ErrorCode::InvalidProducerEpoch,
-            ),
-            (ErrorCode::ProducerFenced, 2, ErrorCode::ProducerFenced),
-            (
-                ErrorCode::TransactionAbortable,
-                3,
-                ErrorCode::InvalidTxnState,
-            ),
-            (
-                ErrorCode::TransactionAbortable,
-                4,
-                ErrorCode::TransactionAbortable,
-            ),
-            (ErrorCode::NotCoordinator, 0, ErrorCode::NotCoordinator),
-        ] {
-            assert_eq!(versions.translate(error, version), expected);
-        }
-    }
 
     #[test]
     fn only_a_known_lower_level_refuses_transactions_for_good() {

@@ -5,7 +5,7 @@
 
 use super::groups::{change, sender};
 use super::offset_commit::{self, ResultSlot};
-use super::transactions::{self, ErrorVersions};
+use super::transactions;
 use crate::groups::ownership::check_coordinator;
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
@@ -25,15 +25,6 @@ use wire::messages::txn_offset_commit::{
     TxnOffsetCommitResponseTopic,
 };
 use wire::{Array, ErrorCode};
-
-/// Kafka sends INVALID_PRODUCER_EPOCH to a fenced producer in every version.
-const ERRORS: ErrorVersions = ErrorVersions {
-    producer_fenced: i16::MAX,
-    transaction_abortable: 4,
-};
-
-/// The first version whose clients all retry after COORDINATOR_LOAD_IN_PROGRESS (KAFKA-7296).
-const LOADING_VERSION: i16 = 2;
 
 /// The first version that needs no AddOffsetsToTxn (KIP-890).
 const IMPLICIT_ADD_VERSION: i16 = 5;
@@ -80,7 +71,7 @@ pub(crate) async fn handle<I: Io>(
             };
             partitions.push(TxnOffsetCommitResponsePartition {
                 partition_index: partition.partition_index,
-                error_code: for_version(error, version) as i16,
+                error_code: error as i16,
             });
         }
         if known.is_err() || !partitions.is_empty() {
@@ -88,7 +79,7 @@ pub(crate) async fn handle<I: Io>(
         }
     }
     for ((topic, partition), error) in stage(shard, version, request, commits).await {
-        topics[topic].2[partition].error_code = for_version(error, version) as i16;
+        topics[topic].2[partition].error_code = error as i16;
     }
     let topics: Vec<_> = topics
         .iter()
@@ -203,15 +194,6 @@ fn admission_error(error: ErrorCode) -> ErrorCode {
     }
 }
 
-fn for_version(error: ErrorCode, version: i16) -> ErrorCode {
-    match error {
-        ErrorCode::CoordinatorLoadInProgress if version < LOADING_VERSION => {
-            ErrorCode::CoordinatorNotAvailable
-        }
-        error => ERRORS.translate(error, version),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -229,7 +211,8 @@ mod tests {
             (ProducerFenced, 6, InvalidProducerEpoch),
             (InvalidProducerIdMapping, 6, InvalidProducerIdMapping),
         ] {
-            assert_eq!(for_version(admission_error(error), version), expected);
+            let sent = admission_error(error).for_version(wire::ApiKey::TxnOffsetCommit, version);
+            assert_eq!(sent, expected);
         }
     }
 }

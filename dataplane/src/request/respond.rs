@@ -66,6 +66,7 @@ pub async fn append_in_turns(
 }
 
 fn begin(writer: &mut Writer<'_>, to: AnswerTo) -> FrameStart {
+    writer.limit_errors_to(to.api, to.version);
     let frame = writer.start_frame();
     writer.write_i32(to.correlation_id);
     if to.api.response_header_version(to.version) == 1 {

@@ -15,6 +15,7 @@ mod batch;
 mod batch_builder;
 mod batch_header;
 mod error;
+mod error_versions;
 mod field;
 mod frame;
 mod header;

@@ -178,7 +178,7 @@ macro_rules! structs {
                     if $crate::schema::carried!(form $(, $versions)?) {
                         $crate::schema::refuse_null!(form, self.$field, stringify!($field) $($(, $nullable)?)?);
                         $crate::schema::mark_throttle!($field, writer);
-                        $crate::field::Field::write(&self.$field, writer, form)?;
+                        $crate::field::Field::write(&$crate::schema::sent_value!($field, self.$field, writer), writer, form)?;
                     } else {
                         $crate::schema::refuse_unless_default!(
                             [$($($ignorable)?)?] self.$field, stringify!($field), $type, $($default)?
@@ -193,7 +193,7 @@ macro_rules! structs {
                     if $crate::schema::carried!(form $(, $versions)?) {
                         $crate::schema::refuse_null!(form, self.$field, stringify!($field) $($(, $nullable)?)?);
                         $crate::schema::mark_throttle!($field, writer);
-                        $crate::field::Field::write_in_turns(&self.$field, writer, form).await?;
+                        $crate::field::Field::write_in_turns(&$crate::schema::sent_value!($field, self.$field, writer), writer, form).await?;
                     } else {
                         $crate::schema::refuse_unless_default!(
                             [$($($ignorable)?)?] self.$field, stringify!($field), $type, $($default)?
@@ -289,6 +289,19 @@ macro_rules! mark_throttle {
     ($field:ident, $writer:ident) => {};
 }
 
+/// The value that is written for a field: an error code may be replaced by one that the client knows.
+macro_rules! sent_value {
+    (error_code, $value:expr, $writer:ident) => {
+        $writer.known_error($value)
+    };
+    (partition_error_code, $value:expr, $writer:ident) => {
+        $writer.known_error($value)
+    };
+    ($field:ident, $value:expr, $writer:ident) => {
+        $value
+    };
+}
+
 macro_rules! default {
     () => {
         Default::default()
@@ -320,7 +333,8 @@ macro_rules! refuse_unless_default {
 }
 
 pub(crate) use {
-    carried, default, mark_throttle, message, messages, refuse_null, refuse_unless_default, structs,
+    carried, default, mark_throttle, message, messages, refuse_null, refuse_unless_default,
+    sent_value, structs,
 };
 
 #[cfg(test)]

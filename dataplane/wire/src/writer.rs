@@ -5,7 +5,7 @@
 
 use thiserror::Error;
 
-use crate::turns;
+use crate::{ApiKey, ErrorCode, turns};
 
 /// What is written of a long message before other tasks have their turn.
 const BYTES_PER_TURN: usize = 32 * 1024;
@@ -44,6 +44,7 @@ pub struct Writer<'b> {
     /// Where the task has had its turn.
     turn_ends: usize,
     throttle_position: Option<usize>,
+    errors_limited_to: Option<(ApiKey, i16)>,
 }
 
 /// The place of a length prefix that [`Writer::end_frame`] fills in.
@@ -68,6 +69,7 @@ impl<'b> Writer<'b> {
             splices,
             spliced_bytes: 0,
             throttle_position: None,
+            errors_limited_to: None,
         }
     }
 
@@ -90,6 +92,23 @@ impl<'b> Writer<'b> {
     #[inline]
     pub(crate) fn mark_throttle(&mut self) {
         self.throttle_position = Some(self.bytes.len());
+    }
+
+    /// From now on, every error code is written as [`ErrorCode::for_version`] gives it.
+    #[inline]
+    pub fn limit_errors_to(&mut self, api: ApiKey, version: i16) {
+        self.errors_limited_to = Some((api, version));
+    }
+
+    #[inline]
+    pub(crate) fn known_error(&self, code: i16) -> i16 {
+        if code != 0
+            && let Some((api, version)) = self.errors_limited_to
+            && let Some(error) = ErrorCode::from_i16(code)
+        {
+            return error.for_version(api, version).code();
+        }
+        code
     }
 
     /// Leaves room for a frame's length prefix.

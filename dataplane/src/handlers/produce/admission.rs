@@ -17,10 +17,7 @@ use control_api::transactions::calls::{AdmitMode, AdmitRequest};
 use control_api::transactions::{PartitionId, Producer};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::messages::produce::ProduceRequest;
-use wire::{Batch, ErrorCode};
-
-/// From this version on clients know TRANSACTION_ABORTABLE.
-const ABORTABLE_VERSION: i16 = 11;
+use wire::{ApiKey, Batch, ErrorCode};
 
 /// From this version on Produce adds its partitions to the transaction.
 const IMPLICIT_ADD_VERSION: i16 = 12;
@@ -46,8 +43,7 @@ impl Admission {
         access: &Access<'_>,
     ) -> Result<Option<Box<Admission>>, ErrorCode> {
         let mut admission: Option<Box<Admission>> = None;
-        let may_append =
-            shard.partitions.lease.holds(shard.io.now()) && (-1..=1).contains(&request.acks);
+        let may_append = !shard.partitions.lease.is_revoked() && (-1..=1).contains(&request.acks);
         for topic in request.topic_data.iter() {
             let route = match version >= 13 {
                 true => shard.partitions.topic_with_id(TopicId(topic.topic_id.0)),
@@ -185,11 +181,8 @@ fn may_be_accepted<I: Io>(route: &TopicRoute<I>, batch: &Batch<'_>, bytes: usize
 
 /// What a producer is told of a coordinator's error. Whatever is not a verdict on the transaction is retriable.
 fn produce_error(error: ErrorCode, version: i16) -> ErrorCode {
+    let error = error.for_version(ApiKey::Produce, version);
     match error {
-        ErrorCode::ProducerFenced => ErrorCode::InvalidProducerEpoch,
-        ErrorCode::TransactionAbortable if version < ABORTABLE_VERSION => {
-            ErrorCode::InvalidTxnState
-        }
         ErrorCode::ConcurrentTransactions if version >= IMPLICIT_ADD_VERSION => error,
         ErrorCode::TransactionAbortable
         | ErrorCode::InvalidTxnState
