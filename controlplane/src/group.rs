@@ -198,6 +198,24 @@ impl<M: Machine> Group<M> {
         leader.call(read, QUORUM_PROBE_TIME_MAX).await.is_ok()
     }
 
+    /// Whether this node applies, within a moment, everything that the group's leader has committed by now.
+    pub(crate) async fn has_caught_up(&self, leader: &ControlClient) -> bool {
+        if self.led_term().is_some() {
+            return true;
+        }
+        let describe = Request::DescribeQuorum {
+            group: self.id,
+            by_leader: true,
+        };
+        let Ok(Response::Quorum(quorum)) = leader.call(describe, QUORUM_PROBE_TIME_MAX).await
+        else {
+            return false;
+        };
+        let wait = self.raft.wait(Some(QUORUM_PROBE_TIME_MAX));
+        let applied = wait.applied_index_at_least(Some(quorum.committed_index), "in-sync probe");
+        applied.await.is_ok()
+    }
+
     /// The term that this node leads, once it has applied all that earlier leaders committed and as long as a majority
     /// answers it.
     pub fn led_term(&self) -> Option<u64> {

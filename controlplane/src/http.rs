@@ -1,4 +1,4 @@
-//! `/metrics`, `/healthz` and `/readyz`.
+//! `/metrics`, `/healthz`, `/readyz` and `/readyz/in-sync`.
 
 use crate::lags;
 use crate::metrics::topics;
@@ -20,6 +20,7 @@ pub(crate) async fn serve(node: Arc<Node>, listener: TcpListener, connections: u
         .route("/metrics", get(metrics))
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
+        .route("/readyz/in-sync", get(in_sync))
         .with_state(node);
     if let Err(error) = scrapers::serve(listener, connections, router).await {
         error!(%error, "the metrics listener failed; restart the controller to serve metrics again");
@@ -65,7 +66,7 @@ async fn healthz(State(node): State<Arc<Node>>) -> impl IntoResponse {
 }
 
 /// Requests that need a majority can be answered here or at the leader that is known here: one of each group has just been.
-async fn readyz(State(node): State<Arc<Node>>) -> impl IntoResponse {
+async fn readyz(State(node): State<Arc<Node>>) -> (StatusCode, &'static str) {
     let (meta, offsets) = tokio::join!(
         node.meta.has_quorum(&node.client),
         node.offsets.has_quorum(&node.client)
@@ -84,5 +85,21 @@ async fn readyz(State(node): State<Arc<Node>>) -> impl IntoResponse {
             StatusCode::SERVICE_UNAVAILABLE,
             "not ready: a majority of the controllers is unreachable\n",
         ),
+    }
+}
+
+/// Whether a rolling restart may stop the next controller.
+async fn in_sync(State(node): State<Arc<Node>>) -> (StatusCode, &'static str) {
+    let (response, meta, offsets) = tokio::join!(
+        readyz(State(node.clone())),
+        node.meta.has_caught_up(&node.client),
+        node.offsets.has_caught_up(&node.client)
+    );
+    match (response.0, meta && offsets) {
+        (StatusCode::OK, false) => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "catching up: this controller is behind the Raft leader\n",
+        ),
+        _ => response,
     }
 }

@@ -31,7 +31,7 @@ spec:
   # A pod's ordinal is its id, and ids start at 1.
   ordinals: {start: 1}
   podManagementPolicy: Parallel
-  # Time to catch up before a rolling update stops the next pod.
+  # Time for clients to reconnect. The readiness probe is what waits for catch-up.
   minReadySeconds: 10
   selector:
     matchLabels: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: controller}
@@ -91,7 +91,7 @@ spec:
             httpGet: {path: /healthz, port: metrics}
             timeoutSeconds: 5
           readinessProbe:
-            httpGet: {path: /readyz, port: metrics}
+            httpGet: {path: /readyz/in-sync, port: metrics}
             periodSeconds: 5
             timeoutSeconds: 5
           securityContext:

@@ -176,17 +176,18 @@ class Pod:
         variables = {entry["name"]: entry.get("value") or fields[entry["valueFrom"]["fieldRef"]["fieldPath"]] for entry in self.spec["env"]}
         self.command = [re.sub(r"\$\((\w+)\)", lambda match: variables[match[1]], word) for word in self.spec["command"]]
         volumes = {claim["metadata"]["name"]: engine.volume(name) for claim in workload["spec"].get("volumeClaimTemplates", [])}
-        volumes |= {volume["name"]: self.volume(volume, spec["securityContext"]["fsGroup"]) for volume in spec["volumes"]}
+        volumes |= {volume["name"]: self.volume(name, volume, spec["securityContext"]["fsGroup"]) for volume in spec["volumes"]}
         mounts = {mount["mountPath"]: volumes[mount["name"]] for mount in self.spec["volumeMounts"]}
         service, limits = workload["spec"].get("serviceName"), self.spec["resources"]["limits"]
         names = [f"{name}.{service}", f"{name}.{service}.{NAMESPACE}.svc"] if service else [name]
         self.box = engine.create(names, variables, mounts, memory_mib=mib(limits["memory"]), cpus=int(limits.get("cpu", 1)))
 
-    def volume(self, volume, group):
+    def volume(self, pod, volume, group):
         if "emptyDir" in volume:
             assert volume["emptyDir"]["medium"] == "Memory"
             return ["-t", "tmpfs", "-o", f"size={mib(volume['emptyDir']['sizeLimit'])}m", "tmpfs"]
-        name = volume["secret"]["secretName"]
+        # Each pod gets its own copy, as from the kubelet. Rewriting a shared file would race with the pods that are starting.
+        name = f"{pod}-{volume['secret']['secretName']}"
         source, file = self.engine.volume(name), self.engine.directory / name / "secret"
         file.write_text("a cluster secret that is only for this test")
         file.chmod(volume["secret"]["defaultMode"])
@@ -197,6 +198,7 @@ class Pod:
         self.process = self.engine.start(self.box, self.command)
 
     def wait_for_probes(self):
+        assert self.spec["readinessProbe"]["httpGet"]["path"] == "/readyz/in-sync"
         ports = {port["name"]: port["containerPort"] for port in self.spec["ports"]}
         for probe in ("startupProbe", "readinessProbe", "livenessProbe"):
             request = self.spec[probe]["httpGet"]

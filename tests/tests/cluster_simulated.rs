@@ -8,10 +8,14 @@
 mod bad_disk;
 #[path = "cluster_simulated/bit_rot.rs"]
 mod bit_rot;
+#[path = "cluster_simulated/catch_up.rs"]
+mod catch_up;
 #[path = "cluster_simulated/compaction.rs"]
 mod compaction;
 #[path = "cluster_simulated/log_start.rs"]
 mod log_start;
+#[path = "cluster_simulated/paused_leader.rs"]
+mod paused_leader;
 #[path = "cluster_simulated/retention.rs"]
 mod retention;
 #[path = "cluster_simulated/returning.rs"]

@@ -1,24 +1,30 @@
 //! Who reads `/metrics` and its like: the same rules at both planes' processes.
 //!
-//! Scrapers need no secret, so they may cost little: so many connections at a time, each for so long, and none that says nothing. More
-//! wait in the kernel's queue.
+//! Scrapers need no secret, so they may cost little: so many connections at a time, each for so long, and none that says nothing. At
+//! the limit, a new connection replaces the one that has been idle longest, so idle clients cannot block a probe.
 
 mod family;
 mod scrape;
+mod slots;
 
 pub use family::{Family, escape_label};
 pub use scrape::{OffsetSource, Scrape, partition_metrics, set_partition_metrics};
 
 use axum::Router;
+use axum::extract::connect_info::Connected;
+use axum::extract::{ConnectInfo, Request};
+use axum::http::{HeaderValue, header};
+use axum::middleware::{self, Next};
+use axum::response::Response;
+use axum::serve::IncomingStream;
+use slots::{Activity, Slot, Slots};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep, sleep};
 
 /// A connection must say something within this.
@@ -32,15 +38,40 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub async fn serve(listener: TcpListener, connections: usize, pages: Router) -> io::Result<()> {
     let listener = Bounded {
         listener,
-        free: Arc::new(Semaphore::new(connections)),
+        slots: Slots::new(connections),
     };
-    axum::serve(listener, pages).await
+    let pages = pages.layer(middleware::from_fn(track));
+    let service = pages.into_make_service_with_connect_info::<Activity>();
+    axum::serve(listener, service).await
+}
+
+/// Protects a connection from eviction while its request is handled.
+async fn track(
+    ConnectInfo(activity): ConnectInfo<Activity>,
+    request: Request,
+    next: Next,
+) -> Response {
+    activity.set_busy();
+    let mut response = next.run(request).await;
+    activity.touch();
+    // Clients that scrape without a pause are never idle, and must take turns too.
+    if activity.is_at_limit() {
+        let close = HeaderValue::from_static("close");
+        response.headers_mut().insert(header::CONNECTION, close);
+    }
+    response
+}
+
+impl Connected<IncomingStream<'_, Bounded>> for Activity {
+    fn connect_info(stream: IncomingStream<'_, Bounded>) -> Self {
+        stream.io().slot.activity.clone()
+    }
 }
 
 /// Takes so many connections at a time; more wait in the kernel's queue.
 struct Bounded {
     listener: TcpListener,
-    free: Arc<Semaphore>,
+    slots: Slots,
 }
 
 impl axum::serve::Listener for Bounded {
@@ -48,16 +79,15 @@ impl axum::serve::Listener for Bounded {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (Held, SocketAddr) {
-        let permit = self.free.clone().acquire_owned().await;
-        let permit = permit.expect("the semaphore is never closed");
         loop {
             match self.listener.accept().await {
                 Ok((stream, address)) => {
+                    let slot = self.slots.acquire().await;
                     let held = Held {
                         stream,
                         end: Box::pin(sleep(FIRST_BYTE_TIME_MAX)),
                         silent: true,
-                        _permit: permit,
+                        slot,
                     };
                     return (held, address);
                 }
@@ -80,7 +110,13 @@ struct Held {
     end: Pin<Box<Sleep>>,
     /// Nothing has come yet.
     silent: bool,
-    _permit: OwnedSemaphorePermit,
+    slot: Slot,
+}
+
+impl Held {
+    fn has_ended(&mut self, context: &mut Context<'_>) -> bool {
+        self.slot.is_evicted(context) || self.end.as_mut().poll(context).is_ready()
+    }
 }
 
 impl AsyncRead for Held {
@@ -89,7 +125,7 @@ impl AsyncRead for Held {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.end.as_mut().poll(context).is_ready() {
+        if self.has_ended(context) {
             return Poll::Ready(Ok(()));
         }
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
@@ -109,10 +145,14 @@ impl AsyncWrite for Held {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if self.end.as_mut().poll(context).is_ready() {
+        if self.has_ended(context) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+        if written.is_ready() {
+            self.slot.activity.touch();
+        }
+        written
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -165,9 +205,7 @@ mod tests {
             for _ in 0..CONNECTIONS {
                 silent.push(ask(address, &[]).await);
             }
-            let mut asks = Box::pin(answer(ask(address, &request).await));
-            let early = timeout(FIRST_BYTE_TIME_MAX / 4, &mut asks).await;
-            assert!(early.is_err(), "there was no room yet");
+            let asks = answer(ask(address, &request).await);
             let late = timeout(FIRST_BYTE_TIME_MAX * 10, asks).await.unwrap();
             assert!(late.ends_with("here it is"), "{late}");
             for stream in silent {

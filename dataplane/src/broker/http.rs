@@ -1,4 +1,4 @@
-//! Serves `/metrics`, `/healthz` and `/readyz` on one thread, and renders `/metrics` on another. The page of many partitions takes long to
+//! Serves `/metrics` and the probes on one thread, and renders `/metrics` on another. The page of many partitions takes long to
 //! render, and no shard, heartbeat or health probe may wait for it.
 
 use crate::control::LinkMetrics;
@@ -60,6 +60,7 @@ async fn serve(listener: TcpListener, pages: Pages, renderer: mpsc::Sender<Job>)
         .route("/metrics", get(metrics))
         .route("/healthz", get(health))
         .route("/readyz", get(ready))
+        .route("/readyz/in-sync", get(in_sync))
         .layer(Extension(renderer))
         .with_state(pages);
     if let Err(error) = scrapers::serve(listener, SCRAPERS_MAX, router).await {
@@ -114,6 +115,19 @@ async fn ready(State(pages): State<Pages>) -> (StatusCode, String) {
         )
     } else {
         (StatusCode::OK, "ready\n".to_owned())
+    }
+}
+
+/// Whether a rolling restart may stop the next broker.
+async fn in_sync(State(pages): State<Pages>) -> (StatusCode, String) {
+    let link = pages.link.clone();
+    let response = ready(State(pages)).await;
+    match (response.0, link.catching_up()) {
+        (StatusCode::OK, replicas @ 1..) => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            format!("catching up: {replicas} replicas have not rejoined the ISR\n"),
+        ),
+        _ => response,
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! It runs on a thread of its own with tokio, or in the simulator: what differs between them is behind the [`Door`].
 
+use super::catch_up::CatchUp;
 use super::checkpointer::Checkpointer;
 use super::door::Door;
 use super::machine::{Beaten, Effect, Event, Failure, Machine, TURN_MS};
@@ -29,6 +30,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const LAST_REPORT_MS_MAX: u64 = 300;
 /// A log that does not open delays the storing of metadata this long at most.
 const OPENING_WAIT_MS_MAX: u64 = 30_000;
+/// How often a broker that is catching up asks the controllers whether its leaders have failed.
+const FAILED_LEADERS_CHECK_MS: u64 = 5_000;
 
 /// What a broker's link is started with.
 pub struct LinkParts<I: Io> {
@@ -54,6 +57,7 @@ pub struct Link<D: Door> {
     needs_endpoints: bool,
     machine: RefCell<Machine>,
     checkpointer: Checkpointer,
+    catch_up: RefCell<CatchUp>,
     shards: Vec<Sender<Message<D::Io>>>,
     lease: Lease,
     in_service: Arc<AtomicBool>,
@@ -90,6 +94,7 @@ impl<D: Door> Link<D> {
             needs_endpoints: parts.needs_endpoints,
             machine: RefCell::new(machine),
             checkpointer,
+            catch_up: RefCell::default(),
             shards: parts.shards,
             lease: parts.lease,
             in_service: parts.in_service,
@@ -110,6 +115,7 @@ impl<D: Door> Link<D> {
         (link.door).spawn(async move { own.checkpointer.run(&own.door).await });
         link.door.spawn(link.clone().take_turns());
         link.door.spawn(link.clone().publish());
+        link.door.spawn(link.clone().check_failed_leaders());
         link.door.spawn(link.clone().serve_inbox(parts.inbox));
         loop {
             let seen = link.changed.generation();
@@ -315,9 +321,35 @@ impl<D: Door> Link<D> {
             seen = self.to_publish.generation();
             let metadata = Arc::new(self.machine.borrow_mut().publication());
             let registered = metadata.registered;
+            // In this order, a probe never combines an unfenced broker with the count of a fenced one.
+            self.in_service.fetch_and(registered, Ordering::AcqRel);
+            self.update_catch_up();
             self.in_service.store(registered, Ordering::Release);
             for shard in &self.shards {
                 self.send(shard, Message::Metadata(metadata.clone())).await;
+            }
+        }
+    }
+
+    fn update_catch_up(&self) {
+        let (machine, mut catch_up) = (self.machine.borrow(), self.catch_up.borrow_mut());
+        let replicas =
+            catch_up.update(machine.image(), self.registration.id, machine.view().fenced);
+        self.metrics.show_catching_up(replicas);
+    }
+
+    async fn check_failed_leaders(self: Rc<Self>) {
+        loop {
+            self.door.sleep_ms(FAILED_LEADERS_CHECK_MS).await;
+            let level = self.machine.borrow().image().feature_level;
+            if level < Level::REPLICA_REPORTS || !self.catch_up.borrow().has_pending() {
+                continue;
+            }
+            // The heartbeats report unreachable controllers.
+            let response = self.door.call(Request::DescribeReplicaHealth(None)).await;
+            if let Ok(Response::ReplicaHealth(health)) = response {
+                self.catch_up.borrow_mut().set_health(health);
+                self.update_catch_up();
             }
         }
     }

@@ -25,6 +25,7 @@ pub struct LinkMetrics {
     divergences: IntCounter,
     shards_stuck: IntGauge,
     ahead: IntGauge,
+    catching_up: IntGauge,
 }
 
 impl LinkMetrics {
@@ -36,7 +37,7 @@ impl LinkMetrics {
         };
         let lease_seconds = Gauge::new(
             "millrace_control_lease_seconds",
-            "Time left on this broker's lease to append; 0 while it may not append.",
+            "Time left on this broker's lease to append; at 0, only partitions with an in-sync follower can accept appends.",
         )?;
         registry.register(Box::new(lease_seconds.clone()))?;
         let beat_seconds = Histogram::with_opts(
@@ -81,6 +82,10 @@ impl LinkMetrics {
                 "millrace_metadata_ahead_of_controllers",
                 "1 while this broker is halted because the controllers have lost metadata that it has.",
             )?,
+            catching_up: gauge(
+                "millrace_replicas_catching_up",
+                "Replicas of online partitions that have not rejoined the ISR since this broker was unfenced.",
+            )?,
             divergences,
             lease_seconds,
             beat_seconds,
@@ -107,6 +112,14 @@ impl LinkMetrics {
 
     pub(crate) fn has_stuck_shards(&self) -> bool {
         self.shards_stuck.get() > 0
+    }
+
+    pub(super) fn show_catching_up(&self, replicas: usize) {
+        self.catching_up.set(replicas as i64);
+    }
+
+    pub(crate) fn catching_up(&self) -> i64 {
+        self.catching_up.get()
     }
 
     pub(crate) fn is_ahead(&self) -> bool {

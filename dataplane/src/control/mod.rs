@@ -1,6 +1,7 @@
 //! The broker's side of the control plane: one thread that registers, sends heartbeats, follows the metadata and carries the
 //! shards' requests to the controllers. To a shard it is one more inbox.
 
+mod catch_up;
 mod checkpointer;
 mod controllers_file;
 pub mod disk_file;
