@@ -1,8 +1,9 @@
 """Client quotas and connection limits on a real broker with two shards.
 
-A quota of 1,000 bytes a second makes a request of 28,000 bytes worth 28 s, so later requests are throttled even on a slow machine."""
+A quota of 1,000 bytes a second makes a request of 9,000 bytes worth 9 s, so later requests are throttled even on a slow machine."""
 
 import contextlib
+import select
 import time
 
 import pytest
@@ -10,7 +11,8 @@ from cluster import wait_until
 from secure import Closed, SecureCluster, records
 
 RATE, BURST_MS, THROTTLE_MS_MAX = 1000, 250, 30_000
-LARGE, SMALL = 28_000, 1
+LARGE, SMALL = 9_000, 1
+LEADER_NOT_AVAILABLE, REQUEST_TIMED_OUT, INVALID_REPLICATION_FACTOR, THROTTLING_QUOTA_EXCEEDED = 5, 7, 38, 89
 DEFAULT = None
 
 
@@ -105,7 +107,7 @@ def test_a_raised_or_removed_quota_leaves_no_debt(quotas, topic, value):
     quotas.set("producer_byte_rate", RATE, client_id=topic)
     waiting = quotas.connect(topic)
     assert produce(waiting, SMALL) == 0
-    assert 0 < produce(quotas.connect(topic), 10 * LARGE) <= THROTTLE_MS_MAX
+    assert produce(quotas.connect(topic), 10 * LARGE) >= 10 * LARGE - BURST_MS
     quotas.set("producer_byte_rate", value, client_id=topic)
     quotas.wait(waiting)
     assert produce(waiting, LARGE) == 0
@@ -151,6 +153,81 @@ def test_a_request_quota_throttles_any_api_for_at_most_a_second(quotas, topic):
     quotas.set("request_percentage", 1e-6, client_id=topic)
     assert quotas.connect(topic).call("Metadata", 12, topics=None)["throttle_time_ms"] == 1000
     assert quotas.connect("another").call("Metadata", 12, topics=None)["throttle_time_ms"] == 0
+
+
+@pytest.mark.parametrize("size", [2000, 100_000, 600_000])
+def test_producers_on_new_connections_wait_for_the_quota(quotas, topic, size):
+    quotas.set("producer_byte_rate", 2 * size, client_id=topic)
+    clients = [quotas.connect(topic) for _ in range(24)]
+    began = time.monotonic()
+    for number, client in enumerate(clients):
+        produce(client, size, number // 2 % 2)
+    # Each request is worth half a second, and the burst is ten seconds.
+    assert time.monotonic() - began >= 1.4
+
+
+def test_a_producer_whose_turn_is_too_far_away_is_disconnected_and_appends_nothing(broker, quotas, topic):
+    quotas.set("producer_byte_rate", RATE, client_id=topic)
+    produce(quotas.connect(topic), 500_000)
+    other = quotas.connect("another")
+    offset = other.produce("limited", b"before")["base_offset"]
+    with pytest.raises(Closed):
+        produce(quotas.connect(topic), SMALL)
+    assert other.produce("limited", b"after")["base_offset"] == offset + 1
+    assert broker.metric("millrace_quota_disconnects_total") == 1
+
+
+def test_parked_and_new_fetches_over_the_quota_get_no_records(quotas, topic):
+    quotas.set("consumer_byte_rate", RATE, client_id=topic)
+    writer, *readers = (quotas.connect(topic) for _ in range(7))
+    writer.create_topic(topic)
+    topics = [{"topic": topic, "partitions": [{"partition": 0, "partition_max_bytes": 1 << 20}]}]
+    parked = [(it, it.send("Fetch", 12, replica_id=-1, min_bytes=1, max_wait_ms=20_000, topics=topics)) for it in readers]
+    writer.produce(topic, bytes(500_000))
+    results = [it.receive("Fetch", 12, correlation)["responses"][0]["partitions"][0] for it, correlation in parked]
+    results += [quotas.connect(topic).fetch(topic) for _ in range(4)]
+    assert sum(bool(it["records"]) for it in results) == 1
+    assert {(it["error_code"], it["high_watermark"]) for it in results} == {(0, 1)}
+
+
+def test_a_request_quota_delays_new_connections_until_it_is_raised(quotas, topic):
+    quotas.set("request_percentage", 1e-6, client_id=topic)
+    first, second = quotas.connect(topic), quotas.connect(topic)
+    first.call("Metadata", 12, topics=None)
+    began, correlation = time.monotonic(), second.send("Metadata", 12, topics=None)
+    assert not select.select([second.socket], [], [], 1)[0] or time.monotonic() - began >= 1
+    quotas.set("request_percentage", 100, client_id=topic)
+    assert second.receive("Metadata", 12, correlation)["brokers"]
+
+
+def create(client, version, *names, replicas=1, **fields):
+    """The error codes and the throttle time."""
+    topics = [{"name": name, "num_partitions": 3, "replication_factor": replicas} for name in names]
+    response = client.call("CreateTopics", version, topics=topics, timeout_ms=30_000, **fields)
+    return [it["error_code"] for it in response["topics"]], response["throttle_time_ms"]
+
+
+def test_mutations_over_the_quota_are_refused_on_every_connection(quotas, topic):
+    quotas.set("controller_mutation_rate", 0.01, client_id=topic)
+    client = quotas.connect(topic)
+    assert create(client, 7, topic, validate_only=True) == ([0], 0)
+    assert create(client, 7, topic, replicas=5) == ([INVALID_REPLICATION_FACTOR], 0)
+    errors, throttle_ms = create(client, 7, topic, f"{topic}-2")
+    assert errors == [0, THROTTLING_QUOTA_EXCEEDED] and 200_000 < throttle_ms <= 289_000
+    for older, error in ((0, THROTTLING_QUOTA_EXCEEDED), (1, REQUEST_TIMED_OUT)):
+        assert create(quotas.connect(topic), 6 - older, f"{topic}-2")[0] == [error]
+        grown = quotas.connect(topic).call("CreatePartitions", 3 - older, topics=[{"name": topic, "count": 4, "assignments": None}])
+        deleted = quotas.connect(topic).call("DeleteTopics", 5 - older, topic_names=[topic])
+        assert grown["results"][0]["error_code"] == deleted["responses"][0]["error_code"] == error
+    automatic = quotas.connect(topic).call("Metadata", 12, topics=[{"name": f"{topic}-2"}], allow_auto_topic_creation=True)
+    assert automatic["topics"][0]["error_code"] == LEADER_NOT_AVAILABLE
+    assert create(quotas.connect("another"), 7, f"{topic}-2") == ([0], 0)
+
+
+def test_an_old_client_s_mutations_are_accepted_together_and_throttled(quotas, topic):
+    quotas.set("controller_mutation_rate", 0.01, client_id=topic)
+    errors, throttle_ms = create(quotas.connect(topic), 5, topic, f"{topic}-2")
+    assert errors == [0, 0] and 500_000 < throttle_ms <= 589_000
 
 
 def try_connect(broker, listener="OPEN", source=None):

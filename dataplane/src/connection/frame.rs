@@ -106,6 +106,16 @@ impl Frame {
         self.is_parked = true;
     }
 
+    /// Moves the frame to the heap before a long wait, unless it is in a large frame's buffer. The caller accounts for its bytes.
+    pub fn detach(&mut self) {
+        if self.own.is_none() || self.bytes() <= FRAME_BYTES_HELD_MAX {
+            let mut head = Vec::with_capacity(self.bytes());
+            self.copy_to(&mut head);
+            self.clear();
+            self.head = head;
+        }
+    }
+
     /// Whether [`Frame::settle`] left it in the receive buffers.
     pub fn is_pinned(&self) -> bool {
         self.pinned.is_some()

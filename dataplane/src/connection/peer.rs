@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::security::authorizer::GrantCache;
-use crate::security::quota::{ConnectionPermit, QuotaCache};
+use crate::security::quota::{ConnectionPermit, QuotaCache, QuotaClient};
 use crate::security::sasl::SaslState;
 use crate::security::{Listener, Principal};
 
@@ -57,6 +57,14 @@ impl Peer {
     /// The first one counts: a connection never changes its principal.
     pub fn set_principal(&self, principal: Principal) {
         self.principal.get_or_init(|| principal);
+    }
+
+    pub fn quota_client<'a>(&'a self, client_id: Option<&'a str>) -> QuotaClient<'a> {
+        QuotaClient {
+            principal: self.principal(),
+            client_id: client_id.unwrap_or_default(),
+            cache: &self.quota,
+        }
     }
 
     pub fn needs_login(&self) -> bool {

@@ -1,7 +1,8 @@
 //! Topics that come into being because a client asks for their metadata.
 
-use super::{admin, new_topics};
+use super::{admin, mutation_quota, new_topics};
 use crate::io::Io;
+use crate::security::quota::MutationQuota;
 use crate::shard::Shard;
 use crate::shard::reconcile::configs_of_broker;
 use crate::task::lasting::lasting;
@@ -41,6 +42,7 @@ pub(super) fn is_enabled<I: Io>(shard: &Shard<I>) -> bool {
 pub(super) async fn create<'a, I: Io>(
     shard: &Rc<Shard<I>>,
     under_way: &UnderWay,
+    quota: Option<MutationQuota>,
     names: &[&'a str],
     pace: &mut Pace,
 ) -> HashMap<&'a str, ErrorCode> {
@@ -62,7 +64,12 @@ pub(super) async fn create<'a, I: Io>(
     }
     let asking = async {
         admin::wait_for_service(shard).await;
-        let asked = ask(shard.clone(), under_way.clone(), claim(under_way, &awaited));
+        let asked = ask(
+            shard.clone(),
+            under_way.clone(),
+            quota,
+            claim(under_way, &awaited),
+        );
         lasting(&shard.io, asked).await
     };
     let deadline = shard.io.now().after_ms(CREATE_WAIT_MS);
@@ -92,6 +99,7 @@ fn claim(under_way: &UnderWay, names: &[&str]) -> Vec<String> {
 async fn ask<I: Io>(
     shard: Rc<Shard<I>>,
     under_way: UnderWay,
+    quota: Option<MutationQuota>,
     names: Vec<String>,
 ) -> HashMap<String, ErrorCode> {
     let mut failed = HashMap::new();
@@ -99,6 +107,20 @@ async fn ask<I: Io>(
         let partitions = new_topics::default_partitions(&shard.image(), shard.broker);
         let replication_factor =
             new_topics::default_replication_factor(&shard.image(), shard.broker);
+        let mutations = u64::try_from(partitions).unwrap_or(0);
+        let is_allowed = |_: &&String| mutation_quota::try_charge(&shard, quota, mutations);
+        let (names, throttled) = names.split_at(names.iter().take_while(is_allowed).count());
+        for name in throttled {
+            shard
+                .metrics
+                .families
+                .quotas
+                .controller_mutation
+                .count
+                .inc();
+            under_way.borrow_mut().remove(name);
+            failed.insert(name.clone(), ErrorCode::ThrottlingQuotaExceeded);
+        }
         let topics = names.iter().map(|name| NewTopic {
             name: name.clone(),
             id: new_topics::topic_id(|| shard.io.random_u64()),
@@ -114,6 +136,7 @@ async fn ask<I: Io>(
         let results = admin::ask_topics(&shard, request, names.len()).await;
         for (name, result) in names.iter().zip(results) {
             under_way.borrow_mut().remove(name);
+            mutation_quota::refund_if_refused(&shard, quota, mutations, &result);
             let code = result.err().as_ref().and_then(failure);
             failed.extend(code.map(|code| (name.clone(), code)));
         }

@@ -1,6 +1,7 @@
 //! CreatePartitions: adds partitions to topics.
 
 use super::admin::{self, Refusal, outcome};
+use super::mutation_quota;
 use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
@@ -39,14 +40,24 @@ pub(crate) async fn handle<I: Io>(
     let image = shard.image();
     let planned = plan(&image, request, |name| access.allows(name));
     let (names, planned): (Vec<&str>, Vec<_>) = planned.into_iter().unzip();
-    let (topics, verdicts) =
-        admin::split(planned.into_iter().map(|it| stale.check_admin().and(it)));
+    let planned = planned.into_iter().map(|it| stale.check_admin().and(it));
+    let mut planned: Vec<_> = planned.collect();
+    let mutations = |new: &NewPartitions| match image.topics.get(&new.topic) {
+        Some(topic) if !request.validate_only => {
+            let count = u64::try_from(new.count).unwrap_or(0);
+            count.saturating_sub(topic.partitions.len() as u64)
+        }
+        Some(_) | None => 0,
+    };
+    let charged = mutation_quota::charge(shard, context, &mut planned, mutations).await;
+    let (topics, verdicts) = admin::split(planned);
     let asked = topics.len();
     let question = Request::CreatePartitions {
         topics,
         validate_only: request.validate_only,
     };
     let answers = admin::ask_topics_within(shard, question, asked, request.timeout_ms).await;
+    charged.refund_refused(shard, &answers);
     let results = admin::merge(verdicts, answers);
     if !request.validate_only {
         let extended = || results.iter().flatten();

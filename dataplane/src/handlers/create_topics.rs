@@ -3,6 +3,7 @@
 
 use super::admin::{self, Refusal, outcome};
 use super::config_entries::{self, ConfigEntry};
+use super::mutation_quota;
 use super::new_topics;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
@@ -33,7 +34,13 @@ pub(crate) async fn handle<I: Io>(
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     admin::wait_for_service(shard).await;
-    let (names, planned) = plan(shard, &context.access, request);
+    let (names, mut planned) = plan(shard, &context.access, request);
+    let mutations = |new: &NewTopic| match new.assignment.len() {
+        _ if request.validate_only || shard.image().topic(&new.name).is_some() => 0,
+        0 => u64::try_from(new.partitions).unwrap_or(0),
+        assigned => assigned as u64,
+    };
+    let charged = mutation_quota::charge(shard, context, &mut planned, mutations).await;
     let (topics, verdicts) = admin::split(planned);
     let asked = topics.len();
     let question = Request::CreateTopics {
@@ -41,6 +48,7 @@ pub(crate) async fn handle<I: Io>(
         validate_only: request.validate_only,
     };
     let answers = admin::ask_topics_within(shard, question, asked, request.timeout_ms).await;
+    charged.refund_refused(shard, &answers);
     let results = admin::merge(verdicts, answers);
     if !request.validate_only {
         let created = || results.iter().flatten();

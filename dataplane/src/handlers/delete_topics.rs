@@ -1,6 +1,7 @@
 //! DeleteTopics: by name, or from version 6 on by id.
 
 use super::admin::{self, Refusal, outcome};
+use super::mutation_quota;
 use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
@@ -54,14 +55,20 @@ pub(crate) async fn handle<I: Io>(
         false => split_by_permission(&image, access, topics).await,
     };
     let twice = named_twice(&image, &topics);
-    let (ids, verdicts) = admin::split(
-        plan(&image, &topics)
-            .into_iter()
-            .map(|it| stale.check_admin().and(it)),
-    );
+    let planned = plan(&image, &topics).into_iter();
+    let mut planned: Vec<_> = planned.map(|it| stale.check_admin().and(it)).collect();
+    let mutations = |id: &TopicId| {
+        image
+            .topics
+            .get(id)
+            .map_or(0, |it| it.partitions.len() as u64)
+    };
+    let charged = mutation_quota::charge(shard, context, &mut planned, mutations).await;
+    let (ids, verdicts) = admin::split(planned);
     let asked = ids.len();
     let deletion = Request::DeleteTopics { topics: ids };
     let answers = admin::ask_topics_within(shard, deletion, asked, request.timeout_ms).await;
+    charged.refund_refused(shard, &answers);
     let results = admin::merge(verdicts, answers);
     let deleted = || results.iter().flatten();
     let seen = |image: &MetadataImage| {

@@ -26,6 +26,7 @@ use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond;
+use crate::security::quota::Transfer;
 use crate::shard::Shard;
 use crate::shard::question::Question;
 use crate::task::abandon;
@@ -76,7 +77,7 @@ pub(crate) async fn handle<I: Io>(
     let readable = nearer::readable(shard, context, request);
     let outcomes = match is_of_a_replica(request) {
         true => refuse_replica(shard, &context.access, &targets).await,
-        false => fetch(shard, &context.access, request, &targets, &readable).await,
+        false => fetch(shard, context, request, &targets, &readable).await,
     };
     encode(
         shard,
@@ -163,7 +164,7 @@ async fn session_request(
 /// Reads until there is enough or the client's time is over.
 async fn fetch<I: Io>(
     shard: &Shard<I>,
-    access: &Access<'_>,
+    context: &RequestContext<'_>,
     request: &FetchRequest<'_>,
     targets: &[FetchTarget],
     readable: &Readable,
@@ -177,14 +178,19 @@ async fn fetch<I: Io>(
         .unwrap_or(0)
         .min(FETCH_BYTES_MAX);
     let isolation = Isolation::of_level(request.isolation_level);
+    let access = &context.access;
+    let mut limit = ReadLimit {
+        bytes_max,
+        at_least_one: true,
+    };
+    let mut is_throttled = false;
     loop {
         // Every read is authorized anew, so a parked fetch gets nothing that was produced after a revocation.
         let refusals = match access.has_authorizer() {
             true => authorization::refusals(&shard.partitions, access, targets).await,
             false => Vec::new(),
         };
-        let outcomes =
-            read_targets(shard, targets, &refusals, readable, isolation, bytes_max).await;
+        let outcomes = read_targets(shard, targets, &refusals, readable, isolation, limit).await;
         let bytes: usize = outcomes.iter().map(ReadOutcome::bytes).sum();
         let now = shard.io.now();
         if bytes >= bytes_min.min(carried_max(targets, &outcomes, bytes_max))
@@ -192,8 +198,15 @@ async fn fetch<I: Io>(
             || targets.is_empty()
             || now >= deadline
             || shard.stopping.get()
+            || is_throttled
         {
-            return outcomes;
+            // The quota is checked after the read, because one append may wake many of the client's fetches.
+            if bytes == 0 || is_throttled || reserve_quota(shard, context, bytes) {
+                return outcomes;
+            }
+            // The response then has offsets and errors, but no records.
+            (limit.bytes_max, limit.at_least_one, is_throttled) = (0, false, true);
+            continue;
         }
         let left_ms = (deadline.nanos_since(now) / 1_000_000).max(1);
         if outcomes.iter().any(|outcome| outcome.starved) {
@@ -203,6 +216,21 @@ async fn fetch<I: Io>(
             wait_for_data(shard, targets, readable, &outcomes, left_ms).await;
         }
     }
+}
+
+/// Whether the client's `consumer_byte_rate` allows these record bytes now.
+fn reserve_quota<I: Io>(shard: &Shard<I>, context: &RequestContext<'_>, bytes: usize) -> bool {
+    shard.with_image(|image| {
+        if image.security.quotas.is_empty() {
+            return true;
+        }
+        let (quotas, metrics) = (&shard.security.quotas, &shard.metrics.families.quotas);
+        let client = context.peer.quota_client(context.client_id);
+        let transfer = Transfer::Fetch(bytes as u64);
+        quotas
+            .reserve(image, client, transfer, 0, shard.io.now(), metrics)
+            .is_some()
+    })
 }
 
 /// What an answer can come to carry however long it waits: of a partition that has more than it gave nothing beyond that, of any other
@@ -254,7 +282,7 @@ async fn read_targets<I: Io>(
     refusals: &[Option<ErrorCode>],
     readable: &Readable,
     isolation: Isolation,
-    bytes_max: usize,
+    mut limit: ReadLimit,
 ) -> Vec<ReadOutcome> {
     let mut outcomes: Vec<Option<ReadOutcome>> = Vec::with_capacity(targets.len());
     let mut by_shard: Vec<(ShardId, Vec<usize>, Vec<PartitionRead>)> = Vec::new();
@@ -288,10 +316,6 @@ async fn read_targets<I: Io>(
             None => by_shard.push((place, vec![index], vec![read])),
         }
     }
-    let mut limit = ReadLimit {
-        bytes_max,
-        at_least_one: true,
-    };
     for (place, indices, reads) in by_shard {
         let read = read_on(shard, place, reads, limit).await;
         for (index, outcome) in indices.into_iter().zip(read) {

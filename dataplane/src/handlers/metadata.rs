@@ -3,10 +3,10 @@
 use super::auto_create::{self, UnderWay};
 use super::describe_cluster::{advertised_controller, wait_for_a_broker};
 use super::leader_hints::{Node, live_nodes};
+use super::mutation_quota;
 use super::staleness::Staleness;
 use super::{authorized_operations, new_topics};
 use crate::io::{Gather, Io};
-use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
@@ -111,7 +111,7 @@ pub(crate) async fn handle<I: Io>(
     let wanted = wanted(request, context.version(), &mut pace).await;
     let errors = match &wanted {
         Wanted::Named(names) if request.allow_auto_topic_creation => {
-            create_missing(shard, access, under_way, names, &mut pace).await
+            create_missing(shard, context, under_way, names, &mut pace).await
         }
         Wanted::All | Wanted::Named(_) | Wanted::Identified(_) | Wanted::Invalid(_) => {
             HashMap::new()
@@ -224,12 +224,13 @@ async fn each_once<T: Copy + Eq + Hash>(items: impl Iterator<Item = T>, pace: &m
 /// Creates the topics that do not exist, if the configuration and the ACLs allow it.
 async fn create_missing<'a, I: Io>(
     shard: &Rc<Shard<I>>,
-    access: &Access<'_>,
+    context: &RequestContext<'_>,
     under_way: &UnderWay,
     names: &[&'a str],
     pace: &mut Pace,
 ) -> HashMap<&'a str, ErrorCode> {
     let image = shard.image();
+    let access = &context.access;
     let mut missing: Vec<&str> = Vec::new();
     for name in names.iter().copied() {
         pace.step().await;
@@ -242,8 +243,9 @@ async fn create_missing<'a, I: Io>(
     if missing.is_empty() || !auto_create::is_enabled(shard) {
         return HashMap::new();
     }
+    let quota = mutation_quota::of_client(shard, context);
     if access.may_silently(Operation::Create, ResourceType::Cluster, CLUSTER_NAME) {
-        return auto_create::create(shard, under_way, &missing, pace).await;
+        return auto_create::create(shard, under_way, quota, &missing, pace).await;
     }
     let (mut allowed, mut errors) = (Vec::new(), HashMap::new());
     for name in missing {
@@ -254,7 +256,7 @@ async fn create_missing<'a, I: Io>(
             errors.insert(name, ErrorCode::TopicAuthorizationFailed);
         }
     }
-    errors.extend(auto_create::create(shard, under_way, &allowed, pace).await);
+    errors.extend(auto_create::create(shard, under_way, quota, &allowed, pace).await);
     errors
 }
 

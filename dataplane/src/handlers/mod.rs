@@ -69,6 +69,7 @@ mod config_resources;
 mod cordoned_log_dirs;
 mod groups;
 mod leader_hints;
+mod mutation_quota;
 mod new_topics;
 mod partitions;
 mod quorum;

@@ -11,7 +11,6 @@ use crate::request::context::{self, RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::later::Handled;
 use crate::request::memory::{RequestMemory, element_bytes};
-use crate::security::quota::QuotaClient;
 use crate::shard::Shard;
 use control_api::security::acl::{Operation, ResourceType};
 use wire::{APIS, ApiKey, Reader, messages};
@@ -189,11 +188,7 @@ fn limit_fetch<'a, I: Io>(
     if charges.into_iter().flatten().any(Charge::is_under_pressure) {
         request.max_wait_ms = request.max_wait_ms.min(FETCH_WAIT_UNDER_PRESSURE_MS_MAX);
     }
-    let client = QuotaClient {
-        principal: context.peer.principal(),
-        client_id: context.client_id.unwrap_or_default(),
-        cache: &context.peer.quota,
-    };
+    let client = context.peer.quota_client(context.client_id);
     let quotas = &shard.security.quotas;
     if let Some(bytes_max) = shard.with_image(|image| quotas.fetch_bytes_max(image, client)) {
         request.max_bytes = request.max_bytes.min(bytes_max);

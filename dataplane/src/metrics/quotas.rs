@@ -9,6 +9,8 @@ pub struct QuotaMetrics {
     pub produce: ThrottleMetrics,
     pub fetch: ThrottleMetrics,
     pub request: ThrottleMetrics,
+    pub controller_mutation: ThrottleMetrics,
+    pub disconnects: IntCounter,
     /// Pauses of a listener for `max.connection.creation.rate`.
     pub connection_creation: ThrottleMetrics,
     pub evictions: IntCounter,
@@ -35,7 +37,7 @@ impl QuotaMetrics {
     pub fn new(registry: &Registry) -> prometheus::Result<QuotaMetrics> {
         let counts = Opts::new(
             "millrace_quota_throttles_total",
-            "Responses that exceeded a produce, fetch or request quota, and pauses of a listener for the connection_creation rate.",
+            "Responses throttled and requests delayed by a produce, fetch, request or controller_mutation quota, and pauses of a listener for the connection_creation rate.",
         );
         let seconds = Opts::new(
             "millrace_quota_throttle_seconds_total",
@@ -44,6 +46,10 @@ impl QuotaMetrics {
         let evictions = IntCounter::new(
             "millrace_quota_evictions_total",
             "Times that a client's recent usage was forgotten because too many clients with a quota were active at once.",
+        )?;
+        let disconnects = IntCounter::new(
+            "millrace_quota_disconnects_total",
+            "Producers that were disconnected because too many requests were already waiting for a quota.",
         )?;
         let refused = Opts::new(
             "millrace_connections_refused_total",
@@ -60,6 +66,8 @@ impl QuotaMetrics {
             produce: throttles("produce"),
             fetch: throttles("fetch"),
             request: throttles("request"),
+            controller_mutation: throttles("controller_mutation"),
+            disconnects: register(registry, disconnects)?,
             connection_creation: throttles("connection_creation"),
             evictions: register(registry, evictions)?,
             refused: RefusalMetrics {

@@ -29,6 +29,8 @@ pub enum RequestError {
     Superseded,
     #[error("the SASL login was aborted")]
     LoginAborted,
+    #[error("too many requests are waiting for the producer's quota")]
+    QuotaExceeded,
     #[error("{0}")]
     Unauthenticated(&'static str),
 }

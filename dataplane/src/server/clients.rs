@@ -3,7 +3,7 @@
 use crate::connection::outbox::Outbox;
 use crate::connection::stream::Stream;
 use crate::handlers::{HandlerState, produce};
-use crate::io::{Charge, Instant, Io};
+use crate::io::{Charge, Instant, Io, MemoryBudget};
 use crate::limits::{
     IDLE_LOOKS_MIN, LOGINS_MAX, PRODUCERS_ACTIVE_MS, REQUEST_BYTES_NOT_COUNTED,
     SEND_BYTES_PER_TURN_MAX, SHORTAGE_DRAIN_SECONDS_MAX, SHORTAGE_STALL_TICKS_MAX,
@@ -51,6 +51,9 @@ pub struct Clients<I: Io> {
     pub(super) logins: BoundedTasks,
     pub(super) failed_logins: LogLimit,
     pub(super) large_requests: LogLimit,
+    pub(super) quota_disconnects: LogLimit,
+    /// For requests that wait for a quota.
+    pub(super) throttled_frames: MemoryBudget,
     /// Connections in a TLS handshake, which are not in `connections` yet.
     pub(super) handshakes: Cell<usize>,
     /// When this shard, if saturated, may give away its next connection.
@@ -68,6 +71,8 @@ impl<I: Io> Clients<I> {
             state: HandlerState::new(shard.io.random_u64()),
             answered_produces: produce::Answered::default(),
             large_requests: LogLimit::default(),
+            quota_disconnects: LogLimit::default(),
+            throttled_frames: MemoryBudget::new(shard.budgets.large_frames / 4),
             produced_at: Cell::new(None),
             connections: Registry::default(),
             loads,

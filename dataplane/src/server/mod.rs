@@ -12,6 +12,7 @@ mod login;
 mod migration;
 mod overflow;
 mod pending;
+mod quota_wait;
 mod throttle;
 mod transactions;
 mod upkeep;

@@ -9,26 +9,37 @@ use wire::{ApiKey, Reader, RequestHeader, Scratch};
 use crate::connection::frame::{Frame, FrameReader};
 use crate::io::{Instant, Io};
 use crate::request::errors::RequestError;
-use crate::security::quota::{QuotaClient, Usage};
+use crate::security::quota::Usage;
 use crate::server::clients::Client;
-use crate::server::dispatch;
 use crate::server::pending::{PendingRequest, Started};
+use crate::server::{dispatch, quota_wait};
 use crate::shard::Shard;
+
+/// A muted connection does not notice that its client has gone. Reservations hold a client to the rest of a longer throttle time.
+const MUTE_MS_MAX: u32 = 30_000;
 
 #[inline]
 pub(super) fn has_quotas<I: Io>(shard: &Shard<I>) -> bool {
     shard.with_image(|image| !image.security.quotas.is_empty())
 }
 
-/// As [`dispatch::begin`]. The response leaves at once, and this returns when the throttle time is over.
+/// As [`dispatch::begin`]. The response leaves at once, and this returns when the connection is no longer muted.
 pub(super) async fn begin<I: Io>(
     client: &Client<I>,
     frames: &mut FrameReader<I>,
-    frame: Frame,
-    started: Started,
+    mut frame: Frame,
+    mut started: Started,
 ) -> Result<Instant, RequestError> {
     let (shard, peer) = (&client.clients.shard, &client.peer);
     let (header, request_bytes) = (read_header(&frame), frame.bytes());
+    if let Some((api, client_id)) = &header {
+        let who = peer.quota_client(Some(client_id));
+        quota_wait::for_request_quota(client, who, *api, frames, &mut frame).await;
+        if *api == ApiKey::Produce {
+            quota_wait::for_produce_quota(client, who, frames, &mut frame).await?;
+        }
+        started.at = shard.io.now();
+    }
     let beginning = dispatch::begin(client, frames, frame, started);
     let (begun, cpu_nanos) = with_cpu_time(&shard.io, beginning).await;
     let begun = begun?;
@@ -50,11 +61,7 @@ pub(super) async fn begin<I: Io>(
         ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => return Ok(begun),
         _ => {}
     }
-    let who = QuotaClient {
-        principal: peer.principal(),
-        client_id: &client_id,
-        cache: &peer.quota,
-    };
+    let who = peer.quota_client(Some(&client_id));
     let (quotas, metrics) = (&shard.security.quotas, &shard.metrics.families.quotas);
     let ms = shard.with_image(|image| quotas.record(image, who, usage, begun, metrics));
     if ms == 0 {
@@ -66,7 +73,8 @@ pub(super) async fn begin<I: Io>(
         }
     });
     frames.release_buffers();
-    shard.io.sleep_until(begun.after_ms(ms.into())).await;
+    let muted_until = begun.after_ms(ms.min(MUTE_MS_MAX).into());
+    shard.io.sleep_until(muted_until).await;
     Ok(shard.io.now())
 }
 

@@ -11,7 +11,7 @@ use crate::metrics::quotas::QuotaMetrics;
 
 pub(super) const SECOND_NANOS: u64 = 1_000_000_000;
 
-/// Usage beyond this much time at the quota's rate is forgotten.
+/// For request time and connection rates, usage beyond this much time at the quota's rate is forgotten.
 pub(super) const DEBT_NANOS_MAX: u64 = 30 * SECOND_NANOS;
 
 /// A table holds 32,768 buckets in 512 KiB.
@@ -36,7 +36,34 @@ impl Bucket {
 
     /// Adds usage and returns the new debt.
     pub(super) fn charge(&self, cost_nanos: u64, now: Instant) -> u64 {
-        let latest = now.after_nanos(DEBT_NANOS_MAX);
+        self.charge_up_to(cost_nanos, DEBT_NANOS_MAX, now)
+    }
+
+    /// Adds usage that may start once the earlier debt is within the burst, and returns that time. Adds nothing if it is too far away.
+    pub(super) fn reserve(
+        &self,
+        cost_nanos: u64,
+        burst_nanos: u64,
+        wait_ms_max: u64,
+        now: Instant,
+    ) -> Option<Instant> {
+        let wait_nanos = |at: u64| Instant(at).nanos_since(now).saturating_sub(burst_nanos);
+        let update = |at: u64| {
+            let fits = wait_nanos(at).div_ceil(1_000_000) <= wait_ms_max;
+            fits.then(|| Instant(at).max(now).after_nanos(cost_nanos).0)
+        };
+        let before = self.paid_off_at.fetch_update(Relaxed, Relaxed, update);
+        before.ok().map(|at| now.after_nanos(wait_nanos(at)))
+    }
+
+    pub(super) fn refund(&self, cost_nanos: u64) {
+        let update = |at: u64| Some(at.saturating_sub(cost_nanos));
+        let _ = self.paid_off_at.fetch_update(Relaxed, Relaxed, update);
+    }
+
+    /// As [`Bucket::charge`], with another limit for the debt.
+    pub(super) fn charge_up_to(&self, cost_nanos: u64, debt_nanos_max: u64, now: Instant) -> u64 {
+        let latest = now.after_nanos(debt_nanos_max);
         let charged = |at: u64| Instant(at).max(now).after_nanos(cost_nanos).min(latest);
         let update = |at: u64| Some(charged(at).0);
         let (Ok(before) | Err(before)) = self.paid_off_at.fetch_update(Relaxed, Relaxed, update);
@@ -45,8 +72,15 @@ impl Bucket {
 }
 
 /// Identifies a bucket in the table that made the key.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct BucketKey(u64);
+
+impl BucketKey {
+    /// The key of a second bucket with the same name.
+    pub(super) fn companion(self) -> BucketKey {
+        BucketKey(!self.0)
+    }
+}
 
 #[derive(Default)]
 struct Slot {

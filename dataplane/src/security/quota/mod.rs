@@ -1,16 +1,17 @@
-//! Client quotas: produce and fetch byte rates and request time, by user and client id, summed over all shards and connections.
+//! Client quotas: produce and fetch byte rates, request time and partition mutations, by user and client id, over all connections.
 //!
 //! The connection loop measures a request's usage, calls `Quotas::record`, reports the throttle time in the response and mutes the
-//! connection for that long (KIP-219). This module only does the accounting; it never waits. `controller_mutation_rate` is not enforced.
+//! connection (KIP-219). `reservations.rs` has the checks before a request. This module only does the accounting; it never waits.
 
 mod buckets;
 mod connection_settings;
 mod connections;
 mod precedence;
+mod reservations;
 #[cfg(test)]
 mod tests;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use control_api::image::MetadataImage;
 use control_api::security::quota::QuotaKey;
@@ -18,10 +19,17 @@ use control_api::security::quota::QuotaKey;
 use crate::io::Instant;
 use crate::metrics::quotas::{QuotaMetrics, ThrottleMetrics};
 use crate::security::principal::Principal;
-use buckets::{BucketKey, BucketTable, DEBT_NANOS_MAX, SECOND_NANOS, cost_nanos};
+use buckets::{Bucket, BucketKey, BucketTable, DEBT_NANOS_MAX, SECOND_NANOS, cost_nanos};
 use precedence::QuotaMap;
 
 pub use connections::{Admission, ConnectionLimits, ConnectionPermit};
+pub use reservations::{MutationQuota, Transfer};
+
+/// The longest throttle time, and the most that one request or topic can cost.
+const THROTTLE_NANOS_MAX: u64 = 3_600 * SECOND_NANOS;
+
+/// Kafka's default: `controller.quota.window.num` windows of one second.
+const MUTATION_BURST_NANOS: u64 = 11 * SECOND_NANOS;
 
 /// A client that was idle may use this much time's worth of its quota at once: 2.5% of a run of ten seconds.
 const BURST_NANOS: u64 = SECOND_NANOS / 4;
@@ -55,7 +63,21 @@ pub struct Usage {
 
 /// The quotas that applied to a connection's last request.
 #[derive(Clone, Default)]
-pub struct QuotaCache(RefCell<Option<Box<Resolved>>>);
+pub struct QuotaCache {
+    resolved: RefCell<Option<Box<Resolved>>>,
+    /// The byte quota that has admitted the current request.
+    reserved: Cell<Option<BucketKey>>,
+    /// When the throttle time of the last admitted request ends, if it had one.
+    paid_at: Cell<Option<(BucketKey, Instant)>>,
+    throttles_mutations: Cell<bool>,
+}
+
+impl QuotaCache {
+    /// The current request's throttle time is to cover the debt of the mutation quota.
+    pub fn throttle_for_mutations(&self) {
+        self.throttles_mutations.set(true);
+    }
+}
 
 #[derive(Clone)]
 struct Resolved {
@@ -70,11 +92,12 @@ struct Limits {
     produce: Option<Limit>,
     fetch: Option<Limit>,
     request: Option<Limit>,
+    mutation: Option<Limit>,
 }
 
 #[derive(Clone, Copy)]
 struct Limit {
-    /// Bytes, or nanoseconds of CPU time.
+    /// Bytes, partitions, or nanoseconds of CPU time.
     per_second: f64,
     is_for_any_client_id: bool,
     bucket: BucketKey,
@@ -96,9 +119,9 @@ impl Quotas {
             let Some(limit) = limit.filter(|_| used > 0) else {
                 return 0;
             };
-            let table = self.table(limit.is_for_any_client_id);
-            let bucket = table.bucket(limit.bucket, now, metrics);
-            let debt_nanos = bucket.charge(cost_nanos(used, limit.per_second), now);
+            let cost = cost_nanos(used, limit.per_second);
+            let bucket = self.bucket(limit, now, metrics);
+            let debt_nanos = bucket.charge_up_to(cost, nanos_max.max(DEBT_NANOS_MAX), now);
             let throttle_nanos = debt_nanos.saturating_sub(BURST_NANOS).min(nanos_max);
             series.observe(throttle_nanos);
             throttle_nanos
@@ -106,13 +129,13 @@ impl Quotas {
         let produce = charge(
             limits.produce,
             usage.produced_bytes,
-            DEBT_NANOS_MAX,
+            THROTTLE_NANOS_MAX,
             &metrics.produce,
         );
         let fetch = charge(
             limits.fetch,
             usage.fetched_bytes,
-            DEBT_NANOS_MAX,
+            THROTTLE_NANOS_MAX,
             &metrics.fetch,
         );
         let request = charge(
@@ -121,7 +144,21 @@ impl Quotas {
             REQUEST_THROTTLE_NANOS_MAX,
             &metrics.request,
         );
-        produce.max(fetch).max(request).div_ceil(1_000_000) as u32
+        let transfer = produce.max(fetch);
+        if let Some(bucket) = client.cache.reserved.take().filter(|_| transfer > 0) {
+            client
+                .cache
+                .paid_at
+                .set(Some((bucket, now.after_nanos(transfer))));
+        }
+        let throttles_mutations = client.cache.throttles_mutations.take();
+        let mutation = limits.mutation.filter(|_| throttles_mutations);
+        let debt_nanos = mutation.map_or(0, |it| self.bucket(it, now, metrics).debt_nanos(now));
+        let mutation = debt_nanos
+            .saturating_sub(MUTATION_BURST_NANOS)
+            .min(THROTTLE_NANOS_MAX);
+        metrics.controller_mutation.observe(mutation);
+        transfer.max(request).max(mutation).div_ceil(1_000_000) as u32
     }
 
     /// An upper bound for the `max_bytes` of this client's Fetch requests, if it has a fetch quota; at least 1.
@@ -133,7 +170,7 @@ impl Quotas {
     }
 
     fn limits(&self, quotas: &QuotaMap, client: QuotaClient<'_>) -> Limits {
-        let mut cached = client.cache.0.borrow_mut();
+        let mut cached = client.cache.resolved.borrow_mut();
         if let Some(resolved) = cached.as_deref()
             && resolved.quotas.ptr_eq(quotas)
             && resolved.client_id == client.client_id
@@ -147,6 +184,7 @@ impl Quotas {
             produce: limit(QuotaKey::ProducerByteRate, 1.0),
             fetch: limit(QuotaKey::ConsumerByteRate, 1.0),
             request: limit(QuotaKey::RequestPercentage, cpu_nanos_per_percent),
+            mutation: limit(QuotaKey::ControllerMutationRate, 1.0),
         };
         *cached = Some(Box::new(Resolved {
             quotas: quotas.clone(),
@@ -178,6 +216,11 @@ impl Quotas {
             is_for_any_client_id: found.is_for_any_client_id,
             bucket: self.table(found.is_for_any_client_id).key(name),
         })
+    }
+
+    fn bucket(&self, limit: Limit, now: Instant, metrics: &QuotaMetrics) -> &Bucket {
+        let table = self.table(limit.is_for_any_client_id);
+        table.bucket(limit.bucket, now, metrics)
     }
 
     fn table(&self, is_for_any_client_id: bool) -> &BucketTable {

@@ -192,6 +192,46 @@ fn connections_that_obey_the_throttle_time_get_the_rate_together() {
     assert!((10_000_000..10_500_000).contains(&total), "{total}");
 }
 
+/// Each request is worth nine seconds of the quota, so twenty of them are worth far more than a connection is muted for.
+#[test]
+fn twenty_producers_share_the_rate_whether_they_obey_or_reconnect() {
+    for obeys in [true, false] {
+        let mut broker = Broker::new();
+        broker.set_produce("alice", ABSENT, 1000.0);
+        let mut producers = vec![(QuotaCache::default(), Instant(0)); 20];
+        let mut requests = 0;
+        for _ in 0..9_000 {
+            let (image, now, metrics) = (&broker.image, broker.now, &broker.metrics);
+            for (cache, next) in producers.iter_mut().filter(|(_, next)| *next <= now) {
+                let client = QuotaClient {
+                    principal: &Principal::user("alice"),
+                    client_id: "app",
+                    cache,
+                };
+                let turn =
+                    broker
+                        .quotas
+                        .reserve(image, client, Transfer::Produce(9000), 0, now, metrics);
+                if turn.is_none() {
+                    assert_eq!(*next, Instant(0), "an established connection was refused");
+                    continue;
+                }
+                requests += 1;
+                let ms = broker
+                    .quotas
+                    .record(image, client, produced(9000), now, metrics);
+                match obeys {
+                    true => *next = now.after_ms(ms.into()),
+                    false => *cache = QuotaCache::default(),
+                }
+            }
+            broker.wait_ms(1000);
+        }
+        assert!((1000..=1021).contains(&requests), "{requests}");
+        assert!(!obeys || producers.iter().all(|(_, next)| *next > Instant(0)));
+    }
+}
+
 #[test]
 fn a_client_under_its_quota_is_not_throttled_and_saves_only_the_burst() {
     let mut broker = Broker::new();
@@ -254,10 +294,10 @@ fn throttle_times_are_bounded() {
         cpu_nanos: u64::MAX,
     };
     for _ in 0..3 {
-        assert_eq!(broker.record("alice", "app", most), 29_750);
+        assert_eq!(broker.record("alice", "app", most), 3_599_750);
         assert_eq!(broker.record("bob", "app", most), 1000);
     }
-    broker.wait_ms(30_000);
+    broker.wait_ms(3_600_000);
     assert_eq!(broker.record("alice", "app", produced(1)), 750);
 }
 
