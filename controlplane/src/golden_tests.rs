@@ -153,6 +153,7 @@ fn every_version_of_everything_is_still_read() {
     let others = ["snapshot.1", "log.1", "metadata.image.1", GROUP_CONFIGS];
     known.extend(others.map(str::to_owned));
     known.insert(STORAGE_SECTIONS.to_owned());
+    known.insert(replica_health::DISK_FULL.to_owned());
     known.extend([GROUP_PARTS, SECURITY_SECTIONS, STAGE, TRANSACTION_SECTIONS].map(str::to_owned));
     known.extend(quorum_changes().into_iter().map(|(file, _)| file));
     // Those of a partition's log and of the journal are the data plane's.

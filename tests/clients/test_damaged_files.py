@@ -40,7 +40,7 @@ def remove(path):
 GROUPS = [
     ["journal/*.journal", "controllers", "boot.id", "tails", "topics/*/*/*.index"],
     ["journal-*.active", "lock", "metadata.image", "topics/*/*/checkpoint", "topics/*/*/*.witness"],
-    ["journal-*.backup", "tails.guard", "broker.id", "topics/*/*/*.start"],
+    ["journal-*.backup", "tails.guard", "reserve-*", "broker.id", "topics/*/*/*.start"],
 ]
 # Without these, the broker cannot show that its directory is the current one.
 IDENTITY = ["disk.id", "replicas.checkpoint"]

@@ -261,7 +261,8 @@ def test_a_full_disk_is_an_error_and_not_a_loss(cluster, topic, small_disk):
     producer.close(timeout=1)
     assert 0 < acknowledged < 1000
     assert cluster.is_running(), "a full disk is no reason to die"
-    wait_until(lambda: stalled_partitions(cluster) == 1, "the partition to be shown as stalled")
+    partitions = len(list(small_disk.glob("topics/*/*")))
+    wait_until(lambda: stalled_partitions(cluster) == partitions, "every partition to be shown as stalled")
     fetched = LIBRARIES["confluent-kafka"].fetch(cluster.bootstrap, topic, acknowledged)
     assert [int(record.value.split(b" ")[0]) for record in fetched] == list(range(acknowledged))
     # What fills the disk goes, and the partition takes records again without a restart.

@@ -75,6 +75,8 @@ impl LogSummary {
 pub struct ReplicaCondition {
     /// Its disk is full or does not respond.
     pub stalled: bool,
+    /// It is stalled because its disk is full. Only shown to operators; the second bit of the first byte, from feature level 10 on.
+    pub disk_full: bool,
     /// Some of its batches are corrupt or unreadable.
     pub corrupt: bool,
     /// It holds committed records that the leader lacks, and refuses to truncate them.
@@ -96,7 +98,8 @@ impl Archive for ReplicaCondition {
 
     fn resolve(&self, (): (), out: Place<[u8; 3]>) {
         let last = u8::from(self.diverged) | u8::from(self.uncleanable) << 1;
-        out.write([self.stalled.into(), self.corrupt.into(), last]);
+        let first = u8::from(self.stalled) | u8::from(self.disk_full) << 1;
+        out.write([first, self.corrupt.into(), last]);
     }
 }
 
@@ -110,7 +113,8 @@ impl<D: Fallible + ?Sized> Deserialize<ReplicaCondition, D> for [u8; 3] {
     fn deserialize(&self, _: &mut D) -> Result<ReplicaCondition, D::Error> {
         let [stalled, corrupt, last] = *self;
         Ok(ReplicaCondition {
-            stalled: stalled != 0,
+            stalled: stalled & 1 != 0,
+            disk_full: stalled & 2 != 0,
             corrupt: corrupt != 0,
             diverged: last & 1 != 0,
             uncleanable: last & 2 != 0,

@@ -21,6 +21,7 @@ const GENERATION: DiskGeneration = DiskGeneration {
 
 const CONDITION: ReplicaCondition = ReplicaCondition {
     stalled: true,
+    disk_full: false,
     corrupt: false,
     diverged: true,
     uncleanable: false,
@@ -55,6 +56,19 @@ fn reports(broker: RegisteredBroker, leader_epoch: LeaderEpoch) -> ReplicaReport
         sequence: 5,
         reports: events.map(report).into(),
     }
+}
+
+pub(super) const DISK_FULL: &str = "response-ReplicaHealth-DiskFull.1";
+
+#[test]
+fn the_report_of_a_full_disk_is_still_read() {
+    let mut health = health();
+    health.conditions[0].1.disk_full = true;
+    let response = Response::ReplicaHealth(vec![health]);
+    let bytes = control_api::codec::encode_at(Level::RESOURCE_LIMITS, &response);
+    let stored = super::golden(DISK_FULL, || bytes.clone());
+    assert_eq!(stored, bytes);
+    assert_eq!(control_api::codec::decode(&stored), Ok(response));
 }
 
 fn health() -> PartitionHealth {

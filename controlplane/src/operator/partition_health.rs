@@ -126,6 +126,7 @@ fn findings(image: &MetadataImage, ongoing: &UnderWay, reported: &[PartitionHeal
         }
     }
     let mut findings = Findings::default();
+    findings.problems.extend(full_disks(reported.into_values()));
     for (finding, names) in names {
         let (word, text) = finding.text();
         let line = format!(
@@ -139,6 +140,21 @@ fn findings(image: &MetadataImage, ongoing: &UnderWay, reported: &[PartitionHeal
         }
     }
     findings
+}
+
+/// One line for each broker whose disk is full.
+fn full_disks<'a>(reported: impl Iterator<Item = &'a PartitionHealth>) -> Vec<String> {
+    let mut replicas: BTreeMap<BrokerId, usize> = BTreeMap::new();
+    let conditions = reported.flat_map(|it| &it.conditions);
+    for (broker, _) in conditions.filter(|(_, condition)| condition.disk_full) {
+        *replicas.entry(*broker).or_default() += 1;
+    }
+    let line = |(broker, count)| {
+        format!(
+            "disk full: broker {broker} refuses appends to {count} replicas; lower retention, delete records or topics, or add space"
+        )
+    };
+    replicas.into_iter().map(line).collect()
 }
 
 fn min_isr(image: &MetadataImage, topic: &TopicRecord, leader: Option<BrokerId>) -> usize {

@@ -201,6 +201,8 @@ impl<I: Io> ShardSeat<I> {
             ),
             keeps.then(|| KeptMemory::new(&shape.data, answered_max as u64)),
         );
+        let tail_bytes = shape.buffers * io.buffer_bytes();
+        (log_shared.disk).configure(&shape.data, id.0, shape.shards, tail_bytes);
         io.spawn(spare::replenish(io.clone(), Rc::clone(&log_shared)));
         if id.0 == 0 {
             io.spawn(spare::remove_unused(io.clone(), spares, shape.shards));

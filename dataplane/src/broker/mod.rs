@@ -10,6 +10,7 @@ pub mod http;
 mod kept_tails;
 mod listeners;
 mod lock_guard;
+mod reserve;
 mod secure;
 mod sizing;
 pub mod smoke;
@@ -43,7 +44,7 @@ use control_api::level::Levels;
 use control_api::message::{BrokerDisk, BrokerRegistration};
 use control_api::process::BUILD;
 use prometheus::IntCounter;
-use ring::directory::probe_directory;
+use ring::directory::{probe_directory, volume_bytes};
 use ring::signals::Termination;
 use ring::{Backend, Ring, RingConfig};
 use std::fs::File;
@@ -67,6 +68,9 @@ pub fn run(mut config: BrokerConfig) -> anyhow::Result<()> {
     let boot = boot_of_host().context("cannot read the host's boot id from /proc")?;
     let data = config.data.display().to_string();
     let unusable = || format!("cannot use the data directory {data}");
+    let free_bytes = || volume_bytes(&config.data).map_or(u64::MAX, |volume| volume.usable);
+    reserve::remove_unused(&config.data, config.sizing.shards);
+    reserve::release_for_start(&config.data, free_bytes());
     let file_system = probe_directory(&config.data).with_context(unusable)?;
     let ring_config = RingConfig {
         backend: config.backend,
@@ -77,12 +81,16 @@ pub fn run(mut config: BrokerConfig) -> anyhow::Result<()> {
         unbuffered_files: file_system.unbuffered,
         ..RingConfig::default()
     };
-    KeptTails::recover(
-        &config.data,
-        config.tail_dir.as_deref(),
-        &boot,
-        &ring_config,
-    )?;
+    let recover = || {
+        KeptTails::recover(
+            &config.data,
+            config.tail_dir.as_deref(),
+            &boot,
+            &ring_config,
+        )
+    };
+    reserve::retrying(&config.data, recover)?;
+    reserve::release_for_start(&config.data, free_bytes());
     config.fit_tail();
     // Only now: the replay must notice a directory that is missing.
     if let Some(directory) = config.external_journal_dir() {
@@ -90,7 +98,8 @@ pub fn run(mut config: BrokerConfig) -> anyhow::Result<()> {
     }
     let unverified = config.data.join(UNVERIFIED_FILE);
     let is_unclean_restart = config.data.join(BOOT_FILE).exists() || unverified.exists();
-    let disk = open_disk(&config.data, &boot, draw_id).with_context(unusable)?;
+    let open = || open_disk(&config.data, &boot, draw_id).with_context(unusable);
+    let disk = reserve::retrying(&config.data, open)?;
     if unverified.exists() {
         std::fs::remove_file(unverified).with_context(unusable)?;
     }

@@ -34,7 +34,7 @@ impl<I: Io> Log<I> {
         }
         active.file.replace(None);
         match needs_checkpoint {
-            true => self.store_checkpoint(true).await,
+            true => self.store_checkpoint_with_reserve(true).await,
             false => Ok(()),
         }
     }

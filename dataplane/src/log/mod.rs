@@ -66,6 +66,8 @@ pub use self::read::lookup::FoundRecord;
 pub use self::recovery::loss::Loss;
 pub use self::recovery::replay;
 pub use self::recovery::shared_memory::Remains;
+pub(crate) use self::segments::disk_space::is_out_of_space;
+pub(crate) use self::segments::reserve;
 pub(crate) use self::segments::segment::ignore_missing;
 pub use self::segments::spare::{self, SpareSegments};
 pub use self::shared::{KeptMemory, LogShared, WriteCounts};

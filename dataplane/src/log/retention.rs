@@ -6,12 +6,17 @@ use std::rc::Rc;
 use crate::io::Io;
 use crate::log::format::start_marker;
 use crate::log::handle::Log;
+use crate::log::segments::disk_space::is_out_of_space;
 use crate::log::segments::segment::Segment;
 use crate::log::segments::set::Segments;
 use crate::log::types::{LogConfig, LogError, Offset};
 use crate::task::select::until;
 
 const SEAL_WAIT_MS: u64 = 1000;
+/// On a full disk, an active segment of this size is rolled so that it can be compacted.
+const COMPACTED_ROLL_BYTES_MIN: u64 = 64 * 1024;
+/// What the reserve gives after each attempt to write a checkpoint and an index.
+const CHECKPOINT_RELEASES: [u64; 4] = [32 << 10, 256 << 10, 2 << 20, 16 << 20];
 
 impl<I: Io> Log<I> {
     /// Gives up what is due and forgets silent producers; returns how many segments went. A log that was poisoned or is stalled does so
@@ -64,7 +69,26 @@ impl<I: Io> Log<I> {
         if to <= self.0.checkpointer.stored_start().max(Offset(0)) {
             return Ok(());
         }
-        self.store_checkpoint(false).await
+        self.store_checkpoint_with_reserve(false).await
+    }
+
+    /// Stores a checkpoint, with space from the reserve if the disk has no other.
+    pub(super) async fn store_checkpoint_with_reserve(&self, clean: bool) -> Result<(), LogError> {
+        let state = &*self.0.state;
+        for bytes in CHECKPOINT_RELEASES {
+            let stored = self.store_checkpoint(clean).await;
+            let needs_space = matches!(&stored, Err(LogError::Io(error)) if is_out_of_space(error));
+            if !needs_space
+                || !state
+                    .shared
+                    .disk
+                    .release_for_checkpoint(&state.io, bytes)
+                    .await
+            {
+                return stored;
+            }
+        }
+        self.store_checkpoint(clean).await
     }
 
     /// Moves the log start behind the oldest segments. No reader finds them any more.
@@ -85,7 +109,9 @@ impl<I: Io> Log<I> {
             let Some(segment) = oldest() else {
                 return Ok(());
             };
-            if !self.start_is_stored(&segment) && self.store_checkpoint(false).await.is_err() {
+            if !self.start_is_stored(&segment)
+                && self.store_checkpoint_with_reserve(false).await.is_err()
+            {
                 if segments.with_expired(Segments::len) == 1 && self.is_empty_on_disk() {
                     return Ok(());
                 }
@@ -140,12 +166,16 @@ impl<I: Io> Log<I> {
         segment.next.get() <= self.0.checkpointer.stored_start()
     }
 
-    /// Where everything is due, the active segment is closed first, so that it can go with the others, as in Kafka.
+    /// Where everything is due, the active segment is closed first, so that it can go with the others, as in Kafka. On a full disk it is
+    /// also closed for the cleaner, because no append will do that.
     fn roll_if_all_is_due(&self, now_ms: i64) -> Option<Rc<Segment<I>>> {
         let active = self.0.state.segments.active();
         let may_roll = !self.is_poisoned() && !self.is_stalled() && active.bytes() > 0;
         let all = self.segments();
-        if !may_roll || self.count_due(now_ms, all) < all {
+        let must_compact = self.0.state.shared.disk.is_full()
+            && self.config().compaction.is_some()
+            && active.bytes() >= COMPACTED_ROLL_BYTES_MIN;
+        if !may_roll || !must_compact && self.count_due(now_ms, all) < all {
             return None;
         }
         self.0.writer.roll_and_seal();

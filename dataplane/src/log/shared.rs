@@ -10,14 +10,18 @@ use crate::log::memory::backlog::{Backlog, MemoryCheck};
 use crate::log::memory::cache::TailCache;
 use crate::log::memory::chunks::ChunkCache;
 use crate::log::memory::notes::LogName;
+use crate::log::segments::disk_space::DiskSpace;
 use crate::log::segments::spare::SpareSegments;
 use crate::log::write::load::WriteLoad;
+use crate::log::write::starvation::Starvation;
 
 pub struct LogShared {
     pub(crate) tails: TailCache,
     pub(crate) chunks: ChunkCache,
     pub spares: SpareSegments,
     pub(crate) load: WriteLoad,
+    pub(crate) disk: DiskSpace,
+    pub(crate) starvation: Starvation,
     pub journal: Journal,
     kept: Option<KeptMemory>,
     recycled: Cell<u64>,
@@ -65,11 +69,19 @@ impl LogShared {
             chunks: ChunkCache::new(chunk_buffers),
             spares,
             load: WriteLoad::default(),
+            disk: DiskSpace::default(),
+            starvation: Starvation::default(),
             kept,
             recycled: Cell::new(0),
             journal: Journal::default(),
             counts: Cell::default(),
         })
+    }
+
+    /// Whether all logs of the shard are stalled: the disk is full, or logs that cannot write hold the memory.
+    #[inline]
+    pub(crate) fn refuses_appends(&self) -> bool {
+        self.disk.is_full() || self.starvation.is_starved()
     }
 
     /// `None` where nothing is kept.

@@ -91,7 +91,7 @@ impl<I: Io> LogState<I> {
         if self.lifecycle.get() != Lifecycle::Open {
             return Err(AppendError::Closed);
         }
-        if self.progress.supply() == Supply::Stalled {
+        if self.progress.supply() == Supply::Stalled || self.shared.refuses_appends() {
             return Err(AppendError::Stalled);
         }
         Ok(())

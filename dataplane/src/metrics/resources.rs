@@ -6,6 +6,9 @@ use prometheus::{IntCounter, IntGauge, IntGaugeVec, Opts, Registry};
 pub struct ResourceMetrics {
     pub io_backend: IntGaugeVec,
     pub memory_limit_bytes: IntGauge,
+    pub disk_full: IntGaugeVec,
+    pub disk_reserve_bytes: IntGaugeVec,
+    pub disk_available_bytes: IntGauge,
     pub file_evictions: IntCounter,
     pub early_rolls: IntCounter,
 }
@@ -17,11 +20,24 @@ impl ResourceMetrics {
             "Shards by I/O backend: uring or epoll. The fallback label says why io_uring could not be used: forbidden, sysctl, \
              unavailable, old_kernel, memlock or error. Otherwise it is none.",
         );
+        let by_shard = |name: &str, help: &str| IntGaugeVec::new(Opts::new(name, help), &["shard"]);
         let metrics = ResourceMetrics {
             io_backend: IntGaugeVec::new(backend, &["backend", "fallback"])?,
             memory_limit_bytes: IntGauge::new(
                 "millrace_memory_limit_bytes",
                 "The memory that the broker has sized itself for.",
+            )?,
+            disk_full: by_shard(
+                "millrace_disk_full",
+                "1 while the shard refuses appends because the disk is full.",
+            )?,
+            disk_reserve_bytes: by_shard(
+                "millrace_disk_reserve_bytes",
+                "Disk space that the shard holds in its reserve file.",
+            )?,
+            disk_available_bytes: IntGauge::new(
+                "millrace_disk_available_bytes",
+                "Disk space that is left until appends are refused, or -1 if the file system reports no size.",
             )?,
             file_evictions: IntCounter::new(
                 "millrace_segment_file_evictions_total",
@@ -36,6 +52,9 @@ impl ResourceMetrics {
         registry.register(Box::new(metrics.memory_limit_bytes.clone()))?;
         registry.register(Box::new(metrics.file_evictions.clone()))?;
         registry.register(Box::new(metrics.early_rolls.clone()))?;
+        registry.register(Box::new(metrics.disk_full.clone()))?;
+        registry.register(Box::new(metrics.disk_reserve_bytes.clone()))?;
+        registry.register(Box::new(metrics.disk_available_bytes.clone()))?;
         Ok(metrics)
     }
 }

@@ -64,7 +64,7 @@ fn publish_metrics<I: Io>(clients: &Clients<I>) {
     for partition in shard.open_partitions() {
         partition.publish_metrics();
         poisoned += u64::from(partition.is_poisoned());
-        stalled += u64::from(partition.is_stalled());
+        stalled += u64::from(partition.is_stalled() || shard.log_shared.refuses_appends());
         unflushed += partition.unflushed_bytes();
     }
     let spares = shard.log_shared.spares.ready();
@@ -152,7 +152,8 @@ async fn enforce_retention<I: Io>(shard: &Shard<I>, tick: u64) {
         if shard.stopping.get() {
             return;
         }
-        if !tick.is_multiple_of(RETENTION_TICKS) && !partition.fills_segments() {
+        let is_urgent = partition.fills_segments() || shard.log_shared.disk.is_full();
+        if !tick.is_multiple_of(RETENTION_TICKS) && !is_urgent {
             continue;
         }
         if let Err(error) = partition.enforce_retention(now_ms).await {

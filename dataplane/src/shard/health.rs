@@ -1,6 +1,8 @@
 //! Watches a shard's replicas and reports to the controllers those that are incomplete, stalled, corrupt or diverged, and the log ends
 //! of partitions that have no leader. `meta/reports.rs` in the control plane says what comes of each report.
 
+mod disk;
+
 use crate::io::{Instant, Io};
 use crate::metrics::health::ReplicaEvent as Counted;
 use crate::partition::Partition;
@@ -92,6 +94,7 @@ pub(super) fn is_in_full_isr<I: Io>(
 pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
     let io = &shard.io;
     io.spawn(publish_watermarks(shard.clone()));
+    io.spawn(disk::run(shard.clone()));
     let mut reporter = Reporter::default();
     while !shard.stopping.get() {
         let seen = shard.hindered.generation();
@@ -172,11 +175,19 @@ impl Reporter {
         let now = shard.io.now();
         let opening_since = std::mem::take(&mut self.opening_since);
         let before = std::mem::take(&mut self.conditions);
+        let (shared, mut stuck_logs) = (&shard.log_shared, 0);
+        let names_full_disk =
+            shared.disk.is_full() && shard.image().feature_level >= Level::RESOURCE_LIMITS;
         for (key, held) in shard.held.borrow().iter() {
             let mut condition = ReplicaCondition::default();
             match held {
                 Held::Open(partition) => {
                     condition = condition_of(partition, now);
+                    // Where no other broker can take over, a slow disk only applies backpressure.
+                    let is_stuck =
+                        condition.stalled && (partition.is_stalled() || is_replicated(shard, *key));
+                    stuck_logs += usize::from(is_stuck);
+                    condition.stalled |= shared.refuses_appends();
                     if condition.corrupt && !partition.leads() {
                         partition.request_repair();
                     }
@@ -190,6 +201,7 @@ impl Reporter {
                 }
                 Held::Opening(_) | Held::Failed | Held::Leaving(_) => {}
             }
+            condition.disk_full = condition.stalled && names_full_disk;
             let known = before.get(key).copied().unwrap_or_default();
             if condition != known {
                 log_change(shard, *key, known, condition);
@@ -198,6 +210,7 @@ impl Reporter {
                 self.conditions.insert(*key, condition);
             }
         }
+        shared.starvation.review(now, stuck_logs);
     }
 
     /// What the controllers do not have yet.
@@ -290,9 +303,17 @@ impl Reporter {
     }
 }
 
+fn is_replicated<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
+    let image = shard.image();
+    let topic = image.topics.get(&key.topic);
+    let record = topic.and_then(|topic| topic.partitions.get(key.partition as usize));
+    record.is_some_and(|record| record.replicas.len() > 1)
+}
+
 fn condition_of<I: Io>(partition: &Partition<I>, now: Instant) -> ReplicaCondition {
     ReplicaCondition {
         stalled: partition.is_io_hung(now) || partition.is_stalled(),
+        disk_full: false,
         corrupt: !partition.corrupt_ranges().is_empty(),
         diverged: partition.is_diverged(),
         uncleanable: partition.is_uncleanable(),

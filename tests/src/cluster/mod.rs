@@ -24,6 +24,7 @@ pub mod coverage;
 pub mod customer;
 mod damage;
 pub mod door;
+pub mod full_disk;
 pub mod keyed;
 pub mod kinds;
 pub mod logged_effects;

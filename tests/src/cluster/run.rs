@@ -15,6 +15,7 @@ use super::checks::elections::Elections;
 use super::checks::service::Service;
 use super::checks::{compaction, replicas, stable};
 use super::coverage::Coverage;
+use super::full_disk;
 use super::kinds::{Kind, Kinds};
 use super::troubles::Troubles;
 use super::workload::{self, Habits, Work, look_through};
@@ -164,6 +165,9 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     cluster.coverage.merge(&logged_effects::take());
     // It knows the work, which knows the control plane.
     cluster.control.borrow_mut().witness = None;
+    if kinds.has(Kind::FullDisk) && is_tight && factor > 1 {
+        full_disk::check(&cluster, full_disk::Fault::draw(&cluster));
+    }
     Outcome {
         trace_hash: cluster.simulation.trace_hash(),
         events: cluster.simulation.events(),

@@ -11,7 +11,7 @@ use super::damage::{self, Damage};
 use super::kinds::Kind;
 use super::losses::{Loss, Losses};
 use super::workload::Work;
-use super::{CLIENTS, Cluster, host, keyed, scenarios};
+use super::{CLIENTS, Cluster, full_disk, host, keyed, scenarios};
 use crate::sim::{CrashKind, FileFault, SimIo};
 
 /// Brokers refuse records of more than an hour ahead.
@@ -68,6 +68,8 @@ enum Ways {
 enum Lasting {
     Held(SimIo),
     FullDisk(BrokerId),
+    /// At every step, another program takes what the broker has released from its reserve.
+    FilledDisk(BrokerId),
     HungDisk(BrokerId),
     NoMajority,
     Cut(BrokerId, Peer, Ways),
@@ -184,6 +186,10 @@ impl Troubles {
     fn block_disk(&mut self, cluster: &Cluster, work: &Work, kind: Kind, broker: BrokerId) {
         let (lasting, effect) = match kind {
             Kind::HungDisk => (Lasting::HungDisk(broker), Effect::LeaderLeftHungDisk),
+            _ if cluster.draw(2) == 0 => {
+                full_disk::limit_disk(cluster, broker);
+                (Lasting::FilledDisk(broker), Effect::LeaderLeftFullDisk)
+            }
             _ => (Lasting::FullDisk(broker), Effect::LeaderLeftFullDisk),
         };
         self.last(cluster, cluster.draw(LONG_MS), lasting);
@@ -328,6 +334,9 @@ fn set(cluster: &Cluster, lasting: &Lasting, on: bool) {
             let bytes = if on { 0 } else { u64::MAX };
             cluster.simulation.set_disk_bytes(&host(*broker), bytes);
         }
+        Lasting::FilledDisk(broker) => cluster
+            .simulation
+            .fill_disk(&host(*broker), on.then_some(0)),
         Lasting::HungDisk(broker) => cluster.simulation.hang_disk(&host(*broker), on),
         Lasting::NoMajority => control.set_available(!on),
         Lasting::Cut(broker, peer, ways) => {

@@ -50,6 +50,8 @@ pub(super) struct Disk {
     /// The world's clock, for the times at which files are changed.
     clock_ms: i64,
     capacity_bytes: u64,
+    /// What another program has taken.
+    filler_bytes: u64,
     allocates: bool,
     descriptors_max: usize,
     /// With so many files it is time to forget those that nothing leads to.
@@ -86,6 +88,7 @@ impl Disk {
             stamp: 1,
             clock_ms: 0,
             capacity_bytes,
+            filler_bytes: 0,
             allocates,
             descriptors_max: usize::MAX,
             files_to_collect: FILES_TO_COLLECT_MIN,
@@ -95,6 +98,12 @@ impl Disk {
 
     pub(super) fn set_capacity(&mut self, bytes: u64) {
         self.capacity_bytes = bytes;
+    }
+
+    pub(super) fn fill(&mut self, bytes_left: Option<u64>) {
+        let usable = self.volume_bytes().map_or(0, |volume| volume.usable);
+        self.filler_bytes =
+            bytes_left.map_or(0, |left| self.filler_bytes + usable.saturating_sub(left));
     }
 
     pub(super) fn set_descriptors(&mut self, descriptors_max: usize) {
@@ -514,7 +523,7 @@ impl Disk {
         };
         let files = self.files.iter().filter(there);
         let used: u64 = files.map(|(_, file)| file.data.blocks_used()).sum();
-        let usable = total.saturating_sub(used * BLOCK_BYTES as u64);
+        let usable = total.saturating_sub(used * BLOCK_BYTES as u64 + self.filler_bytes);
         Some(VolumeBytes { total, usable })
     }
 

@@ -195,6 +195,11 @@ impl Simulation {
         self.with_disk(host, |disk| disk.set_capacity(bytes));
     }
 
+    /// Another program takes all but so many of the free bytes of a disk that has a size. With `None` it gives everything back.
+    pub fn fill_disk(&self, host: &str, bytes_left: Option<u64>) {
+        self.with_disk(host, |disk| disk.fill(bytes_left));
+    }
+
     /// Makes whatever a host asks of its disk from now on take so many times as long as usual.
     pub fn slow_disk(&self, host: &str, times: u64) {
         let number = self.host(host);

@@ -1,8 +1,10 @@
 //! A leader's disk is full or hangs while two healthy replicas are in sync.
 
 use control_api::ids::BrokerId;
-use millrace_tests::cluster::host;
-use millrace_tests::sim::Simulation;
+use millrace_tests::cluster::broker::{JournalOptions, OLD_BUFFERS};
+use millrace_tests::cluster::full_disk::{self, Fault};
+use millrace_tests::cluster::{Cluster, host};
+use millrace_tests::sim::{SimOptions, Simulation};
 use millrace_tests::sweep::for_each_seed;
 
 use super::rig::Rig;
@@ -33,4 +35,44 @@ fn a_leader_whose_disk_is_full_hands_over_and_rejoins_once_there_is_room() {
 #[test]
 fn a_leader_whose_disk_hangs_hands_over_and_rejoins_once_it_responds() {
     leadership_moves(Simulation::hang_disk);
+}
+
+fn all_partitions_fail_over(fault: Fault) {
+    for_each_seed(4, |seed| {
+        let options = SimOptions {
+            buffers: OLD_BUFFERS + 5,
+            keeps_memory: seed % 3 == 1,
+            ..SimOptions::seeded(seed)
+        };
+        let journal = (seed % 4 >= 2).then_some(JournalOptions {
+            slots: 2,
+            active_logs_min: 1,
+            staged_ms_max: 2_000,
+        });
+        let cluster = Cluster::with_journal(options, 3, 1 + seed as usize % 2, journal);
+        cluster.pass(1_000);
+        full_disk::check(&cluster, fault);
+    });
+}
+
+#[test]
+fn all_partitions_leave_a_disk_that_another_program_fills() {
+    all_partitions_fail_over(Fault::Filled { bytes_left: 0 });
+}
+
+#[test]
+fn all_partitions_leave_a_disk_that_producers_fill() {
+    all_partitions_fail_over(Fault::Filled {
+        bytes_left: 3 << 20,
+    });
+}
+
+#[test]
+fn logs_that_wait_for_the_buffers_of_stalled_logs_fail_over() {
+    all_partitions_fail_over(Fault::NoReserve);
+}
+
+#[test]
+fn logs_that_wait_for_the_buffers_of_hung_logs_fail_over() {
+    all_partitions_fail_over(Fault::Hung);
 }

@@ -168,7 +168,11 @@ impl<'a, I: Io> Output<'a, I> {
 
         let interval = SHARD_UNFLUSHED_BYTES_MAX as u64;
         let is_interval_over = at / interval != self.submitted / interval;
-        if is_interval_over {
+        let disk = &state.shared.disk;
+        if !disk.grant_to_cleaner(&state.io, bytes).await {
+            return Err(io::Error::from(io::ErrorKind::StorageFull).into());
+        }
+        if is_interval_over && !disk.is_full() {
             self.check_free_space().await?;
         }
         // A producer's flush also flushes what this leaves in the device's cache.

@@ -10,6 +10,7 @@ use std::rc::Rc;
 
 use crate::io::{Instant, Io, OpenMode};
 use crate::log::limits::EXTENT_BYTES_MIN;
+use crate::log::segments::disk_space::Unallocated;
 use crate::log::segments::segment::Segment;
 use crate::log::types::{Offset, block_ceil, block_floor};
 
@@ -22,6 +23,8 @@ pub(crate) struct ActiveSegment<I: Io> {
     pub(crate) file: RefCell<Option<I::File>>,
     /// The file exists up to here. Behind the batches it reads as zeros, unless it is a recycled one.
     pub(crate) allocated: Cell<u64>,
+    /// What its batches need beyond that.
+    pub(crate) unallocated: Unallocated,
     /// Every block has been written up to here, with zeros if with nothing else.
     pub(crate) zeroed: Cell<u64>,
     pub(crate) next_extent: Cell<u64>,
@@ -46,6 +49,7 @@ impl<I: Io> ActiveSegment<I> {
             segment,
             file: RefCell::new(None),
             allocated: Cell::new(there),
+            unallocated: Unallocated::default(),
             zeroed: Cell::new(there),
             next_extent: Cell::new(EXTENT_BYTES_MIN),
             extended: Cell::new(None),

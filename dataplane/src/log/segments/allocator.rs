@@ -88,7 +88,9 @@ impl<I: Io> SegmentAllocator<I> {
     pub(crate) async fn free(&self, segment: &Rc<Segment<I>>, handles: usize) -> io::Result<()> {
         let (io, spares) = (&self.state.io, &self.state.shared.spares);
         segment.remove_index(io).await?;
-        let may_offer = spares.wants_more() && segment.open_if_alone(io, handles).await.is_some();
+        let may_offer = spares.wants_more()
+            && !self.state.shared.disk.is_full()
+            && segment.open_if_alone(io, handles).await.is_some();
         if may_offer && spares.offer(io, segment.path()).await {
             return Ok(());
         }

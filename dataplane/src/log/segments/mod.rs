@@ -3,6 +3,8 @@
 pub(crate) mod active;
 pub(crate) mod allocator;
 pub(crate) mod cleaned;
+pub(crate) mod disk_space;
+pub(crate) mod reserve;
 pub(crate) mod scan;
 pub(crate) mod segment;
 pub(crate) mod set;

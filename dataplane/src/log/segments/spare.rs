@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use crate::io::{BLOCK_BYTES, FilePosition, Instant, Io, OpenMode, WriteDurability};
+use crate::log::segments::disk_space::DiskSpace;
 use crate::log::shared::LogShared;
 use crate::log::write::load::WriteLoad;
 use crate::task::event::Event;
@@ -123,6 +124,20 @@ impl SpareSegments {
         }
         self.changed.notify();
         true
+    }
+
+    /// Records need the space more than a prepared file does.
+    pub(crate) async fn remove_one_if_short<I: Io>(&self, io: &I, disk: &DiskSpace) {
+        if disk.can_preallocate(self.bytes / 4) {
+            return;
+        }
+        let Some(spare) = self.ready.borrow_mut().pop() else {
+            return;
+        };
+        if let Err(error) = io.remove_file(&spare).await {
+            tracing::warn!(file = %spare.display(), %error, "cannot remove a spare segment");
+        }
+        self.changed.notify();
     }
 
     /// Not before the directory was read: a number could be one that is taken.
@@ -273,6 +288,9 @@ fn say_foreign(path: &Path) {
 /// Writes zeros over the whole file. It gets the name of one that may be taken only once they are on stable storage.
 async fn prepare<I: Io>(io: &I, shared: &LogShared, raw: &Path) -> io::Result<PathBuf> {
     let file_bytes = shared.spares.bytes;
+    if !shared.disk.can_preallocate(file_bytes) {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
     let file = io.open(raw, OpenMode::DirectCreate).await?;
     // Its old name must be gone for good before its old bytes are.
     io.sync_directory(&shared.spares.directory).await?;

@@ -27,6 +27,11 @@ impl<I: Io> Writer<I> {
         rolls: bool,
     ) -> Result<Rc<ActiveSegment<I>>, AppendError> {
         let state = &*self.state;
+        if self.awaits_allocation() {
+            return Err(AppendError::Busy);
+        }
+        let rolls =
+            rolls || state.segments.active().bytes() > state.shared.disk.segment_bytes_max();
         let route = self.route(bytes);
         let has_memory = match route {
             Route::Segment => self.reserve_in_tail(bytes, rolls),
@@ -49,6 +54,7 @@ impl<I: Io> Writer<I> {
             .shared
             .count(|counts| counts.appended_bytes += bytes as u64);
         self.note_activity(bytes);
+        self.count_unallocated(&segment, segment.bytes() + bytes as u64);
         if route == Route::Journal {
             let is_kept = self.keep(&offsets, bytes);
             self.stage(&segment, parts, bytes, offsets, is_kept);
@@ -71,22 +77,32 @@ impl<I: Io> Writer<I> {
         give_way().await;
         let (state, bytes) = (&*self.state, bytes.min(BATCH_BYTES_MAX));
         let has_stopped = || state.may_append().is_err();
+        if self.awaits_allocation() {
+            let is_allocated = state.until(|| {
+                self.write_now();
+                has_stopped() || !self.awaits_allocation()
+            });
+            return self.unless_starved(is_allocated).await;
+        }
         if self.route(bytes) == Route::Wait {
             state.shared.count(|counts| counts.journal_waits += 1);
             let has_space = state
                 .shared
                 .journal
                 .until(|| self.route(bytes) != Route::Wait);
-            select::first(has_space, state.until(has_stopped)).await;
-            return;
+            return self
+                .unless_starved(select::either(has_space, state.until(has_stopped)))
+                .await;
         }
         if self.route(bytes) == Route::Journal {
             return self
-                .await_buffers(|| has_stopped() || self.reserve_in_journal(bytes))
+                .unless_starved(
+                    self.await_buffers(|| has_stopped() || self.reserve_in_journal(bytes)),
+                )
                 .await;
         }
         if !self.journaled.staged.borrow().is_empty() {
-            self.await_buffers(|| has_stopped() || self.drain_staged())
+            self.unless_starved(self.await_buffers(|| has_stopped() || self.drain_staged()))
                 .await;
         }
         state
@@ -95,7 +111,24 @@ impl<I: Io> Writer<I> {
         // A roll may need one buffer more than the rest of the active one saves; without one, the log's last block may need it.
         let is_reserved =
             || self.reserve(bytes, None) && self.reserve(bytes, Some(&state.segments.active()));
-        self.await_buffers(|| has_stopped() || is_reserved()).await;
+        self.unless_starved(self.await_buffers(|| has_stopped() || is_reserved()))
+            .await;
+    }
+
+    /// Waits for a resource that other logs hold, or until the shard refuses appends.
+    async fn unless_starved(&self, wait: impl Future<Output = ()>) {
+        let starvation = &self.state.shared.starvation;
+        let has_stopped = || self.state.may_append().is_err();
+        if select::first(wait, starvation.wait(has_stopped)).await && !has_stopped() {
+            starvation.note_served();
+        }
+    }
+
+    /// Whether the log must get disk space for the batches that it has before it accepts more.
+    #[inline]
+    fn awaits_allocation(&self) -> bool {
+        let state = &*self.state;
+        state.shared.disk.is_overcommitted() && state.segments.active().unallocated.bytes() > 0
     }
 
     /// Collects free buffers until `is_enough`, and returns them to the pool for a caller that takes them before any other task runs.

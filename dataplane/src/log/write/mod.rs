@@ -15,5 +15,6 @@ mod journaling;
 pub(crate) mod load;
 mod seal;
 mod space;
+pub(crate) mod starvation;
 mod submit;
 pub(crate) mod writer;

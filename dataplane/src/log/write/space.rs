@@ -16,10 +16,26 @@ use crate::log::limits::{
     TERMINATOR_BYTES, ZEROS_AHEAD_BYTES,
 };
 use crate::log::segments::active::ActiveSegment;
+use crate::log::segments::disk_space::is_out_of_space;
 use crate::log::types::{block_ceil, is_shortage, never_passes};
 use crate::log::write::writer::Writer;
 
+/// An allocation that finds no space is repeated at once with a smaller extent, and then with space from the reserve.
+const ALLOCATION_ATTEMPTS: usize = 3;
+
 impl<I: Io> Writer<I> {
+    /// Tells the shard how much space the segment lacks for batches that reach up to `end`.
+    #[inline]
+    pub(super) fn count_unallocated(&self, segment: &ActiveSegment<I>, end: u64) {
+        let bytes = block_ceil(end).saturating_sub(segment.allocated.get());
+        if bytes != segment.unallocated.bytes() {
+            self.state
+                .shared
+                .disk
+                .set_unallocated(&segment.unallocated, bytes);
+        }
+    }
+
     /// Makes the space up to `until` that the writer waits for, then lets it go on.
     pub(super) fn prepare(self: &Rc<Self>, segment: Rc<ActiveSegment<I>>, until: u64) {
         let there = segment.file.borrow().is_some() && segment.allocated.get() >= until;
@@ -37,6 +53,7 @@ impl<I: Io> Writer<I> {
         let writer = Rc::clone(self);
         self.state.io.spawn(async move {
             let result = writer.extend(&segment, until).await;
+            writer.count_unallocated(&segment, segment.bytes());
             writer.schedule.is_extending.set(false);
             writer.state.changed.notify();
             match result {
@@ -58,7 +75,11 @@ impl<I: Io> Writer<I> {
         let (allocated, extent) = (segment.allocated.get(), segment.next_extent.get());
         let near = allocated - written_until.min(allocated) < extent / 4;
         let active = Rc::ptr_eq(segment, &self.state.segments.active());
-        if near && active && allocated < self.segment_bytes_max() {
+        if near
+            && active
+            && allocated < self.segment_bytes_max()
+            && self.state.shared.disk.can_preallocate(extent)
+        {
             self.begin_extending(Rc::clone(segment), allocated + 1, false);
         } else if active {
             self.zero_ahead(segment);
@@ -77,11 +98,15 @@ impl<I: Io> Writer<I> {
         if before.is_some_and(|before| now >= before.after_ms(SLOW_EXTENT_MS)) {
             (segment.next_extent).set(segment.next_extent.get().min(SLOW_EXTENT_BYTES_MAX));
         }
+        let (disk, mut refusals) = (&self.state.shared.disk, 0);
         while segment.allocated.get() < until {
             let at = segment.allocated.get();
             let extent = segment.next_extent.get();
             let left = self.segment_bytes_max().saturating_sub(at);
-            let bytes = extent.min(left).max(block_ceil(until - at));
+            let needed = block_ceil(until - at);
+            let grant = disk.grant(io, needed, extent.min(left).max(needed));
+            let grant = self.state.io_watch.allocating(grant).await;
+            let bytes = grant.bytes;
             match self
                 .state
                 .io_watch
@@ -95,10 +120,20 @@ impl<I: Io> Writer<I> {
                 Err(error) => {
                     // There may be room for less.
                     segment.next_extent.set(EXTENT_BYTES_MIN);
-                    return Err(error);
+                    if !is_out_of_space(&error) {
+                        return Err(error);
+                    }
+                    disk.note_refusal(bytes <= needed.max(EXTENT_BYTES_MIN));
+                    refusals += 1;
+                    if refusals == ALLOCATION_ATTEMPTS || disk.reserve_bytes() == 0 {
+                        return Err(error);
+                    }
+                    continue;
                 }
             }
-            segment.next_extent.set((extent * 2).min(EXTENT_BYTES_MAX));
+            segment
+                .next_extent
+                .set((extent.min(bytes) * 2).clamp(EXTENT_BYTES_MIN, EXTENT_BYTES_MAX));
         }
         self.zero_ahead(segment);
         Ok(())

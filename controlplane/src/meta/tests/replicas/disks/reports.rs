@@ -9,6 +9,7 @@ use control_api::replica_health::{
 
 const HEALTHY: ReplicaCondition = ReplicaCondition {
     stalled: false,
+    disk_full: false,
     corrupt: false,
     diverged: false,
     uncleanable: false,

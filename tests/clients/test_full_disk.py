@@ -1,0 +1,120 @@
+"""Brokers on small disks that fill up: they refuse appends, say why, restart, and resume once an operator frees space."""
+
+import contextlib
+import shutil
+import subprocess
+
+import pytest
+from confluent_kafka import OFFSET_END, TopicPartition
+from confluent_kafka.admin import AdminClient
+
+from cluster import Cluster, wait_until
+from test_bad_replicas import status
+from test_file_systems import as_root
+from test_restore import stop
+from wire import NONE, PRODUCE, Connection, batch, header, i8, produce_request, varint
+
+KAFKA_STORAGE_ERROR = 56
+TOPIC = "t"
+PARTITIONS = 4
+VALUE = bytes(200_000)
+
+
+@pytest.fixture
+def small(request, monkeypatch):
+    """A broker of two shards on a disk of 64 MiB. The controller shares it, unless the test names the broker's directory."""
+    monkeypatch.setenv("MILLRACE_SHARDS", "2")
+    cluster = Cluster(controllers=1)
+    with contextlib.ExitStack() as stack:
+        stack.callback(cluster.remove)
+        disk = cluster.data / getattr(request, "param", "")
+        disk.mkdir(exist_ok=True)
+        if not as_root("mount", "-t", "tmpfs", "-o", "size=64m,mode=700", "none", disk):
+            pytest.skip("this user may not mount a file system")
+        stack.callback(wait_until, lambda: as_root("umount", disk), "the disk to be unmounted")
+        cluster.run()
+        stack.callback(cluster.stop)
+        stack.callback(lambda: print("\n".join(cluster.log_tails())))
+        with Connection(cluster) as connection:
+            assert connection.create_topic(TOPIC, PARTITIONS) == NONE
+        wait_until_writable(cluster)
+        yield cluster
+
+
+def produce(cluster, value=b"v", topic=TOPIC):
+    """One record with a key for each partition. Returns the set of error codes."""
+    body = i8(0) + varint(0) + varint(0) + varint(1) + b"k" + varint(len(value)) + value + varint(0)
+    records = batch([value], varint(len(body)) + body)
+    errors = set()
+    with Connection(cluster) as connection:
+        for partition in range(PARTITIONS):
+            # Version 4 differs from 3 only in that it knows KAFKA_STORAGE_ERROR.
+            request = produce_request(topic, records, partition).removeprefix(header(PRODUCE, 3))
+            response = connection.exchange(header(PRODUCE, 4) + request)
+            assert (response.take("i"), response.string(), response.take("i"), response.take("i")) == (1, topic, 1, partition)
+            errors.add(response.take("h"))
+    return errors
+
+
+def wait_until_writable(cluster, topic=TOPIC):
+    wait_until(lambda: produce(cluster, topic=topic) == {NONE}, "appends to be accepted")
+
+
+def fill(cluster):
+    """Every batch is stored or refused. None is left waiting for space."""
+    while (errors := produce(cluster, VALUE)) != {KAFKA_STORAGE_ERROR}:
+        assert errors <= {NONE, KAFKA_STORAGE_ERROR}
+
+
+def gauges(cluster, name):
+    lines = cluster.http("broker", 1, "/metrics").splitlines()
+    return [float(line.split()[-1]) for line in lines if line.startswith(name)]
+
+
+def log_ends(cluster):
+    with Connection(cluster) as connection:
+        return [connection.list_offsets(TOPIC, partition) for partition in range(PARTITIONS)]
+
+
+def configure(cluster, name, value):
+    with Connection(cluster) as connection:
+        assert connection.set_config(TOPIC, name, value) == NONE
+
+
+@pytest.mark.parametrize("name, value", [("retention.ms", "1"), ("retention.bytes", "500000"), ("cleanup.policy", "compact")])
+def test_a_topic_setting_frees_a_full_disk(small, name, value):
+    fill(small)
+    configure(small, name, value)
+    wait_until(lambda: shutil.disk_usage(small.data).free > 30 << 20, "space to be freed")
+    wait_until_writable(small)
+
+
+def test_status_and_metrics_name_a_full_disk_until_a_topic_is_deleted(small):
+    fill(small)
+    wait_until(lambda: "disk full: broker 1" in str(status(small)), "status to name the disk")
+    assert status(small)[0] == 1
+    wait_until(lambda: gauges(small, "millrace_disk_full") == [1, 1], "the gauges")
+    with Connection(small) as connection:
+        assert connection.create_topic("next", PARTITIONS) == NONE
+        assert connection.delete_topic(TOPIC) == NONE
+    wait_until_writable(small, "next")
+    wait_until(lambda: status(small)[0] == 0 and gauges(small, "millrace_disk_full") == [0, 0], "the disk to be shown as healthy")
+
+
+@pytest.mark.parametrize("small", ["broker-1"], indirect=True)
+def test_a_broker_restarts_and_deletes_records_after_another_program_took_every_block(small):
+    for _ in range(25):
+        assert produce(small, VALUE) == {NONE}
+    ends = log_ends(small)
+    for number, end_broker in enumerate([lambda: stop(small, "broker", [1]), lambda: small.kill("broker")]):
+        end_broker()
+        filler = small.data / "broker-1" / f"filler-{number}"
+        subprocess.run(["dd", "if=/dev/zero", f"of={filler}", "bs=64k"], capture_output=True, check=False)
+        small.start("broker")
+        small.wait_ready()
+        wait_until(lambda: produce(small) == {KAFKA_STORAGE_ERROR}, "appends to be refused")
+        assert log_ends(small) == ends
+    admin = AdminClient({"bootstrap.servers": small.bootstrap})
+    for deletion in admin.delete_records([TopicPartition(TOPIC, number, OFFSET_END) for number in range(PARTITIONS)]).values():
+        deletion.result(30)
+    wait_until_writable(small)
