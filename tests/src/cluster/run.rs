@@ -145,6 +145,7 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
         let pause_ms = cluster.clients.random_u64() % TROUBLES_PAUSE_MS_MAX;
         cluster.pass(pause_ms);
         compaction::check_running(&cluster, &work, troubles.damage.is_absent());
+        stable::check_in_sync(&cluster, &work);
         troubles.end_due(&cluster);
         start_some(&mut cluster, 2);
         if let Length::Minutes(_) = length

@@ -1,5 +1,6 @@
 //! No transaction hangs: once faults and clients have stopped, every replica's last stable offset reaches its high watermark, and the
 //! group's offset is stable. Then all replicas must give a `read_committed` consumer the same records, also after an unclean election.
+//! During the faults, the replicas in the ISR must agree on the last stable offset.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +27,41 @@ pub fn wait_until_stable(cluster: &Cluster) {
     }
 }
 
+/// Replicas in the ISR that have the same high watermark have the same last stable offset.
+pub fn check_in_sync(cluster: &Cluster, work: &Work) {
+    // After an unclean election a replica may still hold records that were given up.
+    for place in cluster.places().iter().filter(|it| work.is_intact(it)) {
+        let in_sync = cluster.partition(place).unwrap().in_sync;
+        let alive = in_sync
+            .into_iter()
+            .filter(|broker| cluster.is_alive(*broker));
+        let open =
+            alive.filter_map(|broker| Some((broker, stored::replica(cluster, broker, place)?)));
+        let replicas: Vec<_> = open.filter(|(_, it)| !it.is_being_cut()).collect();
+        let start = replicas
+            .iter()
+            .map(|(_, it)| it.log_start().0)
+            .max()
+            .unwrap_or(0);
+        let mut seen = BTreeMap::new();
+        for (broker, replica) in &replicas {
+            let (stable, end) = (replica.last_stable_offset(), replica.high_watermark());
+            // A replica that has deleted the start of a transaction may not know it.
+            if start > 0 && stable.0 <= start {
+                continue;
+            }
+            let (other, expected) = *seen.entry(end).or_insert((broker, stable));
+            assert_eq!(
+                stable, expected,
+                "in-sync brokers {broker} and {other} disagree on the last stable offset of {place} at high watermark {end}"
+            );
+        }
+    }
+}
+
 /// Reads everything from every replica, which gives `transactions.rs` the outcome of every transaction.
 pub fn check(cluster: &Cluster, work: &Work) {
+    check_in_sync(cluster, work);
     wait_until_stable(cluster);
     for place in work.records.places() {
         compare_replicas(cluster, work, &place);
