@@ -207,6 +207,7 @@ impl<I: Io> ShardSeat<I> {
         if id.0 == 0 {
             io.spawn(spare::remove_unused(io.clone(), spares, shape.shards));
         }
+        log_shared.producers.set_bytes_max(shape.budgets.producers);
         if let Some(first) = &shape.journal {
             let config = JournalConfig {
                 shard: id.0,

@@ -32,6 +32,7 @@ pub struct Budgets {
     pub transactional_ids: usize,
     pub cleaner_map: usize,
     pub indexes: usize,
+    pub producers: usize,
     /// A count. More partitions are served, with a warning.
     pub partitions: usize,
 }
@@ -56,6 +57,7 @@ impl Budgets {
             transactional_ids: working_bytes / 24,
             cleaner_map: working_bytes / 4,
             indexes: working_bytes / 8,
+            producers: working_bytes / 4,
             partitions: working_bytes / WORKING_BYTES_PER_PARTITION,
         }
     }

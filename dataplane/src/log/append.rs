@@ -7,9 +7,12 @@ use crate::io::Io;
 use crate::log::format::stamp::{Stamp, stamped_header};
 use crate::log::handle::Log;
 use crate::log::limits::{BATCH_BYTES_MAX, SEGMENT_BYTES_MAX};
-use crate::log::producers::{Repeated, Sequenced};
+use crate::log::producers::{Noted, Repeated, Sequenced};
 use crate::log::transactions::state::marker_of;
 use crate::log::types::{AppendError, Appended, Offset};
+
+/// A producer of copied batches stays for at least this fraction of its expiration time, because its timestamps may be back-dated.
+const GRACE_DIVISOR: i64 = 100;
 
 impl<I: Io> Log<I> {
     /// As the leader in `epoch`: takes a batch that was validated, gives it the next offsets and copies it once. Nothing changes on an
@@ -31,7 +34,7 @@ impl<I: Io> Log<I> {
             epoch,
             log_append_time: state.config.get().log_append_time.then_some(now_ms),
         };
-        self.append_stamped(batch, stamp, now_ms)
+        self.append_stamped(batch, stamp, now_ms, now_ms)
     }
 
     /// As a follower: takes a batch of the leader's log as it is, with its offsets and epoch, and copies it once. It begins at the log's
@@ -51,12 +54,28 @@ impl<I: Io> Log<I> {
         if stamp.base_offset != due || newest.is_some_and(|newest| stamp.epoch < newest) {
             return Err(AppendError::OutOfOrder);
         }
-        let taken = self.append_stamped(batch, stamp, state.io.wall_clock_ms())?;
+        let now_ms = state.io.wall_clock_ms();
+        let taken = self.append_stamped(batch, stamp, now_ms, self.active_ms(header, now_ms))?;
         state
             .epochs
             .borrow_mut()
             .begin(stamp.epoch, stamp.base_offset);
         Ok(taken)
+    }
+
+    /// As a follower: the batches below this offset were committed before they were sent, possibly long ago.
+    pub fn expect_history_until(&self, leader_high_watermark: Offset) {
+        self.0.leader_high_watermark.set(leader_high_watermark);
+    }
+
+    /// Estimates when the leader appended a batch, so that copying a log does not renew its producers.
+    fn active_ms(&self, header: &wire::BatchHeader, now_ms: i64) -> i64 {
+        if header.base_offset >= self.0.leader_high_watermark.get().0 || header.max_timestamp < 0 {
+            return now_ms;
+        }
+        let expiration_ms = self.config().producer_expiration_ms;
+        let earliest_ms = now_ms.saturating_sub(expiration_ms - expiration_ms / GRACE_DIVISOR);
+        header.max_timestamp.max(earliest_ms).min(now_ms)
     }
 
     #[inline]
@@ -65,6 +84,7 @@ impl<I: Io> Log<I> {
         batch: &Batch<'_>,
         stamp: Stamp,
         now_ms: i64,
+        active_ms: i64,
     ) -> Result<Appended, AppendError> {
         let state = &*self.0.state;
         let header = &batch.header;
@@ -101,14 +121,8 @@ impl<I: Io> Log<I> {
         );
         self.0.checkpointer.note_appended(bytes);
         let log_append_time_ms = log_append_time.unwrap_or(-1);
-        if let Some(batch) = Sequenced::of(&batch.header) {
-            self.0
-                .producers
-                .borrow_mut()
-                .append(&batch, base_offset, log_append_time_ms, now_ms);
-        }
-        if header.attributes.is_transactional() {
-            self.note_transactional(batch, base_offset, now_ms);
+        if header.producer_id >= 0 || header.records_count == 0 {
+            self.note_producer(batch, base_offset, log_append_time_ms, active_ms);
         }
         Ok(Appended {
             base_offset,
@@ -120,18 +134,40 @@ impl<I: Io> Log<I> {
         })
     }
 
-    #[inline(never)]
-    fn note_transactional(&self, batch: &Batch<'_>, offset: Offset, now_ms: i64) {
-        let is_compacted = self.config().compaction.is_some();
-        let transactions = &mut self.0.producers.borrow_mut().transactions;
-        transactions.settle(self.high_watermark());
-        transactions.append(
-            &batch.header,
+    fn note_producer(
+        &self,
+        batch: &Batch<'_>,
+        offset: Offset,
+        log_append_time_ms: i64,
+        active_ms: i64,
+    ) {
+        let mut producers = self.0.producers.borrow_mut();
+        let mut noted = Noted {
             offset,
-            marker_of(batch),
-            now_ms,
-            is_compacted,
-        );
+            marker: None,
+            log_append_time_ms,
+            active_ms,
+            is_compacted: false,
+        };
+        if batch.header.attributes.is_transactional() {
+            producers.transactions.settle(self.high_watermark());
+            noted.marker = marker_of(batch);
+            noted.is_compacted = self.config().compaction.is_some();
+        }
+        if producers.note(&batch.header, noted) {
+            drop(producers);
+            self.0.producer_account.update();
+        }
+    }
+
+    /// Whether the batch would be accepted although its producer's previous sequence is unknown.
+    #[inline]
+    pub(crate) fn is_unchecked(&self, batch: &Batch<'_>) -> bool {
+        Sequenced::of(&batch.header).is_some_and(|it| self.0.producers.borrow().is_unchecked(&it))
+    }
+
+    pub(crate) fn knows_next_sequence(&self, producer_id: i64) -> bool {
+        self.0.producers.borrow().is_current(producer_id)
     }
 
     /// Where a batch stands that an idempotent producer sends again (KIP-98).

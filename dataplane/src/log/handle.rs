@@ -13,6 +13,7 @@ use crate::log::checkpointer::Checkpointer;
 use crate::log::cleaner::status::CleanerStatus;
 use crate::log::epochs::EpochStart;
 use crate::log::limits::CHECKPOINT_ABORTS_MAX;
+use crate::log::producer_budget::ProducerAccount;
 use crate::log::producers::{ActiveProducer, Producers};
 use crate::log::progress::{LogOwner, Progress, Supply};
 use crate::log::read::batches::Read;
@@ -45,7 +46,10 @@ pub(super) struct Parts<I: Io> {
     pub(super) reader: Rc<Reader<I>>,
     pub(super) checkpointer: Checkpointer<I>,
     pub(super) cleaner: CleanerStatus,
-    pub(super) producers: RefCell<Producers>,
+    pub(super) producers: Rc<RefCell<Producers>>,
+    pub(super) producer_account: ProducerAccount,
+    /// As a follower: the leader's high watermark when it sent the batches that are being appended.
+    pub(super) leader_high_watermark: Cell<Offset>,
     pub(super) abort_page: PageCache,
     pub(super) loss: Cell<Option<Loss>>,
     opened_clean: bool,
@@ -84,14 +88,17 @@ impl<I: Io> Log<I> {
         let checkpointer = Checkpointer::new(Rc::clone(&state), Rc::clone(&writer));
         checkpointer.reset(found.checkpointed, found.bytes_since_checkpoint);
         state.tell_owner();
+        let producers = Rc::new(RefCell::new(found.producers));
         Ok(Log(Rc::new(Parts {
+            producer_account: state.shared.producers.open(&producers),
             reader: Reader::new(Rc::clone(&state), Rc::clone(&writer)),
             state,
             allocator,
             writer,
             checkpointer,
             cleaner: CleanerStatus::new(found.cleaner),
-            producers: RefCell::new(found.producers),
+            producers,
+            leader_high_watermark: Cell::default(),
             abort_page: PageCache::default(),
             loss: Cell::new(found.loss),
             opened_clean: found.clean,

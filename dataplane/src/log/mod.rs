@@ -36,6 +36,7 @@ mod io_watch;
 pub mod journal;
 pub mod limits;
 mod memory;
+mod producer_budget;
 mod producers;
 mod progress;
 mod read;

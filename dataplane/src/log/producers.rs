@@ -7,9 +7,18 @@
 //! In one thing it knows more than Kafka: a batch that is older than those that are remembered was appended all the same if it belongs to
 //! the unbroken row that they end. A client may send such a one, when the answer was lost while later ones came from another leader. Told
 //! that it is out of order, Java's sends it for ever, and nothing behind it (KAFKA-14359 has the other half of that).
+//!
+//! Compaction removes the last batches of a producer that has expired or was evicted, and may keep older ones. State that is derived from
+//! such a log may be behind the producer, which is then allowed to skip sequences once.
+
+pub(crate) mod eviction;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use wire::marker::TransactionMarker;
+
+use self::eviction::{Activity, Class, Counts, EvictionOrder};
+use crate::log::format::filler::is_filler;
 use crate::log::limits::{PRODUCER_BATCHES, PRODUCERS_MAX};
 use crate::log::transactions::state::{ProducerTransaction, Transactions};
 use crate::log::types::{AppendError, Offset};
@@ -41,8 +50,10 @@ pub(crate) struct Producer {
     pub(crate) epoch: i16,
     /// When this producer last appended.
     pub(crate) last_ms: i64,
-    /// How many records it has appended without a gap in their sequences, up to [`ROW_MAX`].
+    /// How many records it has appended without a gap in their sequences, up to [`ROW_MAX`]. 0 if later batches may be missing.
     pub(crate) in_row: u32,
+    /// A bit for each batch that compaction had emptied, with the newest in bit 0. It is not stored.
+    pub(crate) emptied: u8,
     /// Oldest first, at most [`PRODUCER_BATCHES`].
     pub(crate) batches: VecDeque<ProducerBatch>,
 }
@@ -118,6 +129,7 @@ impl Producer {
             false => i64::from(next).min(ROW_MAX),
         };
         self.batches.truncate(kept);
+        self.emptied = 0;
         self.epoch = epoch;
         self.in_row = (in_row as u32).max(Producer::row_of(&self.batches));
         if kept == 0 && in_row > 0 {
@@ -163,15 +175,97 @@ pub struct ActiveProducer {
     pub marker_number: Option<i32>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Producers {
     states: BTreeMap<i64, Producer>,
     pub(crate) transactions: Transactions,
+    /// Has each producer with a state or a marker once. It is built on first use.
+    order: Option<EvictionOrder>,
+    evictions: Counts,
+    /// The end of the last filler that was copied or recovered.
+    removed_end: Offset,
+    /// Whether a producer without a state may have appended batches.
+    has_forgotten: bool,
+}
+
+/// Compares what a checkpoint stores.
+impl PartialEq for Producers {
+    fn eq(&self, other: &Producers) -> bool {
+        self.states == other.states && self.transactions == other.transactions
+    }
+}
+
+impl Eq for Producers {}
+
+/// What the log adds to a batch's header for [`Producers::note`].
+pub(crate) struct Noted {
+    pub(crate) offset: Offset,
+    pub(crate) marker: Option<TransactionMarker>,
+    pub(crate) log_append_time_ms: i64,
+    /// The producer expires counting from this time.
+    pub(crate) active_ms: i64,
+    pub(crate) is_compacted: bool,
 }
 
 impl Producers {
     /// `Ok(None)`: the batch may be appended. `Ok(Some(_))`: it has been before.
     pub(crate) fn check(&self, batch: &Sequenced) -> Result<Option<Repeated>, AppendError> {
+        match self.check_known(batch) {
+            Err(_) if self.skips_forgotten(batch) => Ok(None),
+            checked => checked,
+        }
+    }
+
+    /// Whether the batch leaves a gap in the sequences that forgotten batches may have filled.
+    pub(crate) fn skips_forgotten(&self, batch: &Sequenced) -> bool {
+        let Err(AppendError::OutOfOrderSequence { expected, found }) = self.check_known(batch)
+        else {
+            return false;
+        };
+        let skipped = (i64::from(found) - i64::from(expected)).rem_euclid(SEQUENCES);
+        match self.states.get(&batch.producer_id) {
+            Some(producer) => skipped <= self.missing_records_max(producer),
+            None => self.has_forgotten,
+        }
+    }
+
+    /// Whether the batch would be accepted although its producer's previous sequence is unknown.
+    #[inline]
+    pub(crate) fn is_unchecked(&self, batch: &Sequenced) -> bool {
+        !self.is_current(batch.producer_id)
+            && (!self.knows(batch.producer_id) || self.skips_forgotten(batch))
+    }
+
+    /// Whether the producer's next sequence is certain.
+    pub(crate) fn is_current(&self, producer_id: i64) -> bool {
+        match self.states.get(&producer_id) {
+            Some(producer) => self.missing_records_max(producer) == 0,
+            None => !self.has_forgotten && self.knows(producer_id),
+        }
+    }
+
+    /// How many records the producer may have appended after its last known batch.
+    fn missing_records_max(&self, producer: &Producer) -> i64 {
+        // The cleaner leaves an empty batch only for one of the last five. If the fifth from the end is empty, none was removed after it.
+        let is_complete = producer.emptied & (1 << (PRODUCER_BATCHES - 1)) != 0;
+        match producer.batches.back().filter(|_| producer.in_row > 0) {
+            None => ROW_MAX,
+            Some(last) if is_complete || self.removed_end <= last.last_offset => 0,
+            Some(last) => (self.removed_end.0 - 1)
+                .saturating_sub(last.last_offset.0)
+                .min(ROW_MAX),
+        }
+    }
+
+    /// The value of [`Producer::in_row`] to store.
+    pub(crate) fn stored_row(&self, producer: &Producer) -> u32 {
+        match self.missing_records_max(producer) {
+            0 => producer.in_row,
+            _ => 0,
+        }
+    }
+
+    fn check_known(&self, batch: &Sequenced) -> Result<Option<Repeated>, AppendError> {
         let marker = self.transactions.last_markers.get(&batch.producer_id);
         if let Some(marker) = marker.filter(|it| batch.epoch < it.epoch) {
             return Err(AppendError::InvalidProducerEpoch {
@@ -247,19 +341,63 @@ impl Producers {
                 is_transactional == uses_transactions
                     && !header.attributes.is_control()
                     && batch.epoch == known.epoch
-                    && matches!(self.check(&batch), Ok(None))
+                    && matches!(self.check_known(&batch), Ok(None))
             })
     }
 
-    /// Notes a batch that was appended.
+    /// Takes any batch that was appended or recovered. Returns whether the number of evictable producers may have changed.
+    #[inline]
+    pub(crate) fn note(&mut self, header: &wire::BatchHeader, noted: Noted) -> bool {
+        let (id, offset) = (header.producer_id, noted.offset);
+        if id < 0 {
+            if is_filler(header) {
+                self.removed_end = Offset(offset.0 + i64::from(header.last_offset_delta) + 1);
+                self.has_forgotten = true;
+            }
+            return false;
+        }
+        let (batch, is_marker) = (Sequenced::of(header), noted.marker.is_some());
+        let is_new = (batch.is_some() || is_marker) && !self.knows(id);
+        if is_new {
+            self.make_room();
+            self.order().push(id, Class::New, offset);
+        }
+        if let Some(batch) = batch {
+            let producer = self.append(&batch, offset, noted.log_append_time_ms, noted.active_ms);
+            producer.emptied |= u8::from(header.records_count == 0);
+        }
+        if is_marker {
+            self.order().unpin(id, offset);
+        }
+        if header.attributes.is_transactional() {
+            (self.transactions).append(
+                header,
+                offset,
+                noted.marker,
+                noted.active_ms,
+                noted.is_compacted,
+            );
+        }
+        is_new || is_marker
+    }
+
+    /// Ends an open transaction without a marker. Returns whether there was one.
+    pub(crate) fn end_transaction(&mut self, producer_id: i64) -> bool {
+        let ended = self.transactions.end(producer_id);
+        if let Some(ended) = ended {
+            self.order().unpin(producer_id, ended.first_offset);
+        }
+        ended.is_some()
+    }
+
+    /// Advances the producer's sequence. [`Self::note`] has made room for it.
     pub(crate) fn append(
         &mut self,
         batch: &Sequenced,
         base_offset: Offset,
         log_append_time_ms: i64,
         now_ms: i64,
-    ) {
-        self.make_room(batch.producer_id);
+    ) -> &mut Producer {
         let producer = self
             .states
             .entry(batch.producer_id)
@@ -267,16 +405,23 @@ impl Producers {
                 epoch: batch.epoch,
                 last_ms: now_ms,
                 in_row: 0,
-                batches: VecDeque::with_capacity(PRODUCER_BATCHES),
+                emptied: 0,
+                batches: VecDeque::with_capacity(1),
             });
         if producer.epoch != batch.epoch {
             producer.epoch = batch.epoch;
             producer.batches.clear();
+            producer.emptied = 0;
         }
         let last = producer.batches.back().copied();
         if producer.batches.len() == PRODUCER_BATCHES {
             producer.batches.pop_front();
+        } else if last.is_some() {
+            producer
+                .batches
+                .reserve_exact(PRODUCER_BATCHES - producer.batches.len());
         }
+        producer.emptied <<= 1;
         producer.last_ms = now_ms;
         let new = ProducerBatch {
             first_sequence: batch.first_sequence,
@@ -287,6 +432,7 @@ impl Producers {
         };
         producer.in_row = new.row_after(last.as_ref(), producer.in_row);
         producer.batches.push_back(new);
+        producer
     }
 
     /// The producers whose remembered batches all start at or behind `offset`.
@@ -300,6 +446,7 @@ impl Producers {
     pub(crate) fn rewind(&mut self, offset: Offset, first_removed: &BTreeMap<i64, Sequenced>) {
         (self.states).retain(|id, producer| producer.rewind(offset, first_removed.get(id)));
         self.transactions.rewind(offset);
+        self.order = None;
     }
 
     /// What a log that starts at `offset` cannot derive about the transactional producers. Each keeps its last batch before it.
@@ -317,6 +464,7 @@ impl Producers {
                 id,
                 Producer {
                     batches: [*last].into(),
+                    in_row: self.stored_row(producer),
                     ..*producer
                 },
             ))
@@ -324,6 +472,7 @@ impl Producers {
         Producers {
             states: states.collect(),
             transactions: all.before(offset),
+            ..Producers::default()
         }
     }
 
@@ -336,6 +485,7 @@ impl Producers {
                     epoch: marker.epoch,
                     last_ms: marker.written_ms,
                     in_row: 0,
+                    emptied: 0,
                     batches: VecDeque::new(),
                 });
             }
@@ -345,6 +495,7 @@ impl Producers {
     pub(crate) fn expire(&mut self, now_ms: i64, expiration_ms: i64) {
         let is_recent = |ms: i64| now_ms.saturating_sub(ms) < expiration_ms;
         let mut markers = std::mem::take(&mut self.transactions.last_markers);
+        let entries = self.states.len() + markers.len();
         let open = self.transactions.open();
         self.states.retain(|id, producer| {
             is_recent(producer.last_ms)
@@ -352,6 +503,12 @@ impl Producers {
                 || markers.get(id).is_some_and(|it| is_recent(it.written_ms))
         });
         markers.retain(|id, marker| is_recent(marker.written_ms) || self.states.contains_key(id));
+        if self.states.len() + markers.len() < entries {
+            self.has_forgotten = true;
+            if let Some(order) = &mut self.order {
+                order.retain(|id| self.states.contains_key(&id) || markers.contains_key(&id));
+            }
+        }
         self.transactions.last_markers = markers;
     }
 
@@ -416,23 +573,76 @@ impl Producers {
     /// Puts back what a checkpoint stored.
     pub(crate) fn restore(&mut self, producer_id: i64, producer: Producer) {
         self.states.insert(producer_id, producer);
+        self.order = None;
     }
 
-    fn make_room(&mut self, for_id: i64) {
-        if self.states.len() < PRODUCERS_MAX || self.states.contains_key(&for_id) {
-            return;
+    pub(crate) fn evictable(&mut self) -> Counts {
+        self.order().counts()
+    }
+
+    pub(crate) fn take_evictions(&mut self) -> Counts {
+        std::mem::take(&mut self.evictions)
+    }
+
+    /// Evicts the next producer of a class, unless it was active since it was queued or has an open transaction.
+    pub(crate) fn try_evict(&mut self, class: Class) {
+        let mut order = std::mem::take(self.order());
+        if let Some(id) = order.advance(class, |id| self.activity_of(id)) {
+            self.evict(id, class);
         }
-        let silent = self
-            .states
-            .iter()
-            .min_by_key(|(id, producer)| {
-                (self.transactions.open().contains_key(id), producer.last_ms)
-            })
-            .map(|(id, _)| *id);
-        if let Some(id) = silent {
-            self.states.remove(&id);
-            // A marker alone would make the producer's next sequence look like a gap.
-            self.transactions.last_markers.remove(&id);
+        self.order = Some(order);
+    }
+
+    fn evict(&mut self, id: i64, class: Class) {
+        self.states.remove(&id);
+        self.transactions.last_markers.remove(&id);
+        self.evictions[class as usize] += 1;
+        self.has_forgotten = true;
+    }
+
+    fn make_room(&mut self) {
+        while self.order().total() >= PRODUCERS_MAX {
+            let counts = self.evictable();
+            if counts != Counts::default() {
+                self.try_evict(Class::to_evict(counts));
+            } else if let Some(id) = self.order().pop_pinned() {
+                // Leaders admit fewer transactions, but a follower may have missed markers. The transaction itself stays open.
+                self.evict(id, Class::Established);
+            }
+        }
+    }
+
+    fn order(&mut self) -> &mut EvictionOrder {
+        if self.order.is_none() {
+            let with_marker = self.transactions.last_markers.keys();
+            let only_marker = with_marker.filter(|id| !self.states.contains_key(id));
+            let ids = self.states.keys().chain(only_marker);
+            let all: Vec<_> = ids.map(|id| (*id, self.activity_of(*id))).collect();
+            let order = self.order.insert(EvictionOrder::default());
+            for (id, activity) in all {
+                order.push(id, activity.class, activity.offset);
+            }
+        }
+        self.order.get_or_insert_default()
+    }
+
+    fn activity_of(&self, id: i64) -> Activity {
+        let state = self.states.get(&id);
+        let last = state.and_then(|it| it.batches.back());
+        let marker = self.transactions.last_markers.get(&id);
+        // With KIP-890 each transaction has a new epoch, and starts at sequence 0.
+        let is_established =
+            last.is_some_and(|it| it.first_sequence > 0) || state.is_some_and(|it| it.epoch > 0);
+        let offset = last
+            .map(|it| it.base_offset)
+            .max(marker.map(|it| it.offset));
+        Activity {
+            class: match is_established {
+                true => Class::Established,
+                false => Class::New,
+            },
+            offset: offset.unwrap_or_default(),
+            is_in_transaction: self.transactions.open().contains_key(&id),
         }
     }
 }
@@ -450,4 +660,4 @@ fn expect_sequence(expected: i32, found: i32) -> Result<Option<Repeated>, Append
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -10,12 +10,14 @@ use crate::log::memory::backlog::{Backlog, MemoryCheck};
 use crate::log::memory::cache::TailCache;
 use crate::log::memory::chunks::ChunkCache;
 use crate::log::memory::notes::LogName;
+use crate::log::producer_budget::ProducerBudget;
 use crate::log::segments::disk_space::DiskSpace;
 use crate::log::segments::spare::SpareSegments;
 use crate::log::write::load::WriteLoad;
 use crate::log::write::starvation::Starvation;
 
 pub struct LogShared {
+    pub(crate) producers: Rc<ProducerBudget>,
     pub(crate) tails: TailCache,
     pub(crate) chunks: ChunkCache,
     pub spares: SpareSegments,
@@ -65,6 +67,7 @@ impl LogShared {
         kept: Option<KeptMemory>,
     ) -> Rc<LogShared> {
         Rc::new(LogShared {
+            producers: Rc::default(),
             tails: TailCache::default(),
             chunks: ChunkCache::new(chunk_buffers),
             spares,

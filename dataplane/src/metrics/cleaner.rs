@@ -64,7 +64,7 @@ impl CleanerFamilies {
             )?,
             gauge(
                 "millrace_cleaner_waiting_partitions",
-                "Partitions led here that keep tombstones past delete.retention.ms, because a replica has not cleaned that far.",
+                "Partitions led here that keep tombstones or commit markers past delete.retention.ms, because a replica has not cleaned that far.",
             )?,
         ];
         let counters = [

@@ -1,10 +1,12 @@
-//! Metrics of the transactions in the partitions that this broker leads.
+//! Metrics of the transactions in the partitions that this broker leads, and of the producer state in all its partitions.
 
 use super::corruption::register;
 use prometheus::{IntCounter, IntCounterVec, IntGaugeVec, Opts, Registry};
 use wire::ErrorCode;
 
 const CAUSES: [&str; 4] = ["fenced", "not_in_transaction", "unverified", "invalid"];
+
+const PRODUCER_CLASSES: [&str; 2] = ["new", "established"];
 
 #[derive(Clone)]
 pub struct TransactionMetrics {
@@ -13,6 +15,9 @@ pub struct TransactionMetrics {
     pub last_stable_lag_max: IntGaugeVec,
     pub orphans_aborted: IntCounter,
     refused_batches: IntCounterVec,
+    pub(crate) producer_states: IntGaugeVec,
+    pub(crate) producer_states_max: IntGaugeVec,
+    producer_evictions: IntCounterVec,
 }
 
 impl TransactionMetrics {
@@ -33,7 +38,24 @@ impl TransactionMetrics {
             "millrace_orphan_transactions_aborted_total",
             "Open transactions that a partition's leader aborted because their producer came back with a newer epoch.",
         )?;
+        let evictions = Opts::new(
+            "millrace_producer_state_evictions_total",
+            "Producer states that were evicted before they expired, by class: new (one batch at most) or established.",
+        );
+        let evictions = IntCounterVec::new(evictions, &["class"])?;
+        for class in PRODUCER_CLASSES {
+            evictions.with_label_values(&[class]);
+        }
         Ok(TransactionMetrics {
+            producer_states: gauge(
+                "millrace_producer_states",
+                "Producer states that count against the shard's budget: one for each producer and partition.",
+            )?,
+            producer_states_max: gauge(
+                "millrace_producer_states_max",
+                "Producer states that fit into the shard's memory budget.",
+            )?,
+            producer_evictions: register(registry, evictions)?,
             open: gauge(
                 "millrace_partition_transactions_open",
                 "Open transactions in the partitions that the shard leads, counted once for each partition.",
@@ -49,6 +71,14 @@ impl TransactionMetrics {
             orphans_aborted: register(registry, orphans_aborted)?,
             refused_batches: register(registry, refused_batches)?,
         })
+    }
+
+    pub(crate) fn count_evictions(&self, by_class: [usize; 2]) {
+        for (class, count) in PRODUCER_CLASSES.into_iter().zip(by_class) {
+            self.producer_evictions
+                .with_label_values(&[class])
+                .inc_by(count as u64);
+        }
     }
 
     pub(crate) fn count_refusal(&self, error: ErrorCode) {

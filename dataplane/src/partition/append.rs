@@ -100,8 +100,7 @@ pub(crate) fn append<I: Io>(
         return known.ok_or(Refused::Code(refusal));
     }
     if batch.header.base_sequence > 0
-        && batch.header.producer_id >= 0
-        && !partition.knows_producer(batch.header.producer_id)
+        && partition.log.is_unchecked(batch)
         && let Some(refusal) = partitions.expects_earlier(route, partition, batch)
     {
         return Err(Refused::Code(refusal));

@@ -41,6 +41,8 @@ impl<I: Io> Partition<I> {
 
     /// Runs one pass. It must be awaited to its end.
     pub async fn clean(&self, limits: CleanerLimits) -> Result<PassStats, CleanError> {
+        // A replica may have been added since the pass was scheduled.
+        self.review_tombstone_floor();
         let stats = self.log.clean(limits).await?;
         self.review_tombstone_floor();
         self.leadership.tell_streams();
@@ -83,6 +85,7 @@ impl<I: Io> Partition<I> {
             self.log.raise_tombstone_floor(floor);
             self.leadership.tell_streams();
         }
+        self.log.set_replicas_cleaned(floor);
     }
 
     /// As a follower. Returns false if the log had to be emptied, so that replication must start again.
@@ -142,6 +145,20 @@ impl<I: Io> Partition<I> {
     #[inline]
     pub fn has_finished_copy(&self, leader_high_watermark: Offset) -> bool {
         self.log.is_copying() && self.log_end() >= leader_high_watermark
+    }
+
+    /// See [`crate::log::Log::expect_history_until`].
+    pub(crate) fn expect_history_until(&self, leader_high_watermark: Offset) {
+        self.log.expect_history_until(leader_high_watermark);
+    }
+
+    /// See [`crate::log::Log::end_compacted_transactions`].
+    #[inline]
+    pub(crate) fn end_compacted_transactions(&self, leader_high_watermark: Offset) {
+        let transactions = self.log.end_compacted_transactions(leader_high_watermark);
+        if transactions > 0 {
+            tracing::info!(partition = %self.identity, transactions, "ended transactions whose commit markers were compacted during the copy");
+        }
     }
 
     pub async fn end_copy(&self, leader_high_watermark: Offset) -> Result<(), LogError> {

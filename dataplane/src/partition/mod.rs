@@ -22,6 +22,7 @@ pub mod lease;
 pub mod news;
 mod offsets;
 pub mod partitions;
+mod producer_state;
 pub mod read;
 pub(crate) mod recompression;
 mod roll_call;
@@ -375,10 +376,6 @@ impl<I: Io> Partition<I> {
             self.leadership.tell_streams();
         }
         appended
-    }
-
-    pub(crate) fn knows_producer(&self, id: i64) -> bool {
-        self.log.knows_producer(id)
     }
 
     fn takes_from_clients(&self) -> bool {

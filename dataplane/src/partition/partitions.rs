@@ -10,7 +10,7 @@ use crate::partition::lease::Lease;
 use crate::partition::routes::{PartitionKey, Place, Readable, Routes, TopicRoute};
 use crate::partition::{EpochEnd, EpochQuery, ListedOffset, OffsetQuery, Partition};
 use control_api::ids::TopicId;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use wire::{Batch, ErrorCode};
 
@@ -23,6 +23,7 @@ pub struct Partitions<I: Io> {
     pub(crate) inspector: Inspector,
     pub(crate) routes: RefCell<Routes<I>>,
     pub(crate) transaction_metrics: TransactionMetrics,
+    pub(super) next_eviction_warning: Cell<Instant>,
 }
 
 impl<I: Io> Partitions<I> {
@@ -41,6 +42,7 @@ impl<I: Io> Partitions<I> {
             inspector: Inspector::default(),
             routes: RefCell::default(),
             transaction_metrics,
+            next_eviction_warning: Cell::default(),
         }
     }
 
@@ -61,7 +63,7 @@ impl<I: Io> Partitions<I> {
     ) -> Option<ErrorCode> {
         let latest = self.latest_interruption(route, partition);
         let begins = (batch.header.producer_id, batch.header.base_sequence);
-        let is_known = |producer| partition.knows_producer(producer);
+        let is_known = |producer| partition.log.knows_next_sequence(producer);
         (partition.interruption).refusal_of_stranger(begins, latest, is_known, self.io.now())
     }
 

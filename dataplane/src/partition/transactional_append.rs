@@ -61,8 +61,13 @@ pub(super) fn redeem<I: Io>(
         partitions.transaction_metrics.count_refusal(error);
         return Err(Refused::Code(error));
     }
+    let is_unchecked =
+        || state.is_none_or(|it| it.first_offset.is_none() && partition.log.is_unchecked(batch));
     match state {
-        None if matches!(verdict.ticket, Ticket::Added(_)) && header.base_sequence != 0 => {
+        _ if matches!(verdict.ticket, Ticket::Added(_))
+            && header.base_sequence != 0
+            && is_unchecked() =>
+        {
             let gap = Gap {
                 producer: header.producer_id,
                 expected: 0,

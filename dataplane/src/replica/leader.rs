@@ -144,8 +144,13 @@ impl Feed {
 
     /// Whether this is news to the follower. It then counts as sent.
     pub fn tells_cleaning(&mut self, progress: CleaningProgress) -> bool {
-        matches!(self.state, State::Sending { .. })
-            && self.told_cleaning.replace(progress) != Some(progress)
+        let is_news = matches!(self.state, State::Sending { .. })
+            && self.told_cleaning.replace(progress) != Some(progress);
+        if is_news {
+            // The follower needs a later high watermark to end transactions whose markers were compacted.
+            self.told = Offset(0);
+        }
+        is_news
     }
 
     /// It may have lost what it had, and is asked anew where its log ends.

@@ -27,6 +27,7 @@ use crate::partition::watermark::Stored;
 use crate::partition::{Partition, Permission};
 use crate::shard::Shard;
 use crate::task::log_limit::LogLimit;
+use crate::task::pace::Pace;
 use crate::task::select;
 
 #[derive(Debug, thiserror::Error)]
@@ -153,6 +154,7 @@ impl<I: Io> Receiver<I> {
                 records,
                 ..
             } => {
+                followed.partition.expect_history_until(high_watermark);
                 followed.append(&records).await?;
                 followed.hear_high_watermark(high_watermark).await
             }
@@ -438,6 +440,7 @@ impl<I: Io> Followed<I> {
     }
 
     async fn hear_high_watermark(&self, high_watermark: Offset) -> Result<(), Refusal> {
+        self.partition.end_compacted_transactions(high_watermark);
         self.partition.hear_high_watermark(high_watermark);
         match self.partition.has_finished_copy(high_watermark) {
             true => self.stored_copy(Box::pin(self.partition.end_copy(high_watermark)).await),
@@ -447,7 +450,9 @@ impl<I: Io> Followed<I> {
 
     /// Appends batches in order as they are, each checked: it has come over a network.
     async fn append(&self, records: &Records<'_>) -> Result<(), Refusal> {
+        let mut pace = Pace::default();
         for batch in records.batches() {
+            pace.step().await;
             let batch = batch.map_err(|_| Refusal::Failed)?;
             batch.check_crc().map_err(|_| Refusal::Failed)?;
             let (log_start, header) = (self.partition.log_start(), &batch.header);

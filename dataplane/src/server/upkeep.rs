@@ -7,6 +7,7 @@ use crate::partition::{PartitionIdentity, transactions};
 use crate::server::clients::Clients;
 use crate::shard::cleaner::Cleaner;
 use crate::shard::{Shard, standing};
+use crate::task::pace::Pace;
 use std::rc::Rc;
 
 const TICK_MS: u64 = 1000;
@@ -83,6 +84,7 @@ fn publish_metrics<I: Io>(clients: &Clients<I>) {
     recycled.inc_by(shard.log_shared.take_recycled_count());
     publish_writes(shard, &label);
     transactions::publish_metrics(&shard.open_partitions(), &families.transactions, &label);
+    (shard.partitions).review_producers(&shard.open_partitions(), &shard.log_shared, &label);
     standing::publish(shard);
     shard
         .partitions
@@ -147,7 +149,7 @@ fn is_turn_of(identity: &PartitionIdentity, tick: u64) -> bool {
 
 /// A busy partition does not wait for the others: it wants the files of its old segments for its next ones.
 async fn enforce_retention<I: Io>(shard: &Shard<I>, tick: u64) {
-    let now_ms = shard.io.wall_clock_ms();
+    let (now_ms, mut pace) = (shard.io.wall_clock_ms(), Pace::default());
     for partition in shard.open_partitions() {
         if shard.stopping.get() {
             return;
@@ -159,6 +161,7 @@ async fn enforce_retention<I: Io>(shard: &Shard<I>, tick: u64) {
         if let Err(error) = partition.enforce_retention(now_ms).await {
             tracing::error!(partition = %partition.identity(), %error, "cannot delete old segments");
         }
+        pace.steps(partition.producer_expiry_steps()).await;
     }
 }
 

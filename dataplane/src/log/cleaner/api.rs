@@ -82,11 +82,17 @@ impl<I: Io> Log<I> {
         state.floor = state.floor.max(floor);
     }
 
+    /// As a leader: the lowest cleaned offset among the assigned replicas.
+    pub(crate) fn set_replicas_cleaned(&self, cleaned: Offset) {
+        self.0.cleaner.replicas_cleaned.set(Some(cleaned));
+    }
+
     /// For when another replica leads. After an unclean election, the offsets from `kept` on may be assigned again.
     pub fn forget_cleaning_from(&self, kept: Offset) {
         let mut state = self.0.cleaner.state.borrow_mut();
         state.floor = state.floor.min(kept);
         self.0.cleaner.leader_cleaned.take();
+        self.0.cleaner.replicas_cleaned.take();
     }
 
     /// Whether the log may hold values whose tombstones it will never get, because a leader with this floor did not count this replica.

@@ -61,6 +61,7 @@ pub(super) async fn run<I: Io>(
             unprepared_end: Some(dirty.end),
         };
         pass.rewrite(segments).await?;
+        (log.0.cleaner.first_obsolete_marker).set(pass.markers.first_obsolete);
         Ok::<_, CleanError>((map_end, pass.filter.first_kept_tombstone))
     };
     let result = result.await;
@@ -277,6 +278,9 @@ impl<'a, I: Io> Pass<'a, I> {
             return Ok(Filtered::Empty);
         }
         let filtered = self.filter.apply(header, payload).await;
+        if !matches!(filtered, Ok(Filtered::Empty)) {
+            self.markers.note_kept(header);
+        }
         filtered.map_err(|error| CleanError::Batch(Offset(header.base_offset), error))
     }
 

@@ -60,10 +60,13 @@ impl Plan {
         let tombstones_end = expired_end.min(stored.floor);
         let has_tombstone_below = |end| stored.first_tombstone.is_some_and(|first| first < end);
         // A replica that has cleaned less may still have those batches, and may not have copied their marker yet.
-        let markers_end = match stored.floor >= start && !log.is_copying() {
+        let all_cleaned = cleaner.replicas_cleaned.get().unwrap_or(stored.floor);
+        let markers_end = match all_cleaned >= start && !log.is_copying() {
             true => tombstones_end,
             false => Offset(0),
         };
+        let keeps_marker = (cleaner.first_obsolete_marker.get())
+            .is_some_and(|first| (markers_end.max(log.log_start())..expired_end).contains(&first));
         Plan {
             dirty: start..end,
             tombstones_end,
@@ -73,8 +76,8 @@ impl Plan {
                 dirty_bytes,
                 dirty_ratio,
                 is_due: dirty_bytes > 0 && must_clean || has_tombstone_below(tombstones_end),
-                waits_for_replicas: has_tombstone_below(expired_end)
-                    && !has_tombstone_below(tombstones_end),
+                waits_for_replicas: keeps_marker
+                    || has_tombstone_below(expired_end) && !has_tombstone_below(tombstones_end),
             },
         }
     }

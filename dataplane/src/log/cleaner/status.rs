@@ -15,6 +15,10 @@ pub(crate) struct CleanerStatus {
     pub(super) bytes_per_second: Cell<u64>,
     /// How far the leader has cleaned. A follower catches up with it, whatever its dirty ratio.
     pub(super) leader_cleaned: Cell<Offset>,
+    /// As a leader: how far all assigned replicas have cleaned. Unlike the floor, it falls when a replica is added.
+    pub(super) replicas_cleaned: Cell<Option<Offset>>,
+    /// The first commit marker that the last pass kept although its records are gone.
+    pub(super) first_obsolete_marker: Cell<Option<Offset>>,
     pub(super) repair: RepairExchange,
 }
 
@@ -35,6 +39,16 @@ impl CleanerStatus {
             state: RefCell::new(state),
             ..CleanerStatus::default()
         }
+    }
+
+    /// As a follower: the transactional batches below this offset have survived a pass, here or before they were copied, so they are
+    /// committed.
+    pub(crate) fn decided_end(&self) -> Offset {
+        let state = self.state.borrow();
+        self.leader_cleaned
+            .get()
+            .min(state.floor)
+            .min(state.accepted_floor)
     }
 
     pub(crate) fn planned_end(&self) -> Offset {

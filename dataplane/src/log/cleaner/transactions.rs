@@ -1,6 +1,6 @@
 //! What a pass needs to know about transactions: which batches were aborted, and which commit markers have no batches left.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use wire::BatchHeader;
@@ -59,15 +59,18 @@ impl<'a, I: Io> AbortedBatches<'a, I> {
 pub(super) struct Markers {
     /// Markers from here on stay.
     removable_end: Offset,
-    /// The producers that have had a transactional batch since their last marker.
-    in_transaction: BTreeSet<i64>,
+    /// The producers that have had a transactional batch since their last marker, and whether the pass keeps any of those.
+    in_transaction: BTreeMap<i64, bool>,
+    /// The first commit marker that stays although its records do not.
+    pub(super) first_obsolete: Option<Offset>,
 }
 
 impl Markers {
     pub(super) fn new(removable_end: Offset) -> Self {
         Markers {
             removable_end,
-            in_transaction: BTreeSet::new(),
+            in_transaction: BTreeMap::new(),
+            first_obsolete: None,
         }
     }
 
@@ -79,11 +82,11 @@ impl Markers {
         payload: &[u8],
     ) -> bool {
         let (producer, offset) = (header.producer_id, Offset(header.base_offset));
-        if offset >= self.removable_end || !header.attributes.is_transactional() {
+        if !header.attributes.is_transactional() {
             return false;
         }
         if !header.attributes.is_control() {
-            self.in_transaction.insert(producer);
+            self.in_transaction.entry(producer).or_default();
             return false;
         }
         // A new replica learns the producer's epoch and transaction number from its last marker.
@@ -91,8 +94,21 @@ impl Markers {
             let last = log.transaction_of(producer).and_then(|it| it.last_marker);
             last.is_some_and(|(_, last)| last <= offset)
         };
-        !self.in_transaction.remove(&producer)
+        let keeps_records = self.in_transaction.remove(&producer);
+        let is_obsolete = keeps_records != Some(true)
             && wire::marker::decode(payload).is_some_and(|marker| marker.commit)
-            && !is_last()
+            && !is_last();
+        let removes = is_obsolete && keeps_records.is_none() && offset < self.removable_end;
+        if is_obsolete && !removes {
+            self.first_obsolete.get_or_insert(offset);
+        }
+        removes
+    }
+
+    /// The pass keeps records of the batch that [`Self::removes`] took last.
+    pub(super) fn note_kept(&mut self, header: &BatchHeader) {
+        if let Some(keeps_records) = self.in_transaction.get_mut(&header.producer_id) {
+            *keeps_records = true;
+        }
     }
 }

@@ -19,7 +19,7 @@ pub struct CleaningNeed {
     pub dirty_bytes: u64,
     pub dirty_ratio: f64,
     pub is_due: bool,
-    /// A tombstone is past `delete.retention.ms`, and stays because a replica has not cleaned that far.
+    /// A tombstone or a commit marker is past `delete.retention.ms`, and stays because a replica has not cleaned that far.
     pub waits_for_replicas: bool,
 }
 

@@ -146,7 +146,12 @@ impl Checkpoint {
         }
         encoder.u32(self.producers.len() as u32);
         for (id, producer) in self.producers.iter() {
-            encode_producer(&mut encoder, id, producer);
+            encode_producer(
+                &mut encoder,
+                id,
+                producer,
+                self.producers.stored_row(producer),
+            );
         }
         if version > VERSION_WITHOUT_TRANSACTIONS {
             transactions::encode_state(&mut encoder, &self.producers.transactions);
@@ -222,11 +227,11 @@ fn decode_segments(decoder: &mut Decoder<'_>) -> Result<Vec<SegmentSummary>, Cod
         .collect()
 }
 
-fn encode_producer(encoder: &mut Encoder, id: i64, producer: &Producer) {
+fn encode_producer(encoder: &mut Encoder, id: i64, producer: &Producer, in_row: u32) {
     encoder.i64(id);
     encoder.i16(producer.epoch);
     encoder.i64(producer.last_ms);
-    encoder.u32(producer.in_row);
+    encoder.u32(in_row);
     encoder.u8(producer.batches.len() as u8);
     for batch in &producer.batches {
         encoder.i32(batch.first_sequence);
@@ -266,6 +271,7 @@ fn decode_producers(decoder: &mut Decoder<'_>, version: u16) -> Result<Producers
                 epoch,
                 last_ms,
                 in_row: in_row.unwrap_or_else(|| Producer::row_of(&batches)),
+                emptied: 0,
                 batches,
             },
         );

@@ -1,6 +1,8 @@
 //! The sequence rules of idempotent producers.
 
 use super::*;
+use crate::log::format::checkpoint::Checkpoint;
+use crate::log::format::filler::filler;
 
 const ID: i64 = 7;
 
@@ -153,35 +155,106 @@ fn sequences_wrap_after_the_largest() {
     append(&mut producers, batch(0, 3, 1), 5);
 }
 
+const LIMIT: i64 = PRODUCERS_MAX as i64;
+const TRANSACTIONAL: wire::BatchAttributes = wire::BatchAttributes(0x10);
+
+fn header(producer_id: i64, base_sequence: i32) -> wire::BatchHeader {
+    wire::BatchHeader {
+        producer_id,
+        producer_epoch: 0,
+        base_sequence,
+        records_count: 1,
+        ..filler(0..1, 0)
+    }
+}
+
+/// The offset is also the time.
+fn at(offset: i64) -> Noted {
+    Noted {
+        offset: Offset(offset),
+        marker: None,
+        log_append_time_ms: -1,
+        active_ms: offset,
+        is_compacted: false,
+    }
+}
+
+pub(crate) fn write(producers: &mut Producers, id: i64, sequence: i32, offset: i64) {
+    producers.note(&header(id, sequence), at(offset));
+}
+
+fn commit(producers: &mut Producers, id: i64, offset: i64) {
+    let (mut header, mut noted) = (header(id, -1), at(offset));
+    header.attributes = TRANSACTIONAL;
+    noted.marker = Some(TransactionMarker {
+        commit: true,
+        coordinator_epoch: 0,
+    });
+    producers.note(&header, noted);
+}
+
 #[test]
 fn silent_producers_expire_and_the_longest_silent_one_makes_room() {
     let mut producers = Producers::default();
-    for id in 0..PRODUCERS_MAX as i64 {
-        producers.append(
-            &Sequenced {
-                producer_id: id,
-                ..batch(0, 0, 1)
-            },
-            Offset(id),
-            -1,
-            1000 - id % 900,
-        );
-    }
-    producers.append(
-        &Sequenced {
-            producer_id: -5,
-            ..batch(0, 0, 1)
-        },
-        Offset(0),
-        -1,
-        1000,
-    );
+    (0..=LIMIT).for_each(|offset| write(&mut producers, LIMIT - offset, 0, offset));
     assert_eq!(producers.len(), PRODUCERS_MAX);
-    assert!(!producers.states.contains_key(&899));
-    producers.expire(1100, 100);
-    assert!(
-        producers
-            .iter()
-            .all(|(_, producer)| producer.last_ms > 1000)
-    );
+    assert!(!producers.knows(LIMIT));
+    producers.expire(LIMIT, 100);
+    assert!(producers.iter().map(|(id, _)| id).eq(0..100));
+    assert_eq!(producers.evictable(), [100, 0]);
+}
+
+#[test]
+fn a_flood_spares_established_producers_and_open_transactions() {
+    let (mut producers, mut opening) = (Producers::default(), header(1, 0));
+    opening.attributes = TRANSACTIONAL;
+    producers.note(&opening, at(0));
+    write(&mut producers, 2, 0, 1);
+    write(&mut producers, 2, 1, 2);
+    (3..2 * LIMIT).for_each(|id| write(&mut producers, id, 0, id));
+    assert!(producers.knows(1) && producers.knows(2));
+
+    commit(&mut producers, 1, 2 * LIMIT);
+    (2 * LIMIT + 1..4 * LIMIT).for_each(|id| commit(&mut producers, id, id));
+    assert!(!producers.knows(1) && producers.knows(2));
+    assert_eq!(producers.active().len(), PRODUCERS_MAX);
+}
+
+#[test]
+fn a_table_full_of_established_producers_keeps_the_active_and_the_new_ones() {
+    let mut producers = Producers::default();
+    for id in 1..3 * LIMIT {
+        assert_eq!(producers.knows(0), id > 1);
+        write(&mut producers, 0, id as i32, 2 * id);
+        write(&mut producers, id, 1, 2 * id + 1);
+    }
+    let mut new = 6 * LIMIT..6 * LIMIT + 1_000;
+    new.clone().for_each(|id| write(&mut producers, id, 0, id));
+    assert!(new.all(|id| producers.knows(id)));
+}
+
+#[test]
+fn an_evicted_producer_continues_after_a_marker_without_batches() {
+    let mut producers = Producers::default();
+    write(&mut producers, ID, 0, 0);
+    producers.try_evict(Class::New);
+    commit(&mut producers, ID, 1);
+    assert_eq!(producers.check(&batch(0, 1, 1)), Ok(None));
+}
+
+#[test]
+fn a_producer_may_skip_once_the_sequences_that_compaction_may_have_removed() {
+    let mut checkpoint = Checkpoint::of_start(Offset(0), Offset(0));
+    write(&mut checkpoint.producers, ID, 5, 0);
+    checkpoint.producers.note(&filler(1..11, 0), at(1));
+    assert!(checkpoint.producers.check(&batch(0, 17, 1)).is_err());
+    let stored = Checkpoint::decode(&checkpoint.encode()).unwrap();
+    for mut producers in [checkpoint.producers, stored.producers] {
+        assert!(producers.check(&batch(0, 4, 1)).is_err());
+        assert!(producers.check(&batch(0, 5, 1)).unwrap().is_some());
+        assert!(!producers.is_unchecked(&batch(0, 6, 1)));
+        assert!(producers.is_unchecked(&batch(0, 16, 1)));
+        append(&mut producers, batch(0, 16, 1), 11);
+        assert!(producers.check(&batch(0, 18, 1)).is_err());
+    }
 }

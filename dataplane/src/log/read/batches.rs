@@ -66,7 +66,7 @@ impl<I: Io> Reader<I> {
     /// returned whole even if it is larger. Empty when there is nothing below the bound yet.
     ///
     /// Some clients stop at a response without records, so a read up to the high watermark skips empty batches to avoid one.
-    /// It never has two of them in a row either, which Kafka does not send and kafka-go does not survive.
+    /// Of consecutive empty batches it returns only the last, because kafka-go does not survive two in a row.
     pub(crate) async fn read(
         &self,
         mut from: Offset,
@@ -188,10 +188,11 @@ impl<I: Io> Reader<I> {
         let known = (!needs_headers).then(|| window.known_end(segment, start, limit, upper));
         let mut end = known.flatten().unwrap_or(place.boundary());
         let (mut pace, mut is_emptied) = (Pace::default(), end.position == start);
-        let mut follows_empty = false;
+        // Where the previous batch starts if it is empty, and the runs of empty batches to leave out.
+        let (mut empty_start, mut omitted) = (None, Vec::<Range<u64>>::new());
         while let Some((header, next)) = window.checked_header(log, segment, end) {
             let is_empty = header.records_count == 0;
-            if is_consumer && follows_empty && (is_emptied || is_empty) {
+            if empty_start.is_some() && is_emptied && !is_empty {
                 break;
             }
             if header.base_offset >= upper.0 || next.position > limit {
@@ -204,7 +205,14 @@ impl<I: Io> Reader<I> {
                 let bytes = (next.position - end.position) as usize;
                 pace.steps(1 + bytes / CRC_BYTES_PER_STEP).await;
             }
-            (is_emptied, follows_empty) = (is_emptied && is_empty, is_empty);
+            if let Some(previous) = empty_start.filter(|_| is_empty) {
+                match omitted.last_mut() {
+                    Some(run) if run.end == previous => run.end = end.position,
+                    _ => omitted.push(previous..end.position),
+                }
+            }
+            is_emptied &= is_empty;
+            empty_start = (is_consumer && is_empty).then_some(end.position);
             end = next;
         }
         if end.position == start {
@@ -215,8 +223,12 @@ impl<I: Io> Reader<I> {
             let mut read_ends = self.read_ends.borrow_mut();
             read_ends.note(end.offset, segment.base, end.position);
         }
-        let (slices, bytes) = (window.slices(start..end.position), end.position - start);
-        let read = self.answer(slices, bytes as usize, end.offset);
+        let slices = match omitted.is_empty() {
+            true => window.slices(start..end.position),
+            false => window.copy_without(start..end.position, &omitted)?,
+        };
+        let bytes = slices.iter().map(|slice| slice.len()).sum();
+        let read = self.answer(slices, bytes, end.offset);
         Ok(Some(Read { is_emptied, ..read }))
     }
 

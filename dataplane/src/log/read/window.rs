@@ -1,10 +1,12 @@
 //! Consecutive bytes of a segment in memory, as slices of the tail and of cached chunks, and the checks of the batches in them.
 
+use std::io;
 use std::ops::Range;
 
 use wire::{BATCH_HEADER_BYTES, BatchHeader};
 
-use crate::io::{Io, Slice};
+use crate::io::{Buffer, Io, Slice};
+use crate::log::limits::CHUNK_BYTES;
 use crate::log::read::corruption::ranges::check_header;
 use crate::log::segments::segment::Segment;
 use crate::log::state::LogState;
@@ -85,6 +87,30 @@ impl Window {
         let mut slices = Vec::with_capacity(self.parts.len());
         slices.extend(self.pieces(range).map(|(part, range)| part.slice(range)));
         slices
+    }
+
+    /// Copies a range without the `omitted` parts of it, which are in order. A response is charged one chunk for each slice, so the copy
+    /// is returned in slices of that size.
+    pub(crate) fn copy_without(
+        &self,
+        range: Range<u64>,
+        omitted: &[Range<u64>],
+    ) -> io::Result<Vec<Slice>> {
+        let omitted_bytes: u64 = omitted.iter().map(|it| it.end - it.start).sum();
+        let bytes = (range.end - range.start - omitted_bytes) as usize;
+        let mut copy = Buffer::allocate(bytes).ok_or(io::ErrorKind::OutOfMemory)?;
+        let starts = std::iter::once(range.start).chain(omitted.iter().map(|it| it.end));
+        let ends = omitted.iter().map(|it| it.start).chain([range.end]);
+        for (part, piece) in starts
+            .zip(ends)
+            .flat_map(|(start, end)| self.pieces(start..end))
+        {
+            copy.extend_from_slice(&part[piece]);
+        }
+        let chunks = (0..bytes).step_by(CHUNK_BYTES);
+        Ok(chunks
+            .map(|at| copy.slice(at..bytes.min(at + CHUNK_BYTES)))
+            .collect())
     }
 
     /// The parts that overlap a range of the segment, each with the overlap.

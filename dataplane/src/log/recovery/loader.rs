@@ -29,7 +29,7 @@ use crate::log::format::cleaner_state::CleanerState;
 use crate::log::format::index::Index;
 use crate::log::format::start_marker;
 use crate::log::limits::{KEPT_ZEROS_MAX, TERMINATOR_BYTES};
-use crate::log::producers::{Producers, Sequenced};
+use crate::log::producers::{Noted, Producers};
 use crate::log::recovery::cleaned;
 use crate::log::recovery::directory::{
     SegmentFiles, load_cleaner_state, make_directory_last, read_checkpoint, remove_leftovers,
@@ -539,27 +539,21 @@ impl<'a, I: Io> Recovery<'a, I> {
     }
 
     fn note(&mut self, header: &BatchHeader, marker: Option<TransactionMarker>) {
-        if header.attributes.is_transactional() {
-            let (offset, now_ms) = (Offset(header.base_offset), self.io.wall_clock_ms());
-            let is_compacted = self.config.compaction.is_some();
-            (self.producers.transactions).append(header, offset, marker, now_ms, is_compacted);
-        }
         self.epochs.begin(
             LeaderEpoch(header.partition_leader_epoch),
             Offset(header.base_offset),
         );
-        if let Some(batch) = Sequenced::of(header) {
-            let append_time = match header.attributes.timestamp_type() {
+        let noted = Noted {
+            offset: Offset(header.base_offset),
+            marker,
+            log_append_time_ms: match header.attributes.timestamp_type() {
                 TimestampType::CreateTime => -1,
                 TimestampType::LogAppendTime => header.max_timestamp,
-            };
-            self.producers.append(
-                &batch,
-                Offset(header.base_offset),
-                append_time,
-                self.io.wall_clock_ms(),
-            );
-        }
+            },
+            active_ms: self.io.wall_clock_ms(),
+            is_compacted: self.config.compaction.is_some(),
+        };
+        self.producers.note(header, noted);
     }
 
     /// After a crash zeros follow the last batch; anything else was a write that did not complete. How many of them can stay, as all that

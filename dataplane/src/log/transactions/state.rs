@@ -85,6 +85,13 @@ impl Transactions {
         &self.open
     }
 
+    /// The producers whose open transactions begin before `offset`.
+    pub(crate) fn open_before(&self, offset: Offset) -> impl Iterator<Item = i64> {
+        self.first_offsets
+            .range(..(offset, i64::MIN))
+            .map(|(_, id)| *id)
+    }
+
     /// Whether a checkpoint can leave this state out.
     pub(crate) fn is_empty(&self) -> bool {
         *self == Transactions::default()
@@ -166,7 +173,7 @@ impl Transactions {
         self.open.insert(transaction.producer_id, transaction);
     }
 
-    pub(super) fn end(&mut self, producer_id: i64) -> Option<OpenTransaction> {
+    pub(crate) fn end(&mut self, producer_id: i64) -> Option<OpenTransaction> {
         let ended = self.open.remove(&producer_id)?;
         self.first_offsets
             .remove(&(ended.first_offset, producer_id));
@@ -263,11 +270,15 @@ impl Transactions {
             .or_else(in_files)
     }
 
+    /// For scans and rewinds, which have no eviction order. Dropping many markers at once amortizes the search.
     fn make_room(&mut self) {
         if self.last_markers.len() >= PRODUCERS_MAX {
-            let age = |(id, last): &(&i64, &LastMarker)| (self.open.contains_key(id), last.offset);
-            let oldest = self.last_markers.iter().min_by_key(age).map(|(id, _)| *id);
-            oldest.map(|id| self.last_markers.remove(&id));
+            let age =
+                |(id, last): (&i64, &LastMarker)| (self.open.contains_key(id), last.offset, *id);
+            let mut ages: Vec<_> = self.last_markers.iter().map(age).collect();
+            for (.., id) in ages.select_nth_unstable(PRODUCERS_MAX / 16).0 {
+                self.last_markers.remove(id);
+            }
         }
     }
 }

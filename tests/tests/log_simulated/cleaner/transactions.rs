@@ -125,3 +125,73 @@ fn a_commit_marker_goes_after_its_batches_unless_it_is_the_last_of_its_producer(
     })
     .unwrap();
 }
+
+#[test]
+fn a_follower_ends_a_transaction_whose_marker_was_compacted_during_the_copy() {
+    let world = simulation(1);
+    let io = world.boot(HOST);
+    io.run(async {
+        let shared = LogShared::new(Vec::new(), SpareSegments::none(), None);
+        let log = open_beside(&io, &shared, DIRECTORY, compacted()).await;
+        let follower = open_beside(&io, &shared, FOLLOWER, compacted()).await;
+        let mut tombstone = keyed(io.wall_clock_ms(), [7], None);
+        tombstone.producer(1, 0, 0).attributes(TRANSACTIONAL);
+        append(&log, &tombstone.build()).await;
+        append(
+            &log,
+            &keyed(io.wall_clock_ms(), [8], Some(b"stays")).build(),
+        )
+        .await;
+        let first_part = stored(&log).await;
+        Writer::new(&io, &log, 1).end(true).await;
+        roll(&io, &log).await;
+        clean(&log).await;
+        let floor = expire_tombstones(&world, &log);
+        follower.follow_cleaning(floor, floor).await.unwrap();
+        follow(&follower, &first_part).await.unwrap();
+
+        world.move_wall_clock(compacted().producer_expiration_ms);
+        log.enforce_retention(io.wall_clock_ms()).await.unwrap();
+        clean(&log).await;
+        clean(&log).await;
+        assert!(marker_offsets(&log).await.is_empty());
+        let stable = log.log_end();
+        Writer::new(&io, &log, 2).put(9, b"open").await;
+        let end = log.log_end();
+        assert_eq!(follower.end_compacted_transactions(end), 0);
+
+        let bytes = stored(&log).await;
+        for batch in Records::from_slice(&bytes).batches().skip(2) {
+            follow(&follower, &batch.unwrap().bytes.to_vec())
+                .await
+                .unwrap();
+        }
+        assert_eq!(follower.last_stable_offset(end), Offset(0));
+        assert_eq!(follower.end_compacted_transactions(end), 1);
+        assert_eq!(follower.last_stable_offset(end), stable);
+    })
+    .unwrap();
+}
+
+#[test]
+fn copying_history_renews_an_expired_producer_only_briefly() {
+    let world = simulation(1);
+    let io = world.boot(HOST);
+    io.run(async {
+        let shared = LogShared::new(Vec::new(), SpareSegments::none(), None);
+        let log = open_beside(&io, &shared, DIRECTORY, compacted()).await;
+        let follower = open_beside(&io, &shared, FOLLOWER, compacted()).await;
+        for id in [1, 2] {
+            append(&log, &keyed(1, [7], None).producer(id, 0, 0).build()).await;
+        }
+        // The second batch is not committed yet, so it is recent whatever its timestamp says.
+        follower.expect_history_until(Offset(1));
+        follow(&follower, &stored(&log).await).await.unwrap();
+        for (minutes, known) in [(10, [true, true]), (20, [false, true])] {
+            let later_ms = io.wall_clock_ms() + minutes * 60_000;
+            follower.enforce_retention(later_ms).await.unwrap();
+            assert_eq!([1, 2].map(|id| follower.knows_producer(id)), known);
+        }
+    })
+    .unwrap();
+}
