@@ -50,7 +50,7 @@ use millrace_tests::cluster::customer::Customer;
 use millrace_tests::cluster::kinds::{Kind, Kinds};
 use millrace_tests::cluster::operator::PREFERRED;
 use millrace_tests::cluster::run::{Length, run};
-use millrace_tests::cluster::{Cluster, host, port};
+use millrace_tests::cluster::{Cluster, host, port, stored};
 use millrace_tests::sim::{CrashKind, FileFault, SimOptions};
 use millrace_tests::sweep::{for_each_seed, for_new_seeds};
 use wire::{BatchBuilder, ErrorCode};
@@ -532,7 +532,8 @@ fn a_deposed_leader_calls_no_batch_out_of_order() {
             }]);
             cluster.control.borrow_mut().propose(&away);
         }
-        while record(&cluster).leader == Some(deposed) {
+        let leads = |id| stored::replica(&cluster, id, &place).is_some_and(|it| it.leads());
+        while !cluster.brokers().any(|id| id != deposed && leads(id)) {
             cluster.pass(10);
         }
         cluster.pass(100);
