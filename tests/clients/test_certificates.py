@@ -81,6 +81,11 @@ def test_an_entry_that_is_no_ca_is_trusted_only_as_itself(secured, name):
     wait_for_line(secured, "signed by one that is not a CA")
 
 
+def test_a_client_whose_own_certificate_is_an_issuer_is_named(secured):
+    assert is_served(secured, "MUTUAL", certificate=secured.listed["p521-ca"])
+    wait_for_line(secured, "in the truststore counts as a CA")
+
+
 def test_the_controllers_ca_file_follows_the_same_rule(unstarted):
     entry = unstarted.ca.sign("entry", LEAF, None)
     issued = unstarted.ca.sign("broker", LEAF, entry)

@@ -63,6 +63,6 @@ pub fn explain_rejection(error: &CertificateError) -> Option<String> {
         _ => return None,
     };
     Some(format!(
-        "{unsupported}, or add the certificate itself to the truststore"
+        "{unsupported}, or add the certificate itself to the truststore, but not if it has CA:TRUE or is self-signed and of version 1: its owner could then act as any user"
     ))
 }

@@ -11,8 +11,9 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, DistinguishedName, Error, RootCertStore};
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::public_key::PublicKey;
 use x509_parser::x509::X509Version;
@@ -24,7 +25,8 @@ const HINT_BYTES_MAX: usize = 30 * 1024;
 
 #[derive(Debug)]
 pub struct Truststore {
-    entries: HashSet<Vec<u8>>,
+    /// For each entry, whether the log has said that a client presents it although it is an issuer.
+    entries: HashMap<Vec<u8>, AtomicBool>,
     roots: Arc<RootCertStore>,
     /// `None` if no entry is a CA.
     client_paths: Option<Arc<dyn ClientCertVerifier>>,
@@ -72,7 +74,10 @@ impl Truststore {
         provider.signature_verification_algorithms = *ALGORITHMS;
         let paths = WebPkiClientVerifier::builder_with_provider(roots.clone(), Arc::new(provider));
         Ok(Arc::new(Truststore {
-            entries: certificates.iter().map(|it| it.to_vec()).collect(),
+            entries: certificates
+                .iter()
+                .map(|it| (it.to_vec(), AtomicBool::new(false)))
+                .collect(),
             client_paths: paths.build().ok(),
             roots,
             non_issuers,
@@ -97,8 +102,18 @@ impl Truststore {
         now: UnixTime,
     ) -> Result<(), Error> {
         let certificate = parse(leaf)?;
-        if self.entries.contains(&leaf[..]) {
+        if let Some(has_warned) = self.entries.get(&leaf[..]) {
             check_entry(&certificate, role, now)?;
+            if matches!(role, Role::Client)
+                && check_issuer(&certificate).is_ok()
+                && !has_warned.swap(true, Ordering::Relaxed)
+            {
+                let subject = certificate.subject().to_string();
+                tracing::warn!(
+                    ?subject,
+                    "a client certificate in the truststore counts as a CA, so its owner can act as any user: issue it with basicConstraints=CA:FALSE"
+                );
+            }
         } else {
             let issuers: Vec<_> = chain.iter().filter(|it| is_ca(it)).cloned().collect();
             let verified = self.verify_path(role, leaf, &issuers, now);

@@ -24,7 +24,11 @@ impl PeerCheck {
     pub(super) fn run(&self, stores: &Stores) -> anyhow::Result<()> {
         self.verify(stores).map_err(|error| {
             let keystore = self.keystore.display();
-            anyhow!("other brokers would refuse a broker with the keystore {keystore} on the inter-broker listener: {error:#}")
+            let hint = match stores.roots {
+                Some(_) => "",
+                None => " (ssl.truststore.location is not set, so only the host's CAs are trusted)",
+            };
+            anyhow!("other brokers would refuse a broker with the keystore {keystore} on the inter-broker listener: {error:#}{hint}. Correct that, or name another listener in inter.broker.listener.name")
         })
     }
 
