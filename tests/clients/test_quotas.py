@@ -177,6 +177,17 @@ def test_a_producer_whose_turn_is_too_far_away_is_disconnected_and_appends_nothi
     assert broker.metric("millrace_quota_disconnects_total") == 1
 
 
+def test_a_produce_request_does_not_wait_beyond_its_timeout(broker, quotas, topic):
+    quotas.set("producer_byte_rate", RATE, client_id=topic)
+    first, second = quotas.connect(topic), quotas.connect(topic)
+    produce(first, 15 * RATE)
+    before = broker.metric("millrace_quota_throttle_seconds_total")
+    response = second.call("Produce", 9, **produce_request(SMALL) | {"timeout_ms": 100})
+    assert response["responses"][0]["partition_responses"][0]["error_code"] == 0
+    planned_wait = broker.metric("millrace_quota_throttle_seconds_total") - before - response["throttle_time_ms"] / 1000
+    assert planned_wait < 0.1
+
+
 def test_parked_and_new_fetches_over_the_quota_get_no_records(quotas, topic):
     quotas.set("consumer_byte_rate", RATE, client_id=topic)
     writer, *readers = (quotas.connect(topic) for _ in range(7))

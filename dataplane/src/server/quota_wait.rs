@@ -13,9 +13,10 @@ use crate::request::errors::RequestError;
 use crate::security::quota::{QuotaClient, Transfer};
 use crate::server::clients::Client;
 
-/// A Produce request waits until shortly before its client would retry it: 25 s at the default `request.timeout.ms`.
-const PRODUCE_WAIT_MS_MIN: u64 = 25_000;
-const PRODUCE_WAIT_MS_MAX: u64 = 300_000;
+/// The range of how far ahead a Produce request may reserve its turn.
+const PRODUCE_TURN_MS_MIN: u64 = 25_000;
+const PRODUCE_TURN_MS_MAX: u64 = 300_000;
+/// A wait ends before the client's timeout, because the retry would duplicate the records.
 const TIMEOUT_MARGIN_MS: u64 = 5_000;
 
 /// Slows down the retries of a rejected producer.
@@ -61,7 +62,7 @@ pub(super) async fn for_request_quota<I: Io>(
     metrics.request.observe(now.nanos_since(began));
 }
 
-/// A request that cannot wait for its turn ends the connection. After an error response, later batches would overtake it.
+/// A request that cannot reserve a turn ends the connection. After an error response, later batches would overtake it.
 pub(super) async fn for_produce_quota<I: Io>(
     client: &Client<I>,
     who: QuotaClient<'_>,
@@ -78,14 +79,21 @@ pub(super) async fn for_produce_quota<I: Io>(
         return Ok(());
     }
     frames.release_buffers();
-    if let Some(_memory) = clients.throttled_frames.try_charge(frame.bytes())
-        && let Some(turn) = reserve(produce_wait_ms_max(frame)?)
+    let (acks, wait_ms_max) = acks_and_wait_ms_max(frame)?;
+    let memory = clients.throttled_frames.try_charge(frame.bytes());
+    // A request that goes ahead of its turn delays later ones, so the rate still holds. With acks=0 a refused one would be lost.
+    if (memory.is_some() || acks == 0)
+        && let Some(turn) = reserve(wait_ms_max.clamp(PRODUCE_TURN_MS_MIN, PRODUCE_TURN_MS_MAX))
     {
-        frame.detach();
-        metrics.produce.observe(turn.nanos_since(now));
-        shard.io.sleep_until(turn).await;
+        if memory.is_some() {
+            let end = turn.min(now.after_ms(wait_ms_max));
+            frame.detach();
+            metrics.produce.observe(end.nanos_since(now));
+            shard.io.sleep_until(end).await;
+        }
         return Ok(());
     }
+    drop(memory);
     frame.clear();
     metrics.disconnects.inc();
     if let Some(suppressed) = clients.quota_disconnects.allow(now) {
@@ -95,7 +103,7 @@ pub(super) async fn for_produce_quota<I: Io>(
     Err(RequestError::QuotaExceeded)
 }
 
-fn produce_wait_ms_max(frame: &Frame) -> Result<u64, RequestError> {
+fn acks_and_wait_ms_max(frame: &Frame) -> Result<(i16, u64), RequestError> {
     let parts: SmallVec<[&[u8]; 8]> = frame.parts().collect();
     let scratch = Scratch::new();
     let mut reader = Reader::fragments(&parts, &scratch).with_elements_max(PRODUCE_ELEMENTS_MAX);
@@ -105,6 +113,6 @@ fn produce_wait_ms_max(frame: &Frame) -> Result<u64, RequestError> {
         0 => u64::MAX,
         _ => u64::try_from(request.timeout_ms).unwrap_or(0),
     };
-    let wait_ms = timeout_ms.saturating_sub(TIMEOUT_MARGIN_MS);
-    Ok(wait_ms.clamp(PRODUCE_WAIT_MS_MIN, PRODUCE_WAIT_MS_MAX))
+    let margin_ms = TIMEOUT_MARGIN_MS.min(timeout_ms / 5);
+    Ok((request.acks, timeout_ms - margin_ms))
 }
