@@ -70,7 +70,9 @@ pub(crate) async fn describe(
 
 pub(crate) async fn describe_storage(node: &Node) -> Result<Response, ControlError> {
     node.meta.read_barrier().await?;
-    let health = node.meta.shared.read(|state| state.storage_health());
+    let mut health = node.meta.shared.read(|state| state.storage_health());
+    health.refuses_new_groups =
+        (node.offsets.shared).read(|state| !state.has_room_for_groups(node.config.memory_bytes));
     Ok(Response::StorageHealth(health))
 }
 

@@ -10,6 +10,7 @@ from cluster import free_port, running_cluster, wait_until
 from container import container
 from container_soak import Soak
 from release_data import set_default
+from test_cluster_operations import run_operator
 from test_moves import metric
 from test_transaction_partitions import Connection as SchemaConnection
 from wire import NONE, Connection
@@ -90,6 +91,7 @@ def test_what_exceeds_the_memory_is_logged(monkeypatch, topic):
             admin.alter_consumer_group_offsets([confluent_kafka.ConsumerGroupTopicPartitions(group, offsets)])[group].result()
         await_line("controller", "too many committed offsets")
         await_line("controller", "new consumer groups are refused")
+        assert "new consumer groups are refused" in run_operator(cluster, "status").stdout
         with Connection(cluster) as connection:
             assert [connection.commit(group, topic, 1) for group in ("new", "0")] == [POLICY_VIOLATION, NONE]
         # A clean stop would close every partition.

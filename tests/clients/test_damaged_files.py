@@ -80,7 +80,8 @@ class Broker:
         self.write()
 
     def lost(self):
-        command = ["kcat", "-q", "-b", self.cluster.bootstrap, "-t", TOPIC, "-C", "-e", "-X", "check.crcs=true", "-X", "fetch.wait.max.ms=10"]
+        command = ["kcat", "-q", "-b", self.cluster.bootstrap, "-t", TOPIC, "-C", "-e", "-X", "check.crcs=true"]
+        command += ["-X", "fetch.wait.max.ms=10"]
         found = subprocess.run(command, capture_output=True, check=True, timeout=60).stdout
         return [value for value in self.acknowledged if value not in found]
 
@@ -130,7 +131,8 @@ def test_a_destroyed_journal_entry_costs_its_record_and_fails_status_until_ackno
     assert (code, [problem.split(":")[0] for problem in report["problems"]]) == (1, ["data loss"])
     assert f"millrace_controller_data_loss_partitions {len(broker.losses())}\n" in cluster.http("controller", 1, "/metrics")
     assert run_operator(cluster, "losses", "--acknowledge", "--topic", "other").returncode == 1
-    assert broker.losses("--acknowledge")[0] == {"topic": TOPIC, "partition": 0, "broker": 1, "cause": "damaged-files", "acknowledged": True}
+    loss = broker.losses("--acknowledge")[0]
+    assert loss == {"topic": TOPIC, "partition": 0, "broker": 1, "cause": "damaged-files", "acknowledged": True}
     cluster.restart("broker")
     broker.write()
     assert status(cluster)[0] == 0

@@ -1,4 +1,4 @@
-//! Storage findings that wait for an operator: lost records and stray partitions (feature level 10).
+//! Storage findings that wait for an operator: lost records, stray partitions and full controllers (feature level 10).
 
 use crate::ids::{BrokerId, TopicId};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -37,6 +37,8 @@ pub struct StorageHealth {
     pub losses: Vec<(TopicId, u32, DataLoss)>,
     /// Only brokers that have stray partitions.
     pub strays: Vec<(BrokerId, StrayTotals)>,
+    /// By the limits and the memory of the controller that responds.
+    pub refuses_new_groups: bool,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]

@@ -121,6 +121,7 @@ impl MetaState {
     pub fn storage_health(&self) -> StorageHealth {
         let losses = self.integrity.losses.iter();
         StorageHealth {
+            refuses_new_groups: false,
             losses: losses
                 .map(|(place, loss)| (place.0, place.1, *loss))
                 .collect(),

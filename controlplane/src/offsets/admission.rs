@@ -22,6 +22,7 @@ impl OffsetsState {
             (size.generation_bytes, rules.generations_bytes_max),
         ];
         limits.iter().all(|(used, max)| *used <= max - max / 16)
+            && self.groups.len() < rules.groups_max
             && self.group_memory_bytes() <= memory_bytes
     }
 

@@ -92,6 +92,10 @@ pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findi
             some(&names)
         ));
     }
+    if health.refuses_new_groups {
+        let text = "new consumer groups are refused: delete unused groups, or give the controllers more memory";
+        findings.problems.push(text.to_owned());
+    }
     for (broker, totals) in health.strays {
         findings.warnings.push(format!(
             "stray: broker {broker} holds {} unassigned partitions ({} MiB) in stray/; list or delete them with `millrace-broker strays` on its host",
