@@ -1,5 +1,6 @@
 """Flips a bit in, truncates and removes each kind of file of a killed broker that has the only replicas."""
 
+import itertools
 import json
 import re
 import shutil
@@ -13,6 +14,7 @@ from test_bad_replicas import status
 from test_cluster_operations import run_operator
 from test_moves import metric
 from test_restore import stop
+from test_transaction_partitions import Producer
 from wire import NONE, Connection, batch
 
 PARTITIONS = 8
@@ -159,6 +161,38 @@ def test_a_damaged_segment_costs_only_its_own_records(broker):
     broker.start()
     assert broker.lost() == sorted(touched)
     assert [loss["partition"] for loss in broker.losses()] == [0, 1, 2]
+
+
+@pytest.mark.parametrize("began_earlier", [False, True])
+def test_a_lost_abort_marker_neither_hides_commits_nor_shows_aborted_records(broker, began_earlier):
+    cluster, sequences = broker.cluster, itertools.count()
+    with Connection(cluster) as connection:
+        assert connection.set_config(TOPIC, "segment.bytes", str(1 << 20)) == NONE
+    broker.write([0], size=600_000)
+    producer = Producer(cluster, TOPIC)
+
+    def write():
+        producer.add()
+        error, offset = producer.produce(next(sequences))
+        assert error == NONE
+        return offset
+
+    def end(offset, commit):
+        producer.end(commit)
+        producer.await_stable(offset + 2)
+
+    if began_earlier:
+        write()
+    broker.write([0], size=600_000)
+    end(write(), commit=False)
+    broker.write([0], size=600_000)
+    end(committed := write(), commit=True)
+    stop(cluster, "broker", [1])
+    sorted(broker.data.glob("topics/*/0/*.log"))[1].unlink()
+    broker.start()
+    command = ["kcat", "-q", "-b", cluster.bootstrap, "-t", TOPIC, "-p", "0", "-C", "-e", "-f", "%o "]
+    offsets = subprocess.run(command, capture_output=True, check=True, timeout=60).stdout.split()
+    assert [*map(int, offsets)] == [0, committed - 1, committed, committed + 2]
 
 
 def test_stray_partitions_are_shown_and_can_be_deleted(broker):

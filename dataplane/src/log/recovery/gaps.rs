@@ -11,10 +11,12 @@
 
 use std::cell::Cell;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use control_api::ids::LeaderEpoch;
-use wire::BATCH_HEADER_BYTES;
+use wire::marker::{self, TransactionMarker};
+use wire::{BATCH_HEADER_BYTES, BatchHeader};
 
 use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Io, OpenMode, WriteDurability};
 use crate::log::format::checkpoint::Checkpoint;
@@ -24,6 +26,7 @@ use crate::log::recovery::loss::{self, Loss};
 use crate::log::recovery::witness::Witness;
 use crate::log::segments::scan::Scanner;
 use crate::log::segments::segment::{Segment, ignore_missing, segment_path};
+use crate::log::transactions::state::Transactions;
 use crate::log::types::{LogConfig, Offset};
 
 /// An empty file: a damaged journal was replayed into this log, which has not been opened since.
@@ -36,6 +39,8 @@ const GAP_OFFSETS_MAX: i64 = 1 << 30;
 /// Bounds the CRC checks of record values that look like batch headers.
 const CANDIDATES_MAX: usize = 1_000;
 const CHUNK_BYTES: usize = 256 << 10;
+/// The markers and the filler of a gap fit in one chunk.
+const ABORTS_MAX: usize = CHUNK_BYTES / marker::BATCH_BYTES - 1;
 const MAGIC_POSITION: u64 = 16;
 
 pub(super) struct Gaps<'a, I: Io> {
@@ -64,6 +69,7 @@ impl<I: Io> Gaps<'_, I> {
         last: &Segment<I>,
         epoch: LeaderEpoch,
         files: &SegmentFiles,
+        transactions: &Transactions,
     ) -> io::Result<bool> {
         if !self.config.is_sole_replica
             || self.bridged.get() >= GAPS_MAX
@@ -86,6 +92,9 @@ impl<I: Io> Gaps<'_, I> {
         let Some(next) = within.or(later) else {
             return Ok(false);
         };
+        if transactions.open().len() > ABORTS_MAX.min((next.offset.0 - first.0) as usize) {
+            return Ok(false);
+        }
         Loss::Suffix.mark(io, directory).await?;
         let damaged = last.bytes.get()..next.position.unwrap_or(u64::MAX);
         loss::quarantine(io, last.path(), damaged).await?;
@@ -96,7 +105,12 @@ impl<I: Io> Gaps<'_, I> {
             .checkpoint
             .and_then(|it| it.epochs_of_records().at(last_lost));
         let epoch = stored.map_or(epoch, |stored| stored.max(epoch));
-        let head = filler(first.0..next.offset.0, epoch.0).to_bytes();
+        let head = replacement(
+            first.0..next.offset.0,
+            epoch,
+            transactions,
+            io.wall_clock_ms(),
+        );
         let path = segment_path(directory, first);
         let temporary = path.with_extension("gap.tmp");
         let start = next.position.unwrap_or(scanner.file_bytes());
@@ -163,6 +177,39 @@ impl<I: Io> Gaps<'_, I> {
         }
         Ok(())
     }
+}
+
+/// The batches that stand for lost offsets. They abort the open transactions: the gap may have held the abort marker of one, which its
+/// producer's next commit would then include.
+fn replacement(
+    mut offsets: Range<i64>,
+    epoch: LeaderEpoch,
+    transactions: &Transactions,
+    now_ms: i64,
+) -> Vec<u8> {
+    let abort = TransactionMarker {
+        commit: false,
+        coordinator_epoch: -1,
+    };
+    let mut bytes = Vec::new();
+    for open in transactions.open().values() {
+        let batch = marker::encode(open.producer_id, open.epoch, abort, now_ms);
+        let (header, record) = batch
+            .split_first_chunk()
+            .expect("a marker should have a header");
+        let header = BatchHeader {
+            base_offset: offsets.start,
+            partition_leader_epoch: epoch.0,
+            ..BatchHeader::parse(header)
+        };
+        bytes.extend_from_slice(&header.to_bytes());
+        bytes.extend_from_slice(record);
+        offsets.start += 1;
+    }
+    if !offsets.is_empty() {
+        bytes.extend_from_slice(&filler(offsets, epoch.0).to_bytes());
+    }
+    bytes
 }
 
 /// The first intact batch after the end of `last` in its file, below offset `limit`.

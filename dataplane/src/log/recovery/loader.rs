@@ -284,11 +284,10 @@ impl<'a, I: Io> Recovery<'a, I> {
         {
             return Ok(None);
         }
-        // The gap may hold the abort marker of an open transaction, which its producer's next commit would then include.
+        let transactions = &self.producers.transactions;
         let epoch = self.epochs.latest().unwrap_or_default();
         if let Some(last) = self.segments.back()
-            && self.producers.transactions.open().is_empty()
-            && Box::pin(gaps.bridge(last, epoch, self.files)).await?
+            && Box::pin(gaps.bridge(last, epoch, self.files, transactions)).await?
         {
             return Ok(None);
         }
@@ -399,6 +398,17 @@ impl<'a, I: Io> Recovery<'a, I> {
         let path = segment_path(self.directory, base);
         let mut scanner = Scanner::open(self.io, &path).await?;
         let checked_from = self.checked_from(base);
+        // A bridged gap starts with a filler or an abort marker, and the checkpoint describes the transactions that were there before.
+        if checked_from == u64::MAX
+            && self.config.is_sole_replica
+            && self
+                .checkpoint
+                .is_some_and(|it| !it.producers.transactions.is_empty())
+            && let Some(first) = scanner.header(0, base..=base).await?
+            && (first.records_count == 0 || first.attributes.is_control())
+        {
+            return Ok(false);
+        }
         let stored = Segment::<I>::new(self.directory, base)
             .load_index(self.io, checked_from.min(scanner.file_bytes()))
             .await?;
