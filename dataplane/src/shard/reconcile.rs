@@ -2,7 +2,7 @@
 
 use crate::io::Io;
 use crate::log::limits::SHORTAGE_RETRY_MS;
-use crate::log::{LogConfig, LogError, Offset, is_shortage};
+use crate::log::{LogConfig, LogError, Offset, is_out_of_space, is_shortage};
 use crate::partition::routes::{PartitionKey, PartitionSlot, Place, TopicRoute, in_sync_min};
 use crate::partition::{Followers, Partition, PartitionIdentity};
 use crate::shard::Shard;
@@ -339,7 +339,7 @@ async fn open<I: Io>(
         flushed_before: Offset(shard.watermarks.stored(key).map_or(0, |it| it.offset)),
         ..config
     };
-    let held = match open_in_time(&shard, &directory, &identity, config, let_go).await {
+    let held = match open_in_time(&shard, key, &directory, &identity, config, let_go).await {
         Ok(partition) => {
             shard.opening_turns.last_opened.set(shard.io.now());
             shard.check_partition_count();
@@ -383,6 +383,7 @@ async fn open<I: Io>(
 /// once.
 async fn open_in_time<I: Io>(
     shard: &Shard<I>,
+    key: PartitionKey,
     directory: &Path,
     identity: &PartitionIdentity,
     config: LogConfig,
@@ -393,7 +394,12 @@ async fn open_in_time<I: Io>(
         let turn = shard.opening_turns.take(&shard.io).await;
         let opened = open_log(shard, directory, identity.clone(), config).await;
         drop(turn);
+        let is_leaving = matches!(shard.held.borrow().get(&key), Some(Held::Opening(Some(_))));
         match opened {
+            // Its own files may be what fills the disk.
+            Err(LogError::Io(error)) if is_leaving && is_out_of_space(&error) => {
+                return Err(LogError::Io(error));
+            }
             Err(LogError::Io(error)) if is_shortage(&error) && !shard.stopping.get() => {
                 if !std::mem::replace(&mut refused, true) {
                     tracing::error!(
