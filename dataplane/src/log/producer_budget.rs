@@ -1,6 +1,7 @@
 //! Keeps the producer state of one shard's logs within a memory budget.
 //!
-//! The log with the most producers of the class to evict gives one up, so a flood in one topic does not displace the producers of another.
+//! The log with the most new producers gives one of those up, so a flood in one topic does not displace those of another. Established
+//! producers go by idle time over all logs, because a log with many live ones must not lose them while others keep departed ones.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -16,8 +17,11 @@ const PRODUCER_BYTES: usize = 400;
 /// is exceeded by about one part in this many meanwhile.
 const SPARED_PER_UPDATE_MAX: usize = 256;
 
-/// Logs by their number of producers and their account id.
-type Ranking = BTreeMap<(usize, u64), Rc<Member>>;
+/// Logs by their rank and their account id. The last one evicts next.
+type Ranking = BTreeMap<(i64, u64), Rc<Member>>;
+
+/// A log's rank for each [`Class`] of which it has producers.
+type Ranks = [Option<i64>; 2];
 
 #[derive(Default)]
 pub(crate) struct ProducerBudget {
@@ -34,6 +38,7 @@ struct Member {
     id: u64,
     producers: Rc<RefCell<Producers>>,
     charged: Cell<Counts>,
+    ranks: Cell<Ranks>,
 }
 
 /// One log's part of the budget, which is released on drop.
@@ -67,6 +72,7 @@ impl ProducerBudget {
                 id: self.next_id.replace(self.next_id.get() + 1),
                 producers: Rc::clone(producers),
                 charged: Cell::default(),
+                ranks: Cell::default(),
             }),
         };
         account.update();
@@ -78,19 +84,28 @@ impl ProducerBudget {
         let (before, added) = (self.evictions.get(), producers.take_evictions());
         self.evictions
             .set([0, 1].map(|class| before[class] + added[class]));
-        self.charge(member, producers.evictable());
+        let counts = producers.evictable();
+        let new = counts[Class::New as usize];
+        let ranks = [
+            (new > 0).then_some(new as i64),
+            producers.oldest_established_ms().map(i64::saturating_neg),
+        ];
+        self.charge(member, counts, ranks);
     }
 
-    fn charge(&self, member: &Rc<Member>, new: Counts) {
+    fn charge(&self, member: &Rc<Member>, new: Counts, ranks: Ranks) {
+        let old_ranks = member.ranks.replace(ranks);
         let (old, mut counts) = (member.charged.replace(new), self.counts.get());
         for (class, ranking) in self.rankings.borrow_mut().iter_mut().enumerate() {
-            if old[class] == new[class] {
+            counts[class] = counts[class] + new[class] - old[class];
+            if old_ranks[class] == ranks[class] {
                 continue;
             }
-            counts[class] = counts[class] + new[class] - old[class];
-            ranking.remove(&(old[class], member.id));
-            if new[class] > 0 {
-                ranking.insert((new[class], member.id), Rc::clone(member));
+            if let Some(rank) = old_ranks[class] {
+                ranking.remove(&(rank, member.id));
+            }
+            if let Some(rank) = ranks[class] {
+                ranking.insert((rank, member.id), Rc::clone(member));
             }
         }
         self.counts.set(counts);
@@ -101,11 +116,11 @@ impl ProducerBudget {
         while self.producers() > self.producers_max() && spared < SPARED_PER_UPDATE_MAX {
             let before = self.producers();
             let class = Class::to_evict(self.counts.get());
-            let largest = self.rankings.borrow()[class as usize]
+            let next = self.rankings.borrow()[class as usize]
                 .values()
                 .next_back()
                 .cloned();
-            let Some(member) = largest else { return };
+            let Some(member) = next else { return };
             member.producers.borrow_mut().try_evict(class);
             self.recount(&member);
             spared += usize::from(self.producers() == before);
@@ -123,7 +138,8 @@ impl ProducerAccount {
 
 impl Drop for ProducerAccount {
     fn drop(&mut self) {
-        self.budget.charge(&self.member, Counts::default());
+        self.budget
+            .charge(&self.member, Counts::default(), Ranks::default());
     }
 }
 
@@ -131,6 +147,20 @@ impl Drop for ProducerAccount {
 mod tests {
     use super::*;
     use crate::log::producers::tests::write;
+
+    #[test]
+    fn departed_producers_of_small_logs_go_before_live_ones_of_a_large_log() {
+        let budget = Rc::new(ProducerBudget::default());
+        budget.set_bytes_max(100 * PRODUCER_BYTES);
+        let logs = [(); 11].map(|()| Rc::new(RefCell::new(Producers::default())));
+        let accounts = logs.each_ref().map(|log| budget.open(log));
+        for id in 0..150_i64 {
+            let log = (id as usize / 10).min(10);
+            write(&mut logs[log].borrow_mut(), id, 1, id);
+            accounts[log].update();
+        }
+        assert_eq!((logs[10].borrow().len(), budget.producers()), (50, 100));
+    }
 
     #[test]
     fn a_flood_evicts_from_its_own_log_and_a_closed_log_releases_its_part() {

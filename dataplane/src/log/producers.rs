@@ -360,7 +360,7 @@ impl Producers {
         let is_new = (batch.is_some() || is_marker) && !self.knows(id);
         if is_new {
             self.make_room();
-            self.order().push(id, Class::New, offset);
+            self.order().push_new(id, offset);
         }
         if let Some(batch) = batch {
             let producer = self.append(&batch, offset, noted.log_append_time_ms, noted.active_ms);
@@ -580,6 +580,10 @@ impl Producers {
         self.order().counts()
     }
 
+    pub(crate) fn oldest_established_ms(&mut self) -> Option<i64> {
+        self.order().oldest_established_ms()
+    }
+
     pub(crate) fn take_evictions(&mut self) -> Counts {
         std::mem::take(&mut self.evictions)
     }
@@ -620,7 +624,7 @@ impl Producers {
             let all: Vec<_> = ids.map(|id| (*id, self.activity_of(*id))).collect();
             let order = self.order.insert(EvictionOrder::default());
             for (id, activity) in all {
-                order.push(id, activity.class, activity.offset);
+                order.push(id, activity);
             }
         }
         self.order.get_or_insert_default()
@@ -636,12 +640,16 @@ impl Producers {
         let offset = last
             .map(|it| it.base_offset)
             .max(marker.map(|it| it.offset));
+        let active_ms = state
+            .map(|it| it.last_ms)
+            .max(marker.map(|it| it.written_ms));
         Activity {
             class: match is_established {
                 true => Class::Established,
                 false => Class::New,
             },
             offset: offset.unwrap_or_default(),
+            active_ms: active_ms.unwrap_or_default(),
             is_in_transaction: self.transactions.open().contains_key(&id),
         }
     }

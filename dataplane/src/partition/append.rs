@@ -99,10 +99,8 @@ pub(crate) fn append<I: Io>(
         let known = partition.appended_before(batch);
         return known.ok_or(Refused::Code(refusal));
     }
-    if batch.header.base_sequence > 0
-        && partition.log.is_unchecked(batch)
-        && let Some(refusal) = partitions.expects_earlier(route, partition, batch)
-    {
+    let is_unknown = batch.header.base_sequence > 0 && partition.log.is_unchecked(batch);
+    if is_unknown && let Some(refusal) = partitions.expects_earlier(route, partition, batch) {
         return Err(Refused::Code(refusal));
     }
     let appended = partition.append(batch).map_err(|error| match error {
@@ -123,6 +121,9 @@ pub(crate) fn append<I: Io>(
         }
         other => Refused::Code(errors::append_error_code(&other)),
     })?;
+    if is_unknown {
+        (partition.interruption).forget_unknown(batch.header.producer_id);
+    }
     if is_transactional {
         partition.deferred.forget(batch.header.producer_id);
     }

@@ -86,6 +86,12 @@ impl Interruption {
         }
     }
 
+    /// An unknown producer has appended. Its entry would hold back its next batch if it were evicted again.
+    #[cold]
+    pub(super) fn forget_unknown(&self, producer: i64) {
+        self.strangers.borrow_mut().remove(&producer);
+    }
+
     fn note_resumed(&self, producer: i64, now: Instant) {
         let mut resumed = self.resumed.borrow_mut();
         if !self.last.get().is_some_and(|(_, at)| is_recent(at, now)) {
@@ -251,6 +257,18 @@ mod tests {
         interruption.appended(1, || at(1_500));
         interruption.over(ErrorCode::NotLeaderOrFollower, at(2_000));
         assert_eq!(refusal(&interruption, gap(1, 5), 3_000), AGAIN);
+    }
+
+    #[test]
+    fn a_producer_that_is_evicted_twice_continues_both_times() {
+        let interruption = interrupted_until(1_000);
+        let latest = interruption.latest(&Lease::default(), None);
+        for (sequence, ms) in [(5, 20_000), (6, 30_000)] {
+            let send =
+                |ms| interruption.refusal_of_stranger((1, sequence), latest, |_| false, at(ms));
+            assert_eq!([ms, ms + 100].map(send), [AGAIN, None]);
+            interruption.forget_unknown(1);
+        }
     }
 
     #[test]

@@ -34,13 +34,15 @@ pub(super) struct Activity {
     pub(super) class: Class,
     /// Of the producer's last batch or marker.
     pub(super) offset: Offset,
+    pub(super) active_ms: i64,
     pub(super) is_in_transaction: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct EvictionOrder {
-    /// Producer ids, each with the offset of its activity when it was queued.
-    queues: [BTreeSet<(Offset, i64)>; 2],
+    /// The offset of a producer's last activity when it was queued, its id, and the time of that activity. Only established producers
+    /// need the time.
+    queues: [BTreeSet<(Offset, i64, i64)>; 2],
     /// Producers that reached the front with an open transaction.
     pinned: BTreeSet<i64>,
 }
@@ -54,14 +56,24 @@ impl EvictionOrder {
         self.counts().iter().sum::<usize>() + self.pinned.len()
     }
 
-    pub(super) fn push(&mut self, id: i64, class: Class, offset: Offset) {
-        self.queues[class as usize].insert((offset, id));
+    pub(super) fn push_new(&mut self, id: i64, offset: Offset) {
+        self.queues[Class::New as usize].insert((offset, id, 0));
+    }
+
+    pub(super) fn push(&mut self, id: i64, activity: Activity) {
+        self.queues[activity.class as usize].insert((activity.offset, id, activity.active_ms));
+    }
+
+    /// No established producer has been idle since before this time.
+    pub(super) fn oldest_established_ms(&self) -> Option<i64> {
+        let front = self.queues[Class::Established as usize].first();
+        front.map(|(.., active_ms)| *active_ms)
     }
 
     /// Makes a producer evictable again after its transaction has ended.
     pub(super) fn unpin(&mut self, id: i64, offset: Offset) {
         if self.pinned.remove(&id) {
-            self.push(id, Class::New, offset);
+            self.push_new(id, offset);
         }
     }
 
@@ -75,12 +87,12 @@ impl EvictionOrder {
         class: Class,
         activity_of: impl FnOnce(i64) -> Activity,
     ) -> Option<i64> {
-        let (queued, id) = self.queues[class as usize].pop_first()?;
+        let (queued, id, _) = self.queues[class as usize].pop_first()?;
         let activity = activity_of(id);
         if activity.is_in_transaction {
             self.pinned.insert(id);
         } else if (activity.class, activity.offset) != (class, queued) {
-            self.push(id, activity.class, activity.offset);
+            self.push(id, activity);
         } else {
             return Some(id);
         }
@@ -90,7 +102,7 @@ impl EvictionOrder {
     pub(super) fn retain(&mut self, keeps: impl Fn(i64) -> bool) {
         self.pinned.retain(|id| keeps(*id));
         for queue in &mut self.queues {
-            queue.retain(|(_, id)| keeps(*id));
+            queue.retain(|(_, id, _)| keeps(*id));
         }
     }
 }
