@@ -1,10 +1,18 @@
 //! Retention on all replicas of a partition that fills segment after segment.
 
 use dataplane::log::Offset;
+use millrace_tests::cluster::kinds::Kinds;
+use millrace_tests::cluster::run::run;
 use millrace_tests::sweep::for_each_seed;
 use wire::BatchBuilder;
 
-use super::{begin_with, produce_batch};
+use super::{LENGTH, begin_with, produce_batch};
+
+/// A full disk takes a replica out of the ISR, retention empties it before the leader's log, and then it is elected.
+#[test]
+fn an_eligible_replica_that_retention_has_emptied_reuses_no_offset() {
+    assert!(run(31, LENGTH, 3, Kinds::ALL).acknowledged > 0);
+}
 
 /// Six segments of it are more than a tail has, which would keep them from being recycled.
 #[test]

@@ -64,6 +64,19 @@ impl<I: Io> Sender<I> {
             }
         }
         let in_sync = partition.counts_on(self.follower) && !fed.is_extended.get();
+        // An eligible replica that retention has emptied keeps its end. If it copied from our start and were elected meanwhile, it
+        // would reuse offsets.
+        let would_regress = may_hand_over
+            && !lacks_prefix
+            && theirs.log_start > ours.log_start
+            && divergence::resume_point(ours, theirs, in_sync).is_none()
+            && divergence::resume_point(ours, theirs, !fed.is_extended.get()).is_some();
+        let is_complete = match would_regress {
+            true => fed.eligibility.get(&self.shard, fed.key, self.follower),
+            false => Some(in_sync),
+        };
+        let is_undecided = should_lead.is_none() || is_complete.is_none();
+        let in_sync = is_complete == Some(true);
         let resume = divergence::resume_point(ours, theirs, in_sync);
         let at = resume.unwrap_or(ours.log_start);
         let producers = &match divergence::lacks_producers(resume, theirs, in_sync) {
@@ -74,7 +87,7 @@ impl<I: Io> Sender<I> {
         };
         let order = match resume {
             // No follower is truncated or admitted to the ISR by a leader that is about to step down.
-            _ if should_lead.is_none() || partition.successor().is_some() => {
+            _ if is_undecided || partition.successor().is_some() => {
                 fed.change(|feed| feed.refused(Refusal::NotYet, self.io.now()));
                 fed.subscription.tell();
                 ToFollower::Close { slot }
