@@ -1,5 +1,6 @@
 //! Handles what brokers report about their disks and replicas: proposes it and logs it. `meta/reports.rs` applies it.
 
+use crate::admission;
 use crate::command::{MetaCommand, RegisteredBroker};
 use crate::node::Node;
 use control_api::ids::TopicId;
@@ -71,8 +72,8 @@ pub(crate) async fn describe(
 pub(crate) async fn describe_storage(node: &Node) -> Result<Response, ControlError> {
     node.meta.read_barrier().await?;
     let mut health = node.meta.shared.read(|state| state.storage_health());
-    health.refuses_new_groups =
-        (node.offsets.shared).read(|state| !state.has_room_for_groups(node.config.memory_bytes));
+    health.refuses_new_groups = (node.offsets.shared)
+        .read(|state| !admission::has_room_for_groups(state, node.config.memory_bytes));
     Ok(Response::StorageHealth(health))
 }
 

@@ -1,5 +1,6 @@
 //! Answers to brokers and operators, one function per request.
 
+use crate::admission;
 use crate::command::{
     Commit, GroupClaim, GroupDeletion, MetaCommand, OffsetsCommand, PLAIN_COMMAND_BYTES_MAX,
     RegisteredBroker,
@@ -511,11 +512,7 @@ async fn load_group_page(node: &Node, shards: &[u32], start: &PageStart) -> Answ
 
 async fn change_groups(node: &Node, changes: Vec<GroupChange>) -> Answer {
     let (changes, refused) = node.offsets.shared.read(|state| {
-        let admit = |change| {
-            state
-                .admit(&change, node.config.memory_bytes)
-                .map(|()| change)
-        };
+        let admit = |change| admission::admit(state, change, node.config.memory_bytes);
         proposal::sort(changes.into_iter().map(admit))
     });
     let committed = changes.iter().map(|change| match &change.action {

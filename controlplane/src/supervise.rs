@@ -1,5 +1,6 @@
 //! The tasks that a node runs beside answering: fencing silent brokers, taking snapshots, clearing up, reporting.
 
+use crate::admission;
 use crate::clock::wall_clock_ms;
 use crate::command::{Expiry, MetaCommand, OffsetsCommand, RegisteredBroker};
 use crate::group::Group;
@@ -268,8 +269,8 @@ pub(crate) async fn take_snapshots(node: Arc<Node>) {
         sleep(SNAPSHOT_LOOK).await;
         let (needed_bytes, has_room) = (node.offsets.shared).read(|state| {
             (
-                state.memory_bytes(),
-                state.has_room_for_groups(memory_bytes),
+                admission::memory_bytes(state),
+                admission::has_room_for_groups(state, memory_bytes),
             )
         });
         if needed_bytes > memory_bytes && !was_over {

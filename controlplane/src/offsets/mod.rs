@@ -6,7 +6,6 @@
 //! number for each shard does for all groups that were ever removed. From feature level 5 on, coordinators say more
 //! (`decided.rs`), and whatever is in the way it was said before is refused once they have.
 
-mod admission;
 mod committed;
 mod decided;
 mod expiry;
@@ -54,10 +53,10 @@ pub struct OffsetsState {
 
 /// What some offsets and generations come to, which is bounded over all groups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Size {
-    offsets: usize,
-    metadata_bytes: usize,
-    generation_bytes: usize,
+pub(crate) struct Size {
+    pub(crate) offsets: usize,
+    pub(crate) metadata_bytes: usize,
+    pub(crate) generation_bytes: usize,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -203,6 +202,14 @@ impl OffsetsState {
 
     pub fn group_count(&self) -> usize {
         self.groups.len()
+    }
+
+    pub(crate) fn size(&self) -> Size {
+        self.size
+    }
+
+    pub(crate) fn transaction_bytes(&self) -> usize {
+        self.transactions.bytes
     }
 
     pub fn offset_count(&self) -> usize {

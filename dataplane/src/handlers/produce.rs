@@ -208,8 +208,9 @@ fn begin_batches<I: Io>(
                     ) => PendingState::refused(*error),
                     _ if lease_state != LeaseState::Held
                         && !lease.allows_replicated(
-                            route.as_deref().ok(),
-                            partition.index,
+                            route
+                                .as_deref()
+                                .is_ok_and(|it| it.is_replicated(partition.index)),
                             now,
                         ) =>
                     {

@@ -160,7 +160,12 @@ impl<I: Io> ForeignAppends<I> {
         let lease_state = lease.state(now);
         let acks = lease_state.required_acks(acks);
         let leased = lease_state == LeaseState::Held
-            || lease.allows_replicated(found.as_deref().ok(), foreign.key.partition, now);
+            || lease.allows_replicated(
+                found
+                    .as_deref()
+                    .is_ok_and(|it| it.is_replicated(foreign.key.partition)),
+                now,
+            );
         let found = found.and_then(|route| match route.leader(foreign.key.partition)? {
             Place::Here(partition) if leased => Ok((route, partition)),
             Place::Here(_) | Place::There(_) => Err(ErrorCode::NotLeaderOrFollower),

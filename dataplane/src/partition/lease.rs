@@ -6,8 +6,7 @@
 //!
 //! It goes on while no controller answers, so it does not say that the metadata is current. [`Lease::confirmed_at`] does.
 
-use crate::io::{Instant, Io};
-use crate::partition::routes::TopicRoute;
+use crate::io::Instant;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -68,18 +67,7 @@ impl Lease {
 
     /// Whether a batch may be appended although the lease is not held. A refusal counts as a miss.
     #[cold]
-    pub(crate) fn allows_replicated<I: Io>(
-        &self,
-        route: Option<&TopicRoute<I>>,
-        partition: i32,
-        now: Instant,
-    ) -> bool {
-        let is_replicated = route.is_some_and(|route| {
-            let record = usize::try_from(partition)
-                .ok()
-                .and_then(|it| route.record.partitions.get(it));
-            record.is_some_and(|it| it.in_sync.len() > 1) && route.has_enough_in_sync(partition)
-        });
+    pub(crate) fn allows_replicated(&self, is_replicated: bool, now: Instant) -> bool {
         let is_allowed = is_replicated && !self.is_revoked();
         if !is_allowed {
             self.0.missed.fetch_max(now.0, Ordering::Relaxed);

@@ -101,6 +101,12 @@ impl<I: Io> TopicRoute<I> {
         record.is_some_and(|record| record.in_sync.len() >= in_sync_min(&self.config, record))
     }
 
+    /// Whether the ISR is large enough for `acks=all` and includes a follower.
+    pub(crate) fn is_replicated(&self, partition: i32) -> bool {
+        self.has_enough_in_sync(partition)
+            && self.record.partitions[partition as usize].in_sync.len() > 1
+    }
+
     /// Where a replica is on this broker that may be read, or the error code that a client gets instead.
     pub fn replica(&self, partition: i32, readable: &Readable) -> Result<Place<I>, ErrorCode> {
         if let Readable::Any { .. } = readable {

@@ -3,6 +3,7 @@
 //! Sessions are never resumed, so every connection is verified against the truststore that is current at that time.
 
 mod error;
+mod identity;
 mod mapping;
 mod peer_check;
 mod reload;
@@ -17,8 +18,8 @@ pub use settings::{ClientAuth, Password, TlsSettings};
 pub use verifier::AnyHostName;
 
 use super::principal::Principal;
-use anyhow::Context;
-use control_api::tls::{ClientVerifier, ServerVerifier, Truststore};
+use control_api::tls::{ClientVerifier, ServerVerifier};
+use identity::principal;
 use mapping::MappingRules;
 use peer_check::PeerCheck;
 use reload::Reloadable;
@@ -30,6 +31,7 @@ use rustls::sign::SingleCertAndKey;
 use rustls::{CipherSuite, ClientConfig, ServerConfig};
 use std::fmt;
 use std::sync::Arc;
+use stores::system_roots;
 use stores::{StoreFiles, Stores};
 
 /// The server side of one listener.
@@ -183,18 +185,4 @@ fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
     (provider.cipher_suites).sort_by_key(|suite| !PREFERRED.contains(&suite.suite()));
     Arc::new(provider)
-}
-
-fn system_roots() -> anyhow::Result<Arc<Truststore>> {
-    Truststore::of_bundle(rustls_native_certs::load_native_certs().certs).context(
-        "replication over TLS needs --ssl-truststore-location, because this host has no CA certificates of its own",
-    )
-}
-
-fn principal(rules: &MappingRules, certificate: &[u8]) -> Result<Principal, TlsError> {
-    let subject = subject::rfc2253(certificate).ok_or(TlsError::InvalidSubject)?;
-    match rules.apply(&subject) {
-        Some(name) => Ok(Principal::user(&name)),
-        None => Err(TlsError::NoMappingRule(subject)),
-    }
 }

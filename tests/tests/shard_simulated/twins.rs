@@ -110,7 +110,7 @@ fn what_waited_to_be_appended_when_a_process_was_stopped_is_refused_once_another
     let (world, clients, broker) = world_with_topic(1);
     let mut client = Client::new(clients.clone());
     world.run(&clients, client.produce(TOPIC, 0, b"before"));
-    world.simulation.slow_disk("broker", 300);
+    world.simulation.hang_disk("broker", true);
     // More than there is memory for, and last what is looked for in the files.
     let frame = |byte| slow_disk::frame(&clients, 0, &[byte; FRAME_BYTES], 0);
     let mut frames = vec![frame(b'v'); 2 * TAIL_BUFFERS * TAIL_BUFFER_BYTES / FRAME_BYTES];
@@ -136,7 +136,7 @@ fn what_waited_to_be_appended_when_a_process_was_stopped_is_refused_once_another
     let (_twin, _process) = world.boot_process("twin", TWIN_PORT);
     let mut client = Client::of(clients.clone(), TWIN_PORT);
     world.run(&clients, client.produce(TOPIC, 0, b"taken over"));
-    world.simulation.slow_disk("broker", 1);
+    world.simulation.hang_disk("broker", false);
     broker.go_on();
     world.pass(&clients, 3_000);
     let stored = |byte| {

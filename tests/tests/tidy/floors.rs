@@ -69,6 +69,7 @@ const FLOORS: [Floors; 2] = [
             "legacy",
             "proposal",
             "sessions",
+            "admission",
             "meta",
             "offsets",
             "history",

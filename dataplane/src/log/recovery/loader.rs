@@ -36,34 +36,13 @@ use crate::log::recovery::directory::{
 };
 use crate::log::recovery::gaps::{Gaps, JOURNAL_GAP_FILE};
 use crate::log::recovery::loss::{self, Loss};
+use crate::log::recovery::recovered::Recovered;
 use crate::log::recovery::witness::{self, Witness};
 use crate::log::segments::active::ActiveSegment;
 use crate::log::segments::cleaned::CleanedName;
 use crate::log::segments::scan::Scanner;
 use crate::log::segments::segment::{Segment, segment_path};
 use crate::log::types::{LogConfig, Offset, block_floor, is_shortage};
-
-pub(crate) struct Recovered<I: Io> {
-    pub(crate) clean: bool,
-    /// Found now, or by an earlier recovery.
-    pub(crate) loss: Option<Loss>,
-    pub(crate) log_start: Offset,
-    pub(crate) log_end: Offset,
-    /// What consumers could see at least.
-    pub(crate) high_watermark: Offset,
-    pub(crate) segments: VecDeque<Rc<Segment<I>>>,
-    /// The last of them.
-    pub(crate) active: Rc<ActiveSegment<I>>,
-    pub(crate) epochs: Epochs,
-    pub(crate) producers: Producers,
-    pub(crate) cleaner: CleanerState,
-    /// The bytes of the block that the log ends in.
-    pub(crate) partial: Vec<u8>,
-    /// Log start and end as the stored checkpoint has them.
-    pub(crate) checkpointed: (Offset, Offset),
-    /// Bytes behind it.
-    pub(crate) bytes_since_checkpoint: u64,
-}
 
 pub(crate) async fn recover<I: Io>(
     io: &I,

@@ -7,6 +7,7 @@ mod journals;
 pub(crate) mod loader;
 pub(crate) mod loss;
 pub(crate) mod patch;
+pub(crate) mod recovered;
 pub mod replay;
 pub(crate) mod shared_memory;
 pub(crate) mod witness;

@@ -1,8 +1,9 @@
 //! Tests the files of the inter-broker listener as another broker with the same settings would, before they are put to use.
 
+use super::error;
+use super::identity::principal;
 use super::mapping::MappingRules;
-use super::stores::Stores;
-use super::{error, principal, system_roots};
+use super::stores::{Stores, system_roots};
 use anyhow::{Context, anyhow};
 use control_api::tls::{ClientVerifier, ServerVerifier};
 use rustls::client::danger::ServerCertVerifier;

@@ -125,3 +125,9 @@ fn first_expiry(certificates: &[CertificateDer<'_>]) -> Option<i64> {
         .map(|(_, certificate)| certificate.validity().not_after.timestamp())
         .min()
 }
+
+pub(super) fn system_roots() -> anyhow::Result<Arc<Truststore>> {
+    Truststore::of_bundle(rustls_native_certs::load_native_certs().certs).context(
+        "replication over TLS needs --ssl-truststore-location, because this host has no CA certificates of its own",
+    )
+}
