@@ -91,7 +91,7 @@ def test_what_exceeds_the_memory_is_logged(monkeypatch, topic):
             admin.alter_consumer_group_offsets([confluent_kafka.ConsumerGroupTopicPartitions(group, offsets)])[group].result()
         await_line("controller", "too many committed offsets")
         await_line("controller", "new consumer groups are refused")
-        assert "new consumer groups are refused" in run_operator(cluster, "status").stdout
+        wait_until(lambda: b"new consumer groups are refused" in run_operator(cluster, "status").stdout, "the status to say so")
         with Connection(cluster) as connection:
             assert [connection.commit(group, topic, 1) for group in ("new", "0")] == [POLICY_VIOLATION, NONE]
         # A clean stop would close every partition.
