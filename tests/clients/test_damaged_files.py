@@ -195,6 +195,38 @@ def test_a_lost_abort_marker_neither_hides_commits_nor_shows_aborted_records(bro
     assert [*map(int, offsets)] == [0, committed - 1, committed, committed + 2]
 
 
+@pytest.mark.parametrize("victim", ["data", "marker", "marker that ends a segment"])
+def test_a_gap_with_fewer_offsets_than_open_transactions_keeps_the_later_records(broker, victim):
+    cluster = broker.cluster
+    with Connection(cluster) as connection:
+        assert connection.set_config(TOPIC, "segment.bytes", str(1 << 20)) == NONE
+    aborting, committing = producers = [Producer(cluster, TOPIC, name) for name in ("aborting", "committing")]
+    for offset, producer in enumerate(producers):
+        producer.add()
+        assert producer.produce(0) == (NONE, offset)
+    broker.write([0], size=600_000)
+    aborting.end(False)
+    aborting.await_stable(1)
+    broker.write([0], size=600_000 if "segment" in victim else 100)
+    broker.write([0, 0])
+    committing.end(True)
+    committing.await_stable(8)
+    stop(cluster, "broker", [1])
+    segment = min(broker.data.glob("topics/*/0/*.log"))
+    (segment.parent / "checkpoint").unlink()
+    content, position = segment.read_bytes(), 0
+    for _ in range(2 if victim == "data" else 3):
+        position += 12 + struct.unpack_from(">i", content, position + 8)[0]
+    flip(segment, position + 8)
+    broker.start()
+    command = ["kcat", "-q", "-b", cluster.bootstrap, "-t", TOPIC, "-p", "0", "-C", "-e", "-f", "%o "]
+    offsets = subprocess.run(command, capture_output=True, check=True, timeout=60).stdout.split()
+    *recovered, written_after_start = map(int, offsets)
+    assert recovered == ([1, 4, 5, 6] if victim == "data" else [2, 5, 6])
+    # The coordinator may have repeated the lost marker first.
+    assert written_after_start in (8, 9)
+
+
 def test_stray_partitions_are_shown_and_can_be_deleted(broker):
     cluster = broker.cluster
 

@@ -29,11 +29,12 @@ def cluster():
 class Producer:
     """A transactional producer that writes to partition 0 on broker 1."""
 
-    def __init__(self, cluster, topic):
+    def __init__(self, cluster, topic, name=None):
+        name = name or topic
         self.topic, self.connection = topic, Connection("127.0.0.1", cluster.port)
         self.connection.socket.settimeout(120)
-        response = self.call("InitProducerId", 4, transactional_id=topic, transaction_timeout_ms=600_000)
-        self.identity = {"transactional_id": topic, "producer_id": response["producer_id"], "producer_epoch": response["producer_epoch"]}
+        response = self.call("InitProducerId", 4, transactional_id=name, transaction_timeout_ms=600_000)
+        self.identity = {"transactional_id": name, "producer_id": response["producer_id"], "producer_epoch": response["producer_epoch"]}
 
     def call(self, api, version, **fields):
         responses = []
@@ -55,7 +56,7 @@ class Producer:
         producer = {name: self.identity[name] for name in ("producer_id", "producer_epoch")}
         batch = records.batch(b"value", attributes=TRANSACTIONAL, base_sequence=sequence, **producer)
         data = [{"name": self.topic, "partition_data": [{"index": 0, "records": batch}]}]
-        request = {"transactional_id": self.topic, "acks": -1, "timeout_ms": 30_000, "topic_data": data}
+        request = {"transactional_id": self.identity["transactional_id"], "acks": -1, "timeout_ms": 30_000, "topic_data": data}
         result = self.connection.exchange("Produce", version, request)["responses"][0]["partition_responses"][0]
         return result["error_code"], result["base_offset"]
 

@@ -39,8 +39,6 @@ const GAP_OFFSETS_MAX: i64 = 1 << 30;
 /// Bounds the CRC checks of record values that look like batch headers.
 const CANDIDATES_MAX: usize = 1_000;
 const CHUNK_BYTES: usize = 256 << 10;
-/// The markers and the filler of a gap fit in one chunk.
-const ABORTS_MAX: usize = CHUNK_BYTES / marker::BATCH_BYTES - 1;
 const MAGIC_POSITION: u64 = 16;
 
 pub(super) struct Gaps<'a, I: Io> {
@@ -89,13 +87,26 @@ impl<I: Io> Gaps<'_, I> {
             offset,
             position: None,
         });
-        let Some(next) = within.or(later) else {
+        let Some(mut next) = within.or(later) else {
             return Ok(false);
         };
-        if transactions.open().len() > ABORTS_MAX.min((next.offset.0 - first.0) as usize) {
-            return Ok(false);
-        }
         Loss::Suffix.mark(io, directory).await?;
+        let none = Transactions::default();
+        let transactions = match is_one_data_batch(&mut scanner, last, next).await? {
+            true => &none,
+            false => transactions,
+        };
+        // Each abort marker takes an offset, so a short gap grows by the batches after it.
+        let needed = Offset(first.0 + transactions.open().len() as i64);
+        if next.offset < needed {
+            next = skip_to(&mut scanner, next, needed).await?;
+            if next.position.is_none() {
+                next.offset = next_base.unwrap_or(next.offset.max(needed));
+            }
+            if next.offset < needed {
+                return self.remove_head(next.offset, needed, files).await;
+            }
+        }
         let damaged = last.bytes.get()..next.position.unwrap_or(u64::MAX);
         loss::quarantine(io, last.path(), damaged).await?;
 
@@ -125,6 +136,34 @@ impl<I: Io> Gaps<'_, I> {
             directory = %directory.display(),
             "lost the records at offsets {first} to {last_lost}, which no other replica has; the log continues after them"
         );
+        self.bridged.set(self.bridged.get() + 1);
+        Ok(true)
+    }
+
+    /// Removes the batches that begin before `offset` from the segment at `base`. A crash in between leaves both files, and is redone.
+    async fn remove_head(
+        &self,
+        base: Offset,
+        offset: Offset,
+        files: &SegmentFiles,
+    ) -> io::Result<bool> {
+        let (io, directory) = (self.io, self.directory);
+        let mut scanner = Scanner::open(io, &files.path(directory, base)).await?;
+        let start = Resumption {
+            offset: base,
+            position: Some(0),
+        };
+        let rest = skip_to(&mut scanner, start, offset).await?;
+        let path = segment_path(directory, rest.offset.max(offset));
+        // Without another batch or segment, an empty segment says where the gap ends.
+        if rest.position.is_some() || files.bases().last() == Some(&base) {
+            let temporary = path.with_extension("gap.tmp");
+            let position = rest.position.unwrap_or(scanner.file_bytes());
+            write_segment(io, &temporary, &[], &mut scanner, position).await?;
+            io.rename(&temporary, &path).await?;
+            io.sync_directory(directory).await?;
+        }
+        files.set_aside(io, directory, &[base]).await?;
         self.bridged.set(self.bridged.get() + 1);
         Ok(true)
     }
@@ -212,6 +251,40 @@ fn replacement(
     bytes
 }
 
+/// Whether the bytes between the end of `last` and `next` are one batch that has not the size of a marker.
+async fn is_one_data_batch<I: Io>(
+    scanner: &mut Scanner<I>,
+    last: &Segment<I>,
+    next: Resumption,
+) -> io::Result<bool> {
+    let (first, start) = (last.next.get(), last.bytes.get());
+    let header = scanner.header(start, first..=first).await?;
+    let header = header.filter(|it| it.last_offset() + 1 == next.offset.0);
+    let declared = header.and_then(|it| it.batch_bytes().ok());
+    let bytes = (next.position.unwrap_or(scanner.file_bytes()) - start) as usize;
+    let has_one_offset = next.position.is_some() && next.offset.0 == first.0 + 1;
+    Ok(bytes != marker::BATCH_BYTES && (has_one_offset || declared == Some(bytes)))
+}
+
+/// The first batch from `next` on that begins at or after `offset`. It has no position if the file's batches end before.
+async fn skip_to<I: Io>(
+    scanner: &mut Scanner<I>,
+    mut next: Resumption,
+    offset: Offset,
+) -> io::Result<Resumption> {
+    while let Some(position) = next.position {
+        match scanner.header(position, next.offset..=next.offset).await? {
+            Some(_) if next.offset >= offset => break,
+            Some(header) => {
+                next.offset = Offset(header.last_offset() + 1);
+                next.position = header.batch_bytes().ok().map(|it| position + it as u64);
+            }
+            None => next.position = None,
+        }
+    }
+    Ok(next)
+}
+
 /// The first intact batch after the end of `last` in its file, below offset `limit`.
 async fn find_batch<I: Io>(
     scanner: &mut Scanner<I>,
@@ -276,7 +349,9 @@ async fn write_segment<I: Io>(
     let total = head.len() as u64 + source.file_bytes() - position;
     for at in (0..total).step_by(CHUNK_BYTES) {
         let mut buffer = Buffer::allocate(CHUNK_BYTES).ok_or(io::ErrorKind::OutOfMemory)?;
-        buffer.extend_from_slice(std::mem::take(&mut head));
+        let (part, rest) = head.split_at(head.len().min(CHUNK_BYTES));
+        buffer.extend_from_slice(part);
+        head = rest;
         let length = CHUNK_BYTES.min((total - at) as usize);
         let copied = length - buffer.len();
         if copied > 0 {
