@@ -8,8 +8,11 @@ import pytest
 from confluent_kafka import OFFSET_END, TopicPartition
 from confluent_kafka.admin import AdminClient
 
-from cluster import Cluster, wait_until
+from cluster import Cluster, forget_memory, wait_until
+from secure import SecureCluster, records
+from test_availability import create
 from test_bad_replicas import status
+from test_damaged_files import flip
 from test_file_systems import as_root
 from test_restore import stop
 from wire import NONE, PRODUCE, Connection, batch, header, i8, produce_request, varint
@@ -20,6 +23,18 @@ PARTITIONS = 4
 VALUE = bytes(200_000)
 
 
+def mount(stack, disk, mib=64):
+    disk.mkdir(exist_ok=True)
+    if not as_root("mount", "-t", "tmpfs", "-o", f"size={mib}m,mode=700", "none", disk):
+        pytest.skip("this user may not mount a file system")
+    stack.callback(wait_until, lambda: as_root("umount", disk), "the disk to be unmounted")
+    stack.callback(forget_memory, disk)
+
+
+def take_every_block(filler):
+    subprocess.run(["dd", "if=/dev/zero", f"of={filler}", "bs=64k"], capture_output=True, check=False)
+
+
 @pytest.fixture
 def small(request, monkeypatch):
     """A broker of two shards on a disk of 64 MiB. The controller shares it, unless the test names the broker's directory."""
@@ -27,11 +42,7 @@ def small(request, monkeypatch):
     cluster = Cluster(controllers=1)
     with contextlib.ExitStack() as stack:
         stack.callback(cluster.remove)
-        disk = cluster.data / getattr(request, "param", "")
-        disk.mkdir(exist_ok=True)
-        if not as_root("mount", "-t", "tmpfs", "-o", "size=64m,mode=700", "none", disk):
-            pytest.skip("this user may not mount a file system")
-        stack.callback(wait_until, lambda: as_root("umount", disk), "the disk to be unmounted")
+        mount(stack, cluster.data / getattr(request, "param", ""))
         cluster.run()
         stack.callback(cluster.stop)
         stack.callback(lambda: print("\n".join(cluster.log_tails())))
@@ -44,12 +55,12 @@ def small(request, monkeypatch):
 def produce(cluster, value=b"v", topic=TOPIC):
     """One record with a key for each partition. Returns the set of error codes."""
     body = i8(0) + varint(0) + varint(0) + varint(1) + b"k" + varint(len(value)) + value + varint(0)
-    records = batch([value], varint(len(body)) + body)
+    keyed = batch([value], varint(len(body)) + body)
     errors = set()
     with Connection(cluster) as connection:
         for partition in range(PARTITIONS):
             # Version 4 differs from 3 only in that it knows KAFKA_STORAGE_ERROR.
-            request = produce_request(topic, records, partition).removeprefix(header(PRODUCE, 3))
+            request = produce_request(topic, keyed, partition).removeprefix(header(PRODUCE, 3))
             response = connection.exchange(header(PRODUCE, 4) + request)
             assert (response.take("i"), response.string(), response.take("i"), response.take("i")) == (1, topic, 1, partition)
             errors.add(response.take("h"))
@@ -73,7 +84,7 @@ def gauges(cluster, name):
 
 def log_ends(cluster):
     with Connection(cluster) as connection:
-        return [connection.list_offsets(TOPIC, partition) for partition in range(PARTITIONS)]
+        return [connection.fetch(TOPIC, partition)[:2] for partition in range(PARTITIONS)]
 
 
 def configure(cluster, name, value):
@@ -108,8 +119,7 @@ def test_a_broker_restarts_and_deletes_records_after_another_program_took_every_
     ends = log_ends(small)
     for number, end_broker in enumerate([lambda: stop(small, "broker", [1]), lambda: small.kill("broker")]):
         end_broker()
-        filler = small.data / "broker-1" / f"filler-{number}"
-        subprocess.run(["dd", "if=/dev/zero", f"of={filler}", "bs=64k"], capture_output=True, check=False)
+        take_every_block(small.data / "broker-1" / f"filler-{number}")
         small.start("broker")
         small.wait_ready()
         wait_until(lambda: produce(small) == {KAFKA_STORAGE_ERROR}, "appends to be refused")
@@ -118,3 +128,48 @@ def test_a_broker_restarts_and_deletes_records_after_another_program_took_every_
     for deletion in admin.delete_records([TopicPartition(TOPIC, number, OFFSET_END) for number in range(PARTITIONS)]).values():
         deletion.result(30)
     wait_until_writable(small)
+
+
+@pytest.mark.parametrize("small", ["broker-1"], indirect=True)
+def test_deleting_the_topic_of_a_damaged_log_that_has_no_space_to_open_frees_it(small):
+    data = small.data / "broker-1"
+    assert as_root("mount", "-o", "remount,size=256m", data)
+    small.restart("broker")
+    wait_until_writable(small)
+    with Connection(small) as connection:
+        for _ in range(22):
+            assert connection.produce(TOPIC, batch([bytes(900_000)]))[0] == NONE
+    stop(small, "broker", [1])
+    # Recovery copies the rest of this segment, which is larger than a shard's reserve.
+    segment = max(data.glob("topics/*/0/*.log"), key=lambda it: it.stat().st_size)
+    flip(segment, 16)
+    (segment.parent / "checkpoint").unlink()
+    take_every_block(data / "filler")
+    small.start("broker")
+    wait_until(lambda: "log yet" in (small.data / "logs/broker-1.log").read_text(), "the log to wait for space")
+    with Connection(small) as connection:
+        assert connection.delete_topic(TOPIC) == NONE
+        wait_until(lambda: list(data.glob(f"stray/**/{segment.name}")), "the log to become a stray")
+        subprocess.run([small.binary("millrace-broker"), "strays", "--data", data, "--delete"], check=True, timeout=60)
+        assert connection.create_topic("next", PARTITIONS) == NONE
+    wait_until_writable(small, "next")
+
+
+def test_a_busy_broker_with_a_full_disk_hands_over_every_partition():
+    partitions, cluster = 50, SecureCluster({}, brokers=2, tail_mib=32)
+    with contextlib.ExitStack() as stack:
+        stack.callback(cluster.remove)
+        mount(stack, cluster.data / "broker-1", mib=256)
+        stack.callback(cluster.stop)
+        stack.callback(lambda: print("\n".join(cluster.log_tails())))
+        cluster.run()
+        client, observer = stack.enter_context(cluster.connect()), stack.enter_context(Connection(cluster, broker=2))
+        create(client, TOPIC, [1, 2], partitions)
+        take_every_block(cluster.data / "broker-1/filler")
+        # More than the tail holds, so the last logs find no buffer.
+        large = records.batch(bytes(900_000))
+        for partition in range(partitions):
+            data = [{"name": TOPIC, "partition_data": [{"index": partition, "records": large}]}]
+            stack.enter_context(cluster.connect()).send("Produce", 9, acks=-1, timeout_ms=30_000, topic_data=data)
+        wait_until(lambda: observer.leaders(TOPIC) == [2] * partitions, "broker 2 to lead every partition", every=0.3)
+        wait_until(lambda: all(observer.produce(TOPIC, batch([b"v"]), it)[0] == NONE for it in range(partitions)), "appends")

@@ -188,6 +188,26 @@ def test_a_produce_request_does_not_wait_beyond_its_timeout(broker, quotas, topi
     assert planned_wait < 0.1
 
 
+def test_acks_0_loses_no_records_when_waiting_requests_exceed_their_memory(topic):
+    """The smallest broker has room for two of these requests to wait in, and the burst admits eleven."""
+    size, producers = 900_000, 20
+    with SecureCluster({"OPEN": "PLAINTEXT"}, memory="128MiB") as broker, contextlib.ExitStack() as stack:
+        quotas = Quotas(broker, stack)
+        quotas.set("producer_byte_rate", size, client_id=topic)
+        reader = quotas.connect("another")
+        reader.create_topic(topic)
+        request = produce_request(size, acks=0, topic=topic)
+        for client in [quotas.connect(topic) for _ in range(producers)]:
+            client.send("Produce", 9, **request)
+            client.close()
+
+        def are_appended():
+            assert broker.metric("millrace_quota_disconnects_total") == 0
+            return reader.fetch(topic)["high_watermark"] == producers
+
+        wait_until(are_appended, "all records", every=0.3)
+
+
 def test_parked_and_new_fetches_over_the_quota_get_no_records(quotas, topic):
     quotas.set("consumer_byte_rate", RATE, client_id=topic)
     writer, *readers = (quotas.connect(topic) for _ in range(7))
