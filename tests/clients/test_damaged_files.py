@@ -163,6 +163,23 @@ def test_a_damaged_segment_costs_only_its_own_records(broker):
     assert [loss["partition"] for loss in broker.losses()] == [0, 1, 2]
 
 
+def committed_offsets(cluster):
+    command = ["kcat", "-q", "-b", cluster.bootstrap, "-t", TOPIC, "-p", "0", "-C", "-e", "-f", "%o "]
+    return [*map(int, subprocess.run(command, capture_output=True, check=True, timeout=60).stdout.split())]
+
+
+def restart_with_damaged_lengths(broker, batch_numbers):
+    stop(broker.cluster, "broker", [1])
+    segment = min(broker.data.glob("topics/*/0/*.log"))
+    (segment.parent / "checkpoint").unlink(missing_ok=True)
+    content, position = segment.read_bytes(), 0
+    for number in range(max(batch_numbers) + 1):
+        if number in batch_numbers:
+            flip(segment, position + 8)
+        position += 12 + struct.unpack_from(">i", content, position + 8)[0]
+    broker.start()
+
+
 @pytest.mark.parametrize("began_earlier", [False, True])
 def test_a_lost_abort_marker_neither_hides_commits_nor_shows_aborted_records(broker, began_earlier):
     cluster, sequences = broker.cluster, itertools.count()
@@ -190,9 +207,7 @@ def test_a_lost_abort_marker_neither_hides_commits_nor_shows_aborted_records(bro
     stop(cluster, "broker", [1])
     sorted(broker.data.glob("topics/*/0/*.log"))[1].unlink()
     broker.start()
-    command = ["kcat", "-q", "-b", cluster.bootstrap, "-t", TOPIC, "-p", "0", "-C", "-e", "-f", "%o "]
-    offsets = subprocess.run(command, capture_output=True, check=True, timeout=60).stdout.split()
-    assert [*map(int, offsets)] == [0, committed - 1, committed, committed + 2]
+    assert committed_offsets(cluster) == [0, committed - 1, committed, committed + 2]
 
 
 @pytest.mark.parametrize("victim", ["data", "marker", "marker that ends a segment"])
@@ -211,20 +226,30 @@ def test_a_gap_with_fewer_offsets_than_open_transactions_keeps_the_later_records
     broker.write([0, 0])
     committing.end(True)
     committing.await_stable(8)
-    stop(cluster, "broker", [1])
-    segment = min(broker.data.glob("topics/*/0/*.log"))
-    (segment.parent / "checkpoint").unlink()
-    content, position = segment.read_bytes(), 0
-    for _ in range(2 if victim == "data" else 3):
-        position += 12 + struct.unpack_from(">i", content, position + 8)[0]
-    flip(segment, position + 8)
-    broker.start()
-    command = ["kcat", "-q", "-b", cluster.bootstrap, "-t", TOPIC, "-p", "0", "-C", "-e", "-f", "%o "]
-    offsets = subprocess.run(command, capture_output=True, check=True, timeout=60).stdout.split()
-    *recovered, written_after_start = map(int, offsets)
+    restart_with_damaged_lengths(broker, [2 if victim == "data" else 3])
+    *recovered, written_after_start = committed_offsets(cluster)
     assert recovered == ([1, 4, 5, 6] if victim == "data" else [2, 5, 6])
     # The coordinator may have repeated the lost marker first.
     assert written_after_start in (8, 9)
+
+
+@pytest.mark.parametrize(("victims", "committed"), [([3], [1, 2, *range(9, 15)]), ([4, 6], [*range(3, 8), *range(11, 15)])])
+def test_damaged_lengths_among_open_transactions_cost_few_records(broker, victims, committed):
+    cluster = broker.cluster
+    aborting, *others = [Producer(cluster, TOPIC, name) for name in "abc"]
+    for producer in (aborting, *others):
+        producer.add()
+        producer.produce(0)
+    with Connection(cluster) as connection:
+        assert connection.produce(TOPIC, batch([b"value"] * 5))[0] == NONE
+    aborting.end(False)
+    aborting.await_stable(1)
+    broker.write([0] * 6)
+    for producer in others:
+        producer.end(True)
+    aborting.await_stable(17)
+    restart_with_damaged_lengths(broker, victims)
+    assert committed_offsets(cluster)[:-1] == committed
 
 
 def test_stray_partitions_are_shown_and_can_be_deleted(broker):

@@ -11,7 +11,7 @@
 
 use std::cell::Cell;
 use std::io;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::path::Path;
 
 use control_api::ids::LeaderEpoch;
@@ -82,7 +82,8 @@ impl<I: Io> Gaps<'_, I> {
             .into_iter()
             .find(|it| *it > first && *it < limit);
         let mut scanner = Scanner::open(io, last.path()).await?;
-        let within = find_batch(&mut scanner, last, epoch, next_base.unwrap_or(limit)).await?;
+        let limit = next_base.unwrap_or(limit);
+        let within = find_batch(&mut scanner, last, epoch, limit).await?;
         let later = next_base.map(|offset| Resumption {
             offset,
             position: None,
@@ -99,12 +100,12 @@ impl<I: Io> Gaps<'_, I> {
         // Each abort marker takes an offset, so a short gap grows by the batches after it.
         let needed = Offset(first.0 + transactions.open().len() as i64);
         if next.offset < needed {
-            next = skip_to(&mut scanner, next, needed).await?;
+            next = skip_to(&mut scanner, next, needed..limit, epoch).await?;
             if next.position.is_none() {
                 next.offset = next_base.unwrap_or(next.offset.max(needed));
             }
             if next.offset < needed {
-                return self.remove_head(next.offset, needed, files).await;
+                return self.remove_head(next.offset, needed, epoch, files).await;
             }
         }
         let damaged = last.bytes.get()..next.position.unwrap_or(u64::MAX);
@@ -145,6 +146,7 @@ impl<I: Io> Gaps<'_, I> {
         &self,
         base: Offset,
         offset: Offset,
+        epoch: LeaderEpoch,
         files: &SegmentFiles,
     ) -> io::Result<bool> {
         let (io, directory) = (self.io, self.directory);
@@ -153,13 +155,18 @@ impl<I: Io> Gaps<'_, I> {
             offset: base,
             position: Some(0),
         };
-        let rest = skip_to(&mut scanner, start, offset).await?;
+        let next_base = files.bases().into_iter().find(|it| *it > base);
+        let limit = next_base.unwrap_or(Offset(base.0.saturating_add(GAP_OFFSETS_MAX)));
+        let rest = skip_to(&mut scanner, start, offset..limit, epoch).await?;
         let path = segment_path(directory, rest.offset.max(offset));
         // Without another batch or segment, an empty segment says where the gap ends.
-        if rest.position.is_some() || files.bases().last() == Some(&base) {
+        if rest.position.is_some() || next_base.is_none() {
             let temporary = path.with_extension("gap.tmp");
             let position = rest.position.unwrap_or(scanner.file_bytes());
-            write_segment(io, &temporary, &[], &mut scanner, position).await?;
+            if let Err(error) = write_segment(io, &temporary, &[], &mut scanner, position).await {
+                ignore_missing(io.remove_file(&temporary).await)?;
+                return Err(error);
+            }
             io.rename(&temporary, &path).await?;
             io.sync_directory(directory).await?;
         }
@@ -258,6 +265,20 @@ async fn is_one_data_batch<I: Io>(
     next: Resumption,
 ) -> io::Result<bool> {
     let (first, start) = (last.next.get(), last.bytes.get());
+    // Two counts that agree with the gap identify a batch whose offset, length or magic is damaged.
+    let offsets = next.offset.0 - first.0;
+    let raw = scanner
+        .bytes(start, BATCH_HEADER_BYTES)
+        .await?
+        .unwrap_or_default();
+    if let Some(header) = raw.first_chunk().map(BatchHeader::parse)
+        && offsets > 1
+        && i64::from(header.records_count) == offsets
+        && i64::from(header.last_offset_delta) + 1 == offsets
+    {
+        return Ok(true);
+    }
+    drop(raw);
     let header = scanner.header(start, first..=first).await?;
     let header = header.filter(|it| it.last_offset() + 1 == next.offset.0);
     let declared = header.and_then(|it| it.batch_bytes().ok());
@@ -266,20 +287,26 @@ async fn is_one_data_batch<I: Io>(
     Ok(bytes != marker::BATCH_BYTES && (has_one_offset || declared == Some(bytes)))
 }
 
-/// The first batch from `next` on that begins at or after `offset`. It has no position if the file's batches end before.
+/// The first batch from `next` on that begins in `offsets`. It has no position if the file's batches end before.
 async fn skip_to<I: Io>(
     scanner: &mut Scanner<I>,
     mut next: Resumption,
-    offset: Offset,
+    offsets: Range<Offset>,
+    epoch: LeaderEpoch,
 ) -> io::Result<Resumption> {
     while let Some(position) = next.position {
         match scanner.header(position, next.offset..=next.offset).await? {
-            Some(_) if next.offset >= offset => break,
-            Some(header) => {
+            Some(_) if next.offset >= offsets.start => break,
+            Some(header) if scanner.is_whole(position, &header).await? => {
                 next.offset = Offset(header.last_offset() + 1);
                 next.position = header.batch_bytes().ok().map(|it| position + it as u64);
             }
-            None => next.position = None,
+            Some(_) | None => {
+                let due = offsets.start.max(next.offset)..=Offset(offsets.end.0 - 1);
+                let start = position + BATCH_HEADER_BYTES as u64;
+                next.position = None;
+                return Ok(search(scanner, start, due, epoch).await?.unwrap_or(next));
+            }
         }
     }
     Ok(next)
@@ -307,6 +334,16 @@ async fn find_batch<I: Io>(
             start = end;
         }
     }
+    search(scanner, start, offsets, epoch).await
+}
+
+/// The first intact batch from position `start` on that begins in `offsets`.
+async fn search<I: Io>(
+    scanner: &mut Scanner<I>,
+    start: u64,
+    offsets: RangeInclusive<Offset>,
+    epoch: LeaderEpoch,
+) -> io::Result<Option<Resumption>> {
     let end = (scanner.file_bytes().saturating_sub(MAGIC_POSITION)).min(start + GAP_BYTES_MAX);
     let mut candidates = 0;
     for from in (start..end).step_by(CHUNK_BYTES) {
