@@ -102,7 +102,8 @@ class Session:
         broker.until(
             "a transaction coordinator", lambda: broker.plain("FindCoordinator", 3, {"key": "id", "key_type": 1})["error_code"] == 0
         )
-        self.topic = broker.topic(partitions=3)
+        # Some scenarios write fixed timestamps, which are older than the default retention.
+        self.topic = broker.topic(partitions=3, retention_ms=-1)
         self.topic_id = broker.topic_id(self.topic)
         self.group = broker.prefix
 
