@@ -6,6 +6,8 @@ import re
 import shutil
 import struct
 import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 
@@ -16,6 +18,10 @@ from test_moves import metric
 from test_restore import stop
 from test_transaction_partitions import Producer
 from wire import NONE, Connection, batch
+
+sys.path.append(str(Path(__file__).parents[1] / "conformance"))
+
+from keyed_log import KeyedLog, Record, configure_brokers  # noqa: E402
 
 PARTITIONS = 8
 TOPIC = "damaged"
@@ -163,6 +169,43 @@ def test_a_damaged_segment_costs_only_its_own_records(broker):
     assert [loss["partition"] for loss in broker.losses()] == [0, 1, 2]
 
 
+def batch_positions(segment):
+    content, position, positions = segment.read_bytes(), 0, {}
+    while position < len(content):
+        offset, length = struct.unpack_from(">qi", content, position)
+        positions[offset] = position
+        position += 12 + length
+    return positions
+
+
+def test_a_damaged_compacted_segment_costs_only_its_damaged_records(broker):
+    cluster = broker.cluster
+    configure_brokers(cluster.port, log_cleaner_backoff_ms=20)
+    logs = [KeyedLog(cluster.port, name) for name in ("truncated", "flipped", "alone")]
+    for log in logs:
+        for key in b"abcade":
+            log.append([Record(bytes([key]), b"value", 1)])
+        log.clean()
+        log.configure(cleanup_policy="delete")
+        log.append([Record(b"later", b"value", 1)])
+    ends = [log.end() for log in logs]
+    stop(cluster, "broker", [1])
+    truncated, flipped, alone = (min(broker.data.glob(f"topics/{log.topic}-*/0/*-*-*.log")) for log in logs)
+    for segment in (truncated, alone):
+        with segment.open("r+b") as file:
+            file.truncate(batch_positions(segment)[5] + 30)
+    for later in {*alone.parent.glob("*.log")} - {alone}:
+        later.unlink()
+    flip(flipped, batch_positions(flipped)[2] + 8)
+    (flipped.parent / "checkpoint").unlink(missing_ok=True)
+    broker.start()
+    assert [log.end() for log in logs] == [*ends[:2], int(alone.name.split("-")[1])]
+    assert [*logs[0].read()] == [1, 2, 3, 4, ends[0] - 1]
+    assert [*logs[1].read()] == [1, 3, 4, 5, ends[1] - 1]
+    assert [offset for found in logs[2].batches(5) for offset in found.records] == [1, 2, 3, 4]
+    assert {loss["topic"] for loss in broker.losses()} == {log.topic for log in logs}
+
+
 def committed_offsets(cluster):
     command = ["kcat", "-q", "-b", cluster.bootstrap, "-t", TOPIC, "-p", "0", "-C", "-e", "-f", "%o "]
     return [*map(int, subprocess.run(command, capture_output=True, check=True, timeout=60).stdout.split())]
@@ -210,7 +253,7 @@ def test_a_lost_abort_marker_neither_hides_commits_nor_shows_aborted_records(bro
     assert committed_offsets(cluster) == [0, committed - 1, committed, committed + 2]
 
 
-@pytest.mark.parametrize("victim", ["data", "marker", "marker that ends a segment"])
+@pytest.mark.parametrize("victim", ["data", "data that ends a segment", "marker", "marker that ends a segment"])
 def test_a_gap_with_fewer_offsets_than_open_transactions_keeps_the_later_records(broker, victim):
     cluster = broker.cluster
     with Connection(cluster) as connection:
@@ -219,16 +262,19 @@ def test_a_gap_with_fewer_offsets_than_open_transactions_keeps_the_later_records
     for offset, producer in enumerate(producers):
         producer.add()
         assert producer.produce(0) == (NONE, offset)
-    broker.write([0], size=600_000)
+    # The first size leaves no room for the marker in the segment.
+    broker.write([0], size=(1 << 20) - 260 if victim == "data that ends a segment" else 600_000)
     aborting.end(False)
     aborting.await_stable(1)
-    broker.write([0], size=600_000 if "segment" in victim else 100)
+    broker.write([0], size=600_000 if victim == "marker that ends a segment" else 100)
     broker.write([0, 0])
     committing.end(True)
     committing.await_stable(8)
-    restart_with_damaged_lengths(broker, [2 if victim == "data" else 3])
+    bases = sorted(int(path.stem) for path in broker.data.glob("topics/*/0/*.log"))
+    assert bases == {"data that ends a segment": [0, 3], "marker that ends a segment": [0, 4]}.get(victim, [0])
+    restart_with_damaged_lengths(broker, [2 if "data" in victim else 3])
     *recovered, written_after_start = committed_offsets(cluster)
-    assert recovered == ([1, 4, 5, 6] if victim == "data" else [2, 5, 6])
+    assert recovered == ([1, 4, 5, 6] if "data" in victim else [2, 5, 6])
     # The coordinator may have repeated the lost marker first.
     assert written_after_start in (8, 9)
 

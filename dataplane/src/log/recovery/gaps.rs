@@ -24,6 +24,7 @@ use crate::log::format::filler::filler;
 use crate::log::recovery::directory::SegmentFiles;
 use crate::log::recovery::loss::{self, Loss};
 use crate::log::recovery::witness::Witness;
+use crate::log::segments::cleaned::CleanedName;
 use crate::log::segments::scan::Scanner;
 use crate::log::segments::segment::{Segment, ignore_missing, segment_path};
 use crate::log::transactions::state::Transactions;
@@ -50,6 +51,8 @@ pub(super) struct Gaps<'a, I: Io> {
     pub(super) has_journal_gap: bool,
     /// How many gaps this recovery has bridged.
     pub(super) bridged: Cell<usize>,
+    /// How often it has changed the segment files, which includes the steps before a bridge.
+    pub(super) rewrites: Cell<usize>,
 }
 
 /// Where intact records resume.
@@ -69,10 +72,7 @@ impl<I: Io> Gaps<'_, I> {
         files: &SegmentFiles,
         transactions: &Transactions,
     ) -> io::Result<bool> {
-        if !self.config.is_sole_replica
-            || self.bridged.get() >= GAPS_MAX
-            || !self.was_written_after(last)
-        {
+        if !self.may_bridge() || !self.was_written_after(last) {
             return Ok(false);
         }
         let (io, directory, first) = (self.io, self.directory, last.next.get());
@@ -138,7 +138,35 @@ impl<I: Io> Gaps<'_, I> {
             "lost the records at offsets {first} to {last_lost}, which no other replica has; the log continues after them"
         );
         self.bridged.set(self.bridged.get() + 1);
+        self.rewrites.set(self.rewrites.get() + 1);
         Ok(true)
+    }
+
+    pub(super) fn may_bridge(&self) -> bool {
+        self.config.is_sole_replica && self.bridged.get() < GAPS_MAX
+    }
+
+    /// Turns a damaged file of the cleaner into an ordinary segment, whose intact batches the next attempt keeps.
+    pub(super) async fn demote(&self, name: CleanedName, files: &SegmentFiles) -> io::Result<()> {
+        let (io, directory) = (self.io, self.directory);
+        Loss::Suffix.mark(io, directory).await?;
+        // The new name no longer says where the file's offsets end.
+        if !files.has(name.next) {
+            let next = segment_path(directory, name.next);
+            io.open(&next, OpenMode::DirectCreate).await?;
+        }
+        let (from, to) = (
+            files.path(directory, name.base),
+            segment_path(directory, name.base),
+        );
+        for segment in [&from, &to] {
+            ignore_missing(io.remove_file(&segment.with_extension("index")).await)?;
+        }
+        io.sync_directory(directory).await?;
+        io.rename(&from, &to).await?;
+        io.sync_directory(directory).await?;
+        self.rewrites.set(self.rewrites.get() + 1);
+        Ok(())
     }
 
     /// Removes the batches that begin before `offset` from the segment at `base`. A crash in between leaves both files, and is redone.
@@ -171,14 +199,14 @@ impl<I: Io> Gaps<'_, I> {
             io.sync_directory(directory).await?;
         }
         files.set_aside(io, directory, &[base]).await?;
-        self.bridged.set(self.bridged.get() + 1);
+        self.rewrites.set(self.rewrites.get() + 1);
         Ok(true)
     }
 
     fn was_written_after(&self, last: &Segment<I>) -> bool {
         let checkpointed = self.checkpoint.map_or(Offset(0), |it| it.recovery.offset);
         self.has_journal_gap
-            || self.bridged.get() > 0
+            || self.rewrites.get() > 0
             || last.next.get() < checkpointed.max(self.config.flushed_before)
             || self
                 .witness
@@ -265,14 +293,20 @@ async fn is_one_data_batch<I: Io>(
     next: Resumption,
 ) -> io::Result<bool> {
     let (first, start) = (last.next.get(), last.bytes.get());
-    // Two counts that agree with the gap identify a batch whose offset, length or magic is damaged.
+    let bytes = (next.position.unwrap_or(scanner.file_bytes()) - start) as usize;
+    // Two counts that agree with the gap identify a batch whose offset, length or magic is damaged. A marker has the counts of one record.
     let offsets = next.offset.0 - first.0;
+    let is_unlike_marker = |header: &BatchHeader| {
+        !header.attributes.is_control()
+            && header.batch_bytes().ok() != Some(marker::BATCH_BYTES)
+            && bytes != marker::BATCH_BYTES
+    };
     let raw = scanner
         .bytes(start, BATCH_HEADER_BYTES)
         .await?
         .unwrap_or_default();
     if let Some(header) = raw.first_chunk().map(BatchHeader::parse)
-        && offsets > 1
+        && (offsets > 1 || is_unlike_marker(&header))
         && i64::from(header.records_count) == offsets
         && i64::from(header.last_offset_delta) + 1 == offsets
     {
@@ -282,7 +316,6 @@ async fn is_one_data_batch<I: Io>(
     let header = scanner.header(start, first..=first).await?;
     let header = header.filter(|it| it.last_offset() + 1 == next.offset.0);
     let declared = header.and_then(|it| it.batch_bytes().ok());
-    let bytes = (next.position.unwrap_or(scanner.file_bytes()) - start) as usize;
     let has_one_offset = next.position.is_some() && next.offset.0 == first.0 + 1;
     Ok(bytes != marker::BATCH_BYTES && (has_one_offset || declared == Some(bytes)))
 }

@@ -85,6 +85,7 @@ pub(crate) async fn recover<I: Io>(
         witness,
         has_journal_gap: names.iter().any(|name| name == JOURNAL_GAP_FILE),
         bridged: 0.into(),
+        rewrites: 0.into(),
     };
     let mut recovered = loop {
         if let Some(recovered) = recover_segments(&gaps, &names, loss).await? {
@@ -106,7 +107,7 @@ pub(crate) async fn recover<I: Io>(
     let (segment, end) = (recovered.active.segment.base, recovered.active.bytes());
     let first = recovered.segments.front().map_or(segment, |it| it.base);
     let is_in_log = |it: &Witness| it.ends_by(segment, end) && !it.ends_by(first, 0);
-    let witness = witness.filter(|it| !is_short && gaps.bridged.get() == 0 && is_in_log(it));
+    let witness = witness.filter(|it| !is_short && gaps.rewrites.get() == 0 && is_in_log(it));
     witness::remove_except(io, directory, &names, witness).await?;
     start_marker::reset(io, directory, &names, recovered.log_start).await?;
     Ok(recovered)
@@ -119,7 +120,7 @@ async fn recover_segments<I: Io>(
     loss: Option<Loss>,
 ) -> io::Result<Option<Recovered<I>>> {
     let (io, directory, config) = (gaps.io, gaps.directory, gaps.config);
-    let (checkpoint, bridged) = (gaps.checkpoint, gaps.bridged.get());
+    let (checkpoint, rewrites) = (gaps.checkpoint, gaps.rewrites.get());
     let files = SegmentFiles::of(names);
     files.remove_superseded(io, directory).await?;
     let bases = files.bases();
@@ -134,7 +135,7 @@ async fn recover_segments<I: Io>(
     };
     if checkpoint.is_some() {
         let recovered = attempt(checkpoint).run(&bases, gaps).await?;
-        if recovered.is_some() || gaps.bridged.get() > bridged {
+        if recovered.is_some() || gaps.rewrites.get() > rewrites {
             return Ok(recovered);
         }
         // Retention may have deleted the segment of the recovery point.
@@ -148,7 +149,7 @@ async fn recover_segments<I: Io>(
         rescan.producers = known.producers_before(&bases);
     }
     let Some(mut recovered) = rescan.run(&bases, gaps).await? else {
-        assert!(gaps.bridged.get() > bridged, "only a gap ends a rescan");
+        assert!(gaps.rewrites.get() > rewrites, "only a gap ends a rescan");
         return Ok(None);
     };
     recovered.high_watermark = checkpoint
@@ -245,7 +246,14 @@ impl<'a, I: Io> Recovery<'a, I> {
             }
             if let Some(name) = self.files.cleaned(*base) {
                 if !self.take_cleaned(name).await? {
-                    break;
+                    if !gaps.may_bridge() {
+                        break;
+                    }
+                    // With a checkpoint, the attempt without one decides whether the file is damaged.
+                    if self.checkpoint.is_none() {
+                        Box::pin(gaps.demote(name, self.files)).await?;
+                    }
+                    return Ok(None);
                 }
             } else if !self.take_listed(*base).await? && !self.scan(*base).await? {
                 return Ok(None);
