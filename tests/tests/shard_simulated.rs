@@ -23,6 +23,8 @@ mod idle;
 mod kept;
 #[path = "shard_simulated/lives.rs"]
 mod lives;
+#[path = "shard_simulated/many_partitions.rs"]
+mod many_partitions;
 #[path = "shard_simulated/metadata.rs"]
 mod metadata;
 #[path = "shard_simulated/moves.rs"]

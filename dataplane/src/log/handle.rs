@@ -12,6 +12,7 @@ use crate::io::{Instant, Io};
 use crate::log::checkpointer::Checkpointer;
 use crate::log::cleaner::status::CleanerStatus;
 use crate::log::epochs::EpochStart;
+use crate::log::io_watch::IoWatch;
 use crate::log::limits::CHECKPOINT_ABORTS_MAX;
 use crate::log::producer_budget::ProducerAccount;
 use crate::log::producers::{ActiveProducer, Producers};
@@ -75,11 +76,11 @@ impl<I: Io> Log<I> {
             directory: directory.to_path_buf(),
             config: Cell::new(config),
             lifecycle: Cell::new(Lifecycle::Open),
+            io_watch: IoWatch::reporting_to(Rc::clone(&owner)),
             owner,
             progress: Progress::new(found.log_start, found.log_end, found.high_watermark),
             segments: SegmentSet::new(found.segments, found.active),
             epochs: RefCell::new(found.epochs),
-            io_watch: Default::default(),
             changed: Default::default(),
             file_lock: Rc::default(),
         });
@@ -158,6 +159,7 @@ impl<I: Io> Log<I> {
     pub fn raise_high_watermark(&self, offset: Offset) {
         let offset = offset.clamp(self.high_watermark(), self.log_end());
         self.progress().set_high_watermark(offset);
+        self.0.state.owner.range_changed();
     }
 
     /// Lets the owner recompute the high watermark, for example after a follower's acknowledgement.
@@ -260,6 +262,11 @@ impl<I: Io> Log<I> {
     /// Whether a file operation that the log depends on makes no progress. Must be called at least once a second.
     pub fn is_io_hung(&self, now: Instant) -> bool {
         self.0.writer.is_io_hung(now)
+    }
+
+    /// Whether a file operation is pending or queued. If not, [`Log::is_io_hung`] depends on the journal alone.
+    pub(crate) fn awaits_io(&self) -> bool {
+        self.0.writer.awaits_io()
     }
 
     /// Whether producers keep the disk of the log's shard busy.

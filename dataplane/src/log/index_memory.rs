@@ -13,11 +13,22 @@ const ROLLS_MAX: usize = 32;
 /// Rolling for less would cost more memory than it frees.
 const ROLLED_INDEX_BYTES_MIN: usize = 2048;
 
+/// The memory that a log's indexes take.
+pub(crate) fn bytes_of<I: Io>(log: &Log<I>) -> usize {
+    let segments = &log.0.state.segments;
+    segments.active().segment.index_bytes() + segments.warm_index_bytes()
+}
+
+/// Up to this total, [`trim`] frees nothing.
+pub(crate) fn threshold(bytes_max: usize) -> usize {
+    bytes_max / 4 * 3
+}
+
 /// Frees the largest indexes. Active segments may take three quarters of `bytes_max`. Returns how many of them it rolled.
 pub fn trim<I: Io>(logs: &mut [&Log<I>], bytes_max: usize) -> u64 {
     let active = |log: &Log<I>| log.0.state.segments.active().segment.index_bytes();
     let warm = |log: &Log<I>| log.0.state.segments.warm_index_bytes();
-    let active_max = bytes_max / 4 * 3;
+    let active_max = threshold(bytes_max);
     let active_bytes: usize = logs.iter().map(|log| active(log)).sum();
     for log in excess(logs, bytes_max - active_bytes.min(active_max), warm) {
         log.0.state.segments.cool_all();

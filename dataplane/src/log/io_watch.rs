@@ -5,9 +5,11 @@
 
 use std::cell::Cell;
 use std::future::Future;
+use std::rc::Rc;
 
 use crate::io::Instant;
 use crate::log::limits::{HUNG_BESIDE_PROGRESS_MS, HUNG_MS, HUNG_POLL_GAP_MS_MAX};
+use crate::log::progress::LogOwner;
 
 /// Each kind is timed separately: on a frozen file system, reads complete while writes do not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +32,7 @@ const OPERATIONS: [Operation; 4] = [
 pub(crate) struct IoWatch {
     timers: [Timer; OPERATIONS.len()],
     polled: Cell<Instant>,
+    owner: Option<Rc<dyn LogOwner>>,
 }
 
 #[derive(Default)]
@@ -53,10 +56,25 @@ impl Drop for Pending<'_> {
 }
 
 impl IoWatch {
+    /// The owner hears of each operation, so it has to poll only while one is pending.
+    pub(crate) fn reporting_to(owner: Rc<dyn LogOwner>) -> IoWatch {
+        IoWatch {
+            owner: Some(owner),
+            ..IoWatch::default()
+        }
+    }
+
+    pub(crate) fn is_pending(&self) -> bool {
+        self.timers.iter().any(|timer| timer.pending.get() > 0)
+    }
+
     /// For an operation that is never dropped. [`IoWatch::complete`] must follow.
     pub(crate) fn begin(&self, kind: Operation) {
         let pending = &self.timers[kind as usize].pending;
         pending.set(pending.get() + 1);
+        if let Some(owner) = &self.owner {
+            owner.work_began();
+        }
     }
 
     pub(crate) fn complete(&self, kind: Operation) {

@@ -42,6 +42,12 @@ pub trait LogOwner {
 
     /// The log has failed, is short of something, or closes: who waits for it looks again.
     fn hindered(&self);
+
+    /// The log has taken a batch or loaded an index, or has begun or queued a file operation.
+    fn work_began(&self) {}
+
+    /// What consumers can read has changed without a call of [`LogOwner::advanced`], as by retention or a truncation.
+    fn range_changed(&self) {}
 }
 
 pub(crate) struct Progress {

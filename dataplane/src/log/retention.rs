@@ -27,6 +27,7 @@ impl<I: Io> Log<I> {
             .producers
             .borrow_mut()
             .expire(now_ms, config.producer_expiration_ms);
+        self.trim_producers();
         // A truncation or the cleaner replaces the segments, and may begin at any await.
         let must_wait =
             || self.0.state.is_closed() || self.is_being_cut() || self.0.cleaner.is_running.get();
@@ -62,8 +63,7 @@ impl<I: Io> Log<I> {
         self.0.state.check_not_poisoned()?;
         let to = to.min(self.high_watermark());
         if to > self.log_start() {
-            self.0.state.progress.advance_log_start(to);
-            self.0.state.epochs.borrow_mut().forget_before(to);
+            self.advance_log_start(to);
         }
         // Whoever asked before may not have waited for this.
         if to <= self.0.checkpointer.stored_start().max(Offset(0)) {
@@ -93,9 +93,14 @@ impl<I: Io> Log<I> {
 
     /// Moves the log start behind the oldest segments. No reader finds them any more.
     fn expire(&self, due: usize) {
-        let log_start = self.0.state.segments.expire(due);
-        self.0.state.progress.advance_log_start(log_start);
-        self.0.state.epochs.borrow_mut().forget_before(log_start);
+        self.advance_log_start(self.0.state.segments.expire(due));
+    }
+
+    fn advance_log_start(&self, log_start: Offset) {
+        let state = &self.0.state;
+        state.progress.advance_log_start(log_start);
+        state.epochs.borrow_mut().forget_before(log_start);
+        state.owner.range_changed();
     }
 
     /// Removes the files of what is below the log start. The disk may forget their names in any order, so that a power loss could leave

@@ -291,6 +291,7 @@ impl<I: Io> Log<I> {
         parts.abort_page.take();
         parts.cleaner.state.replace(found.cleaner);
         parts.loss.set(found.loss);
+        state.owner.range_changed();
         Ok(())
     }
 }

@@ -79,6 +79,7 @@ pub struct Metrics {
     offset_commits: IntCounter,
     group_store_failures: IntCounter,
     cross_shard_appends: IntCounter,
+    partition_visits: IntCounterVec,
     pub connection_moves: IntCounterVec,
     topic_bytes_in: IntCounterVec,
     topic_bytes_out: IntCounterVec,
@@ -165,6 +166,11 @@ impl Metrics {
             "Messages that carried batches of a Produce request from the connection's shard to the shard of their partitions.",
         )?;
         registry.register(Box::new(cross_shard_appends.clone()))?;
+        let partition_visits = counters(
+            "millrace_partition_visits_total",
+            "Partitions that a shard examined, by cause: fetch, or periodic for its housekeeping. Both follow the partitions that change.",
+            &["cause"],
+        )?;
         let connection_moves = counters(
             "millrace_connection_moves_total",
             "Producer connections sent to the shard that owns most of their traffic, by result: moved, or failed and closed.",
@@ -197,6 +203,7 @@ impl Metrics {
             offset_commits,
             group_store_failures,
             cross_shard_appends,
+            partition_visits,
             connection_moves,
             shard_busy,
             requests: counters(
@@ -318,6 +325,8 @@ pub struct ShardMetrics {
     offset_commits: LocalCounter,
     group_store_failures: IntCounter,
     pub cross_shard_appends: LocalCounter,
+    pub(crate) fetch_visits: LocalCounter,
+    pub(crate) periodic_visits: LocalCounter,
     pub connections_open: Cell<i64>,
     pub replicas: ReplicaShare,
 }
@@ -338,6 +347,8 @@ impl ShardMetrics {
             offset_commits: families.offset_commits.local(),
             group_store_failures: families.group_store_failures.clone(),
             cross_shard_appends: families.cross_shard_appends.local(),
+            fetch_visits: (families.partition_visits.with_label_values(&["fetch"])).local(),
+            periodic_visits: (families.partition_visits.with_label_values(&["periodic"])).local(),
             families,
             apis: (0..=KEY_MAX).map(|_| ApiMetrics::default()).collect(),
             connections_open: Cell::new(0),
@@ -428,6 +439,8 @@ impl ShardMetrics {
         self.offset_commit_seconds.flush();
         self.offset_commits.flush();
         self.cross_shard_appends.flush();
+        self.fetch_visits.flush();
+        self.periodic_visits.flush();
         for api in &self.apis {
             api.stages
                 .iter()

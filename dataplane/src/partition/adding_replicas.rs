@@ -27,6 +27,7 @@ impl<I: Io> Partition<I> {
         if self.led_since().is_some_and(|(_, now)| now == epoch) {
             self.leadership.adding.replace(brokers);
             self.leadership.adding_confirmed.set(Some(epoch));
+            self.leadership.tell_shard();
         }
     }
 

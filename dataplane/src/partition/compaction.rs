@@ -27,7 +27,9 @@ impl<I: Io> Partition<I> {
     }
 
     pub fn set_uncleanable(&self, is_uncleanable: bool) {
-        self.cleaning.is_failing.set(is_uncleanable);
+        if self.cleaning.is_failing.replace(is_uncleanable) != is_uncleanable {
+            self.worklists().join_all();
+        }
     }
 
     /// See [`crate::log::Log::roll_for_cleaning`].

@@ -9,6 +9,7 @@ use control_api::ids::LeaderEpoch;
 
 use super::Partition;
 use super::truncation_guard::{GuardState, Permission, WatermarkCap};
+use super::worklist::Task;
 use crate::io::Io;
 use crate::log::{Level, LogError, Offset};
 
@@ -65,6 +66,14 @@ impl<I: Io> Partition<I> {
         self.io.now() >= since.after_ms(DIVERGED_AFTER_MS)
     }
 
+    /// Whether the guard waits for the controllers, or has refused and may count as diverged later.
+    pub(crate) fn is_truncation_undecided(&self) -> bool {
+        matches!(
+            self.guard_state(),
+            Some(GuardState::Asking | GuardState::Denied { .. })
+        )
+    }
+
     fn guard_state(&self) -> Option<GuardState> {
         let (epoch, state) = self.guard.state.get()?;
         (epoch == self.epoch()).then_some(state)
@@ -82,6 +91,7 @@ impl<I: Io> Partition<I> {
             is_stored: false,
         });
         self.guard.cap.set(Some(cap));
+        self.worklists().join(Task::Watermarks);
         cap.is_stored
     }
 

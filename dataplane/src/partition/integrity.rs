@@ -30,6 +30,10 @@ impl<I: Io> Partition<I> {
         self.log.repair(records).await
     }
 
+    pub(crate) fn awaits_io(&self) -> bool {
+        self.log.awaits_io()
+    }
+
     /// Whether a file operation that the log waits for makes no progress. Must be called at least once a second.
     pub fn is_io_hung(&self, now: Instant) -> bool {
         self.log.is_io_hung(now)

@@ -16,8 +16,10 @@ use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch};
 
 use crate::io::Instant;
 use crate::log::{Level, LogOffsets, LogOwner, Offset};
+use crate::partition::fetch_watch::Watches;
 use crate::partition::news::Subscription;
 use crate::partition::watermark::{Stored, Watermark};
+use crate::partition::worklist::Membership;
 use crate::task::event::Event;
 
 /// The background flush that markers start under `write.caching`.
@@ -36,6 +38,8 @@ pub struct Leadership {
     epoch: Cell<LeaderEpoch>,
     answers: RefCell<Vec<(Offset, Level, Waker)>>,
     fetches: RefCell<Vec<FetchEntry>>,
+    pub(super) watches: Watches,
+    pub(super) worklists: Membership,
     /// The only replica is this one.
     is_alone: Cell<bool>,
     among: RefCell<Among>,
@@ -122,6 +126,8 @@ impl Default for Leadership {
             epoch: Cell::new(LeaderEpoch(0)),
             answers: RefCell::default(),
             fetches: RefCell::default(),
+            watches: Watches::default(),
+            worklists: Membership::default(),
             is_alone: Cell::new(true),
             among: RefCell::new(Among::Unknown),
             streams: RefCell::default(),
@@ -324,7 +330,7 @@ impl Leadership {
 
     /// Fetches that wait for what comes next.
     pub fn parked_fetches(&self) -> usize {
-        self.fetches.borrow().len()
+        self.fetches.borrow().len() + self.watches.parked()
     }
 
     pub(super) fn tell_when_hindered(&self, event: &Rc<Event>) {
@@ -333,6 +339,7 @@ impl Leadership {
 
     /// Has the shard review its replicas.
     pub(super) fn tell_shard(&self) {
+        self.worklists.join_all();
         if let Some(event) = &*self.hindered.borrow() {
             event.notify();
         }
@@ -342,12 +349,14 @@ impl Leadership {
     fn wake_all(&self) {
         let answers = std::mem::take(&mut *self.answers.borrow_mut());
         answers.into_iter().for_each(|(_, _, waker)| waker.wake());
+        self.worklists.join_all();
         self.wake_fetches(|_| true);
         self.tell_streams();
         self.deletions.notify();
     }
 
     fn wake_fetches(&self, of: impl Fn(&FetchEntry) -> bool) {
+        self.watches.notify();
         let fetches = self.fetches.borrow();
         let woken = fetches.iter().filter(|entry| of(entry));
         woken.for_each(|entry| entry.event.notify());
@@ -356,6 +365,7 @@ impl Leadership {
 
 impl LogOwner for Leadership {
     fn advanced(&self, offsets: LogOffsets) -> Offset {
+        self.worklists.join_all();
         let before = offsets.high_watermark;
         let high_watermark = self.visible(offsets).map_or(before, |end| end.max(before));
         let mut answers = self.answers.borrow_mut();
@@ -380,6 +390,15 @@ impl LogOwner for Leadership {
     fn hindered(&self) {
         self.wake_all();
         self.tell_shard();
+    }
+
+    fn work_began(&self) {
+        self.worklists.join_all();
+    }
+
+    fn range_changed(&self) {
+        self.worklists.join_all();
+        self.watches.notify();
     }
 }
 

@@ -12,11 +12,13 @@ mod completeness;
 mod deferred;
 mod deletion;
 mod errors;
+pub mod fetch_watch;
 mod follower_log;
 pub mod foreign_appends;
 pub mod inspection;
 mod integrity;
 pub mod interruption;
+mod key;
 mod leadership;
 pub mod lease;
 pub mod news;
@@ -33,6 +35,7 @@ mod transactional_append;
 pub(crate) mod transactions;
 mod truncation_guard;
 pub mod watermark;
+pub(crate) mod worklist;
 
 pub use crate::log::ActiveProducer;
 
@@ -56,6 +59,7 @@ use crate::partition::news::Subscription;
 use crate::partition::roll_call::RollCall;
 use crate::partition::truncation_guard::TruncationGuard;
 use crate::partition::watermark::{Follower, Stored, Watermark};
+use crate::partition::worklist::Membership;
 use crate::task::event::Event;
 use crate::task::lasting::lasting;
 use crate::task::select;
@@ -616,6 +620,10 @@ impl<I: Io> Partition<I> {
 
     pub(crate) fn metrics(&self) -> &PartitionMetrics {
         &self.metrics
+    }
+
+    pub(crate) fn worklists(&self) -> &Membership {
+        &self.leadership.worklists
     }
 
     /// Makes the log's offsets and size visible.

@@ -1,6 +1,7 @@
 //! The partitions of one shard, and what all requests to them share, whichever shard their clients are on.
 
 use crate::io::{Instant, Io};
+use crate::log::index_memory;
 use crate::metrics::transactions::TransactionMetrics;
 use crate::partition::answer_memory::AnswerMemory;
 use crate::partition::errors;
@@ -152,8 +153,32 @@ impl<I: Io> Partitions<I> {
     }
 }
 
-/// See [`crate::log::index_memory::trim`].
-pub(crate) fn trim_indexes<I: Io>(partitions: &[Rc<Partition<I>>], bytes_max: usize) -> u64 {
-    let mut logs: Vec<_> = partitions.iter().map(|it| &it.log).collect();
-    crate::log::index_memory::trim(&mut logs, bytes_max)
+/// Keeps the indexes of a shard within their budget, and visits all partitions only when they may be over it.
+#[derive(Default)]
+pub(crate) struct IndexTrimmer {
+    /// The last exact total, plus the whole index of each partition every time that it has changed since.
+    bytes_at_most: usize,
+}
+
+impl IndexTrimmer {
+    /// See [`index_memory::trim`].
+    pub(crate) fn trim<I: Io>(
+        &mut self,
+        changed: &[Rc<Partition<I>>],
+        all: impl FnOnce() -> Vec<Rc<Partition<I>>>,
+        bytes_max: usize,
+    ) -> u64 {
+        let bytes_of = |partitions: &[Rc<Partition<I>>]| -> usize {
+            let each = partitions.iter().map(|it| index_memory::bytes_of(&it.log));
+            each.sum()
+        };
+        self.bytes_at_most += bytes_of(changed);
+        if self.bytes_at_most <= index_memory::threshold(bytes_max) {
+            return 0;
+        }
+        let all = all();
+        self.bytes_at_most = bytes_of(&all);
+        let mut logs: Vec<_> = all.iter().map(|it| &it.log).collect();
+        index_memory::trim(&mut logs, bytes_max)
+    }
 }

@@ -21,11 +21,11 @@ impl<I: Io> Partitions<I> {
     /// Releases the budget of expired producers, and publishes its use.
     pub(crate) fn review_producers(
         &self,
-        open: &[Rc<Partition<I>>],
+        changed: &[Rc<Partition<I>>],
         logs: &LogShared,
         shard: &str,
     ) {
-        open.iter().for_each(|it| it.log.trim_producers());
+        changed.iter().for_each(|it| it.log.trim_producers());
         let (budget, metrics) = (&logs.producers, &self.transaction_metrics);
         let (producers, producers_max) = (budget.producers(), budget.producers_max());
         for (family, value) in [

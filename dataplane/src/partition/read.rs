@@ -5,6 +5,7 @@ use crate::log::limits::READ_BYTES_MAX;
 use crate::log::{self, Bound, Offset, ReadError};
 use crate::partition::answer_memory::{AnswerMemory, KeptRecords};
 use crate::partition::errors;
+use crate::partition::fetch_watch::Watch;
 use crate::partition::partitions::Partitions;
 use crate::partition::routes::{PartitionKey, Readable};
 use crate::partition::{EpochEnd, Isolation, Partition};
@@ -84,6 +85,13 @@ impl ReadOutcome {
         self.records.bytes
     }
 
+    fn visible_end(&self, isolation: Isolation) -> Offset {
+        Offset(match isolation {
+            Isolation::ReadUncommitted => self.high_watermark,
+            Isolation::ReadCommitted => self.last_stable,
+        })
+    }
+
     /// Whether the client has to hear of it at once, records or not.
     pub fn is_urgent(&self) -> bool {
         self.error != ErrorCode::None || self.diverging.is_some() || self.nearer.is_some()
@@ -104,35 +112,50 @@ impl ReadLimit {
 pub async fn read_partitions<I: Io>(
     partitions: &Partitions<I>,
     reads: &[PartitionRead],
+    limit: ReadLimit,
+) -> Vec<ReadOutcome> {
+    read_and_watch(partitions, reads, Vec::new(), limit).await
+}
+
+/// As [`read_partitions`]. The watch at a read's index, if any, reports the first change that the outcome may not include.
+pub(crate) async fn read_and_watch<I: Io>(
+    partitions: &Partitions<I>,
+    reads: &[PartitionRead],
+    watches: Vec<Option<Watch>>,
     mut limit: ReadLimit,
 ) -> Vec<ReadOutcome> {
     limit.bytes_max = limit.bytes_max.min(partitions.answer_memory.share());
     let mut outcomes = Vec::with_capacity(reads.len());
-    let mut pace = Pace::default();
+    let (mut watches, mut pace) = (watches.into_iter(), Pace::default());
     for read in reads {
         pace.step().await;
-        let outcome = read_one(partitions, read, limit)
-            .await
-            .unwrap_or_else(ReadOutcome::refused);
+        let outcome = match read_offsets(partitions, read, watches.next().flatten()) {
+            Ok((partition, outcome)) if needs_log(&partition, read, &outcome) => {
+                read_records(partitions, &partition, read, limit, outcome).await
+            }
+            known => known.map(|(_, outcome)| outcome),
+        };
+        let outcome = outcome.unwrap_or_else(ReadOutcome::refused);
         limit = limit.after(outcome.bytes());
         outcomes.push(outcome);
     }
     outcomes
 }
 
-async fn read_one<I: Io>(
+/// The partition, and its outcome without records.
+#[inline]
+fn read_offsets<I: Io>(
     partitions: &Partitions<I>,
     read: &PartitionRead,
-    limit: ReadLimit,
-) -> Result<ReadOutcome, ErrorCode> {
+    watch: Option<Watch>,
+) -> Result<(Rc<Partition<I>>, ReadOutcome), ErrorCode> {
     let partition = partitions.readable_here(read.key, &read.readable)?;
+    if let Some(watch) = watch {
+        partition.leadership.watches.add(watch);
+    }
     errors::check_leader_epoch(read.current_leader_epoch, partition.leader_epoch())?;
     let high_watermark = partition.high_watermark();
     let last_stable = partition.last_stable_offset();
-    let end = match read.isolation {
-        Isolation::ReadUncommitted => high_watermark,
-        Isolation::ReadCommitted => last_stable,
-    };
     let mut outcome = ReadOutcome {
         error: ErrorCode::None,
         high_watermark: high_watermark.0,
@@ -145,17 +168,34 @@ async fn read_one<I: Io>(
         },
         records: KeptRecords::default(),
         aborted: None,
-        cut: Offset(read.offset) < end,
+        cut: false,
         starved: false,
     };
+    outcome.cut = Offset(read.offset) < outcome.visible_end(read.isolation);
     // What was committed before a log failed can be read still; nothing will come after it.
     if partition.is_poisoned() && Offset(read.offset) == high_watermark {
         return Err(ErrorCode::KafkaStorageError);
     }
+    Ok((partition, outcome))
+}
+
+/// False if the outcome is final, as for a client that has caught up.
+#[inline]
+fn needs_log<I: Io>(partition: &Partition<I>, read: &PartitionRead, outcome: &ReadOutcome) -> bool {
+    let is_in_range = (outcome.log_start..=partition.log_end().0).contains(&read.offset);
+    !outcome.is_urgent() && (outcome.cut || !is_in_range || partition.is_being_cut())
+}
+
+/// Adds the records to the outcome of [`read_offsets`].
+async fn read_records<I: Io>(
+    partitions: &Partitions<I>,
+    partition: &Partition<I>,
+    read: &PartitionRead,
+    limit: ReadLimit,
+    mut outcome: ReadOutcome,
+) -> Result<ReadOutcome, ErrorCode> {
+    let end = outcome.visible_end(read.isolation);
     let bytes_max = read.bytes_max.min(limit.bytes_max).min(READ_BYTES_MAX);
-    if outcome.is_urgent() {
-        return Ok(outcome);
-    }
     if bytes_max == 0 && !limit.at_least_one {
         // Nothing is read, but who is at no offset that there is hears of it all the same.
         let there = partition.log_start()..=partition.log_end();
@@ -180,7 +220,7 @@ async fn read_one<I: Io>(
         Isolation::ReadUncommitted => Ok(Bound::HighWatermark),
         // Listed before the read: retention or the cleaner may remove a transaction between the two, and the records must not outlast
         // their entry. Boxed, so that other reads do not carry this future.
-        Isolation::ReadCommitted if permit.is_some() && has_aborts(&partition, from) => {
+        Isolation::ReadCommitted if permit.is_some() && has_aborts(partition, from) => {
             let listed = Box::pin(partition.log.aborted_transactions(from, end)).await;
             listed.map(|(transactions, end)| {
                 aborted = transactions;

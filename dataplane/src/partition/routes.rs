@@ -13,16 +13,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use wire::ErrorCode;
 
+pub use super::key::PartitionKey;
+
 /// A shard's number, 0 to the number of shards minus one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ShardId(pub usize);
-
-/// A partition by topic id and number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct PartitionKey {
-    pub topic: TopicId,
-    pub partition: i32,
-}
 
 /// A partition's shard below feature level 9, and the one on which a leader first looks for a follower. Releases depend on it.
 pub fn shard_of(topic: TopicId, partition: u32, shards: usize) -> ShardId {

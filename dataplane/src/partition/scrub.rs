@@ -3,10 +3,12 @@
 //! A pass starts at a random byte of the shard's data and wraps around, so a broker that restarts more often than a pass takes still
 //! covers everything over time, with no stored state. The pause between passes doubles up to a limit.
 
+use std::cell::RefCell;
 use std::ops::Range;
 use std::rc::{Rc, Weak};
 
 use super::Partition;
+use super::worklist::Task;
 use crate::io::Io;
 use crate::log::{Offset, ReadError, ScrubCursor};
 use crate::metrics::corruption::CorruptionMetrics;
@@ -31,6 +33,10 @@ const RECHECK_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// What the scrub needs from its shard.
 pub trait ScrubHost<I: Io>: 'static {
     fn partitions(&self) -> Vec<Rc<Partition<I>>>;
+    /// Those that have changed since the last call, or that had corrupt ranges then. Any others may be among them.
+    fn changed_partitions(&self) -> Vec<Rc<Partition<I>>> {
+        self.partitions()
+    }
     /// This shard's share of `log.scrub.bytes.per.second`; 0 switches the scrub off.
     fn bytes_per_second(&self) -> u64;
     fn is_stopping(&self) -> bool;
@@ -42,6 +48,7 @@ pub fn start<I: Io>(io: &I, host: Rc<dyn ScrubHost<I>>, metrics: CorruptionMetri
         io: io.clone(),
         host,
         metrics,
+        corrupt: RefCell::default(),
     });
     io.spawn(Rc::clone(&scrub).publish());
     io.spawn(Rc::clone(&scrub).recheck());
@@ -52,6 +59,8 @@ struct Scrub<I: Io> {
     io: I,
     host: Rc<dyn ScrubHost<I>>,
     metrics: CorruptionMetrics,
+    /// The partitions that had corrupt ranges when the metrics were last published.
+    corrupt: RefCell<Vec<Weak<Partition<I>>>>,
 }
 
 /// A part of a pass. It does not keep a partition alive that has left the shard.
@@ -61,22 +70,30 @@ impl<I: Io> Scrub<I> {
     async fn publish(self: Rc<Self>) {
         while self.sleep(TICK_MS).await {
             let mut ranges = 0;
-            for partition in self.host.partitions() {
+            let mut corrupt = Vec::new();
+            for partition in self.host.changed_partitions() {
                 let log = &partition.log;
                 log.forget_deleted_corruption();
-                ranges += log.corrupt_ranges().len() as i64;
+                let count = log.corrupt_ranges().len();
+                if count > 0 {
+                    ranges += count as i64;
+                    partition.worklists().join(Task::Corruption);
+                    corrupt.push(Rc::downgrade(&partition));
+                }
                 self.metrics
                     .ranges_found
                     .inc_by(log.take_corruptions_found());
             }
             self.metrics.ranges.set(ranges);
+            self.corrupt.replace(corrupt);
         }
     }
 
     /// Runs even if the scrub is switched off: nothing else clears a range that is intact again.
     async fn recheck(self: Rc<Self>) {
         while self.sleep(RECHECK_MS).await {
-            for partition in self.host.partitions() {
+            let corrupt = self.corrupt.borrow().clone();
+            for partition in corrupt.iter().filter_map(Weak::upgrade) {
                 let rechecked = partition
                     .log
                     .recheck_corrupt_ranges(RECHECK_BYTES_MAX)

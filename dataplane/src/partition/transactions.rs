@@ -8,6 +8,7 @@ use super::leadership::MarkerFlush;
 use super::partitions::Partitions;
 use super::routes::PartitionKey;
 use super::tickets::last_marker;
+use super::worklist::Task;
 use super::{Partition, errors};
 use crate::io::{Instant, Io};
 use crate::log::{
@@ -236,8 +237,13 @@ pub(crate) fn publish_metrics<I: Io>(
 ) {
     let (mut open, mut age_ms, mut lag) = (0, 0, 0);
     for partition in partitions.iter().filter(|it| it.leads()) {
-        lag = lag.max(partition.high_watermark().0 - partition.last_stable_offset().0);
-        for transaction in partition.open_transactions() {
+        let unstable = partition.high_watermark().0 - partition.last_stable_offset().0;
+        let transactions = partition.open_transactions();
+        if unstable > 0 || !transactions.is_empty() {
+            partition.worklists().join(Task::Metrics);
+        }
+        lag = lag.max(unstable);
+        for transaction in transactions {
             let now_ms = partition.io.wall_clock_ms();
             open += 1;
             age_ms = age_ms.max(now_ms.saturating_sub(transaction.started_ms));

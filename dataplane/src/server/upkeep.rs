@@ -2,13 +2,14 @@
 
 use crate::io::{Instant, Io};
 use crate::limits::RETENTION_CHECK_MS;
-use crate::partition::partitions::trim_indexes;
-use crate::partition::{PartitionIdentity, transactions};
+use crate::partition::partitions::IndexTrimmer;
+use crate::partition::worklist::Task;
+use crate::partition::{Partition, PartitionIdentity, transactions};
 use crate::server::clients::Clients;
 use crate::shard::cleaner::Cleaner;
 use crate::shard::{Shard, standing};
 use crate::task::pace::Pace;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 const TICK_MS: u64 = 1000;
 /// Together they bound what recovery has to read after a crash: a partition that has grown much is checkpointed soon, any other
@@ -24,17 +25,31 @@ pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
     } = &*clients;
     shard.io.spawn(keep_files(shard.clone()));
     let cleaner = Cleaner::new(shard.clone());
+    let (mut indexes, mut replicas_counted_at) = (IndexTrimmer::default(), None);
     while !shard.stopping.get() {
         shard.io.sleep_until(shard.io.now().after_ms(TICK_MS)).await;
-        publish_metrics(&clients);
+        let generations = Some((shard.routing_generation(), shard.hindered.generation()));
+        if std::mem::replace(&mut replicas_counted_at, generations) != generations {
+            standing::publish(shard);
+        }
+        if shard.log_shared.refuses_appends() {
+            shard.list_all(Task::Metrics);
+        }
+        let changed = take_work(shard, Task::Metrics);
+        publish_metrics(&clients, &changed);
         cleaner.tick();
-        let rolls = trim_indexes(&shard.open_partitions(), shard.budgets.indexes);
+        let rolls = indexes.trim(&changed, || shard.open_partitions(), shard.budgets.indexes);
         shard.metrics.families.resources.early_rolls.inc_by(rolls);
         connections.end_hoarder(&shard.io);
         if let Some(idle_ms_max) = clients.connections_idle_ms_max {
             connections.end_idle(&shard.io, idle_ms_max);
         }
     }
+}
+
+fn take_work<I: Io>(shard: &Shard<I>, task: Task) -> Vec<Rc<Partition<I>>> {
+    let listed = shard.take_work(task).into_iter();
+    listed.map(|(_, partition)| partition).collect()
 }
 
 /// A task of its own, because it waits for the disk: when that is slow, metrics are wanted most.
@@ -47,26 +62,38 @@ async fn keep_files<I: Io>(shard: Rc<Shard<I>>) {
         shard.io.sleep_until(next).await;
         next = shard.io.now().after_ms(TICK_MS);
         tick += 1;
-        checkpoint(&shard, first_turn + tick, next).await;
+        let mut listed = take_work(&shard, Task::Files);
+        listed.retain(|partition| partition.wants_checkpoint() || partition.fills_segments());
+        for partition in &listed {
+            partition.worklists().join(Task::Files);
+        }
+        let busy = listed.iter().filter(|it| it.fills_segments());
+        let busy = busy.map(Rc::downgrade).collect();
+        checkpoint(&shard, listed, first_turn + tick, next).await;
         // Before the metadata is complete, `retention.ms` may have been raised since it was stored.
         if shard.complete.get() {
-            enforce_retention(&shard, tick).await;
+            enforce_retention(&shard, busy, tick).await;
         }
     }
 }
 
-fn publish_metrics<I: Io>(clients: &Clients<I>) {
+fn publish_metrics<I: Io>(clients: &Clients<I>, changed: &[Rc<Partition<I>>]) {
     let shard = &clients.shard;
     let metrics = &shard.metrics;
     let families = &metrics.families;
     let label = shard.id.0.to_string();
     let (kept, kept_max) = shard.log_shared.kept_bytes();
     let (mut poisoned, mut stalled, mut unflushed) = (0, 0, 0);
-    for partition in shard.open_partitions() {
+    for partition in changed {
         partition.publish_metrics();
+        let is_stalled = partition.is_stalled() || shard.log_shared.refuses_appends();
+        let unflushed_bytes = partition.unflushed_bytes();
+        if partition.is_poisoned() || is_stalled || unflushed_bytes > 0 {
+            partition.worklists().join(Task::Metrics);
+        }
         poisoned += u64::from(partition.is_poisoned());
-        stalled += u64::from(partition.is_stalled() || shard.log_shared.refuses_appends());
-        unflushed += partition.unflushed_bytes();
+        stalled += u64::from(is_stalled);
+        unflushed += unflushed_bytes;
     }
     let spares = shard.log_shared.spares.ready();
     for (family, value) in [
@@ -83,9 +110,8 @@ fn publish_metrics<I: Io>(clients: &Clients<I>) {
     let recycled = families.segments_recycled.with_label_values(&[&label]);
     recycled.inc_by(shard.log_shared.take_recycled_count());
     publish_writes(shard, &label);
-    transactions::publish_metrics(&shard.open_partitions(), &families.transactions, &label);
-    (shard.partitions).review_producers(&shard.open_partitions(), &shard.log_shared, &label);
-    standing::publish(shard);
+    transactions::publish_metrics(changed, &families.transactions, &label);
+    (shard.partitions).review_producers(changed, &shard.log_shared, &label);
     shard
         .partitions
         .routes
@@ -119,8 +145,12 @@ fn publish_writes<I: Io>(shard: &Shard<I>, label: &str) {
 }
 
 /// Checkpoints are spread until `end`: a burst of their writes would use up what a throttled disk allows, and delay producers.
-async fn checkpoint<I: Io>(shard: &Shard<I>, tick: u64, end: Instant) {
-    let mut due = shard.open_partitions();
+async fn checkpoint<I: Io>(
+    shard: &Shard<I>,
+    mut due: Vec<Rc<Partition<I>>>,
+    tick: u64,
+    end: Instant,
+) {
     due.retain(|partition| match is_turn_of(partition.identity(), tick) {
         true => partition.wants_checkpoint(),
         false => tick.is_multiple_of(GROWN_TICKS) && partition.has_outgrown_checkpoint(),
@@ -148,20 +178,20 @@ fn is_turn_of(identity: &PartitionIdentity, tick: u64) -> bool {
 }
 
 /// A busy partition does not wait for the others: it wants the files of its old segments for its next ones.
-async fn enforce_retention<I: Io>(shard: &Shard<I>, tick: u64) {
+async fn enforce_retention<I: Io>(shard: &Shard<I>, mut due: Vec<Weak<Partition<I>>>, tick: u64) {
+    if tick.is_multiple_of(RETENTION_TICKS) || shard.log_shared.disk.is_full() {
+        due = shard.open_partitions().iter().map(Rc::downgrade).collect();
+        shard.metrics.periodic_visits.inc_by(due.len() as u64);
+    }
     let (now_ms, mut pace) = (shard.io.wall_clock_ms(), Pace::default());
-    for partition in shard.open_partitions() {
+    for partition in due.iter().filter_map(Weak::upgrade) {
         if shard.stopping.get() {
             return;
-        }
-        let is_urgent = partition.fills_segments() || shard.log_shared.disk.is_full();
-        if !tick.is_multiple_of(RETENTION_TICKS) && !is_urgent {
-            continue;
         }
         if let Err(error) = partition.enforce_retention(now_ms).await {
             tracing::error!(partition = %partition.identity(), %error, "cannot delete old segments");
         }
-        pace.steps(partition.producer_expiry_steps()).await;
+        pace.steps(1 + partition.producer_expiry_steps()).await;
     }
 }
 

@@ -178,6 +178,7 @@ impl<I: Io> Cleaner<I> {
         let began = io.now();
         self.current.replace(Rc::downgrade(partition));
         let result = partition.clean(self.settings().1).await;
+        partition.worklists().join_all();
         self.current.take();
         self.last_run.set(io.now());
         match &result {

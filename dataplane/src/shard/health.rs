@@ -7,6 +7,7 @@ use crate::io::{Instant, Io};
 use crate::metrics::health::ReplicaEvent as Counted;
 use crate::partition::Partition;
 use crate::partition::routes::PartitionKey;
+use crate::partition::worklist::Task;
 use crate::shard::held::Held;
 use crate::shard::{Shard, watermarks};
 use crate::task::select;
@@ -20,6 +21,7 @@ use control_api::replica_health::{
 };
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 
 /// The replicas are reviewed this often, and sooner when a log has a problem.
 const REVIEW_MS: u64 = 500;
@@ -113,11 +115,10 @@ async fn publish_watermarks<I: Io>(shard: Rc<Shard<I>>) {
         if shard.stopping.get() {
             return;
         }
-        watermarks::publish_for_truncations(&shard).await;
+        let changed = watermarks::publish_for_truncations(&shard).await;
         // A replica that was elected counts as it is.
-        for partition in shard.open_partitions() {
+        for partition in changed.iter().filter_map(|key| shard.open_partition(*key)) {
             if partition.has_lost_records() && partition.leads() {
-                let partition = partition.clone();
                 // It is tried again, and the marker only makes the next start careful.
                 io.spawn(async move { drop(partition.clear_loss().await) });
             }
@@ -137,6 +138,8 @@ struct Reporter {
     /// The leader epoch in which a log end was reported.
     log_ends: BTreeMap<PartitionKey, LeaderEpoch>,
     opening_since: BTreeMap<PartitionKey, Instant>,
+    /// The open replicas that have a problem, pending I/O, no leader or an undecided truncation. Each review visits them again.
+    unsettled: Vec<PartitionKey>,
 }
 
 impl Reporter {
@@ -167,50 +170,77 @@ impl Reporter {
                 return;
             }
         }
-        ask_for_unclean_epochs(shard).await;
+        ask_for_unclean_epochs(shard, &self.unsettled).await;
     }
 
-    /// Finds the conditions of all replicas; logs and counts those that are new.
+    /// Finds the conditions of the replicas; logs and counts those that are new.
     fn observe<I: Io>(&mut self, shard: &Shard<I>) {
-        let now = shard.io.now();
-        let opening_since = std::mem::take(&mut self.opening_since);
+        let (now, shared) = (shard.io.now(), &shard.log_shared);
+        if shared.journal.is_hung(now) || shared.refuses_appends() {
+            shard.list_all(Task::Health);
+        }
+        let (mut observed, mut stuck_logs) = (self.observe_openings(shard, now), 0);
+        self.unsettled.clear();
+        for (key, partition) in shard.take_work(Task::Health) {
+            let mut condition = condition_of(&partition, now);
+            // Where no other broker can take over, a slow disk only applies backpressure.
+            let is_stuck =
+                condition.stalled && (partition.is_stalled() || is_replicated(shard, key));
+            stuck_logs += usize::from(is_stuck);
+            condition.stalled |= shared.refuses_appends();
+            if condition.corrupt && !partition.leads() {
+                partition.request_repair();
+            }
+            if condition != ReplicaCondition::default()
+                || partition.awaits_io()
+                || partition.is_truncation_undecided()
+                || !partition.leads() && epoch_without_leader(shard, key).is_some()
+            {
+                partition.worklists().join(Task::Health);
+                self.unsettled.push(key);
+            }
+            observed.push((key, condition));
+        }
         let before = std::mem::take(&mut self.conditions);
-        let (shared, mut stuck_logs) = (&shard.log_shared, 0);
         let names_full_disk =
             shared.disk.is_full() && shard.image().feature_level >= Level::RESOURCE_LIMITS;
-        for (key, held) in shard.held.borrow().iter() {
-            let mut condition = ReplicaCondition::default();
-            match held {
-                Held::Open(partition) => {
-                    condition = condition_of(partition, now);
-                    // Where no other broker can take over, a slow disk only applies backpressure.
-                    let is_stuck =
-                        condition.stalled && (partition.is_stalled() || is_replicated(shard, *key));
-                    stuck_logs += usize::from(is_stuck);
-                    condition.stalled |= shared.refuses_appends();
-                    if condition.corrupt && !partition.leads() {
-                        partition.request_repair();
-                    }
-                }
-                Held::Opening(_) if shard.is_registered() => {
-                    let since = opening_since.get(key).copied().unwrap_or(now);
-                    self.opening_since.insert(*key, since);
-                    // A log that waits behind thousands of others is not stalled while those get opened.
-                    let since = since.max(shard.opening_turns.last_opened.get());
-                    condition.stalled = now >= since.after_ms(OPENING_MS_MAX);
-                }
-                Held::Opening(_) | Held::Failed | Held::Leaving(_) => {}
-            }
+        for (key, mut condition) in observed {
             condition.disk_full = condition.stalled && names_full_disk;
-            let known = before.get(key).copied().unwrap_or_default();
+            let known = before.get(&key).copied().unwrap_or_default();
             if condition != known {
-                log_change(shard, *key, known, condition);
+                log_change(shard, key, known, condition);
             }
             if condition != ReplicaCondition::default() {
-                self.conditions.insert(*key, condition);
+                self.conditions.insert(key, condition);
             }
         }
         shared.starvation.review(now, stuck_logs);
+    }
+
+    /// The conditions of the replicas whose logs are being opened.
+    fn observe_openings<I: Io>(
+        &mut self,
+        shard: &Shard<I>,
+        now: Instant,
+    ) -> Vec<(PartitionKey, ReplicaCondition)> {
+        let before = std::mem::take(&mut self.opening_since);
+        if !shard.is_registered() || shard.opening.load(Ordering::Acquire) == 0 {
+            return Vec::new();
+        }
+        let held = shard.held.borrow();
+        let opening = held.iter().filter(|(_, it)| matches!(it, Held::Opening(_)));
+        let observe = |(key, _): (&PartitionKey, _)| {
+            let since = before.get(key).copied().unwrap_or(now);
+            self.opening_since.insert(*key, since);
+            // A log that waits behind thousands of others is not stalled while those get opened.
+            let since = since.max(shard.opening_turns.last_opened.get());
+            let condition = ReplicaCondition {
+                stalled: now >= since.after_ms(OPENING_MS_MAX),
+                ..ReplicaCondition::default()
+            };
+            (*key, condition)
+        };
+        opening.map(observe).collect()
     }
 
     /// What the controllers do not have yet.
@@ -228,22 +258,17 @@ impl Reporter {
                 news.push((key, ReplicaEvent::Condition(condition)));
             }
         }
-        let (image, reported) = (shard.image(), std::mem::take(&mut self.log_ends));
-        for (key, held) in shard.held.borrow().iter() {
-            let Held::Open(partition) = held else {
+        let reported = std::mem::take(&mut self.log_ends);
+        for key in &self.unsettled {
+            let Some(partition) = shard.open_partition(*key) else {
                 continue;
             };
             if partition.leads() || partition.is_being_cut() || partition.is_poisoned() {
                 continue;
             }
-            let topic = image.topics.get(&key.topic);
-            let record = topic.and_then(|topic| topic.partitions.get(key.partition as usize));
-            let Some(record) =
-                record.filter(|it| it.leader.is_none() && !it.in_sync.contains(&shard.broker))
-            else {
+            let Some(leader_epoch) = epoch_without_leader(shard, *key) else {
                 continue;
             };
-            let leader_epoch = record.leader_epoch;
             if reported.get(key) == Some(&leader_epoch) {
                 self.log_ends.insert(*key, leader_epoch);
             } else {
@@ -301,6 +326,16 @@ impl Reporter {
         shard.changed.notify();
         true
     }
+}
+
+/// The partition's leader epoch, if it has no leader and this replica is not in its ISR.
+fn epoch_without_leader<I: Io>(shard: &Shard<I>, key: PartitionKey) -> Option<LeaderEpoch> {
+    shard.with_image(|image| {
+        let topic = image.topics.get(&key.topic)?;
+        let record = topic.partitions.get(key.partition as usize)?;
+        let is_candidate = record.leader.is_none() && !record.in_sync.contains(&shard.broker);
+        is_candidate.then_some(record.leader_epoch)
+    })
 }
 
 fn is_replicated<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
@@ -362,10 +397,10 @@ fn log_change<I: Io>(
 }
 
 /// Answers the truncation guards that wait (`partition/follower_log.rs`).
-async fn ask_for_unclean_epochs<I: Io>(shard: &Shard<I>) {
+async fn ask_for_unclean_epochs<I: Io>(shard: &Shard<I>, candidates: &[PartitionKey]) {
     let mut waiting = Vec::new();
-    for (key, held) in shard.held.borrow().iter() {
-        if let Held::Open(partition) = held
+    for key in candidates {
+        if let Some(partition) = shard.open_partition(*key)
             && partition.wants_unclean_epoch()
         {
             let place = (key.topic, key.partition as u32);

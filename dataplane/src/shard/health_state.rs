@@ -24,6 +24,10 @@ pub(super) struct Health {
 pub(super) struct Watermarks {
     /// What the previous process stored, for replicas that have not been checked against it yet.
     pub(super) unchecked: RefCell<BTreeMap<PartitionKey, LogPosition>>,
+    /// What is to be stored for the open replicas.
+    pub(super) open: RefCell<BTreeMap<PartitionKey, LogPosition>>,
+    /// The shard's routing generation at which `open` had only open replicas.
+    pub(super) pruned_at: Cell<u64>,
     /// What the control link has.
     pub(super) sent: RefCell<Vec<StoredWatermark>>,
 }

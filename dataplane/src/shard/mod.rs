@@ -50,6 +50,7 @@ use crate::partition::interruption::EarlyBatches;
 use crate::partition::lease::Lease;
 use crate::partition::partitions::Partitions;
 use crate::partition::routes::{PartitionKey, ShardId};
+use crate::partition::worklist::{Task, Worklists};
 use crate::security::Security;
 use crate::task::event::Event;
 use crate::task::select;
@@ -120,6 +121,8 @@ pub struct Shard<I: Io> {
     pub(crate) started_at: Instant,
     /// The metadata, or which partitions are open.
     pub(crate) changed: Event,
+    /// Rises only when a route, an ACL or the state of a replica here changes. Most metadata changes leave it alone.
+    routing_generation: Cell<u64>,
     /// The log of one of them may have failed.
     pub(crate) hindered: Rc<Event>,
     /// Partitions with followers that this shard has begun to lead, or whose replicas have changed since somebody looked.
@@ -129,6 +132,7 @@ pub struct Shard<I: Io> {
     is_unclean_restart: bool,
     /// In an order, so that what goes through all of them does so in the same one in every run.
     held: RefCell<BTreeMap<PartitionKey, Held<I>>>,
+    worklists: Rc<Worklists>,
     opening: Arc<AtomicUsize>,
     openings: Openings,
     health: Health,
@@ -175,12 +179,14 @@ impl<I: Io> Shard<I> {
             complete: Cell::new(false),
             started_at: parts.io.now(),
             changed: Event::default(),
+            routing_generation: Cell::new(0),
             hindered: Rc::default(),
             newly_led: RefCell::default(),
             secret: parts.secret,
             security: parts.security,
             is_unclean_restart: parts.is_unclean_restart,
             held: RefCell::default(),
+            worklists: Rc::default(),
             opening: parts.opening,
             openings: Openings::default(),
             health: Health::default(),
@@ -205,6 +211,14 @@ impl<I: Io> Shard<I> {
                 "too many partitions for the memory; the broker may be OOM-killed unless it gets more"
             );
         }
+    }
+
+    pub(crate) fn routing_generation(&self) -> u64 {
+        self.routing_generation.get()
+    }
+
+    fn note_routing_change(&self) {
+        self.routing_generation.set(self.routing_generation() + 1);
     }
 
     pub fn image(&self) -> Arc<MetadataImage> {
@@ -289,5 +303,24 @@ impl<I: Io> Shard<I> {
             Held::Opening(_) | Held::Failed | Held::Leaving(_) => None,
         });
         open.collect()
+    }
+
+    /// Takes the open partitions off a periodic task's worklist, in the order of their keys.
+    pub(crate) fn take_work(&self, task: Task) -> Vec<(PartitionKey, Rc<Partition<I>>)> {
+        let keys = self.worklists.take(task);
+        self.metrics.periodic_visits.inc_by(keys.len() as u64);
+        let open = keys.into_iter().filter_map(|key| {
+            let partition = self.open_partition(key)?;
+            partition.worklists().taken(task);
+            Some((key, partition))
+        });
+        open.collect()
+    }
+
+    /// Puts every open partition on a task's worklist.
+    pub(crate) fn list_all(&self, task: Task) {
+        for partition in self.open_partitions() {
+            partition.worklists().join(task);
+        }
     }
 }

@@ -4,6 +4,7 @@ use crate::io::Instant;
 use crate::io::budget::ReleaseSignal;
 use crate::log::Offset;
 use crate::partition::append::ProduceOutcome;
+use crate::partition::fetch_watch::Watch;
 use crate::partition::foreign_appends::ForeignRequest;
 use crate::partition::read::{PartitionRead, ReadLimit, ReadOutcome};
 use crate::partition::routes::{PartitionKey, Readable};
@@ -33,6 +34,13 @@ pub enum Question {
     Read {
         call: CallId<Vec<ReadOutcome>>,
         reads: Vec<PartitionRead>,
+        limit: ReadLimit,
+    },
+    /// As `Read`, and leaves the watches on the partitions.
+    ReadAndWatch {
+        call: CallId<Vec<ReadOutcome>>,
+        reads: Vec<PartitionRead>,
+        watches: Vec<Option<Watch>>,
         limit: ReadLimit,
     },
     /// Answers once any of the partitions has something new, after `wait_ms_max`, or when nobody waits any more.

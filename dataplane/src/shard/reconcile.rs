@@ -25,7 +25,12 @@ use std::sync::atomic::Ordering;
 
 /// Brings the shard to the metadata. Costs what has changed, however many topics there are.
 pub fn take<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
-    *shard.image.borrow_mut() = metadata.image.clone();
+    let before = shard.image.replace(metadata.image.clone());
+    if !before.security.acls.ptr_eq(&metadata.image.security.acls)
+        || shard.complete.get() != metadata.complete
+    {
+        shard.note_routing_change();
+    }
     if shard.health.registration.replace(metadata.registration) != metadata.registration {
         // Reports may have been waiting for it.
         shard.hindered.notify();
@@ -111,6 +116,7 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
 }
 
 fn take_topic<I: Io>(shard: &Rc<Shard<I>>, topic: &TopicRecord, config: TopicConfig) {
+    shard.note_routing_change();
     let log_config = log_config(&config);
     let metrics = match shard.partitions.topic_with_id(topic.id) {
         Some(known) => {
@@ -252,10 +258,11 @@ fn slot<I: Io>(
         };
     }
     let held = shard.held.borrow();
-    if let Some(Held::Open(partition)) = held.get(&key)
-        && health::is_in_full_isr(shard, topic, record)
-    {
-        partition.note_full_isr();
+    if let Some(Held::Open(partition)) = held.get(&key) {
+        partition.worklists().join_all();
+        if health::is_in_full_isr(shard, topic, record) {
+            partition.note_full_isr();
+        }
     }
     match (held.get(&key), leads) {
         (Some(Held::Open(partition)), true) if shard.registered.get() => {
@@ -348,6 +355,7 @@ async fn open<I: Io>(
                 partition.note_unclean_restart();
             }
             health::verify(&shard, key, &partition).await;
+            partition.worklists().attach(&shard.worklists, key);
             Held::Open(partition)
         }
         Err(error) => {
@@ -437,6 +445,7 @@ async fn open_log<I: Io>(
 
 /// Shows clients what has become of a partition, and tells those who wait for it.
 fn renew_slot<I: Io>(shard: &Shard<I>, route: &TopicRoute<I>, key: PartitionKey) {
+    shard.note_routing_change();
     let number = key.partition as usize;
     if let Some(record) = route.record.partitions.get(number) {
         let config = &route.config;
@@ -460,6 +469,7 @@ fn leave_topic<I: Io>(shard: &Rc<Shard<I>>, route: &TopicRoute<I>, fate: Fate) {
 
 /// Sends the files of a partition where they go, as soon as its log is open if it is being opened. False if this shard does not have it.
 fn let_go<I: Io>(shard: &Rc<Shard<I>>, key: PartitionKey, topic: &Path, fate: Fate) -> bool {
+    shard.note_routing_change();
     match shard.held.borrow_mut().get_mut(&key) {
         Some(Held::Opening(known)) => *known = Some(fate),
         Some(Held::Leaving(back)) => {

@@ -8,6 +8,7 @@ use crate::limits::SHARD_PULSE_MS;
 use crate::partition::Partition;
 use crate::partition::routes::PartitionKey;
 use crate::partition::scrub::{self, ScrubHost};
+use crate::partition::worklist::Task;
 use crate::shard::Shard;
 use crate::shard::message::{ControlMessage, Reached};
 use control_api::topic_config::{LOG_SCRUB_BYTES_PER_SECOND, broker_configs, broker_value};
@@ -63,6 +64,11 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
 impl<I: Io> ScrubHost<I> for Shard<I> {
     fn partitions(&self) -> Vec<Rc<Partition<I>>> {
         self.open_partitions()
+    }
+
+    fn changed_partitions(&self) -> Vec<Rc<Partition<I>>> {
+        let changed = self.take_work(Task::Corruption).into_iter();
+        changed.map(|(_, partition)| partition).collect()
     }
 
     fn bytes_per_second(&self) -> u64 {

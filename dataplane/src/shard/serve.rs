@@ -26,6 +26,14 @@ pub(crate) fn serve<I: Io>(shard: &Rc<Shard<I>>, from: ShardId, question: Questi
         Question::Read { call, reads, limit } => answer(shard, from, call, async move |shard| {
             read::read_partitions(&shard.partitions, &reads, limit).await
         }),
+        Question::ReadAndWatch {
+            call,
+            reads,
+            watches,
+            limit,
+        } => answer(shard, from, call, async move |shard| {
+            read::read_and_watch(&shard.partitions, &reads, watches, limit).await
+        }),
         Question::WaitForData {
             call,
             positions,

@@ -1,11 +1,13 @@
 //! A shard's part of the broker's replica checkpoint: the high watermark of each replica (`control/checkpointer.rs` stores it).
 
 use crate::io::Io;
+use crate::partition::Partition;
 use crate::partition::routes::PartitionKey;
+use crate::partition::worklist::Task;
 use crate::shard::Shard;
-use crate::shard::held::Held;
 use crate::shard::message::ControlMessage;
 use control_api::replica_health::{LogPosition, StoredWatermark};
+use std::rc::Rc;
 
 /// Takes what the previous process stored, for all shards: it arrives before any metadata, so no replica has a shard yet.
 pub(crate) fn load<I: Io>(shard: &Shard<I>, stored: Vec<StoredWatermark>) {
@@ -19,24 +21,55 @@ pub(crate) fn load<I: Io>(shard: &Shard<I>, stored: Vec<StoredWatermark>) {
 
 /// Gives the control link the current watermarks, if they have changed.
 pub(crate) async fn publish<I: Io>(shard: &Shard<I>) {
+    refresh(shard);
+    send(shard).await;
+}
+
+/// As [`publish`]. If truncations wait for lower watermarks, the checkpoint is stored at once. Returns the replicas that have changed,
+/// and those that have lost records.
+pub(super) async fn publish_for_truncations<I: Io>(shard: &Shard<I>) -> Vec<PartitionKey> {
+    let (keys, changed): (_, Vec<_>) = refresh(shard).into_iter().unzip();
+    let waiting: Vec<_> = (changed.into_iter())
+        .filter_map(|it| Some((it.watermark_cap().filter(|cap| !cap.is_stored)?, it)))
+        .collect();
+    send(shard).await;
+    if !waiting.is_empty() && shard.peers.store_watermarks().await {
+        for (cap, partition) in waiting {
+            partition.confirm_watermark_cap(cap);
+        }
+    }
+    keys
+}
+
+/// Takes the watermarks of the replicas on the worklist, and returns those replicas.
+fn refresh<I: Io>(shard: &Shard<I>) -> Vec<(PartitionKey, Rc<Partition<I>>)> {
+    let mut open = shard.watermarks.open.borrow_mut();
+    let generation = shard.routing_generation();
+    if shard.watermarks.pruned_at.replace(generation) != generation {
+        open.retain(|key, _| shard.open_partition(*key).is_some());
+    }
+    let changed = shard.take_work(Task::Watermarks);
+    for (key, partition) in &changed {
+        let cap = partition.watermark_cap();
+        if cap.is_some() || partition.has_lost_records() {
+            partition.worklists().join(Task::Watermarks);
+        }
+        // Even a cap of 0 is listed: another shard may still list the old watermark, and the lowest is stored.
+        let committed = cap.map_or_else(|| partition.committed(), |cap| cap.committed);
+        match cap.is_some() || committed.offset > 0 {
+            true => open.insert(*key, committed),
+            false => open.remove(key),
+        };
+    }
+    changed
+}
+
+async fn send<I: Io>(shard: &Shard<I>) {
     let current = collect(shard);
     if current != *shard.watermarks.sent.borrow() {
         shard.watermarks.sent.replace(current.clone());
         let message = ControlMessage::Watermarks(shard.id, current);
         shard.peers.tell_control(message).await;
-    }
-}
-
-/// As [`publish`]. If truncations wait for lower watermarks, the checkpoint is stored at once.
-pub(super) async fn publish_for_truncations<I: Io>(shard: &Shard<I>) {
-    let waiting: Vec<_> = (shard.open_partitions().into_iter())
-        .filter_map(|it| Some((it.watermark_cap().filter(|cap| !cap.is_stored)?, it)))
-        .collect();
-    publish(shard).await;
-    if !waiting.is_empty() && shard.peers.store_watermarks().await {
-        for (cap, partition) in waiting {
-            partition.confirm_watermark_cap(cap);
-        }
     }
 }
 
@@ -48,19 +81,11 @@ fn collect<I: Io>(shard: &Shard<I>) -> Vec<StoredWatermark> {
     } else {
         unchecked.retain(|key, _| shard.placement.get(*key).is_none_or(|it| it == shard.id));
     }
-    let open = held.iter().filter_map(|(key, held)| match held {
-        Held::Open(partition) => match partition.watermark_cap() {
-            // Even a cap of 0 is listed: another shard may still list the old watermark, and the lowest is stored.
-            Some(cap) => Some((*key, cap.committed)),
-            None => Some((*key, partition.committed())).filter(|(_, it)| it.offset > 0),
-        },
-        Held::Opening(_) | Held::Failed | Held::Leaving(_) => None,
-    });
-    let all = open.chain(unchecked.iter().map(|(key, it)| (*key, *it)));
-    let stored = |(key, committed): (PartitionKey, LogPosition)| StoredWatermark {
+    let stored = |(key, committed): (&PartitionKey, &LogPosition)| StoredWatermark {
         topic: key.topic,
         partition: key.partition as u32,
-        committed,
+        committed: *committed,
     };
-    all.map(stored).collect()
+    let open = shard.watermarks.open.borrow();
+    open.iter().chain(&*unchecked).map(stored).collect()
 }

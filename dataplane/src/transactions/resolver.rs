@@ -7,6 +7,7 @@ use crate::io::{Instant, Io};
 use crate::log::Offset;
 use crate::partition::routes::PartitionKey;
 use crate::partition::transactions::{abort_open, write_marker};
+use crate::partition::worklist::Task;
 use crate::shard::Shard;
 use crate::task::log_limit::LogLimit;
 use crate::task::pace::Pace;
@@ -38,12 +39,13 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
             .io
             .sleep_until(shard.io.now().after_ms(ROUND_MS))
             .await;
-        if !shard.complete.get()
-            || shard.with_image(|image| image.feature_level < Level::TRANSACTIONS)
-        {
+        if !shard.complete.get() {
             continue;
         }
         let open = open_transactions(&shard).await;
+        if shard.with_image(|image| image.feature_level < Level::TRANSACTIONS) {
+            continue;
+        }
         let now = shard.io.now();
         let later = now.after_ms(OPEN_MS_MIN);
         let with_time = |open| (open, watched.get(&open).copied().unwrap_or(later));
@@ -81,27 +83,12 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
 
 async fn open_transactions<I: Io>(shard: &Shard<I>) -> Vec<Open> {
     let (mut all, mut pace) = (Vec::new(), Pace::default());
-    for partition in shard.open_partitions() {
+    for (key, partition) in shard.take_work(Task::Transactions) {
         pace.step().await;
         let transactions = partition.open_transactions();
-        if transactions.is_empty() {
-            continue;
+        if !transactions.is_empty() {
+            partition.worklists().join(Task::Transactions);
         }
-        let identity = partition.identity();
-        let topic = shard.with_image(|image| image.topic_ids.get(identity.topic.as_str()).copied());
-        let key = topic.map(|topic| PartitionKey {
-            topic,
-            partition: identity.partition,
-        });
-        // The name may belong to a newer topic by now.
-        let is_same = |key: &PartitionKey| {
-            shard
-                .open_partition(*key)
-                .is_some_and(|held| Rc::ptr_eq(&held, &partition))
-        };
-        let Some(key) = key.filter(is_same) else {
-            continue;
-        };
         all.extend(transactions.iter().map(|open| Open {
             key,
             producer: Producer {

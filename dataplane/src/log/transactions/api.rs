@@ -72,6 +72,7 @@ impl<I: Io> Log<I> {
         });
         for id in &ended {
             self.0.producers.borrow_mut().end_transaction(*id);
+            self.0.state.owner.range_changed();
         }
         ended.len()
     }

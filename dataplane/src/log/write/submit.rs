@@ -54,6 +54,7 @@ impl<I: Io> Writer<I> {
         if !self.tail.borrow().has_next() || self.schedule.waits_for_turn.replace(true) {
             return;
         }
+        self.state.owner.work_began();
         let writer: Weak<Self> = Rc::downgrade(self);
         self.state.shared.load.wait_for_turn(writer);
     }

@@ -142,7 +142,8 @@ impl<I: Io> Writer<I> {
         self.seals.waiting.take();
     }
 
-    /// Adds the bytes of a range of the segment, as far as memory has them from its start on. Returns where the bytes in memory begin.
+    /// Adds the bytes of a range of the segment, as far as memory has them from its start on. If it has none, returns where the bytes in
+    /// memory begin.
     pub(crate) fn slices(
         &self,
         segment: &Rc<Segment<I>>,
@@ -154,6 +155,9 @@ impl<I: Io> Writer<I> {
         tail.slices(segment, range.clone(), slices);
         let found: usize = slices[before..].iter().map(|slice| slice.len()).sum();
         staged.slices(segment, range.start + found as u64..range.end, slices);
+        if slices.len() > before {
+            return None;
+        }
         tail.start_in(segment).or_else(|| staged.start_in(segment))
     }
 
@@ -173,6 +177,10 @@ impl<I: Io> Writer<I> {
                 && self.seals.running.get() == 0
         };
         state.until(is_quiet).await;
+    }
+
+    pub(crate) fn awaits_io(&self) -> bool {
+        self.schedule.waits_for_turn.get() || self.state.io_watch.is_pending()
     }
 
     /// Whether a file operation that the log depends on makes no progress. Must be called at least once a second.

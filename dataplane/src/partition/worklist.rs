@@ -1,0 +1,110 @@
+//! Lists, for each periodic task of a shard, the partitions that it has to visit.
+//!
+//! A partition joins every list when its log or its role changes. A task takes its list, and puts back the partitions that still need it,
+//! such as one with a pending write or an open transaction. A partition at rest is on no list, so it adds nothing to a task's totals.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::rc::Rc;
+
+use super::key::PartitionKey;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Task {
+    Metrics,
+    Health,
+    Watermarks,
+    /// Checkpoints, and retention of busy logs.
+    Files,
+    Transactions,
+    Corruption,
+}
+
+const TASKS: usize = Task::Corruption as usize + 1;
+const ALL_TASKS: u8 = (1 << TASKS) - 1;
+
+#[derive(Default)]
+pub(crate) struct Worklists([RefCell<Vec<PartitionKey>>; TASKS]);
+
+/// One partition's membership in the lists of its shard.
+#[derive(Default)]
+pub(crate) struct Membership {
+    /// One bit for each list that has the partition.
+    listed: Cell<u8>,
+    lists: OnceCell<(Rc<Worklists>, PartitionKey)>,
+}
+
+impl Worklists {
+    /// The keys are sorted. The caller must call [`Membership::taken`] for each partition that is still open.
+    pub(crate) fn take(&self, task: Task) -> Vec<PartitionKey> {
+        let mut keys = self.0[task as usize].take();
+        keys.sort_unstable();
+        // A partition that was opened again is listed by both of its logs.
+        keys.dedup();
+        keys
+    }
+}
+
+impl Membership {
+    /// Puts the partition on all lists. Call it in the step that makes the partition open.
+    pub(crate) fn attach(&self, lists: &Rc<Worklists>, key: PartitionKey) {
+        let is_first = self.lists.set((Rc::clone(lists), key)).is_ok();
+        assert!(is_first, "the partition is already attached");
+        self.join_all();
+    }
+
+    #[inline]
+    pub(crate) fn join_all(&self) {
+        if self.listed.get() != ALL_TASKS {
+            self.join_each(ALL_TASKS);
+        }
+    }
+
+    pub(crate) fn join(&self, task: Task) {
+        self.join_each(1 << task as u8);
+    }
+
+    pub(crate) fn taken(&self, task: Task) {
+        self.listed.set(self.listed.get() & !(1 << task as u8));
+    }
+
+    fn join_each(&self, tasks: u8) {
+        let Some((lists, key)) = self.lists.get() else {
+            return;
+        };
+        let missing = tasks & !self.listed.replace(self.listed.get() | tasks);
+        for (task, list) in lists.0.iter().enumerate() {
+            if missing & (1 << task) != 0 {
+                list.borrow_mut().push(*key);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use control_api::ids::TopicId;
+
+    #[test]
+    fn each_task_sees_a_change_once_however_late_it_looks() {
+        let key = PartitionKey {
+            topic: TopicId([7; 16]),
+            partition: 3,
+        };
+        let (lists, partition) = (Rc::default(), Membership::default());
+        partition.attach(&lists, key);
+        let visit = |task| {
+            let keys = lists.take(task);
+            partition.taken(task);
+            keys
+        };
+        assert_eq!(visit(Task::Health), [key]);
+        assert_eq!(visit(Task::Health), []);
+        partition.join_all();
+        assert_eq!(lists.0[Task::Files as usize].borrow().len(), 1);
+        assert_eq!([Task::Health, Task::Files].map(visit), [[key], [key]]);
+        partition.join(Task::Files);
+        assert_eq!(visit(Task::Health), []);
+        assert_eq!(visit(Task::Files), [key]);
+    }
+}

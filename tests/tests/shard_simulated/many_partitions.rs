@@ -1,0 +1,249 @@
+//! Fetch sessions and housekeeping beside many quiet partitions: they visit those that change, and miss no change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dataplane::io::Io;
+use millrace_tests::sim::SimIo;
+use wire::messages::AnyRequest;
+use wire::messages::delete_records::*;
+use wire::messages::fetch::*;
+use wire::{ApiKey, Array};
+
+use super::broker::{PORT, Process};
+use super::client::{Client, FETCH_VERSION, answer_reader};
+use super::{TOPIC, World, control};
+
+const PARTITIONS: i32 = 150;
+const LONG_WAIT_MS: i32 = 30_000;
+
+struct Rig {
+    world: World,
+    io: SimIo,
+    process: Process,
+}
+
+/// Uses a session as the Java client does: it names the partitions that it has advanced, and forgets those that it pauses.
+struct Consumer {
+    client: Client,
+    session: (i32, i32),
+    positions: Vec<i64>,
+    log_starts: Vec<i64>,
+    named: BTreeSet<i32>,
+    forgotten: Vec<i32>,
+    bytes_max: i32,
+}
+
+impl Rig {
+    /// Every log is open when this returns.
+    fn new(seed: u64, shards: usize) -> Rig {
+        let world = World::with(control::with_topic(TOPIC, PARTITIONS), seed, shards);
+        let io = world.simulation.boot("clients");
+        let (_, process) = world.boot_process("broker", PORT);
+        world.pass(&io, 15_000);
+        Rig { world, io, process }
+    }
+
+    fn produce(&self, partition: i32) -> i64 {
+        let mut producer = Client::new(self.io.clone());
+        (self.world).run(&self.io, producer.produce(TOPIC, partition, b"value"))
+    }
+
+    /// The sum of a counter or gauge over the series that have this label value.
+    fn metric(&self, name: &str, label: &str) -> u64 {
+        let shards = self.process.shards.borrow();
+        shards.iter().for_each(|it| it.shard.metrics.flush());
+        let families = shards[0].shard.metrics.families.registry.gather();
+        let family = families.iter().find(|it| it.name() == name).unwrap();
+        let series = (family.get_metric().iter())
+            .filter(|it| it.get_label().iter().any(|pair| pair.value() == label));
+        let values = series.map(|it| it.get_counter().get_value() + it.get_gauge().get_value());
+        values.sum::<f64>() as u64
+    }
+
+    fn visits_during(&self, cause: &str, work: impl FnOnce()) -> u64 {
+        let before = self.metric("millrace_partition_visits_total", cause);
+        work();
+        self.metric("millrace_partition_visits_total", cause) - before
+    }
+
+    fn consumer(&self) -> Consumer {
+        let mut consumer = Consumer {
+            client: Client::new(self.io.clone()),
+            session: (0, 0),
+            positions: vec![0; PARTITIONS as usize],
+            log_starts: vec![0; PARTITIONS as usize],
+            named: (0..PARTITIONS).collect(),
+            forgotten: Vec::new(),
+            bytes_max: i32::MAX,
+        };
+        assert_eq!(self.fetch(&mut consumer, 0).len(), PARTITIONS as usize);
+        consumer
+    }
+
+    fn fetch(&self, consumer: &mut Consumer, wait_ms: i32) -> Vec<i32> {
+        self.world.run(&self.io, consumer.fetch(wait_ms))
+    }
+
+    fn delete_records(&self, partition_index: i32, offset: i64) {
+        let partitions = [DeleteRecordsPartition {
+            partition_index,
+            offset,
+        }];
+        let topics = [DeleteRecordsTopic {
+            name: TOPIC,
+            partitions: Array::from(&partitions),
+        }];
+        let request = AnyRequest::DeleteRecords(DeleteRecordsRequest {
+            topics: Array::from(&topics),
+            timeout_ms: 5_000,
+        });
+        let mut admin = Client::new(self.io.clone());
+        (self.world)
+            .run(&self.io, admin.exchange(request, 2))
+            .unwrap();
+    }
+}
+
+impl Consumer {
+    /// Returns the partitions that the response lists.
+    async fn fetch(&mut self, max_wait_ms: i32) -> Vec<i32> {
+        let named = std::mem::take(&mut self.named).into_iter();
+        let named = Vec::from_iter(named.map(|partition| FetchPartition {
+            partition,
+            fetch_offset: self.positions[partition as usize],
+            partition_max_bytes: 1 << 20,
+            ..Default::default()
+        }));
+        let topics = [FetchTopic {
+            topic: TOPIC,
+            partitions: Array::from(&named[..]),
+            ..Default::default()
+        }];
+        let forgotten = std::mem::take(&mut self.forgotten);
+        let forgotten = [ForgottenTopic {
+            topic: TOPIC,
+            partitions: Array::from(&forgotten[..]),
+            ..Default::default()
+        }];
+        let request = AnyRequest::Fetch(FetchRequest {
+            session_id: self.session.0,
+            session_epoch: self.session.1,
+            max_wait_ms,
+            min_bytes: 1,
+            max_bytes: self.bytes_max,
+            topics: Array::from(&topics),
+            forgotten_topics_data: Array::from(&forgotten),
+            ..Default::default()
+        });
+        let bytes = self.client.exchange(request, FETCH_VERSION).await.unwrap();
+        let mut reader = answer_reader(&bytes, ApiKey::Fetch, FETCH_VERSION);
+        let response = FetchResponse::decode(&mut reader, FETCH_VERSION).unwrap();
+        assert!(response.error_code == 0 && response.session_id > 0);
+        self.session = (response.session_id, self.session.1 + 1);
+        let mut listed = Vec::new();
+        for data in response.responses.iter().flat_map(|it| it.partitions) {
+            let partition = data.partition_index;
+            assert_eq!(data.error_code, 0);
+            self.log_starts[partition as usize] = data.log_start_offset;
+            for batch in data.records.unwrap_or_default().batches() {
+                let (header, position) = (
+                    batch.unwrap().header,
+                    &mut self.positions[partition as usize],
+                );
+                assert_eq!(header.base_offset, *position);
+                *position = header.last_offset() + 1;
+                self.named.insert(partition);
+            }
+            listed.push(partition);
+        }
+        listed
+    }
+}
+
+#[test]
+fn a_session_reads_only_the_partitions_that_change() {
+    for shards in [1, 2] {
+        let rig = Rig::new(1, shards);
+        let mut consumer = rig.consumer();
+        let idle = rig.visits_during("fetch", || {
+            assert!(rig.fetch(&mut consumer, 500).is_empty())
+        });
+        assert_eq!(idle, 0);
+        for partition in [3, 4, 3, 140] {
+            let (io, began) = (rig.io.clone(), rig.io.now());
+            rig.io.spawn(async move {
+                io.sleep_until(io.now().after_ms(200)).await;
+                Client::new(io).produce(TOPIC, partition, b"value").await;
+            });
+            let visits = rig.visits_during("fetch", || {
+                assert_eq!(rig.fetch(&mut consumer, LONG_WAIT_MS), [partition]);
+            });
+            assert!(visits <= 2, "{visits} with {shards} shards");
+            assert!(rig.io.now() < began.after_ms(LONG_WAIT_MS as u64));
+        }
+    }
+}
+
+#[test]
+fn a_session_hears_of_a_log_start_that_moves_without_an_append() {
+    let rig = Rig::new(2, 2);
+    let mut consumer = rig.consumer();
+    for partition in [0, 1] {
+        rig.produce(partition);
+        while !rig.fetch(&mut consumer, 0).is_empty() {}
+        rig.delete_records(partition, 1);
+        assert_eq!(rig.fetch(&mut consumer, 0), [partition]);
+        assert_eq!(consumer.log_starts[partition as usize], 1);
+    }
+}
+
+/// Pausing most partitions at once makes the session compact its slots.
+#[test]
+fn a_session_delivers_every_record_whatever_it_pauses_and_however_little_it_takes() {
+    for seed in 0..4 {
+        let rig = Rig::new(seed, 1 + seed as usize % 2);
+        let draw = |below: i32| (rig.io.random_u64() % below as u64) as i32;
+        let (mut consumer, mut ends) = (rig.consumer(), BTreeMap::new());
+        let mut paused = BTreeSet::new();
+        for _ in 0..30 {
+            for _ in 0..draw(5) {
+                let partition = draw(12) * 12;
+                ends.insert(partition, rig.produce(partition) + 1);
+            }
+            let share = [0, 0, 10, 80][draw(4) as usize];
+            let next = BTreeSet::from_iter((0..PARTITIONS).filter(|_| draw(100) < share));
+            consumer.named.extend(paused.difference(&next));
+            consumer.named.retain(|it| !next.contains(it));
+            consumer.forgotten.extend(next.difference(&paused));
+            paused = next;
+            consumer.bytes_max = [1, i32::MAX][draw(2) as usize];
+            let is_behind = |consumer: &Consumer| {
+                let mut wanted = ends.iter().filter(|(it, _)| !paused.contains(*it));
+                wanted.any(|(partition, end)| consumer.positions[*partition as usize] < *end)
+            };
+            loop {
+                let was_behind = is_behind(&consumer);
+                let listed = rig.fetch(&mut consumer, 0);
+                assert!(listed.iter().all(|it| !paused.contains(it)), "seed {seed}");
+                assert_eq!(!consumer.named.is_empty(), was_behind, "seed {seed}");
+                if !is_behind(&consumer) || draw(3) == 0 {
+                    break;
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn an_idle_shard_visits_its_partitions_only_for_retention() {
+    let rig = Rig::new(3, 1);
+    let idle = || rig.visits_during("periodic", || rig.world.pass(&rig.io, 20_000));
+    assert_eq!(idle(), 2 * PARTITIONS as u64);
+    let busy = rig.visits_during("periodic", || {
+        rig.produce(77);
+        rig.world.pass(&rig.io, 10_000);
+    });
+    assert!(busy < PARTITIONS as u64 + 30, "{busy}");
+    assert_eq!(rig.metric("kafka_log_log_logendoffset", "77"), 1);
+    assert_eq!(rig.metric("millrace_partition_high_watermark", "77"), 1);
+}
