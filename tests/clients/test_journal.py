@@ -3,6 +3,7 @@
 import os
 import random
 import shutil
+import subprocess
 import time
 
 import confluent_kafka
@@ -11,6 +12,7 @@ import test_crash
 from cluster import forget_memory, running_cluster, wait_until
 from libraries import create_topic
 from test_crash import Load, check_acknowledged_are_there, check_each_once_and_in_order, number_of
+from wire import NONE, Connection
 
 KILLS = int(os.environ.get("MILLRACE_KILLS", "4"))
 PARTITIONS = 64
@@ -49,6 +51,32 @@ def read_all(cluster, topic):
 
 def broker_log(cluster):
     return (cluster.data / "logs/broker-1.log").read_text()
+
+
+def test_the_journal_grows_under_many_partitions_and_is_replayed_after_a_power_loss(topic, monkeypatch):
+    partitions, value = 500, bytes(20_000)
+    monkeypatch.setenv("MILLRACE_SHARDS", "1")
+    with running_cluster(controllers=1) as cluster, Connection(cluster) as connection:
+        assert connection.create_topic(topic, partitions) == NONE
+        initial_bytes = wait_until(lambda: metric(cluster, "millrace_journal_size_bytes"), "the journal")
+        producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True, "linger.ms": 0})
+        results = []
+
+        def holds_more_than_at_first():
+            for partition in range(partitions):
+                producer.produce(topic, value, partition=partition, on_delivery=lambda error, _: results.append(error))
+            assert producer.flush(120) == 0
+            return metric(cluster, "millrace_journal_used_bytes") > initial_bytes
+
+        wait_until(holds_more_than_at_first, "the journal to grow", 180, every=1)
+        assert set(results) == {None}
+        cluster.kill("broker")
+        forget_memory(cluster.data)
+        cluster.start("broker")
+        command = ["kcat", "-q", "-b", cluster.bootstrap, "-t", topic, "-C", "-e", "-X", "check.crcs=true", "-f", "%S\n"]
+        sizes = subprocess.run(command, capture_output=True, check=True, timeout=180).stdout.split()
+        assert sizes == [b"%d" % len(value)] * len(results)
+        assert "cannot replay" not in broker_log(cluster)
 
 
 def test_kills_lose_nothing_with_or_without_shared_memory(topic):

@@ -93,7 +93,7 @@ pub struct Settings {
     #[arg(value_parser = parse::size(MIB, 1..=MemoryLimit::MIB_MAX))]
     memory: Option<usize>,
     /// Fixed size of the tail, the write buffer and cache for recent records, in MiB or with a unit. Each shard needs 32MiB
-    /// [default: 128MiB, or less if memory or --tail-dir is small, but 32MiB per shard; it grows to an eighth of the memory while consumers lag]
+    /// [default: 128MiB, or less if memory or --tail-dir is small, but 32MiB per shard; it grows to an eighth of the memory under load]
     #[arg(long, global = true, env = "MILLRACE_TAIL_MIB", value_name = "SIZE")]
     #[arg(value_parser = parse::size(MIB, TAIL_MIB_PER_SHARD_MIN..=TAIL_MIB_MAX))]
     pub tail_mib: Option<usize>,

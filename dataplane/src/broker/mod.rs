@@ -436,7 +436,7 @@ impl ShardThread {
         }
         // Nobody waits any more if another shard could not start.
         let _ = started.send(Ok(()));
-        ring.spawn(tail_size::follow_readers(
+        ring.spawn(tail_size::follow_load(
             ring.clone(),
             shard.log_shared.clone(),
             extra_buffers,

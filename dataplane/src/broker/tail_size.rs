@@ -1,6 +1,7 @@
-//! A shard's memory for recent records follows its readers, as a page cache would.
+//! A shard's memory for recent records follows its load, as a page cache would.
 //!
-//! It grows while they need the disk and appends push records out, up to a share of the host's memory, and shrinks when the host runs short.
+//! It grows while readers need the disk and appends push records out, and while the journal is too small for its logs, up to a share of the
+//! host's memory. It shrinks when the host runs short.
 //! A thread beside the shard asks the kernel for both. How much may be answered before the disk has it does not grow.
 
 use std::path::{Path, PathBuf};
@@ -31,14 +32,14 @@ enum Room {
 }
 
 /// Runs as long as the shard does, whose pool may grow by `extra` buffers. `directory` is where it lies, if in a file.
-pub(super) async fn follow_readers(
+pub(super) async fn follow_load(
     ring: Ring,
     logs: Rc<LogShared>,
     extra: usize,
     directory: Option<PathBuf>,
     shown: IntGauge,
 ) {
-    let (mut grown, mut lacked) = (0, 0);
+    let (mut grown, mut lacked, mut for_journal) = (0, 0, 0);
     let mut goes_on = false;
     loop {
         shown.set(((ring.pool().count() + grown) * TAIL_BUFFER_BYTES) as i64);
@@ -46,15 +47,22 @@ pub(super) async fn follow_readers(
             ring.sleep_until(ring.now() + LOOK_NANOS).await;
             lacked += logs.take_buffers_lacked();
         }
-        let wants_more = lacked >= TAIL_STEP_BUFFERS && grown < extra;
+        let journal_wants_more = logs.journal.wants_more_buffers();
+        let is_lacking = lacked >= TAIL_STEP_BUFFERS || journal_wants_more && for_journal == grown;
+        let wants_more = is_lacking && grown < extra;
         goes_on = false;
         if !wants_more && grown == 0 {
             continue;
         }
         let (pool, directory) = (ring.pool().clone(), directory.clone());
-        let changed = match ring.elsewhere(move || room(directory.as_deref())).await {
+        let room = ring.elsewhere(move || room(directory.as_deref())).await;
+        if journal_wants_more && for_journal < grown && room != Room::Short {
+            for_journal = grown.min(for_journal + TAIL_STEP_BUFFERS);
+            logs.journal.set_extra_buffers(for_journal);
+        }
+        let changed = match room {
             Room::Plenty if wants_more => {
-                lacked -= TAIL_STEP_BUFFERS;
+                lacked = lacked.saturating_sub(TAIL_STEP_BUFFERS);
                 let begun = ring.now();
                 let growing = ring.elsewhere(move || (pool.grow(TAIL_STEP_BUFFERS), pool.grown()));
                 let changed = growing.await;
@@ -64,7 +72,11 @@ pub(super) async fn follow_readers(
                 changed
             }
             Room::Short if grown > 0 => {
-                lacked = 0;
+                (lacked, for_journal) = (0, 0);
+                logs.journal.set_extra_buffers(0);
+                if logs.journal.holds_extra_buffers() {
+                    continue;
+                }
                 logs.evict(TAIL_STEP_BUFFERS);
                 ring.elsewhere(move || (pool.shrink(), pool.grown())).await
             }

@@ -17,6 +17,7 @@ use dataplane::broker::assembly::{Assembly, Shape};
 use dataplane::control::{Link, LinkMetrics};
 use dataplane::io::Io;
 use dataplane::limits::CONNECTIONS_MAX;
+use dataplane::log::LogShared;
 use dataplane::log::journal::JournalConfig;
 use dataplane::metrics::Metrics;
 use dataplane::security::{Listener, Security};
@@ -53,6 +54,8 @@ pub fn address(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
+const RESIZE_PAUSE_MS_MAX: u64 = 2_000;
+
 /// What a process is started as.
 #[derive(Clone, Copy, Debug)]
 pub struct BrokerOptions {
@@ -85,6 +88,22 @@ impl JournalOptions {
             slots: self.slots,
             active_logs_min: self.active_logs_min,
             staged_ms_max: self.staged_ms_max,
+        }
+    }
+
+    /// What a journal starts with that [`JournalOptions::resize_at_random`] grows.
+    pub fn initial(self) -> JournalOptions {
+        let slots = (self.slots / 2).max(2);
+        JournalOptions { slots, ..self }
+    }
+
+    /// Grows and shrinks a journal between its initial slots and these, as the broker does with its load and its memory.
+    pub async fn resize_at_random(self, io: SimIo, shared: Rc<LogShared>, pause_ms_max: u64) {
+        let extra_max = (self.slots - self.initial().slots) as u64;
+        loop {
+            (io.sleep_until(io.now().after_ms(1 + io.random_u64() % pause_ms_max))).await;
+            let extra = io.random_u64() % (extra_max + 1);
+            shared.journal.set_extra_buffers(extra as usize);
         }
     }
 }
@@ -195,7 +214,7 @@ async fn run(
         buffers: options.tail_buffers + OLD_BUFFERS,
         spare_segments: options.spares * options.shards,
         spare_segment_bytes: SPARE_BYTES,
-        journal: options.journal.map(JournalOptions::config),
+        journal: options.journal.map(|it| it.initial().config()),
         connections_max: CONNECTIONS_MAX,
         connections_idle_ms_max: Some(CONNECTIONS_IDLE_MS_MAX),
         write_caching: None,
@@ -219,6 +238,10 @@ async fn run(
         };
         let shard_io = shard_io.on_thread(1 + seat.id.0);
         let (shard, serving) = seat.start(shard_io.clone(), Vec::from_iter(listener.take()));
+        if let Some(journal) = options.journal {
+            let shared = shard.log_shared.clone();
+            shard_io.spawn(journal.resize_at_random(shard_io.clone(), shared, RESIZE_PAUSE_MS_MAX));
+        }
         let inbox = inbox.clone();
         seen.shards.borrow_mut().push(RunningShard { shard, inbox });
         let stopped = seen.stopped.clone();

@@ -142,6 +142,91 @@ fn small_batches_of_many_logs_share_writes_and_memory() {
     assert_eq!(shard.losses(), 0);
 }
 
+/// The journal has twice its slots, and the last of them hold entries that no segment has.
+fn with_grown_journal(simulation: &Simulation) -> (Shard, u64) {
+    let shard = Shard::with_journal(simulation, durable());
+    let initial_bytes = shard.shared.journal.occupancy().1;
+    shard.shared.journal.set_extra_buffers(OPTIONS.slots);
+    let mut rounds = 1;
+    while !shard.shared.journal.holds_extra_buffers() {
+        assert!(rounds < 100, "the journal does not grow");
+        shard.produce(rounds..rounds + 1);
+        rounds += 1;
+    }
+    assert_eq!(shard.shared.journal.occupancy().1, 2 * initial_bytes);
+    (shard, rounds)
+}
+
+fn roomy_simulation() -> Simulation {
+    Simulation::new(SimOptions {
+        buffers: 24,
+        buffer_bytes: 64 * 1024,
+        ..SimOptions::seeded(1)
+    })
+}
+
+#[test]
+fn a_grown_journal_needs_fewer_write_backs_and_gives_its_buffers_back() {
+    let simulation = roomy_simulation();
+    let (shard, mut rounds) = with_grown_journal(&simulation);
+    let mut segment_writes = |count| {
+        shard.shared.take_write_counts();
+        shard.produce(rounds..rounds + count);
+        rounds += count;
+        shard.shared.take_write_counts().segment_writes
+    };
+    let grown = segment_writes(60);
+    shard.shared.journal.set_extra_buffers(0);
+    segment_writes(15);
+    assert!(!shard.shared.journal.holds_extra_buffers());
+    let initial = segment_writes(60);
+    assert!(3 * grown < 2 * initial, "{grown} against {initial}");
+    assert!(grown < 60 * LOGS as u64 / 15, "{grown}");
+    shard.assert_holds(0..LOGS, rounds);
+}
+
+#[test]
+fn a_journal_that_cannot_shrink_for_a_failed_log_still_takes_voids() {
+    let simulation = roomy_simulation();
+    let shard = Shard::with_journal(&simulation, durable());
+    shard.shared.journal.set_extra_buffers(OPTIONS.slots);
+    shard.produce(1..2);
+    simulation.fail_once(FileFault::WriteError, "t/0/00000000000000000000.log", 0);
+    assert!(shard.io.run(shard.logs[0].flush()).unwrap().is_err());
+    let mut rounds = 2;
+    while !shard.shared.journal.holds_extra_buffers() {
+        assert!(rounds < 100, "the journal does not grow");
+        shard
+            .try_produce(&shard.logs[1..], rounds..rounds + 1)
+            .unwrap();
+        rounds += 1;
+    }
+    shard.shared.journal.set_extra_buffers(0);
+    let truncated = shard.io.run(shard.logs[1].truncate(Offset(1))).unwrap();
+    assert_eq!(truncated.unwrap(), Offset(1));
+    assert!(shard.shared.journal.holds_extra_buffers());
+}
+
+#[test]
+fn a_journal_that_was_being_extended_is_complete_and_one_that_lost_its_extension_is_not() {
+    for lost_slots in [0, OPTIONS.slots] {
+        let simulation = roomy_simulation();
+        let (_, rounds) = with_grown_journal(&simulation);
+        simulation.crash(HOST, CrashKind::PowerLost);
+        let mut bytes = simulation.file_bytes(HOST, JOURNAL).unwrap();
+        match lost_slots {
+            0 => bytes.extend([0; 4096]),
+            _ => bytes.truncate(bytes.len() - lost_slots * 64 * 1024),
+        }
+        simulation.plant_file(HOST, JOURNAL, &bytes);
+        let shard = Shard::boot(&simulation, durable());
+        assert_eq!(shard.losses(), if lost_slots == 0 { 0 } else { LOGS });
+        if lost_slots == 0 {
+            shard.assert_holds(0..LOGS, rounds);
+        }
+    }
+}
+
 #[test]
 fn large_batches_busy_logs_and_few_logs_bypass_it() {
     let simulation = simulation(2);
@@ -321,7 +406,11 @@ fn a_refused_journal_write_is_retried_and_delays_nobody() {
 fn a_log_that_cannot_be_written_back_keeps_its_entries_and_stops_no_other() {
     let simulation = simulation(10);
     let shard = Shard::with_journal(&simulation, durable());
-    shard.produce(1..3);
+    shard.produce(1..2);
+    shard.try_produce(&shard.logs[1..], 2..3).unwrap();
+    // The log comes last, so that its write-back is still to come when the fault is armed.
+    shard.try_produce(&shard.logs[..1], 2..3).unwrap();
+    assert!(shard.logs[0].synced() < shard.logs[0].flushed());
     simulation.fail_once(FileFault::WriteError, "t/0/00000000000000000000.log", 0);
     shard.try_produce(&shard.logs[1..], 3..30).unwrap();
     assert!(shard.logs[0].is_poisoned());

@@ -1,5 +1,5 @@
-//! Random histories of logs that share journals: appends of all sizes, truncation, deletion, reopening, retention and refused operations,
-//! until the process is killed or the power fails, also during a replay. Each life may have another number of shards.
+//! Random histories of logs that share journals: appends of all sizes, truncation, deletion, reopening, retention, resizing and refused
+//! operations, until the process is killed or the power fails, also during a replay. Each life may have another number of shards.
 //!
 //! What was acknowledged must be there afterwards, and a log must hold nothing but a prefix of what it held.
 
@@ -232,10 +232,15 @@ fn history(seed: u64) -> u64 {
                 shared,
                 JournalConfig {
                     shard,
-                    ..options.config()
+                    ..options.initial().config()
                 },
             );
             shared.journal.allow();
+            // Without a backup the journal keeps its size.
+            if !(seed / 3).is_multiple_of(4) {
+                shared.journal.allow_backup();
+            }
+            io.spawn(options.resize_at_random(io.clone(), Rc::clone(shared), 20));
         }
         let drivers = Vec::from_iter(models.iter().enumerate().map(|(number, model)| {
             let (io, shared) = shards[number % shards.len()].clone();

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::sync::{MutexGuard, PoisonError};
 
 use super::Pool;
+use super::mapping::HUGE_PAGE_BYTES;
 
 impl Pool {
     /// Buffers that it has beyond [`Pool::count`].
@@ -20,7 +21,9 @@ impl Pool {
     pub fn grow(&self, buffers: usize) -> io::Result<()> {
         let (pool, mut absent) = (&*self.0, self.absent());
         let chosen: Vec<usize> = absent.iter().copied().take(buffers).collect();
-        for row in chosen.chunk_by(|one, next| one + 1 == *next) {
+        // One huge page at a time: the kernel locks the address space meanwhile, and a shard that maps memory has to wait.
+        let page_of = |index: &usize| index * self.buffer_bytes() / HUGE_PAGE_BYTES;
+        for row in chosen.chunk_by(|one, next| one + 1 == *next && page_of(one) == page_of(next)) {
             let row = row[0]..row[0] + row.len();
             pool.mapping
                 .populate(pool.notes_start(row.start)..pool.notes_start(row.end))?;

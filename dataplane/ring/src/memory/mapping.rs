@@ -20,7 +20,7 @@ pub(crate) fn reserve(file: &File, range: Range<usize>) -> io::Result<()> {
 }
 
 const READ_AND_WRITE: libc::c_int = libc::PROT_READ | libc::PROT_WRITE;
-const HUGE_PAGE_BYTES: usize = 2 << 20;
+pub(super) const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// Puts huge pages where there are small ones now (Linux 6.1); `libc` has no name for it.
 const MADV_COLLAPSE: libc::c_int = 25;
 

@@ -114,7 +114,7 @@ impl Marker {
     }
 }
 
-/// The part of a backup file that never changes. It follows the copy of the header.
+/// The part of a backup file after the copy of the header. The journal may be longer than it says, but has no entry there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Backup {
     pub(crate) marker: Marker,

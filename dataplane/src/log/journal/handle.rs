@@ -14,7 +14,9 @@ use crate::log::journal::format::Place;
 use crate::log::journal::pins::{JournalUser, Pin, Pins};
 use crate::log::journal::policy::{Activity, Route};
 use crate::log::journal::ring::Ring;
-use crate::log::limits::{JOURNAL_ENTRY_BYTES_MAX, JOURNAL_PREPARED_LOGS_MIN};
+use crate::log::limits::{
+    JOURNAL_ENTRY_BYTES_MAX, JOURNAL_GROWTH_LOGS_MIN, JOURNAL_PREPARED_LOGS_MIN, JOURNAL_SLOTS_MAX,
+};
 use crate::log::memory::notes::LogName;
 use crate::log::types::Offset;
 use crate::task::event::Event;
@@ -46,6 +48,8 @@ pub struct Journal {
     is_allowed: Cell<bool>,
     pub(super) is_backup_allowed: Cell<bool>,
     is_wanted: Cell<bool>,
+    /// Wakes the task that extends the file.
+    pub(super) resized: Event,
     /// Logs with small appends.
     active_logs: Activity,
     pub(super) users: RefCell<Vec<Weak<dyn JournalUser>>>,
@@ -89,6 +93,35 @@ impl Journal {
         })
     }
 
+    /// Whether a larger journal would make write-backs larger: this one is half full of the batches of many logs.
+    pub fn wants_more_buffers(&self) -> bool {
+        if self.mode.get() != Mode::Open {
+            return false;
+        }
+        let (ring, pins) = (self.ring(), self.pins.borrow());
+        ring.buffers_max() < JOURNAL_SLOTS_MAX
+            && ring.buffers_max() <= ring.file_slots()
+            && 2 * ring.live_slots() > ring.batch_slots()
+            && pins.waiting() >= JOURNAL_GROWTH_LOGS_MIN
+            && !pins.is_stuck()
+    }
+
+    /// Lets a prepared journal hold this many pooled buffers beyond its configured slots, once its file has grown to match. After the number
+    /// is lowered, appends wait until write-back has freed the excess.
+    pub fn set_extra_buffers(&self, extra: usize) {
+        if let (Some(config), Some(ring)) = (self.config.get(), &mut *self.ring.borrow_mut()) {
+            ring.set_buffers_max((config.slots + extra).min(JOURNAL_SLOTS_MAX.max(config.slots)));
+            self.resized.notify();
+            self.changed.notify();
+        }
+    }
+
+    /// Whether it holds more buffers than its configured slots. The pool must not shrink meanwhile, or no write-back could get a buffer.
+    pub fn holds_extra_buffers(&self) -> bool {
+        let live = self.ring.borrow().as_ref().map_or(0, Ring::live_slots);
+        self.config.get().is_some_and(|config| live > config.slots)
+    }
+
     pub fn has_failed(&self) -> bool {
         self.mode.get() == Mode::Failed
     }
@@ -109,6 +142,7 @@ impl Journal {
         {
             self.changed.notify();
             self.has_work.notify();
+            self.resized.notify();
         }
     }
 
@@ -212,7 +246,7 @@ impl Journal {
     pub(crate) fn has_space_for_void(&self, entry_bytes: usize) -> io::Result<bool> {
         self.check_writable()?;
         let ring = self.ring();
-        match ring.has_space(entry_bytes, ring.capacity()) {
+        match ring.has_space(entry_bytes, ring.void_slots()) {
             false if self.pins.borrow().is_stuck() => Err(busy()),
             has_space => Ok(has_space),
         }

@@ -134,6 +134,11 @@ impl Pins {
             .is_some_and(|pin| pin.phase.get() == Phase::Stuck)
     }
 
+    /// About how many logs wait for their write-back.
+    pub(super) fn waiting(&self) -> usize {
+        self.waiting.len()
+    }
+
     /// This fraction of the space for batches was filled.
     pub(super) fn note_filled(&mut self, fraction: f64) {
         let waiting = self.waiting.len() as f64;

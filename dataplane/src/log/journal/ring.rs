@@ -13,8 +13,12 @@ use crate::log::types::Offset;
 pub(super) struct Ring {
     /// As it is stored.
     header: Header,
-    /// Slots in the file.
-    capacity: usize,
+    /// The slots of the file that are not live, in the order of their use.
+    free: VecDeque<usize>,
+    /// How many buffers it may hold.
+    buffers_max: usize,
+    /// While more slots are live than that allows: how many voids may use.
+    draining_slots: usize,
     /// Marks the buffers, where they survive the process.
     name: Option<Rc<LogName>>,
     slots: VecDeque<Slot>,
@@ -29,6 +33,8 @@ pub(super) struct Ring {
 
 struct Slot {
     buffer: Buffer,
+    /// Which slot of the file it is. A replay orders entries by their numbers, so any slot may follow any other.
+    in_file: usize,
     submitted: usize,
     /// One past its last entry.
     end_entry: u64,
@@ -45,7 +51,9 @@ impl Ring {
     pub(super) fn new(header: Header, capacity: usize, name: Option<Rc<LogName>>) -> Ring {
         Ring {
             header,
-            capacity,
+            free: (0..capacity).collect(),
+            buffers_max: capacity,
+            draining_slots: 0,
             name,
             slots: VecDeque::new(),
             first_slot: 0,
@@ -59,13 +67,39 @@ impl Ring {
         self.header
     }
 
+    /// More slots than this are live only after the limit on buffers was lowered.
     pub(super) fn capacity(&self) -> usize {
-        self.capacity
+        self.buffers_max.min(self.file_slots())
+    }
+
+    pub(super) fn file_slots(&self) -> usize {
+        self.free.len() + self.slots.len()
+    }
+
+    /// The file has grown to this many slots.
+    pub(super) fn extend_to(&mut self, file_slots: usize) {
+        self.free.extend(self.file_slots()..file_slots);
+    }
+
+    pub(super) fn buffers_max(&self) -> usize {
+        self.buffers_max
+    }
+
+    pub(super) fn set_buffers_max(&mut self, buffers_max: usize) {
+        let before = self.void_slots();
+        self.buffers_max = buffers_max;
+        let reserved = self.capacity() - self.batch_slots();
+        self.draining_slots = before.min(self.slots.len() + reserved);
     }
 
     /// Batches leave the last slots to voids, which must not wait for a log that cannot be written back.
     pub(super) fn batch_slots(&self) -> usize {
-        self.capacity - self.capacity.div_ceil(16)
+        self.capacity() - self.capacity().div_ceil(16)
+    }
+
+    /// Voids keep their reserve after the limit on buffers was lowered.
+    pub(super) fn void_slots(&self) -> usize {
+        self.capacity().max(self.draining_slots)
     }
 
     pub(super) fn live_slots(&self) -> usize {
@@ -105,16 +139,14 @@ impl Ring {
         fresh: impl FnOnce() -> Buffer,
     ) -> (u64, Slice) {
         if !self.fits(entry_bytes(place.log, bytes)) {
-            assert!(
-                self.slots.len() < self.capacity,
-                "the journal must have a free slot"
-            );
+            let in_file = (self.free.pop_front()).expect("the journal should have a free slot");
             let buffer = fresh();
             if let Some(name) = &self.name {
                 name.begin_buffer(buffer.notes(), Offset(0));
             }
             self.slots.push_back(Slot {
                 buffer,
+                in_file,
                 submitted: 0,
                 end_entry: 0,
             });
@@ -143,17 +175,15 @@ impl Ring {
             > 1
     }
 
-    /// Pads and takes the oldest bytes that no write has taken, up to the end of the file.
+    /// Pads and takes the oldest bytes that no write has taken, as far as their slots are adjacent in the file.
     pub(super) fn next_write(&mut self) -> Option<Write> {
         let is_open =
             |index: &usize| self.slots[*index].submitted < self.slots[*index].buffer.len();
         let first = (self.index_of(self.unsubmitted_slot)..self.slots.len()).find(is_open)?;
         let first_slot = self.first_slot + first as u64;
-        let until_wrap = self.capacity - (first_slot % self.capacity as u64) as usize;
-        let end = self
-            .slots
-            .len()
-            .min(first + until_wrap.min(JOURNAL_WRITE_SLOTS_MAX));
+        let adjacent = (self.slots.range(first..).zip(self.slots[first].in_file..))
+            .take_while(|(slot, in_file)| slot.in_file == *in_file);
+        let end = first + adjacent.take(JOURNAL_WRITE_SLOTS_MAX).count();
         let pad = |(index, slot): (usize, &mut Slot)| {
             let buffer = &mut slot.buffer;
             let padded = match index + 1 < end {
@@ -182,7 +212,7 @@ impl Ring {
         let mut leases = slots.map(|(slot, part)| slot.buffer.write_lease(part.clone()));
         let head = WriteLeases::from(leases.next().expect("a write should not be empty"));
         let leases = leases.fold(head, WriteLeases::followed_by);
-        let slot = (write.first_slot % self.capacity as u64) as usize;
+        let slot = self.slots[first].in_file;
         let position = BLOCK_BYTES + slot * self.header.slot_bytes + write.parts[0].start;
         (FilePosition(position as u64), leases)
     }
@@ -209,7 +239,8 @@ impl Ring {
     /// The stored header now names `first_entry`, so earlier slots can be overwritten.
     pub(super) fn reclaim(&mut self, first_entry: u64) {
         let count = self.slots_before(first_entry);
-        self.slots.drain(..count);
+        (self.free).extend(self.slots.drain(..count).map(|slot| slot.in_file));
+        self.draining_slots = self.draining_slots.saturating_sub(count);
         self.first_slot += count as u64;
         self.header.first_entry = first_entry;
     }

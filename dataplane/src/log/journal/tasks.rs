@@ -1,4 +1,4 @@
-//! The two tasks of a shard's journal. One writes entries. The other starts write-backs and reclaims the space that they free.
+//! The tasks of a shard's journal. One writes entries, one starts write-backs and reclaims the space that they free, and one extends the file.
 
 use std::io;
 use std::rc::{Rc, Weak};
@@ -41,6 +41,10 @@ pub fn start<I: Io>(io: &I, shared: &Rc<LogShared>, config: JournalConfig) {
         });
         let maintenance = Rc::clone(&tasks);
         tasks.io.spawn(async move { maintenance.maintain().await });
+        if tasks.files.can_grow() {
+            let growth = Rc::clone(&tasks);
+            tasks.io.spawn(async move { growth.grow(&config).await });
+        }
         tasks.write_entries().await;
     });
 }
@@ -225,6 +229,36 @@ impl<I: Io> Tasks<I> {
         }
         if journal.has_failed() {
             self.retire().await;
+        }
+    }
+
+    /// Keeps the file as long as the buffers that the journal may hold.
+    async fn grow(&self, config: &JournalConfig) {
+        let (journal, mut has_warned) = (self.journal(), false);
+        while self.is_running() {
+            let generation = journal.resized.generation();
+            let added = journal.ring().file_slots()..journal.ring().buffers_max();
+            if added.is_empty() {
+                journal.resized.changed_since(generation).await;
+                continue;
+            }
+            let header = journal.ring().header();
+            match files::extend(&self.io, config, header, added.clone()).await {
+                Ok(()) => {
+                    journal.ring_mut().extend_to(added.end);
+                    journal.changed.notify();
+                    continue;
+                }
+                Err(error) if self.is_running() && !std::mem::replace(&mut has_warned, true) => {
+                    tracing::warn!(
+                        file = %config.path().display(), %error,
+                        "cannot extend the journal, so write-backs stay small; retrying"
+                    );
+                }
+                Err(_) => {}
+            }
+            let retry = self.io.now().after_ms(PREPARE_RETRY_MS);
+            self.io.sleep_until(retry).await;
         }
     }
 

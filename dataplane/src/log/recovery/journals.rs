@@ -72,9 +72,14 @@ pub(super) async fn read<I: Io>(
         .any(|slot| entries(slot, from_start).next().is_some());
     source.has_unreadable_block = false;
     let on_disk = source.slots(header).await?;
-    let has_all_slots = source.bytes > BLOCK_BYTES as u64
-        && (source.bytes - BLOCK_BYTES as u64).is_multiple_of(header.slot_bytes as u64)
-        && expected_bytes.is_none_or(|bytes| bytes == source.bytes);
+    let has_all_slots = match expected_bytes {
+        // A longer file was being extended.
+        Some(expected) => source.bytes >= expected,
+        None => {
+            source.bytes > BLOCK_BYTES as u64
+                && (source.bytes - BLOCK_BYTES as u64).is_multiple_of(header.slot_bytes as u64)
+        }
+    };
     // Without a header, only an entry shows that the file was not wiped or replaced.
     let is_ours = match stored {
         Some(stored) => stored.salt == salt,

@@ -169,6 +169,12 @@ impl DiskSpace {
         (self.sizes.get()).is_some_and(|sizes| self.unallocated.get() > sizes.reserve / 2)
     }
 
+    /// Whether logs should allocate for their journaled batches now, before the shard is overcommitted.
+    #[inline]
+    pub(crate) fn is_nearly_overcommitted(&self) -> bool {
+        (self.sizes.get()).is_some_and(|sizes| self.unallocated.get() > sizes.reserve / 4)
+    }
+
     pub(crate) fn set_unallocated(&self, segment: &Unallocated, bytes: u64) {
         let total = segment.total.get_or_init(|| Rc::clone(&self.unallocated));
         let before = segment.bytes.replace(bytes);

@@ -50,6 +50,7 @@ impl<I: Io> Writer<I> {
         };
         let offsets = state.progress.log_end()..next_offset;
         state.progress.appended(next_offset);
+        state.owner.work_began();
         state
             .shared
             .count(|counts| counts.appended_bytes += bytes as u64);
@@ -58,6 +59,7 @@ impl<I: Io> Writer<I> {
         if route == Route::Journal {
             let is_kept = self.keep(&offsets, bytes);
             self.stage(&segment, parts, bytes, offsets, is_kept);
+            self.allocate_early(&segment);
         } else {
             self.copy_to_tail(&segment, parts, next_offset);
             self.keep(&offsets, bytes);

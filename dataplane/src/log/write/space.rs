@@ -36,6 +36,21 @@ impl<I: Io> Writer<I> {
         }
     }
 
+    /// Allocates for journaled batches before their write-back, because a large journal holds more than the reserve covers.
+    #[inline]
+    pub(super) fn allocate_early(self: &Rc<Self>, segment: &Rc<ActiveSegment<I>>) {
+        let disk = &self.state.shared.disk;
+        if disk.is_nearly_overcommitted()
+            && segment.unallocated.bytes() > 0
+            // A segment's file is not created before the previous segment is written.
+            && self.seals.waiting.borrow().is_empty()
+            && disk.can_preallocate(segment.unallocated.bytes() + segment.next_extent.get())
+        {
+            let until = segment.allocated.get() + segment.unallocated.bytes();
+            self.begin_extending(Rc::clone(segment), until, false);
+        }
+    }
+
     /// Makes the space up to `until` that the writer waits for, then lets it go on.
     pub(super) fn prepare(self: &Rc<Self>, segment: Rc<ActiveSegment<I>>, until: u64) {
         let there = segment.file.borrow().is_some() && segment.allocated.get() >= until;
