@@ -395,6 +395,28 @@ unsafe impl Send for Slice {}
 unsafe impl Sync for Slice {}
 
 impl Slice {
+    /// Joins `parts` in memory of exactly their size, which is not aligned. Unlike [`Buffer::allocate`], a short copy costs no system
+    /// call and no page fault. `None` when memory cannot be had.
+    pub fn concat(parts: &[Slice]) -> Option<Slice> {
+        let capacity = parts.iter().map(|part| part.len()).sum();
+        if capacity > HEAP_BYTES_MAX {
+            let mut buffer = Buffer::allocate(capacity)?;
+            parts.iter().for_each(|part| buffer.extend_from_slice(part));
+            return Some(buffer.slice(0..capacity));
+        }
+        let mut bytes = Vec::with_capacity(capacity);
+        parts.iter().for_each(|part| bytes.extend_from_slice(part));
+        let memory = Box::new(Memory {
+            address: NonNull::from(Box::leak(bytes.into_boxed_slice())).cast(),
+            capacity,
+            handles: AtomicUsize::new(1),
+            pool: AtomicPtr::new(ptr::null_mut()),
+            index: ON_HEAP,
+        });
+        let handle = Handle(NonNull::from(Box::leak(memory)));
+        Some(Slice::new(&handle, 0..capacity))
+    }
+
     /// A part of this slice.
     pub fn slice(&self, range: Range<usize>) -> Slice {
         assert!(range.start <= range.end, "slice starts after its end");
@@ -521,10 +543,15 @@ struct Memory {
     address: NonNull<u8>,
     capacity: usize,
     handles: AtomicUsize,
-    /// The pool that a buffer in use keeps alive; null while free, and for a buffer with a mapping of its own.
+    /// The pool that a buffer in use keeps alive; null while free, and for memory that belongs to no pool.
     pool: AtomicPtr<PoolShared>,
+    /// In the pool. Without one it is [`ON_HEAP`], or 0 for a mapping of its own.
     index: usize,
 }
+
+const ON_HEAP: usize = usize::MAX;
+/// Longer copies are mapped, so that the system gets their memory back at once.
+const HEAP_BYTES_MAX: usize = 64 * 1024;
 
 // SAFETY: `address` is only used through handles, whose rules are those of Buffer and Slice; the rest is atomic or constant.
 unsafe impl Send for Memory {}
@@ -593,8 +620,14 @@ fn release(memory: NonNull<Memory>) {
     let header = unsafe { memory.as_ref() };
     let pool = header.pool.swap(ptr::null_mut(), Ordering::Relaxed);
     if pool.is_null() {
-        drop(Mapping::own(header.address, header.capacity));
-        // SAFETY: a header without a pool came from `Box::leak` in `Buffer::allocate`, and nobody can reach it any more.
+        if header.index == ON_HEAP {
+            let bytes = ptr::slice_from_raw_parts_mut(header.address.as_ptr(), header.capacity);
+            // SAFETY: these bytes came from `Box::leak` in `Slice::concat`, and no handle is left.
+            drop(unsafe { Box::from_raw(bytes) });
+        } else {
+            drop(Mapping::own(header.address, header.capacity));
+        }
+        // SAFETY: a header without a pool came from `Box::leak` in `Buffer::allocate` or `Slice::concat`, and nobody can reach it any more.
         drop(unsafe { Box::from_raw(memory.as_ptr()) });
         return;
     }

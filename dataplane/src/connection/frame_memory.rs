@@ -32,6 +32,11 @@ use std::sync::Arc;
 const DECRYPTED_BUFFER_BYTES: usize = 32 * 1024;
 const DECRYPTED_BUFFERS: usize = 128;
 
+/// A producer with a backlog over many partitions sends frames of several megabytes. Buffers of this size stay mapped for those, up to
+/// one of so many parts of the budget for large frames.
+const HUGE_BUFFER_BYTES: usize = 8 * 1024 * 1024;
+const HUGE_BUFFER_BUDGET_PARTS: usize = 4;
+
 /// What one shard's connections may hold for their frames.
 pub struct FrameMemory {
     held_bytes: Rc<Cell<usize>>,
@@ -56,6 +61,8 @@ pub struct FrameMemory {
     pub(crate) line_of_recompressed: Line,
     /// Buffers that stay mapped.
     large_buffers: Option<Pool>,
+    /// Mapped for the first frame that needs them.
+    huge_buffers: OnceCell<Option<Pool>>,
     moved_buffers: Option<Pool>,
     /// Mapped for the first TLS frame that needs it.
     decrypted_buffers: OnceCell<Option<Pool>>,
@@ -124,6 +131,7 @@ impl FrameMemory {
                 MOVED_FRAME_BUFFERS * moved / MOVED_FRAME_BYTES_MAX,
             )
             .ok(),
+            huge_buffers: OnceCell::new(),
             decrypted_buffers: OnceCell::new(),
             tls: TlsMemory::new(budgets.tls_sends),
         }
@@ -267,7 +275,16 @@ impl FrameMemory {
 
     /// A buffer for a frame of that size. One that was not used before takes memory only as it is filled.
     pub(crate) fn large(&self, bytes: usize) -> Option<LargeBuffer> {
-        let buffer = take_or_map(self.large_buffers.as_ref(), bytes)?;
+        let pool = match bytes {
+            ..=LARGE_FRAME_BUFFER_BYTES => &self.large_buffers,
+            _ if bytes > HUGE_BUFFER_BYTES => &None,
+            _ => self.huge_buffers.get_or_init(|| {
+                let count =
+                    self.budgets.large_frames / HUGE_BUFFER_BUDGET_PARTS / HUGE_BUFFER_BYTES;
+                Pool::new(HUGE_BUFFER_BYTES, count).ok()
+            }),
+        };
+        let buffer = take_or_map(pool.as_ref(), bytes)?;
         let mut own = self.own(buffer, self.large.try_charge(0)?);
         own.is_huge = bytes > LARGE_FRAME_BUFFER_BYTES;
         Some(own)
@@ -478,9 +495,11 @@ mod tests {
         let memory = Rc::new(FrameMemory::default());
         let moved = |memory: &Rc<FrameMemory>| memory.recompressed(MOVED_FRAME_BUFFER_BYTES / 2);
         let large = |memory: &Rc<FrameMemory>| memory.large(LARGE_FRAME_BUFFER_BYTES / 2);
+        let huge = |memory: &Rc<FrameMemory>| memory.large(HUGE_BUFFER_BYTES / 2);
         for (take, buffers) in [
             (moved as fn(&Rc<FrameMemory>) -> _, MOVED_FRAME_BUFFERS),
             (large, LARGE_FRAME_BUFFERS),
+            (huge, 4),
         ] {
             let mut used = 0;
             for _ in 0..3 * buffers {

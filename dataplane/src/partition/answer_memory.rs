@@ -8,7 +8,7 @@
 //! A slice keeps the whole buffer that it lies in, so buffers are what is charged. An answer pins at most half of what is left, and copies at
 //! most a small part of it: many clients that do not read leave something for those that do.
 
-use crate::io::{Buffer, Charge, MemoryBudget, Slice};
+use crate::io::{Charge, MemoryBudget, Slice};
 use crate::limits::{COPYING_ANSWERS, TAIL_BUFFER_BYTES};
 
 pub struct AnswerMemory {
@@ -102,12 +102,8 @@ impl AnswerMemory {
             self.note_shortage();
             return None;
         };
-        let mut copy = Buffer::allocate(bytes)?;
-        slices
-            .iter()
-            .for_each(|slice| copy.extend_from_slice(slice));
         Some(KeptRecords {
-            slices: vec![copy.slice(0..bytes)],
+            slices: vec![Slice::concat(&slices)?],
             bytes,
             charge: Some(charge),
         })
@@ -136,6 +132,7 @@ fn buffers_of(bytes: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::io::Buffer;
     use crate::limits::COPIED_BYTES_MAX;
 
     fn slices(count: usize) -> Vec<Slice> {

@@ -191,3 +191,20 @@ fn an_append_past_the_capacity_is_our_bug() {
     let mut buffer = Buffer::allocate(1).unwrap();
     buffer.append(BLOCK_BYTES + 1, |_| ());
 }
+
+#[test]
+fn a_joined_copy_outlives_its_parts_and_frees_their_buffer() {
+    for bytes in [0, 1, HEAP_BYTES_MAX / 2, HEAP_BYTES_MAX / 2 + 1] {
+        let pool = Pool::new(HEAP_BYTES_MAX, 1).unwrap();
+        let mut buffer = pool.take().unwrap();
+        let content = Vec::from_iter((0..=bytes).map(|at| at as u8));
+        buffer.extend_from_slice(&content);
+        let joined = Slice::concat(&[buffer.slice(1..bytes + 1), buffer.slice(0..bytes)]).unwrap();
+        drop(buffer);
+        assert_eq!(pool.available(), 1);
+        let second = joined.slice(bytes..2 * bytes);
+        assert!(joined[..bytes] == content[1..]);
+        std::thread::scope(|scope| scope.spawn(move || drop(joined)).join()).unwrap();
+        assert!(second[..] == content[..bytes]);
+    }
+}

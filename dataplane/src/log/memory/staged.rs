@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
 
-use crate::io::{Buffer, Io, Slice};
+use crate::io::{Io, Slice};
 use crate::log::segments::active::ActiveSegment;
 use crate::log::segments::segment::Segment;
 use crate::log::types::Offset;
@@ -14,6 +14,8 @@ const CAPACITY_KEPT: usize = 64;
 
 /// More slices than this are copied into one. Each keeps a journal buffer from being reused, for as long as a slow client holds it.
 const SLICES_MAX: usize = 8;
+
+const NEWEST_SCANNED: usize = 4;
 
 pub(crate) struct StagedBatch<I: Io> {
     pub(crate) segment: Rc<ActiveSegment<I>>,
@@ -90,12 +92,11 @@ impl<I: Io> Staged<I> {
             slices.push(batch.bytes.slice(within(position)..within(end)));
             position = end;
         }
-        let bytes = (position - range.start) as usize;
         if slices.len() - before > SLICES_MAX
-            && let Some(mut copy) = Buffer::allocate(bytes)
+            && let Some(copy) = Slice::concat(&slices[before..])
         {
-            (slices.drain(before..)).for_each(|slice| copy.extend_from_slice(&slice));
-            slices.push(copy.slice(0..bytes));
+            slices.truncate(before);
+            slices.push(copy);
         }
     }
 
@@ -105,10 +106,16 @@ impl<I: Io> Staged<I> {
         segment: &Rc<Segment<I>>,
         position: u64,
     ) -> impl Iterator<Item = &StagedBatch<I>> {
-        let first = self.batches.partition_point(|batch| {
+        let ends_before = |batch: &StagedBatch<I>| {
             let end = batch.position + batch.bytes.len() as u64;
             (batch.segment.segment.base, end) <= (segment.base, position)
-        });
+        };
+        // Most readers want the newest batches, and a binary search misses the cache at every step.
+        let mut newest = self.batches.iter().rev().take(NEWEST_SCANNED);
+        let first = match newest.position(ends_before) {
+            Some(later) => self.batches.len() - later,
+            None => self.batches.partition_point(ends_before),
+        };
         let later = self.batches.range(first..);
         later.take_while(move |batch| batch.segment.is(segment))
     }

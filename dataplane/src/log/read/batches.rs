@@ -25,6 +25,9 @@ use crate::log::segments::segment::Segment;
 use crate::log::types::{Bound, Boundary, Offset, ReadError, block_ceil, block_floor};
 use crate::task::pace::{Pace, give_way};
 
+/// In a read this short, walking the batch headers is faster than searching the index.
+const WALKED_BYTES_MAX: u64 = 8 * 1024;
+
 /// Whole batches, back to back, and the log's offsets when they were read.
 #[derive(Debug)]
 pub struct Read {
@@ -183,8 +186,9 @@ impl<I: Io> Reader<I> {
         }
         let limit = window.end().min(start + bytes_max.max(first_bytes) as u64);
         let is_consumer = bound != Bound::LogEnd;
-        let needs_headers =
-            window.is_from_disk(start) || is_consumer && log.config.get().compaction.is_some();
+        let needs_headers = limit - start <= WALKED_BYTES_MAX
+            || window.is_from_disk(start)
+            || is_consumer && log.config.get().compaction.is_some();
         let known = (!needs_headers).then(|| window.known_end(segment, start, limit, upper));
         let mut end = known.flatten().unwrap_or(place.boundary());
         let (mut pace, mut is_emptied) = (Pace::default(), end.position == start);
@@ -289,6 +293,7 @@ impl<I: Io> Reader<I> {
             _ => self.rebuild_index(segment).await?,
         };
         segment.index.replace(Some(index));
+        self.state.owner.work_began();
         // It may have been cooled meanwhile, and only the indexes of warm segments are counted and freed.
         if self.state.segments.is_live(segment) {
             self.state.segments.keep_warm(segment);
