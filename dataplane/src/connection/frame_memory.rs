@@ -61,8 +61,10 @@ pub struct FrameMemory {
     pub(crate) line_of_recompressed: Line,
     /// Buffers that stay mapped.
     large_buffers: Option<Pool>,
-    /// Mapped for the first frame that needs them.
-    huge_buffers: OnceCell<Option<Pool>>,
+    /// Mapped while frames need them.
+    huge_buffers: RefCell<Option<Pool>>,
+    /// Whether a frame has needed them since the last [`FrameMemory::release_unused`].
+    has_had_huge_frame: Cell<bool>,
     moved_buffers: Option<Pool>,
     /// Mapped for the first TLS frame that needs it.
     decrypted_buffers: OnceCell<Option<Pool>>,
@@ -131,7 +133,8 @@ impl FrameMemory {
                 MOVED_FRAME_BUFFERS * moved / MOVED_FRAME_BYTES_MAX,
             )
             .ok(),
-            huge_buffers: OnceCell::new(),
+            huge_buffers: RefCell::default(),
+            has_had_huge_frame: Cell::new(false),
             decrypted_buffers: OnceCell::new(),
             tls: TlsMemory::new(budgets.tls_sends),
         }
@@ -275,19 +278,30 @@ impl FrameMemory {
 
     /// A buffer for a frame of that size. One that was not used before takes memory only as it is filled.
     pub(crate) fn large(&self, bytes: usize) -> Option<LargeBuffer> {
-        let pool = match bytes {
-            ..=LARGE_FRAME_BUFFER_BYTES => &self.large_buffers,
-            _ if bytes > HUGE_BUFFER_BYTES => &None,
-            _ => self.huge_buffers.get_or_init(|| {
-                let count =
-                    self.budgets.large_frames / HUGE_BUFFER_BUDGET_PARTS / HUGE_BUFFER_BYTES;
-                Pool::new(HUGE_BUFFER_BYTES, count).ok()
-            }),
+        let buffer = match bytes > LARGE_FRAME_BUFFER_BYTES && bytes <= HUGE_BUFFER_BYTES {
+            true => self.huge_buffer(bytes)?,
+            false => take_or_map(self.large_buffers.as_ref(), bytes)?,
         };
-        let buffer = take_or_map(pool.as_ref(), bytes)?;
         let mut own = self.own(buffer, self.large.try_charge(0)?);
         own.is_huge = bytes > LARGE_FRAME_BUFFER_BYTES;
         Some(own)
+    }
+
+    fn huge_buffer(&self, bytes: usize) -> Option<Buffer> {
+        self.has_had_huge_frame.set(true);
+        let mut pool = self.huge_buffers.borrow_mut();
+        if pool.is_none() {
+            let count = self.budgets.large_frames / HUGE_BUFFER_BUDGET_PARTS / HUGE_BUFFER_BYTES;
+            *pool = Pool::new(HUGE_BUFFER_BYTES, count).ok();
+        }
+        take_or_map(pool.as_ref(), bytes)
+    }
+
+    /// Unmaps the buffers for frames of several megabytes, unless such a frame has come since the last call or still has one.
+    pub(crate) fn release_unused(&self) {
+        if !self.has_had_huge_frame.take() {
+            (self.huge_buffers.borrow_mut()).take_if(|pool| pool.available() == pool.count());
+        }
     }
 
     /// How many more bytes of a large frame to charge and receive at once.

@@ -40,6 +40,8 @@ pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
         cleaner.tick();
         let rolls = indexes.trim(&changed, || shard.open_partitions(), shard.budgets.indexes);
         shard.metrics.families.resources.early_rolls.inc_by(rolls);
+        shard.frame_memory.release_unused();
+        shard.replica_frame_memory.release_unused();
         connections.end_hoarder(&shard.io);
         if let Some(idle_ms_max) = clients.connections_idle_ms_max {
             connections.end_idle(&shard.io, idle_ms_max);
