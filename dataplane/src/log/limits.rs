@@ -52,9 +52,6 @@ pub const JOURNAL_ACTIVE_LOGS_MIN: usize = 4;
 /// A shard with this many logs prepares its journal before it is needed.
 pub const JOURNAL_PREPARED_LOGS_MIN: usize = 64;
 
-/// The journal grows only while this many logs wait for their write-back. Fewer make large writes from a small journal too.
-pub const JOURNAL_GROWTH_LOGS_MIN: usize = 64;
-
 /// The most buffers in the journal of one shard, which bounds the time of a replay, and in one journal write.
 pub const JOURNAL_SLOTS_MAX: usize = 1024;
 pub const JOURNAL_WRITE_SLOTS_MAX: usize = 8;

@@ -15,7 +15,7 @@ use crate::log::journal::pins::{JournalUser, Pin, Pins};
 use crate::log::journal::policy::{Activity, Route};
 use crate::log::journal::ring::Ring;
 use crate::log::limits::{
-    JOURNAL_ENTRY_BYTES_MAX, JOURNAL_GROWTH_LOGS_MIN, JOURNAL_PREPARED_LOGS_MIN, JOURNAL_SLOTS_MAX,
+    JOURNAL_ENTRY_BYTES_MAX, JOURNAL_PREPARED_LOGS_MIN, JOURNAL_SLOTS_MAX, STAGED_BYTES_MAX,
 };
 use crate::log::memory::notes::LogName;
 use crate::log::types::Offset;
@@ -93,16 +93,19 @@ impl Journal {
         })
     }
 
-    /// Whether a larger journal would make write-backs larger: this one is half full of the batches of many logs.
+    /// Whether a larger journal would make write-backs larger: this one is half full, and cannot hold a full write-back for each log
+    /// that waits.
     pub fn wants_more_buffers(&self) -> bool {
         if self.mode.get() != Mode::Open {
             return false;
         }
         let (ring, pins) = (self.ring(), self.pins.borrow());
+        // Each log has its turn while three quarters are filled.
+        let bytes_per_turn = ring.batch_slots() * ring.header().slot_bytes / 4 * 3;
         ring.buffers_max() < JOURNAL_SLOTS_MAX
             && ring.buffers_max() <= ring.file_slots()
             && 2 * ring.live_slots() > ring.batch_slots()
-            && pins.waiting() >= JOURNAL_GROWTH_LOGS_MIN
+            && pins.waiting() * STAGED_BYTES_MAX > bytes_per_turn
             && !pins.is_stuck()
     }
 
