@@ -8,6 +8,7 @@
 //!   monoio   glommio     `store` on other runtimes
 //!     twin   frames   batches
 //!   send       from memory to sockets
+//!   floor      the mode `kafka`, for stock producers
 //! ```
 //!
 //! ```text
@@ -21,6 +22,7 @@
 
 mod answers;
 mod batches;
+mod floor;
 mod followers;
 mod frames;
 mod glommio;

@@ -12,7 +12,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use super::followers::FOLLOWERS_MAX;
 use super::signal::Signal;
-use super::{HEADER_BYTES, PAYLOAD_BYTES_MAX, glommio, monoio, send, store};
+use super::{HEADER_BYTES, PAYLOAD_BYTES_MAX, floor, glommio, monoio, send, store};
 use crate::units;
 
 pub(super) const BUFFER_BYTES: usize = 2 << 20;
@@ -35,6 +35,8 @@ pub enum Mode {
     Memory,
     /// Store nothing; respond to each request with the requested number of bytes from memory
     Send,
+    /// Serve Kafka producers; acknowledge a batch when it is validated and flushed to disk
+    Kafka,
 }
 
 /// The async runtime of the server.
@@ -95,7 +97,14 @@ pub fn run(arguments: Arguments) -> Result<()> {
     if arguments.mode == Mode::Send {
         return send::run(arguments.port);
     }
+    ensure!(
+        arguments.mode != Mode::Kafka || (arguments.runtime == Runtime::Ring && !needs_ring),
+        "--mode kafka supports neither --runtime nor --followers"
+    );
     let plan = plan(&arguments)?;
+    if let (Mode::Kafka, Some(path)) = (arguments.mode, &plan.file) {
+        return floor::run(plan.port, path, plan.region_bytes * plan.logs);
+    }
     match arguments.runtime {
         Runtime::Ring => store::run(&plan),
         Runtime::Monoio => monoio::run(plan),
