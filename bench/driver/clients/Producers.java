@@ -6,7 +6,7 @@ import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 
-/** Transactional Java producers, one thread each. The arguments and the output are described in compare_transactions.py. */
+/** Transactional Java producers, one thread each. The arguments and the output are described in transactional.py. */
 public final class Producers {
     private static final Queue<Long> LATENCIES = new ConcurrentLinkedQueue<>();
     private static volatile boolean measuring;

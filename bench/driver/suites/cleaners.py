@@ -8,15 +8,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 import records
-import servers
-from cluster import Cluster, wait_until
-from dirty_log import Workload, load
-from keyed_log import KeyedLog, configure_brokers, request
+from keyed_log import KeyedLog, configure_brokers
+
+from driver import servers
+from driver.suites.dirty_log import Workload, load
 
 TOPIC = "compacted"
 BACKOFF_MS = 20
 SEGMENT_BYTES = 1 << 30
-TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 
 
 class Progress(NamedTuple):
@@ -29,9 +28,9 @@ class Progress(NamedTuple):
 
 
 class Broker(ABC):
-    def __init__(self, port: int, pid: int) -> None:
-        self.port, self.pid, self.bootstrap = port, pid, f"127.0.0.1:{port}"
-        configure_brokers(port, log_cleaner_backoff_ms=BACKOFF_MS)
+    def __init__(self, server: servers.Server) -> None:
+        self.server, self.port, (self.pid,) = server, server.port, server.broker_pids
+        configure_brokers(self.port, log_cleaner_backoff_ms=BACKOFF_MS)
 
     @abstractmethod
     def files(self) -> list[Path]:
@@ -47,10 +46,6 @@ class Broker(ABC):
         load(log, workload)
         os.sync()
         yield log
-
-    def cpu_seconds(self) -> float:
-        user, system = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()[11:13]
-        return (int(user) + int(system)) / TICKS_PER_SECOND
 
     def counter(self, file: str, name: str) -> int:
         lines = Path(f"/proc/{self.pid}/{file}").read_text().splitlines()
@@ -83,9 +78,11 @@ class Broker(ABC):
 
 
 class Millrace(Broker):
-    def __init__(self, cluster: Cluster) -> None:
-        super().__init__(cluster.port, cluster.pid("broker"))
-        self.cluster = cluster
+    """Its counters and its peak memory count from its start, so it serves a single run."""
+
+    def __init__(self, server: servers.Millrace) -> None:
+        super().__init__(server)
+        self.cluster = server.cluster
         # The scrub's reads would look like the start of a pass.
         configure_brokers(self.port, log_scrub_bytes_per_second=0)
 
@@ -93,46 +90,21 @@ class Millrace(Broker):
         return list(self.cluster.data.glob(f"broker-1/topics/{TOPIC}-*/0/*"))
 
     def progress(self, workload: Workload) -> Progress | None:
-        lines = wait_until(lambda: self.cluster.http("broker", 1, "/metrics"), "the metrics").splitlines()
-
-        def total(name: str) -> float:
-            return sum(float(line.split()[-1]) for line in lines if line.startswith(f"millrace_cleaner_{name}_total"))
-
-        if total("failures"):
+        names = ("failures", "passes", "removed_records", "read_bytes", "written_bytes")
+        failures, passes, removed, read, written = self.server.metrics(*(f"millrace_cleaner_{name}_total" for name in names))
+        if failures:
             raise RuntimeError("a cleaning pass failed:\n" + "\n".join(self.cluster.log_tails()))
-        if not total("passes"):
+        if not passes:
             return None
         # The last step of a pass is to store this file.
         (state,) = (file for file in self.files() if file.name == "cleaner")
-        is_done = total("removed_records") == workload.records - workload.keys
-        return Progress(state.stat().st_mtime, is_done, total("read_bytes"), total("written_bytes"))
-
-
-@contextlib.contextmanager
-def millrace(port: int | None) -> Iterator[Millrace]:
-    """A new broker for each run, so that its counters and its peak memory cover only that run."""
-    cluster = Cluster(controllers=1, brokers=1)
-    cluster.port = port or cluster.port
-    try:
-        with servers.on_server_cores():
-            cluster.run()
-        yield Millrace(cluster)
-    finally:
-        try:
-            if (cluster.data / "cluster.env").exists():
-                cluster.stop()
-        finally:
-            cluster.remove()
+        return Progress(state.stat().st_mtime, removed == workload.records - workload.keys, read, written)
 
 
 class Kafka(Broker):
-    """One broker for all runs, because its JVM needs a warm-up."""
-
-    def __init__(self, stack: contextlib.ExitStack, port: int | None) -> None:
-        self.server = servers.Kafka(stack, port, 1)
-        (node,) = self.server.nodes
-        super().__init__(node.port, node.process.pid)
-        self.directory: Path = node.data / "log"
+    def __init__(self, server: servers.Kafka) -> None:
+        super().__init__(server)
+        self.directory: Path = server.nodes[0].data / "log"
 
     def files(self) -> list[Path]:
         return list(self.directory.glob(f"{TOPIC}-0/*"))
@@ -151,5 +123,11 @@ class Kafka(Broker):
             if self.progress(workload):
                 raise RuntimeError("Kafka still has the cleaner checkpoint of the deleted topic")
             yield log
-        request(self.port, "DeleteTopics", 5, topic_names=[TOPIC], timeout_ms=120_000)
-        wait_until(lambda: not any(self.directory.glob(f"{TOPIC}-0*")), "Kafka to delete the topic", 600, 0.2)
+        self.server.delete_topic(TOPIC)
+
+
+def observe(server: servers.Server) -> Broker:
+    if isinstance(server, servers.Kafka):
+        return Kafka(server)
+    assert isinstance(server, servers.Millrace)
+    return Millrace(server)

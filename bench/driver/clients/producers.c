@@ -1,4 +1,4 @@
-/* Transactional librdkafka producers, one thread each. The arguments and the output are described in compare_transactions.py. */
+/* Transactional librdkafka producers, one thread each. The arguments and the output are described in transactional.py. */
 
 #include <librdkafka/rdkafka.h>
 #include <pthread.h>

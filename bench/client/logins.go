@@ -34,11 +34,11 @@ var (
 
 func logInRepeatedly(config *tls.Config, m *meter) {
 	pending := make(chan struct{}, pendingLoginsMax)
-	paced(func() {
+	paced(0, 1, func(time.Duration) {
 		pending <- struct{}{}
 		go func() {
 			logIn(config)
-			m.add(1, 0, time.Time{})
+			m.add(1, 0)
 			<-pending
 		}()
 	})

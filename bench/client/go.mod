@@ -1,4 +1,4 @@
-module millrace-security-client
+module millrace-bench-client
 
 go 1.26.8
 

@@ -27,10 +27,22 @@ def statistics_file() -> Path:
 
 
 def writes() -> Writes:
-    """What all processes have written to the device so far. Writes back the page cache first, so that buffered writes count too."""
-    os.sync()
+    """What all processes have written to the device so far, or zeros without a device."""
+    if not statistics_file().exists():
+        return Writes(0, 0)
     fields = statistics_file().read_text().split()
     return Writes(operations=int(fields[4]), bytes=int(fields[6]) * SECTOR_BYTES)
+
+
+def obstacle(needs_limit: bool) -> str | None:
+    """Why this host cannot count the device's writes, or limit them."""
+    if not statistics_file().exists():
+        return "the temporary directory is not on a block device; set TMPDIR"
+    try:
+        with limited([]) if needs_limit else contextlib.nullcontext():
+            return None
+    except OSError as error:
+        return f"cannot limit the disk with a cgroup: {error}; run as root, or choose other benchmarks with --only"
 
 
 def limits_page_cache() -> bool:

@@ -1,0 +1,165 @@
+// Producers and consumers. Producers are idempotent and use acks=all.
+package main
+
+import (
+	"context"
+	cryptorand "crypto/rand"
+	"crypto/tls"
+	"encoding/binary"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
+)
+
+// At maximum throughput the latency of one in this many records is sampled, which spares the client's core.
+const recordsPerSample = 16
+
+func newClient(config *tls.Config, options ...kgo.Opt) *kgo.Client {
+	options = append(options, kgo.SeedBrokers(*address), kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelWarn, nil)))
+	if config != nil {
+		login := scram.Auth{User: *user, Pass: os.Getenv("PASSWORD")}.AsSha256Mechanism()
+		options = append(options, kgo.DialTLSConfig(config), kgo.SASL(login))
+	}
+	client, err := kgo.NewClient(options...)
+	check(err)
+	return client
+}
+
+// Client i has the partitions i, i + connections, and so on.
+func partitionsOf(index int) (own []int32) {
+	for partition := index; partition < *partitions; partition += *connections {
+		own = append(own, int32(partition))
+	}
+	return own
+}
+
+func newProducer(config *tls.Config, index int) *kgo.Client {
+	options := []kgo.Opt{
+		kgo.DefaultProduceTopic(*topic),
+		kgo.ProducerBatchCompression(kgo.NoCompression()),
+		kgo.ProducerLinger(time.Duration(*lingerMs) * time.Millisecond),
+	}
+	if *pinned {
+		options = append(options, kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	}
+	if *buffered > 0 {
+		options = append(options, kgo.MaxBufferedRecords(*buffered))
+	}
+	if *transaction > 0 {
+		options = append(options, kgo.TransactionalID(fmt.Sprintf("%s-%d", *topic, index)))
+	}
+	return newClient(config, options...)
+}
+
+func produce(config *tls.Config, index int, m *meter) {
+	client, value := newProducer(config, index), make([]byte, *recordBytes)
+	cryptorand.Read(value)
+	own, sent, isEndToEnd := partitionsOf(index), 0, *mode == "end-to-end"
+	send := func(began time.Duration) {
+		record := &kgo.Record{Value: value}
+		if *pinned {
+			record.Partition = own[sent%len(own)]
+		}
+		if *keyed {
+			record.Key = binary.BigEndian.AppendUint64(nil, rand.Uint64())
+		}
+		if isEndToEnd {
+			record.Value = slices.Clone(value)
+			binary.BigEndian.PutUint64(record.Value, uint64(began))
+		}
+		isSampled := !isEndToEnd && *transaction == 0 && (*rate > 0 || sent%recordsPerSample == 0)
+		sent++
+		client.Produce(context.Background(), record, func(_ *kgo.Record, err error) {
+			check(err)
+			m.add(1, len(value))
+			if isSampled {
+				m.sample(began)
+			}
+		})
+	}
+	switch {
+	case *transaction > 0:
+		commitRepeatedly(client, send, m)
+	case *rate > 0 && *openLoop:
+		paced(index, *connections, send)
+	case *rate > 0:
+		paced(index, *connections, func(time.Duration) { send(now()) })
+	default:
+		for {
+			send(now())
+		}
+	}
+}
+
+// Latencies are those of whole transactions.
+func commitRepeatedly(client *kgo.Client, send func(time.Duration), m *meter) {
+	for {
+		began := now()
+		check(client.BeginTransaction())
+		for range *transaction {
+			send(began)
+		}
+		check(client.Flush(context.Background()))
+		check(client.EndTransaction(context.Background(), kgo.TryCommit))
+		m.sample(began)
+	}
+}
+
+// Reads new records from all partitions. Each value starts with the time that its latency counts from.
+func follow(config *tls.Config, m *meter) {
+	client := newClient(config, kgo.ConsumeTopics(*topic), kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()))
+	for {
+		fetches := client.PollFetches(context.Background())
+		check(fetches.Err())
+		fetches.EachRecord(func(record *kgo.Record) {
+			m.hasConsumed.Store(true)
+			m.sample(time.Duration(binary.BigEndian.Uint64(record.Value)))
+		})
+	}
+}
+
+// Reads from the start, and closes the returned channel at the end. No partition may be empty.
+func fetch(config *tls.Config, m *meter) <-chan struct{} {
+	drained, unfinished := make(chan struct{}), &atomic.Int64{}
+	unfinished.Store(int64(*partitions))
+	if *pinned {
+		unfinished.Store(1)
+	}
+	for index := range *connections {
+		go fetchPartitions(config, partitionsOf(index), m, func() {
+			if unfinished.Add(-1) == 0 {
+				close(drained)
+			}
+		})
+	}
+	return drained
+}
+
+func fetchPartitions(config *tls.Config, own []int32, m *meter, atEnd func()) {
+	offsets := map[int32]kgo.Offset{}
+	for _, partition := range own {
+		offsets[partition] = kgo.NewOffset().AtStart()
+	}
+	client := newClient(config, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{*topic: offsets}))
+	for {
+		fetches := client.PollFetches(context.Background())
+		check(fetches.Err())
+		fetches.EachPartition(func(partition kgo.FetchTopicPartition) {
+			bytes := 0
+			for _, record := range partition.Records {
+				bytes += len(record.Value)
+			}
+			count := len(partition.Records)
+			m.add(count, bytes)
+			if count > 0 && partition.Records[count-1].Offset+1 == partition.HighWatermark {
+				atEnd()
+			}
+		})
+	}
+}

@@ -1,0 +1,46 @@
+"""Runs the suite that the arguments name. Without one it runs --keyed, which `scripts/bench --only keyed-N` relies on."""
+
+import signal
+import sys
+
+from driver.suites.against_kafka import AgainstKafka
+from driver.suites.base import Suite
+from driver.suites.compaction import Compaction
+from driver.suites.keyed import Keyed
+from driver.suites.security import Security
+from driver.suites.table import Table
+from driver.suites.transactions import Transactions
+
+SUITES: list[type[Suite]] = [Table, Keyed, AgainstKafka, Compaction, Security, Transactions]
+
+
+def suite_of(arguments: list[str]) -> Suite:
+    chosen = next((suite for suite in SUITES if f"--{suite.name}" in arguments), Keyed)
+    return chosen(arguments)
+
+
+def main() -> None:
+    suite = suite_of(sys.argv[1:])
+    suite.options.out.mkdir(parents=True, exist_ok=True)
+    # Exit through the `finally` blocks, which stop the servers and remove their data.
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, interrupt)
+    try:
+        with suite.lab:
+            suite.run()
+    finally:
+        suite.save()
+        print(suite.tables())
+    if failures := suite.failures():
+        sys.exit(f"{len(failures)} runs failed, the first with: {failures[0]}")
+
+
+def interrupt(*_: object) -> None:
+    # A second signal would interrupt the cleanup.
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda *_: None)
+    sys.exit("terminated")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,109 @@
+"""The ratios that `scripts/bench --table` reports, with their targets. They also decide which servers run each workload."""
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from driver.options import unique
+from driver.rounds import Run, Runs, median
+
+CPU, RATE = "cpu_seconds_per_gigabyte", "megabytes_per_second"
+# The name of each figure, and whether more is better.
+FIGURES = {
+    CPU: ("CPU", False),
+    "cpu_micros": ("CPU", False),
+    RATE: ("Rate", True),
+    "per_second": ("Rate", True),
+    "p99_ms": ("p99", False),
+    "broker_core_percent": ("Percent of a core", False),
+    "restart_seconds": ("Seconds until ready", False),
+}
+
+
+class Ratio(NamedTuple):
+    """Millrace's figure in a workload, divided by that of another server or of another workload. Without either it is the figure itself."""
+
+    workload: str
+    figure: str
+    target: float
+    server: str | None = None
+    other_workload: str | None = None
+
+    @property
+    def reference(self) -> tuple[str, str] | None:
+        """The workload and the server of the divisor."""
+        return (self.other_workload or self.workload, self.server or "millrace") if self.server or self.other_workload else None
+
+    @property
+    def title(self) -> str:
+        name = FIGURES[self.figure][0]
+        return f"{name} against {self.server or self.other_workload}" if self.reference else name
+
+    @property
+    def is_minimum(self) -> bool:
+        return FIGURES[self.figure][1]
+
+    def value(self, runs: Runs) -> float | None:
+        """The ratio of the medians, or None if a side was not measured."""
+        own = median(runs_of(runs, self.workload, "millrace"), self.figure)
+        divisor = median(runs_of(runs, *self.reference), self.figure) if self.reference else 1
+        return own / divisor if own is not None and divisor else None
+
+    def by_round(self, runs: Runs) -> list[float]:
+        own = runs_of(runs, self.workload, "millrace")
+        others = runs_of(runs, *self.reference) if self.reference else [{self.figure: 1}] * len(own)
+        pairs = ((run.get(self.figure), other.get(self.figure)) for run, other in zip(own, others, strict=False))
+        return [figure / divisor for figure, divisor in pairs if figure is not None and divisor]
+
+    def is_met(self, value: float) -> bool:
+        return value >= self.target if self.is_minimum else value <= self.target
+
+
+DEFAULT_RATIOS = [
+    Ratio("quiet-5000", CPU, 2, other_workload="quiet-1"),
+    Ratio("idle-5000", "broker_core_percent", 2),
+    Ratio("keyed-1000", CPU, 1.7, "floor"),
+    Ratio("keyed-1000-consumed", CPU, 0.45, "baseline"),
+    Ratio("keyed-1000-peak", RATE, 2.5, "kafka"),
+    Ratio("keyed-1000-peak", CPU, 3.5, "floor"),
+    Ratio("keyed-100-peak", RATE, 1.1, "kafka"),
+    Ratio("keyed-100-peak", CPU, 2.2, "floor"),
+    Ratio("bulk-8", CPU, 1.4, "floor"),
+    Ratio("perf-test-8", RATE, 1, "kafka"),
+    Ratio("backlog-8", RATE, 1, "kafka"),
+    Ratio("keyed-100-replicated-consumed", CPU, 0.5, "baseline"),
+    Ratio("keyed-10000", "p99_ms", 3, other_workload="keyed-1000"),
+    Ratio("transactions-java-1", "cpu_micros", 0.5, "baseline"),
+    Ratio("transactions-librdkafka-1", "cpu_micros", 0.5, "baseline"),
+    Ratio("transactions-java-32", "per_second", 1.5, "kafka"),
+    Ratio("transactions-librdkafka-32", "per_second", 1.5, "kafka"),
+]
+EXTENDED_RATIOS = [
+    Ratio("keyed-1000-limited", "p99_ms", 1.05, "baseline"),
+    Ratio("keyed-1000-limited-peak", RATE, 0.95, "baseline"),
+    Ratio("restart-1000", "restart_seconds", 5),
+    Ratio("restart-10000", "restart_seconds", 5),
+]
+RATIOS = DEFAULT_RATIOS + EXTENDED_RATIOS
+
+
+def runs_of(runs: Runs, workload: str, server: str) -> list[Run]:
+    return runs.get(workload, {}).get(server, [])
+
+
+def needed_servers(workloads: Sequence[str]) -> dict[str, list[str]]:
+    """The servers that the ratios of these workloads need, by workload. That includes the workloads that they are compared with."""
+    needed = {name: ["millrace"] for name in workloads}
+    for ratio in RATIOS:
+        if ratio.workload in workloads and ratio.reference:
+            workload, server = ratio.reference
+            needed[workload] = unique([*needed.get(workload, ["millrace"]), server])
+    return needed
+
+
+def reported(runs: Runs) -> Iterator[Ratio]:
+    """The ratios of the workloads that ran. Those against the floor are repeated for an external one."""
+    for ratio in RATIOS:
+        if ratio.workload in runs:
+            yield ratio
+            if ratio.server == "floor" and "floor-external" in runs[ratio.workload]:
+                yield ratio._replace(server="floor-external")

@@ -1,0 +1,178 @@
+"""`scripts/bench --table`."""
+
+import argparse
+import json
+import os
+from collections.abc import Sequence
+from dataclasses import asdict, replace
+from functools import partial
+from pathlib import Path
+
+import real
+
+from driver import disk, host, ratios, report, workloads
+from driver.lab import SERVERS, is_kafka, is_millrace, supports
+from driver.options import Parser, unique
+from driver.rounds import Run
+from driver.servers import Kafka
+from driver.suites import table_page
+from driver.suites.base import Suite
+from driver.suites.table_page import Results
+from driver.suites.table_runs import Runner
+from driver.warm_up import Loads
+from driver.workloads import WORKLOADS, Workload
+
+# Kafka runs these too, although no ratio needs it.
+KAFKA_ALSO = ["bulk-8"]
+KAFKA_ALSO_EXTENDED = ["keyed-1000", "keyed-1000-consumed", "transactions-java-1", "transactions-librdkafka-1", "latency-1", "latency-100"]
+WARM_UP_PARTITIONS, WARM_UP_RUN_SECONDS = 100, 3
+PROGRESS_COLUMNS = table_page.COLUMNS | {"Restart s": "restart_seconds"}
+
+# The servers of each workload, in the order in which the workloads run.
+Plan = dict[Workload, list[str]]
+
+
+def plan_of(options: argparse.Namespace) -> Plan:
+    chosen = {workload.name: workload for workload in options.only or []}
+    defaults = [ratio.workload for ratio in (ratios.RATIOS if options.extended else ratios.DEFAULT_RATIOS)]
+    kafka_also = KAFKA_ALSO + (KAFKA_ALSO_EXTENDED if options.extended else [])
+    needed = ratios.needed_servers(list(chosen) or unique(defaults + kafka_also))
+    plan: Plan = {}
+    for workload in (workload for name, workload in (WORKLOADS | chosen).items() if name in needed):
+        names = options.server or needed[workload.name] + ["kafka"] * (workload.name in kafka_also)
+        if options.server and options.baseline:
+            names = [*names, "baseline"]
+        if "floor" in names and options.floor:
+            names = [*names, "floor-external"]
+        if names := [name for name in unique(names) if supports(name, workload) and (name != "baseline" or options.baseline)]:
+            plan[workload] = names
+    return dict(sorted(plan.items(), key=lambda item: item[0].brokers))
+
+
+def warm_up_workloads(measured: Sequence[Workload]) -> list[Workload]:
+    """Loads with the code paths of the measured ones. They have few partitions and many requests, which the JVM compiles soonest."""
+    peak = workloads.keyed(WARM_UP_PARTITIONS, peak=True)
+    small_requests = replace(workloads.consumed(workloads.keyed(WARM_UP_PARTITIONS)), linger_ms=0)
+    loads = []
+    for workload in measured:
+        if workload.kind == "transactions":
+            loads.append(workloads.transactions(workload.client, 32))
+        else:
+            loads += [workload] if workload.kind == "perf-test" else [small_requests, peak]
+    return unique(loads)
+
+
+def executable(text: str) -> Path:
+    if not (Path(text).is_file() and os.access(text, os.X_OK)):
+        raise argparse.ArgumentTypeError(f"{text} is not a program")
+    return Path(text).absolute()
+
+
+def results_file(text: str) -> Results:
+    try:
+        results: Results = json.loads(Path(text).read_text())
+        table_page.markdown(results)
+    except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
+        raise argparse.ArgumentTypeError(f"cannot read {text} as a table.json: {error!r}") from None
+    return results
+
+
+class Table(Suite):
+    """Compares Millrace with Apache Kafka, with the floor and with another build, using stock clients in interleaved runs.
+
+    Each workload runs on the servers that its ratios need, unless --server names others. Those share one core, and the client has
+    another. The results are table.json, table.md and table.svg."""
+
+    name = "table"
+    server_cores = host.CORES[:1]
+
+    def __init__(self, arguments: list[str]) -> None:
+        super().__init__(arguments)
+        self.runner = Runner(self.options, self.lab)
+        self.is_complete = False
+
+    def parse(self, parser: Parser, arguments: list[str]) -> argparse.Namespace:
+        add = parser.add_argument
+        meaning = f"one of {', '.join(WORKLOADS)}, or {workloads.GRAMMAR}; may be repeated"
+        add("--only", action="append", type=workloads.parse, metavar="ROW", help=meaning)
+        add("--extended", action="store_true", help="add the limited disk, restarts, and Kafka at fixed rates and with one producer")
+        parser.servers([name for name in SERVERS if name not in ("baseline", "floor-external")])
+        parser.baseline()
+        add("--floor", type=executable, metavar="PROGRAM", help="also measure this floor, which is started as PROGRAM PORT FILE")
+        parser.rounds(3, warm_up_seconds=180)
+        parser.number("--seconds", 4, "duration of a run")
+        parser.number("--lead-in-seconds", 1, "unmeasured load before each run")
+        parser.number("--settle-seconds", 30, "time for write-back to start under a low load")
+        add("--from", dest="results", type=results_file, metavar="JSON", help="measure nothing; make the table and chart from this file")
+        options = parser.parse_args(arguments)
+        options.plan = {} if options.results else plan_of(options)
+        if not options.results:
+            if not options.plan:
+                parser.error("none of these servers can run these workloads")
+            if obstacle := disk.obstacle(any(workload.limited for workload in options.plan)):
+                parser.error(obstacle)
+        return options
+
+    def warm_up_loads(self, kafka: Kafka) -> Loads:
+        def load(workload: Workload, configs: dict[str, str]) -> float:
+            kafka.use_topic(workload.partitions, kafka.brokers, configs)
+            run = self.runner.load(kafka, workload, min(WARM_UP_RUN_SECONDS, self.options.seconds))
+            return float(run.get("cpu_micros") or run["cpu_seconds_per_gigabyte"])
+
+        plan: Plan = self.options.plan
+        loads = {}
+        for name in filter(is_kafka, SERVERS):
+            for workload in warm_up_workloads([it for it, names in plan.items() if name in names and it.brokers == kafka.brokers]):
+                loads[workload.name + name.removeprefix("kafka")] = partial(load, workload, SERVERS[name].configs)
+        return loads
+
+    def run(self) -> None:
+        plan: list[tuple[Workload, list[str]]] = list(self.options.plan.items())
+        for index, (workload, names) in enumerate(plan):
+            report.progress(f"workload {index + 1} of {len(plan)}: {workload.title}")
+            # An idle JVM uses CPU too.
+            self.lab.stop_all_but(name for later, names in plan[index:] if later.brokers == workload.brokers for name in names)
+            for server in self.lab.servers():
+                if not (workload.settles and server.topic and server.topic.partitions == workload.partitions):
+                    server.drop_topic()
+            self.compare(workload.name, names, PROGRESS_COLUMNS, partial(self.measure, workload, names))
+            self.save()
+        self.is_complete = True
+
+    def measure(self, workload: Workload, names: list[str], name: str) -> Run:
+        """A failed run is recorded, and its server starts anew for the next one."""
+        if is_kafka(name):
+            # A Kafka that cannot start or warm up ends the benchmark, because each further attempt would take minutes.
+            self.lab.server(name, workload.brokers)
+        try:
+            server = self.lab.with_topic(name, workload)
+            run = self.runner.measure(server, workload)
+            # Millrace writes back later, which must not happen during another server's run.
+            disturbs_others = is_millrace(name) and len(names) > 1 and not workload.settles
+            if disturbs_others or workload.kind == "backlog":
+                server.drop_topic()
+            return run
+        except Exception as error:
+            self.lab.stop(name, error)
+            return {"error": str(error) or repr(error)}
+
+    def results(self) -> Results:
+        settings = {key: getattr(self.options, key) for key in ("rounds", "seconds", "lead_in_seconds", "settle_seconds")}
+        return self.options.results or {
+            "complete": self.is_complete,
+            "host": host.description(),
+            "settings": settings | {"kafka_version": real.VERSION},
+            "warm_ups": self.lab.warm_ups,
+            "workloads": {workload.name: asdict(workload) for workload in self.options.plan},
+            "runs": self.runs,
+        }
+
+    def save(self) -> None:
+        results = self.results()
+        if not self.options.results:
+            (self.options.out / "table.json").write_text(json.dumps(results, indent=1))
+        (self.options.out / "table.md").write_text(table_page.markdown(results) + "\n")
+        (self.options.out / "table.svg").write_text(table_page.svg(results))
+
+    def tables(self) -> str:
+        return table_page.markdown(self.results())

@@ -1,0 +1,113 @@
+"""One run of each kind of workload, for `scripts/bench --table`."""
+
+import argparse
+import contextlib
+import functools
+import os
+import time
+from collections.abc import Iterator
+
+from driver import disk, workloads
+from driver.clients import franz, process, stock, transactional
+from driver.lab import Lab
+from driver.rounds import Run
+from driver.servers import Millrace, Server
+from driver.workloads import Workload
+
+JOURNAL_METRICS = ("millrace_journal_size_bytes", "millrace_journal_used_bytes")
+# With fewer partitions, write-back reaches its steady state during the lead-in.
+FILL_PARTITIONS_MIN = 1000
+# The journal is full when its size and its use have not grown by this factor for this long.
+FILL_GROWTH_MIN, FILL_STEADY_SECONDS, FILL_SECONDS_MAX = 1.03, 1.5, 30
+DRAINED_BYTES_MAX = 512 << 10
+# `kafka-producer-perf-test` sends a number of records. One core sends about this many each second.
+PERF_TEST_RECORDS_PER_SECOND = 125_000
+BACKLOG_SECONDS_MAX = 120
+
+
+@contextlib.contextmanager
+def full_journal(server: Server, partitions: int) -> Iterator[None]:
+    """Sends keyed records at the peak rate, and yields under that load once the journal has stopped growing and filling."""
+    with process.running(franz.command(server, franz.flags_of(workloads.keyed(partitions, peak=True)))):
+        started_at = grew_at = time.monotonic()
+        most = 0.0
+        while time.monotonic() < min(grew_at + FILL_STEADY_SECONDS, started_at + FILL_SECONDS_MAX):
+            time.sleep(0.25)
+            if (level := sum(server.metrics(*JOURNAL_METRICS))) > most * FILL_GROWTH_MIN:
+                most, grew_at = level, time.monotonic()
+        yield
+
+
+def journal_state(server: Server) -> Run:
+    size, used = server.metrics(*JOURNAL_METRICS)
+    return {"journal_size_bytes": size, "journal_used_bytes": used} if size or used else {}
+
+
+class Runner:
+    def __init__(self, options: argparse.Namespace, lab: Lab) -> None:
+        self.options, self.lab = options, lab
+        # The workloads and topics whose write-back has reached its steady state.
+        self.settled: set[tuple[str, str]] = set()
+
+    @functools.cached_property
+    def java(self) -> stock.Java:
+        return stock.Java(self.lab.stack)
+
+    def measure(self, server: Server, workload: Workload) -> Run:
+        """Brings the server to its steady state, and measures one run on its current topic."""
+        if workload.kind == "restart":
+            return self.restart(server, workload)
+        if workload.settles:
+            self.settle(server, workload)
+        elif isinstance(server, Millrace) and workload.partitions >= FILL_PARTITIONS_MIN:
+            with full_journal(server, workload.partitions):
+                pass
+        if workload.kind == "perf-test" and "java" not in vars(self):
+            # The tool's own JVM has to compile first.
+            self.load(server, workload, 2 * self.options.seconds)
+        # What Kafka has left in the page cache would be written during this run.
+        os.sync()
+        with disk.limited(server.broker_pids) if workload.limited else contextlib.nullcontext():
+            return self.load(server, workload, self.options.seconds, self.options.lead_in_seconds) | journal_state(server)
+
+    def load(self, server: Server, workload: Workload, seconds: float, lead_in_seconds: float = 0.1) -> Run:
+        match workload.kind:
+            case "idle":
+                window = server.window()
+                time.sleep(seconds)
+                return window.close()
+            case "backlog":
+                franz.measure(server, franz.flags_of(workload), seconds)
+                os.sync()
+                server.wait_until_calm()
+                return franz.measure(server, {"mode": "fetch"}, BACKLOG_SECONDS_MAX)
+            case "perf-test":
+                records = int(seconds * PERF_TEST_RECORDS_PER_SECOND)
+                return stock.measure(server, records, functools.partial(self.java.produce, server, records))
+            case "transactions":
+                lead_in_seconds *= transactional.LEAD_IN_SECONDS[workload.client]
+                return transactional.measure(server, workload, seconds, self.lab.scratch, min(lead_in_seconds, 10))
+            case _:
+                return franz.measure(server, franz.flags_of(workload), seconds, lead_in_seconds)
+
+    def settle(self, server: Server, workload: Workload) -> None:
+        """Waits for the write-back of the topic's first records, and then runs the load until its own records are written back."""
+        if (workload.name, server.topic_name) in self.settled:
+            return
+        self.settled.add((workload.name, server.topic_name))
+        deadline = time.monotonic() + 2 * self.options.settle_seconds
+        while time.monotonic() < deadline and server.metrics("millrace_journal_used_bytes")[0] > DRAINED_BYTES_MAX:
+            time.sleep(1)
+        server.wait_until_calm()
+        if workload.kind != "idle":
+            self.load(server, workload, self.options.settle_seconds)
+
+    def restart(self, server: Server, workload: Workload) -> Run:
+        assert isinstance(server, Millrace)
+        with full_journal(server, workload.partitions), server.launching():
+            run = journal_state(server)
+            server.cluster.kill("broker")
+        with server.launching():
+            started_at = time.monotonic()
+            server.cluster.start("broker")
+            return run | {"restart_seconds": time.monotonic() - started_at}

@@ -1,0 +1,143 @@
+"""The table of workloads. Names of the form `keyed-N...` and `bulk-N` describe their workload, so any number of partitions can be used."""
+
+import argparse
+import re
+from dataclasses import dataclass, replace
+from typing import Literal
+
+PARTITIONS_MAX = 10_000
+GRAMMAR = "keyed-PARTITIONS[-limited|-spread|-replicated][-peak] or bulk-PARTITIONS"
+RECORD_BYTES = 1000
+# 10 MB/s.
+FIXED_RATE = 10_000
+KEYED_PRODUCERS = 4
+PEAK_BUFFERED_RECORDS = 5000
+
+Kind = Literal["produce", "end-to-end", "backlog", "idle", "restart", "perf-test", "transactions"]
+
+
+@dataclass(frozen=True)
+class Workload:
+    name: str
+    title: str
+    partitions: int
+    kind: Kind = "produce"
+    client: Literal["franz-go", "java", "librdkafka"] = "franz-go"
+    producers: int = 1
+    keyed: bool = False
+    # Records per second, or None for maximum throughput.
+    rate: int | None = None
+    linger_ms: int = 5
+    brokers: int = 1
+    replicas: int = 1
+    # Whether the disk is limited like a cloud volume.
+    limited: bool = False
+    # Whether the load is so low that write-back starts only when records are old. Runs then wait for that steady state.
+    settles: bool = False
+
+
+def keyed(partitions: int, variant: str | None = None, peak: bool = False) -> Workload:
+    name = "-".join(filter(None, ["keyed", str(partitions), variant, "peak" if peak else None]))
+    setting = {None: "", "limited": ", limited disk", "spread": ", three brokers", "replicated": ", three replicas"}[variant]
+    return Workload(
+        name,
+        f"Keyed, {partitions:,} partitions{setting}, {'peak' if peak else '10 MB/s'}",
+        partitions,
+        producers=KEYED_PRODUCERS,
+        keyed=True,
+        rate=None if peak else FIXED_RATE,
+        brokers=3 if variant in ("spread", "replicated") else 1,
+        replicas=3 if variant == "replicated" else 1,
+        limited=variant == "limited",
+    )
+
+
+def bulk(partitions: int) -> Workload:
+    return Workload(f"bulk-{partitions}", f"{partitions:,} partitions, peak", partitions)
+
+
+def consumed(workload: Workload) -> Workload:
+    return replace(workload, name=f"{workload.name}-consumed", title=f"{workload.title}, with a consumer", kind="end-to-end")
+
+
+def quiet(partitions: int) -> Workload:
+    title = f"100 records/s to a consumer of {partitions:,} partition{'s' * (partitions > 1)}"
+    return Workload(f"quiet-{partitions}", title, partitions, "end-to-end", keyed=True, rate=100, linger_ms=0, settles=partitions > 1)
+
+
+def transactions(client: Literal["franz-go", "java", "librdkafka"], producers: int) -> Workload:
+    title = f"Transactions, {'Java' if client == 'java' else client}, {producers} producer{'s' * (producers > 1)}"
+    return Workload(f"transactions-{client}-{producers}", title, 8, "transactions", client, producers)
+
+
+def restart(partitions: int) -> Workload:
+    title = f"Restart after SIGKILL with a full journal, {partitions:,} partitions"
+    return replace(keyed(partitions, peak=True), name=f"restart-{partitions}", title=title, kind="restart")
+
+
+# In the order in which they run. Those that are compared with each other are adjacent, and so are those that need Kafka.
+WORKLOADS = {
+    workload.name: workload
+    for workload in [
+        keyed(10_000),
+        keyed(1000),
+        consumed(keyed(1000)),
+        keyed(1000, peak=True),
+        keyed(100, peak=True),
+        bulk(8),
+        Workload("backlog-8", "Reading a backlog, 8 partitions", 8, "backlog"),
+        Workload("perf-test-8", "kafka-producer-perf-test, 8 partitions", 8, "perf-test", "java"),
+        transactions("librdkafka", 32),
+        transactions("java", 32),
+        transactions("librdkafka", 1),
+        transactions("java", 1),
+        transactions("franz-go", 1),
+        Workload("latency-1", "1,000 records/s to a consumer of 1 partition", 1, "end-to-end", rate=1000, linger_ms=0),
+        Workload("latency-100", "5,000 records/s to a consumer of 100 partitions", 100, "end-to-end", keyed=True, rate=5000, linger_ms=0),
+        Workload("idle-5000", "Idle broker, 5,000 partitions", 5000, "idle", settles=True),
+        quiet(5000),
+        quiet(1),
+        keyed(1000, "limited"),
+        keyed(1000, "limited", peak=True),
+        restart(1000),
+        restart(10_000),
+        consumed(keyed(100, "replicated")),
+    ]
+}
+
+KEYED_DEFAULTS = [
+    *(keyed(count, variant, peak) for count in (100, 1000, 10_000) for variant in (None, "limited") for peak in (False, True)),
+    keyed(300, "spread"),
+    keyed(300, "replicated"),
+    keyed(300, "replicated", peak=True),
+    keyed(1000, "replicated"),
+]
+
+# What stock clients on one core cannot send, for --against-kafka: the partitions, and the arguments of `millrace-bench`.
+GENERATED = {
+    "200 B a request, peak produce": (8, "produce --record-bytes 200 --batch-bytes 300 --in-flight 5"),
+    "64 KiB at 100 MB/s, `acks=1`, until a consumer has it": (
+        8,
+        "e2e --record-bytes 65400 --records-per-second 1530 --linger-ms 0 --acks 1",
+    ),
+    "1,000 producers of 10 records/s, a partition each": (
+        1000,
+        "produce --record-bytes 200 --batch-bytes 300 --connections 1000 --records-per-second 10000 --linger-ms 0",
+    ),
+}
+
+
+def parse_keyed(name: str) -> Workload:
+    if found := re.fullmatch(r"bulk-([1-9][0-9]{0,3})", name):
+        return bulk(int(found[1]))
+    found = re.fullmatch(r"keyed-([0-9]{1,5})(?:-(limited|spread|replicated))?(-peak)?", name)
+    if not found or not 1 <= int(found[1]) <= PARTITIONS_MAX:
+        raise argparse.ArgumentTypeError(f"unknown benchmark '{name}'; expected {GRAMMAR} with 1 to {PARTITIONS_MAX} partitions")
+    return replace(keyed(int(found[1]), found[2], bool(found[3])), name=name)
+
+
+def parse(name: str) -> Workload:
+    try:
+        return WORKLOADS.get(name) or parse_keyed(name)
+    except argparse.ArgumentTypeError as error:
+        raise argparse.ArgumentTypeError(f"{error}, or one of {', '.join(WORKLOADS)}") from None

@@ -1,0 +1,155 @@
+"""The parts of bench/driver that need no server: options, plans, ratios, the warm-up rule, the page and the chart."""
+
+import itertools
+import json
+import os
+import subprocess
+import sys
+from xml.etree import ElementTree
+
+import pytest
+from cluster import ROOT, SCRIPTS
+
+sys.path[:0] = [str(ROOT / "bench"), str(ROOT / "tests/conformance")]
+
+from driver import disk, host, ratios, rounds, warm_up, workloads  # noqa: E402
+from driver.__main__ import suite_of  # noqa: E402
+from driver.clients import franz  # noqa: E402
+from driver.suites import table_page  # noqa: E402
+
+# Every flag that a release has accepted, by mode.
+RELEASED_ARGUMENTS = {
+    "keyed": "--only keyed-7-spread-peak --only bulk-8 --server millrace-epoll --server kafka-flushed --baseline {programs} --rounds 1"
+    " --seconds 1 --lead-in-seconds 1 --warm-up-seconds 1 --megabytes-per-second 1 --port 1 --out .",
+    "against-kafka": "--only java --only librdkafka --only millrace-bench --rounds 1 --megabytes 1 --seconds 1 --warm-up-seconds 0 --out .",
+    "compaction": "--only latency --server kafka --rounds 1 --megabytes 8 --keys 8 --idle-seconds 1 --warm-up-seconds 1"
+    " --megabytes-per-second 1 --port 1 --out .",
+    "security": "--only quota --server millrace-cached --rounds 1 --seconds 1 --warm-up-seconds 1 --acls 1 --logins-per-second 1"
+    " --quota-seconds 1 --megabytes-per-second 1 --port 1 --out .",
+    "transactions": "--only java --server kafka --producers 2 --rounds 1 --seconds 1 --warm-up-seconds 1 --port 1 --out .",
+}
+
+
+@pytest.fixture(autouse=True)
+def capable_host(monkeypatch):
+    monkeypatch.setattr(disk, "obstacle", lambda _: None)
+    monkeypatch.setattr(host, "CORES", [0, 1])
+
+
+@pytest.fixture
+def programs(tmp_path):
+    (tmp_path / "millrace-broker").touch(0o755)
+    return tmp_path
+
+
+def plan(*arguments):
+    return {workload.name: servers for workload, servers in suite_of(["--table", *map(str, arguments)]).options.plan.items()}
+
+
+def peak_results():
+    def runs(*rates):
+        return [{"megabytes_per_second": rate, "cpu_seconds_per_gigabyte": 600 / rate, "client_core_load": rate / 300} for rate in rates]
+
+    results = suite_of(["--table", "--only", "keyed-1000-peak"]).results()
+    results["workloads"]["keyed-1000-peak"]["title"] = "Keys <1,000>"
+    failed = {"error": "a | b\nc"}
+    results["runs"] = {"keyed-1000-peak": {"millrace": [*runs(300.0, 30.0, 330.0), failed], "kafka": runs(100.0, 60.0, 110.0)}}
+    return results
+
+
+@pytest.mark.parametrize("mode", RELEASED_ARGUMENTS)
+def test_released_flags_and_file_names_still_work(mode, programs):
+    suite = suite_of([f"--{mode}", *RELEASED_ARGUMENTS[mode].format(programs=programs).split(), "--out", str(programs)])
+    suite.save()
+    assert json.loads((programs / f"{mode}.json").read_text()) == {}
+
+
+def test_a_keyed_name_needs_no_mode_and_describes_its_workload():
+    (workload,) = suite_of(["--only", "keyed-300-replicated-peak"]).options.only
+    assert (workload.partitions, workload.brokers, workload.replicas, workload.rate) == (300, 3, 3, None)
+
+
+def test_keyed_producers_limit_their_buffer_only_at_the_peak():
+    fixed, peak = (franz.flags_of(workloads.parse(name)) for name in ("keyed-1000", "keyed-1000-peak"))
+    assert fixed == {"mode": "produce", "connections": 4, "keyed": True, "rate": 10_000, "linger_ms": 5, "buffered_records": 0}
+    assert peak == fixed | {"rate": 0, "buffered_records": 5000}
+
+
+@pytest.mark.parametrize(("flags", "wanted"), [([], ratios.DEFAULT_RATIOS), (["--extended"], ratios.RATIOS)])
+def test_the_plan_measures_both_sides_of_every_ratio(flags, wanted, programs):
+    planned = plan("--baseline", programs, *flags)
+    for ratio in wanted:
+        for workload, server in filter(None, [(ratio.workload, "millrace"), ratio.reference]):
+            assert server in planned[workload], ratio
+    assert ("restart-1000" in planned) == bool(flags)
+
+
+def test_a_row_brings_its_reference_and_servers_run_only_what_they_support(programs):
+    assert plan("--only", "quiet-5000") == {"quiet-5000": ["millrace"], "quiet-1": ["millrace"]}
+    assert plan("--only", "keyed-1000-consumed") == {"keyed-1000-consumed": ["millrace"]}, "there is no baseline"
+    chosen = plan("--only", "bulk-8", "--only", "backlog-8", "--server", "floor", "--floor", programs / "millrace-broker")
+    assert chosen == {"bulk-8": ["floor", "floor-external"]}
+
+
+def test_every_other_round_is_reversed():
+    assert list(rounds.interleaved("ab", 3)) == [(1, "a"), (1, "b"), (2, "b"), (2, "a"), (3, "a"), (3, "b")]
+
+
+@pytest.mark.parametrize(
+    ("costs", "converged"),
+    [([9, 9, 9, 9], False), ([9, 5, 4, 3, 2], False), ([9, 3, 5, 2.9, 4], True), ([9, 3, 5, 2.8, 4], False), ([1, 5, 4, 3, 2], False)],
+)
+def test_a_load_has_converged_when_its_lowest_cost_stops_falling(costs, converged):
+    assert warm_up.has_converged(costs) == converged
+
+
+def test_the_warm_up_repeats_a_load_until_it_converges_or_the_time_is_up():
+    runs, falling = [], (0.5**n for n in itertools.count())
+
+    def timed(cost):
+        runs.append(cost)
+        return cost
+
+    loads = {"flat": lambda: timed(1), "falling": lambda: timed(next(falling))}
+    outcome = warm_up.warm_up(loads, 20, clock=lambda: len(runs))
+    assert {name: len(costs) for name, costs in outcome["cpu_costs"].items()} == {"flat": 5, "falling": 15}
+    assert (outcome["converged"], outcome["not_converged"]) == (False, ["falling"])
+    assert warm_up.warm_up({"flat": lambda: 1}, 0)["cpu_costs"] == {"flat": [1]}
+
+
+def test_the_page_has_ratios_of_medians_and_says_what_is_missing():
+    page = table_page.markdown(peak_results())
+    assert "| Rate against kafka | 3.00 | 0.50 to 3.00 | at least 2.5 | met |" in page
+    assert "| CPU against floor |  |  | at most 3.5 | not measured |" in page
+    assert "| a / b; client core saturated |" in page
+    assert "these results are partial" in page
+
+
+def test_a_cost_above_its_target_is_missed():
+    ratio = ratios.Ratio("many", "p99_ms", 3, other_workload="few")
+    value = ratio.value({"many": {"millrace": [{"p99_ms": 40}]}, "few": {"millrace": [{"p99_ms": 10}]}})
+    assert (value, ratio.is_met(value), ratio.is_met(3)) == (4, False, True)
+
+
+def test_the_bars_of_the_chart_are_in_proportion():
+    chart = ElementTree.fromstring(table_page.svg(peak_results()))
+    # The first bar of each server is in the legend.
+    ours, kafka = ([float(it.get("width")) for it in chart if it.get("class") == server][1:] for server in ("millrace", "kafka"))
+    assert [own / other for own, other in zip(ours, kafka, strict=True)] == pytest.approx([3, 1 / 3])
+    assert {"Keys <1,000>", "300 MB/s", "6.00 s/GB"} <= {it.text for it in chart}
+
+
+def test_the_page_and_the_chart_can_be_made_from_a_file_without_programs(tmp_path):
+    def regenerate(content):
+        (tmp_path / "old.json").write_text(content)
+        command = [SCRIPTS / "bench", "--table", "--from", tmp_path / "old.json", "--out", tmp_path]
+        return subprocess.run(command, env={**os.environ, "MILLRACE_BIN": "/nowhere"}, capture_output=True, text=True, check=False)
+
+    results = peak_results()
+    done = regenerate(json.dumps(results))
+    assert done.returncode == 0, done.stderr
+    assert (tmp_path / "table.md").read_text() == table_page.markdown(results) + "\n"
+    assert (tmp_path / "table.svg").read_text() == table_page.svg(results)
+    assert not (tmp_path / "table.json").exists()
+    done = regenerate("[]")
+    assert done.returncode == 2 and "as a table.json" in done.stderr, done.stderr

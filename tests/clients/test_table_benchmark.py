@@ -1,0 +1,41 @@
+"""`scripts/bench --table` runs at a small size against a real broker and the floor. Its figures are not judged here."""
+
+import json
+import os
+import signal
+import subprocess
+
+from cluster import SCRIPTS
+from release_cluster import current_programs
+
+
+def start(directory, *arguments):
+    environment = {**os.environ, "MILLRACE_BIN": str(current_programs()), "TMPDIR": str(directory / "data")}
+    (directory / "data").mkdir()
+    command = [SCRIPTS / "bench", "--table", "--seconds", "1", "--out", directory, *arguments]
+    return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+
+
+def test_a_stock_producer_runs_against_millrace_and_the_floor(tmp_path):
+    bench = start(tmp_path, "--only", "keyed-12", "--server", "millrace", "--server", "floor", "--rounds", "1")
+    stdout, stderr = bench.communicate()
+    assert bench.returncode == 0, stderr
+    results = json.loads((tmp_path / "table.json").read_text())
+    for server in ("millrace", "floor"):
+        (run,) = results["runs"]["keyed-12"][server]
+        assert run["bytes"] > 0 and run["cpu_seconds_per_gigabyte"] > 0
+        assert f"| keyed-12 | {server} | " in stdout
+    assert results["complete"]
+
+
+def test_an_interrupted_benchmark_keeps_its_results_and_removes_its_data(tmp_path):
+    bench = start(tmp_path, "--only", "quiet-1", "--rounds", "100")
+    assert any("round 1 of 100" in line for line in bench.stderr)
+    bench.send_signal(signal.SIGTERM)
+    bench.communicate()
+    assert bench.returncode == 1
+    results = json.loads((tmp_path / "table.json").read_text())
+    first = results["runs"]["quiet-1"]["millrace"][0]
+    assert first["p99_ms"] >= first["p50_ms"] > 0 and first["unfinished"] == 0
+    assert not results["complete"]
+    assert list((tmp_path / "data").iterdir()) == []
