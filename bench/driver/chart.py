@@ -8,7 +8,7 @@ from driver.report import number
 from driver.rounds import Runs, median
 
 SERIES = {"millrace": "Millrace, flushed", "kafka": "Kafka, not flushed"}
-WIDTH, MARGIN, LABEL_WIDTH, BAR_WIDTH_MAX, PANEL_WIDTH = 900, 16, 348, 165, 268
+WIDTH, MARGIN, LABEL_WIDTH, BAR_WIDTH_MAX, PANEL_WIDTH = 900, 16, 300, 165, 290
 HEADER_HEIGHT, ROW_HEIGHT, BAR_HEIGHT = 66, 40, 14
 # The chart has its own background, so it is readable even where the page's theme differs from the browser's.
 STYLE = """

@@ -27,7 +27,7 @@ TIMEOUTS = {"operation_timeout": ADMIN_SECONDS, "request_timeout": ADMIN_SECONDS
 # By default Kafka removes the files of a deleted topic a minute later, which would be during another run.
 KAFKA_SETTINGS = "log.segment.delete.delay.ms=100\nlog.initial.task.delay.ms=1000\nauto.create.topics.enable=false\n"
 # A server is calm when it uses less than this share of a core.
-CALM_CORES, CALM_SECONDS_MAX = 0.2, 20
+CALM_CORES = 0.2
 
 TOPIC_NUMBERS = itertools.count(1)
 
@@ -40,10 +40,11 @@ class Topic(NamedTuple):
 
 
 class Server:
-    """A running cluster, which has at most one topic of the driver's. `stack` stops it and removes its data."""
+    """A running cluster, which has at most one topic of the driver's. Subclasses register their cleanup with an `ExitStack`."""
 
     brokers = 1
     partitions_per_request = PARTITIONS_PER_REQUEST
+    calm_seconds_max = 20
 
     def __init__(self, port: int) -> None:
         self.port, self.bootstrap = port, f"127.0.0.1:{port}"
@@ -113,7 +114,7 @@ class Server:
         return False
 
     def wait_until_calm(self) -> None:
-        deadline = time.monotonic() + CALM_SECONDS_MAX
+        deadline = time.monotonic() + self.calm_seconds_max
         while time.monotonic() < deadline:
             window = self.window()
             time.sleep(0.1)
@@ -170,6 +171,9 @@ class Millrace(Server):
 
 
 class Kafka(Server):
+    # Its compiler threads can stay busy for much longer.
+    calm_seconds_max = 3
+
     def __init__(self, stack: contextlib.ExitStack, port: int, brokers: int, settings: str) -> None:
         super().__init__(port)
         self.brokers, self.nodes = brokers, []

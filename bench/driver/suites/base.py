@@ -6,8 +6,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 
 from driver import host, report
-from driver.lab import Lab
+from driver.lab import Lab, is_kafka
 from driver.options import Parser
+from driver.report import Columns
 from driver.rounds import Run, Runs, interleaved
 from driver.servers import Kafka
 from driver.warm_up import Loads
@@ -46,11 +47,13 @@ class Suite(ABC):
     def save(self) -> None:
         (self.options.out / f"{self.name}.json").write_text(json.dumps(self.runs, indent=1))
 
-    def compare(self, benchmark: str, servers: Sequence[str], columns: report.Columns, measure: Callable[[str], Run]) -> None:
-        """Measures each of the servers in interleaved rounds."""
+    def compare(self, benchmark: str, servers: Sequence[str], columns: Columns, measure: Callable[[str], Run], brokers: int = 1) -> None:
+        """Measures each of the servers in interleaved rounds. Kafka warms up first, so that its warm-up does not split a round."""
+        for server in filter(is_kafka, servers):
+            self.lab.server(server, brokers)
         for number, server in interleaved(servers, self.options.rounds):
             self.record(benchmark, server, number, measure(server), columns)
 
-    def record(self, benchmark: str, server: str, number: int, run: Run, columns: report.Columns) -> None:
+    def record(self, benchmark: str, server: str, number: int, run: Run, columns: Columns) -> None:
         self.runs.setdefault(benchmark, {}).setdefault(server, []).append(run)
         report.progress(f"{benchmark}, round {number} of {self.options.rounds}, {server}: {report.summary(run, columns)}")

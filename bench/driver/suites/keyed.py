@@ -68,7 +68,7 @@ class Keyed(Suite):
             names = [name for name in self.options.server if supports(name, workload)]
             if names != self.options.server:
                 report.progress(f"{workload.name}: skipping kafka, because cgroup v1 does not limit the write-back of the page cache")
-            self.compare(workload.name, names, COLUMNS, partial(self.measure, workload))
+            self.compare(workload.name, names, COLUMNS, partial(self.measure, workload), workload.brokers)
             for server in self.lab.servers():
                 server.drop_topic()
 

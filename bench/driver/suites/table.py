@@ -26,7 +26,7 @@ from driver.workloads import WORKLOADS, Workload
 KAFKA_ALSO = ["bulk-8"]
 KAFKA_ALSO_EXTENDED = ["keyed-1000", "keyed-1000-consumed", "transactions-java-1", "transactions-librdkafka-1", "latency-1", "latency-100"]
 WARM_UP_PARTITIONS, WARM_UP_RUN_SECONDS = 100, 3
-PROGRESS_COLUMNS = table_page.COLUMNS | {"Restart s": "restart_seconds"}
+PROGRESS_COLUMNS = table_page.COLUMNS | {"Broker % of a core": "broker_core_percent", "Restart s": "restart_seconds"}
 
 # The servers of each workload, in the order in which the workloads run.
 Plan = dict[Workload, list[str]]
@@ -135,15 +135,12 @@ class Table(Suite):
             for server in self.lab.servers():
                 if not (workload.settles and server.topic and server.topic.partitions == workload.partitions):
                     server.drop_topic()
-            self.compare(workload.name, names, PROGRESS_COLUMNS, partial(self.measure, workload, names))
+            self.compare(workload.name, names, PROGRESS_COLUMNS, partial(self.measure, workload, names), workload.brokers)
             self.save()
         self.is_complete = True
 
     def measure(self, workload: Workload, names: list[str], name: str) -> Run:
         """A failed run is recorded, and its server starts anew for the next one."""
-        if is_kafka(name):
-            # A Kafka that cannot start or warm up ends the benchmark, because each further attempt would take minutes.
-            self.lab.server(name, workload.brokers)
         try:
             server = self.lab.with_topic(name, workload)
             run = self.runner.measure(server, workload)

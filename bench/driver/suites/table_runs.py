@@ -11,7 +11,7 @@ from driver import disk, workloads
 from driver.clients import franz, process, stock, transactional
 from driver.lab import Lab
 from driver.rounds import Run
-from driver.servers import Millrace, Server
+from driver.servers import Kafka, Millrace, Server
 from driver.workloads import Workload
 
 JOURNAL_METRICS = ("millrace_journal_size_bytes", "millrace_journal_used_bytes")
@@ -46,8 +46,8 @@ def journal_state(server: Server) -> Run:
 class Runner:
     def __init__(self, options: argparse.Namespace, lab: Lab) -> None:
         self.options, self.lab = options, lab
-        # The workloads and topics whose write-back has reached its steady state.
-        self.settled: set[tuple[str, str]] = set()
+        # Names of workloads and topics.
+        self.started: set[tuple[str, str]] = set()
 
     @functools.cached_property
     def java(self) -> stock.Java:
@@ -62,6 +62,9 @@ class Runner:
         elif isinstance(server, Millrace) and workload.partitions >= FILL_PARTITIONS_MIN:
             with full_journal(server, workload.partitions):
                 pass
+        elif isinstance(server, Kafka) and workload.keyed and self.is_first_run(server, workload):
+            # The warm-up had fewer partitions, and Kafka is slow on a new topic.
+            self.load(server, workload, self.options.seconds)
         if workload.kind == "perf-test" and "java" not in vars(self):
             # The tool's own JVM has to compile first.
             self.load(server, workload, 2 * self.options.seconds)
@@ -90,11 +93,16 @@ class Runner:
             case _:
                 return franz.measure(server, franz.flags_of(workload), seconds, lead_in_seconds)
 
+    def is_first_run(self, server: Server, workload: Workload) -> bool:
+        """True only the first time that it is asked for this workload and topic."""
+        is_first = (workload.name, server.topic_name) not in self.started
+        self.started.add((workload.name, server.topic_name))
+        return is_first
+
     def settle(self, server: Server, workload: Workload) -> None:
         """Waits for the write-back of the topic's first records, and then runs the load until its own records are written back."""
-        if (workload.name, server.topic_name) in self.settled:
+        if not self.is_first_run(server, workload):
             return
-        self.settled.add((workload.name, server.topic_name))
         deadline = time.monotonic() + 2 * self.options.settle_seconds
         while time.monotonic() < deadline and server.metrics("millrace_journal_used_bytes")[0] > DRAINED_BYTES_MAX:
             time.sleep(1)
