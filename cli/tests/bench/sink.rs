@@ -419,9 +419,14 @@ fn the_floor_refuses_bad_input_and_keeps_serving() {
     let mut corrupt = batch_of_two(2, b"value");
     *corrupt.last_mut().unwrap() ^= 1;
     let gap = batch_of_two(3, b"value");
+    // Its CRC is right, but its record is longer than the batch.
+    let overlong = BatchBuilder::new(1)
+        .record(1, None, None, &[])
+        .build_compressed(wire::Compression::None, &[0x7e, 0]);
     for (index, batch, error) in [
         (0, &corrupt[..], ErrorCode::CorruptMessage),
         (0, &good[..30], ErrorCode::InvalidRecord),
+        (0, &overlong[..], ErrorCode::InvalidRecord),
         (0, &gap[..], ErrorCode::OutOfOrderSequenceNumber),
         (1, &good[..], ErrorCode::UnknownTopicOrPartition),
         (-1, &good[..], ErrorCode::UnknownTopicOrPartition),

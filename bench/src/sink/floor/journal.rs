@@ -1,14 +1,20 @@
 //! The floor's storage: batches are copied into one registered buffer, indexed, and written durably to a circular file. Nothing reads them.
 
+use std::fs::{self, OpenOptions};
 use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 use anyhow::Result;
 use ring::memory::{BLOCK_BYTES, Buffer};
 use ring::{File, Ring, RingConfig};
-use wire::{Batch, ErrorCode, stamp_offset_and_epoch};
+use wire::{BatchHeader, ErrorCode, stamp_offset_and_epoch};
+
+use super::batch;
 
 const BUFFER_BYTES: usize = 32 << 20;
+/// A smaller write costs less CPU as a blocking call. A larger one costs less through the ring, which has pinned its pages already.
+const RING_WRITE_BYTES_MIN: usize = 256 << 10;
 /// The index is circular, like the file.
 const INDEX_ENTRIES: usize = 1 << 20;
 /// A partition remembers one producer for each remainder of the producer id. This many keep it within a cache line.
@@ -32,6 +38,8 @@ struct Producer {
 pub(super) struct Journal {
     ring: Ring,
     file: File,
+    /// The same file, for blocking writes.
+    blocking_file: fs::File,
     file_bytes: u64,
     /// Where the buffer is written next.
     position: u64,
@@ -53,6 +61,10 @@ impl Journal {
         })?;
         Ok(Self {
             file: ring.block_on(ring.create_direct(path))?,
+            blocking_file: OpenOptions::new()
+                .write(true)
+                .custom_flags(libc::O_DIRECT | libc::O_DSYNC)
+                .open(path)?,
             buffer: ring.block_on(ring.wait_buffer()),
             ring,
             file_bytes,
@@ -67,14 +79,13 @@ impl Journal {
     pub(super) fn append(
         &mut self,
         partition: &mut Partition,
-        batch: &Batch<'_>,
+        batch: &[u8],
     ) -> Result<i64, ErrorCode> {
-        batch.validate().map_err(|error| error.code())?;
-        let bytes = batch.bytes.len();
+        let (header, bytes) = (batch::validate(batch)?, batch.len());
         if bytes > self.buffer.capacity() {
             return Err(ErrorCode::MessageTooLarge);
         }
-        let base_offset = partition.sequence(batch)?;
+        let base_offset = partition.sequence(&header)?;
         if bytes > self.buffer.remaining() {
             self.write();
         }
@@ -83,7 +94,7 @@ impl Journal {
         partition.last_entry = self.next_entry as u32;
         self.next_entry = (self.next_entry + 1) % INDEX_ENTRIES;
         self.buffer.append(bytes, |target| {
-            batch.bytes.copy_to(0, target);
+            target.copy_from_slice(batch);
             stamp_offset_and_epoch(target, base_offset, 0);
         });
         Ok(base_offset)
@@ -99,9 +110,17 @@ impl Journal {
 
     fn write(&mut self) {
         let bytes = self.buffer.len().next_multiple_of(BLOCK_BYTES);
-        let lease = self.buffer.write_lease(0..bytes);
-        let write = self.ring.write(&self.file, self.position, lease, true);
-        if let Err(error) = self.ring.block_on(write) {
+        let padding = bytes - self.buffer.len();
+        self.buffer.append(padding, |target| target.fill(0));
+        let written = if bytes < RING_WRITE_BYTES_MIN {
+            let blocks = self.buffer.as_slice();
+            self.blocking_file.write_all_at(blocks, self.position)
+        } else {
+            let lease = self.buffer.write_lease(0..bytes);
+            let write = self.ring.write(&self.file, self.position, lease, true);
+            self.ring.block_on(write)
+        };
+        if let Err(error) = written {
             self.failure.get_or_insert(error);
         }
         let cleared = self.buffer.clear();
@@ -115,8 +134,7 @@ impl Journal {
 
 impl Partition {
     /// Checks the sequence number of an idempotent producer, and assigns offsets. Duplicates count as out of order.
-    fn sequence(&mut self, batch: &Batch<'_>) -> Result<i64, ErrorCode> {
-        let header = &batch.header;
+    fn sequence(&mut self, header: &BatchHeader) -> Result<i64, ErrorCode> {
         if let Ok(id) = usize::try_from(header.producer_id) {
             let (slot, tag) = (id % PRODUCER_SLOTS, (id as u32).wrapping_add(1));
             let producer = &mut self.producers[slot];

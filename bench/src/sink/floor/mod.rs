@@ -3,6 +3,7 @@
 //!
 //! One turn of the event loop reads from every ready connection, makes one durable write for all of them, and then sends the responses.
 
+mod batch;
 mod journal;
 mod requests;
 
@@ -120,7 +121,11 @@ impl Connection {
         if self.input.len() < room.end {
             self.input.resize(room.end, 0);
         }
-        let bytes = self.socket.read(&mut self.input[room])?;
+        let bytes = match self.socket.read(&mut self.input[room]) {
+            // A client that exits with unread responses resets its connection.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => 0,
+            read => read?,
+        };
         let end = self.received_bytes + bytes;
         let mut start = 0;
         while let Some((prefix, rest)) = self.input[start..end].split_first_chunk() {

@@ -15,7 +15,7 @@ use wire::messages::metadata::{
     MetadataRequest, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
     MetadataResponseTopic,
 };
-use wire::{ApiKey, Array, Batch, ErrorCode, Reader, RequestHeader, ResponseHeader, Writer};
+use wire::{ApiKey, Array, ErrorCode, Reader, RequestHeader, ResponseHeader, Writer};
 
 use super::journal::{Journal, Partition};
 
@@ -97,12 +97,10 @@ impl Handler {
             for _ in 0..copy_count(reader, writer)? {
                 let index = reader.read_i32()?;
                 let bytes = reader.read_i32()?.max(0) as usize;
-                let records = reader.read_records(bytes)?;
-                let appended = match (partitions.get_mut(index as usize), Batch::first(&records)) {
-                    (None, _) => Err(ErrorCode::UnknownTopicOrPartition),
-                    (_, Err(error)) => Err(error.code()),
-                    (_, Ok(batch)) if batch.bytes.len() < bytes => Err(ErrorCode::InvalidRecord),
-                    (Some(partition), Ok(batch)) => self.journal.append(partition, &batch),
+                let batch = reader.read_bytes(bytes)?;
+                let appended = match partitions.get_mut(index as usize) {
+                    Some(partition) => self.journal.append(partition, batch),
+                    None => Err(ErrorCode::UnknownTopicOrPartition),
                 };
                 let log_append_time_ms = -1_i64;
                 writer.write_i32(index);
