@@ -3,7 +3,7 @@
 //! openraft calls it. Appends return at once and report through a callback when they are on stable storage; `flusher.rs`
 //! groups them into one flush.
 
-use super::flusher::Flusher;
+use super::flusher::{Flushed, Flusher};
 use super::repair;
 use super::types::{Entry, EntryPayload, LogId, Proposal, TypeConfig, Vote};
 use super::wire::{WireLogId, WireMembership, WireVote};
@@ -74,9 +74,11 @@ impl LogStore {
             )));
         }
         let log = Arc::new(Mutex::new(log));
-        let flushed = log.clone();
+        let written = log.clone();
+        let write =
+            move |flushed: Option<Flushed>| lock(&written).flush(flushed.is_some(), flushed);
         Ok(LogStore {
-            flusher: Arc::new(Flusher::start(move || flush(&flushed))?),
+            flusher: Arc::new(Flusher::start(write)?),
             log,
             flush_seconds: None,
         })
@@ -117,7 +119,7 @@ impl LogStore {
             }
             log.append(entries.into_iter().map(record))?;
         }
-        flush(&log.log)
+        log.flusher.flush()
     }
 
     /// Whether the log was begun with this disk and has its files still.
@@ -226,9 +228,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let Some(committed) = committed else {
             return Ok(());
         };
-        let mut log = self.log();
-        log.commit(store_id(&committed))?;
-        log.flush(false, None)
+        self.log().commit(store_id(&committed))?;
+        self.flusher.write_soon()
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
@@ -364,28 +365,11 @@ fn damaged(why: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// Receives the result of a flush.
-pub(super) struct Flushed(oneshot::Sender<io::Result<()>>);
-
-impl raft_log::Callback for Flushed {
-    fn send(self, result: io::Result<()>) {
-        // Nobody waits any more when the flush thread has panicked.
-        drop(self.0.send(result));
-    }
-}
-
 type SharedLog = Mutex<raft_log::RaftLog<LogTypes>>;
 
 fn lock(log: &SharedLog) -> MutexGuard<'_, raft_log::RaftLog<LogTypes>> {
     // A panic inside the log leaves it in an unknown state: nothing may be acknowledged from it any more.
     log.lock().expect("a log that panicked is not used again")
-}
-
-/// Blocks until everything written so far is on stable storage. The log is not locked meanwhile.
-fn flush(log: &SharedLog) -> io::Result<()> {
-    let (sender, receiver) = oneshot::channel();
-    lock(log).flush(true, Some(Flushed(sender)))?;
-    futures::executor::block_on(receiver).map_err(io::Error::other)?
 }
 
 /// One record of a log's files, for those who only look at them.
