@@ -61,7 +61,7 @@ build() {
   folder=$profile
   if [[ $profile == dev ]]; then folder=debug; fi
   bin=$(cd "$ROOT" && realpath -m -- "${CARGO_TARGET_DIR:-target}/$folder")
-  [[ -d $bin ]] || echo "building $* with profile $profile: about four minutes the first time on two cores, more for profile full" >&2
+  [[ -d $bin ]] || echo "building $* with profile $profile: this takes several minutes the first time" >&2
   (cd "$ROOT" && cargo build --profile "$profile" --locked --bins "${@/#/--package=}")
 }
 
