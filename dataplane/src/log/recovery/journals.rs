@@ -3,11 +3,12 @@
 //! A damaged part is taken from its other copy: the marker and the header from the backup, and entries from shared memory. Without a
 //! copy, one flipped bit is corrected, and wider damage is skipped.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Io, OpenMode, Slice};
+use foldhash::HashMap;
+
+use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Io, OpenMode, Pool, Slice};
 use crate::log::format::codec::CodecError;
 use crate::log::journal::files::{MARKER_BYTES_MAX, backup_path};
 use crate::log::journal::format::{
@@ -71,7 +72,10 @@ pub(super) async fn read<I: Io>(
         .iter()
         .any(|slot| entries(slot, from_start).next().is_some());
     source.has_unreadable_block = false;
-    let on_disk = source.slots(header).await?;
+    let mut found = entries_of(&in_memory, header);
+    let known_end = order(&mut found, header).filter(|_| is_in_memory);
+    let on_disk = source.slots(header, known_end).await?;
+    found.extend(entries_of(&on_disk, header));
     let has_all_slots = match expected_bytes {
         // A longer file was being extended.
         Some(expected) => source.bytes >= expected,
@@ -88,11 +92,8 @@ pub(super) async fn read<I: Io>(
             .any(|slot| entries(slot, from_start).next().is_some()),
     };
     let is_whole = has_all_slots && is_ours && !source.has_unreadable_block;
-    let (logs, is_complete) = collect(
-        &[in_memory, on_disk].concat(),
-        header,
-        is_whole || is_in_memory,
-    );
+    let slots = in_memory.iter().chain(&on_disk);
+    let (logs, is_complete) = collect(found, slots, header, is_whole || is_in_memory);
     let damage =
         (!is_complete).then(|| format!("{} is missing, corrupt or truncated", path.display()));
     Ok(Contents { logs, damage })
@@ -144,12 +145,23 @@ async fn require_directory<I: Io>(io: &I, journal: &Path) -> io::Result<()> {
     })
 }
 
-/// The batches of each log, and whether every entry that may have been durable was found. `is_whole`: no slot is missing.
-fn collect(slots: &[Slice], header: Header, is_whole: bool) -> (Vec<(PathBuf, Vec<Extent>)>, bool) {
+/// An intact entry, and its slot.
+type Found<'a> = (Entry<'a>, &'a Slice);
+
+fn entries_of(slots: &[Slice], header: Header) -> Vec<Found<'_>> {
     let all = slots
         .iter()
         .flat_map(|slot| entries(slot, header).map(move |entry| (entry, slot)));
-    let mut found: Vec<(Entry<'_>, &Slice)> = all.collect();
+    all.collect()
+}
+
+/// The batches of each log, and whether every entry that may have been durable was found. `is_whole`: no slot is missing.
+fn collect<'a>(
+    mut found: Vec<Found<'a>>,
+    slots: impl Iterator<Item = &'a Slice>,
+    header: Header,
+    is_whole: bool,
+) -> (Vec<(PathBuf, Vec<Extent>)>, bool) {
     let mut torn_from = order(&mut found, header).filter(|_| is_whole);
     if torn_from.is_none() {
         for slot in slots {
@@ -158,7 +170,7 @@ fn collect(slots: &[Slice], header: Header, is_whole: bool) -> (Vec<(PathBuf, Ve
         torn_from = order(&mut found, header).filter(|_| is_whole);
     }
 
-    let mut logs: BTreeMap<&str, Vec<Extent>> = BTreeMap::new();
+    let mut logs: HashMap<&str, Vec<Extent>> = HashMap::default();
     for (entry, slot) in found {
         if entry.batch.is_empty() {
             logs.remove(entry.place.log);
@@ -171,6 +183,8 @@ fn collect(slots: &[Slice], header: Header, is_whole: bool) -> (Vec<(PathBuf, Ve
             });
         }
     }
+    let mut logs = Vec::from_iter(logs);
+    logs.sort_unstable_by_key(|(log, _)| *log);
     let logs = logs
         .into_iter()
         .map(|(log, extents)| (PathBuf::from(log), extents));
@@ -185,7 +199,7 @@ fn collect(slots: &[Slice], header: Header, is_whole: bool) -> (Vec<(PathBuf, Ve
 }
 
 /// Sorts the entries and removes duplicates. Returns the first missing number, or `None` if that entry is known to have been durable.
-fn order(found: &mut Vec<(Entry<'_>, &Slice)>, header: Header) -> Option<u64> {
+fn order(found: &mut Vec<Found<'_>>, header: Header) -> Option<u64> {
     found.sort_by_key(|(entry, _)| entry.number);
     found.dedup_by_key(|(entry, _)| entry.number);
     let numbered = found.iter().zip(header.first_entry..);
@@ -204,6 +218,8 @@ struct Source<'a, I: Io> {
     file: Option<I::File>,
     bytes: u64,
     has_unreadable_block: bool,
+    /// Buffers for long reads. A pool has huge pages, which take fewer page faults.
+    pool: Option<Pool>,
 }
 
 impl<'a, I: Io> Source<'a, I> {
@@ -219,20 +235,32 @@ impl<'a, I: Io> Source<'a, I> {
             file,
             bytes,
             has_unreadable_block: false,
+            pool: None,
         })
     }
 
-    async fn slots(&mut self, header: Header) -> io::Result<Vec<Slice>> {
+    /// With `known_end`, it leaves out the slots that hold only entries before that one.
+    async fn slots(&mut self, header: Header, known_end: Option<u64>) -> io::Result<Vec<Slice>> {
         let (mut slots, step) = (Vec::new(), SLOTS_PER_READ * header.slot_bytes);
+        let buffers = known_end.map_or(self.bytes.div_ceil(step as u64) as usize, |_| 1);
+        self.pool = Pool::new(step, buffers).ok();
+        let unknown = known_end.map(|first_entry| Header {
+            first_entry,
+            ..header
+        });
+        let mut number = 0;
         for position in (BLOCK_BYTES as u64..self.bytes).step_by(step) {
             let mut rest = self.read(position, step).await?;
             while !rest.is_empty() {
                 let mut slot = rest.split_to(header.slot_bytes.min(rest.len()));
                 if let Some(corrected) = corrected_slot(&slot, header) {
-                    tracing::warn!(file = %self.path.display(), slot = slots.len(), "corrected a flipped bit in the journal. Check the disk");
+                    tracing::warn!(file = %self.path.display(), slot = number, "corrected a flipped bit in the journal. Check the disk");
                     slot = to_slice(&corrected)?;
                 }
-                slots.push(slot);
+                if unknown.is_none_or(|unknown| entries(&slot, unknown).next().is_some()) {
+                    slots.push(slot);
+                }
+                number += 1;
             }
         }
         Ok(slots)
@@ -260,7 +288,11 @@ impl<'a, I: Io> Source<'a, I> {
             return Ok(Some(Slice::default()));
         };
         for _ in 0..READ_TRIES {
-            let buffer = Buffer::allocate(bytes).ok_or(io::ErrorKind::OutOfMemory)?;
+            let pool = self.pool.as_ref().filter(|it| it.buffer_bytes() == bytes);
+            let buffer = pool
+                .and_then(Pool::take)
+                .or_else(|| Buffer::allocate(bytes));
+            let buffer = buffer.ok_or(io::ErrorKind::OutOfMemory)?;
             match self
                 .io
                 .read(file, FilePosition(position), buffer, bytes)

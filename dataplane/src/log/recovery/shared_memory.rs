@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 
-use crate::io::{Buffer, Slice};
+use crate::io::{Buffer, Pool, Slice};
 use crate::log::memory::notes::{self, Unwritten, words_of};
 use crate::log::recovery::patch::Extent;
 
@@ -41,17 +41,27 @@ impl<R: Fn(u64, &mut [u8]) -> io::Result<()>> Remains<R> {
 
     /// The buffers of the journal with this marker.
     pub(crate) fn journal_slots(&self, marker: &str) -> io::Result<Vec<Slice>> {
-        let mut slots = Vec::new();
+        let mut owned = Vec::new();
         for buffer in 0..self.buffers {
             if notes::owner(&self.notes(buffer)?).is_some_and(|name| name == Path::new(marker)) {
-                slots.push(self.copy((buffer * self.buffer_bytes) as u64, self.buffer_bytes)?);
+                owned.push((buffer * self.buffer_bytes) as u64);
             }
         }
-        Ok(slots)
+        if owned.is_empty() {
+            return Ok(Vec::new());
+        }
+        // A pool gets huge pages. With small ones, the page faults take longer than the copy.
+        let pool = Pool::new(self.buffer_bytes, owned.len())?;
+        let copy = |position| self.copy_into(pool.take(), position, self.buffer_bytes);
+        owned.into_iter().map(copy).collect()
     }
 
     pub(crate) fn copy(&self, position: u64, bytes: usize) -> io::Result<Slice> {
-        let mut copy = Buffer::allocate(bytes).ok_or(io::ErrorKind::OutOfMemory)?;
+        self.copy_into(Buffer::allocate(bytes), position, bytes)
+    }
+
+    fn copy_into(&self, buffer: Option<Buffer>, position: u64, bytes: usize) -> io::Result<Slice> {
+        let mut copy = buffer.ok_or(io::ErrorKind::OutOfMemory)?;
         let mut result = Ok(());
         copy.append(bytes, |target| result = (self.read)(position, target));
         result.map(|()| copy.slice(0..bytes))
