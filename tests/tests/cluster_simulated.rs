@@ -12,6 +12,8 @@ mod bit_rot;
 mod catch_up;
 #[path = "cluster_simulated/compaction.rs"]
 mod compaction;
+#[path = "cluster_simulated/idle_partition.rs"]
+mod idle_partition;
 #[path = "cluster_simulated/log_start.rs"]
 mod log_start;
 #[path = "cluster_simulated/paused_leader.rs"]
@@ -200,23 +202,6 @@ fn another_broker_leads_for_one_whose_shard_is_stuck() {
         assert!(!now.in_sync.contains(&stuck), "{stuck} in {now:?}");
         cluster.run(produce(&mut customer, &place));
         shard.go_on();
-        cluster.pass(10_000);
-        assert_eq!(record(&cluster).in_sync.len(), 3, "it has caught up");
-    });
-}
-
-/// Its connections do not say that it is gone, and nobody who leads has anything to send that would show it.
-#[test]
-fn a_broker_that_lost_its_power_is_in_sync_again_though_nobody_produces() {
-    for_each_seed(8, |seed| {
-        let (mut cluster, ..) = begin(seed);
-        cluster.pass(1_000);
-        let leader = record(&cluster).leader;
-        let lost = cluster.brokers().find(|id| Some(*id) != leader).unwrap();
-        cluster.crash(lost, CrashKind::PowerLost);
-        cluster.pass(3_000);
-        assert!(!record(&cluster).in_sync.contains(&lost));
-        cluster.boot(lost);
         cluster.pass(10_000);
         assert_eq!(record(&cluster).in_sync.len(), 3, "it has caught up");
     });

@@ -54,6 +54,8 @@ impl Level {
     pub const TRANSACTIONS: Level = Level(9);
     /// From here on space is reserved for existing transactional ids, and brokers report lost records and the state of their disks.
     pub const RESOURCE_LIMITS: Level = Level(10);
+    /// From here on a leader may send its follower several frames as one.
+    pub const BUNDLED_FRAMES: Level = Level(10);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 }

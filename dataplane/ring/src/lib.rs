@@ -31,6 +31,7 @@ mod listener;
 pub mod memory;
 mod operation;
 mod outgoing;
+pub mod prefetch;
 mod reactor;
 mod receive_buffers;
 mod registered;

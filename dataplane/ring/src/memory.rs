@@ -272,6 +272,13 @@ impl Buffer {
         self.len += bytes;
     }
 
+    /// Prefetches the memory for up to `bytes` more bytes.
+    #[inline]
+    pub fn prefetch_spare(&self, bytes: usize) {
+        let spare = self.memory.address.as_ptr().wrapping_add(self.len);
+        crate::prefetch::range(spare, bytes.min(self.remaining()));
+    }
+
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
         self.append(bytes.len(), |target| target.copy_from_slice(bytes));
     }

@@ -4,6 +4,7 @@
 //! the partitions of another shard are checked here and go there together, by pointer (`produce/remote.rs`).
 
 mod admission;
+mod lookahead;
 mod messages;
 mod pending;
 mod remote;
@@ -16,6 +17,7 @@ pub(crate) use traffic::Traffic;
 pub(crate) use walk::Walk;
 
 use self::admission::Admission;
+use self::lookahead::Lookahead;
 use self::pending::{PendingPartition, PendingState, PendingTopic, Prepared};
 use self::remote::RemoteAppends;
 use crate::connection::frame::Frame;
@@ -97,7 +99,8 @@ impl<I: Io> Blocked<I> {
     }
 }
 
-/// Appends the batches of a request that `walk` has not passed to the end of `pending`'s. After [`Blocked`], it goes on behind those.
+/// Appends the batches of a request that `walk` has not passed to the end of `pending`'s. After [`Blocked`], `walk` may be ahead of
+/// those, so the caller goes on with an earlier copy of it.
 #[inline]
 #[expect(
     clippy::too_many_arguments,
@@ -195,9 +198,10 @@ fn begin_batches<I: Io>(
         .take()
         .map_or_else(Prepared::default, |it| *it);
     let mut route = walk.topic.as_ref().map(&find);
+    let mut lookahead = Lookahead::default();
     loop {
         if let Some(route) = &route {
-            for partition in walk.partitions.by_ref() {
+            while let Some(partition) = lookahead.next(&mut walk.partitions, route) {
                 turn.take(partition.records.as_ref().map_or(0, Records::len))?;
                 let state = match route {
                     // A denied batch must leave no trace in the partition's producer state.
@@ -441,7 +445,7 @@ fn begin_partition<I: Io>(
     }
     match place {
         Place::Here(partition) => {
-            match append(route, &partition, &batch, verdict, &shard.partitions) {
+            match append(route, &partition, &batch, verdict, acks, &shard.partitions) {
                 Ok(appended) => {
                     traffic.add(shard.id, records.len());
                     let state = AppendState::of(partition, appended, acks);

@@ -22,6 +22,7 @@ pub use budget::{Charge, MemoryBudget};
 
 pub use ::ring::directory::VolumeBytes;
 pub use ::ring::memory::{Buffer, Pool, Slice, WriteLease};
+pub(crate) use ::ring::prefetch;
 pub use ::ring::{SendCounters, WriteLeases};
 
 /// Nanoseconds since an arbitrary start; never goes back.
@@ -133,6 +134,10 @@ pub trait Io: Clone + 'static {
     // Time, randomness, tasks.
 
     fn now(&self) -> Instant;
+    /// A cheaper [`Io::now`] that may stand still until the shard next waits for events.
+    fn coarse_now(&self) -> Instant {
+        self.now()
+    }
     /// Milliseconds since 1970, for record timestamps and retention only.
     fn wall_clock_ms(&self) -> i64;
     /// Predictable; not for secrets.

@@ -30,14 +30,29 @@ pub struct RingIo {
     ring: Ring,
     files: Rc<OpenFiles>,
     random_state: Rc<Cell<u64>>,
-    /// The ring's turn in which the wall clock was read last, and what it said.
-    wall_clock: Rc<Cell<(u64, i64)>>,
+    clocks: Rc<CachedClocks>,
+}
+
+/// For each clock, the ring's turn in which it was last read, and its value.
+struct CachedClocks {
+    wall_ms: Cell<(u64, i64)>,
+    monotonic: Cell<(u64, Instant)>,
 }
 
 impl RingIo {
     /// On the thread that made the ring.
     pub fn new(ring: Ring) -> RingIo {
         RingIo::with_files_max(ring, usize::MAX)
+    }
+
+    /// A turn is over in less than a millisecond, unless there is very much to do.
+    #[inline]
+    fn once_per_turn<T: Copy>(&self, cached: &Cell<(u64, T)>, read: fn() -> T) -> T {
+        let turn = self.ring.turn();
+        if cached.get().0 != turn {
+            cached.set((turn, read()));
+        }
+        cached.get().1
     }
 
     /// How many idle files were closed to free their descriptors, since the last call.
@@ -53,7 +68,10 @@ impl RingIo {
             files: OpenFiles::new(ring.clone(), files_max),
             ring,
             random_state: Rc::new(Cell::new(seed)),
-            wall_clock: Rc::new(Cell::new((0, read_wall_clock_ms()))),
+            clocks: Rc::new(CachedClocks {
+                wall_ms: Cell::new((0, read_wall_clock_ms())),
+                monotonic: Cell::new((0, now())),
+            }),
         }
     }
 }
@@ -96,16 +114,12 @@ impl Io for RingIo {
         Instant(self.ring.now())
     }
 
-    /// Read once a turn, which is over in less than a millisecond unless there is very much to do.
+    fn coarse_now(&self) -> Instant {
+        self.once_per_turn(&self.clocks.monotonic, now)
+    }
+
     fn wall_clock_ms(&self) -> i64 {
-        let turn = self.ring.turn();
-        let (read_in, known) = self.wall_clock.get();
-        if read_in == turn {
-            return known;
-        }
-        let now = read_wall_clock_ms();
-        self.wall_clock.set((turn, now));
-        now
+        self.once_per_turn(&self.clocks.wall_ms, read_wall_clock_ms)
     }
 
     /// SplitMix64 (Steele, Lea, Flood 2014): well spread, and not for secrets.

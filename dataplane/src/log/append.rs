@@ -9,7 +9,7 @@ use crate::log::handle::Log;
 use crate::log::limits::{BATCH_BYTES_MAX, SEGMENT_BYTES_MAX};
 use crate::log::producers::{Noted, Repeated, Sequenced};
 use crate::log::transactions::state::marker_of;
-use crate::log::types::{AppendError, Appended, Offset};
+use crate::log::types::{Acknowledgement, AppendError, Appended, Offset};
 
 /// A producer of copied batches stays for at least this fraction of its expiration time, because its timestamps may be back-dated.
 const GRACE_DIVISOR: i64 = 100;
@@ -21,6 +21,17 @@ impl<I: Io> Log<I> {
         &self,
         batch: &Batch<'_>,
         epoch: LeaderEpoch,
+    ) -> Result<Appended, AppendError> {
+        self.append_produced(batch, epoch, Acknowledgement::FromMemory)
+    }
+
+    /// As [`Log::append_as_leader`].
+    #[inline]
+    pub(crate) fn append_produced(
+        &self,
+        batch: &Batch<'_>,
+        epoch: LeaderEpoch,
+        acknowledgement: Acknowledgement,
     ) -> Result<Appended, AppendError> {
         let state = &*self.0.state;
         state.may_append()?;
@@ -34,7 +45,7 @@ impl<I: Io> Log<I> {
             epoch,
             log_append_time: state.config.get().log_append_time.then_some(now_ms),
         };
-        self.append_stamped(batch, stamp, now_ms, now_ms)
+        self.append_stamped(batch, stamp, acknowledgement, now_ms, now_ms)
     }
 
     /// As a follower: takes a batch of the leader's log as it is, with its offsets and epoch, and copies it once. It begins at the log's
@@ -55,7 +66,9 @@ impl<I: Io> Log<I> {
             return Err(AppendError::OutOfOrder);
         }
         let now_ms = state.io.wall_clock_ms();
-        let taken = self.append_stamped(batch, stamp, now_ms, self.active_ms(header, now_ms))?;
+        let active_ms = self.active_ms(header, now_ms);
+        let taken =
+            self.append_stamped(batch, stamp, Acknowledgement::AfterFlush, now_ms, active_ms)?;
         state
             .epochs
             .borrow_mut()
@@ -83,6 +96,7 @@ impl<I: Io> Log<I> {
         &self,
         batch: &Batch<'_>,
         stamp: Stamp,
+        acknowledgement: Acknowledgement,
         now_ms: i64,
         active_ms: i64,
     ) -> Result<Appended, AppendError> {
@@ -108,7 +122,10 @@ impl<I: Io> Log<I> {
         let rolls = self.must_roll(bytes, next_offset, max_timestamp, now_ms);
         let stamped = stamped_header(batch, &stamp);
         let parts = std::iter::once(&stamped[..]).chain(batch.records.pieces());
-        let active = self.0.writer.append(parts, bytes, next_offset, rolls)?;
+        let active = self
+            .0
+            .writer
+            .append(parts, bytes, next_offset, rolls, acknowledgement)?;
 
         // Nothing below can fail.
         let interval = state.config.get().index_interval_bytes;

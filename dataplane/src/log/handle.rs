@@ -40,20 +40,27 @@ impl<I: Io> Clone for Log<I> {
     }
 }
 
+#[repr(C)]
 pub(super) struct Parts<I: Io> {
     pub(super) state: Rc<LogState<I>>,
-    pub(super) allocator: Rc<SegmentAllocator<I>>,
     pub(super) writer: Rc<Writer<I>>,
-    pub(super) reader: Rc<Reader<I>>,
-    pub(super) checkpointer: Checkpointer<I>,
-    pub(super) cleaner: CleanerStatus,
     pub(super) producers: Rc<RefCell<Producers>>,
-    pub(super) producer_account: ProducerAccount,
+    pub(super) reader: Rc<Reader<I>>,
     /// As a follower: the leader's high watermark when it sent the batches that are being appended.
     pub(super) leader_high_watermark: Cell<Offset>,
+    pub(super) checkpointer: Checkpointer<I>,
+
+    // An append to the journal uses none of the following.
+    pub(super) allocator: Rc<SegmentAllocator<I>>,
+    pub(super) cleaner: CleanerStatus,
+    pub(super) producer_account: ProducerAccount,
     pub(super) abort_page: PageCache,
     pub(super) loss: Cell<Option<Loss>>,
     opened_clean: bool,
+}
+
+impl<I: Io> Parts<I> {
+    pub(super) const HOT_BYTES: usize = std::mem::offset_of!(Self, allocator);
 }
 
 impl<I: Io> Log<I> {
@@ -365,10 +372,12 @@ impl<I: Io> Log<I> {
         at_least_one: bool,
         bound: Bound,
     ) -> Result<Read, ReadError> {
-        self.0
-            .reader
-            .read(from, bytes_max, at_least_one, bound)
-            .await
+        let reader = &self.0.reader;
+        match reader.read_staged(from, bytes_max, bound) {
+            Some(read) => Ok(read),
+            // Boxed, so that the callers' futures stay small.
+            None => Box::pin(reader.read(from, bytes_max, at_least_one, bound)).await,
+        }
     }
 
     pub async fn offset_for_timestamp(

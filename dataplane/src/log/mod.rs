@@ -36,6 +36,7 @@ mod io_watch;
 pub mod journal;
 pub mod limits;
 mod memory;
+pub(crate) mod prefetch;
 mod producer_budget;
 mod producers;
 mod progress;
@@ -73,6 +74,7 @@ pub(crate) use self::segments::segment::ignore_missing;
 pub use self::segments::spare::{self, SpareSegments};
 pub use self::shared::{KeptMemory, LogShared, WriteCounts};
 pub use self::transactions::state::{AbortedTransaction, OpenTransaction, ProducerTransaction};
+pub(crate) use self::types::Acknowledgement;
 pub use self::types::{
     AppendError, Appended, Bound, Level, LogConfig, LogError, Offset, ReadError, WaitError,
     is_shortage,

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use wire::marker::TransactionMarker;
 
 use self::eviction::{Activity, Class, Counts, EvictionOrder};
+use crate::io::prefetch;
 use crate::log::format::filler::is_filler;
 use crate::log::limits::{PRODUCER_BATCHES, PRODUCERS_MAX};
 use crate::log::transactions::state::{ProducerTransaction, Transactions};
@@ -176,16 +177,19 @@ pub struct ActiveProducer {
 }
 
 #[derive(Clone, Debug, Default)]
+#[repr(C)]
 pub(crate) struct Producers {
     states: BTreeMap<i64, Producer>,
-    pub(crate) transactions: Transactions,
-    /// Has each producer with a state or a marker once. It is built on first use.
-    order: Option<EvictionOrder>,
-    evictions: Counts,
     /// The end of the last filler that was copied or recovered.
     removed_end: Offset,
     /// Whether a producer without a state may have appended batches.
     has_forgotten: bool,
+    pub(crate) transactions: Transactions,
+
+    // An append by a known producer uses none of the following.
+    /// Has each producer with a state or a marker once. It is built on first use.
+    order: Option<EvictionOrder>,
+    evictions: Counts,
 }
 
 /// Compares what a checkpoint stores.
@@ -208,11 +212,25 @@ pub(crate) struct Noted {
 }
 
 impl Producers {
+    pub(crate) const HOT_BYTES: usize = std::mem::offset_of!(Self, order);
+
     /// `Ok(None)`: the batch may be appended. `Ok(Some(_))`: it has been before.
     pub(crate) fn check(&self, batch: &Sequenced) -> Result<Option<Repeated>, AppendError> {
         match self.check_known(batch) {
             Err(_) if self.skips_forgotten(batch) => Ok(None),
             checked => checked,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn prefetch_state(&self, producer_id: i64) {
+        (self.states.get(&producer_id)).inspect(|it| prefetch::value(*it));
+    }
+
+    #[inline]
+    pub(crate) fn prefetch_batches(&self, producer_id: i64) {
+        if let Some(producer) = self.states.get(&producer_id) {
+            producer.batches.iter().for_each(prefetch::value);
         }
     }
 

@@ -43,7 +43,10 @@ pub trait LogOwner {
     /// The log has failed, is short of something, or closes: who waits for it looks again.
     fn hindered(&self);
 
-    /// The log has taken a batch or loaded an index, or has begun or queued a file operation.
+    /// The log has taken a batch.
+    fn appended(&self) {}
+
+    /// The log has loaded an index, or has begun or queued a file operation.
     fn work_began(&self) {}
 
     /// What consumers can read has changed without a call of [`LogOwner::advanced`], as by retention or a truncation.

@@ -27,24 +27,30 @@ pub(crate) enum Lifecycle {
     Deleted,
 }
 
+#[repr(C)]
 pub(crate) struct LogState<I: Io> {
     pub(crate) io: I,
     pub(crate) shared: Rc<LogShared>,
-    pub(crate) directory: PathBuf,
-    pub(crate) config: Cell<LogConfig>,
-    pub(crate) lifecycle: Cell<Lifecycle>,
     pub(crate) owner: Rc<dyn LogOwner>,
-    pub(crate) progress: Progress,
-    pub(crate) segments: SegmentSet<I>,
-    pub(crate) epochs: RefCell<Epochs>,
-    pub(crate) io_watch: IoWatch,
+    pub(crate) lifecycle: Cell<Lifecycle>,
     /// Notified whenever an operation completes or the lifecycle changes.
     pub(crate) changed: Event,
+    pub(crate) progress: Progress,
+    pub(crate) config: Cell<LogConfig>,
+    pub(crate) epochs: RefCell<Epochs>,
+    pub(crate) segments: SegmentSet<I>,
+
+    // An append to the journal uses none of the following.
+    pub(crate) directory: PathBuf,
+    pub(crate) io_watch: IoWatch,
     /// Held by the one task that replaces a small file of the partition, or removes files.
     pub(crate) file_lock: Rc<Gate>,
 }
 
 impl<I: Io> LogState<I> {
+    pub(crate) const HOT_BYTES: usize =
+        std::mem::offset_of!(Self, segments) + SegmentSet::<I>::HOT_BYTES;
+
     pub(crate) fn is_closed(&self) -> bool {
         !matches!(
             self.lifecycle.get(),

@@ -82,6 +82,15 @@ impl Default for LogConfig {
     }
 }
 
+/// What the sender of a batch waits for, in a topic without `write.caching`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Acknowledgement {
+    /// The batch may reach [`Level::Kept`] before it is written. That takes a check that the memory survives the process.
+    FromMemory,
+    /// The batch reaches that level with its flush.
+    AfterFlush,
+}
+
 /// How safe a record is on this broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {

@@ -79,7 +79,7 @@ pub struct Metrics {
     offset_commits: IntCounter,
     group_store_failures: IntCounter,
     cross_shard_appends: IntCounter,
-    partition_visits: IntCounterVec,
+    pub partition_visits: IntCounterVec,
     pub connection_moves: IntCounterVec,
     topic_bytes_in: IntCounterVec,
     topic_bytes_out: IntCounterVec,

@@ -1,7 +1,7 @@
 //! Appends a batch that was checked, and says what its producer is told of it once it is as safe as asked.
 
 use crate::io::{Instant, Io};
-use crate::log::{AppendError, Appended, Level, WaitError};
+use crate::log::{Acknowledgement, AppendError, Appended, Level, WaitError};
 use crate::partition::Partition;
 use crate::partition::batch_checks::Verdict;
 use crate::partition::errors;
@@ -77,12 +77,42 @@ pub(crate) enum Refused {
     Code(ErrorCode),
 }
 
+impl<I: Io> Partition<I> {
+    /// Appends a batch that was checked. After [`AppendError::Busy`], await [`Partition::room`] and try again.
+    pub fn append(&self, batch: &Batch<'_>) -> Result<Appended, AppendError> {
+        self.append_produced(batch, Acknowledgement::FromMemory)
+    }
+
+    #[inline]
+    pub(super) fn append_produced(
+        &self,
+        batch: &Batch<'_>,
+        acknowledgement: Acknowledgement,
+    ) -> Result<Appended, AppendError> {
+        if !self.takes_from_clients() {
+            return Err(AppendError::Closed);
+        }
+        let appended = self
+            .log
+            .append_produced(batch, self.epoch(), acknowledgement);
+        if let Err(AppendError::Stalled) = appended {
+            let refused = ErrorCode::KafkaStorageError;
+            self.interruption.over(refused, self.io.now());
+        }
+        if !self.leadership.is_alone() {
+            self.leadership.tell_streams();
+        }
+        appended
+    }
+}
+
 /// Appends a batch that was checked, unless it is refused and was never appended.
 pub(crate) fn append<I: Io>(
     route: &TopicRoute<I>,
     partition: &Partition<I>,
     batch: &Batch<'_>,
     verdict: Verdict,
+    acks: i16,
     partitions: &Partitions<I>,
 ) -> Result<Appended, Refused> {
     if partition.defers_appends() {
@@ -103,7 +133,12 @@ pub(crate) fn append<I: Io>(
     if is_unknown && let Some(refusal) = partitions.expects_earlier(route, partition, batch) {
         return Err(Refused::Code(refusal));
     }
-    let appended = partition.append(batch).map_err(|error| match error {
+    let acknowledgement = match acks {
+        -1 => Acknowledgement::AfterFlush,
+        _ => Acknowledgement::FromMemory,
+    };
+    let appended = partition.append_produced(batch, acknowledgement);
+    let appended = appended.map_err(|error| match error {
         AppendError::Busy => Refused::Busy,
         AppendError::OutOfOrderSequence { expected, found } => {
             let gap = Gap {

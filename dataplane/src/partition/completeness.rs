@@ -10,6 +10,7 @@ use super::Partition;
 use super::leadership::HandOver;
 use super::roll_call::ROLL_CALL_MS_MAX;
 use super::watermark::Watermark;
+use super::worklist::Task;
 use crate::io::Io;
 use crate::log::{Bound, EpochStart, LogError, Loss, Offset};
 
@@ -179,6 +180,7 @@ impl<I: Io> Partition<I> {
         }
         self.leadership.hand_over.set(HandOver::To(follower));
         self.successor_deletion.set(None);
+        self.worklists().join(Task::Isr);
         self.successor().is_some()
     }
 

@@ -16,6 +16,8 @@ use std::task::Poll;
 use atomic_waker::AtomicWaker;
 use crossbeam_queue::SegQueue;
 
+use crate::io::prefetch;
+
 #[derive(Default)]
 struct Shared {
     /// One entry for each dropped watch, so the number of watches bounds it.
@@ -97,6 +99,11 @@ impl Watches {
     #[inline]
     pub(super) fn notify(&self) {
         self.0.borrow_mut().clear();
+    }
+
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        self.0.borrow().first().inspect(|it| prefetch::value(*it));
     }
 
     /// How many of the watches belong to a fetch that is waiting now.

@@ -10,12 +10,13 @@ use crate::partition::append::{AppendState, ProduceOutcome, Refused, append};
 use crate::partition::batch_checks::Verdict;
 use crate::partition::lease::LeaseState;
 use crate::partition::partitions::Partitions;
+use crate::partition::prefetch;
 use crate::partition::routes::{PartitionKey, Place};
 use foldhash::HashMap;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
-use wire::{Batch, ErrorCode, Reader, Scratch};
+use wire::{Batch, ErrorCode, Reader, Records, Scratch};
 
 /// The batches of one Produce request for one shard. They are to reach the level that `acks` asks for, no later than by the deadline
 /// where the system is short of something.
@@ -74,7 +75,12 @@ impl<I: Io> ForeignAppends<I> {
             deadline: request.deadline,
             reply: Box::new(reply),
         });
-        for (index, batch) in request.batches.into_iter().enumerate() {
+        let mut batches = request.batches.into_iter();
+        for index in 0.. {
+            if index % prefetch::WINDOW == 0 {
+                self.prefetch(batches.as_slice());
+            }
+            let Some(batch) = batches.next() else { break };
             let is_behind = self.blocked.borrow().contains_key(&batch.key);
             let appended = (!is_behind).then(|| self.append(&batch, request.acks));
             let state = appended.flatten().unwrap_or_else(|| {
@@ -89,6 +95,23 @@ impl<I: Io> ForeignAppends<I> {
             progress.states.borrow_mut().push(state);
         }
         self.reply_if_last(progress);
+    }
+
+    /// Prefetches for the first batches, as far as they have the same topic.
+    fn prefetch(&self, batches: &[ForeignBatch]) {
+        let window = &batches[..batches.len().min(prefetch::WINDOW)];
+        let mut topics = window.chunk_by(|one, next| one.key.topic == next.key.topic);
+        if let Some(batches @ [first, _, ..]) = topics.next()
+            && let Some(route) = self.partitions.topic_with_id(first.key.topic)
+        {
+            let bytes = first
+                .records
+                .slices()
+                .first()
+                .map(|it| Records::from_slice(it));
+            let numbers = batches.iter().map(|batch| batch.key.partition);
+            prefetch::in_topic(&route, numbers, || prefetch::producer_of(bytes));
+        }
     }
 
     fn enqueue(self: &Rc<Self>, queued: Queued<I>) {
@@ -191,7 +214,14 @@ impl<I: Io> ForeignAppends<I> {
         let result = match batch {
             Some(mut batch) => {
                 batch.max_timestamp = foreign.verdict.max_timestamp;
-                append(&route, &partition, &batch, foreign.verdict, partitions)
+                append(
+                    &route,
+                    &partition,
+                    &batch,
+                    foreign.verdict,
+                    acks,
+                    partitions,
+                )
             }
             None => Err(Refused::Code(ErrorCode::CorruptMessage)),
         };

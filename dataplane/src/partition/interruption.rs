@@ -47,11 +47,12 @@ pub(super) struct Gap {
 }
 
 #[derive(Default)]
+#[repr(C)]
 pub(super) struct Interruption {
-    /// The error of the partition's last interruption, and when that ended.
-    last: Cell<Option<(ErrorCode, Instant)>>,
     /// Whether `resumed` is being filled.
     tracks_appends: Cell<bool>,
+    /// The error of the partition's last interruption, and when that ended.
+    last: Cell<Option<(ErrorCode, Instant)>>,
     /// When each producer last appended during the time in which `last` is recent.
     resumed: RefCell<BTreeMap<i64, Instant>>,
     /// By the id of an unknown producer: the lowest sequence that was rejected, and when it first arrived.
@@ -64,6 +65,8 @@ pub(super) struct Interruption {
 pub(super) type Latest = Option<(ErrorCode, Instant)>;
 
 impl Interruption {
+    pub(super) const HOT_BYTES: usize = std::mem::offset_of!(Self, last);
+
     /// Until now batches were refused with `code`.
     pub(super) fn over(&self, code: ErrorCode, now: Instant) {
         self.last.set(Some((code, now)));

@@ -14,7 +14,7 @@ use std::task::Waker;
 
 use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch};
 
-use crate::io::Instant;
+use crate::io::{Instant, prefetch};
 use crate::log::{Level, LogOffsets, LogOwner, Offset};
 use crate::partition::fetch_watch::Watches;
 use crate::partition::news::Subscription;
@@ -33,18 +33,23 @@ pub(super) enum MarkerFlush {
 }
 
 /// Where a partition stands among its replicas. The log and those who wait share it.
+#[repr(C)]
 pub struct Leadership {
     leads: Cell<bool>,
-    epoch: Cell<LeaderEpoch>,
-    answers: RefCell<Vec<(Offset, Level, Waker)>>,
-    fetches: RefCell<Vec<FetchEntry>>,
-    pub(super) watches: Watches,
-    pub(super) worklists: Membership,
     /// The only replica is this one.
     is_alone: Cell<bool>,
-    among: RefCell<Among>,
+    epoch: Cell<LeaderEpoch>,
+    pub(super) worklists: Membership,
+    answers: RefCell<Vec<(Offset, Level, Waker)>>,
+    pub(super) watches: Watches,
+    fetches: RefCell<Vec<FetchEntry>>,
     /// Streams to followers, or the one from the leader.
     streams: RefCell<Vec<Rc<Subscription>>>,
+    among: RefCell<Among>,
+    /// As a follower: what its log had stored when the stream was last told.
+    told_stored: Cell<Option<Stored>>,
+
+    // An append and its flush use none of the following.
     /// A follower has deleted records, or there are others, or another leader.
     pub(super) deletions: Event,
     pub(super) hand_over: Cell<HandOver>,
@@ -131,6 +136,7 @@ impl Default for Leadership {
             is_alone: Cell::new(true),
             among: RefCell::new(Among::Unknown),
             streams: RefCell::default(),
+            told_stored: Cell::new(None),
             deletions: Event::default(),
             hand_over: Cell::default(),
             marker_flush: Cell::default(),
@@ -142,6 +148,8 @@ impl Default for Leadership {
 }
 
 impl Leadership {
+    pub(super) const HOT_BYTES: usize = std::mem::offset_of!(Self, deletions);
+
     pub fn leads(&self) -> bool {
         self.leads.get()
     }
@@ -178,6 +186,7 @@ impl Leadership {
     pub(super) fn has_no_others(&self) {
         self.is_alone.set(true);
         self.among.replace(Among::Unknown);
+        self.tell_streams();
     }
 
     /// It leads these. `starts`: in a new epoch, which begins at `log_end`; what they have stored is not known then.
@@ -214,6 +223,7 @@ impl Leadership {
             }
         }
         drop(among);
+        self.tell_streams();
         self.deletions.notify();
         if !has_enough_in_sync {
             // Whoever waits for other replicas is told that they are too few.
@@ -281,10 +291,35 @@ impl Leadership {
         let mut streams = self.streams.borrow_mut();
         streams.retain(|known| !known.has_ended());
         streams.push(stream);
+        self.told_stored.set(None);
     }
 
     pub(super) fn tell_streams(&self) {
         self.streams.borrow().iter().for_each(|it| it.tell());
+    }
+
+    /// Tells the streams if they have something to send after the log's offsets have changed.
+    fn tell_progress(&self, offsets: LogOffsets, high_watermark: Offset) {
+        let stored = Some(Stored {
+            written: offsets.kept,
+            flushed: offsets.flushed,
+        });
+        if !self.leads() {
+            if self.told_stored.replace(stored) != stored {
+                self.tell_streams();
+            }
+        } else if high_watermark > offsets.high_watermark {
+            self.streams.borrow().iter().for_each(|it| it.tell_later());
+        }
+    }
+
+    #[inline]
+    pub(super) fn prefetch_listeners(&self) {
+        self.watches.prefetch();
+        if !self.is_alone() {
+            prefetch::value(&self.streams.borrow()[..]);
+            self.with_watermark(|it| prefetch::value(it.followers()));
+        }
     }
 
     /// How far consumers may see, apart from what they have seen already.
@@ -365,7 +400,7 @@ impl Leadership {
 
 impl LogOwner for Leadership {
     fn advanced(&self, offsets: LogOffsets) -> Offset {
-        self.worklists.join_all();
+        self.worklists.join_for_offsets();
         let before = offsets.high_watermark;
         let high_watermark = self.visible(offsets).map_or(before, |end| end.max(before));
         let mut answers = self.answers.borrow_mut();
@@ -382,7 +417,7 @@ impl LogOwner for Leadership {
             self.wake_fetches(|entry| entry.beyond < high_watermark);
         }
         if !self.is_alone.get() {
-            self.tell_streams();
+            self.tell_progress(offsets, high_watermark);
         }
         high_watermark
     }
@@ -392,6 +427,10 @@ impl LogOwner for Leadership {
         self.tell_shard();
     }
 
+    fn appended(&self) {
+        self.worklists.join_for_offsets();
+    }
+
     fn work_began(&self) {
         self.worklists.join_all();
     }
@@ -399,6 +438,8 @@ impl LogOwner for Leadership {
     fn range_changed(&self) {
         self.worklists.join_all();
         self.watches.notify();
+        self.told_stored.set(None);
+        self.tell_streams();
     }
 }
 

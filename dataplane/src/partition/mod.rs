@@ -24,6 +24,7 @@ pub mod lease;
 pub mod news;
 mod offsets;
 pub mod partitions;
+pub(crate) mod prefetch;
 mod producer_state;
 pub mod read;
 pub(crate) mod recompression;
@@ -59,7 +60,7 @@ use crate::partition::news::Subscription;
 use crate::partition::roll_call::RollCall;
 use crate::partition::truncation_guard::TruncationGuard;
 use crate::partition::watermark::{Follower, Stored, Watermark};
-use crate::partition::worklist::Membership;
+use crate::partition::worklist::{Membership, Task};
 use crate::task::event::Event;
 use crate::task::lasting::lasting;
 use crate::task::select;
@@ -86,20 +87,23 @@ impl fmt::Display for PartitionIdentity {
     }
 }
 
+#[repr(C)]
 pub struct Partition<I: Io> {
-    io: I,
-    identity: PartitionIdentity,
-    directory: PathBuf,
     log: Log<I>,
     leadership: Rc<Leadership>,
     /// It takes nothing more; what it has taken is still answered.
     closing: Cell<bool>,
+    roll_call: RollCall,
     interruption: Interruption,
+
+    // A plain append uses none of the following.
+    io: I,
+    identity: PartitionIdentity,
+    directory: PathBuf,
     deferred: DeferredBatches,
     guard: TruncationGuard,
     /// The log has not been compared with a leader's since this process opened it.
     is_unverified: Cell<bool>,
-    roll_call: RollCall,
     successor_deletion: Cell<Option<SuccessorDeletion>>,
     elected_at: Cell<Instant>,
     /// As a leader: DeleteRecords may have been acknowledged up to here.
@@ -109,6 +113,8 @@ pub struct Partition<I: Io> {
 }
 
 impl<I: Io> Partition<I> {
+    const HOT_BYTES: usize = std::mem::offset_of!(Self, interruption) + Interruption::HOT_BYTES;
+
     /// Opens or creates the partition in `directory`. It leads nothing until [`Partition::lead`].
     pub async fn open(
         io: I,
@@ -155,6 +161,7 @@ impl<I: Io> Partition<I> {
 
     pub fn set_config(&self, config: LogConfig) {
         self.log.set_config(config);
+        self.worklists().join_all();
     }
 
     /// This broker leads from `epoch` on, and is the only replica. An epoch older than the known one changes nothing.
@@ -231,6 +238,7 @@ impl<I: Io> Partition<I> {
         if epoch == self.leadership.epoch() {
             let forget = |watermark: &mut Watermark| watermark.forget(follower);
             self.leadership.with_watermark(forget);
+            self.worklists().join(Task::Isr);
         }
     }
 
@@ -366,22 +374,6 @@ impl<I: Io> Partition<I> {
         self.leadership.epoch().0
     }
 
-    /// Appends a batch that was checked. After [`AppendError::Busy`], await [`Partition::room`] and try again.
-    pub fn append(&self, batch: &Batch<'_>) -> Result<Appended, AppendError> {
-        if !self.takes_from_clients() {
-            return Err(AppendError::Closed);
-        }
-        let appended = self.log.append_as_leader(batch, self.leadership.epoch());
-        if let Err(AppendError::Stalled) = appended {
-            let refused = ErrorCode::KafkaStorageError;
-            self.interruption.over(refused, self.io.now());
-        }
-        if !self.leadership.is_alone() {
-            self.leadership.tell_streams();
-        }
-        appended
-    }
-
     fn takes_from_clients(&self) -> bool {
         self.leadership.leads() && !self.closing.get()
     }
@@ -401,9 +393,9 @@ impl<I: Io> Partition<I> {
     /// Whether the log has a batch of its leader's already: in one leader epoch there is one at an offset.
     pub fn has(&self, batch: &Batch<'_>) -> bool {
         let header = &batch.header;
-        let epoch = self.log.epoch_at(Offset(header.base_offset));
+        let epoch = || self.log.epoch_at(Offset(header.base_offset));
         header.last_offset() < self.log_end().0
-            && epoch == Some(LeaderEpoch(header.partition_leader_epoch))
+            && epoch() == Some(LeaderEpoch(header.partition_leader_epoch))
     }
 
     /// As a follower: removes what ends behind `to`, which the leader's log does not have; returns where the log ends then.

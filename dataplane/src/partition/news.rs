@@ -17,6 +17,8 @@ const TURNS_TO_OTHERS: u32 = 8;
 pub struct News {
     awaited: RefCell<VecDeque<Rc<Subscription>>>,
     others: RefCell<VecDeque<Rc<Subscription>>>,
+    /// Those whose news can wait for [`News::release_deferred`].
+    deferred: RefCell<Vec<Rc<Subscription>>>,
     /// Turns since the others had one.
     awaited_turns: Cell<u32>,
     pub changed: Event,
@@ -30,6 +32,9 @@ pub struct Subscription {
     is_awaited: Cell<bool>,
     /// In which queue it stands. It may have left another one without having had its turn there.
     queued: Cell<Option<Queue>>,
+    is_in_deferred: Cell<bool>,
+    /// It has had no turn since [`Subscription::tell_later`].
+    has_deferred_news: Cell<bool>,
     ended: Cell<bool>,
 }
 
@@ -46,6 +51,8 @@ impl News {
             number,
             is_awaited: Cell::new(false),
             queued: Cell::new(None),
+            is_in_deferred: Cell::new(false),
+            has_deferred_news: Cell::new(false),
             ended: Cell::new(false),
         })
     }
@@ -53,6 +60,26 @@ impl News {
     /// Whether somebody waits for what is new.
     pub fn is_awaited(&self) -> bool {
         !self.awaited.borrow().is_empty()
+    }
+
+    pub(crate) fn has_deferred(&self) -> bool {
+        !self.deferred.borrow().is_empty()
+    }
+
+    /// Queues the partitions whose deferred news no turn has covered meanwhile.
+    pub(crate) fn release_deferred(&self) {
+        for subscription in self.deferred.borrow_mut().drain(..) {
+            subscription.is_in_deferred.set(false);
+            if subscription.has_deferred_news.get() && subscription.queued.get().is_none() {
+                subscription.queue_up();
+            }
+        }
+    }
+
+    /// Empties the queues, whose subscriptions keep this alive.
+    pub(crate) fn clear(&self) {
+        self.release_deferred();
+        while self.next().is_some() {}
     }
 
     /// The number of the partition whose turn it is: of its kind the one that has waited longest.
@@ -76,6 +103,7 @@ impl News {
                 Queue::Others => 0,
             });
             next.queued.set(None);
+            next.has_deferred_news.set(false);
             if !next.ended.get() {
                 return Some(next.number);
             }
@@ -88,6 +116,19 @@ impl Subscription {
     pub fn tell(self: &Rc<Self>) {
         if !self.ended.get() && self.queued.get().is_none() {
             self.queue_up();
+            self.news.changed.notify();
+        }
+    }
+
+    /// There is something new that nobody waits for.
+    pub(super) fn tell_later(self: &Rc<Self>) {
+        self.has_deferred_news.set(true);
+        if self.ended.get() || self.is_in_deferred.replace(true) {
+            return;
+        }
+        let mut deferred = self.news.deferred.borrow_mut();
+        deferred.push(Rc::clone(self));
+        if deferred.len() == 1 {
             self.news.changed.notify();
         }
     }
@@ -142,6 +183,21 @@ mod tests {
             [news.next(), news.next(), news.next()],
             [Some(1), Some(2), None]
         );
+    }
+
+    #[test]
+    fn deferred_news_wait_for_their_release_unless_a_turn_covers_them() {
+        let news = Rc::new(News::default());
+        let all = [1, 2, 3].map(|number| news.subscription(number));
+        all.iter().chain(&all).for_each(Subscription::tell_later);
+        assert_eq!(news.next(), None);
+        all[0].tell();
+        all[1].tell();
+        assert_eq!([(); 2].map(|()| news.next()), [Some(1), Some(2)]);
+        all[1].tell_later();
+        news.release_deferred();
+        assert!(!news.has_deferred());
+        assert_eq!([(); 3].map(|()| news.next()), [Some(2), Some(3), None]);
     }
 
     #[test]

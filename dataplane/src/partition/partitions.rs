@@ -161,23 +161,21 @@ pub(crate) struct IndexTrimmer {
 }
 
 impl IndexTrimmer {
+    pub(crate) fn note_changed<I: Io>(&mut self, partition: &Partition<I>) {
+        self.bytes_at_most += index_memory::bytes_of(&partition.log);
+    }
+
     /// See [`index_memory::trim`].
     pub(crate) fn trim<I: Io>(
         &mut self,
-        changed: &[Rc<Partition<I>>],
         all: impl FnOnce() -> Vec<Rc<Partition<I>>>,
         bytes_max: usize,
     ) -> u64 {
-        let bytes_of = |partitions: &[Rc<Partition<I>>]| -> usize {
-            let each = partitions.iter().map(|it| index_memory::bytes_of(&it.log));
-            each.sum()
-        };
-        self.bytes_at_most += bytes_of(changed);
         if self.bytes_at_most <= index_memory::threshold(bytes_max) {
             return 0;
         }
         let all = all();
-        self.bytes_at_most = bytes_of(&all);
+        self.bytes_at_most = all.iter().map(|it| index_memory::bytes_of(&it.log)).sum();
         let mut logs: Vec<_> = all.iter().map(|it| &it.log).collect();
         index_memory::trim(&mut logs, bytes_max)
     }

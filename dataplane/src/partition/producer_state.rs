@@ -1,7 +1,5 @@
 //! Periodic accounting of the producer state in a shard's partitions.
 
-use std::rc::Rc;
-
 use super::Partition;
 use super::partitions::Partitions;
 use crate::io::Io;
@@ -15,17 +13,16 @@ impl<I: Io> Partition<I> {
     pub(crate) fn producer_expiry_steps(&self) -> usize {
         self.log.producer_count() / 16
     }
+
+    /// Releases the budget of expired producers.
+    pub(crate) fn trim_producers(&self) {
+        self.log.trim_producers();
+    }
 }
 
 impl<I: Io> Partitions<I> {
-    /// Releases the budget of expired producers, and publishes its use.
-    pub(crate) fn review_producers(
-        &self,
-        changed: &[Rc<Partition<I>>],
-        logs: &LogShared,
-        shard: &str,
-    ) {
-        changed.iter().for_each(|it| it.log.trim_producers());
+    /// Publishes the use of the producers' budget.
+    pub(crate) fn review_producers(&self, logs: &LogShared, shard: &str) {
         let (budget, metrics) = (&logs.producers, &self.transaction_metrics);
         let (producers, producers_max) = (budget.producers(), budget.producers_max());
         for (family, value) in [

@@ -115,6 +115,22 @@ impl<I: Io> TopicRoute<I> {
         self.leader(partition)
     }
 
+    /// As [`TopicRoute::replica`], without touching the partition. `None`: this shard holds it.
+    pub(crate) fn other_shard(
+        &self,
+        partition: i32,
+        readable: &Readable,
+    ) -> Result<Option<ShardId>, ErrorCode> {
+        let number = usize::try_from(partition).unwrap_or(usize::MAX);
+        if let Some(PartitionSlot::Open(_)) = self.slots.borrow().get(number) {
+            return Ok(None);
+        }
+        Ok(match self.replica(partition, readable)? {
+            Place::Here(_) => None,
+            Place::There(shard) => Some(shard),
+        })
+    }
+
     /// Where the leader of a partition is on this broker, or the error code that a client gets instead.
     pub fn leader(&self, partition: i32) -> Result<Place<I>, ErrorCode> {
         let slots = self.slots.borrow();

@@ -12,7 +12,8 @@ use super::worklist::Task;
 use super::{Partition, errors};
 use crate::io::{Instant, Io};
 use crate::log::{
-    AppendError, Appended, Level, LogError, Offset, OpenTransaction, ProducerTransaction, WaitError,
+    Acknowledgement, AppendError, Appended, Level, LogError, Offset, OpenTransaction,
+    ProducerTransaction, WaitError,
 };
 use crate::metrics::transactions::TransactionMetrics;
 use crate::task::select;
@@ -100,7 +101,8 @@ impl<I: Io> Partition<I> {
         let bytes = marker::encode(id, epoch, content, self.io.wall_clock_ms());
         let batch = Batch::first(&Records::from_slice(&bytes));
         let batch = batch.map_err(|error| Refused::Code(error.code()))?;
-        let appended = self.append(&batch).map_err(|error| match error {
+        let appended = self.append_produced(&batch, Acknowledgement::AfterFlush);
+        let appended = appended.map_err(|error| match error {
             AppendError::Busy => Refused::Busy,
             other => Refused::Code(errors::append_error_code(&other)),
         })?;
@@ -229,32 +231,40 @@ pub(crate) async fn abort_open<I: Io>(
     written.await.map(drop)
 }
 
-/// Sets one shard's gauges from its partitions.
-pub(crate) fn publish_metrics<I: Io>(
-    partitions: &[Rc<Partition<I>>],
-    metrics: &TransactionMetrics,
-    shard: &str,
-) {
-    let (mut open, mut age_ms, mut lag) = (0, 0, 0);
-    for partition in partitions.iter().filter(|it| it.leads()) {
+/// Sums up one shard's partitions for its gauges.
+#[derive(Default)]
+pub(crate) struct TransactionTotals {
+    open: i64,
+    age_ms_max: i64,
+    lag_max: i64,
+}
+
+impl TransactionTotals {
+    pub(crate) fn add<I: Io>(&mut self, partition: &Partition<I>) {
+        if !partition.leads() {
+            return;
+        }
         let unstable = partition.high_watermark().0 - partition.last_stable_offset().0;
         let transactions = partition.open_transactions();
         if unstable > 0 || !transactions.is_empty() {
             partition.worklists().join(Task::Metrics);
         }
-        lag = lag.max(unstable);
+        self.lag_max = self.lag_max.max(unstable);
         for transaction in transactions {
-            let now_ms = partition.io.wall_clock_ms();
-            open += 1;
-            age_ms = age_ms.max(now_ms.saturating_sub(transaction.started_ms));
+            let age_ms = (partition.io.wall_clock_ms()).saturating_sub(transaction.started_ms);
+            self.open += 1;
+            self.age_ms_max = self.age_ms_max.max(age_ms);
         }
     }
-    for (family, value) in [
-        (&metrics.open, open),
-        (&metrics.age_seconds_max, age_ms / 1000),
-        (&metrics.last_stable_lag_max, lag),
-    ] {
-        family.with_label_values(&[shard]).set(value);
+
+    pub(crate) fn publish(&self, metrics: &TransactionMetrics, shard: &str) {
+        for (family, value) in [
+            (&metrics.open, self.open),
+            (&metrics.age_seconds_max, self.age_ms_max / 1000),
+            (&metrics.last_stable_lag_max, self.lag_max),
+        ] {
+            family.with_label_values(&[shard]).set(value);
+        }
     }
 }
 

@@ -1,9 +1,11 @@
 //! Lists, for each periodic task of a shard, the partitions that it has to visit.
 //!
-//! A partition joins every list when its log or its role changes. A task takes its list, and puts back the partitions that still need it,
-//! such as one with a pending write or an open transaction. A partition at rest is on no list, so it adds nothing to a task's totals.
+//! A partition joins every list when its log or its role changes, except that appends concern only some tasks. A task takes its list, and
+//! puts back the partitions that still need it, such as one with a pending write or an open transaction. A partition at rest is on no list,
+//! so it adds nothing to a task's totals.
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::VecDeque;
 use std::rc::Rc;
 
 use super::key::PartitionKey;
@@ -17,13 +19,16 @@ pub(crate) enum Task {
     Files,
     Transactions,
     Corruption,
+    /// The leader's review of the ISR. It finds new partitions by itself, so one joins only after [`Membership::taken`].
+    Isr,
 }
 
-const TASKS: usize = Task::Corruption as usize + 1;
+const TASKS: usize = Task::Isr as usize + 1;
 const ALL_TASKS: u8 = (1 << TASKS) - 1;
+const OFFSET_TASKS: u8 = ALL_TASKS & !(1 << Task::Health as u8) & !(1 << Task::Corruption as u8);
 
 #[derive(Default)]
-pub(crate) struct Worklists([RefCell<Vec<PartitionKey>>; TASKS]);
+pub(crate) struct Worklists([RefCell<VecDeque<PartitionKey>>; TASKS]);
 
 /// One partition's membership in the lists of its shard.
 #[derive(Default)]
@@ -36,11 +41,25 @@ pub(crate) struct Membership {
 impl Worklists {
     /// The keys are sorted. The caller must call [`Membership::taken`] for each partition that is still open.
     pub(crate) fn take(&self, task: Task) -> Vec<PartitionKey> {
-        let mut keys = self.0[task as usize].take();
-        keys.sort_unstable();
+        self.sort(task);
+        self.0[task as usize].take().into()
+    }
+
+    /// Prepares a list for [`Worklists::pop`], and returns its length.
+    pub(crate) fn sort(&self, task: Task) -> usize {
+        let list = &self.0[task as usize];
+        let mut keys = Vec::from(list.take());
+        // As one number, because the derived order calls `memcmp` for each comparison.
+        keys.sort_unstable_by_key(|key| (u128::from_be_bytes(key.topic.0), key.partition));
         // A partition that was opened again is listed by both of its logs.
         keys.dedup();
-        keys
+        list.replace(keys.into());
+        list.borrow().len()
+    }
+
+    /// As [`Worklists::take`], for the first key.
+    pub(crate) fn pop(&self, task: Task) -> Option<PartitionKey> {
+        self.0[task as usize].borrow_mut().pop_front()
     }
 }
 
@@ -49,6 +68,7 @@ impl Membership {
     pub(crate) fn attach(&self, lists: &Rc<Worklists>, key: PartitionKey) {
         let is_first = self.lists.set((Rc::clone(lists), key)).is_ok();
         assert!(is_first, "the partition is already attached");
+        self.listed.set(1 << Task::Isr as u8);
         self.join_all();
     }
 
@@ -56,6 +76,14 @@ impl Membership {
     pub(crate) fn join_all(&self) {
         if self.listed.get() != ALL_TASKS {
             self.join_each(ALL_TASKS);
+        }
+    }
+
+    /// Joins the lists of the tasks that follow the log's offsets.
+    #[inline]
+    pub(crate) fn join_for_offsets(&self) {
+        if self.listed.get() & OFFSET_TASKS != OFFSET_TASKS {
+            self.join_each(OFFSET_TASKS);
         }
     }
 
@@ -74,7 +102,7 @@ impl Membership {
         let missing = tasks & !self.listed.replace(self.listed.get() | tasks);
         for (task, list) in lists.0.iter().enumerate() {
             if missing & (1 << task) != 0 {
-                list.borrow_mut().push(*key);
+                list.borrow_mut().push_back(*key);
             }
         }
     }

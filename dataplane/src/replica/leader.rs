@@ -245,6 +245,14 @@ impl Lags {
         }
     }
 
+    /// All followers were still caught up at this time, although they were not looked at.
+    pub(super) fn caught_up_until(&mut self, at: Instant) {
+        for lag in &mut self.followers {
+            lag.caught_up = lag.caught_up.max(at);
+            lag.target.1 = lag.target.1.max(at);
+        }
+    }
+
     /// Each follower, how far it has come, and when it was last as far as its leader.
     pub fn iter(&self) -> impl Iterator<Item = (BrokerId, Offset, Instant)> {
         let followers = self.followers.iter();

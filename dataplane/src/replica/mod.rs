@@ -27,6 +27,7 @@ pub mod handshake;
 pub mod inbound;
 pub mod leader;
 pub mod link;
+mod outbound;
 pub mod protocol;
 pub mod receiver;
 mod repair;

@@ -19,6 +19,11 @@
 //!    |<------------------- Cleaned: its cleaned offset |
 //!    |<---- Refused: the slot is over, the leader may open another
 //! ```
+//! From feature level 10 on, consecutive `Append` and `Progress` frames may be sent as one bundle, which has no slot:
+//!
+//! ```text
+//! | length u32 | kind u8 | frame | frame | ...
+//! ```
 //! Frames are decoded where they lie, and every length is bounded by what is left of the frame.
 
 use control_api::ids::{LeaderEpoch, TopicId};
@@ -35,8 +40,11 @@ pub const VERSION: u8 = 1;
 /// Slots of which one `Stored` tells.
 pub const STORED_MAX: usize = 4096;
 
+/// A leader ends a bundle before its records would take it past this size.
+pub(super) const BUNDLE_BYTES_MAX: usize = 64 * 1024;
+
 /// A partition on a stream, in one leader epoch. Never used again on the same stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Slot(pub u32);
 
 #[derive(Clone, Debug, PartialEq)]
@@ -152,6 +160,7 @@ const DELETE: u8 = 7;
 const REPAIR: u8 = 8;
 const CLEANING: u8 = 9;
 const BEGIN_WITH_PRODUCERS: u8 = 10;
+const BUNDLE: u8 = 11;
 const OPENED: u8 = 65;
 const READY: u8 = 66;
 const STORED: u8 = 67;
@@ -201,7 +210,75 @@ impl<'b> FrameWriter<'b> {
     }
 }
 
+/// Writes the header of a bundle, and returns its position for [`end_bundle`].
+pub(super) fn begin_bundle(bytes: &mut Vec<u8>) -> usize {
+    FrameWriter::new(bytes, BUNDLE, 0).start
+}
+
+/// `spliced`: the bytes of the records of the bundle's frames.
+pub(super) fn end_bundle(bytes: &mut Vec<u8>, start: usize, spliced: usize) {
+    FrameWriter {
+        bytes,
+        start,
+        spliced,
+    }
+    .end();
+}
+
+/// The frames of a bundle, or any other frame alone. It ends after an error.
+pub(super) struct Frames<'a> {
+    reader: Reader<'a>,
+    is_bundle: bool,
+    has_ended: bool,
+}
+
+impl<'a> Frames<'a> {
+    /// Takes what follows the length.
+    pub(super) fn new(reader: Reader<'a>) -> Frames<'a> {
+        let mut content = reader.clone();
+        let is_bundle = content.read_u8() == Ok(BUNDLE);
+        Frames {
+            reader: if is_bundle { content } else { reader },
+            is_bundle,
+            has_ended: false,
+        }
+    }
+
+    fn read_bundled(&mut self) -> Result<ToFollower<'a>, ProtocolError> {
+        let length = unsigned(self.reader.read_i32()?)? as usize;
+        let after = self.reader.remaining().checked_sub(length);
+        let frame = ToFollower::read_before(&mut self.reader, after.ok_or(ProtocolError::Value)?)?;
+        frame
+            .may_be_bundled()
+            .then_some(frame)
+            .ok_or(ProtocolError::Value)
+    }
+}
+
+impl<'a> Iterator for Frames<'a> {
+    type Item = Result<ToFollower<'a>, ProtocolError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.has_ended {
+            return None;
+        }
+        let frame = match self.is_bundle {
+            true => self.read_bundled(),
+            false => ToFollower::read(&mut self.reader),
+        };
+        self.has_ended = frame.is_err() || self.reader.remaining() == 0;
+        Some(frame)
+    }
+}
+
 impl ToFollower<'_> {
+    pub(super) fn may_be_bundled(&self) -> bool {
+        matches!(
+            self,
+            ToFollower::Append { .. } | ToFollower::Progress { .. }
+        )
+    }
+
     /// Writes the frame, without its records: these follow from where they lie.
     pub fn write(&self, bytes: &mut Vec<u8>) {
         match self {
@@ -282,6 +359,12 @@ impl<'a> ToFollower<'a> {
 
     /// Reads what follows the length.
     pub fn read(reader: &mut Reader<'a>) -> Result<ToFollower<'a>, ProtocolError> {
+        ToFollower::read_before(reader, 0)
+    }
+
+    /// Reads a frame that is followed by `after` more bytes.
+    fn read_before(reader: &mut Reader<'a>, after: usize) -> Result<ToFollower<'a>, ProtocolError> {
+        let rest = |reader: &Reader<'_>| reader.remaining().saturating_sub(after);
         let kind = reader.read_u8()?;
         let slot = slot(reader)?;
         let frame = match kind {
@@ -300,13 +383,13 @@ impl<'a> ToFollower<'a> {
                 at: offset(reader)?,
                 producers: match kind {
                     BEGIN => &[],
-                    _ => reader.read_bytes(reader.remaining())?,
+                    _ => reader.read_bytes(rest(reader))?,
                 },
             },
             APPEND => ToFollower::Append {
                 slot,
                 high_watermark: offset(reader)?,
-                records: reader.read_records(reader.remaining())?,
+                records: reader.read_records(rest(reader))?,
             },
             PROGRESS => ToFollower::Progress {
                 slot,
@@ -318,7 +401,7 @@ impl<'a> ToFollower<'a> {
             },
             REPAIR => ToFollower::Repair {
                 slot,
-                records: reader.read_records(reader.remaining())?,
+                records: reader.read_records(rest(reader))?,
             },
             CLEANING => ToFollower::Cleaning {
                 slot,
@@ -330,7 +413,7 @@ impl<'a> ToFollower<'a> {
             CLOSE => ToFollower::Close { slot },
             other => return Err(ProtocolError::Kind(other)),
         };
-        ended(reader)?;
+        ended(reader, after)?;
         Ok(frame)
     }
 }
@@ -457,7 +540,7 @@ impl ToLeader {
             },
             other => return Err(ProtocolError::Kind(other)),
         };
-        ended(reader)?;
+        ended(reader, 0)?;
         Ok(frame)
     }
 }
@@ -499,188 +582,12 @@ fn stored(reader: &mut Reader<'_>) -> Result<Stored, ProtocolError> {
     }
 }
 
-fn ended(reader: &Reader<'_>) -> Result<(), ProtocolError> {
-    match reader.remaining() {
-        0 => Ok(()),
-        _ => Err(ProtocolError::Value),
+fn ended(reader: &Reader<'_>, after: usize) -> Result<(), ProtocolError> {
+    match reader.remaining() == after {
+        true => Ok(()),
+        false => Err(ProtocolError::Value),
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SLOT: Slot = Slot(u32::MAX);
-
-    fn stored() -> Stored {
-        Stored {
-            written: Offset(9),
-            flushed: Offset(7),
-        }
-    }
-
-    fn to_follower() -> Vec<ToFollower<'static>> {
-        let (slot, high_watermark) = (SLOT, Offset(i64::MAX));
-        vec![
-            ToFollower::Open {
-                slot,
-                topic: TopicId([7; 16]),
-                partition: 5,
-                leader_epoch: LeaderEpoch(3),
-            },
-            ToFollower::Cut {
-                slot,
-                to: Offset(12),
-            },
-            ToFollower::Begin {
-                slot,
-                at: Offset(70),
-                producers: b"state",
-            },
-            ToFollower::Append {
-                slot,
-                high_watermark,
-                records: Records::from_slice(b"as they are"),
-            },
-            ToFollower::Progress {
-                slot,
-                high_watermark,
-            },
-            ToFollower::Delete {
-                slot,
-                before: Offset(71),
-            },
-            ToFollower::Cleaning {
-                slot,
-                progress: CleaningProgress {
-                    floor: Offset(40),
-                    cleaned: Offset(60),
-                },
-            },
-            ToFollower::Close { slot },
-        ]
-    }
-
-    fn to_leader() -> Vec<ToLeader> {
-        let entry = |epoch, start| EpochStart {
-            epoch: LeaderEpoch(epoch),
-            start: Offset(start),
-        };
-        vec![
-            ToLeader::Opened {
-                slot: SLOT,
-                log_start: Offset(1),
-                log_end: Offset(99),
-                epochs: vec![entry(0, 1), entry(4, 50)],
-                lacks_prefix: false,
-            },
-            ToLeader::Opened {
-                slot: SLOT,
-                log_start: Offset(50),
-                log_end: Offset(99),
-                epochs: vec![entry(4, 50)],
-                lacks_prefix: true,
-            },
-            ToLeader::Ready {
-                slot: SLOT,
-                log_end: Offset(10),
-                stored: stored(),
-            },
-            ToLeader::Stored(vec![(SLOT, stored()), (Slot(0), Stored::default())]),
-            ToLeader::Deleted {
-                slot: SLOT,
-                log_start: Offset(71),
-            },
-            ToLeader::Redirect {
-                slot: SLOT,
-                shard: 5,
-            },
-            ToLeader::Cleaned {
-                slot: SLOT,
-                cleaned: Offset(60),
-            },
-            ToLeader::Refused {
-                slot: SLOT,
-                refusal: Refusal::Superseded,
-            },
-        ]
-    }
-
-    /// What follows a frame's length, which must be as long as that says.
-    fn content(bytes: &[u8]) -> &[u8] {
-        let (length, content) = bytes.split_first_chunk().unwrap();
-        assert_eq!(u32::from_be_bytes(*length) as usize, content.len());
-        content
-    }
-
-    #[test]
-    fn every_frame_comes_back_as_it_went() {
-        for frame in to_follower() {
-            let mut bytes = Vec::new();
-            frame.write(&mut bytes);
-            if let ToFollower::Append { records, .. } = &frame {
-                bytes.extend(records.to_vec());
-            }
-            let read = ToFollower::read(&mut Reader::new(content(&bytes)));
-            assert_eq!(read, Ok(frame));
-        }
-        for frame in to_leader() {
-            let mut bytes = Vec::new();
-            frame.write(&mut bytes);
-            let read = ToLeader::read(&mut Reader::new(content(&bytes)));
-            assert_eq!(read, Ok(frame));
-        }
-    }
-
-    #[test]
-    fn what_is_cut_or_changed_is_refused_or_another_frame_but_never_more_than_came() {
-        let mut frames = Vec::new();
-        for frame in to_follower() {
-            frames.push(Vec::new());
-            frame.write(frames.last_mut().unwrap());
-        }
-        for frame in to_leader() {
-            frames.push(Vec::new());
-            frame.write(frames.last_mut().unwrap());
-        }
-        for frame in &frames {
-            let content = &frame[4..];
-            for end in 0..content.len() {
-                let _ = ToFollower::read(&mut Reader::new(&content[..end]));
-                let _ = ToLeader::read(&mut Reader::new(&content[..end]));
-                for value in [0, 1, 127, 128, 255] {
-                    let mut changed = content.to_vec();
-                    changed[end] = value;
-                    let _ = ToFollower::read(&mut Reader::new(&changed));
-                    let _ = ToLeader::read(&mut Reader::new(&changed));
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn numbers_that_no_log_has_are_refused() {
-        let flushed_beyond = ToLeader::Ready {
-            slot: SLOT,
-            log_end: Offset(3),
-            stored: Stored {
-                written: Offset(1),
-                flushed: Offset(2),
-            },
-        };
-        let negative = ToLeader::Ready {
-            slot: SLOT,
-            log_end: Offset(3),
-            stored: Stored {
-                written: Offset(1),
-                flushed: Offset(-1),
-            },
-        };
-        for frame in [flushed_beyond, negative] {
-            let mut bytes = Vec::new();
-            frame.write(&mut bytes);
-            let read = ToLeader::read(&mut Reader::new(content(&bytes)));
-            assert_eq!(read, Err(ProtocolError::Value));
-        }
-    }
-}
+mod tests;

@@ -4,18 +4,19 @@
 //! them. Both end with the connection; the leader opens another.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::rc::Rc;
 
 use control_api::ids::LeaderEpoch;
 use control_api::level::Level;
+use foldhash::HashMap;
 use smallvec::SmallVec;
 use wire::{Batch, Reader, Records, Scratch};
 
 use super::follower::{Following, Standing};
 use super::link::Link;
-use super::protocol::{ProtocolError, Refusal, STORED_MAX, Slot, ToFollower, ToLeader};
+use super::protocol::{Frames, ProtocolError, Refusal, STORED_MAX, Slot, ToFollower, ToLeader};
 use super::repair::Repair;
 use crate::connection::frame::FrameError;
 use crate::io::{Gather, GatherPart, Io};
@@ -24,7 +25,7 @@ use crate::metrics::health::ReplicaEvent;
 use crate::partition::news::{News, Subscription};
 use crate::partition::routes::PartitionKey;
 use crate::partition::watermark::Stored;
-use crate::partition::{Partition, Permission};
+use crate::partition::{Partition, Permission, prefetch};
 use crate::shard::Shard;
 use crate::task::log_limit::LogLimit;
 use crate::task::pace::Pace;
@@ -50,7 +51,7 @@ pub enum StreamError {
 
 struct Receiver<I: Io> {
     shard: Rc<Shard<I>>,
-    slots: RefCell<BTreeMap<Slot, Rc<Followed<I>>>>,
+    slots: RefCell<HashMap<Slot, Rc<Followed<I>>>>,
     news: Rc<News>,
     /// Encoded answers that wait to be sent.
     answers: RefCell<Vec<u8>>,
@@ -95,6 +96,7 @@ pub(super) async fn run<I: Io>(
 impl<I: Io> Drop for Receiver<I> {
     fn drop(&mut self) {
         self.slots.take().values().for_each(|it| it.end());
+        self.news.clear();
     }
 }
 
@@ -108,15 +110,44 @@ impl<I: Io> Receiver<I> {
         while let Some(frame) = link.receive(frames).await? {
             let parts: SmallVec<[&[u8]; 8]> = frame.parts().collect();
             let scratch = Scratch::new();
-            let frame = ToFollower::read(&mut Reader::fragments(&parts, &scratch))?;
-            observe(&frame);
-            let slot = frame.slot();
-            if let Err(refusal) = self.take(frame).await {
-                self.close(slot);
-                self.answer(&ToLeader::Refused { slot, refusal });
+            let mut contained = Frames::new(Reader::fragments(&parts, &scratch));
+            let mut window: SmallVec<[ToFollower<'_>; prefetch::WINDOW]> = SmallVec::new();
+            loop {
+                for frame in contained.by_ref().take(prefetch::WINDOW) {
+                    window.push(frame?);
+                }
+                if window.is_empty() {
+                    break;
+                }
+                self.prefetch(&window);
+                for frame in window.drain(..) {
+                    observe(&frame);
+                    let slot = frame.slot();
+                    if let Err(refusal) = self.take(frame).await {
+                        self.close(slot);
+                        self.answer(&ToLeader::Refused { slot, refusal });
+                    }
+                }
             }
+            drop(window);
+            drop(parts);
+            frames.recycle(frame);
         }
         Ok(())
+    }
+
+    fn prefetch(&self, frames: &[ToFollower<'_>]) {
+        let slots = self.slots.borrow();
+        let appends = frames.iter().filter_map(|frame| {
+            let ToFollower::Append { slot, records, .. } = frame else {
+                return None;
+            };
+            Some((
+                &slots.get(slot)?.partition,
+                prefetch::producer_of(Some(*records)),
+            ))
+        });
+        prefetch::for_appends(&appends.collect::<SmallVec<[_; prefetch::WINDOW]>>());
     }
 
     /// The rare steps are boxed, because this future is built and moved for every frame.

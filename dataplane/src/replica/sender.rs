@@ -12,6 +12,7 @@ use std::rc::Rc;
 
 use control_api::ids::{BrokerId, LeaderEpoch};
 use control_api::level::Level;
+use foldhash::HashMap;
 use smallvec::SmallVec;
 use wire::{Reader, Records, Scratch};
 
@@ -19,10 +20,11 @@ use super::divergence::History;
 use super::eligibility::Eligibility;
 use super::leader::{Feed, REFUSED_PAUSE_MS, Step};
 use super::link::Link;
+use super::outbound::Outbound;
 use super::protocol::{ProtocolError, Refusal, Slot, ToFollower, ToLeader};
 use super::receiver::StreamError;
 use super::throttle::{Rates, Throttle};
-use crate::io::{Gather, GatherPart, Instant, Io};
+use crate::io::{Gather, Instant, Io};
 use crate::limits::{REPLICA_BYTES_PER_TURN_MAX, SEND_BYTES_MAX};
 use crate::log::{Bound, Offset, ReadError};
 use crate::metrics::health::ReplicaEvent;
@@ -36,6 +38,9 @@ use crate::task::select;
 /// A limit may have been changed or lifted by then.
 const LIMITS_REVIEW_MS: u64 = 1_000;
 
+/// A new high watermark goes with the partition's next batches. Those without any are sent together, at most this often.
+const PROGRESS_INTERVAL_MS: u64 = 50;
+
 /// A follower that is not ready for this long is logged.
 const REFUSALS_MS_MAX: u64 = 10_000;
 
@@ -45,11 +50,11 @@ pub struct Sender<I: Io> {
     shard: Rc<Shard<I>>,
     follower: BrokerId,
     throttle: Rc<Throttle>,
-    fed: RefCell<BTreeMap<u32, Rc<Fed<I>>>>,
+    fed: RefCell<HashMap<u32, Rc<Fed<I>>>>,
     /// The newest number of each partition.
     numbers: RefCell<BTreeMap<PartitionKey, u32>>,
     /// Which of them the follower knows by a slot.
-    slots: RefCell<BTreeMap<Slot, u32>>,
+    slots: RefCell<HashMap<Slot, Rc<Fed<I>>>>,
     news: Rc<News>,
     next_number: Cell<u32>,
     /// Encoded frames that wait to be sent.
@@ -160,8 +165,16 @@ impl<I: Io> Sender<I> {
     /// Takes all partitions off this stream.
     pub fn take_all(&self) -> Vec<Rc<Fed<I>>> {
         self.numbers.take();
-        let all: Vec<_> = self.fed.take().into_values().collect();
+        self.slots.take();
+        let all = self.in_order();
+        self.fed.take();
         all.iter().for_each(|fed| fed.subscription.end());
+        all
+    }
+
+    fn in_order(&self) -> Vec<Rc<Fed<I>>> {
+        let mut all: Vec<_> = self.fed.borrow().values().cloned().collect();
+        all.sort_unstable_by_key(|fed| fed.subscription.number);
         all
     }
 
@@ -199,14 +212,14 @@ impl<I: Io> Sender<I> {
         self.orders.borrow_mut().clear();
         self.paused.borrow_mut().clear();
         self.slots.borrow_mut().clear();
-        for fed in self.fed.borrow().values() {
+        let all = self.in_order();
+        for fed in &all {
             fed.feed.set(Feed::default());
             fed.paused_until.set(None);
             fed.partition.unheard(fed.epoch, self.follower);
             fed.subscription.tell();
         }
-        let fed = self.fed.borrow();
-        let later: Vec<_> = fed.values().filter(|fed| self.can_wait(fed)).collect();
+        let later: Vec<_> = all.iter().filter(|fed| self.can_wait(fed)).collect();
         let feeds = Feed::staggered(later.len(), self.io.now());
         for (fed, feed) in later.iter().zip(feeds) {
             fed.feed.set(feed);
@@ -221,16 +234,21 @@ impl<I: Io> Sender<I> {
     }
 
     async fn send(&self, link: &Link<I>) -> io::Result<()> {
-        let mut message = Gather::default();
+        let (mut spent, mut progress_due) = (Gather::default(), Instant::default());
         loop {
+            let now = self.io.now();
             self.end_pauses();
-            let seen = self.news.changed.generation();
-            message.clear();
-            message.inline.append(&mut self.orders.borrow_mut());
-            if !message.inline.is_empty() {
-                let orders = GatherPart::Inline(0..message.inline.len());
-                message.parts.push(orders);
+            // Consumers that read from followers wait for the high watermark.
+            if self.news.has_deferred()
+                && (now >= progress_due || self.shard.selects_replicas.get())
+            {
+                self.news.release_deferred();
+                progress_due = now.after_ms(PROGRESS_INTERVAL_MS);
             }
+            let seen = self.news.changed.generation();
+            let may_bundle =
+                (self.shard).with_image(|it| it.feature_level >= Level::BUNDLED_FRAMES);
+            let mut message = Outbound::new(spent, &mut self.orders.borrow_mut(), may_bundle);
             let (mut bytes, mut is_awaited) = (0, false);
             // What producers wait for is on its way before the disk is asked for what others lack.
             while bytes < SEND_BYTES_MAX
@@ -244,25 +262,26 @@ impl<I: Io> Sender<I> {
                     is_awaited |= appended > 0 && fed.subscription.is_awaited();
                 }
             }
-            if message.inline.is_empty() {
-                self.wait(seen).await;
+            spent = message.finish();
+            if spent.parts.is_empty() {
+                self.wait(seen, progress_due).await;
                 continue;
             }
-            let (sent, returned) = link.send(message).await;
+            let sent;
+            (sent, spent) = link.send(spent).await;
             sent?;
-            message = returned;
         }
     }
 
-    /// Until something is new, or somebody's pause is over.
-    async fn wait(&self, seen: u64) {
-        let next = self.paused.borrow().first().copied();
-        let Some((next, _)) = next else {
-            self.news.changed.changed_since(seen).await;
-            return;
-        };
-        let pause = self.io.sleep_until(next);
-        select::first(self.news.changed.changed_since(seen), pause).await;
+    /// Until something is new, somebody's pause is over, or deferred high watermarks are due.
+    async fn wait(&self, seen: u64, progress_due: Instant) {
+        let pause_end = self.paused.borrow().first().map(|(until, _)| *until);
+        let progress_due = self.news.has_deferred().then_some(progress_due);
+        let changed = self.news.changed.changed_since(seen);
+        match pause_end.into_iter().chain(progress_due).min() {
+            Some(deadline) => drop(select::until(&self.io, deadline, changed).await),
+            None => changed.await,
+        }
     }
 
     fn end_pauses(&self) {
@@ -284,7 +303,7 @@ impl<I: Io> Sender<I> {
     }
 
     /// Adds what is next for one partition; returns how many bytes that is.
-    async fn serve(&self, number: u32, fed: &Rc<Fed<I>>, message: &mut Gather) -> usize {
+    async fn serve(&self, number: u32, fed: &Rc<Fed<I>>, message: &mut Outbound) -> usize {
         if !fed.is_current(self.follower) {
             self.leave(number, fed, message);
             return 0;
@@ -307,13 +326,13 @@ impl<I: Io> Sender<I> {
         {
             fed.change(|feed| feed.told_start(log_start));
             let (slot, before) = (fed.slot.get(), log_start);
-            add(&ToFollower::Delete { slot, before }, message);
+            message.add(&ToFollower::Delete { slot, before });
         }
         if let Some(progress) = partition.cleaning_progress()
             && fed.change(|feed| feed.tells_cleaning(progress))
         {
             let slot = fed.slot.get();
-            add(&ToFollower::Cleaning { slot, progress }, message);
+            message.add(&ToFollower::Cleaning { slot, progress });
         }
         let next = (fed.feed.get()).next(partition.log_end(), high_watermark, self.io.now());
         match next {
@@ -322,7 +341,7 @@ impl<I: Io> Sender<I> {
                 let before = fed.slot.replace(slot);
                 let mut slots = self.slots.borrow_mut();
                 slots.remove(&before);
-                slots.insert(slot, number);
+                slots.insert(slot, Rc::clone(fed));
                 fed.change(Feed::opening);
                 partition.note_cleaned(fed.epoch, self.follower, None);
                 let open = ToFollower::Open {
@@ -331,7 +350,7 @@ impl<I: Io> Sender<I> {
                     partition: fed.key.partition as u32,
                     leader_epoch: fed.epoch,
                 };
-                add(&open, message);
+                message.add(&open);
             }
             Step::Progress => {
                 fed.change(|feed| feed.sent(None, high_watermark));
@@ -340,7 +359,7 @@ impl<I: Io> Sender<I> {
                     slot,
                     high_watermark,
                 };
-                add(&progress, message);
+                message.add(&progress);
             }
             Step::Append { from } => {
                 let rates = self.rates(fed);
@@ -369,9 +388,7 @@ impl<I: Io> Sender<I> {
                             high_watermark,
                             records: Records::external(read.bytes),
                         };
-                        add(&append, message);
-                        let slices = read.slices.into_iter();
-                        message.parts.extend(slices.map(GatherPart::Shared));
+                        message.add_with_records(&append, read.slices, read.bytes);
                         if read.next_offset < partition.log_end() {
                             // The rest follows after the other partitions have had their turn.
                             fed.subscription.tell();
@@ -395,7 +412,7 @@ impl<I: Io> Sender<I> {
     }
 
     /// Adds the batches that a follower needs for a repair; returns how many bytes that is.
-    async fn resend(&self, fed: &Fed<I>, from: Offset, message: &mut Gather) -> usize {
+    async fn resend(&self, fed: &Fed<I>, from: Offset, message: &mut Outbound) -> usize {
         let (partition, slot) = (&fed.partition, fed.slot.get());
         let from = from.max(partition.log_start());
         let read = partition.read(from, REPLICA_BYTES_PER_TURN_MAX, true, Bound::LogEnd);
@@ -404,9 +421,8 @@ impl<I: Io> Sender<I> {
         match read {
             Ok(read) if fed.is_current(self.follower) => {
                 let records = Records::external(read.bytes);
-                add(&ToFollower::Repair { slot, records }, message);
-                let slices = read.slices.into_iter();
-                message.parts.extend(slices.map(GatherPart::Shared));
+                let repair = ToFollower::Repair { slot, records };
+                message.add_with_records(&repair, read.slices, read.bytes);
                 return read.bytes;
             }
             Ok(_) => {}
@@ -435,14 +451,14 @@ impl<I: Io> Sender<I> {
 
     /// When to check the throttle again, if nothing may be sent now.
     fn throttled_until(&self, rates: Rates) -> Option<Instant> {
-        let now = self.io.now();
+        let now = (rates != Rates::default()).then(|| self.io.now())?;
         let free_at = self.throttle.free_at(rates, now);
         (free_at > now).then(|| free_at.min(now.after_ms(LIMITS_REVIEW_MS)))
     }
 
-    fn leave(&self, number: u32, fed: &Fed<I>, message: &mut Gather) {
+    fn leave(&self, number: u32, fed: &Fed<I>, message: &mut Outbound) {
         if let Some(slot) = self.remove(number, fed) {
-            add(&ToFollower::Close { slot }, message);
+            message.add(&ToFollower::Close { slot });
         }
     }
 
@@ -479,6 +495,8 @@ impl<I: Io> Sender<I> {
             let parts: SmallVec<[&[u8]; 8]> = frame.parts().collect();
             let scratch = Scratch::new();
             let answer = ToLeader::read(&mut Reader::fragments(&parts, &scratch))?;
+            drop(parts);
+            frames.recycle(frame);
             self.answered(answer, redirect)?;
         }
         Ok(())
@@ -594,15 +612,6 @@ impl<I: Io> Sender<I> {
     }
 
     fn with_slot(&self, slot: Slot) -> Option<Rc<Fed<I>>> {
-        let number = *self.slots.borrow().get(&slot)?;
-        self.fed.borrow().get(&number).cloned()
+        self.slots.borrow().get(&slot).cloned()
     }
-}
-
-/// Adds a frame without its records.
-fn add(frame: &ToFollower<'_>, message: &mut Gather) {
-    let start = message.inline.len();
-    frame.write(&mut message.inline);
-    let added = GatherPart::Inline(start..message.inline.len());
-    message.parts.push(added);
 }

@@ -31,6 +31,7 @@ use crate::limits::{REPLICA_REVIEW_MS, return_ms};
 use crate::partition::Partition;
 use crate::partition::routes::{PartitionKey, shard_of};
 use crate::partition::watermark::{Follower, Watermark};
+use crate::partition::worklist::Task;
 use crate::shard::Shard;
 use crate::shard::reconcile::configs_of_broker;
 use crate::task::event::Event;
@@ -52,7 +53,11 @@ const JOINING_PUT_OFF_MS_MAX: u64 = 2_000;
 struct Streams<I: Io> {
     shard: Rc<Shard<I>>,
     brokers: RefCell<BTreeMap<BrokerId, Rc<Broker<I>>>>,
+    /// The led partitions that each review visits.
     led: RefCell<BTreeMap<PartitionKey, Led<I>>>,
+    /// The others, whose followers are all in the ISR and have every record. They return to `led` through the shard's worklist.
+    resting: RefCell<BTreeMap<PartitionKey, Led<I>>>,
+    reviewed_at: Cell<Instant>,
     /// There is another one.
     leads_more: Event,
     throttles: Throttles,
@@ -90,6 +95,8 @@ pub async fn run<I: Io>(shard: Rc<Shard<I>>, history: FailureHistory, throttles:
         shard: shard.clone(),
         brokers: RefCell::default(),
         led: RefCell::default(),
+        resting: RefCell::default(),
+        reviewed_at: Cell::default(),
         leads_more: Event::default(),
         throttles,
         failures: FailureLog::new(
@@ -119,6 +126,7 @@ impl<I: Io> Streams<I> {
         }
         let epoch = partition.epoch();
         let now = self.shard.io.now();
+        self.wake(key);
         let mut led = self.led.borrow_mut();
         match led.get_mut(&key) {
             Some(known) if known.epoch == epoch => known.lags.assigned(followers, now),
@@ -133,6 +141,31 @@ impl<I: Io> Streams<I> {
                 self.leads_more.notify();
             }
         }
+    }
+
+    /// Has reviews visit the partition again, if it is resting.
+    fn wake(&self, key: PartitionKey) {
+        if let Some(mut led) = self.resting.borrow_mut().remove(&key) {
+            led.lags.caught_up_until(self.reviewed_at.get());
+            self.led.borrow_mut().insert(key, led);
+        }
+    }
+
+    /// Wakes the partitions that have changed, and forgets those that this shard no longer leads.
+    fn update_led(&self, now: Instant) {
+        for key in self.shard.worklists.take(Task::Isr) {
+            self.wake(key);
+        }
+        self.reviewed_at.set(now);
+        let mut led = self.led.borrow_mut();
+        led.retain(|key, led| {
+            let is_current = led.partition.leads() && led.partition.epoch() == led.epoch;
+            for broker in self.brokers.borrow().values().filter(|_| !is_current) {
+                broker.redirected.borrow_mut().remove(key);
+            }
+            is_current
+        });
+        self.shard.metrics.periodic_visits.inc_by(led.len() as u64);
     }
 
     fn broker(&self, id: BrokerId) -> Rc<Broker<I>> {
@@ -243,13 +276,10 @@ impl<I: Io> Streams<I> {
         };
         let now = self.shard.io.now();
         let lag_ms_max = lag_ms_max(&image, self.shard.broker);
+        self.update_led(now);
         let mut led = self.led.borrow_mut();
-        led.retain(|_, led| led.partition.leads() && led.partition.epoch() == led.epoch);
-        for broker in self.brokers.borrow().values() {
-            (broker.redirected.borrow_mut()).retain(|key, _| led.contains_key(key));
-        }
         self.note_who_catches_up(led.values(), &image, now);
-        let mut changes = Vec::new();
+        let (mut changes, mut at_rest) = (Vec::new(), Vec::new());
         for (key, led) in led.iter_mut() {
             let partition = &led.partition;
             let Some((epoch_start, partition_epoch)) = partition.led_since() else {
@@ -281,6 +311,9 @@ impl<I: Io> Streams<I> {
             let wanted =
                 partition.with_followers(|known| lags.review(known, standing, now, lag_ms_max));
             let Some(wanted) = wanted.flatten() else {
+                if partition.with_followers(|known| is_settled(known, standing)) == Some(true) {
+                    at_rest.push(*key);
+                }
                 continue;
             };
             let topic = self.shard.partitions.topic_with_id(key.topic);
@@ -330,6 +363,10 @@ impl<I: Io> Streams<I> {
             });
         }
         self.show_lags(led.values(), now);
+        for (key, led) in at_rest.iter().filter_map(|key| led.remove_entry(key)) {
+            led.partition.worklists().taken(Task::Isr);
+            self.resting.borrow_mut().insert(key, led);
+        }
         (!changes.is_empty()).then_some((ours, changes))
     }
 
@@ -415,6 +452,14 @@ impl<I: Io> Broker<I> {
     }
 }
 
+/// Whether no review can change the ISR until the partition or a stream changes.
+fn is_settled(watermark: &Watermark, standing: Standing) -> bool {
+    watermark.followers().iter().all(|follower| {
+        let end = follower.stored.map(|it| it.end(standing.write_caching));
+        follower.in_sync && !follower.proposed && !follower.lagging && end >= Some(standing.log_end)
+    })
+}
+
 fn lag_ms_max(image: &MetadataImage, broker: BrokerId) -> u64 {
     let configs = configs_of_broker(image, broker);
     let value = broker_value(&configs, "replica.lag.time.max.ms").parse();
@@ -429,7 +474,7 @@ async fn review<I: Io>(streams: Rc<Streams<I>>) {
     let adding = AddingLookup::default();
     loop {
         let seen = streams.leads_more.generation();
-        if streams.led.borrow().is_empty() {
+        if streams.led.borrow().is_empty() && streams.resting.borrow().is_empty() {
             streams.leads_more.changed_since(seen).await;
         }
         io.sleep_until(io.now().after_ms(REPLICA_REVIEW_MS)).await;

@@ -3,8 +3,9 @@
 use crate::io::{Instant, Io};
 use crate::limits::RETENTION_CHECK_MS;
 use crate::partition::partitions::IndexTrimmer;
+use crate::partition::transactions::TransactionTotals;
 use crate::partition::worklist::Task;
-use crate::partition::{Partition, PartitionIdentity, transactions};
+use crate::partition::{Partition, PartitionIdentity};
 use crate::server::clients::Clients;
 use crate::shard::cleaner::Cleaner;
 use crate::shard::{Shard, standing};
@@ -35,10 +36,17 @@ pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
         if shard.log_shared.refuses_appends() {
             shard.list_all(Task::Metrics);
         }
-        let changed = take_work(shard, Task::Metrics);
-        publish_metrics(&clients, &changed);
+        let mut totals = Totals::default();
+        let visit = |_, partition: Rc<Partition<I>>| {
+            partition.publish_metrics();
+            partition.trim_producers();
+            totals.add(shard, &partition);
+            indexes.note_changed(&partition);
+        };
+        shard.visit_work(Task::Metrics, visit).await;
+        publish_metrics(&clients, &totals);
         cleaner.tick();
-        let rolls = indexes.trim(&changed, || shard.open_partitions(), shard.budgets.indexes);
+        let rolls = indexes.trim(|| shard.open_partitions(), shard.budgets.indexes);
         shard.metrics.families.resources.early_rolls.inc_by(rolls);
         shard.frame_memory.release_unused();
         shard.replica_frame_memory.release_unused();
@@ -49,9 +57,27 @@ pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
     }
 }
 
-fn take_work<I: Io>(shard: &Shard<I>, task: Task) -> Vec<Rc<Partition<I>>> {
-    let listed = shard.take_work(task).into_iter();
-    listed.map(|(_, partition)| partition).collect()
+/// The sums over the partitions on the metrics' worklist.
+#[derive(Default)]
+struct Totals {
+    poisoned: u64,
+    stalled: u64,
+    unflushed_bytes: u64,
+    transactions: TransactionTotals,
+}
+
+impl Totals {
+    fn add<I: Io>(&mut self, shard: &Shard<I>, partition: &Partition<I>) {
+        let is_stalled = partition.is_stalled() || shard.log_shared.refuses_appends();
+        let unflushed_bytes = partition.unflushed_bytes();
+        if partition.is_poisoned() || is_stalled || unflushed_bytes > 0 {
+            partition.worklists().join(Task::Metrics);
+        }
+        self.poisoned += u64::from(partition.is_poisoned());
+        self.stalled += u64::from(is_stalled);
+        self.unflushed_bytes += unflushed_bytes;
+        self.transactions.add(partition);
+    }
 }
 
 /// A task of its own, because it waits for the disk: when that is slow, metrics are wanted most.
@@ -64,14 +90,19 @@ async fn keep_files<I: Io>(shard: Rc<Shard<I>>) {
         shard.io.sleep_until(next).await;
         next = shard.io.now().after_ms(TICK_MS);
         tick += 1;
-        let mut listed = take_work(&shard, Task::Files);
-        listed.retain(|partition| partition.wants_checkpoint() || partition.fills_segments());
-        for partition in &listed {
-            partition.worklists().join(Task::Files);
-        }
-        let busy = listed.iter().filter(|it| it.fills_segments());
-        let busy = busy.map(Rc::downgrade).collect();
-        checkpoint(&shard, listed, first_turn + tick, next).await;
+        let (mut due, mut busy) = (Vec::new(), Vec::new());
+        let visit = |_, partition: Rc<Partition<I>>| {
+            let fills_segments = partition.fills_segments();
+            if fills_segments {
+                busy.push(Rc::downgrade(&partition));
+            }
+            if fills_segments || partition.wants_checkpoint() {
+                partition.worklists().join(Task::Files);
+                due.extend(is_checkpoint_due(&partition, first_turn + tick).then_some(partition));
+            }
+        };
+        shard.visit_work(Task::Files, visit).await;
+        checkpoint(&shard, due, next).await;
         // Before the metadata is complete, `retention.ms` may have been raised since it was stored.
         if shard.complete.get() {
             enforce_retention(&shard, busy, tick).await;
@@ -79,41 +110,29 @@ async fn keep_files<I: Io>(shard: Rc<Shard<I>>) {
     }
 }
 
-fn publish_metrics<I: Io>(clients: &Clients<I>, changed: &[Rc<Partition<I>>]) {
+fn publish_metrics<I: Io>(clients: &Clients<I>, totals: &Totals) {
     let shard = &clients.shard;
     let metrics = &shard.metrics;
     let families = &metrics.families;
     let label = shard.id.0.to_string();
     let (kept, kept_max) = shard.log_shared.kept_bytes();
-    let (mut poisoned, mut stalled, mut unflushed) = (0, 0, 0);
-    for partition in changed {
-        partition.publish_metrics();
-        let is_stalled = partition.is_stalled() || shard.log_shared.refuses_appends();
-        let unflushed_bytes = partition.unflushed_bytes();
-        if partition.is_poisoned() || is_stalled || unflushed_bytes > 0 {
-            partition.worklists().join(Task::Metrics);
-        }
-        poisoned += u64::from(partition.is_poisoned());
-        stalled += u64::from(is_stalled);
-        unflushed += unflushed_bytes;
-    }
     let spares = shard.log_shared.spares.ready();
     for (family, value) in [
         (&families.connections, clients.connections.count() as u64),
         (&families.spare_segments, spares as u64),
         (&families.kept_bytes, kept),
         (&families.kept_bytes_max, kept_max),
-        (&families.acked_unflushed_bytes, unflushed),
-        (&families.poisoned_partitions, poisoned),
-        (&families.stalled_partitions, stalled),
+        (&families.acked_unflushed_bytes, totals.unflushed_bytes),
+        (&families.poisoned_partitions, totals.poisoned),
+        (&families.stalled_partitions, totals.stalled),
     ] {
         family.with_label_values(&[&label]).set(value as i64);
     }
     let recycled = families.segments_recycled.with_label_values(&[&label]);
     recycled.inc_by(shard.log_shared.take_recycled_count());
     publish_writes(shard, &label);
-    transactions::publish_metrics(changed, &families.transactions, &label);
-    (shard.partitions).review_producers(changed, &shard.log_shared, &label);
+    totals.transactions.publish(&families.transactions, &label);
+    (shard.partitions).review_producers(&shard.log_shared, &label);
     shard
         .partitions
         .routes
@@ -147,16 +166,7 @@ fn publish_writes<I: Io>(shard: &Shard<I>, label: &str) {
 }
 
 /// Checkpoints are spread until `end`: a burst of their writes would use up what a throttled disk allows, and delay producers.
-async fn checkpoint<I: Io>(
-    shard: &Shard<I>,
-    mut due: Vec<Rc<Partition<I>>>,
-    tick: u64,
-    end: Instant,
-) {
-    due.retain(|partition| match is_turn_of(partition.identity(), tick) {
-        true => partition.wants_checkpoint(),
-        false => tick.is_multiple_of(GROWN_TICKS) && partition.has_outgrown_checkpoint(),
-    });
+async fn checkpoint<I: Io>(shard: &Shard<I>, mut due: Vec<Rc<Partition<I>>>, end: Instant) {
     while let Some(partition) = due.pop() {
         // The stop closes them.
         if shard.stopping.get() {
@@ -170,6 +180,13 @@ async fn checkpoint<I: Io>(
             let pause = end.nanos_since(now) / (due.len() as u64 + 1);
             shard.io.sleep_until(now.after_nanos(pause)).await;
         }
+    }
+}
+
+fn is_checkpoint_due<I: Io>(partition: &Partition<I>, tick: u64) -> bool {
+    match is_turn_of(partition.identity(), tick) {
+        true => partition.wants_checkpoint(),
+        false => tick.is_multiple_of(GROWN_TICKS) && partition.has_outgrown_checkpoint(),
     }
 }
 

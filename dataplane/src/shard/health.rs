@@ -115,9 +115,12 @@ async fn publish_watermarks<I: Io>(shard: Rc<Shard<I>>) {
         if shard.stopping.get() {
             return;
         }
-        let changed = watermarks::publish_for_truncations(&shard).await;
+        let incomplete = watermarks::publish_for_truncations(&shard).await;
         // A replica that was elected counts as it is.
-        for partition in changed.iter().filter_map(|key| shard.open_partition(*key)) {
+        for partition in incomplete
+            .iter()
+            .filter_map(|key| shard.open_partition(*key))
+        {
             if partition.has_lost_records() && partition.leads() {
                 // It is tried again, and the marker only makes the next start careful.
                 io.spawn(async move { drop(partition.clear_loss().await) });

@@ -53,6 +53,7 @@ use crate::partition::routes::{PartitionKey, ShardId};
 use crate::partition::worklist::{Task, Worklists};
 use crate::security::Security;
 use crate::task::event::Event;
+use crate::task::pace::Pace;
 use crate::task::select;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataImage;
@@ -63,6 +64,9 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+/// A periodic task misses the CPU's cache several times for each partition.
+const STEPS_PER_VISIT: usize = 4;
 
 /// What every shard of a broker is given at its start.
 pub struct ShardParts<I: Io> {
@@ -132,7 +136,7 @@ pub struct Shard<I: Io> {
     is_unclean_restart: bool,
     /// In an order, so that what goes through all of them does so in the same one in every run.
     held: RefCell<BTreeMap<PartitionKey, Held<I>>>,
-    worklists: Rc<Worklists>,
+    pub(crate) worklists: Rc<Worklists>,
     opening: Arc<AtomicUsize>,
     openings: Openings,
     health: Health,
@@ -315,6 +319,27 @@ impl<I: Io> Shard<I> {
             Some((key, partition))
         });
         open.collect()
+    }
+
+    /// As [`Shard::take_work`], for a task whose list may hold every partition. Requests run in between, and so may another visit, which
+    /// continues with the same list.
+    pub(crate) async fn visit_work(
+        &self,
+        task: Task,
+        mut visit: impl FnMut(PartitionKey, Rc<Partition<I>>),
+    ) {
+        let mut pace = Pace::default();
+        for _ in 0..self.worklists.sort(task) {
+            let Some(key) = self.worklists.pop(task) else {
+                return;
+            };
+            self.metrics.periodic_visits.inc();
+            if let Some(partition) = self.open_partition(key) {
+                partition.worklists().taken(task);
+                visit(key, partition);
+            }
+            pace.steps(STEPS_PER_VISIT).await;
+        }
     }
 
     /// Puts every open partition on a task's worklist.

@@ -21,15 +21,15 @@ pub(crate) fn load<I: Io>(shard: &Shard<I>, stored: Vec<StoredWatermark>) {
 
 /// Gives the control link the current watermarks, if they have changed.
 pub(crate) async fn publish<I: Io>(shard: &Shard<I>) {
-    refresh(shard);
+    refresh(shard).await;
     send(shard).await;
 }
 
-/// As [`publish`]. If truncations wait for lower watermarks, the checkpoint is stored at once. Returns the replicas that have changed,
-/// and those that have lost records.
+/// As [`publish`]. If truncations wait for lower watermarks, the checkpoint is stored at once. Returns the replicas that have lost records,
+/// among others.
 pub(super) async fn publish_for_truncations<I: Io>(shard: &Shard<I>) -> Vec<PartitionKey> {
-    let (keys, changed): (_, Vec<_>) = refresh(shard).into_iter().unzip();
-    let waiting: Vec<_> = (changed.into_iter())
+    let (keys, unsettled): (_, Vec<_>) = refresh(shard).await.into_iter().unzip();
+    let waiting: Vec<_> = (unsettled.into_iter())
         .filter_map(|it| Some((it.watermark_cap().filter(|cap| !cap.is_stored)?, it)))
         .collect();
     send(shard).await;
@@ -41,27 +41,35 @@ pub(super) async fn publish_for_truncations<I: Io>(shard: &Shard<I>) -> Vec<Part
     keys
 }
 
-/// Takes the watermarks of the replicas on the worklist, and returns those replicas.
-fn refresh<I: Io>(shard: &Shard<I>) -> Vec<(PartitionKey, Rc<Partition<I>>)> {
-    let mut open = shard.watermarks.open.borrow_mut();
+/// Brings all watermarks up to date. Returns the replicas that have a cap or have lost records, among others.
+async fn refresh<I: Io>(shard: &Shard<I>) -> Vec<(PartitionKey, Rc<Partition<I>>)> {
+    let visit = |key, partition: Rc<Partition<I>>| note(shard, key, &partition);
+    shard.visit_work(Task::Watermarks, visit).await;
+    // The rest is done in one step, because a replica that was opened meanwhile is no longer among the unchecked ones.
     let generation = shard.routing_generation();
     if shard.watermarks.pruned_at.replace(generation) != generation {
+        let mut open = shard.watermarks.open.borrow_mut();
         open.retain(|key, _| shard.open_partition(*key).is_some());
     }
-    let changed = shard.take_work(Task::Watermarks);
-    for (key, partition) in &changed {
-        let cap = partition.watermark_cap();
-        if cap.is_some() || partition.has_lost_records() {
-            partition.worklists().join(Task::Watermarks);
-        }
-        // Even a cap of 0 is listed: another shard may still list the old watermark, and the lowest is stored.
-        let committed = cap.map_or_else(|| partition.committed(), |cap| cap.committed);
-        match cap.is_some() || committed.offset > 0 {
-            true => open.insert(*key, committed),
-            false => open.remove(key),
-        };
+    let rest = shard.take_work(Task::Watermarks);
+    for (key, partition) in &rest {
+        note(shard, *key, partition);
     }
-    changed
+    rest
+}
+
+fn note<I: Io>(shard: &Shard<I>, key: PartitionKey, partition: &Partition<I>) {
+    let cap = partition.watermark_cap();
+    if cap.is_some() || partition.has_lost_records() {
+        partition.worklists().join(Task::Watermarks);
+    }
+    // Even a cap of 0 is listed: another shard may still list the old watermark, and the lowest is stored.
+    let committed = cap.map_or_else(|| partition.committed(), |cap| cap.committed);
+    let mut open = shard.watermarks.open.borrow_mut();
+    match cap.is_some() || committed.offset > 0 {
+        true => open.insert(key, committed),
+        false => open.remove(&key),
+    };
 }
 
 async fn send<I: Io>(shard: &Shard<I>) {

@@ -5,12 +5,12 @@
 
 use crate::io::{Instant, Io};
 use crate::log::Offset;
+use crate::partition::Partition;
 use crate::partition::routes::PartitionKey;
 use crate::partition::transactions::{abort_open, write_marker};
 use crate::partition::worklist::Task;
 use crate::shard::Shard;
 use crate::task::log_limit::LogLimit;
-use crate::task::pace::Pace;
 use control_api::level::Level;
 use control_api::message::{ControlError, Request, Response};
 use control_api::transactions::calls::MarkerSafety;
@@ -82,9 +82,8 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
 }
 
 async fn open_transactions<I: Io>(shard: &Shard<I>) -> Vec<Open> {
-    let (mut all, mut pace) = (Vec::new(), Pace::default());
-    for (key, partition) in shard.take_work(Task::Transactions) {
-        pace.step().await;
+    let mut all = Vec::new();
+    let visit = |key, partition: Rc<Partition<I>>| {
         let transactions = partition.open_transactions();
         if !transactions.is_empty() {
             partition.worklists().join(Task::Transactions);
@@ -97,7 +96,8 @@ async fn open_transactions<I: Io>(shard: &Shard<I>) -> Vec<Open> {
             },
             first_offset: open.first_offset,
         }));
-    }
+    };
+    shard.visit_work(Task::Transactions, visit).await;
     all
 }
 

@@ -166,6 +166,63 @@ fn roomy_simulation() -> Simulation {
 }
 
 #[test]
+fn a_write_back_is_one_write_and_one_sync_however_many_batches_it_has() {
+    let simulation = roomy_simulation();
+    let shard = Shard::with_journal(&simulation, durable());
+    let write_back = || {
+        let before = simulation.disk_counters(HOST);
+        for log in &shard.logs {
+            shard.io.run(log.flush()).unwrap().unwrap();
+        }
+        let after = simulation.disk_counters(HOST);
+        (after.writes - before.writes, after.syncs - before.syncs)
+    };
+    shard.produce(1..2);
+    write_back();
+    shard.produce(2..6);
+    assert!(shard.logs.iter().all(|log| log.synced() == Offset(2)));
+    let (writes, syncs) = write_back();
+    // The two others are the journal's header and its backup.
+    assert_eq!(writes, LOGS as u64 + 2);
+    assert!(syncs <= writes, "{syncs}");
+}
+
+#[test]
+fn a_read_gives_the_same_batches_before_and_after_their_write_back() {
+    let simulation = roomy_simulation();
+    let shard = Shard::with_journal(&simulation, durable());
+    let (staged, log) = (&shard.logs[..12], &shard.logs[10]);
+    shard.try_produce(staged, 1..13).unwrap();
+    assert!(log.synced() <= Offset(1));
+    let batch_bytes = one(&value(0, 500)).len();
+    let read_in_every_way = || {
+        let mut reads = Vec::new();
+        for from in 0..=13 {
+            for bytes_max in [
+                0,
+                batch_bytes - 1,
+                batch_bytes,
+                3 * batch_bytes + 1,
+                1 << 20,
+            ] {
+                for bound in [Bound::HighWatermark, Bound::Below(Offset(5))] {
+                    let read = log.read(Offset(from), bytes_max, from % 2 == 0, bound);
+                    let read = shard.io.run(read).unwrap().unwrap();
+                    let bytes = Vec::from_iter(read.slices.iter().flat_map(|it| it.to_vec()));
+                    assert_eq!(bytes.len(), read.bytes);
+                    reads.push((bytes, read.next_offset));
+                }
+            }
+        }
+        reads
+    };
+    let before = read_in_every_way();
+    shard.io.run(log.flush()).unwrap().unwrap();
+    assert_eq!(log.synced(), Offset(13));
+    assert!(before == read_in_every_way());
+}
+
+#[test]
 fn a_grown_journal_needs_fewer_write_backs_and_gives_its_buffers_back() {
     let simulation = roomy_simulation();
     let (shard, mut rounds) = with_grown_journal(&simulation);

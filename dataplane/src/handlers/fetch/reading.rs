@@ -12,7 +12,7 @@ use crate::io::Io;
 use crate::partition::Isolation;
 use crate::partition::fetch_watch::Watch;
 use crate::partition::read::{self, PartitionRead, ReadLimit, ReadOutcome};
-use crate::partition::routes::{PartitionKey, Place, Readable, ShardId, TopicRoute};
+use crate::partition::routes::{PartitionKey, Readable, ShardId, TopicRoute};
 use crate::request::access::Access;
 use crate::shard::Shard;
 use crate::shard::question::Question;
@@ -210,9 +210,6 @@ fn locate<I: Io>(
 ) -> Result<(PartitionKey, ShardId), ErrorCode> {
     let route = route.as_ref().map_err(|error| *error)?;
     let topic = route.id;
-    let holder = match route.replica(partition, readable)? {
-        Place::Here(_) => shard.id,
-        Place::There(other) => other,
-    };
+    let holder = route.other_shard(partition, readable)?.unwrap_or(shard.id);
     Ok((PartitionKey { topic, partition }, holder))
 }

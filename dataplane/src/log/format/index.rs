@@ -8,6 +8,7 @@
 //!        | count u32 | count x { relative offset u32, position u32, max timestamp before i64 } | crc32c
 //! ```
 
+use crate::io::prefetch;
 use crate::log::format::codec::{CodecError, Decoder, Encoder};
 use crate::log::limits::INDEX_ENTRIES_MAX;
 use crate::log::types::{Boundary, Offset};
@@ -69,6 +70,11 @@ impl Index {
     /// The largest timestamp and the base offset of the first batch that has it.
     pub(crate) fn max_timestamp(&self) -> (i64, Offset) {
         (self.max_timestamp, self.max_timestamp_offset)
+    }
+
+    #[inline]
+    pub(crate) fn prefetch_end(&self) {
+        self.entries.last().inspect(|it| prefetch::value(*it));
     }
 
     /// Notes the batch that stands at `covered_bytes`.

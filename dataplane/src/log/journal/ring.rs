@@ -10,6 +10,9 @@ use crate::log::limits::JOURNAL_WRITE_SLOTS_MAX;
 use crate::log::memory::notes::LogName;
 use crate::log::types::Offset;
 
+/// The CPU prefetches for longer copies by itself.
+const PREFETCHED_BYTES_MAX: usize = 2048;
+
 pub(super) struct Ring {
     /// As it is stored.
     header: Header,
@@ -163,7 +166,11 @@ impl Ring {
             parts,
             bytes,
         );
-        (number, slot.buffer.slice(batch))
+        let batch = slot.buffer.slice(batch);
+        // The buffer has not been used for a whole lap, and the next entry is likely to be as long as this one.
+        slot.buffer
+            .prefetch_spare(bytes.min(PREFETCHED_BYTES_MAX) + 2 * entry_bytes(place.log, 0));
+        (number, batch)
     }
 
     /// Whether the entries that no write has taken span more than one slot.

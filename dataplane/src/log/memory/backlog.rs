@@ -144,8 +144,8 @@ impl Backlog {
         false
     }
 
-    /// Bytes from the journal were copied to a tail, where they take memory until they are written.
-    pub(crate) fn add_write_back(&self, bytes: u64) {
+    /// Counts bytes that take memory until they are written, but are not acknowledged from it.
+    pub(crate) fn add_unwritten(&self, bytes: u64) {
         self.unwritten.set(self.unwritten.get() + bytes);
     }
 

@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
 
-use crate::io::{Io, Slice};
+use wire::BatchHeader;
+
+use crate::io::{Io, Slice, prefetch};
 use crate::log::segments::active::ActiveSegment;
 use crate::log::segments::segment::Segment;
 use crate::log::types::Offset;
@@ -17,10 +19,20 @@ const SLICES_MAX: usize = 8;
 
 const NEWEST_SCANNED: usize = 4;
 
+/// A write-back prefetches this much of the batch that it copies after the next. The CPU prefetches longer ones by itself.
+const PREFETCHED_BYTES_MAX: usize = 1536;
+
 pub(crate) struct StagedBatch<I: Io> {
     pub(crate) segment: Rc<ActiveSegment<I>>,
     pub(crate) position: u64,
     pub(crate) bytes: Slice,
+    pub(crate) next_offset: Offset,
+}
+
+/// Whole batches, in order.
+pub(crate) struct StagedRead {
+    pub(crate) slices: Vec<Slice>,
+    pub(crate) bytes: usize,
     pub(crate) next_offset: Offset,
 }
 
@@ -62,10 +74,48 @@ impl<I: Io> Staged<I> {
     pub(crate) fn pop(&mut self) -> Option<StagedBatch<I>> {
         let batch = self.batches.pop_front()?;
         self.bytes -= batch.bytes.len();
+        if let Some(later) = self.batches.get(1) {
+            prefetch::value(&later.bytes[..later.bytes.len().min(PREFETCHED_BYTES_MAX)]);
+        }
         if self.batches.is_empty() {
             self.batches.shrink_to(CAPACITY_KEPT);
         }
         Some(batch)
+    }
+
+    /// Prefetches where the next batch most likely goes.
+    #[inline]
+    pub(crate) fn prefetch_end(&self) {
+        if let Some(newest) = self.batches.back() {
+            let next = std::ptr::from_ref(newest).wrapping_add(1);
+            prefetch::range(next.cast(), size_of::<StagedBatch<I>>());
+        }
+    }
+
+    /// The batches that overlap `offsets`, as far as they fit into `bytes_max`. It uses neither the index nor the segment.
+    ///
+    /// `None` if the first one is not staged or does not fit, or if one has no records, since consumers must not get all of those.
+    pub(crate) fn read(&self, offsets: Range<Offset>, bytes_max: usize) -> Option<StagedRead> {
+        let first = self.count_before(|batch| batch.next_offset <= offsets.start);
+        let mut read = StagedRead {
+            slices: Vec::new(),
+            bytes: 0,
+            next_offset: offsets.start,
+        };
+        for batch in self.batches.range(first..) {
+            if read.next_offset >= offsets.end || read.bytes + batch.bytes.len() > bytes_max {
+                break;
+            }
+            let header = BatchHeader::parse(batch.bytes.first_chunk()?);
+            if header.base_offset > read.next_offset.0 || header.records_count == 0 {
+                return None;
+            }
+            read.slices.push(batch.bytes.clone());
+            read.bytes += batch.bytes.len();
+            read.next_offset = batch.next_offset;
+        }
+        join_if_many(&mut read.slices, 0);
+        (read.bytes > 0).then_some(read)
     }
 
     /// Where the staged part of a segment begins.
@@ -92,12 +142,7 @@ impl<I: Io> Staged<I> {
             slices.push(batch.bytes.slice(within(position)..within(end)));
             position = end;
         }
-        if slices.len() - before > SLICES_MAX
-            && let Some(copy) = Slice::concat(&slices[before..])
-        {
-            slices.truncate(before);
-            slices.push(copy);
-        }
+        join_if_many(slices, before);
     }
 
     /// The segment's batches that end after a position.
@@ -110,13 +155,27 @@ impl<I: Io> Staged<I> {
             let end = batch.position + batch.bytes.len() as u64;
             (batch.segment.segment.base, end) <= (segment.base, position)
         };
+        let later = self.batches.range(self.count_before(ends_before)..);
+        later.take_while(move |batch| batch.segment.is(segment))
+    }
+
+    /// How many batches at the front match.
+    fn count_before(&self, is_before: impl Fn(&StagedBatch<I>) -> bool) -> usize {
         // Most readers want the newest batches, and a binary search misses the cache at every step.
         let mut newest = self.batches.iter().rev().take(NEWEST_SCANNED);
-        let first = match newest.position(ends_before) {
+        match newest.position(&is_before) {
             Some(later) => self.batches.len() - later,
-            None => self.batches.partition_point(ends_before),
-        };
-        let later = self.batches.range(first..);
-        later.take_while(move |batch| batch.segment.is(segment))
+            None => self.batches.partition_point(is_before),
+        }
+    }
+}
+
+/// Applies [`SLICES_MAX`] to the slices from `first` on.
+fn join_if_many(slices: &mut Vec<Slice>, first: usize) {
+    if slices.len() - first > SLICES_MAX
+        && let Some(copy) = Slice::concat(&slices[first..])
+    {
+        slices.truncate(first);
+        slices.push(copy);
     }
 }

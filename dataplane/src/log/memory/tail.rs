@@ -209,6 +209,9 @@ impl<I: Io> Tail<I> {
                 };
             }
             let taken = buffer.len() - begin;
+            if taken <= BLOCK_BYTES / 2 {
+                buffer.prefetch_spare(taken);
+            }
             run.bytes += taken;
             let (start, whole) = (run.start, run.bytes);
             if self.is_noted() {

@@ -93,6 +93,24 @@ impl<I: Io> Reader<I> {
         }
     }
 
+    /// As [`Reader::read`], for the common case that needs no I/O and no search: the batches are still in the journal's buffers.
+    #[inline]
+    pub(crate) fn read_staged(&self, from: Offset, bytes_max: usize, bound: Bound) -> Option<Read> {
+        let offsets = from..self.upper_offset(bound);
+        let staged = (self.writer).read_staged(offsets, bytes_max.min(READ_BYTES_MAX))?;
+        let read = self.answer(staged.slices, staged.bytes, staged.next_offset);
+        (from >= read.log_start).then_some(read)
+    }
+
+    fn upper_offset(&self, bound: Bound) -> Offset {
+        let progress = &self.state.progress;
+        match bound {
+            Bound::HighWatermark => progress.high_watermark(),
+            Bound::Below(end) => end.min(progress.high_watermark()),
+            Bound::LogEnd => progress.log_end(),
+        }
+    }
+
     async fn read_once(
         &self,
         from: Offset,
@@ -100,13 +118,8 @@ impl<I: Io> Reader<I> {
         at_least_one: bool,
         bound: Bound,
     ) -> Result<Read, ReadError> {
-        let log = &*self.state;
         self.check_range(from)?;
-        let upper = match bound {
-            Bound::HighWatermark => log.progress.high_watermark(),
-            Bound::Below(end) => end.min(log.progress.high_watermark()),
-            Bound::LogEnd => log.progress.log_end(),
-        };
+        let upper = self.upper_offset(bound);
         if from >= upper || bytes_max == 0 && !at_least_one {
             return Ok(self.answer(Vec::new(), 0, from));
         }

@@ -14,17 +14,20 @@ use crate::log::segments::disk_space::Unallocated;
 use crate::log::segments::segment::Segment;
 use crate::log::types::{Offset, block_ceil, block_floor};
 
+#[repr(C)]
 pub(crate) struct ActiveSegment<I: Io> {
     /// What readers find of it.
     pub(crate) segment: Rc<Segment<I>>,
-    /// Bytes that are in the file or in the log's tail. Later ones are only in the journal.
-    pub(crate) buffered: Cell<u64>,
-    /// Open from the first write to the sealing.
-    pub(crate) file: RefCell<Option<I::File>>,
     /// The file exists up to here. Behind the batches it reads as zeros, unless it is a recycled one.
     pub(crate) allocated: Cell<u64>,
     /// What its batches need beyond that.
     pub(crate) unallocated: Unallocated,
+
+    // An append to the journal uses none of the following.
+    /// Bytes that are in the file or in the log's tail. Later ones are only in the journal.
+    pub(crate) buffered: Cell<u64>,
+    /// Open from the first write to the sealing.
+    pub(crate) file: RefCell<Option<I::File>>,
     /// Every block has been written up to here, with zeros if with nothing else.
     pub(crate) zeroed: Cell<u64>,
     pub(crate) next_extent: Cell<u64>,
@@ -36,6 +39,8 @@ pub(crate) struct ActiveSegment<I: Io> {
 }
 
 impl<I: Io> ActiveSegment<I> {
+    pub(crate) const HOT_BYTES: usize = std::mem::offset_of!(Self, buffered);
+
     /// A segment without batches and without a file.
     pub(crate) fn new(directory: &Path, base: Offset) -> ActiveSegment<I> {
         ActiveSegment::of(Rc::new(Segment::new(directory, base)), 0)

@@ -30,11 +30,9 @@ struct SegmentClock {
     changed_ms: Option<i64>,
 }
 
+#[repr(C)]
 pub(crate) struct Segment<I: Io> {
     pub(crate) base: Offset,
-    /// How often the cleaner has rewritten its offsets. Only generation 0 is appended to.
-    pub(crate) generation: u64,
-    path: PathBuf,
     /// Bytes of batches, appended ones included.
     pub(crate) bytes: Cell<u64>,
     /// One past the last offset.
@@ -45,15 +43,19 @@ pub(crate) struct Segment<I: Io> {
     clock: Cell<SegmentClock>,
     /// Loaded while the segment is active or warm.
     pub(crate) index: RefCell<Option<Index>>,
-    /// Up to where the stored index reaches.
-    pub(crate) index_stored_bytes: Cell<u64>,
     /// Known where this process has appended every batch.
     pub(crate) split_headers: RefCell<SplitHeaders>,
+
+    // An append to the journal uses none of the following.
+    /// How often the cleaner has rewritten its offsets. Only generation 0 is appended to.
+    pub(crate) generation: u64,
+    path: PathBuf,
+    /// Up to where the stored index reaches.
+    pub(crate) index_stored_bytes: Cell<u64>,
     /// Bytes that the file had when the log was opened. The tail's copy of the last block of them was read from disk.
     pub(crate) recovered_bytes: Cell<u64>,
     /// The file was repaired, so what the tail has of it may be out of date.
     pub(crate) bypasses_tail: Cell<bool>,
-
     /// For reading; open while the segment is warm.
     reader: RefCell<Option<I::File>>,
     /// What the file's chunks are known by, from the first one on.
@@ -63,6 +65,8 @@ pub(crate) struct Segment<I: Io> {
 }
 
 impl<I: Io> Segment<I> {
+    pub(crate) const HOT_BYTES: usize = std::mem::offset_of!(Self, generation);
+
     /// A segment without batches and without a file.
     pub(crate) fn new(directory: &Path, base: Offset) -> Segment<I> {
         Segment {

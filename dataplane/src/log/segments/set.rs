@@ -12,10 +12,11 @@ use crate::log::types::Offset;
 
 pub(crate) type Segments<I> = VecDeque<Rc<Segment<I>>>;
 
+#[repr(C)]
 pub(crate) struct SegmentSet<I: Io> {
+    active: RefCell<Rc<ActiveSegment<I>>>,
     /// By base offset, and never empty. The last one is active.
     live: RefCell<Segments<I>>,
-    active: RefCell<Rc<ActiveSegment<I>>>,
     /// Closed segments that keep an open file or a loaded index, the most recently used last.
     warm: RefCell<Segments<I>>,
     /// Segments below the log start whose files still exist, oldest first.
@@ -25,6 +26,8 @@ pub(crate) struct SegmentSet<I: Io> {
 }
 
 impl<I: Io> SegmentSet<I> {
+    pub(crate) const HOT_BYTES: usize = std::mem::offset_of!(Self, live);
+
     pub(crate) fn new(live: Segments<I>, active: Rc<ActiveSegment<I>>) -> SegmentSet<I> {
         SegmentSet {
             live: RefCell::new(live),
@@ -74,6 +77,11 @@ impl<I: Io> SegmentSet<I> {
 
     pub(crate) fn active(&self) -> Rc<ActiveSegment<I>> {
         Rc::clone(&self.active.borrow())
+    }
+
+    #[inline]
+    pub(crate) fn with_active<R>(&self, read: impl FnOnce(&Rc<ActiveSegment<I>>) -> R) -> R {
+        read(&self.active.borrow())
     }
 
     /// The first segment that ends after `offset`, or the active one.

@@ -10,7 +10,7 @@ use crate::log::limits::{BATCH_BYTES_MAX, UNWRITTEN_BUFFERS_MAX};
 use crate::log::memory::backlog::Keeper;
 use crate::log::memory::cache::{Eviction, TailOwner};
 use crate::log::segments::active::ActiveSegment;
-use crate::log::types::{AppendError, Offset};
+use crate::log::types::{Acknowledgement, AppendError, Offset};
 use crate::log::write::writer::Writer;
 use crate::task::pace::give_way;
 use crate::task::select;
@@ -25,6 +25,7 @@ impl<I: Io> Writer<I> {
         bytes: usize,
         next_offset: Offset,
         rolls: bool,
+        acknowledgement: Acknowledgement,
     ) -> Result<Rc<ActiveSegment<I>>, AppendError> {
         let state = &*self.state;
         if self.awaits_allocation() {
@@ -50,19 +51,19 @@ impl<I: Io> Writer<I> {
         };
         let offsets = state.progress.log_end()..next_offset;
         state.progress.appended(next_offset);
-        state.owner.work_began();
+        state.owner.appended();
         state
             .shared
             .count(|counts| counts.appended_bytes += bytes as u64);
         self.note_activity(bytes);
         self.count_unallocated(&segment, segment.bytes() + bytes as u64);
         if route == Route::Journal {
-            let is_kept = self.keep(&offsets, bytes);
+            let is_kept = self.keep(&offsets, bytes, acknowledgement);
             self.stage(&segment, parts, bytes, offsets, is_kept);
             self.allocate_early(&segment);
         } else {
             self.copy_to_tail(&segment, parts, next_offset);
-            self.keep(&offsets, bytes);
+            self.keep(&offsets, bytes, acknowledgement);
             self.schedule_write();
         }
         self.reserved.borrow_mut().clear();
@@ -208,9 +209,20 @@ impl<I: Io> Writer<I> {
         }
     }
 
-    /// Counts a batch as kept if its memory survives the process and not too much of it waits for the disk. Returns whether it did.
+    /// Counts a batch as kept if somebody waits for that, its memory survives the process, and not too much of it waits for the disk.
+    /// Returns whether it did.
     #[inline]
-    fn keep(self: &Rc<Self>, offsets: &Range<Offset>, bytes: usize) -> bool {
+    fn keep(
+        self: &Rc<Self>,
+        offsets: &Range<Offset>,
+        bytes: usize,
+        acknowledgement: Acknowledgement,
+    ) -> bool {
+        if acknowledgement == Acknowledgement::AfterFlush && !self.state.config.get().write_caching
+        {
+            self.backlog().inspect(|it| it.add_unwritten(bytes as u64));
+            return false;
+        }
         let keeper = || -> Weak<dyn Keeper> { Rc::downgrade(self) as Weak<Self> };
         let now = || self.state.io.now();
         let is_kept = (self.backlog())

@@ -56,7 +56,7 @@ impl<I: Io> Writer<I> {
             state
                 .shared
                 .journal
-                .note_append(activity, entry, || state.io.now());
+                .note_append(activity, entry, || state.io.coarse_now());
         }
     }
 
@@ -179,7 +179,7 @@ impl<I: Io> Writer<I> {
             pin.close();
         }
         if let Some(backlog) = self.backlog() {
-            backlog.add_write_back((before - staged.bytes()) as u64);
+            backlog.add_unwritten((before - staged.bytes()) as u64);
         }
         if staged.bytes() < before {
             self.schedule_write();

@@ -5,26 +5,32 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
 
-use crate::io::{Buffer, Instant, Io, Slice};
+use crate::io::{Buffer, Instant, Io, Slice, prefetch};
 use crate::log::io_watch::Operation;
 use crate::log::journal::pins::Pin;
 use crate::log::journal::policy::Activity;
 use crate::log::memory::backlog::Backlog;
-use crate::log::memory::staged::Staged;
+use crate::log::memory::staged::{Staged, StagedRead};
 use crate::log::memory::tail::Tail;
 use crate::log::segments::active::ActiveSegment;
 use crate::log::segments::allocator::SegmentAllocator;
 use crate::log::segments::segment::Segment;
 use crate::log::state::LogState;
+use crate::log::types::Offset;
 use crate::log::write::load::LogLoad;
 
+#[repr(C)]
 pub(crate) struct Writer<I: Io> {
     pub(super) state: Rc<LogState<I>>,
-    pub(super) allocator: Rc<SegmentAllocator<I>>,
-    pub(super) tail: RefCell<Tail<I>>,
+    /// Whether the log's buffers survive the process.
+    is_noted: bool,
     /// Buffers for the next copy into the tail.
     pub(super) reserved: RefCell<Vec<Buffer>>,
     pub(super) journaled: Journaled<I>,
+
+    // An append to the journal uses none of the following.
+    pub(super) allocator: Rc<SegmentAllocator<I>>,
+    pub(super) tail: RefCell<Tail<I>>,
     pub(super) schedule: Schedule,
     pub(super) flush: Flush<I>,
     pub(super) seals: Seals<I>,
@@ -86,6 +92,8 @@ pub(super) struct Shortage {
 }
 
 impl<I: Io> Writer<I> {
+    pub(crate) const HOT_BYTES: usize = std::mem::offset_of!(Self, allocator);
+
     /// `partial` is what the file holds of the block in which the log ends.
     pub(crate) fn new(
         state: Rc<LogState<I>>,
@@ -93,9 +101,11 @@ impl<I: Io> Writer<I> {
         partial: Vec<u8>,
     ) -> Rc<Writer<I>> {
         let shared = &state.shared;
+        let name = shared.name_of(&state.directory);
         let writer = Rc::new(Writer {
             allocator,
-            tail: RefCell::new(Tail::new(partial, shared.name_of(&state.directory))),
+            is_noted: name.is_some(),
+            tail: RefCell::new(Tail::new(partial, name)),
             reserved: RefCell::default(),
             journaled: Journaled {
                 name: shared.journal.name_of(&state.directory),
@@ -161,6 +171,35 @@ impl<I: Io> Writer<I> {
         tail.start_in(segment).or_else(|| staged.start_in(segment))
     }
 
+    /// See [`Staged::read`].
+    #[inline]
+    pub(crate) fn read_staged(
+        &self,
+        offsets: Range<Offset>,
+        bytes_max: usize,
+    ) -> Option<StagedRead> {
+        self.journaled.staged.borrow().read(offsets, bytes_max)
+    }
+
+    #[inline]
+    pub(crate) fn prefetch_queues(&self) {
+        let journaled = &self.journaled;
+        journaled.name.as_deref().inspect(|it| prefetch::value(*it));
+        journaled
+            .pins
+            .borrow()
+            .back()
+            .inspect(|it| prefetch::value(*it));
+        journaled.staged.borrow().prefetch_end();
+    }
+
+    #[inline]
+    pub(crate) fn prefetch_pin(&self) {
+        if let Some(pin) = self.journaled.pins.borrow().back() {
+            prefetch::value::<Pin>(pin);
+        }
+    }
+
     /// Waits until nothing of this log is on its way to its files.
     pub(crate) async fn quiesce(self: &Rc<Self>) {
         let state = &self.state;
@@ -199,7 +238,6 @@ impl<I: Io> Writer<I> {
 
     /// `None` where the log's buffers do not survive the process.
     pub(super) fn backlog(&self) -> Option<&Backlog> {
-        let is_noted = self.tail.borrow().is_noted();
-        self.state.shared.backlog().filter(|_| is_noted)
+        self.state.shared.backlog().filter(|_| self.is_noted)
     }
 }

@@ -1,0 +1,78 @@
+//! Loads the state of a request's partitions into the CPU's cache before their batches are appended. See `log/prefetch.rs`.
+
+use std::rc::Rc;
+
+use smallvec::SmallVec;
+use wire::{Batch, Records};
+
+use super::Partition;
+use super::leadership::Leadership;
+use super::routes::{PartitionSlot, TopicRoute};
+use crate::io::{Io, prefetch};
+use crate::log::prefetch::Stage;
+
+/// How many partitions are prefetched together. Their state must fit into the first-level cache.
+pub(crate) const WINDOW: usize = 12;
+
+/// With fewer partitions, too few cache misses overlap.
+const WINDOW_MIN: usize = 3;
+
+/// For one batch of this producer to each of these partitions of a topic. Those that this shard does not lead are skipped.
+pub(crate) fn in_topic<I: Io>(
+    route: &TopicRoute<I>,
+    numbers: impl ExactSizeIterator<Item = i32>,
+    producer_id: impl FnOnce() -> i64,
+) {
+    if numbers.len() < WINDOW_MIN {
+        return;
+    }
+    let slots = route.slots.borrow();
+    let open = numbers.filter_map(|number| {
+        let number = usize::try_from(number).ok()?;
+        prefetch::value(route.record.partitions.get(number)?);
+        match slots.get(number)? {
+            PartitionSlot::Open(partition) => Some(partition),
+            PartitionSlot::Elsewhere
+            | PartitionSlot::Follower(_)
+            | PartitionSlot::OnShard(_)
+            | PartitionSlot::NotReady
+            | PartitionSlot::Failed => None,
+        }
+    });
+    let producer_id = producer_id();
+    let appends: SmallVec<[_; WINDOW]> = open.map(|it| (it, producer_id)).collect();
+    for_appends(&appends);
+}
+
+/// Takes the partition and the producer id of each batch.
+pub(crate) fn for_appends<I: Io>(appends: &[(&Rc<Partition<I>>, i64)]) {
+    if appends.len() < WINDOW_MIN {
+        return;
+    }
+    for (partition, _) in appends {
+        prefetch::shared(partition, Partition::<I>::HOT_BYTES);
+    }
+    for (partition, producer_id) in appends {
+        prefetch::shared(&partition.leadership, Leadership::HOT_BYTES);
+        partition.log.prefetch(Stage::Handle, *producer_id);
+    }
+    for (partition, producer_id) in appends {
+        partition.leadership.prefetch_listeners();
+        partition.log.prefetch(Stage::Parts, *producer_id);
+    }
+    for (partition, producer_id) in appends {
+        partition.log.prefetch(Stage::Active, *producer_id);
+    }
+    for (partition, producer_id) in appends {
+        partition.log.prefetch(Stage::Segment, *producer_id);
+    }
+    for (partition, producer_id) in appends {
+        partition.log.prefetch(Stage::Index, *producer_id);
+    }
+}
+
+/// The producer id in the first batch, or -1.
+pub(crate) fn producer_of(records: Option<Records<'_>>) -> i64 {
+    let batch = records.and_then(|records| Batch::first(&records).ok());
+    batch.map_or(-1, |batch| batch.header.producer_id)
+}
