@@ -95,6 +95,8 @@ struct Leading {
     has_enough_in_sync: bool,
     /// While fewer are in sync than it takes, who has left may be elected, and must have all that consumers have seen.
     may_show_more: bool,
+    /// The ISR is large enough for the high watermark to advance without this leader.
+    has_spare_replica: bool,
 }
 
 /// The other replicas of a partition that this broker leads.
@@ -195,9 +197,11 @@ impl Leadership {
         let in_sync = followers.in_sync.len();
         let may_show_more = in_sync >= followers.in_sync_needed;
         let has_enough_in_sync = in_sync >= followers.in_sync_min && may_show_more;
+        let has_spare_replica = in_sync > followers.in_sync_needed;
         let mut among = self.among.borrow_mut();
         match &mut *among {
             Among::Leader(leading) if !starts => {
+                leading.has_spare_replica = has_spare_replica;
                 leading.has_enough_in_sync = has_enough_in_sync;
                 leading.may_show_more = may_show_more;
                 let changes = followers.partition_epoch.0 - leading.partition_epoch.0;
@@ -219,6 +223,7 @@ impl Leadership {
                     epoch_start: log_end,
                     has_enough_in_sync,
                     may_show_more,
+                    has_spare_replica,
                 });
             }
         }
@@ -309,7 +314,13 @@ impl Leadership {
                 self.tell_streams();
             }
         } else if high_watermark > offsets.high_watermark {
-            self.streams.borrow().iter().for_each(|it| it.tell_later());
+            match &*self.among.borrow() {
+                Among::Leader(leading) if leading.has_spare_replica => {
+                    self.streams.borrow().iter().for_each(|it| it.tell_later());
+                }
+                // A successor could show consumers no more than it has been told.
+                Among::Unknown | Among::Leader(_) | Among::Follower { .. } => self.tell_streams(),
+            }
         }
     }
 

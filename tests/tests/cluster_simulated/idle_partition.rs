@@ -33,11 +33,13 @@ fn a_leader_visits_an_idle_partition_no_more_often_than_its_followers_do() {
 
 #[test]
 fn followers_learn_the_last_high_watermark_without_another_append() {
-    for_each_seed(4, |seed| {
-        let mut rig = Rig::new(seed, "2");
+    for_each_seed(8, |seed| {
+        // Without a spare replica there is no delay, because a successor could not advance the high watermark itself.
+        let (in_sync_min, delay_ms) = [("2", 500), ("3", 10)][seed as usize / 2 % 2];
+        let mut rig = Rig::new(seed, in_sync_min);
         for _ in 0..3 {
             rig.write(3);
-            rig.cluster.pass(500);
+            rig.cluster.pass(delay_ms);
             let watermarks = [1, 2, 3].map(|id| {
                 let replica = stored::replica(&rig.cluster, BrokerId(id), &rig.place);
                 replica.unwrap().high_watermark().0
