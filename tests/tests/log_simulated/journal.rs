@@ -429,6 +429,28 @@ fn logs_close_on_a_full_disk_although_refused_write_backs_hold_every_buffer() {
 }
 
 #[test]
+fn logs_that_queue_for_buffers_on_a_slow_disk_close_without_an_error() {
+    let simulation = Simulation::new(SimOptions {
+        buffers: 12,
+        buffer_bytes: 64 * 1024,
+        ..SimOptions::seeded(16)
+    });
+    let shard = Shard::with_journal(&simulation, durable());
+    shard.produce(1..6);
+    simulation.slow_disk(HOST, 300);
+    let closed = Rc::new(std::cell::Cell::new(0));
+    for log in &shard.logs {
+        let (log, closed) = (log.clone(), Rc::clone(&closed));
+        shard.io.spawn(async move {
+            log.close().await.unwrap();
+            closed.set(closed.get() + 1);
+        });
+    }
+    shard.pass(600_000);
+    assert_eq!(closed.get(), LOGS);
+}
+
+#[test]
 fn a_replay_that_repairs_a_journaled_batch_leaves_the_direct_one_after_it() {
     let simulation = simulation(17);
     let shard = Shard::with_journal(&simulation, durable());

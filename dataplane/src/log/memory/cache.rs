@@ -36,6 +36,8 @@ pub(crate) struct TailCache {
     queue: RefCell<VecDeque<Weak<dyn TailOwner>>>,
     /// Held by the one append that waits for several buffers: two that each held some would wait for each other.
     pub(crate) gathering: Rc<Gate>,
+    /// How many write-backs have got their buffers after waiting for them.
+    pub(crate) served_write_backs: Cell<u64>,
     zeros: RefCell<Option<Buffer>>,
     /// Buffers that were given up, and chunks that were read from the disk, since somebody asked.
     evicted: Cell<usize>,

@@ -140,18 +140,26 @@ impl<I: Io> Writer<I> {
         let writer = Rc::clone(self);
         self.state.io.spawn(async move {
             let is_done = || writer.state.progress.is_poisoned() || writer.drain_staged();
-            let io = &writer.state.io;
+            let (io, served) = (
+                &writer.state.io,
+                &writer.state.shared.tails.served_write_backs,
+            );
             // Logs that cannot write may hold every buffer. Whoever waits for this one must then give up, as on a full disk.
             loop {
                 let deadline = io.now().after_ms(SHORTAGE_STALL_MS);
+                let served_before = served.get();
                 let waiting = select::until(io, deadline, writer.await_buffers(&is_done));
                 if waiting.await.is_some() || is_done() {
                     break;
                 }
                 writer.reserved.borrow_mut().clear();
-                let error = io::ErrorKind::OutOfMemory.into();
-                writer.retry_or_poison("get a write buffer", &error);
+                // A long queue that moves is no shortage.
+                if served.get() == served_before {
+                    let error = io::ErrorKind::OutOfMemory.into();
+                    writer.retry_or_poison("get a write buffer", &error);
+                }
             }
+            served.set(served.get() + u64::from(!writer.state.progress.is_poisoned()));
             writer.reserved.borrow_mut().clear();
             writer.journaled.awaits_buffers.set(false);
         });
