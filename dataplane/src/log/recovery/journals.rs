@@ -218,7 +218,7 @@ struct Source<'a, I: Io> {
     file: Option<I::File>,
     bytes: u64,
     has_unreadable_block: bool,
-    /// Buffers for long reads. A pool has huge pages, which take fewer page faults.
+    /// The buffer for long reads.
     pool: Option<Pool>,
 }
 
@@ -242,8 +242,8 @@ impl<'a, I: Io> Source<'a, I> {
     /// With `known_end`, it leaves out the slots that hold only entries before that one.
     async fn slots(&mut self, header: Header, known_end: Option<u64>) -> io::Result<Vec<Slice>> {
         let (mut slots, step) = (Vec::new(), SLOTS_PER_READ * header.slot_bytes);
-        let buffers = known_end.map_or(self.bytes.div_ceil(step as u64) as usize, |_| 1);
-        self.pool = Pool::new(step, buffers).ok();
+        // One live entry keeps a whole pool mapped, so it has only the buffer that is reused while slots are left out.
+        self.pool = known_end.and_then(|_| Pool::new(step, 1).ok());
         let unknown = known_end.map(|first_entry| Header {
             first_entry,
             ..header
