@@ -21,7 +21,7 @@ def has_converged(costs: Sequence[float]) -> bool:
 
 
 def warm_up(loads: Loads, seconds_max: float, clock: Callable[[], float] = time.monotonic) -> dict[str, Any]:
-    """Runs the loads in turn, each until it has converged or the time is up, and at least once."""
+    """Runs the loads in turn, each until it has converged or the time is up, and at least once. A failed run is repeated once."""
     progress(f"warming up Kafka for up to {seconds_max} s")
     started_at = clock()
     costs: dict[str, list[float]] = {name: [] for name in loads}
@@ -31,7 +31,12 @@ def warm_up(loads: Loads, seconds_max: float, clock: Callable[[], float] = time.
 
     while any(map(is_due, loads)):
         for name in filter(is_due, loads):
-            costs[name].append(loads[name]())
+            try:
+                costs[name].append(loads[name]())
+            except RuntimeError as error:
+                # Kafka now and then fails a transaction.
+                progress(f"warm-up, {name}: {error}")
+                costs[name].append(loads[name]())
             progress(f"warm-up, {name}: CPU cost {number(costs[name][-1])}")
     falling = [name for name in loads if not has_converged(costs[name])]
     progress(f"the warm-up ended before these loads converged: {', '.join(falling)}" if falling else "the warm-up has converged")

@@ -117,6 +117,22 @@ def test_the_warm_up_repeats_a_load_until_it_converges_or_the_time_is_up():
     assert warm_up.warm_up({"flat": lambda: 1}, 0)["cpu_costs"] == {"flat": [1]}
 
 
+def test_the_warm_up_survives_one_failed_run_but_not_two_in_a_row():
+    def failing(count):
+        failures = [RuntimeError("the client failed")] * count
+
+        def load():
+            if failures:
+                raise failures.pop()
+            return 1
+
+        return {"load": load}
+
+    assert warm_up.warm_up(failing(1), 0)["cpu_costs"] == {"load": [1]}
+    with pytest.raises(RuntimeError):
+        warm_up.warm_up(failing(2), 0)
+
+
 def test_the_page_has_ratios_of_medians_and_says_what_is_missing():
     page = table_page.markdown(peak_results())
     assert "| Rate against kafka | 3.00 | 0.50 to 3.00 | at least 2.5 | met |" in page

@@ -45,6 +45,8 @@ public final class Producers {
             for (int i = 0; i < records; i++) {
                 producer.send(record);
             }
+            // Without this, a client that shares one core now and then gets INVALID_TXN_STATE, also from Kafka.
+            producer.flush();
             producer.commitTransaction();
             if (count == 0) {
                 initialized.countDown();

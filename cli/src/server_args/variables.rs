@@ -10,7 +10,7 @@ use std::ffi::OsString;
 const PREFIX: &str = "MILLRACE_";
 
 /// Variables that are no server flag: those of the log, of the client commands, and of the scripts that start servers.
-const OTHER_NAMES: [&str; 12] = [
+const OTHER_NAMES: [&str; 11] = [
     "BIN",
     "BOOTSTRAP",
     "COMMAND_CONFIG",
@@ -18,7 +18,6 @@ const OTHER_NAMES: [&str; 12] = [
     "KILLS",
     "LOG",
     "PROFILE",
-    "SECURITY_CLIENT",
     "SEEDS",
     "TRY_LATER_LEVEL",
     "WRITE_DOCS",
