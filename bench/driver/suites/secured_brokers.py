@@ -48,7 +48,7 @@ class SecuredLab(Lab):
 
     def new_cluster(self, port: int, brokers: int) -> Any:
         listeners = {"PLAINTEXT": "PLAINTEXT", "SASL_SSL": "SASL_SSL"}
-        settings = {"super_users": "User:ANONYMOUS", "shards": self.shards, "sasl_enabled_mechanisms": "SCRAM-SHA-256"}
+        settings: dict[str, Any] = {"super_users": "User:ANONYMOUS", "shards": self.shards, "sasl_enabled_mechanisms": "SCRAM-SHA-256"}
         cluster = SecureCluster(listeners, authorizer=True, **settings)
         cluster.ca, cluster.certificate = self.ca, self.certificate
         cluster.port, cluster.ports = port, {("PLAINTEXT", 1): port, ("SASL_SSL", 1): port + SECURED_PORT_OFFSET}
