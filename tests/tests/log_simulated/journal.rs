@@ -437,7 +437,7 @@ fn logs_that_queue_for_buffers_on_a_slow_disk_close_without_an_error() {
     });
     let shard = Shard::with_journal(&simulation, durable());
     shard.produce(1..6);
-    simulation.slow_disk(HOST, 300);
+    simulation.slow_disk(HOST, 1_500);
     let closed = Rc::new(std::cell::Cell::new(0));
     for log in &shard.logs {
         let (log, closed) = (log.clone(), Rc::clone(&closed));
