@@ -8,7 +8,7 @@ use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricT
 use std::collections::HashMap;
 use std::fs;
 
-/// Which build a program is: the version, and the profile of Cargo.toml that it was built with, `full` being the fastest.
+/// Which build a program is: the version, and the profile of Cargo.toml that it was built with.
 pub const BUILD: &str = concat!(
     env!("CARGO_PKG_VERSION"),
     " (profile ",
