@@ -46,6 +46,17 @@ pub const JOURNAL_ENTRY_BYTES_MAX: usize = LARGE_WRITE_BYTES;
 pub const JOURNAL_BYPASS_BYTES: usize = 512 * 1024;
 pub const JOURNAL_INTERVAL_MS: u64 = 100;
 
+/// While the disk is saturated, this many bytes within one interval are enough for that.
+pub const SATURATED_BYPASS_BYTES: usize = 64 * 1024;
+
+/// The disk is saturated once journal writes of this mean size keep it busy for this part of an interval.
+pub const SATURATED_JOURNAL_WRITE_BYTES: usize = 256 * 1024;
+pub const SATURATED_BUSY_PERCENT: u64 = 80;
+
+/// It stays so until the mean direct write has been smaller than this for that long. Direct writes of 16 KiB were as fast as the journal.
+pub const SATURATED_DIRECT_WRITE_BYTES: usize = 24 * 1024;
+pub const SATURATED_MS: u64 = 500;
+
 /// The journal is used while at least this many other logs append within one interval. With fewer, it would save few writes.
 pub const JOURNAL_ACTIVE_LOGS_MIN: usize = 4;
 

@@ -1,5 +1,8 @@
 //! The journal of a shard, one property at a time. `journal_histories.rs` mixes them.
 
+#[path = "journal/saturation.rs"]
+mod saturation;
+
 use dataplane::log::journal::{self, JournalConfig};
 use dataplane::log::{Level, LogError, Loss, WaitError};
 use millrace_tests::cluster::broker::JournalOptions;

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use crate::io::Instant;
-use crate::log::limits::{JOURNAL_BYPASS_BYTES, JOURNAL_INTERVAL_MS};
+use crate::log::limits::{JOURNAL_BYPASS_BYTES, JOURNAL_INTERVAL_MS, SATURATED_BYPASS_BYTES};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
@@ -44,5 +44,10 @@ impl Activity {
     /// For a count of a log's bytes: whether its own writes are efficient.
     pub(super) fn is_bulk(&self) -> bool {
         self.recent() >= JOURNAL_BYPASS_BYTES
+    }
+
+    /// For a count of a log's bytes: whether its own writes are efficient once batches queue for the disk.
+    pub(super) fn is_busy(&self) -> bool {
+        self.recent() >= SATURATED_BYPASS_BYTES
     }
 }

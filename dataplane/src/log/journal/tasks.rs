@@ -137,11 +137,12 @@ impl<I: Io> Tasks<I> {
         let journal = self.journal();
         while self.is_running() {
             let (at, leases) = journal.ring_mut().lease(write);
-            let bytes = leases.bytes();
+            let (bytes, began) = (leases.bytes(), self.io.now());
             let writing = self
                 .io
                 .write(&self.files.journal, at, leases, WriteDurability::Synced);
             if self.attempt(writing, bytes).await {
+                (journal.saturation).note_journal_write(bytes, began, self.io.now());
                 let entries = journal.ring_mut().complete(write);
                 let batch_bytes = journal.ring().batch_slots() * self.io.buffer_bytes();
                 (journal.pins.borrow_mut()).note_filled(bytes as f64 / batch_bytes as f64);

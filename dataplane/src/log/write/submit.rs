@@ -75,7 +75,11 @@ impl<I: Io> Writer<I> {
         let load = &state.shared.load;
         let durability = load.paced(self.write_durability(), bytes);
         state.io_watch.begin(Operation::Write);
-        load.begin_write(&self.schedule.load, bytes, state.io.now());
+        let now = state.io.now();
+        load.begin_write(&self.schedule.load, bytes, now);
+        if !self.is_writing_back() {
+            (state.shared.journal).note_direct_write(&self.journaled.activity, bytes, now);
+        }
         self.count_write(bytes);
         let writer = Rc::clone(self);
         state.io.spawn(async move {
