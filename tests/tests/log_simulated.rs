@@ -26,6 +26,8 @@ mod recycling;
 mod replicas;
 #[path = "log_simulated/retention.rs"]
 mod retention;
+#[path = "log_simulated/roles.rs"]
+mod roles;
 #[path = "log_simulated/running.rs"]
 mod running;
 #[path = "log_simulated/shortages.rs"]

@@ -51,7 +51,9 @@ impl ProduceOutcome {
         level: Option<Level>,
     ) -> Self {
         let is_replicated = level.is_some_and(Level::needs_followers)
-            && partition.with_followers(|all| all.followers().iter().any(|it| it.in_sync))
+            && partition
+                .leader()
+                .with_followers(|all| all.followers().iter().any(|it| it.in_sync))
                 == Some(true);
         if appended.forgotten {
             // Clients take it for what it is: stored, nobody knows where.
@@ -77,35 +79,6 @@ pub(crate) enum Refused {
     Code(ErrorCode),
 }
 
-impl<I: Io> Partition<I> {
-    /// Appends a batch that was checked. After [`AppendError::Busy`], await [`Partition::room`] and try again.
-    pub fn append(&self, batch: &Batch<'_>) -> Result<Appended, AppendError> {
-        self.append_produced(batch, Acknowledgement::FromMemory)
-    }
-
-    #[inline]
-    pub(super) fn append_produced(
-        &self,
-        batch: &Batch<'_>,
-        acknowledgement: Acknowledgement,
-    ) -> Result<Appended, AppendError> {
-        if !self.takes_from_clients() {
-            return Err(AppendError::Closed);
-        }
-        let appended = self
-            .log
-            .append_produced(batch, self.epoch(), acknowledgement);
-        if let Err(AppendError::Stalled) = appended {
-            let refused = ErrorCode::KafkaStorageError;
-            self.interruption.over(refused, self.io.now());
-        }
-        if !self.leadership.is_alone() {
-            self.leadership.tell_streams();
-        }
-        appended
-    }
-}
-
 /// Appends a batch that was checked, unless it is refused and was never appended.
 pub(crate) fn append<I: Io>(
     route: &TopicRoute<I>,
@@ -115,7 +88,7 @@ pub(crate) fn append<I: Io>(
     acks: i16,
     partitions: &Partitions<I>,
 ) -> Result<Appended, Refused> {
-    if partition.defers_appends() {
+    if partition.verification().defers_appends() {
         return Err(Refused::Code(ErrorCode::NotEnoughReplicas));
     }
     let is_transactional = batch.header.attributes.is_transactional();
@@ -185,7 +158,7 @@ pub(crate) enum AppendState<I: Io> {
 
 impl<I: Io> AppendState<I> {
     pub(crate) fn of(partition: Rc<Partition<I>>, appended: Appended, acks: i16) -> Self {
-        match partition.level_for(acks, &appended) {
+        match partition.acks().level_for(acks, &appended) {
             Some(level) => AppendState::Waiting {
                 partition,
                 appended,
@@ -202,7 +175,7 @@ impl<I: Io> AppendState<I> {
                 partition,
                 appended,
                 level,
-            } => partition.has_reached(appended, *level),
+            } => partition.acks().has_reached(appended, *level),
         }
     }
 
@@ -216,7 +189,11 @@ impl<I: Io> AppendState<I> {
         else {
             return self.outcome();
         };
-        match partition.wait_until(appended, *level, deadline).await {
+        match partition
+            .acks()
+            .wait_until(appended, *level, deadline)
+            .await
+        {
             Ok(()) => ProduceOutcome::accepted(partition, appended, Some(*level)),
             Err(WaitError::Poisoned) => ProduceOutcome::refused(ErrorCode::KafkaStorageError),
             // It may yet be written: nobody can say.

@@ -1,19 +1,45 @@
 //! Records that are deleted by request, before an offset: from the leader's log, and from those of all replicas that may lead next.
 
+use std::cell::Cell;
+use std::rc::Rc;
+
 use control_api::ids::{BrokerId, LeaderEpoch};
 use wire::ErrorCode;
 
-use super::{Partition, errors};
+use super::errors;
+use super::leader::LeaderRole;
+use super::leadership::Leadership;
+use super::watermark::Watermark;
 use crate::io::{Instant, Io};
-use crate::log::{LogError, Offset, ReadError};
-use crate::partition::leadership::SuccessorDeletion;
-use crate::partition::watermark::Watermark;
+use crate::log::{Log, LogError, Offset, ReadError};
 use crate::task::select;
 
 /// A hand-over waits at most this long for the successor to delete records.
 const SUCCESSOR_WAIT_MS_MAX: u64 = 2_000;
 
-impl<I: Io> Partition<I> {
+#[derive(Default)]
+pub(super) struct DeletionState {
+    /// As a leader: DeleteRecords may have been acknowledged up to here.
+    acknowledged: Cell<Offset>,
+    successor: Cell<Option<SuccessorDeletion>>,
+}
+
+/// The log start that the successor of a hand-over must reach before it leads.
+#[derive(Clone, Copy)]
+struct SuccessorDeletion {
+    before: Offset,
+    deadline: Instant,
+}
+
+pub struct Deletion<'a, I: Io> {
+    pub(super) io: &'a I,
+    pub(super) log: &'a Log<I>,
+    pub(super) leadership: &'a Rc<Leadership>,
+    pub(super) state: &'a DeletionState,
+    pub(super) leader: LeaderRole<'a, I>,
+}
+
+impl<I: Io> Deletion<'_, I> {
     /// Deletes the records before an offset, -1 standing for the high watermark; returns where the log starts then, once no replica in sync
     /// has them any more. As in Kafka, the deadline applies only to the wait for followers.
     pub async fn delete_records(
@@ -21,10 +47,10 @@ impl<I: Io> Partition<I> {
         before: i64,
         deadline: Instant,
     ) -> Result<Offset, ErrorCode> {
-        if self.is_being_cut() || !self.leads() {
+        if self.log.is_being_cut() || !self.leadership.is_serving() {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
-        let high_watermark = self.high_watermark();
+        let high_watermark = self.log.high_watermark();
         let to = match before {
             -1 => high_watermark,
             before => Offset(before),
@@ -36,20 +62,22 @@ impl<I: Io> Partition<I> {
         deleted.map_err(|error| {
             errors::read_error_code(&ReadError::Io(std::io::Error::other(error)))
         })?;
-        self.deleted_before.set(self.deleted_before.get().max(to));
+        self.state
+            .acknowledged
+            .set(self.state.acknowledged.get().max(to));
         self.leadership.tell_streams();
-        let followed = select::until(&self.io, deadline, self.wait_for_followers_to_delete(to));
+        let followed = select::until(self.io, deadline, self.wait_for_followers_to_delete(to));
         followed.await.unwrap_or(Err(ErrorCode::RequestTimedOut))
     }
 
     async fn wait_for_followers_to_delete(&self, to: Offset) -> Result<Offset, ErrorCode> {
         loop {
             let seen = self.leadership.deletions.generation();
-            if !self.leads() {
+            if !self.leadership.is_serving() {
                 return Err(ErrorCode::NotLeaderOrFollower);
             }
-            if self.with_followers(|known| known.have_deleted(to)) != Some(false) {
-                return Ok(self.log_start());
+            if self.leader.with_followers(|known| known.have_deleted(to)) != Some(false) {
+                return Ok(self.log.log_start());
             }
             self.leadership.deletions.changed_since(seen).await;
         }
@@ -57,36 +85,37 @@ impl<I: Io> Partition<I> {
 
     /// As a leader: whether a follower has deleted everything that DeleteRecords was acknowledged for. It must not join the ISR before.
     pub fn has_followed_deletions(&self, follower: BrokerId) -> bool {
-        let deleted = self.deleted_before.get().min(self.log_start());
-        (self.follower(follower)).is_some_and(|it| it.log_start >= deleted)
+        let deleted = self.state.acknowledged.get().min(self.log.log_start());
+        (self.leader.follower(follower)).is_some_and(|it| it.log_start >= deleted)
     }
 
     /// During a hand-over: the offset below which the successor must still delete records, or they would reappear when it leads. Its
     /// log starts at `log_start`, and only the records below `common_end` are known to be the ones that this leader deleted.
     pub fn deletion_for_successor(&self, log_start: Offset, common_end: Offset) -> Option<Offset> {
-        let deleted = self.deleted_before.get().min(self.log_start());
+        let deleted = self.state.acknowledged.get().min(self.log.log_start());
         let before = deleted.min(common_end);
-        let deadline = match self.successor_deletion.get() {
+        let deadline = match self.state.successor.get() {
             Some(begun) => begun.deadline,
             None => self.io.now().after_ms(SUCCESSOR_WAIT_MS_MAX),
         };
         let deletion = (log_start < before).then_some(SuccessorDeletion { before, deadline });
-        self.successor_deletion.set(deletion);
+        self.state.successor.set(deletion);
         deletion.map(|deletion| deletion.before)
     }
 
-    /// Whether the hand-over still waits for [`Partition::deletion_for_successor`].
+    /// Whether the hand-over still waits for [`Self::deletion_for_successor`].
     pub fn awaits_deletion_by(&self, successor: BrokerId) -> bool {
-        self.successor_deletion.get().is_some_and(|deletion| {
+        self.state.successor.get().is_some_and(|deletion| {
             self.io.now() < deletion.deadline
-                && (self.follower(successor)).is_some_and(|it| it.log_start < deletion.before)
+                && (self.leader.follower(successor))
+                    .is_some_and(|it| it.log_start < deletion.before)
         })
     }
 
     /// Gives up what lies before an offset in this replica's log; returns where that starts then.
     pub async fn delete_before(&self, to: Offset) -> Result<Offset, LogError> {
         self.log.delete_before(to).await?;
-        Ok(self.log_start())
+        Ok(self.log.log_start())
     }
 
     /// As a leader: a follower has nothing from before `log_start` any more, in this leader epoch.
@@ -96,5 +125,14 @@ impl<I: Io> Partition<I> {
             self.leadership.with_watermark(note);
             self.leadership.deletions.notify();
         }
+    }
+
+    /// An earlier leader may have acknowledged any deletion that this log has followed.
+    pub(super) fn note_election(&self) {
+        self.state.acknowledged.set(self.log.log_start());
+    }
+
+    pub(super) fn forget_successor(&self) {
+        self.state.successor.set(None);
     }
 }

@@ -14,7 +14,7 @@ use std::task::Waker;
 
 use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch};
 
-use crate::io::{Instant, prefetch};
+use crate::io::prefetch;
 use crate::log::{Level, LogOffsets, LogOwner, Offset};
 use crate::partition::fetch_watch::Watches;
 use crate::partition::news::Subscription;
@@ -36,6 +36,8 @@ pub(super) enum MarkerFlush {
 #[repr(C)]
 pub struct Leadership {
     leads: Cell<bool>,
+    /// It takes nothing more; what it has taken is still answered.
+    is_closing: Cell<bool>,
     /// The only replica is this one.
     is_alone: Cell<bool>,
     epoch: Cell<LeaderEpoch>,
@@ -54,9 +56,6 @@ pub struct Leadership {
     pub(super) deletions: Event,
     pub(super) hand_over: Cell<HandOver>,
     pub(super) marker_flush: Cell<MarkerFlush>,
-    /// The followers that a reassignment is adding, and the partition epoch for which the controllers have confirmed that.
-    pub(super) adding: RefCell<Vec<BrokerId>>,
-    pub(super) adding_confirmed: Cell<Option<PartitionEpoch>>,
     /// Of the shard, which looks after logs that have failed.
     hindered: RefCell<Option<Rc<Event>>>,
 }
@@ -68,13 +67,6 @@ pub(super) enum HandOver {
     Possible,
     To(BrokerId),
     Refused,
-}
-
-/// The log start that the successor of a hand-over must reach before it leads.
-#[derive(Clone, Copy)]
-pub(super) struct SuccessorDeletion {
-    pub(super) before: Offset,
-    pub(super) deadline: Instant,
 }
 
 /// What a replica is to the others.
@@ -130,6 +122,7 @@ impl Default for Leadership {
     fn default() -> Leadership {
         Leadership {
             leads: Cell::new(false),
+            is_closing: Cell::new(false),
             epoch: Cell::new(LeaderEpoch(0)),
             answers: RefCell::default(),
             fetches: RefCell::default(),
@@ -142,8 +135,6 @@ impl Default for Leadership {
             deletions: Event::default(),
             hand_over: Cell::default(),
             marker_flush: Cell::default(),
-            adding: RefCell::default(),
-            adding_confirmed: Cell::default(),
             hindered: RefCell::default(),
         }
     }
@@ -154,6 +145,15 @@ impl Leadership {
 
     pub fn leads(&self) -> bool {
         self.leads.get()
+    }
+
+    /// Whether this broker leads and takes records from clients.
+    pub(super) fn is_serving(&self) -> bool {
+        self.leads() && !self.is_closing.get()
+    }
+
+    pub(super) fn begin_closing(&self) {
+        self.is_closing.set(true);
     }
 
     pub fn epoch(&self) -> LeaderEpoch {

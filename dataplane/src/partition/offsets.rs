@@ -4,10 +4,11 @@ use std::rc::Rc;
 
 use control_api::ids::LeaderEpoch;
 
-use super::Partition;
+use super::leadership::Leadership;
+use super::verification::Verification;
 use crate::io::Io;
 use crate::limits::SHOWN_MS_MAX;
-use crate::log::{FoundRecord, Offset, ReadError, Supply};
+use crate::log::{FoundRecord, Log, Offset, ReadError, Supply};
 use crate::task::event::Event;
 use crate::task::select;
 
@@ -79,16 +80,23 @@ pub struct EpochEnd {
     pub end_offset: i64,
 }
 
-impl<I: Io> Partition<I> {
+pub struct OffsetQueries<'a, I: Io> {
+    pub(super) io: &'a I,
+    pub(super) log: &'a Log<I>,
+    pub(super) leadership: &'a Rc<Leadership>,
+    pub(super) verification: Verification<'a, I>,
+}
+
+impl<I: Io> OffsetQueries<'_, I> {
     /// Answers one partition of ListOffsets.
     pub async fn list_offset(&self, query: OffsetQuery) -> Result<ListedOffset, ReadError> {
-        if self.is_being_cut() {
+        if self.log.is_being_cut() {
             return Err(ReadError::NotKnownYet);
         }
         let end = |offset: Offset| ListedOffset {
             offset: offset.0,
             timestamp: -1,
-            leader_epoch: self.leader_epoch(),
+            leader_epoch: self.leadership.epoch().0,
         };
         let found = match query.timestamp {
             // Nothing is tiered, so all there is is local and nothing is tiered.
@@ -112,25 +120,26 @@ impl<I: Io> Partition<I> {
     }
 
     /// Consumers of this isolation level read below this offset.
-    pub(super) fn readable_end(&self, isolation: Isolation) -> Offset {
+    fn readable_end(&self, isolation: Isolation) -> Offset {
         match isolation {
-            Isolation::ReadUncommitted => self.high_watermark(),
-            Isolation::ReadCommitted => self.last_stable_offset(),
+            Isolation::ReadUncommitted => self.log.high_watermark(),
+            Isolation::ReadCommitted => self.log.last_stable_offset(self.log.high_watermark()),
         }
     }
 
     /// Fails while an earlier leader, or an earlier process of this broker, may have shown consumers more than this one does (KIP-207).
     fn check_high_watermark(&self) -> Result<(), ReadError> {
         let epoch_start = self.leadership.led_since().map(|(start, _)| start);
-        let is_behind = epoch_start.is_some_and(|start| self.high_watermark() < start);
-        match is_behind || !self.knows_its_end() {
+        let is_behind = epoch_start.is_some_and(|start| self.log.high_watermark() < start);
+        match is_behind || !self.verification.knows_its_end() {
             true => Err(ReadError::NotKnownYet),
             false => Ok(()),
         }
     }
 
     async fn first_visible_since(&self, timestamp: i64) -> Result<Option<FoundRecord>, ReadError> {
-        let may_be_hidden = self.leadership.is_alone() && self.high_watermark() < self.log.kept();
+        let may_be_hidden =
+            self.leadership.is_alone() && self.log.high_watermark() < self.log.kept();
         let found = self.log.offset_for_timestamp(timestamp).await?;
         if found.is_some() || !may_be_hidden {
             return Ok(found);
@@ -141,32 +150,32 @@ impl<I: Io> Partition<I> {
 
     /// The record with the largest timestamp is usually the newest one, so this waits briefly for the high watermark to pass it.
     async fn visible_max_timestamp(&self) -> Result<Option<FoundRecord>, ReadError> {
-        let epoch = self.epoch();
+        let epoch = self.leadership.epoch();
         let Some(found) = self.log.max_timestamp_to_log_end().await? else {
             return Ok(None);
         };
-        if found.offset >= self.high_watermark() && self.leadership.has_enough_in_sync() {
+        if found.offset >= self.log.high_watermark() && self.leadership.has_enough_in_sync() {
             self.check_high_watermark()?;
             self.wait_until_visible(Offset(found.offset.0 + 1)).await;
         }
         // Another leader may have replaced the record meanwhile.
-        if self.epoch() != epoch {
+        if self.leadership.epoch() != epoch {
             return Err(ReadError::NotKnownYet);
         }
-        Ok((found.offset < self.high_watermark()).then_some(found))
+        Ok((found.offset < self.log.high_watermark()).then_some(found))
     }
 
     /// Gives up after [`SHOWN_MS_MAX`], and when the log has stalled or this broker no longer leads.
     async fn wait_until_visible(&self, end: Offset) {
         let deadline = self.io.now().after_ms(SHOWN_MS_MAX);
         let changed = Rc::new(Event::default());
-        let _waiter = self.watch(Offset(end.0 - 1), &changed);
-        while self.high_watermark() < end
-            && self.leads()
+        let _waiter = self.leadership.register_fetch(Offset(end.0 - 1), &changed);
+        while self.log.high_watermark() < end
+            && self.leadership.is_serving()
             && self.log.may_be_reached(Supply::Stalled).is_ok()
         {
             let next = changed.changed_since(changed.generation());
-            if select::until(&self.io, deadline, next).await.is_none() {
+            if select::until(self.io, deadline, next).await.is_none() {
                 return;
             }
         }
@@ -176,18 +185,18 @@ impl<I: Io> Partition<I> {
     /// the disk has it, which is soon, unless that is in trouble.
     async fn show_what_was_answered(&self) {
         let kept = self.log.kept();
-        if self.leadership.is_alone() && self.high_watermark() < kept {
+        if self.leadership.is_alone() && self.log.high_watermark() < kept {
             self.wait_until_visible(kept).await;
         }
     }
 
     fn earliest(&self) -> ListedOffset {
         ListedOffset {
-            offset: self.log_start().0,
+            offset: self.log.log_start().0,
             timestamp: -1,
             leader_epoch: self
                 .log
-                .epoch_at(self.log_start())
+                .epoch_at(self.log.log_start())
                 .map_or(-1, |epoch| epoch.0),
         }
     }
@@ -198,7 +207,7 @@ impl<I: Io> Partition<I> {
         let found = match epoch {
             LeaderEpoch(-1) => None,
             // Nothing was appended in it yet, perhaps.
-            epoch if epoch == self.leadership.epoch() => Some((epoch, self.log_end())),
+            epoch if epoch == self.leadership.epoch() => Some((epoch, self.log.log_end())),
             epoch => self.log.offset_for_leader_epoch(epoch),
         };
         found.map_or(

@@ -123,7 +123,7 @@ impl<I: Io> Partitions<I> {
     ) -> Result<ListedOffset, ErrorCode> {
         let partition = self.held_here(key)?;
         errors::check_leader_epoch(query.current_leader_epoch, partition.leader_epoch())?;
-        let listed = partition.list_offset(query).await;
+        let listed = partition.offsets().list_offset(query).await;
         listed.map_err(|error| errors::read_error_code(&error))
     }
 
@@ -138,7 +138,10 @@ impl<I: Io> Partitions<I> {
         if !self.lease.holds(self.io.now()) {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
-        let log_start = partition.delete_records(before, deadline).await?;
+        let log_start = partition
+            .deletion()
+            .delete_records(before, deadline)
+            .await?;
         Ok(log_start.0)
     }
 
@@ -146,8 +149,8 @@ impl<I: Io> Partitions<I> {
     pub fn epoch_end(&self, key: PartitionKey, query: EpochQuery) -> Result<EpochEnd, ErrorCode> {
         let partition = self.held_here(key)?;
         errors::check_leader_epoch(query.current_leader_epoch, partition.leader_epoch())?;
-        match partition.knows_its_end() {
-            true => Ok(partition.epoch_end(query.epoch)),
+        match partition.verification().knows_its_end() {
+            true => Ok(partition.offsets().epoch_end(query.epoch)),
             false => Err(ErrorCode::OffsetNotAvailable),
         }
     }

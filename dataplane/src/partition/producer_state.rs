@@ -1,24 +1,11 @@
 //! Periodic accounting of the producer state in a shard's partitions.
 
-use super::Partition;
 use super::partitions::Partitions;
 use crate::io::Io;
 use crate::log::LogShared;
 
 /// Established producers may be evicted all the time, so the warning is rare.
 const WARNING_INTERVAL_MS: u64 = 600_000;
-
-impl<I: Io> Partition<I> {
-    /// The pacing steps that one scan for expired producers takes.
-    pub(crate) fn producer_expiry_steps(&self) -> usize {
-        self.log.producer_count() / 16
-    }
-
-    /// Releases the budget of expired producers.
-    pub(crate) fn trim_producers(&self) {
-        self.log.trim_producers();
-    }
-}
 
 impl<I: Io> Partitions<I> {
     /// Publishes the use of the producers' budget.

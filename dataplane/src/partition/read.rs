@@ -85,7 +85,7 @@ impl ReadOutcome {
         self.records.bytes
     }
 
-    fn visible_end(&self, isolation: Isolation) -> Offset {
+    pub(crate) fn visible_end(&self, isolation: Isolation) -> Offset {
         Offset(match isolation {
             Isolation::ReadUncommitted => self.high_watermark,
             Isolation::ReadCommitted => self.last_stable,
@@ -164,7 +164,7 @@ fn read_offsets<I: Io>(
         diverging: divergence(&partition, read)?,
         nearer: match &read.readable {
             Readable::Leader => None,
-            Readable::Any { near } => partition.nearer_replica(near, Offset(read.offset)),
+            Readable::Any { near } => partition.leader().nearer_replica(near, Offset(read.offset)),
         },
         records: KeptRecords::default(),
         aborted: None,
@@ -201,7 +201,7 @@ async fn read_records<I: Io>(
         let there = partition.log_start()..=partition.log_end();
         return match Offset(read.offset) {
             offset if there.contains(&offset) => Ok(outcome),
-            offset if offset > *there.end() && !partition.knows_its_end() => {
+            offset if offset > *there.end() && !partition.verification().knows_its_end() => {
                 Err(ErrorCode::OffsetNotAvailable)
             }
             _ => Err(ErrorCode::OffsetOutOfRange),
@@ -256,7 +256,8 @@ async fn read_records<I: Io>(
             aborted.retain(|it| it.first_offset < found.next_offset);
             add_aborted(&partitions.answer_memory, &aborted, &mut outcome);
         }
-        outcome.cut = outcome.starved || found.next_offset < end;
+        // Behind the records of a failed log comes its error.
+        outcome.cut = outcome.starved || found.next_offset < end || partition.is_poisoned();
     }
     Ok(outcome)
 }
@@ -295,10 +296,10 @@ fn divergence<I: Io>(
     partition: &Partition<I>,
     read: &PartitionRead,
 ) -> Result<Option<EpochEnd>, ErrorCode> {
-    if read.last_fetched_epoch < 0 || !partition.knows_its_end() {
+    if read.last_fetched_epoch < 0 || !partition.verification().knows_its_end() {
         return Ok(None);
     }
-    let end = partition.epoch_end(read.last_fetched_epoch);
+    let end = partition.offsets().epoch_end(read.last_fetched_epoch);
     if end.end_offset < 0 {
         return Err(ErrorCode::OffsetOutOfRange);
     }

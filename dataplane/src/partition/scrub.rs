@@ -122,8 +122,8 @@ impl<I: Io> Scrub<I> {
     /// All offsets that are flushed now, starting from a random byte.
     fn plan(&self) -> Vec<Part<I>> {
         let mut partitions = self.host.partitions();
-        partitions.retain(|partition| partition.log_bytes() > 0);
-        let total: u64 = partitions.iter().map(|it| it.log_bytes()).sum();
+        partitions.retain(|partition| partition.log().bytes() > 0);
+        let total: u64 = partitions.iter().map(|it| it.log().bytes()).sum();
         if total == 0 {
             return Vec::new();
         }
@@ -131,7 +131,7 @@ impl<I: Io> Scrub<I> {
         let mut parts: Vec<Part<I>> = partitions.iter().map(part).collect();
         let mut skipped = self.io.random_u64() % total;
         for (index, partition) in partitions.iter().enumerate() {
-            let bytes = partition.log_bytes();
+            let bytes = partition.log().bytes();
             if skipped >= bytes {
                 skipped -= bytes;
                 continue;

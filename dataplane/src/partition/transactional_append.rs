@@ -79,7 +79,9 @@ pub(super) fn redeem<I: Io>(
         }
         // The coordinator admits a new epoch only after the markers that it owes, so no marker will come for this transaction.
         Some(state) if state.first_offset.is_some() && state.epoch < header.producer_epoch => {
-            partition.append_abort(header.producer_id, &state)?;
+            partition
+                .transactions()
+                .append_abort(header.producer_id, &state)?;
             partitions.transaction_metrics.orphans_aborted.inc();
             tracing::warn!(
                 partition = %partition.identity(), producer_id = header.producer_id, epoch = state.epoch,

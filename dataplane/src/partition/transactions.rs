@@ -3,8 +3,11 @@
 //! Coordinators repeat markers freely: one whose transaction number is not above the producer's last appends nothing, and is
 //! acknowledged once that last marker is as safe as asked.
 
+use super::acks::Acks;
 use super::append::Refused;
-use super::leadership::MarkerFlush;
+use super::leader::LeaderRole;
+use super::leadership::Leadership;
+use super::marker_flush::flush_markers;
 use super::partitions::Partitions;
 use super::routes::PartitionKey;
 use super::tickets::last_marker;
@@ -12,7 +15,7 @@ use super::worklist::Task;
 use super::{Partition, errors};
 use crate::io::{Instant, Io};
 use crate::log::{
-    Acknowledgement, AppendError, Appended, Level, LogError, Offset, OpenTransaction,
+    Acknowledgement, AppendError, Appended, Level, Log, Offset, OpenTransaction,
     ProducerTransaction, WaitError,
 };
 use crate::metrics::transactions::TransactionMetrics;
@@ -31,16 +34,37 @@ const NO_NUMBER: i32 = -1;
 const FLUSH_POLL_MS_MIN: u64 = 1;
 const FLUSH_POLL_MS_MAX: u64 = 50;
 
-impl<I: Io> Partition<I> {
-    /// `read_committed` consumers read below this offset.
-    pub fn last_stable_offset(&self) -> Offset {
-        self.log.last_stable_offset(self.high_watermark())
-    }
+/// Unlike the other parts it borrows the whole partition, because it appends markers.
+pub(crate) struct Transactions<'a, I: Io> {
+    io: &'a I,
+    log: &'a Log<I>,
+    leadership: &'a Rc<Leadership>,
+    partition: &'a Partition<I>,
+    leader: LeaderRole<'a, I>,
+    acks: Acks<'a, I>,
+}
 
+impl<I: Io> Partition<I> {
+    #[inline]
+    pub(crate) fn transactions(&self) -> Transactions<'_, I> {
+        Transactions {
+            io: &self.io,
+            log: &self.log,
+            leadership: &self.leadership,
+            partition: self,
+            leader: self.leader(),
+            acks: self.acks(),
+        }
+    }
+}
+
+impl<I: Io> Transactions<'_, I> {
     /// The first offset of the transaction that the producer has open in this epoch, if this broker leads.
     pub(crate) fn open_transaction(&self, producer: Producer) -> Option<Offset> {
         let state = self.log.transaction_of(producer.id)?;
-        let is_current = self.leads() && !self.is_being_cut() && state.epoch == producer.epoch;
+        let is_current = self.leadership.is_serving()
+            && !self.log.is_being_cut()
+            && state.epoch == producer.epoch;
         state.first_offset.filter(|_| is_current)
     }
 
@@ -48,28 +72,15 @@ impl<I: Io> Partition<I> {
     /// has rebuilt its state from its segments does not know them, and writes no marker.
     pub(crate) fn open_transactions(&self) -> Vec<OpenTransaction> {
         let mut open = self.log.open_transactions();
-        open.retain(|it| self.leads() || self.log.has_deleted_batches_of(it.producer_id));
+        open.retain(|it| {
+            self.leadership.is_serving() || self.log.has_deleted_batches_of(it.producer_id)
+        });
         open
     }
 
     /// See [`crate::log::Log::forget_transaction`].
     pub(crate) fn forget_transaction(&self, producer_id: i64) -> bool {
-        !self.is_being_cut() && self.log.forget_transaction(producer_id)
-    }
-
-    /// See [`crate::log::Log::producer_snapshot`].
-    pub fn producer_snapshot(&self, offset: Offset) -> Vec<u8> {
-        self.log.producer_snapshot(offset)
-    }
-
-    /// As [`Partition::begin_at`], with the leader's producer state at that offset.
-    pub async fn begin_with_producers(
-        self: &Rc<Self>,
-        at: Offset,
-        snapshot: Vec<u8>,
-    ) -> Result<Offset, LogError> {
-        self.cut(async move |log| log.begin_with_producers(at, &snapshot).await)
-            .await
+        !self.log.is_being_cut() && self.log.forget_transaction(producer_id)
     }
 
     /// Aborts the producer's open transaction. The marker keeps the last number, so the coordinator's markers are not affected.
@@ -101,39 +112,27 @@ impl<I: Io> Partition<I> {
         let bytes = marker::encode(id, epoch, content, self.io.wall_clock_ms());
         let batch = Batch::first(&Records::from_slice(&bytes));
         let batch = batch.map_err(|error| Refused::Code(error.code()))?;
-        let appended = self.append_produced(&batch, Acknowledgement::AfterFlush);
+        let appended = self
+            .partition
+            .append_produced(&batch, Acknowledgement::AfterFlush);
         let appended = appended.map_err(|error| match error {
             AppendError::Busy => Refused::Busy,
             other => Refused::Code(errors::append_error_code(&other)),
         })?;
-        self.deferred.forget(id);
-        self.flush_markers();
+        self.partition.deferred.forget(id);
+        flush_markers(self.io, self.log, self.leadership);
         Ok(appended.next_offset)
-    }
-
-    /// Under `write.caching`, starts a flush now: coordinators wait for it, and `flush.ms` may be long.
-    #[cold]
-    pub(super) fn flush_markers(&self) {
-        let phase = &self.leadership.marker_flush;
-        if !self.write_caching() || phase.replace(MarkerFlush::Due) != MarkerFlush::Idle {
-            return;
-        }
-        let (log, leadership) = (self.log.clone(), Rc::clone(&self.leadership));
-        self.io.spawn(async move {
-            while leadership.marker_flush.replace(MarkerFlush::Running) == MarkerFlush::Due {
-                // The log reports its own failure, and the waits for markers see it.
-                drop(log.flush().await);
-            }
-            leadership.marker_flush.set(MarkerFlush::Idle);
-        });
     }
 
     /// Whether the leader and every in-sync follower have flushed everything before `end`.
     fn is_flushed_in_sync(&self, end: Offset) -> bool {
-        let own = self.stored();
+        let own = self.partition.stored();
         let flushed = match self.leadership.is_alone() {
             true => Some(own.flushed),
-            false => self.with_followers(|it| it.end(own, false)).flatten(),
+            false => self
+                .leader
+                .with_followers(|it| it.end(own, false))
+                .flatten(),
         };
         flushed >= Some(end)
     }
@@ -155,7 +154,7 @@ impl<I: Io> Partition<I> {
         };
         let mut poll_ms = FLUSH_POLL_MS_MIN;
         loop {
-            let visible = self.wait_until(&last, Level::Visible, deadline).await;
+            let visible = self.acks.wait_until(&last, Level::Visible, deadline).await;
             visible.map_err(wait_error_code)?;
             if self.is_flushed_in_sync(end) {
                 return Ok(MarkerSafety::Flushed);
@@ -163,13 +162,13 @@ impl<I: Io> Partition<I> {
             let now = self.io.now();
             if safety == MarkerSafety::Visible {
                 return Ok(MarkerSafety::Visible);
-            } else if self.is_poisoned() {
+            } else if self.log.is_poisoned() {
                 return Err(ErrorCode::KafkaStorageError);
             } else if now >= deadline {
                 return Err(ErrorCode::RequestTimedOut);
             }
             if self.log.flushed() < end {
-                self.flush_markers();
+                flush_markers(self.io, self.log, self.leadership);
             }
             let next = deadline.min(now.after_ms(poll_ms));
             self.io.sleep_until(next).await;
@@ -202,7 +201,7 @@ pub(crate) async fn write_marker<I: Io>(
         if state.is_some_and(|it| it.first_offset.is_some() && marker.producer.epoch < it.epoch) {
             return Ok(partition.log_end());
         }
-        partition.append_marker(marker)
+        partition.transactions().append_marker(marker)
     };
     write_and_wait(partitions, key, safety, deadline, write).await
 }
@@ -222,7 +221,7 @@ pub(crate) async fn abort_open<I: Io>(
         Some(state)
             if (state.first_offset).is_some_and(|open| first_offset.unwrap_or(open) == open) =>
         {
-            partition.append_abort(producer.id, &state)
+            partition.transactions().append_abort(producer.id, &state)
         }
         // The marker of an earlier attempt may not be visible yet.
         Some(_) | None => Ok(partition.log_end()),
@@ -245,7 +244,7 @@ impl TransactionTotals {
             return;
         }
         let unstable = partition.high_watermark().0 - partition.last_stable_offset().0;
-        let transactions = partition.open_transactions();
+        let transactions = partition.transactions().open_transactions();
         if unstable > 0 || !transactions.is_empty() {
             partition.worklists().join(Task::Metrics);
         }
@@ -282,6 +281,7 @@ async fn write_and_wait<I: Io>(
             Ok(end) => {
                 let position = (end, partition.epoch());
                 let reached = partition
+                    .transactions()
                     .wait_until_safe(position, safety, deadline)
                     .await?;
                 return led_partition(partitions, key).map(|_| reached);

@@ -28,7 +28,9 @@ impl AddingLookup {
             return;
         }
         let stale = led.filter_map(|(key, partition)| {
-            let epoch = partition.epoch_with_unknown_adding_replicas()?;
+            let epoch = partition
+                .adding_replicas()
+                .epoch_with_unknown_adding_replicas()?;
             Some((key, partition.clone(), epoch))
         });
         let stale: Vec<_> = stale.collect();
@@ -50,7 +52,9 @@ impl AddingLookup {
                 .collect();
             for (key, partition, epoch) in stale {
                 let brokers = adding.remove(&(key.topic, key.partition as u32));
-                partition.set_adding_replicas(epoch, brokers.unwrap_or_default());
+                partition
+                    .adding_replicas()
+                    .set_adding_replicas(epoch, brokers.unwrap_or_default());
             }
         });
     }

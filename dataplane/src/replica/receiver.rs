@@ -185,7 +185,10 @@ impl<I: Io> Receiver<I> {
                 records,
                 ..
             } => {
-                followed.partition.expect_history_until(high_watermark);
+                followed
+                    .partition
+                    .log()
+                    .expect_history_until(high_watermark);
                 followed.append(&records).await?;
                 followed.hear_high_watermark(high_watermark).await
             }
@@ -211,7 +214,9 @@ impl<I: Io> Receiver<I> {
             }
             ToFollower::Cleaning { progress, .. } => {
                 followed.check_append()?;
-                if !followed.done(Box::pin(followed.partition.follow_cleaning(progress)).await)? {
+                if !followed
+                    .done(Box::pin(followed.partition.follower().follow_cleaning(progress)).await)?
+                {
                     (self.shard.metrics.families.replicas.health).count(ReplicaEvent::Discarded);
                     return Err(Refusal::NotYet);
                 }
@@ -240,7 +245,7 @@ impl<I: Io> Receiver<I> {
             log_start: partition.log_start(),
             log_end: partition.log_end(),
             epochs: partition.epochs(),
-            lacks_prefix: partition.lacks_prefix()
+            lacks_prefix: partition.completeness().lacks_prefix()
                 && self.shard.image().feature_level >= Level::REPLICA_REPORTS,
         });
         let followed = Followed {
@@ -269,12 +274,12 @@ impl<I: Io> Receiver<I> {
         followed.check()?;
         let partition = &followed.partition;
         let (identity, high_watermark) = (partition.identity(), partition.high_watermark());
-        let loses_committed = partition.holds_committed_from(to);
+        let loses_committed = partition.truncation_guard().holds_committed_from(to);
         if loses_committed {
             self.may_lose_committed(followed, to)?;
         }
         let kept = if restart.is_some() { Offset(0) } else { to };
-        if to < high_watermark && !partition.lower_stored_watermark(kept) {
+        if to < high_watermark && !partition.truncation_guard().lower_stored_watermark(kept) {
             return Err(Refusal::NotYet);
         }
         if loses_committed {
@@ -283,33 +288,40 @@ impl<I: Io> Receiver<I> {
         }
         // Below this level the replica may still be in the ISR, where it must not be empty.
         if self.shard.image().feature_level >= Level::REPLICA_REPORTS
-            && followed.done(partition.discard_if_prefix_is_lost().await)?
+            && followed.done(partition.follower().discard_if_prefix_is_lost().await)?
         {
             return Err(Refusal::NotYet);
         }
-        match partition.must_copy_again(to) {
+        match partition.truncation_guard().must_copy_again(to) {
             Permission::Denied => {}
             Permission::Pending => return Err(Refusal::NotYet),
-            Permission::Granted if !partition.lower_stored_watermark(Offset(0)) => {
+            Permission::Granted
+                if !partition
+                    .truncation_guard()
+                    .lower_stored_watermark(Offset(0)) =>
+            {
                 return Err(Refusal::NotYet);
             }
             Permission::Granted => {
                 tracing::warn!(partition = %identity, %to, "an unclean election gave up records that this log was compacted for; discarding it and replicating from scratch");
                 (self.shard.metrics.families.replicas.health).count(ReplicaEvent::Discarded);
-                followed.done(partition.begin_at(Offset(0)).await)?;
+                followed.done(partition.follower().begin_at(Offset(0)).await)?;
                 return Err(Refusal::NotYet);
             }
         }
         let end = if restart.is_some() || to < partition.log_start() {
             tracing::info!(partition = %identity, %to, "the log does not overlap the leader's; discarding it and replicating from scratch");
             let producers = restart.unwrap_or_default().to_vec();
-            partition.begin_with_producers(to, producers).await
+            partition
+                .follower()
+                .begin_with_producers(to, producers)
+                .await
         } else {
-            partition.truncate(to).await
+            partition.follower().truncate(to).await
         };
         let end = followed.done(end)?;
-        followed.done(partition.clear_loss().await)?;
-        followed.stored_copy(partition.forget_earlier_leaders().await)?;
+        followed.done(partition.log().clear_loss().await)?;
+        followed.stored_copy(partition.follower().forget_earlier_leaders().await)?;
         self.agree(slot, followed, end)
     }
 
@@ -319,12 +331,13 @@ impl<I: Io> Receiver<I> {
         let topic = self.shard.partitions.topic_with_id(followed.key.topic);
         let level = self.shard.image().feature_level;
         // Where hand-overs exist, the leader gets its chance to make one first.
-        let has_waited = level < Level::REPLICA_REPORTS || partition.is_diverged();
+        let has_waited =
+            level < Level::REPLICA_REPORTS || partition.truncation_guard().is_diverged();
         if has_waited && topic.is_some_and(|topic| topic.config.unclean_leader_election_enable) {
             return Ok(());
         }
         if level >= Level::REPLICA_REPORTS {
-            return match partition.may_lose_committed() {
+            return match partition.truncation_guard().may_lose_committed() {
                 Permission::Granted => Ok(()),
                 Permission::Pending => Err(Refusal::NotYet),
                 Permission::Denied => Err(Refusal::Committed),
@@ -351,7 +364,7 @@ impl<I: Io> Receiver<I> {
         following.check(Some(standing(&followed.partition)))?;
         let stored = followed.partition.stored();
         following.agree(stored);
-        followed.partition.agreed_with_leader();
+        followed.partition.follower().agreed_with_leader();
         followed.following.set(following);
         self.answer(&ToLeader::Ready {
             slot,
@@ -444,7 +457,7 @@ impl<I: Io> Followed<I> {
     /// What the leader has deleted, no consumer finds here either, should this replica lead. A hand-over deletes before the logs are reconciled.
     async fn delete(&self, before: Offset) -> Result<Offset, Refusal> {
         self.check()?;
-        self.done(self.partition.follow_deletion(before).await)
+        self.done(self.partition.follower().follow_deletion(before).await)
     }
 
     fn done<T>(&self, end: Result<T, LogError>) -> Result<T, Refusal> {
@@ -471,10 +484,14 @@ impl<I: Io> Followed<I> {
     }
 
     async fn hear_high_watermark(&self, high_watermark: Offset) -> Result<(), Refusal> {
-        self.partition.end_compacted_transactions(high_watermark);
-        self.partition.hear_high_watermark(high_watermark);
-        match self.partition.has_finished_copy(high_watermark) {
-            true => self.stored_copy(Box::pin(self.partition.end_copy(high_watermark)).await),
+        self.partition
+            .follower()
+            .end_compacted_transactions(high_watermark);
+        self.partition
+            .follower()
+            .hear_high_watermark(high_watermark);
+        match self.partition.follower().has_finished_copy(high_watermark) {
+            true => self.stored_copy(Box::pin(self.partition.log().end_copy(high_watermark)).await),
             false => Ok(()),
         }
     }
@@ -489,7 +506,7 @@ impl<I: Io> Followed<I> {
             let (log_start, header) = (self.partition.log_start(), &batch.header);
             if header.records_count <= header.last_offset_delta {
                 self.check_append()?;
-                self.stored_copy(Box::pin(self.partition.begin_copy()).await)?;
+                self.stored_copy(Box::pin(self.partition.follower().begin_copy()).await)?;
             }
             let holds_start =
                 (header.base_offset < log_start.0) && log_start.0 <= header.last_offset();
@@ -508,10 +525,15 @@ impl<I: Io> Followed<I> {
         // The replica must not join the ISR while it would show the deleted records.
         self.is_silent.set(true);
         let base = Offset(batch.header.base_offset);
-        let producers = self.partition.producer_snapshot(log_start);
-        self.done(self.partition.begin_with_producers(base, producers).await)?;
+        let producers = self.partition.log().producer_snapshot(log_start);
+        self.done(
+            self.partition
+                .follower()
+                .begin_with_producers(base, producers)
+                .await,
+        )?;
         self.append_batch(batch).await?;
-        self.done(self.partition.follow_deletion(log_start).await)?;
+        self.done(self.partition.follower().follow_deletion(log_start).await)?;
         self.is_silent.set(false);
         self.subscription.tell();
         Ok(())
@@ -531,10 +553,10 @@ impl<I: Io> Followed<I> {
         loop {
             self.check_append()?;
             // An earlier stream's frames may have been taken after this one was opened.
-            if self.partition.has(batch) {
+            if self.partition.follower().has(batch) {
                 return Ok(());
             }
-            match self.partition.append_as_follower(batch) {
+            match self.partition.follower().append_as_follower(batch) {
                 Ok(_) => return Ok(()),
                 Err(AppendError::Busy) => Box::pin(self.partition.room(batch.bytes.len())).await,
                 // The broker is stopping, or the replica is leaving it.
@@ -553,7 +575,7 @@ impl<I: Io> Followed<I> {
         if !self.reports_cleaned.get() || self.check_append().is_err() {
             return None;
         }
-        let cleaned = Some(self.partition.cleaned());
+        let cleaned = Some(self.partition.log().cleaned());
         cleaned.filter(|_| self.told_cleaned.replace(cleaned) != cleaned)
     }
 

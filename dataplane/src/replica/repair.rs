@@ -23,10 +23,10 @@ pub(super) struct Repair {
 impl Repair {
     /// The offset to ask the leader for now, if any.
     pub(super) fn request<I: Io>(&self, partition: &Partition<I>, io: &I) -> Option<Offset> {
-        if let Some(from) = partition.take_repair_request() {
+        if let Some(from) = partition.log().take_repair_request() {
             return Some(from);
         }
-        let ranges = partition.corrupt_ranges();
+        let ranges = partition.log().corrupt_ranges();
         if ranges.is_empty() || io.now() < self.next_request.get() {
             return None;
         }
@@ -41,9 +41,9 @@ impl Repair {
         partition: &Partition<I>,
         records: &Records<'_>,
     ) -> Result<(), RepairError> {
-        if partition.repair(records).await? > 0 {
+        if partition.log().repair(records).await? > 0 {
             self.next_request.take();
-            partition.request_repair();
+            partition.follower().request_repair();
         }
         Ok(())
     }

@@ -89,7 +89,9 @@ impl<I: Io> Fed<I> {
     /// Whether this broker still leads the partition in that epoch, and the other one follows.
     pub fn is_current(&self, follower: BrokerId) -> bool {
         let partition = &self.partition;
-        partition.leads() && partition.epoch() == self.epoch && partition.has_follower(follower)
+        partition.leads()
+            && partition.epoch() == self.epoch
+            && partition.leader().has_follower(follower)
     }
 
     fn change<R>(&self, change: impl FnOnce(&mut Feed) -> R) -> R {
@@ -125,7 +127,7 @@ impl<I: Io> Sender<I> {
         let known = self.numbers.borrow().get(&key).and_then(|it| fed.get(it));
         if let Some(known) = known.filter(|known| known.epoch == epoch) {
             // It was taken away from the partition and given back.
-            if !partition.has_heard(self.follower) {
+            if !partition.leader().has_heard(self.follower) {
                 known.change(Feed::forgotten);
                 known.subscription.tell();
             }
@@ -216,7 +218,7 @@ impl<I: Io> Sender<I> {
         for fed in &all {
             fed.feed.set(Feed::default());
             fed.paused_until.set(None);
-            fed.partition.unheard(fed.epoch, self.follower);
+            fed.partition.leader().unheard(fed.epoch, self.follower);
             fed.subscription.tell();
         }
         let later: Vec<_> = all.iter().filter(|fed| self.can_wait(fed)).collect();
@@ -229,7 +231,7 @@ impl<I: Io> Sender<I> {
     /// Whether the partition serves its clients without this follower.
     fn can_wait(&self, fed: &Fed<I>) -> bool {
         let topic = self.shard.partitions.topic_with_id(fed.key.topic);
-        !fed.partition.counts_on(self.follower)
+        !fed.partition.leader().counts_on(self.follower)
             && topic.is_some_and(|topic| topic.has_enough_in_sync(fed.key.partition))
     }
 
@@ -315,7 +317,7 @@ impl<I: Io> Sender<I> {
             return 0;
         }
         fed.subscription
-            .set_awaited(partition.counts_on(self.follower));
+            .set_awaited(partition.leader().counts_on(self.follower));
         if let Some(from) = fed.resend_from.take() {
             return Box::pin(self.resend(fed, from, message)).await;
         }
@@ -328,7 +330,7 @@ impl<I: Io> Sender<I> {
             let (slot, before) = (fed.slot.get(), log_start);
             message.add(&ToFollower::Delete { slot, before });
         }
-        if let Some(progress) = partition.cleaning_progress()
+        if let Some(progress) = partition.compaction().cleaning_progress()
             && fed.change(|feed| feed.tells_cleaning(progress))
         {
             let slot = fed.slot.get();
@@ -343,7 +345,9 @@ impl<I: Io> Sender<I> {
                 slots.remove(&before);
                 slots.insert(slot, Rc::clone(fed));
                 fed.change(Feed::opening);
-                partition.note_cleaned(fed.epoch, self.follower, None);
+                partition
+                    .compaction()
+                    .note_cleaned(fed.epoch, self.follower, None);
                 let open = ToFollower::Open {
                     slot,
                     topic: fed.key.topic,
@@ -443,7 +447,7 @@ impl<I: Io> Sender<I> {
 
     /// A follower that producers may wait for is not throttled.
     fn rates(&self, fed: &Fed<I>) -> Rates {
-        match fed.partition.counts_on(self.follower) {
+        match fed.partition.leader().counts_on(self.follower) {
             true => Rates::default(),
             false => self.throttle.rates(&self.shard, fed.key),
         }
@@ -507,7 +511,9 @@ impl<I: Io> Sender<I> {
             ToLeader::Stored(slots) => {
                 for (slot, stored) in slots {
                     if let Some(fed) = self.with_slot(slot) {
-                        fed.partition.acknowledged(fed.epoch, self.follower, stored);
+                        fed.partition
+                            .leader()
+                            .acknowledged(fed.epoch, self.follower, stored);
                     }
                 }
             }
@@ -539,18 +545,26 @@ impl<I: Io> Sender<I> {
                     && fed.change(|feed| feed.ready(log_end))
                 {
                     fed.refused_since.set(None);
-                    fed.partition.acknowledged(fed.epoch, self.follower, stored);
+                    fed.partition
+                        .leader()
+                        .acknowledged(fed.epoch, self.follower, stored);
                     fed.subscription.tell();
                 }
             }
             ToLeader::Deleted { slot, log_start } => {
                 if let Some(fed) = self.with_slot(slot) {
-                    fed.partition.deleted(fed.epoch, self.follower, log_start);
+                    fed.partition
+                        .deletion()
+                        .deleted(fed.epoch, self.follower, log_start);
                 }
             }
             ToLeader::Cleaned { slot, cleaned } => {
                 if let Some(fed) = self.with_slot(slot) {
-                    (fed.partition).note_cleaned(fed.epoch, self.follower, Some(cleaned));
+                    (fed.partition).compaction().note_cleaned(
+                        fed.epoch,
+                        self.follower,
+                        Some(cleaned),
+                    );
                 }
             }
             ToLeader::Resend { slot, from } => {
@@ -570,10 +584,10 @@ impl<I: Io> Sender<I> {
             ToLeader::Refused { slot, refusal } => {
                 if let Some(fed) = self.with_slot(slot) {
                     if matches!(refusal, Refusal::Failed | Refusal::Committed) {
-                        fed.partition.unheard(fed.epoch, self.follower);
+                        fed.partition.leader().unheard(fed.epoch, self.follower);
                     }
                     if refusal == Refusal::Committed && fed.is_extended.get() {
-                        fed.partition.retry_hand_over();
+                        fed.partition.verification().retry_hand_over();
                         self.begin_hand_over(&fed);
                     }
                     self.note_refusal(&fed, refusal);

@@ -119,7 +119,7 @@ pub async fn run<I: Io>(shard: Rc<Shard<I>>, history: FailureHistory, throttles:
 impl<I: Io> Streams<I> {
     /// This shard leads the partition, perhaps in a new epoch, perhaps as before.
     fn lead(self: &Rc<Self>, key: PartitionKey, partition: Rc<Partition<I>>) {
-        let followers = partition.followers();
+        let followers = partition.leader().followers();
         for follower in &followers {
             let broker = self.broker(*follower);
             self.sender(&broker, key).feed(key, partition.clone());
@@ -221,7 +221,7 @@ impl<I: Io> Streams<I> {
         let senders = broker.senders.borrow().clone();
         for fed in senders.iter().flat_map(|sender| sender.take_all()) {
             if fed.is_current(broker.id) {
-                fed.partition.unheard(fed.epoch, broker.id);
+                fed.partition.leader().unheard(fed.epoch, broker.id);
                 let sender = self.sender(broker, fed.key);
                 sender.feed(fed.key, fed.partition.clone());
             }
@@ -282,11 +282,11 @@ impl<I: Io> Streams<I> {
         let (mut changes, mut at_rest) = (Vec::new(), Vec::new());
         for (key, led) in led.iter_mut() {
             let partition = &led.partition;
-            let Some((epoch_start, partition_epoch)) = partition.led_since() else {
+            let Some((epoch_start, partition_epoch)) = partition.leader().led_since() else {
                 continue;
             };
-            if let Some(successor) = partition.successor() {
-                if partition.awaits_deletion_by(successor) {
+            if let Some(successor) = partition.verification().successor() {
+                if partition.deletion().awaits_deletion_by(successor) {
                     continue;
                 }
                 changes.push(InSyncChange {
@@ -298,7 +298,9 @@ impl<I: Io> Streams<I> {
                 });
                 continue;
             }
-            if image.feature_level >= Level::REPLICA_REPORTS && partition.awaits_followers() {
+            if image.feature_level >= Level::REPLICA_REPORTS
+                && partition.verification().awaits_followers()
+            {
                 continue;
             }
             let standing = Standing {
@@ -308,10 +310,15 @@ impl<I: Io> Streams<I> {
                 write_caching: partition.write_caching(),
             };
             let lags = &mut led.lags;
-            let wanted =
-                partition.with_followers(|known| lags.review(known, standing, now, lag_ms_max));
+            let wanted = partition
+                .leader()
+                .with_followers(|known| lags.review(known, standing, now, lag_ms_max));
             let Some(wanted) = wanted.flatten() else {
-                if partition.with_followers(|known| is_settled(known, standing)) == Some(true) {
+                if partition
+                    .leader()
+                    .with_followers(|known| is_settled(known, standing))
+                    == Some(true)
+                {
                     at_rest.push(*key);
                 }
                 continue;
@@ -329,13 +336,13 @@ impl<I: Io> Streams<I> {
                     && known.answered.borrow().get(&known.shard_of(*key))
                         == Some(&broker.incarnation)
                     && (image.feature_level < Level::GROUPS
-                        || partition.has_followed_deletions(*id))
+                        || partition.deletion().has_followed_deletions(*id))
                     && (is_pressing || known.has_caught_up(now))
             };
             let joining = wanted.joining.iter().copied();
             let joining: Vec<_> = joining.filter(may_join).collect();
             let stays = |id: &BrokerId| !wanted.joining.contains(id) || joining.contains(id);
-            partition.keep_only(&wanted.in_sync);
+            partition.leader().keep_only(&wanted.in_sync);
             let members = wanted.in_sync.into_iter().filter(stays);
             let members = members.filter_map(|id| {
                 let epoch = image.brokers.get(&id)?.epoch;
@@ -344,11 +351,13 @@ impl<I: Io> Streams<I> {
             let members: Vec<_> = std::iter::once(ours).chain(members).collect();
             let in_sync =
                 |known: &Watermark| known.followers().iter().filter(|it| it.in_sync).count();
-            if joining.is_empty() && partition.with_followers(in_sync) == Some(members.len() - 1) {
+            if joining.is_empty()
+                && partition.leader().with_followers(in_sync) == Some(members.len() - 1)
+            {
                 continue;
             }
             // From now on they count: the control plane may have them in the set before this broker hears of it.
-            partition.propose(&joining);
+            partition.leader().propose(&joining);
             let brokers = self.brokers.borrow();
             let senders = joining
                 .iter()
@@ -392,7 +401,7 @@ impl<I: Io> Streams<I> {
                 let end = it.stored.map(|stored| stored.end(write_caching));
                 !it.in_sync && end.is_none_or(|end| end < seen)
             };
-            partition.with_followers(|known| {
+            partition.leader().with_followers(|known| {
                 for follower in known.followers().iter().filter(lacks) {
                     *behind.entry(follower.broker).or_default() += 1;
                 }
@@ -415,7 +424,7 @@ impl<I: Io> Streams<I> {
         for led in led {
             for (broker, end, caught_up) in led.lags.iter() {
                 let (bytes, nanos) = behind.entry(broker).or_default();
-                *bytes += led.partition.bytes_from(end);
+                *bytes += led.partition.log().bytes_from(end);
                 *nanos = now.nanos_since(caught_up).max(*nanos);
             }
         }

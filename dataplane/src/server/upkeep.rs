@@ -39,7 +39,7 @@ pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
         let mut totals = Totals::default();
         let visit = |_, partition: Rc<Partition<I>>| {
             partition.publish_metrics();
-            partition.trim_producers();
+            partition.log().trim_producers();
             totals.add(shard, &partition);
             indexes.note_changed(&partition);
         };
@@ -69,7 +69,7 @@ struct Totals {
 impl Totals {
     fn add<I: Io>(&mut self, shard: &Shard<I>, partition: &Partition<I>) {
         let is_stalled = partition.is_stalled() || shard.log_shared.refuses_appends();
-        let unflushed_bytes = partition.unflushed_bytes();
+        let unflushed_bytes = partition.upkeep().unflushed_bytes();
         if partition.is_poisoned() || is_stalled || unflushed_bytes > 0 {
             partition.worklists().join(Task::Metrics);
         }
@@ -92,11 +92,11 @@ async fn keep_files<I: Io>(shard: Rc<Shard<I>>) {
         tick += 1;
         let (mut due, mut busy) = (Vec::new(), Vec::new());
         let visit = |_, partition: Rc<Partition<I>>| {
-            let fills_segments = partition.fills_segments();
+            let fills_segments = partition.log().fills_segments();
             if fills_segments {
                 busy.push(Rc::downgrade(&partition));
             }
-            if fills_segments || partition.wants_checkpoint() {
+            if fills_segments || partition.log().wants_checkpoint() {
                 partition.worklists().join(Task::Files);
                 due.extend(is_checkpoint_due(&partition, first_turn + tick).then_some(partition));
             }
@@ -172,7 +172,7 @@ async fn checkpoint<I: Io>(shard: &Shard<I>, mut due: Vec<Rc<Partition<I>>>, end
         if shard.stopping.get() {
             return;
         }
-        if let Err(error) = partition.checkpoint().await {
+        if let Err(error) = partition.upkeep().checkpoint().await {
             tracing::error!(partition = %partition.identity(), %error, "cannot write the checkpoint");
         }
         if !due.is_empty() {
@@ -185,8 +185,8 @@ async fn checkpoint<I: Io>(shard: &Shard<I>, mut due: Vec<Rc<Partition<I>>>, end
 
 fn is_checkpoint_due<I: Io>(partition: &Partition<I>, tick: u64) -> bool {
     match is_turn_of(partition.identity(), tick) {
-        true => partition.wants_checkpoint(),
-        false => tick.is_multiple_of(GROWN_TICKS) && partition.has_outgrown_checkpoint(),
+        true => partition.log().wants_checkpoint(),
+        false => tick.is_multiple_of(GROWN_TICKS) && partition.upkeep().has_outgrown_checkpoint(),
     }
 }
 
@@ -207,10 +207,11 @@ async fn enforce_retention<I: Io>(shard: &Shard<I>, mut due: Vec<Weak<Partition<
         if shard.stopping.get() {
             return;
         }
-        if let Err(error) = partition.enforce_retention(now_ms).await {
+        if let Err(error) = partition.log().enforce_retention(now_ms).await {
             tracing::error!(partition = %partition.identity(), %error, "cannot delete old segments");
         }
-        pace.steps(1 + partition.producer_expiry_steps()).await;
+        pace.steps(1 + partition.upkeep().producer_expiry_steps())
+            .await;
     }
 }
 

@@ -67,7 +67,7 @@ impl<I: Io> Cleaner<I> {
         let (shard, now) = (&self.shard, self.shard.io.now());
         let (backoff_ms, limits) = self.settings();
         if let Some(partition) = self.current.borrow().upgrade() {
-            partition.set_cleaning_rate(limits.bytes_per_second);
+            partition.log().set_cleaning_rate(limits.bytes_per_second);
         }
         let is_due = self.expects_work.get() || now >= self.last_run.get().after_ms(backoff_ms);
         if is_due && !self.is_running.get() && self.may_clean() {
@@ -115,7 +115,9 @@ impl<I: Io> Cleaner<I> {
         }
         let held = self.shard.held.borrow();
         let compacted = held.iter().filter_map(|(key, held)| match held {
-            Held::Open(partition) if partition.is_compacted() => Some((*key, partition.clone())),
+            Held::Open(partition) if partition.compaction().is_compacted() => {
+                Some((*key, partition.clone()))
+            }
             _ => None,
         });
         compacted.collect()
@@ -138,15 +140,15 @@ impl<I: Io> Cleaner<I> {
         let (mut due, mut pace) = (Vec::new(), Pace::default());
         let (mut max_ratio, mut waiting, mut has_rolled) = (0.0f64, 0, false);
         for (key, partition) in self.compacted() {
-            partition.review_tombstone_floor();
-            has_rolled |= partition.roll_for_cleaning();
-            let need = partition.cleaning_need();
+            partition.compaction().review_tombstone_floor();
+            has_rolled |= partition.log().roll_for_cleaning();
+            let need = partition.log().cleaning_need();
             max_ratio = max_ratio.max(need.dirty_ratio);
             waiting += i64::from(need.waits_for_replicas && partition.leads());
             if need.is_due {
                 due.push((key, Rc::downgrade(&partition), need));
             } else {
-                partition.set_uncleanable(false);
+                partition.compaction().set_uncleanable(false);
             }
             pace.steps(8).await;
         }
@@ -172,19 +174,19 @@ impl<I: Io> Cleaner<I> {
     ) -> bool {
         let io = &self.shard.io;
         // Retention skips a log while it is being cleaned, which could otherwise be always.
-        if let Err(error) = partition.enforce_retention(io.wall_clock_ms()).await {
+        if let Err(error) = partition.log().enforce_retention(io.wall_clock_ms()).await {
             tracing::error!(partition = %partition.identity(), %error, "cannot delete old segments");
         }
         let began = io.now();
         self.current.replace(Rc::downgrade(partition));
-        let result = partition.clean(self.settings().1).await;
+        let result = partition.compaction().clean(self.settings().1).await;
         partition.worklists().join_all();
         self.current.take();
         self.last_run.set(io.now());
         match &result {
             Ok(stats) => {
                 self.failures.borrow_mut().remove(&key);
-                partition.set_uncleanable(false);
+                partition.compaction().set_uncleanable(false);
                 self.note_pass(partition, stats, io.now().nanos_since(began) / 1_000_000);
             }
             Err(CleanError::Cancelled) => {}
@@ -205,7 +207,7 @@ impl<I: Io> Cleaner<I> {
         metrics.passes.inc();
         if let Some(suppressed) = self.pass_lines.allow(self.shard.io.now()) {
             tracing::info!(
-                partition = %partition.identity(), cleaned = %partition.cleaned(), removed_records = stats.removed_records,
+                partition = %partition.identity(), cleaned = %partition.log().cleaned(), removed_records = stats.removed_records,
                 read_bytes = stats.read_bytes, written_bytes = stats.written_bytes, ms, suppressed,
                 "compacted the log"
             );
@@ -228,7 +230,7 @@ impl<I: Io> Cleaner<I> {
             dirty_bytes: need.dirty_bytes,
         };
         failures.insert(key, failure);
-        partition.set_uncleanable(true);
+        partition.compaction().set_uncleanable(true);
         self.metrics.failures.inc();
         // The first failure of each partition is always logged, because the metrics do not name it.
         let suppressed = self.failure_lines.allow(now);

@@ -42,14 +42,20 @@ pub(super) async fn verify<I: Io>(shard: &Shard<I>, key: PartitionKey, partition
     // The stored metadata can be older than the log.
     let is_decided = || is_issued() || shard.complete.get();
     shard.wait_until(Instant(u64::MAX), is_decided).await;
-    let is_shortened = !is_issued() && partition.remove_batch_of_unknown_epoch().await;
+    let is_shortened = !is_issued()
+        && partition
+            .completeness()
+            .remove_batch_of_unknown_epoch()
+            .await;
     let stored = shard.watermarks.stored(key);
-    let missing = stored.filter(|committed| !partition.restore_committed(*committed));
-    if stored.is_none() && partition.has_lost_records() && has_left(shard, key).await {
+    let missing =
+        stored.filter(|committed| !partition.completeness().restore_committed(*committed));
+    if stored.is_none() && partition.completeness().has_lost_records() && has_left(shard, key).await
+    {
         return shard.watermarks.checked(key);
     }
-    if missing.is_some() || is_shortened || partition.has_lost_records() {
-        let committed = missing.unwrap_or_else(|| partition.committed());
+    if missing.is_some() || is_shortened || partition.completeness().has_lost_records() {
+        let committed = missing.unwrap_or_else(|| partition.completeness().committed());
         (shard.metrics.families.replicas.health).count(Counted::Incomplete);
         if let Some(suppressed) = health.lines.allow(shard.io.now()) {
             tracing::error!(
@@ -121,9 +127,9 @@ async fn publish_watermarks<I: Io>(shard: Rc<Shard<I>>) {
             .iter()
             .filter_map(|key| shard.open_partition(*key))
         {
-            if partition.has_lost_records() && partition.leads() {
+            if partition.completeness().has_lost_records() && partition.leads() {
                 // It is tried again, and the marker only makes the next start careful.
-                io.spawn(async move { drop(partition.clear_loss().await) });
+                io.spawn(async move { drop(partition.log().clear_loss().await) });
             }
         }
     }
@@ -192,11 +198,11 @@ impl Reporter {
             stuck_logs += usize::from(is_stuck);
             condition.stalled |= shared.refuses_appends();
             if condition.corrupt && !partition.leads() {
-                partition.request_repair();
+                partition.follower().request_repair();
             }
             if condition != ReplicaCondition::default()
-                || partition.awaits_io()
-                || partition.is_truncation_undecided()
+                || partition.log().awaits_io()
+                || partition.truncation_guard().is_truncation_undecided()
                 || !partition.leads() && epoch_without_leader(shard, key).is_some()
             {
                 partition.worklists().join(Task::Health);
@@ -275,7 +281,7 @@ impl Reporter {
             if reported.get(key) == Some(&leader_epoch) {
                 self.log_ends.insert(*key, leader_epoch);
             } else {
-                let log = partition.summary();
+                let log = partition.completeness().summary();
                 news.push((*key, ReplicaEvent::LogEnd { leader_epoch, log }));
             }
         }
@@ -350,11 +356,11 @@ fn is_replicated<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
 
 fn condition_of<I: Io>(partition: &Partition<I>, now: Instant) -> ReplicaCondition {
     ReplicaCondition {
-        stalled: partition.is_io_hung(now) || partition.is_stalled(),
+        stalled: partition.log().is_io_hung(now) || partition.is_stalled(),
         disk_full: false,
-        corrupt: !partition.corrupt_ranges().is_empty(),
-        diverged: partition.is_diverged(),
-        uncleanable: partition.is_uncleanable(),
+        corrupt: !partition.log().corrupt_ranges().is_empty(),
+        diverged: partition.truncation_guard().is_diverged(),
+        uncleanable: partition.compaction().is_uncleanable(),
     }
 }
 
@@ -399,12 +405,12 @@ fn log_change<I: Io>(
     }
 }
 
-/// Answers the truncation guards that wait (`partition/follower_log.rs`).
+/// Answers the truncation guards that wait (`partition/truncation_guard.rs`).
 async fn ask_for_unclean_epochs<I: Io>(shard: &Shard<I>, candidates: &[PartitionKey]) {
     let mut waiting = Vec::new();
     for key in candidates {
         if let Some(partition) = shard.open_partition(*key)
-            && partition.wants_unclean_epoch()
+            && partition.truncation_guard().wants_unclean_epoch()
         {
             let place = (key.topic, key.partition as u32);
             waiting.push((place, partition.clone(), partition.epoch()));
@@ -417,7 +423,9 @@ async fn ask_for_unclean_epochs<I: Io>(shard: &Shard<I>, candidates: &[Partition
             return;
         };
         for ((_, partition, asked_in), health) in waiting.iter().zip(described) {
-            partition.learn_unclean_epoch(*asked_in, health.unclean_epoch);
+            partition
+                .truncation_guard()
+                .learn_unclean_epoch(*asked_in, health.unclean_epoch);
         }
     }
 }

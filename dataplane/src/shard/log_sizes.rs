@@ -23,7 +23,7 @@ pub(crate) fn on_this_shard<I: Io>(shard: &Shard<I>) -> LogSizes {
     let sizes = held.iter().filter_map(|(key, held)| match held {
         Held::Open(partition) => Some(LogSize {
             key: *key,
-            bytes: partition.log_bytes(),
+            bytes: partition.log().bytes(),
             lag: (partition.high_watermark().0 - partition.log_end().0).max(0),
         }),
         Held::Opening(_) | Held::Failed | Held::Leaving(_) => None,

@@ -261,7 +261,7 @@ fn slot<I: Io>(
     if let Some(Held::Open(partition)) = held.get(&key) {
         partition.worklists().join_all();
         if health::is_in_full_isr(shard, topic, record) {
-            partition.note_full_isr();
+            partition.verification().note_full_isr();
         }
     }
     match (held.get(&key), leads) {
@@ -352,7 +352,7 @@ async fn open<I: Io>(
             shard.check_partition_count();
             partition.tell_when_hindered(&shard.hindered);
             if shard.is_unclean_restart {
-                partition.note_unclean_restart();
+                partition.verification().note_unclean_restart();
             }
             health::verify(&shard, key, &partition).await;
             partition.worklists().attach(&shard.worklists, key);

@@ -29,7 +29,11 @@ pub(crate) fn publish<I: Io>(shard: &Shard<I>) {
         if let Some(route) = &route
             && let Some(record) = route.record.partitions.get(key.partition as usize)
         {
-            counts.add_led(route, record, partition.adding_replica_count());
+            counts.add_led(
+                route,
+                record,
+                partition.adding_replicas().adding_replica_count(),
+            );
             let (replicas, in_sync) = (record.replicas.len(), record.in_sync.len());
             let wanted = in_sync_min(&route.config, record);
             partition.metrics().set_leader(replicas, in_sync, wanted);
@@ -107,7 +111,7 @@ fn cause<I: Io>(
         IsrRemoval::Shutdown
     } else if broker.is_none_or(|broker| broker.fenced) {
         IsrRemoval::Fenced
-    } else if partition.is_some_and(|partition| partition.is_lagging(replica)) {
+    } else if partition.is_some_and(|partition| partition.leader().is_lagging(replica)) {
         IsrRemoval::Lagging
     } else {
         IsrRemoval::Unhealthy

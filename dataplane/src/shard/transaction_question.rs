@@ -231,7 +231,7 @@ pub(super) fn first_offsets<I: Io>(
 ) -> FirstOffsets {
     let first_offset = |key: &PartitionKey| {
         let partition = shard.partitions.held_here(*key).ok()?;
-        partition.open_transaction(producer)
+        partition.transactions().open_transaction(producer)
     };
     FirstOffsets(keys.iter().map(first_offset).collect())
 }

@@ -30,7 +30,7 @@ pub(crate) async fn record<I: Io>(shard: &Shard<I>) -> bool {
 
 fn has_unverified_replicas<I: Io>(shard: &Shard<I>) -> bool {
     let is_unverified = |held: &Held<I>| match held {
-        Held::Open(partition) => partition.is_roll_call_due(),
+        Held::Open(partition) => partition.verification().is_roll_call_due(),
         Held::Opening(_) | Held::Failed => true,
         Held::Leaving(_) => false,
     };

@@ -30,12 +30,19 @@ pub(crate) async fn publish<I: Io>(shard: &Shard<I>) {
 pub(super) async fn publish_for_truncations<I: Io>(shard: &Shard<I>) -> Vec<PartitionKey> {
     let (keys, unsettled): (_, Vec<_>) = refresh(shard).await.into_iter().unzip();
     let waiting: Vec<_> = (unsettled.into_iter())
-        .filter_map(|it| Some((it.watermark_cap().filter(|cap| !cap.is_stored)?, it)))
+        .filter_map(|it| {
+            Some((
+                it.truncation_guard()
+                    .watermark_cap()
+                    .filter(|cap| !cap.is_stored)?,
+                it,
+            ))
+        })
         .collect();
     send(shard).await;
     if !waiting.is_empty() && shard.peers.store_watermarks().await {
         for (cap, partition) in waiting {
-            partition.confirm_watermark_cap(cap);
+            partition.truncation_guard().confirm_watermark_cap(cap);
         }
     }
     keys
@@ -59,12 +66,12 @@ async fn refresh<I: Io>(shard: &Shard<I>) -> Vec<(PartitionKey, Rc<Partition<I>>
 }
 
 fn note<I: Io>(shard: &Shard<I>, key: PartitionKey, partition: &Partition<I>) {
-    let cap = partition.watermark_cap();
-    if cap.is_some() || partition.has_lost_records() {
+    let cap = partition.truncation_guard().watermark_cap();
+    if cap.is_some() || partition.completeness().has_lost_records() {
         partition.worklists().join(Task::Watermarks);
     }
     // Even a cap of 0 is listed: another shard may still list the old watermark, and the lowest is stored.
-    let committed = cap.map_or_else(|| partition.committed(), |cap| cap.committed);
+    let committed = cap.map_or_else(|| partition.completeness().committed(), |cap| cap.committed);
     let mut open = shard.watermarks.open.borrow_mut();
     match cap.is_some() || committed.offset > 0 {
         true => open.insert(key, committed),

@@ -84,7 +84,7 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
 async fn open_transactions<I: Io>(shard: &Shard<I>) -> Vec<Open> {
     let mut all = Vec::new();
     let visit = |key, partition: Rc<Partition<I>>| {
-        let transactions = partition.open_transactions();
+        let transactions = partition.transactions().open_transactions();
         if !transactions.is_empty() {
             partition.worklists().join(Task::Transactions);
         }
@@ -124,7 +124,7 @@ async fn resolve<I: Io>(
     let (partitions, deadline) = (&shard.partitions, shard.io.now().after_ms(ROUND_MS));
     if let Some(follower) = shard.open_partition(open.key).filter(|it| !it.leads()) {
         if matches!(resolution, Resolution::Unknown)
-            && follower.forget_transaction(open.producer.id)
+            && follower.transactions().forget_transaction(open.producer.id)
         {
             let (partition, producer_id) = (follower.identity(), open.producer.id);
             tracing::info!(%partition, producer_id, "forgot a finished transaction whose records were all deleted");

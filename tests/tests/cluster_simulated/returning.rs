@@ -76,10 +76,10 @@ fn the_first_of_many_replicas_that_return_join_no_in_sync_set_before_the_last_ha
         let led: Vec<_> = open.into_iter().filter(|one| one.leads()).collect();
         let has_joined = |_| {
             cluster.pass(50);
-            led.iter().any(|one| one.counts_on(away))
+            led.iter().any(|one| one.leader().counts_on(away))
         };
         assert!((0..400).any(has_joined));
-        assert!(led.iter().all(|one| one.has_heard(away)));
+        assert!(led.iter().all(|one| one.leader().has_heard(away)));
     });
 }
 
@@ -97,11 +97,14 @@ fn ms_of_returning(seed: u64, in_sync_min: &str) -> usize {
     let led: Vec<_> = open.into_iter().filter(|one| one.leads()).collect();
     let is_returning = |_: &u64| {
         cluster.pass(1);
-        let heard = led.iter().filter(|one| one.has_heard(away)).count();
+        let heard = led
+            .iter()
+            .filter(|one| one.leader().has_heard(away))
+            .count();
         (1..led.len()).contains(&heard)
     };
     let ms = (0..5_000).filter(is_returning).count();
-    assert!(led.iter().all(|one| one.counts_on(away)));
+    assert!(led.iter().all(|one| one.leader().counts_on(away)));
     ms
 }
 

@@ -131,7 +131,7 @@ fn a_short_leader_hands_over_to_another_follower_if_the_first_one_dies() {
     let leader = stored::replica(&rig.cluster, LEADER, &rig.place).unwrap();
     let is_chosen = (0..20_000).any(|_| {
         rig.cluster.pass(1);
-        leader.successor().is_some()
+        leader.verification().successor().is_some()
     });
     assert!(is_chosen);
     rig.kill(2);
@@ -210,12 +210,12 @@ fn a_short_leader_waits_for_a_complete_follower_that_dies_during_each_hand_over(
         let leader = stored::replica(&rig.cluster, LEADER, &rig.place).unwrap();
         for _ in 0..3 {
             rig.cluster.boot(BrokerId(3));
-            while leader.successor().is_none() {
+            while leader.verification().successor().is_none() {
                 assert_eq!(rig.record().in_sync, [LEADER]);
                 rig.cluster.pass(1);
             }
             rig.kill(3);
-            while leader.successor().is_some() {
+            while leader.verification().successor().is_some() {
                 rig.cluster.pass(1);
             }
         }

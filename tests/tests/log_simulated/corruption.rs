@@ -449,7 +449,7 @@ fn the_scrub_keeps_to_its_rate_and_can_be_switched_off() {
         assert_eq!(metrics.last_pass.get(), 0);
         sleep(&io, 50_000).await;
         assert!(metrics.last_pass.get() > 0);
-        assert_eq!(host.0.corrupt_range(), Some(offsets(20..21)));
+        assert_eq!(host.0.upkeep().corrupt_range(), Some(offsets(20..21)));
         assert_eq!((metrics.ranges.get(), metrics.ranges_found.get()), (1, 1));
         flip(&world, 20, 65, 0);
         sleep(&io, 12_000).await;
@@ -467,7 +467,7 @@ fn processes_that_never_finish_a_pass_scrub_different_parts() {
         let found = io.run(async {
             let (host, _) = start_scrub(&io, 100).await;
             sleep(&io, 15_000).await;
-            host.0.corrupt_range().is_some()
+            host.0.upkeep().corrupt_range().is_some()
         });
         found.unwrap()
     });

@@ -115,7 +115,10 @@ impl Admission {
 
     fn add<I: Io>(&mut self, here: ShardId, route: &TopicRoute<I>, partition: i32) {
         let (owner, open) = match route.leader(partition) {
-            Ok(Place::Here(partition)) => (here, partition.open_transaction(self.producer)),
+            Ok(Place::Here(partition)) => (
+                here,
+                partition.transactions().open_transaction(self.producer),
+            ),
             Ok(Place::There(owner)) => (owner, None),
             Err(_) => return,
         };

@@ -22,6 +22,7 @@ impl<I: Io> Sender<I> {
         let epoch = fed.epoch;
         let may_hand_over = self.shard.image().feature_level >= Level::REPLICA_REPORTS;
         let elected = partition
+            .leader()
             .led_since()
             .filter(|_| may_hand_over && !lacks_prefix);
         let elected = elected.map(|(start, _)| EpochStart { epoch, start });
@@ -32,11 +33,16 @@ impl<I: Io> Sender<I> {
             elected.is_some_and(|it| is_emptied || divergence::has_newer_records(ours, theirs, it));
         let is_newer = |it: EpochStart| {
             is_ahead
-                && (it.start == ours.log_end || partition.may_lack_records())
-                && !partition.holds_committed_from(divergence::common_end(ours, theirs))
+                && (it.start == ours.log_end || partition.verification().may_lack_records())
+                && !partition
+                    .truncation_guard()
+                    .holds_committed_from(divergence::common_end(ours, theirs))
         };
-        let must_wait = partition.note_follower_log(self.follower, is_ahead);
-        let should_lead = match fed.is_extended.get() && partition.may_lack_records() {
+        let must_wait = partition
+            .verification()
+            .note_follower_log(self.follower, is_ahead);
+        let should_lead = match fed.is_extended.get() && partition.verification().may_lack_records()
+        {
             _ if may_hand_over && must_wait => {
                 if !fed.has_logged_wait.replace(true)
                     && let Some(suppressed) = self.failure_lines.allow(self.io.now())
@@ -47,7 +53,7 @@ impl<I: Io> Sender<I> {
                 None
             }
             false if elected.is_some_and(is_newer) => {
-                match is_emptied && partition.counts_on(self.follower) {
+                match is_emptied && partition.leader().counts_on(self.follower) {
                     true => Some(true),
                     false => fed.eligibility.get(&self.shard, fed.key, self.follower),
                 }
@@ -57,13 +63,16 @@ impl<I: Io> Sender<I> {
         if should_lead == Some(true) {
             self.begin_hand_over(fed);
         }
-        if partition.successor() == Some(self.follower) {
+        if partition.verification().successor() == Some(self.follower) {
             let common_end = divergence::common_end(ours, theirs);
-            if let Some(before) = partition.deletion_for_successor(theirs.log_start, common_end) {
+            if let Some(before) = partition
+                .deletion()
+                .deletion_for_successor(theirs.log_start, common_end)
+            {
                 ToFollower::Delete { slot, before }.write(&mut self.orders.borrow_mut());
             }
         }
-        let in_sync = partition.counts_on(self.follower) && !fed.is_extended.get();
+        let in_sync = partition.leader().counts_on(self.follower) && !fed.is_extended.get();
         // An eligible replica that retention has emptied keeps its end. If it copied from our start and were elected meanwhile, it
         // would reuse offsets.
         let would_regress = may_hand_over
@@ -81,13 +90,13 @@ impl<I: Io> Sender<I> {
         let at = resume.unwrap_or(ours.log_start);
         let producers = &match divergence::lacks_producers(resume, theirs, in_sync) {
             true if self.shard.image().feature_level >= Level::TRANSACTIONS => {
-                partition.producer_snapshot(at)
+                partition.log().producer_snapshot(at)
             }
             true | false => Vec::new(),
         };
         let order = match resume {
             // No follower is truncated or admitted to the ISR by a leader that is about to step down.
-            _ if is_undecided || partition.successor().is_some() => {
+            _ if is_undecided || partition.verification().successor().is_some() => {
                 fed.change(|feed| feed.refused(Refusal::NotYet, self.io.now()));
                 fed.subscription.tell();
                 ToFollower::Close { slot }
@@ -104,7 +113,9 @@ impl<I: Io> Sender<I> {
     }
 
     pub(super) fn begin_hand_over(&self, fed: &Fed<I>) {
-        if !fed.is_current(self.follower) || !fed.partition.begin_hand_over(self.follower) {
+        if !fed.is_current(self.follower)
+            || !fed.partition.verification().begin_hand_over(self.follower)
+        {
             return;
         }
         (self.shard.metrics.families.replicas.health).count(ReplicaEvent::HandOver);

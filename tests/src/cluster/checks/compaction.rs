@@ -78,7 +78,7 @@ pub fn check_running(cluster: &Cluster, work: &Work, is_undamaged: bool) {
             };
             snapshot.check(cluster, work, broker, &place);
             let replica = stored::replica(cluster, broker, &place).unwrap();
-            let (cleaned, committed) = (replica.cleaned().0, replica.high_watermark().0);
+            let (cleaned, committed) = (replica.log().cleaned().0, replica.high_watermark().0);
             assert!(
                 cleaned <= committed,
                 "broker {broker} has cleaned {place} up to {cleaned}, but its high watermark is {committed}"
@@ -197,7 +197,10 @@ fn compare_cleaned(cluster: &Cluster, work: &Work, place: &Place, replicas: &[Br
         .table(place, |it| it.check_idempotence(end, is_shared));
     assert_eq!(checked, Some(Ok(())), "{place}");
     let producers = |broker: BrokerId| -> Vec<_> {
-        let active = stored::replica(cluster, broker, place).unwrap().producers();
+        let active = stored::replica(cluster, broker, place)
+            .unwrap()
+            .log()
+            .producers();
         let active = active.iter();
         active
             .map(|it| (it.id, it.epoch, it.last_sequence))
@@ -224,8 +227,8 @@ fn describe(cluster: &Cluster, place: &Place) -> String {
         text += &format!(
             "\nbroker {broker}: start {}, floor {}, cleaned {}, high watermark {}, end {}, clean: {}",
             it.log_start(),
-            it.tombstone_floor(),
-            it.cleaned(),
+            it.log().tombstone_floor(),
+            it.log().cleaned(),
             it.high_watermark(),
             it.log_end(),
             is_fully_cleaned(cluster, broker, place)

@@ -141,7 +141,7 @@ fn find_unstable(cluster: &Cluster) -> Option<String> {
             let replica = stored::replica(cluster, broker, place)?;
             let (stable, end) = (replica.last_stable_offset(), replica.log_end());
             // The last stable offset does not show a transaction that began before the log start.
-            let mut open = replica.producers();
+            let mut open = replica.log().producers();
             open.retain(|producer| producer.first_offset.is_some());
             (stable < end || !open.is_empty()).then(|| {
                 format!("{place} on broker {broker} is stable up to {stable} of {end}: {open:?}")

@@ -1,0 +1,97 @@
+//! How durable a batch must be before it is acknowledged, and the wait for that.
+
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::Poll;
+
+use super::leadership::Leadership;
+use crate::io::{Instant, Io};
+use crate::log::limits::SHORTAGE_RETRY_MS;
+use crate::log::{Appended, Level, Log, Supply, WaitError};
+use crate::task::select;
+
+pub struct Acks<'a, I: Io> {
+    pub(super) io: &'a I,
+    pub(super) log: &'a Log<I>,
+    pub(super) leadership: &'a Rc<Leadership>,
+}
+
+impl<I: Io> Acks<'_, I> {
+    /// How safe a batch must be before it is acknowledged; `None` when `acks` asks for no answer.
+    pub fn level_for(&self, acks: i16, batch: &Appended) -> Option<Level> {
+        let must_flush = acks != 0 && self.log.flush_if_due(batch.next_offset);
+        match acks {
+            0 => None,
+            -1 if !self.leadership.is_alone() && must_flush => Some(Level::FlushedAndVisible),
+            -1 if !self.leadership.is_alone() => Some(Level::Visible),
+            _ if must_flush => Some(Level::Flushed),
+            -1 if !self.log.config().write_caching => Some(Level::Flushed),
+            _ => Some(Level::Kept),
+        }
+    }
+
+    /// Waits until a batch has reached `level`; where the system is short of what that takes, until `deadline`. Any other wait is for the
+    /// disk, which has no deadline.
+    pub async fn wait_until(
+        &self,
+        batch: &Appended,
+        level: Level,
+        deadline: Instant,
+    ) -> Result<(), WaitError> {
+        if level.needs_followers() {
+            // Whether other brokers store it, and when, is not for this one to say.
+            let waited = select::until(self.io, deadline, self.wait(batch, level));
+            return waited.await.unwrap_or(Err(WaitError::Stalled));
+        }
+        loop {
+            let waited = self.wait(batch, level).await;
+            let now = self.io.now();
+            if waited != Err(WaitError::Stalled) || now >= deadline {
+                return waited;
+            }
+            let again = deadline.min(now.after_ms(SHORTAGE_RETRY_MS));
+            self.io.sleep_until(again).await;
+        }
+    }
+
+    /// As [`Self::wait_until`], with [`WaitError::Stalled`] as soon as the system is short of something.
+    async fn wait(&self, batch: &Appended, level: Level) -> Result<(), WaitError> {
+        poll_fn(|context| {
+            if self.has_reached(batch, level) {
+                return Poll::Ready(Ok(()));
+            }
+            if !self.is_enough(level) && self.leads_with(batch) {
+                return Poll::Ready(Err(WaitError::TooFewReplicas));
+            }
+            if !self.leads_with(batch) {
+                return Poll::Ready(Err(WaitError::LeaderEpochChanged));
+            }
+            if let Err(error) = self.log.may_be_reached(Supply::Short) {
+                return Poll::Ready(Err(error));
+            }
+            let (leadership, waker) = (&self.leadership, context.waker());
+            leadership.wake_at(batch.next_offset, level, waker);
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Whether [`Self::wait_until`] would return at once with success.
+    pub fn has_reached(&self, batch: &Appended, level: Level) -> bool {
+        let reached = self.log.has_reached(batch.next_offset, level);
+        reached && self.leads_with(batch) && self.is_enough(level)
+    }
+
+    /// Whether as many replicas are in sync as the topic wants, if that is asked for.
+    fn is_enough(&self, level: Level) -> bool {
+        !level.needs_followers() || self.leadership.has_enough_in_sync()
+    }
+
+    /// Whether this broker leads a log that has the batch. Of an offset of another epoch nobody knows whose batch is there.
+    fn leads_with(&self, batch: &Appended) -> bool {
+        let in_log = |epoch| self.log.epoch_at(batch.base_offset) == Some(epoch);
+        let epoch = batch.leader_epoch;
+        let is_deleted = batch.duplicate && batch.base_offset < self.log.log_start();
+        self.leadership.leads() && (epoch == self.leadership.epoch() || in_log(epoch) || is_deleted)
+    }
+}
