@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dataplane::io::Io;
-use millrace_tests::sim::SimIo;
+use millrace_tests::sim::{FileFault, SimIo};
 use wire::messages::AnyRequest;
 use wire::messages::delete_records::*;
 use wire::messages::fetch::*;
-use wire::{ApiKey, Array};
+use wire::{ApiKey, Array, ErrorCode};
 
 use super::broker::{PORT, Process};
 use super::client::{Client, FETCH_VERSION, answer_reader};
@@ -31,6 +31,8 @@ struct Consumer {
     named: BTreeSet<i32>,
     forgotten: Vec<i32>,
     bytes_max: i32,
+    /// What every listed partition must report.
+    error: ErrorCode,
 }
 
 impl Rig {
@@ -75,6 +77,7 @@ impl Rig {
             named: (0..PARTITIONS).collect(),
             forgotten: Vec::new(),
             bytes_max: i32::MAX,
+            error: ErrorCode::None,
         };
         assert_eq!(self.fetch(&mut consumer, 0).len(), PARTITIONS as usize);
         consumer
@@ -143,7 +146,7 @@ impl Consumer {
         let mut listed = Vec::new();
         for data in response.responses.iter().flat_map(|it| it.partitions) {
             let partition = data.partition_index;
-            assert_eq!(data.error_code, 0);
+            assert_eq!(data.error_code, self.error as i16);
             self.log_starts[partition as usize] = data.log_start_offset;
             for batch in data.records.unwrap_or_default().batches() {
                 let (header, position) = (
@@ -178,7 +181,7 @@ fn a_session_reads_only_the_partitions_that_change() {
             let visits = rig.visits_during("fetch", || {
                 assert_eq!(rig.fetch(&mut consumer, LONG_WAIT_MS), [partition]);
             });
-            assert!(visits <= 2, "{visits} with {shards} shards");
+            assert_eq!(visits, 1, "with {shards} shards");
             assert!(rig.io.now() < began.after_ms(LONG_WAIT_MS as u64));
         }
     }
@@ -195,6 +198,21 @@ fn a_session_hears_of_a_log_start_that_moves_without_an_append() {
         assert_eq!(rig.fetch(&mut consumer, 0), [partition]);
         assert_eq!(consumer.log_starts[partition as usize], 1);
     }
+}
+
+#[test]
+fn a_session_that_catches_up_with_a_failed_log_hears_of_the_failure() {
+    let rig = Rig::new(3, 1);
+    let mut consumer = rig.consumer();
+    rig.produce(0);
+    rig.world.pass(&rig.io, 100);
+    let log = "/0/00000000000000000000.log";
+    (rig.world.simulation).fail_once(FileFault::WriteError, log, 0);
+    let mut producer = Client::new(rig.io.clone());
+    (rig.world).run(&rig.io, producer.try_produce(TOPIC, 0, b"lost"));
+    assert_eq!(rig.fetch(&mut consumer, 0), [0]);
+    consumer.error = ErrorCode::KafkaStorageError;
+    assert_eq!(rig.fetch(&mut consumer, 0), [0]);
 }
 
 /// Pausing most partitions at once makes the session compact its slots.

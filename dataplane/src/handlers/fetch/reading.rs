@@ -164,7 +164,7 @@ pub(super) async fn refuse_replica<I: Io>(
 ) -> Vec<Visit> {
     let (operation, kind) = (Operation::ClusterAction, ResourceType::Cluster);
     let is_allowed = access.may(operation, kind, CLUSTER_NAME);
-    (0..slots.len() as u32).for_each(|number| slots.mark_due(number));
+    slots.mark_all_due();
     let (mut visits, mut routes, mut pace) = (Vec::new(), LastTopic::new(), Pace::default());
     for number in slots.take_due() {
         pace.step().await;

@@ -1,7 +1,8 @@
 //! The partitions of one fetch or fetch session, and which of them have to be read.
 //!
 //! A slot is *due* when a request names it, when its partition reports a change, and while the client has not caught up with it. A read
-//! leaves a watch on the partition, so a slot that is not due costs nothing. Responses serve slots in the order of their turns, and a slot
+//! leaves a watch on the partition, so a slot that is not due costs nothing, and neither does one that the client moves to the end that it
+//! was told. Responses serve slots in the order of their turns, and a slot
 //! that has delivered records goes to the end, as in Kafka.
 
 use std::collections::HashMap;
@@ -61,6 +62,8 @@ pub(super) struct Slot {
     is_forgotten: bool,
     is_watched: bool,
     is_due: bool,
+    /// At this position a read would find nothing that the client lacks, as long as the watch has not reported.
+    caught_up_at: Option<Position>,
 }
 
 #[derive(Default)]
@@ -181,11 +184,19 @@ impl Slots {
     /// Makes the slots due whose partitions have changed, or all of them if the view has.
     pub(super) fn collect_changes(&mut self, view: View) {
         while let Some(number) = self.ready.pop() {
-            self.slots[number as usize].is_watched = false;
+            let slot = &mut self.slots[number as usize];
+            (slot.is_watched, slot.caught_up_at) = (false, None);
             self.mark_due(number);
         }
         if self.view.replace(view).is_some_and(|before| before != view) {
-            (0..self.slots.len() as u32).for_each(|number| self.mark_due(number));
+            self.mark_all_due();
+        }
+    }
+
+    pub(super) fn mark_all_due(&mut self) {
+        for number in 0..self.slots.len() {
+            self.slots[number].caught_up_at = None;
+            self.mark_due(number as u32);
         }
     }
 
@@ -206,7 +217,9 @@ impl Slots {
         due.retain(|number| {
             let slot = &mut self.slots[*number as usize];
             slot.is_due = false;
-            !slot.is_forgotten
+            let is_read = !slot.is_forgotten && slot.caught_up_at != Some(slot.position);
+            slot.caught_up_at.take_if(|_| is_read);
+            is_read
         });
         due.sort_by_key(|number| self.get(*number).turn);
         due
@@ -241,6 +254,13 @@ impl Slots {
         }
         // A new leader finds a divergence only once it knows where its log ends, which no watch reports.
         let may_diverge = slot.position.last_fetched_epoch >= 0;
+        let is_quiet = slot.is_watched && !outcome.cut && !outcome.is_urgent() && !may_diverge;
+        // Whether there is a nearer replica depends on the position.
+        let view = self.view.filter(|it| is_quiet && !it.may_read_followers);
+        slot.caught_up_at = view.map(|view| Position {
+            offset: outcome.visible_end(view.isolation).0,
+            ..slot.position
+        });
         // A client that does not advance its position gets the same records again.
         if outcome.bytes() > 0 || outcome.cut || outcome.is_urgent() || may_diverge {
             self.mark_due(number);
@@ -268,13 +288,14 @@ impl Slots {
                 is_forgotten: true,
                 is_watched: false,
                 is_due: false,
+                caught_up_at: None,
             });
             self.slots.len() as u32 - 1
         });
         let slot = &mut self.slots[number as usize];
         if std::mem::take(&mut slot.is_forgotten) {
             self.forgotten -= 1;
-            (slot.turn, slot.sent_offsets) = (self.next_turn, None);
+            (slot.turn, slot.sent_offsets, slot.caught_up_at) = (self.next_turn, None, None);
             self.next_turn += 1;
         } else {
             self.bytes_max -= slot.position.bytes_max;
@@ -403,6 +424,24 @@ mod tests {
         slots.note_sent(1, &outcome(5, 5, 0));
         slots.note_sent(2, &left_out);
         assert_eq!(due(&mut slots, VIEW), [2, 0]);
+    }
+
+    #[test]
+    fn a_slot_that_moves_to_the_end_it_was_told_is_not_read_until_its_partition_changes() {
+        let mut slots = read_once(4);
+        let mut watches: Vec<_> = (0..4).map(|number| slots.watch(number)).collect();
+        (0..4).for_each(|number| slots.note_sent(number, &outcome(9, 9, 100)));
+        let other_epoch = Position {
+            current_leader_epoch: 7,
+            ..at(9)
+        };
+        for (partition, position) in [(0, at(9)), (1, at(8)), (2, other_epoch), (3, at(9))] {
+            slots.add(0, partition, position);
+        }
+        watches[3] = None;
+        assert_eq!(due(&mut slots, VIEW), [1, 2, 3]);
+        watches[0] = None;
+        assert_eq!(due(&mut slots, VIEW), [0]);
     }
 
     #[test]
