@@ -141,8 +141,8 @@ class Millrace(Server):
     def stop(self, _: object, failure: BaseException | None, __: object) -> None:
         if isinstance(failure, Exception):
             progress("\n".join(self.cluster.log_tails(10)))
-        # A clean shutdown would write a checkpoint for every partition.
-        for number in range(1, self.brokers + 1):
+        # A clean shutdown would write a checkpoint for every partition. An instrumented build needs it to write its profile.
+        for number in () if "LLVM_PROFILE_FILE" in os.environ else range(1, self.brokers + 1):
             with contextlib.suppress(OSError, KeyError):
                 os.kill(self.cluster.pid("broker", number), signal.SIGKILL)
         try:
