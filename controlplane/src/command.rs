@@ -254,7 +254,10 @@ impl Command for OffsetsCommand {
                 levels.fold(Level::GROUPS, Level::max)
             }
             OffsetsCommand::ExpireUnsubscribed(_) => Level::SECTIONS,
-            OffsetsCommand::ChangeTransactions(_) => Level::TRANSACTIONS,
+            OffsetsCommand::ChangeTransactions(changes) => {
+                let levels = changes.iter().map(|change| change.action.level());
+                levels.fold(Level::TRANSACTIONS, Level::max)
+            }
         }
     }
 

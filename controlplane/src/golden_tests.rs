@@ -3,7 +3,7 @@
 //! Data directories and the other processes of a cluster outlive the program that wrote them, so a file here is never changed and
 //! never removed. A kind that changes gets a new version and another file, which `MILLRACE_WRITE_GOLDEN=1` has this test write.
 
-use crate::command::MetaCommand;
+use crate::command::{MetaCommand, proposed};
 use crate::meta::MetaState;
 use crate::raft::log::LogStore;
 use crate::raft::machine::Machine;
@@ -15,7 +15,7 @@ use crate::raft::{Record, read_records, read_snapshot};
 use crate::testing::TestDirectory;
 use control_api::codec::{self, CodecError, Format};
 use control_api::level::Level;
-use control_api::message::{Request, Response};
+use control_api::message::{ControlError, Request, Response};
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::fs;
@@ -152,7 +152,7 @@ fn every_version_of_everything_is_still_read() {
     let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
     let others = ["snapshot.1", "log.1", "metadata.image.1", GROUP_CONFIGS];
     known.extend(others.map(str::to_owned));
-    known.insert(STORAGE_SECTIONS.to_owned());
+    known.extend([STORAGE_SECTIONS, RESERVATIONS].map(str::to_owned));
     known.insert(replica_health::DISK_FULL.to_owned());
     known.extend([GROUP_PARTS, SECURITY_SECTIONS, STAGE, TRANSACTION_SECTIONS].map(str::to_owned));
     known.extend(quorum_changes().into_iter().map(|(file, _)| file));
@@ -259,6 +259,21 @@ fn staged_offsets_and_the_transaction_sections_are_still_read() {
     }
     check_file(STAGE, transactions::stage());
     check_file(TRANSACTION_SECTIONS, transactions::state().to_image());
+}
+
+const RESERVATIONS: &str = "offsets-command-ChangeTransactions-Reservations.1";
+
+/// The actions were added to an existing kind.
+#[test]
+fn reservations_are_still_read_and_need_their_level() {
+    let sample = transactions::reservations();
+    let bytes = codec::encode_at(Level::RESERVATIONS, &sample);
+    let stored = golden(RESERVATIONS, || bytes.clone());
+    assert_eq!(stored, bytes);
+    assert_eq!(codec::decode(&stored), Ok(sample.clone()));
+
+    let below = proposed(&sample, Level::TRANSACTIONS);
+    assert_eq!(below, Err(ControlError::UnsupportedVersion));
 }
 
 /// Which brokers keep; they have a test of their own that reads it.

@@ -39,8 +39,8 @@ pub(crate) async fn resolve(node: &Node, entries: &[(i64, PartitionId)]) -> Answ
         )));
     }
     node.offsets.read_barrier().await?;
-    let resolve = |state: &OffsetsState| state.resolve_transactions(entries);
-    Ok(Response::Resolutions(node.offsets.shared.read(resolve)))
+    let resolve = |state: &OffsetsState| state.resolution_response(entries);
+    Ok(node.offsets.shared.read(resolve))
 }
 
 pub(crate) async fn fetch_stable(node: &Node, group: &str, which: &OffsetSelection) -> Answer {

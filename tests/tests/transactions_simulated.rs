@@ -14,6 +14,8 @@ mod late_requests;
 mod logs;
 #[path = "transactions_simulated/offsets.rs"]
 mod offsets;
+#[path = "transactions_simulated/reservations.rs"]
+mod reservations;
 #[path = "transactions_simulated/rig.rs"]
 mod rig;
 
@@ -73,10 +75,10 @@ fn one_seed_is_one_run() {
 /// In 1824 a leader that truncated committed markers forgets a transaction with deleted records, which its follower still has open.
 /// In 1958 an unclean election chooses between a short log and one that retention has emptied, and in 22 between an empty log and a
 /// complete one before all replicas have reported. In 733 a restored leader meets followers that DeleteRecords has emptied. In 888 a log
-/// that an unclean election gave up is compared with the current ones.
+/// that an unclean election gave up is compared with the current ones. In 6 only a follower knows a transaction on a reservation.
 #[test]
 fn seeds_that_found_faults_pass() {
-    for seed in [22, 733, 888, 1824, 1958] {
+    for seed in [6, 22, 733, 888, 1824, 1958] {
         run_with(seed, LENGTH, 3, Kinds::ALL.draw(seed).union(TRANSACTIONS));
     }
 }

@@ -56,6 +56,8 @@ impl Level {
     pub const RESOURCE_LIMITS: Level = Level(10);
     /// From here on a leader may send its follower several frames as one.
     pub const BUNDLED_FRAMES: Level = Level(10);
+    /// From here on a commit may reserve its partitions for the producer's next transaction.
+    pub const RESERVATIONS: Level = Level(10);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 }

@@ -31,7 +31,8 @@ use crate::stored_image::{ImageV1, ImageV2};
 use crate::stored_status::{AsSections, OldStatus};
 use crate::transactions::record::TransactionChange;
 use crate::transactions::{
-    PartitionId, Resolution, StableOffsets, TransactionPage, TransactionSummary,
+    PartitionId, Resolution, ResolutionsWithOwners, StableOffsets, TransactionPage,
+    TransactionSummary,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -363,6 +364,8 @@ pub enum Response {
     StableOffsets(StableOffsets),
     TransactionSummary(TransactionSummary),
     StorageHealth(StorageHealth),
+    /// In place of `Resolutions`, if some are due to reservations.
+    ResolutionsWithOwners(ResolutionsWithOwners),
 }
 
 /// One member of a Raft group: a disk of a node, and where the node is.
@@ -449,6 +452,7 @@ crate::formats! {
         73 StableOffsets(StableOffsets),
         74 TransactionSummary(TransactionSummary),
         75 StorageHealth(StorageHealth),
+        76 ResolutionsWithOwners(ResolutionsWithOwners),
     }
 }
 

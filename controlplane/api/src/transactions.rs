@@ -77,11 +77,26 @@ pub struct StableOffsets {
 /// What the controllers know about a producer's transaction in one partition.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resolution {
-    /// The open transaction includes the partition, and no unfinished one does.
+    /// The ongoing transaction or the reservation includes the partition, and no unfinished one does.
     Open,
     /// The oldest unfinished transaction of the producer id that includes the partition.
     Decided(Marker),
     Unknown,
+}
+
+/// The owner of a reservation that resolved an entry. Its coordinator may not know that the transaction exists.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct ReservationOwner {
+    /// The index of the entry in the request.
+    pub entry: u32,
+    pub transactional_id: String,
+    pub producer: Producer,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct ResolutionsWithOwners {
+    pub resolutions: Vec<Resolution>,
+    pub owners: Vec<ReservationOwner>,
 }
 
 /// Totals for `status` and metrics. Times are coordinators' wall clocks, in milliseconds since 1970.

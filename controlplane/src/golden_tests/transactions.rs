@@ -7,10 +7,10 @@ use control_api::ids::TopicId;
 use control_api::image::coordinator_shard;
 use control_api::level::Level;
 use control_api::message::{CommittedOffset, OffsetSelection, Request, Response};
-use control_api::transactions::record::{Ending, TransactionAction, TransactionChange};
+use control_api::transactions::record::{Conclusion, Ending, TransactionAction, TransactionChange};
 use control_api::transactions::{
-    PARTITIONS_MAX, PartitionId, Producer, Resolution, StableOffsets, StagedOffsets,
-    TransactionSummary,
+    PARTITIONS_MAX, PartitionId, Producer, ReservationOwner, Resolution, ResolutionsWithOwners,
+    StableOffsets, StagedOffsets, TransactionSummary,
 };
 
 const PARTITION: PartitionId = (TopicId([7; 16]), 3);
@@ -61,6 +61,20 @@ fn changes() -> Vec<TransactionChange> {
 
 pub(super) fn command() -> OffsetsCommand {
     OffsetsCommand::ChangeTransactions(changes())
+}
+
+/// The actions that feature level 10 added.
+pub(super) fn reservations() -> OffsetsCommand {
+    let conclude = TransactionAction::Conclude(Box::new(Conclusion {
+        opened: vec![PARTITION],
+        ending: Ending::Committed,
+        marker_epoch: 2,
+        producer: PRODUCER,
+        previous: Some(Producer { id: 41, epoch: 1 }),
+        reserves: true,
+    }));
+    let release = TransactionAction::Release;
+    OffsetsCommand::ChangeTransactions(vec![change(1, conclude), change(2, release)])
 }
 
 pub(super) fn stage() -> OffsetsCommand {
@@ -141,6 +155,14 @@ pub(super) fn responses() -> Vec<Response> {
     vec![
         Response::Transactions(state.transaction_page(&[coordinator_shard(NAME)], None, 1)),
         Response::Resolutions(resolutions),
+        Response::ResolutionsWithOwners(ResolutionsWithOwners {
+            resolutions: vec![Resolution::Unknown, Resolution::Open],
+            owners: vec![ReservationOwner {
+                entry: 1,
+                transactional_id: NAME.to_owned(),
+                producer: PRODUCER,
+            }],
+        }),
         Response::StableOffsets(StableOffsets {
             offsets: vec![committed],
             unstable: vec![PARTITION],

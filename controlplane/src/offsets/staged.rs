@@ -45,7 +45,7 @@ impl OffsetsState {
     ) -> Result<(), ControlError> {
         let id = stage.transactional_id.as_str();
         let is_open = self.transactions.records.get(id).is_some_and(|record| {
-            record.open.is_some()
+            record.ongoing().is_some()
                 && (record.producer, record.number) == (stage.producer, stage.number)
         });
         if !is_open {

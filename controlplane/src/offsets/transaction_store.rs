@@ -65,7 +65,7 @@ impl TransactionStore {
             }
         };
         for (id, record) in self.records.iter() {
-            if let Some(open) = &record.open {
+            if let Some(open) = record.ongoing() {
                 summary.open += 1;
                 keep_older(&mut summary.oldest_open, open.started_ms, id);
             }
@@ -96,8 +96,12 @@ impl TransactionStore {
         )))
     }
 
+    pub(super) fn of_producer(&self, producer_id: i64) -> Option<&TransactionRecord> {
+        self.records.get(self.by_producer.get(&producer_id)?)
+    }
+
     pub(super) fn resolve(&self, producer_id: i64, partition: &PartitionId) -> Option<Resolution> {
-        let record = self.records.get(self.by_producer.get(&producer_id)?)?;
+        let record = self.of_producer(producer_id)?;
         let mut unfinished = record.unfinished.iter();
         let decided = unfinished
             .find(|it| it.marker.producer.id == producer_id && it.partitions.contains(partition));
@@ -195,9 +199,14 @@ fn producer_ids(record: &TransactionRecord) -> BTreeSet<i64> {
     unfinished.chain([record.producer.id]).collect()
 }
 
+/// Opening a transaction within its reservation needs no space.
+pub(super) fn is_reserved(record: &TransactionRecord, added: &[PartitionId]) -> bool {
+    (record.reservation()).is_some_and(|reserved| added.iter().all(|it| reserved.contains(it)))
+}
+
 pub(super) fn exceeds_partitions(record: &TransactionRecord, added: &[PartitionId]) -> bool {
     let none = BTreeSet::new();
-    let present = record.open.as_ref().map_or(&none, |open| &open.partitions);
+    let present = record.ongoing().map_or(&none, |open| &open.partitions);
     if present.len() + added.len() <= PARTITIONS_MAX {
         return false;
     }

@@ -3,16 +3,20 @@
 //! A change that ends a transaction also commits or drops its staged offsets (`staged.rs`), and never fails for lack of space.
 
 use super::OffsetsState;
-use super::transaction_store::{TransactionStore, exceeds_partitions, raise};
+use super::transaction_store::{TransactionStore, exceeds_partitions, is_reserved, raise};
 use crate::rules::Rules;
 use control_api::image::coordinator_shard;
-use control_api::message::ControlError;
+use control_api::message::{ControlError, Response};
 use control_api::transactions::record::{
     Ending, TransactionAction, TransactionChange, TransactionRecord,
 };
 use control_api::transactions::{
-    PARTITIONS_MAX, PartitionId, Resolution, TransactionPage, TransactionSummary,
+    PARTITIONS_MAX, PartitionId, ReservationOwner, Resolution, ResolutionsWithOwners,
+    TransactionPage, TransactionSummary,
 };
+
+/// Of the transactional ids in one response. A leader asks again about the rest.
+const OWNER_BYTES_MAX: usize = 256 * 1024;
 
 impl OffsetsState {
     /// All records, in the order of their ids.
@@ -37,6 +41,33 @@ impl OffsetsState {
             resolution.unwrap_or(Resolution::Unknown)
         };
         entries.iter().map(resolve).collect()
+    }
+
+    /// The response to `ResolveTransactions`.
+    pub fn resolution_response(&self, entries: &[(i64, PartitionId)]) -> Response {
+        let resolutions = self.resolve_transactions(entries);
+        let (mut owners, mut bytes) = (Vec::new(), 0);
+        for ((entry, (producer_id, _)), resolution) in (0..).zip(entries).zip(&resolutions) {
+            if *resolution == Resolution::Open
+                && let Some(record) = self.transactions.of_producer(*producer_id)
+                && record.reservation().is_some()
+                && bytes < OWNER_BYTES_MAX
+            {
+                bytes += record.id.len();
+                owners.push(ReservationOwner {
+                    entry,
+                    transactional_id: record.id.clone(),
+                    producer: record.producer,
+                });
+            }
+        }
+        match owners.is_empty() {
+            true => Response::Resolutions(resolutions),
+            false => Response::ResolutionsWithOwners(ResolutionsWithOwners {
+                resolutions,
+                owners,
+            }),
+        }
     }
 
     pub fn transaction_summary(&self) -> TransactionSummary {
@@ -91,16 +122,17 @@ impl OffsetsState {
                 raise(&mut self.transactions.expired, shard, by);
                 return Ok(());
             }
+            TransactionAction::Add(partitions) if is_reserved(record, partitions) => {}
             TransactionAction::Add(partitions) => {
                 let exceeded = exceeds_partitions(record, partitions)
                     .then(|| format!("a transaction may have at most {PARTITIONS_MAX} partitions"));
                 self.transactions.check_growth(shard, by, exceeded, rules)?;
             }
-            TransactionAction::Decide { ending, .. } => {
-                self.end_staged(id, *ending == Ending::Committed);
+            action @ (TransactionAction::Decide { .. } | TransactionAction::Conclude(_)) => {
+                self.end_staged(id, action.ending() == Some(Ending::Committed));
             }
             TransactionAction::Init { .. } => self.end_staged(id, false),
-            TransactionAction::Finish => {}
+            TransactionAction::Finish | TransactionAction::Release => {}
         }
         self.transactions.update(change);
         Ok(())

@@ -225,7 +225,7 @@ impl<I: Io> Coordinator<I> {
         connection: Option<u64>,
         deadline: Instant,
     ) -> CoordinatorAnswer {
-        let (mut joined, mut has_committed) = (None, false);
+        let (mut joined, mut is_confirmed) = (None, false);
         loop {
             let slot = self.slot(&request.transactional_id)?;
             note_connection(&slot, request.producer, connection.unwrap_or(0));
@@ -233,9 +233,18 @@ impl<I: Io> Coordinator<I> {
                 let state = slot.state.borrow();
                 let record = state.record.as_ref();
                 let pending = state.pending.as_ref().map(|one| &one.change.action);
+                let step = match rules::admit(record, &state.markers, request, joined) {
+                    // The controllers stage offsets only for a transaction that they know.
+                    Step::Admitted(_)
+                        if request.partitions.is_empty() && state.has_own_reservation() =>
+                    {
+                        Step::Propose(TransactionAction::Add(Vec::new()))
+                    }
+                    step => step,
+                };
                 (
-                    rules::admit(record, &state.markers, request, joined),
-                    record.and_then(|record| record.open.as_ref().map(|_| record.number)),
+                    step,
+                    record.and_then(|record| record.ongoing().map(|_| record.number)),
                     pending.is_none(),
                     matches!(
                         pending,
@@ -246,10 +255,22 @@ impl<I: Io> Coordinator<I> {
             joined = joined.or(open.filter(|_| stays_open));
             match step {
                 Step::Admitted(admitted) if stays_open && admitted.missing.is_empty() => {
-                    if !has_committed && !self.may_admit_unconfirmed(request) {
+                    if !is_confirmed && !self.may_admit_unconfirmed(request) {
                         self.confirm(&slot, deadline).await?;
                     }
                     return Ok(CoordinatorResponse::Admitted(admitted));
+                }
+                Step::Propose(TransactionAction::Add(partitions))
+                    if is_settled && self.is_reserved(&slot, request, connection) =>
+                {
+                    let io = &self.shard.io;
+                    joined = (slot.state.borrow_mut()).add_reserved(
+                        &partitions,
+                        io.now(),
+                        io.wall_clock_ms(),
+                    );
+                    is_confirmed = true;
+                    self.schedule(&slot);
                 }
                 Step::Propose(TransactionAction::Add(partitions)) => {
                     let outcome = match is_settled {
@@ -261,7 +282,7 @@ impl<I: Io> Coordinator<I> {
                         continue;
                     };
                     joined = Some(self.outcome(&slot, &outcome, deadline).await?);
-                    has_committed = true;
+                    is_confirmed = true;
                 }
                 _ if !is_settled => self.wait(&slot, deadline, UNKNOWN_OUTCOME).await?,
                 step => {
@@ -271,6 +292,12 @@ impl<I: Io> Coordinator<I> {
                 }
             }
         }
+    }
+
+    fn is_reserved(&self, slot: &Slot, request: &AdmitRequest, connection: Option<u64>) -> bool {
+        let (state, now) = (slot.state.borrow(), self.shard.io.now());
+        (state.last_commit.as_ref()).is_some_and(|last| last.covers(request, connection, now))
+            && self.has_lease()
     }
 
     /// A stale admission is harmless where its transaction number is checked again: by the partition against its last marker, and by
@@ -305,6 +332,7 @@ impl<I: Io> Coordinator<I> {
                     self.count_refusal("superseded_connection");
                     return Ok(CoordinatorResponse::Superseded);
                 }
+                slot.state.borrow_mut().ended_on = connection;
                 return self.commit_producer(&slot, action, deadline).await;
             }
             if let Some(answer) = self.perform(&slot, step, deadline).await? {
@@ -529,6 +557,10 @@ fn producer_of(action: &TransactionAction) -> Option<Producer> {
         TransactionAction::Init { producer, .. } | TransactionAction::Decide { producer, .. } => {
             Some(*producer)
         }
-        TransactionAction::Add(_) | TransactionAction::Finish | TransactionAction::Expire => None,
+        TransactionAction::Conclude(conclusion) => Some(conclusion.producer),
+        TransactionAction::Add(_)
+        | TransactionAction::Finish
+        | TransactionAction::Release
+        | TransactionAction::Expire => None,
     }
 }

@@ -10,6 +10,7 @@ mod coordinator;
 mod idle_ids;
 mod marker_progress;
 pub(crate) mod producer_ids;
+mod reservation;
 pub(crate) mod resolver;
 mod rules;
 mod slot;

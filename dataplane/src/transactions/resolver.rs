@@ -1,7 +1,7 @@
 //! Ends transactions that would otherwise stay open in a partition and block its last stable offset.
 //!
 //! A leader asks the controllers about every transaction that has been open for a while. It writes the marker of a decided one, and aborts
-//! one that they do not know.
+//! one that they do not know. It reports one that only a reservation covers to its coordinator, so that it can time out.
 
 use crate::io::{Instant, Io};
 use crate::log::Offset;
@@ -10,11 +10,12 @@ use crate::partition::routes::PartitionKey;
 use crate::partition::transactions::{abort_open, write_marker};
 use crate::partition::worklist::Task;
 use crate::shard::Shard;
+use crate::shard::transaction_question::admit;
 use crate::task::log_limit::LogLimit;
 use control_api::level::Level;
 use control_api::message::{ControlError, Request, Response};
-use control_api::transactions::calls::MarkerSafety;
-use control_api::transactions::{Producer, RESOLUTIONS_MAX, Resolution};
+use control_api::transactions::calls::{AdmitMode, AdmitRequest, MarkerSafety};
+use control_api::transactions::{Producer, RESOLUTIONS_MAX, ReservationOwner, Resolution};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -61,7 +62,12 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
             continue;
         }
         match ask(&shard, &due).await {
-            Ok(resolutions) => {
+            Ok((resolutions, owners)) => {
+                for owner in owners {
+                    if let Some(open) = due.get(owner.entry as usize) {
+                        shard.io.spawn(report(shard.clone(), *open, owner));
+                    }
+                }
                 for (open, resolution) in due.into_iter().zip(resolutions) {
                     watched.insert(open, later);
                     shard
@@ -101,7 +107,10 @@ async fn open_transactions<I: Io>(shard: &Shard<I>) -> Vec<Open> {
     all
 }
 
-async fn ask<I: Io>(shard: &Shard<I>, due: &[Open]) -> Result<Vec<Resolution>, ControlError> {
+async fn ask<I: Io>(
+    shard: &Shard<I>,
+    due: &[Open],
+) -> Result<(Vec<Resolution>, Vec<ReservationOwner>), ControlError> {
     let entry = |open: &Open| {
         (
             open.producer.id,
@@ -110,8 +119,34 @@ async fn ask<I: Io>(shard: &Shard<I>, due: &[Open]) -> Result<Vec<Resolution>, C
     };
     let request = Request::ResolveTransactions(due.iter().map(entry).collect());
     match shard.peers.ask_control(request).await? {
-        Response::Resolutions(resolutions) if resolutions.len() == due.len() => Ok(resolutions),
+        Response::Resolutions(resolutions) if resolutions.len() == due.len() => {
+            Ok((resolutions, Vec::new()))
+        }
+        Response::ResolutionsWithOwners(it) if it.resolutions.len() == due.len() => {
+            Ok((it.resolutions, it.owners))
+        }
         _ => Err(ControlError::UnsupportedVersion),
+    }
+}
+
+/// An admission makes the coordinator store the transaction. After a failure the next round reports it again.
+///
+/// Followers report too: once a transaction's batches are deleted, the leader may not know it.
+async fn report<I: Io>(shard: Rc<Shard<I>>, open: Open, owner: ReservationOwner) {
+    let partition = shard.open_partition(open.key);
+    let state = partition.and_then(|it| it.log().transaction_of(open.producer.id));
+    if state.and_then(|it| it.first_offset) != Some(open.first_offset) {
+        return;
+    }
+    let request = AdmitRequest {
+        transactional_id: owner.transactional_id,
+        producer: owner.producer,
+        partitions: vec![(open.key.topic, open.key.partition as u32)],
+        mode: AdmitMode::Verify,
+    };
+    if admit(&shard, request).await.is_err() {
+        let metrics = &shard.metrics.families.transaction_coordinator;
+        metrics.resolutions.with_label_values(&["failed"]).inc();
     }
 }
 

@@ -7,6 +7,8 @@
 //!                 |    Decide: EndTxn, InitProducerId or timeout
 //!                 Init, once all markers are visible
 //! ```
+//! A reservation in the record (`reservation.rs`) counts as an open transaction that must be stored before anything is admitted to it.
+//!
 //! Error codes are those of Kafka's `TransactionCoordinator.scala` for the newest request versions. Unlike in Kafka, an InitProducerId
 //! with a stale epoch never aborts the current producer's transaction.
 
@@ -16,7 +18,7 @@ mod tests;
 use super::marker_progress::MarkerProgress;
 use control_api::transactions::calls::{AdmitMode, AdmitRequest, Admitted};
 use control_api::transactions::record::{Ending, TransactionAction, TransactionRecord};
-use control_api::transactions::{PARTITIONS_MAX, Producer, UNFINISHED_MAX};
+use control_api::transactions::{PARTITIONS_MAX, Producer, UNFINISHED_MAX, next_number};
 use wire::ErrorCode;
 
 /// The highest epoch that a producer gets. One more is reserved for the markers that fence it.
@@ -88,7 +90,10 @@ pub(super) fn admit(
         Ok(record) => record,
         Err(error) => return Step::Refuse(error),
     };
-    let (open, number) = (record.open.as_ref(), record.number);
+    if record.reservation().is_some() && joined.is_none_or(|it| it == next_number(record.number)) {
+        return Step::Propose(TransactionAction::Add(Vec::new()));
+    }
+    let (open, number) = (record.ongoing(), record.number);
     if joined.is_some_and(|joined| open.is_none() || joined != number) {
         return Step::Refuse(ErrorCode::InvalidTxnState);
     }

@@ -2,10 +2,12 @@
 
 use super::idle_ids::IdleKey;
 use super::marker_progress::MarkerProgress;
+use super::reservation::{self, LastCommit, RESERVATION_MS};
 use crate::io::Instant;
 use crate::shard::transaction_question::TransactionDescription;
 use crate::task::event::Event;
 use control_api::groups::CoordinatorClaim;
+use control_api::level::Level;
 use control_api::transactions::record::{
     Ending, TransactionAction, TransactionChange, TransactionRecord,
 };
@@ -14,8 +16,11 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use wire::ErrorCode;
 
-/// How long flushed markers wait for another change to report them.
-const FINISH_IDLE_MS: u64 = 500;
+/// How long flushed markers and a reservation wait for another change to report them.
+const FINISH_IDLE_MS: u64 = RESERVATION_MS;
+
+/// An id with a loaded reservation is not idle for this long, so that leaders can report its transaction (`resolver.rs`).
+const REPORT_WAIT_MS: u64 = 30_000;
 
 /// The least time that a loaded transaction and a loaded id have left, in case this broker's wall clock is ahead.
 const TIMEOUT_GRACE_MS: i64 = 5_000;
@@ -47,9 +52,13 @@ pub(super) struct State {
     pub(super) record: Option<TransactionRecord>,
     pub(super) markers: MarkerProgress,
     pub(super) pending: Option<Pending>,
+    /// The connection of the last EndTxn that was proposed.
+    pub(super) ended_on: u64,
+    pub(super) last_commit: Option<Box<LastCommit>>,
     /// Deadlines use the monotonic clock, so a jump of the wall clock does not move them.
     times_out_at: Instant,
     changed_at: Instant,
+    awaits_report_until: Option<Instant>,
 }
 
 pub(super) struct Pending {
@@ -105,15 +114,18 @@ impl State {
         State {
             times_out_at: deadline(started_ms, record.timeout_ms.into(), TIMEOUT_GRACE_MS),
             changed_at: now,
+            awaits_report_until: record.reservation().map(|_| now.after_ms(REPORT_WAIT_MS)),
             record: Some(record),
             markers,
-            pending: None,
+            ..State::default()
         }
     }
 
     /// Applies a committed change. Returns the partitions that need a marker because of it.
     pub(super) fn apply(&mut self, change: &TransactionChange, now: Instant) -> Vec<PartitionId> {
         self.changed_at = now;
+        (self.awaits_report_until)
+            .take_if(|end| now >= *end || change.action != TransactionAction::Finish);
         if change.action == TransactionAction::Expire {
             self.record = None;
         }
@@ -121,18 +133,72 @@ impl State {
             self.record = TransactionRecord::create(change);
             return Vec::new();
         };
-        let was_open = record.open.is_some();
+        let was_open = record.ongoing().is_some();
         record.apply(change);
         if !was_open {
             self.times_out_at = now.after_ms(record.timeout_ms.max(0) as u64);
         }
+        if change.action.ending() == Some(Ending::Committed) {
+            self.last_commit = Some(Box::new(LastCommit {
+                at: now,
+                connection: self.ended_on,
+                reserved: record.take_reservation(),
+            }));
+        } else if record.is_idle() {
+            self.last_commit = None;
+        } else if let Some(last) = &mut self.last_commit {
+            last.reserved = None;
+        }
+        let had_transaction = was_open || matches!(change.action, TransactionAction::Conclude(_));
         match record.unfinished.last() {
-            Some(decided) if was_open && decided.marker.number == record.number => {
+            Some(decided) if had_transaction && decided.marker.number == record.number => {
                 self.markers.add(decided);
                 decided.partitions.iter().copied().collect()
             }
             Some(_) | None => Vec::new(),
         }
+    }
+
+    /// The record, if the id may expire or be evicted.
+    pub(super) fn idle_record(&self) -> Option<&TransactionRecord> {
+        (self.record.as_ref()).filter(|it| it.is_idle() && self.awaits_report_until.is_none())
+    }
+
+    /// Whether this coordinator has made a reservation, and no change has followed.
+    pub(super) fn has_own_reservation(&self) -> bool {
+        (self.last_commit.as_ref()).is_some_and(|last| last.reserved.is_some())
+    }
+
+    /// Adds partitions that the coordinator's own reservation covers. Returns the transaction's number.
+    pub(super) fn add_reserved(
+        &mut self,
+        partitions: &[PartitionId],
+        now: Instant,
+        wall_clock_ms: i64,
+    ) -> Option<i32> {
+        let record = self.record.as_mut()?;
+        if record.open.is_none() {
+            self.times_out_at = now.after_ms(record.timeout_ms.max(0) as u64);
+        }
+        record.add(partitions, wall_clock_ms);
+        Some(record.number)
+    }
+
+    /// See [`reservation::for_controllers`].
+    pub(super) fn for_controllers(
+        &self,
+        action: TransactionAction,
+        level: Level,
+        now: Instant,
+    ) -> TransactionAction {
+        let Some(record) = &self.record else {
+            return action;
+        };
+        let is_reserved = self.has_own_reservation() || record.reservation().is_some();
+        let reserves = level >= Level::RESERVATIONS
+            && (self.last_commit.as_ref()).is_some_and(|last| last.is_recent(now))
+            && reservation::can_reserve(record, &self.markers);
+        reservation::for_controllers(action, record, is_reserved, reserves)
     }
 
     /// Adds partitions to an `Add` that has not been sent yet, if they fit.
@@ -161,12 +227,11 @@ impl State {
     pub(super) fn next_duty(&self) -> Option<(Instant, Duty)> {
         let record = self.record.as_ref().filter(|_| self.pending.is_none())?;
         let finish_at = self.changed_at.after_ms(FINISH_IDLE_MS);
+        let has_news = self.newly_finished().is_some() || self.has_own_reservation();
         let duties = [
-            record
-                .open
-                .as_ref()
-                .map(|_| (self.times_out_at, Duty::TimeOut)),
-            self.newly_finished().map(|_| (finish_at, Duty::Finish)),
+            record.ongoing().map(|_| (self.times_out_at, Duty::TimeOut)),
+            has_news.then_some((finish_at, Duty::Finish)),
+            self.awaits_report_until.map(|end| (end, Duty::Finish)),
         ];
         duties.into_iter().flatten().min()
     }
@@ -175,7 +240,7 @@ impl State {
     pub(super) fn describe(&self, with_partitions: bool) -> Option<TransactionDescription> {
         let record = self.record.as_ref()?;
         let is_complete = self.markers.awaited().next().is_none();
-        let state = match (&record.open, record.last, is_complete) {
+        let state = match (record.ongoing(), record.last, is_complete) {
             (Some(_), _, _) => "Ongoing",
             (None, None, _) => "Empty",
             (None, Some(Ending::Committed), false) => "PrepareCommit",
@@ -183,7 +248,7 @@ impl State {
             (None, Some(_), false) => "PrepareAbort",
             (None, Some(_), true) => "CompleteAbort",
         };
-        let started_ms = match (&record.open, record.last) {
+        let started_ms = match (record.ongoing(), record.last) {
             (Some(open), _) => open.started_ms,
             (None, None) => -1,
             // The start of a finished transaction is not stored.
@@ -192,7 +257,7 @@ impl State {
                 .last()
                 .map_or(record.updated_ms, |last| last.started_ms),
         };
-        let partitions = match &record.open {
+        let partitions = match record.ongoing() {
             _ if !with_partitions => Vec::new(),
             Some(open) => open.partitions.iter().copied().collect(),
             None => self.markers.awaited().collect(),

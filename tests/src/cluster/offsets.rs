@@ -43,9 +43,7 @@ pub(super) fn answer(state: &mut OffsetsState, request: Request) -> Result<Respo
         Request::LoadTransactions { shards, after } => {
             Response::Transactions(state.transaction_page(&shards, after.as_deref(), PAGE_BYTES))
         }
-        Request::ResolveTransactions(entries) => {
-            Response::Resolutions(state.resolve_transactions(&entries))
-        }
+        Request::ResolveTransactions(entries) => state.resolution_response(&entries),
         Request::FetchStableOffsets { group, which } => {
             Response::StableOffsets(state.fetch_stable(&group, &which))
         }

@@ -2,9 +2,13 @@
 //!
 //! The coordinator validates requests and proposes changes. It and the controllers apply each committed change with the same
 //! [`TransactionRecord::apply`], which validates nothing.
+//!
+//! A record with both `open` and `last` holds a *reservation*: the coordinator may open the next transaction on any of those partitions
+//! without a change. The record then does not say whether that transaction exists.
 
 use super::{Marker, PartitionId, Producer, is_after, next_number};
 use crate::groups::Authority;
+use crate::level::Level;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -22,11 +26,12 @@ pub struct TransactionRecord {
     /// The id and epoch with which a client may retry the request that raised the epoch (KIP-360, KIP-890).
     pub previous: Option<Producer>,
     pub timeout_ms: i32,
-    /// The number of the open transaction, or else of the last one.
+    /// The number of the ongoing transaction, or else of the last one.
     pub number: i32,
     pub updated_ms: i64,
+    /// The ongoing transaction or the reservation.
     pub open: Option<OpenTransaction>,
-    /// How the last transaction ended. `None` while one is open, and after InitProducerId.
+    /// How the last transaction ended. `None` while one is ongoing, and after InitProducerId.
     pub last: Option<Ending>,
     /// Decided transactions whose markers are not known to be flushed, oldest first.
     pub unfinished: Vec<Decided>,
@@ -83,9 +88,47 @@ pub enum TransactionAction {
         producer: Producer,
         previous: Option<Producer>,
     },
-    /// Carries only `finished_through`.
+    /// Carries only `finished_through`. It is the only change that keeps a reservation.
     Finish,
     Expire,
+    /// A `Decide` that uses or makes a reservation. Boxed, because a larger variant would change the format of the others.
+    Conclude(Box<Conclusion>),
+    /// Drops an unused reservation.
+    Release,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
+pub struct Conclusion {
+    /// The partitions of the transaction, if it was opened on a reservation.
+    pub opened: Vec<PartitionId>,
+    pub ending: Ending,
+    pub marker_epoch: i16,
+    pub producer: Producer,
+    pub previous: Option<Producer>,
+    /// Reserves the transaction's partitions for the next one.
+    pub reserves: bool,
+}
+
+impl TransactionAction {
+    /// The feature level from which on every program reads it.
+    pub fn level(&self) -> Level {
+        match self {
+            Self::Conclude(_) | Self::Release => Level::RESERVATIONS,
+            Self::Init { .. }
+            | Self::Add(_)
+            | Self::Decide { .. }
+            | Self::Finish
+            | Self::Expire => Level::TRANSACTIONS,
+        }
+    }
+
+    pub fn ending(&self) -> Option<Ending> {
+        match self {
+            Self::Decide { ending, .. } => Some(*ending),
+            Self::Conclude(conclusion) => Some(conclusion.ending),
+            Self::Init { .. } | Self::Add(_) | Self::Finish | Self::Expire | Self::Release => None,
+        }
+    }
 }
 
 impl TransactionRecord {
@@ -121,6 +164,9 @@ impl TransactionRecord {
             self.unfinished
                 .retain(|decided| is_after(decided.marker.number, through));
         }
+        if change.action != TransactionAction::Finish {
+            self.take_reservation();
+        }
         match &change.action {
             TransactionAction::Init {
                 producer,
@@ -132,17 +178,7 @@ impl TransactionRecord {
                 self.timeout_ms = *timeout_ms;
                 self.last = None;
             }
-            TransactionAction::Add(partitions) => {
-                let open = self.open.get_or_insert_with(|| {
-                    self.number = next_number(self.number);
-                    OpenTransaction {
-                        started_ms: change.now_ms,
-                        partitions: BTreeSet::new(),
-                    }
-                });
-                open.partitions.extend(partitions);
-                self.last = None;
-            }
+            TransactionAction::Add(partitions) => self.add(partitions, change.now_ms),
             TransactionAction::Decide {
                 ending,
                 marker_epoch,
@@ -153,14 +189,51 @@ impl TransactionRecord {
                 (self.producer, self.previous) = (*producer, *previous);
                 self.last = Some(*ending);
             }
-            TransactionAction::Finish => self.unfinished.shrink_to_fit(),
+            TransactionAction::Conclude(it) => {
+                self.add(&it.opened, change.now_ms);
+                let reserved = self.open.as_ref().filter(|_| it.reserves).cloned();
+                self.close(it.ending == Ending::Committed, it.marker_epoch);
+                (self.producer, self.previous) = (it.producer, it.previous);
+                (self.open, self.last) = (reserved, Some(it.ending));
+            }
+            TransactionAction::Finish | TransactionAction::Release => {
+                self.unfinished.shrink_to_fit();
+            }
             TransactionAction::Expire => {}
         }
     }
 
-    /// No transaction is open or waits for its markers.
+    /// Opens a transaction if none is open. The record must hold no reservation.
+    pub fn add(&mut self, partitions: &[PartitionId], now_ms: i64) {
+        let open = self.open.get_or_insert_with(|| {
+            self.number = next_number(self.number);
+            OpenTransaction {
+                started_ms: now_ms,
+                partitions: BTreeSet::new(),
+            }
+        });
+        open.partitions.extend(partitions);
+        self.last = None;
+    }
+
+    /// The transaction that is known to be open.
+    pub fn ongoing(&self) -> Option<&OpenTransaction> {
+        self.open.as_ref().filter(|_| self.last.is_none())
+    }
+
+    pub fn reservation(&self) -> Option<&BTreeSet<PartitionId>> {
+        self.last?;
+        Some(&self.open.as_ref()?.partitions)
+    }
+
+    pub fn take_reservation(&mut self) -> Option<BTreeSet<PartitionId>> {
+        self.last?;
+        Some(self.open.take()?.partitions)
+    }
+
+    /// No transaction is ongoing or waits for its markers.
     pub fn is_idle(&self) -> bool {
-        self.open.is_none() && self.unfinished.is_empty()
+        self.ongoing().is_none() && self.unfinished.is_empty()
     }
 
     /// Estimated memory.

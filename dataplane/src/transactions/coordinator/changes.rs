@@ -37,6 +37,8 @@ impl<I: Io> Coordinator<I> {
             self.unused_id.set(None);
         }
         let outcome = Outcome::default();
+        let level = self.shard.with_image(|image| image.feature_level);
+        let action = state.for_controllers(action, level, self.shard.io.now());
         let change = TransactionChange {
             id: slot.id.to_string(),
             by: self.next_authority(slot),
@@ -209,7 +211,7 @@ impl<I: Io> Coordinator<I> {
                 state.record.as_ref().map_or(0, |record| record.number),
             )
         };
-        if let TransactionAction::Decide { ending, .. } = change.action {
+        if let Some(ending) = change.action.ending() {
             let metrics = self.metrics();
             match ending {
                 Ending::Committed => metrics.committed.inc(),
@@ -252,6 +254,7 @@ fn bytes_of(slot: &Slot) -> usize {
     let state = slot.state.borrow();
     let partitions = match state.pending.as_ref().map(|one| &one.change.action) {
         Some(TransactionAction::Add(partitions)) => partitions.len(),
+        Some(TransactionAction::Conclude(conclusion)) => conclusion.opened.len(),
         Some(_) | None => 0,
     };
     CHANGE_BYTES + slot.id.len() + partitions * PARTITION_BYTES

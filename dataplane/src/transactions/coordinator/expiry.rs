@@ -43,7 +43,7 @@ impl<I: Io> Coordinator<I> {
     /// Lists a slot without a change in flight as idle, if it has no transaction either.
     pub(super) fn mark_if_idle(&self, slot: &Rc<Slot>, since_ms: i64) -> bool {
         let mut state = slot.state.borrow_mut();
-        let Some(record) = state.record.as_ref().filter(|record| record.is_idle()) else {
+        let Some(record) = state.idle_record() else {
             return false;
         };
         let key = self
