@@ -102,7 +102,7 @@ impl<I: Io> LeaderRole<'_, I> {
         self.leadership.led_since()
     }
 
-    /// These may join the in-sync set at any moment, so they count from now on.
+    /// These followers may join the ISR at any moment, so the high watermark waits for them.
     pub fn propose(&self, joining: &[BrokerId]) {
         let propose = |watermark: &mut Watermark| {
             joining.iter().for_each(|broker| watermark.propose(*broker))

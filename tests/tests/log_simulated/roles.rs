@@ -86,7 +86,7 @@ fn an_answer_is_for_a_batch_of_its_epoch_and_not_for_whatever_has_its_offset_lat
             .wait_until(&lost, Level::Flushed, soon)
             .await;
         assert_eq!(waited, Err(WaitError::LeaderEpochChanged));
-        // This one is still there, whoever led in between.
+        // This batch survived the leader changes.
         assert!(partition.acks().has_reached(&first, Level::Flushed));
     })
     .unwrap();
@@ -112,7 +112,7 @@ fn an_epoch_of_another_leader_begins_with_its_first_batch_and_not_where_we_ended
     .unwrap();
 }
 
-/// Followers join the in-sync set once they have come to where the epoch began: nobody comes to an offset that is gone.
+/// Followers join the ISR once they reach the epoch's start offset, so a truncation must lower that offset.
 #[test]
 fn the_epoch_of_a_leader_whose_log_is_being_cut_begins_behind_the_cut() {
     let simulation = simulation(6);

@@ -44,7 +44,7 @@ fn busy_logs_leave_the_journal_while_it_saturates_the_disk() {
 
     assert!(journaled_percent(&shard, 80, VALUE_BYTES) > 50);
     journaled_percent(&shard, 300, VALUE_BYTES);
-    // A log that a slow write has held up for a whole interval is no longer busy.
+    // A log that a slow write delays for a full interval returns to the journal.
     assert!(journaled_percent(&shard, 800, VALUE_BYTES) < 20);
     journaled_percent(&shard, 700, 500);
     assert!(journaled_percent(&shard, 200, 500) >= 100);
