@@ -25,6 +25,8 @@ pub struct LogShared {
     pub(crate) disk: DiskSpace,
     pub(crate) starvation: Starvation,
     pub journal: Journal,
+    /// The last verifier's buffer. Mapping a new one costs more than verifying its contents.
+    pub(crate) verifier_buffer: Cell<Option<Buffer>>,
     kept: Option<KeptMemory>,
     recycled: Cell<u64>,
     counts: Cell<WriteCounts>,
@@ -74,6 +76,7 @@ impl LogShared {
             load: WriteLoad::default(),
             disk: DiskSpace::default(),
             starvation: Starvation::default(),
+            verifier_buffer: Cell::new(None),
             kept,
             recycled: Cell::new(0),
             journal: Journal::default(),

@@ -294,10 +294,8 @@ impl<'a, I: Io> Verifier<'a, I> {
                 self.file.insert(file)
             }
         };
-        let reused = self
-            .buffer
-            .take()
-            .and_then(|mut it| it.clear().then_some(it));
+        let reused = (self.buffer.take()).or_else(|| state.shared.verifier_buffer.take());
+        let reused = reused.and_then(|mut it| it.clear().then_some(it));
         let buffer = reused.or_else(|| Buffer::allocate(SCAN_BYTES));
         let buffer = buffer.ok_or(io::Error::from(io::ErrorKind::OutOfMemory))?;
         let bytes = (blocks.end - blocks.start) as usize;
@@ -309,5 +307,13 @@ impl<'a, I: Io> Verifier<'a, I> {
         self.buffer_position = blocks.start;
         result?;
         Ok(())
+    }
+}
+
+impl<I: Io> Drop for Verifier<'_, I> {
+    fn drop(&mut self) {
+        if let Some(buffer) = self.buffer.take() {
+            self.reader.state.shared.verifier_buffer.set(Some(buffer));
+        }
     }
 }
