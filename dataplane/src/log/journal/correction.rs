@@ -3,8 +3,7 @@
 //! The difference between the stored and the computed CRC depends only on the position of the flipped bit. CRC-32C has a Hamming distance
 //! of at least 4 at these lengths, so two flipped bits never look like one. Wider damage does with a probability of bits / 2^32.
 
-/// Castagnoli's polynomial, reflected.
-const POLYNOMIAL: u32 = 0x82f6_3b78;
+use crate::log::journal::checksum::times_x;
 
 /// Makes `covered` match its little-endian CRC, which starts from `seed`. Returns false if that takes more than one bit.
 pub(super) fn correct(seed: u32, covered: &mut [u8], crc: &mut [u8; 4]) -> bool {
@@ -16,7 +15,7 @@ pub(super) fn correct(seed: u32, covered: &mut [u8], crc: &mut [u8; 4]) -> bool 
     }
     let mut effect = 1_u32;
     for bit in (0..covered.len() * 8).rev() {
-        effect = (effect >> 1) ^ ((effect & 1) * POLYNOMIAL);
+        effect = times_x(effect);
         if effect == syndrome {
             covered[bit / 8] ^= 1 << (bit % 8);
             return true;

@@ -22,6 +22,7 @@ use wire::{Batch, Records};
 
 use crate::io::{BLOCK_BYTES, Buffer};
 use crate::log::format::codec::{CodecError, Decoder, Encoder};
+use crate::log::journal::checksum;
 use crate::log::journal::correction::{correct, corrected_frame, lengths_near};
 use crate::log::limits::JOURNAL_ENTRY_BYTES_MAX;
 use crate::log::types::Offset;
@@ -164,15 +165,16 @@ pub(crate) fn entry_bytes(log: &str, batch_bytes: usize) -> usize {
     ENTRY_HEADER_BYTES + log.len() + batch_bytes
 }
 
-fn seed(salt: u64) -> u32 {
+/// The value from which the CRC of each entry starts.
+pub(super) fn seed(salt: u64) -> u32 {
     crc32c::crc32c(&salt.to_le_bytes())
 }
 
-/// Appends an entry whose batch consists of `parts`, and returns where the batch lies.
+/// Appends an entry whose validated batch consists of `parts`, and returns where the batch lies.
 #[inline]
 pub(crate) fn append_entry<'a>(
     slot: &mut Buffer,
-    salt: u64,
+    seed: u32,
     numbers: Range<u64>,
     place: Place<'_>,
     parts: impl Iterator<Item = &'a [u8]>,
@@ -195,7 +197,7 @@ pub(crate) fn append_entry<'a>(
         put(place.log.as_bytes());
         parts.for_each(put);
         assert_eq!(filled, bytes, "the batch must be as long as announced");
-        let crc = crc32c::crc32c_append(seed(salt), &entry[CRC_BYTES..]);
+        let crc = checksum::of_entry(seed, &entry[CRC_BYTES..], batch_bytes);
         entry[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
     });
     slot.len() - batch_bytes..slot.len()
@@ -351,10 +353,17 @@ mod tests {
         let mut slot = Buffer::allocate(HEADER.slot_bytes).unwrap();
         for number in [6, 7] {
             let parts = [&b"head"[..], b"records"].into_iter();
-            append_entry(&mut slot, HEADER.salt, 6..number, PLACE, parts, 11);
+            append_entry(&mut slot, seed(HEADER.salt), 6..number, PLACE, parts, 11);
         }
         slot.append(BLOCK_BYTES - slot.len(), |padding| padding.fill(0));
-        append_entry(&mut slot, HEADER.salt, 8..8, PLACE, std::iter::empty(), 0);
+        append_entry(
+            &mut slot,
+            seed(HEADER.salt),
+            8..8,
+            PLACE,
+            std::iter::empty(),
+            0,
+        );
         slot.as_slice().to_vec()
     }
 
@@ -432,7 +441,7 @@ mod tests {
         for number in [7, 8] {
             append_entry(
                 &mut slot,
-                HEADER.salt,
+                seed(HEADER.salt),
                 7..number,
                 PLACE,
                 std::iter::once(&batch[..]),

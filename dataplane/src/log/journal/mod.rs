@@ -7,6 +7,7 @@
 //! The journal's buffers are also the memory of these batches, so memory follows bytes instead of partitions. `write/journaling.rs` is a
 //! log's side of this, and `recovery/journals.rs` reads a journal after a crash.
 
+mod checksum;
 mod correction;
 pub(crate) mod files;
 pub(crate) mod format;

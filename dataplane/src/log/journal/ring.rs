@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Slice, WriteLeases};
-use crate::log::journal::format::{Header, Place, append_entry, entry_bytes};
+use crate::log::journal::format::{Header, Place, append_entry, entry_bytes, seed};
 use crate::log::limits::JOURNAL_WRITE_SLOTS_MAX;
 use crate::log::memory::notes::LogName;
 use crate::log::types::Offset;
@@ -16,6 +16,7 @@ const PREFETCHED_BYTES_MAX: usize = 2048;
 pub(super) struct Ring {
     /// As it is stored.
     header: Header,
+    seed: u32,
     /// The slots of the file that are not live, in the order of their use.
     free: VecDeque<usize>,
     /// How many buffers it may hold.
@@ -54,6 +55,7 @@ impl Ring {
     pub(super) fn new(header: Header, capacity: usize, name: Option<Rc<LogName>>) -> Ring {
         Ring {
             header,
+            seed: seed(header.salt),
             free: (0..capacity).collect(),
             buffers_max: capacity,
             draining_slots: 0,
@@ -160,7 +162,7 @@ impl Ring {
         slot.end_entry = self.next_entry;
         let batch = append_entry(
             &mut slot.buffer,
-            self.header.salt,
+            self.seed,
             self.durable..number,
             place,
             parts,

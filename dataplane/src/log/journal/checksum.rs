@@ -1,0 +1,71 @@
+//! Computes the CRC-32C of an entry from the CRC that its batch already has, so that the records are not read a second time.
+//!
+//! A CRC is linear: appending `n` bytes multiplies the CRC so far by x^(8n) modulo the polynomial, and adds the CRC of those bytes.
+
+use std::sync::LazyLock;
+
+use crate::log::limits::JOURNAL_ENTRY_BYTES_MAX;
+
+/// Castagnoli's polynomial, reflected.
+const POLYNOMIAL: u32 = 0x82f6_3b78;
+
+/// Where a batch has its big-endian CRC, and where the bytes start that it covers.
+const BATCH_CRC_AT: usize = 17;
+const BATCH_COVERED_FROM: usize = 21;
+
+/// Reading a shorter batch again is as fast as the multiplication.
+const COMBINED_BYTES_MIN: usize = 384;
+
+/// x^(8n) for each length `n`. The highest bit is x^0.
+static POWERS: LazyLock<Vec<u32>> = LazyLock::new(|| {
+    let next = |power: &u32| Some((0..u8::BITS).fold(*power, |power, _| times_x(power)));
+    let powers = std::iter::successors(Some(1 << 31), next);
+    powers.take(JOURNAL_ENTRY_BYTES_MAX).collect()
+});
+
+#[inline]
+pub(super) fn times_x(value: u32) -> u32 {
+    (value >> 1) ^ ((value & 1).wrapping_neg() & POLYNOMIAL)
+}
+
+/// Continues the CRC `seed` over `bytes`, which end in a batch of `batch_bytes`. The batch's own CRC must be valid.
+#[inline]
+pub(super) fn of_entry(seed: u32, bytes: &[u8], batch_bytes: usize) -> u32 {
+    if !(COMBINED_BYTES_MIN..=JOURNAL_ENTRY_BYTES_MAX).contains(&batch_bytes) {
+        return crc32c::crc32c_append(seed, bytes);
+    }
+    let (head, covered) = bytes.split_at(bytes.len() - batch_bytes + BATCH_COVERED_FROM);
+    let stored = &head[head.len() - (BATCH_COVERED_FROM - BATCH_CRC_AT)..];
+    let stored = u32::from_be_bytes(stored.try_into().expect("a CRC has four bytes"));
+    debug_assert_eq!(stored, crc32c::crc32c(covered), "the batch was validated");
+    multiply(crc32c::crc32c_append(seed, head), POWERS[covered.len()]) ^ stored
+}
+
+#[inline]
+fn multiply(mut value: u32, factor: u32) -> u32 {
+    let mut product = 0;
+    for bit in (0..u32::BITS).rev() {
+        product ^= value & (factor >> bit & 1).wrapping_neg();
+        value = times_x(value);
+    }
+    product
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_has_the_crc_of_its_bytes_at_any_length() {
+        let edges = [COMBINED_BYTES_MIN, JOURNAL_ENTRY_BYTES_MAX].map(|it| it - 2..it + 3);
+        let lengths = (61..JOURNAL_ENTRY_BYTES_MAX).step_by(997);
+        for length in lengths.chain(edges.into_iter().flatten()) {
+            let mut batch: Vec<u8> = (0..length).map(|at| (at * length / 7) as u8).collect();
+            let crc = crc32c::crc32c(&batch[BATCH_COVERED_FROM..]);
+            batch[BATCH_CRC_AT..BATCH_COVERED_FROM].copy_from_slice(&crc.to_be_bytes());
+            let (seed, entry) = (!(length as u32), [b"header and name", &batch[..]].concat());
+            let expected = crc32c::crc32c_append(seed, &entry);
+            assert_eq!(of_entry(seed, &entry, length), expected, "{length}");
+        }
+    }
+}
