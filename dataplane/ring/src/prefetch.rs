@@ -2,7 +2,7 @@
 //!
 //! A prefetch reads nothing that the program can see and never faults, so any address may be passed.
 
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 const LINE_BYTES: usize = 64;
 
@@ -20,6 +20,13 @@ pub fn value<T: ?Sized>(value: &T) {
 pub fn shared<T>(value: &Rc<T>, bytes: usize) {
     let header = Rc::as_ptr(value).cast::<u8>().wrapping_sub(RC_HEADER_BYTES);
     range(header, RC_HEADER_BYTES + bytes);
+}
+
+/// Prefetches the reference counts and the first word of a value that may have been dropped.
+#[inline]
+pub fn weak<T: ?Sized>(value: &Weak<T>) {
+    let header = value.as_ptr().cast::<u8>().wrapping_sub(RC_HEADER_BYTES);
+    range(header, RC_HEADER_BYTES + size_of::<usize>());
 }
 
 /// Prefetches every cache line that overlaps the range.

@@ -16,10 +16,12 @@ use crate::log::write::writer::Writer;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
     Handle,
+    /// Only the offsets. It takes the place of all later stages.
+    State,
     Parts,
     /// The active segment's write side, the ends of the writer's queues, and the producer.
     Active,
-    /// The segment, the journal pin, and the producer's batches.
+    /// The segment and the producer's batches.
     Segment,
     Index,
 }
@@ -30,6 +32,7 @@ impl<I: Io> Log<I> {
         let parts = &*self.0;
         match stage {
             Stage::Handle => prefetch::shared(&self.0, Parts::<I>::HOT_BYTES),
+            Stage::State => prefetch::shared(&parts.state, LogState::<I>::HOT_BYTES),
             Stage::Parts => {
                 prefetch::shared(&parts.state, LogState::<I>::HOT_BYTES);
                 prefetch::shared(&parts.writer, Writer::<I>::HOT_BYTES);
@@ -44,12 +47,11 @@ impl<I: Io> Log<I> {
             Stage::Segment => {
                 let segments = &parts.state.segments;
                 segments.with_active(|it| prefetch::shared(&it.segment, Segment::<I>::HOT_BYTES));
-                parts.writer.prefetch_pin();
                 parts.producers.borrow().prefetch_batches(producer_id);
             }
             Stage::Index => parts.state.segments.with_active(|active| {
                 if let Some(index) = &*active.segment.index.borrow() {
-                    index.prefetch_end();
+                    index.prefetch_end(parts.state.config.get().index_interval_bytes);
                 }
             }),
         }

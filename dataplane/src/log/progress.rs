@@ -43,6 +43,9 @@ pub trait LogOwner {
     /// The log has failed, is short of something, or closes: who waits for it looks again.
     fn hindered(&self);
 
+    /// A call of [`LogOwner::advanced`] follows soon.
+    fn prefetch(&self) {}
+
     /// The log has taken a batch.
     fn appended(&self) {}
 

@@ -45,11 +45,10 @@ impl<I: Io> Acks<'_, I> {
         }
         loop {
             let waited = self.wait(batch, level).await;
-            let now = self.io.now();
-            if waited != Err(WaitError::Stalled) || now >= deadline {
+            if waited != Err(WaitError::Stalled) || self.io.now() >= deadline {
                 return waited;
             }
-            let again = deadline.min(now.after_ms(SHORTAGE_RETRY_MS));
+            let again = deadline.min(self.io.now().after_ms(SHORTAGE_RETRY_MS));
             self.io.sleep_until(again).await;
         }
     }

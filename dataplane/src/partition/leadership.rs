@@ -13,12 +13,13 @@ use std::rc::{Rc, Weak};
 use std::task::Waker;
 
 use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch};
+use smallvec::SmallVec;
 
 use crate::io::prefetch;
 use crate::log::{Level, LogOffsets, LogOwner, Offset};
 use crate::partition::fetch_watch::Watches;
 use crate::partition::news::Subscription;
-use crate::partition::watermark::{Stored, Watermark};
+use crate::partition::watermark::{FOLLOWERS_INLINE, Stored, Watermark};
 use crate::partition::worklist::Membership;
 use crate::task::event::Event;
 
@@ -46,7 +47,7 @@ pub struct Leadership {
     pub(super) watches: Watches,
     fetches: RefCell<Vec<FetchEntry>>,
     /// Streams to followers, or the one from the leader.
-    streams: RefCell<Vec<Rc<Subscription>>>,
+    streams: RefCell<SmallVec<[Rc<Subscription>; FOLLOWERS_INLINE]>>,
     among: RefCell<Among>,
     /// As a follower: what its log had stored when the stream was last told.
     told_stored: Cell<Option<Stored>>,
@@ -327,9 +328,8 @@ impl Leadership {
     #[inline]
     pub(super) fn prefetch_listeners(&self) {
         self.watches.prefetch();
-        if !self.is_alone() {
-            prefetch::value(&self.streams.borrow()[..]);
-            self.with_watermark(|it| prefetch::value(it.followers()));
+        for stream in &*self.streams.borrow() {
+            prefetch::shared(stream, size_of::<Subscription>());
         }
     }
 
@@ -436,6 +436,10 @@ impl LogOwner for Leadership {
     fn hindered(&self) {
         self.wake_all();
         self.tell_shard();
+    }
+
+    fn prefetch(&self) {
+        prefetch::range(std::ptr::from_ref(self).cast(), Self::HOT_BYTES);
     }
 
     fn appended(&self) {

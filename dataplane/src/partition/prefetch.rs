@@ -1,4 +1,4 @@
-//! Loads the state of a request's partitions into the CPU's cache before their batches are appended. See `log/prefetch.rs`.
+//! Loads the state of a request's partitions into the CPU's cache before their batches are appended or acknowledged. See `log/prefetch.rs`.
 
 use std::rc::Rc;
 
@@ -68,6 +68,21 @@ pub(crate) fn for_appends<I: Io>(appends: &[(&Rc<Partition<I>>, i64)]) {
     }
     for (partition, producer_id) in appends {
         partition.log.prefetch(Stage::Index, *producer_id);
+    }
+}
+
+/// For reading or advancing the offsets of these partitions. While a batch waits for the disk, its partition's state leaves the cache.
+#[inline]
+pub(crate) fn for_acks<'a, I: Io>(partitions: impl Iterator<Item = &'a Rc<Partition<I>>> + Clone) {
+    for partition in partitions.clone() {
+        prefetch::shared(partition, std::mem::offset_of!(Partition<I>, verification));
+    }
+    for partition in partitions.clone() {
+        prefetch::shared(&partition.leadership, Leadership::HOT_BYTES);
+        partition.log.prefetch(Stage::Handle, -1);
+    }
+    for partition in partitions {
+        partition.log.prefetch(Stage::State, -1);
     }
 }
 

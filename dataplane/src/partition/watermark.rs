@@ -7,8 +7,12 @@
 //! plane may have committed it before anybody here knows. What followers stored in an earlier leader epoch says nothing of this one's log.
 
 use control_api::ids::BrokerId;
+use smallvec::SmallVec;
 
 use crate::log::Offset;
+
+/// With up to this many followers, their state needs no allocation of its own.
+pub(super) const FOLLOWERS_INLINE: usize = 2;
 
 /// How far one replica's log has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -45,7 +49,7 @@ pub struct Follower {
 /// A leader's followers in one leader epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Watermark {
-    followers: Vec<Follower>,
+    followers: SmallVec<[Follower; FOLLOWERS_INLINE]>,
 }
 
 impl Watermark {

@@ -28,9 +28,10 @@ use crate::io::{Gather, Instant, Io};
 use crate::limits::{REPLICA_BYTES_PER_TURN_MAX, SEND_BYTES_MAX};
 use crate::log::{Bound, Offset, ReadError};
 use crate::metrics::health::ReplicaEvent;
-use crate::partition::Partition;
 use crate::partition::news::{News, Subscription};
 use crate::partition::routes::PartitionKey;
+use crate::partition::watermark::Stored;
+use crate::partition::{Partition, prefetch};
 use crate::shard::Shard;
 use crate::task::log_limit::LogLimit;
 use crate::task::select;
@@ -509,12 +510,8 @@ impl<I: Io> Sender<I> {
     fn answered(&self, answer: ToLeader, redirect: Redirect<'_, I>) -> Result<(), ProtocolError> {
         match answer {
             ToLeader::Stored(slots) => {
-                for (slot, stored) in slots {
-                    if let Some(fed) = self.with_slot(slot) {
-                        fed.partition
-                            .leader()
-                            .acknowledged(fed.epoch, self.follower, stored);
-                    }
+                for window in slots.chunks(prefetch::WINDOW) {
+                    self.note_stored(window);
                 }
             }
             ToLeader::Opened {
@@ -597,6 +594,16 @@ impl<I: Io> Sender<I> {
             }
         }
         Ok(())
+    }
+
+    fn note_stored(&self, window: &[(Slot, Stored)]) {
+        let slots = self.slots.borrow();
+        let known = (window.iter()).filter_map(|(slot, stored)| Some((slots.get(slot)?, *stored)));
+        let known: SmallVec<[_; prefetch::WINDOW]> = known.collect();
+        prefetch::for_acks(known.iter().map(|(fed, _)| &fed.partition));
+        for (fed, stored) in known {
+            (fed.partition.leader()).acknowledged(fed.epoch, self.follower, stored);
+        }
     }
 
     /// A follower's metadata is often a moment behind or ahead, so those refusals count only when they last.

@@ -9,6 +9,7 @@ use crate::limits::{PRODUCE_PARTITIONS_KEPT_MAX, PRODUCES_KEPT_MAX};
 use crate::partition::append::{AppendState, ProduceOutcome};
 use crate::partition::interruption::EarlyBatches;
 use crate::partition::lease::LeaseState;
+use crate::partition::prefetch;
 use crate::partition::recompression::Recompressed;
 use crate::partition::routes::TopicRoute;
 use crate::request::context::RequestContext;
@@ -223,8 +224,14 @@ impl<I: Io> PendingProduce<I> {
 
     /// Whether every batch has its outcome.
     pub(crate) fn is_ready(&self) -> bool {
-        let mut partitions = self.partitions.iter();
-        self.remote.is_ready() && partitions.all(|partition| partition.state.is_ready())
+        let is_ready = |partition: &PendingPartition<I>| partition.state.is_ready();
+        self.remote.is_ready()
+            && self.partitions.chunks(prefetch::WINDOW).all(|window| {
+                is_ready(&window[0]) && {
+                    prefetch_waiting(&window[1..]);
+                    window[1..].iter().all(is_ready)
+                }
+            })
     }
 
     /// Whether some of its batches are another shard's.
@@ -234,8 +241,25 @@ impl<I: Io> PendingProduce<I> {
 
     /// Waits until [`PendingProduce::is_ready`].
     pub(crate) async fn settle(&mut self) {
-        for partition in &mut self.partitions {
-            partition.state.settle(self.deadline).await;
+        let mut prefetched_end = 1;
+        for index in 0..self.partitions.len() {
+            if index >= prefetched_end {
+                prefetched_end = self.partitions.len().min(index + prefetch::WINDOW);
+                prefetch_waiting(&self.partitions[index..prefetched_end]);
+            }
+            let PendingState::Here(state @ AppendState::Waiting { .. }) =
+                &mut self.partitions[index].state
+            else {
+                continue;
+            };
+            // One write usually completes all batches, so only the first one waits.
+            *state = AppendState::Done(match state.is_ready() {
+                true => state.outcome(),
+                false => {
+                    prefetched_end = 0;
+                    state.settle(self.deadline).await
+                }
+            });
         }
         self.remote.settle().await;
     }
@@ -346,6 +370,14 @@ impl<I: Io> PendingProduce<I> {
     }
 }
 
+#[inline]
+fn prefetch_waiting<I: Io>(partitions: &[PendingPartition<I>]) {
+    prefetch::for_acks(partitions.iter().filter_map(|it| match &it.state {
+        PendingState::Here(AppendState::Waiting { partition, .. }) => Some(partition),
+        PendingState::Here(AppendState::Done(_)) | PendingState::OnOtherShard(_) => None,
+    }));
+}
+
 fn is_elsewhere(partition: &PartitionProduceResponse<'_>) -> bool {
     partition.error_code == ErrorCode::NotLeaderOrFollower as i16
 }
@@ -364,12 +396,6 @@ impl<I: Io> PendingState<I> {
         match self {
             PendingState::Here(state) => state.is_ready(),
             PendingState::OnOtherShard(_) => true,
-        }
-    }
-
-    async fn settle(&mut self, deadline: Instant) {
-        if let PendingState::Here(state @ AppendState::Waiting { .. }) = self {
-            *state = AppendState::Done(state.settle(deadline).await);
         }
     }
 }

@@ -31,6 +31,8 @@ struct Entry {
 pub(crate) struct Index {
     base: Offset,
     entries: Vec<Entry>,
+    /// The position of the last entry, or 0. Most appends then do not touch the entries.
+    last_position: u32,
     /// Batches up to this position have been seen, and they end before this offset.
     covered_bytes: u64,
     next_offset: Offset,
@@ -47,6 +49,7 @@ impl Index {
         Index {
             base,
             entries: Vec::new(),
+            last_position: 0,
             covered_bytes: 0,
             next_offset: base,
             max_timestamp: NO_TIMESTAMP,
@@ -72,9 +75,18 @@ impl Index {
         (self.max_timestamp, self.max_timestamp_offset)
     }
 
+    /// Prefetches where the next batch's entry goes, if it gets one.
     #[inline]
-    pub(crate) fn prefetch_end(&self) {
-        self.entries.last().inspect(|it| prefetch::value(*it));
+    pub(crate) fn prefetch_end(&self, interval_bytes: u32) {
+        if self.is_entry_due(interval_bytes) {
+            prefetch::range(self.entries.as_ptr_range().end.cast(), size_of::<Entry>());
+        }
+    }
+
+    #[inline]
+    fn is_entry_due(&self, interval_bytes: u32) -> bool {
+        self.entries.is_empty()
+            || self.covered_bytes - u64::from(self.last_position) > u64::from(interval_bytes)
     }
 
     /// Notes the batch that stands at `covered_bytes`.
@@ -90,9 +102,7 @@ impl Index {
             base_offset >= self.next_offset,
             "batches must be indexed in offset order"
         );
-        let due = self.entries.last().is_none_or(|last| {
-            self.covered_bytes - u64::from(last.position) > u64::from(interval_bytes)
-        });
+        let due = self.is_entry_due(interval_bytes);
         let relative_offset = u32::try_from(base_offset.0 - self.base.0);
         let position = u32::try_from(self.covered_bytes);
         if let (true, Ok(relative_offset), Ok(position)) = (
@@ -105,6 +115,7 @@ impl Index {
                 position,
                 max_timestamp_before: self.max_timestamp,
             });
+            self.last_position = position;
         }
         self.covered_bytes += bytes as u64;
         self.next_offset = next_offset;
@@ -130,6 +141,7 @@ impl Index {
         Index {
             base: self.base,
             entries: kept.to_vec(),
+            last_position: kept.last().map_or(0, |last| last.position),
             covered_bytes: u64::from(next.position),
             next_offset: offset_of(next),
             max_timestamp: next.max_timestamp_before,
@@ -206,6 +218,7 @@ impl Index {
         let mut index = Index {
             base,
             entries: Vec::new(),
+            last_position: 0,
             covered_bytes: decoder.u64()?,
             next_offset: Offset(decoder.i64()?),
             max_timestamp: decoder.i64()?,
@@ -226,6 +239,7 @@ impl Index {
                 return Err(CodecError::Malformed);
             }
             index.entries.push(entry);
+            index.last_position = entry.position;
         }
         decoder.end()?;
         if index.next_offset < base {

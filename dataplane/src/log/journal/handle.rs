@@ -64,8 +64,10 @@ pub struct Journal {
     pub(super) deadline: Cell<Option<Instant>>,
     /// Wakes the task that writes entries.
     pub(super) has_work: Event,
-    /// The mode, the space, a pin or what is durable has changed.
+    /// The mode, the space or a pin has changed.
     pub(super) changed: Event,
+    /// More entries are durable, or the mode has changed.
+    pub(super) written: Event,
     pub(super) io_watch: IoWatch,
     pub(super) writes_ended: Cell<u64>,
 }
@@ -146,6 +148,7 @@ impl Journal {
             && self.mode.replace(mode) != mode
         {
             self.changed.notify();
+            self.written.notify();
             self.has_work.notify();
             self.resized.notify();
         }
@@ -306,8 +309,9 @@ impl Journal {
     /// Waits until an entry is durable.
     pub(crate) async fn durable(&self, entry: u64) -> io::Result<()> {
         let is_durable = || self.ring().durable() > entry;
-        self.until(|| is_durable() || self.mode.get() != Mode::Open)
-            .await;
+        while !is_durable() && self.mode.get() == Mode::Open {
+            self.written.changed_since(self.written.generation()).await;
+        }
         match is_durable() {
             true => Ok(()),
             false => self.check_writable(),
@@ -327,17 +331,11 @@ impl Journal {
         entry >= self.ring().header().first_entry
     }
 
-    pub(crate) fn pin(
-        &self,
-        user: Weak<dyn JournalUser>,
-        entry: u64,
-        end: Offset,
-        now: Instant,
-    ) -> Rc<Pin> {
+    pub(crate) fn pin(&self, user: Weak<dyn JournalUser>, entry: u64, now: Instant) -> Rc<Pin> {
         let due = now.after_ms(self.config.get().map_or(0, |config| config.staged_ms_max));
         self.pins
             .borrow_mut()
-            .add(user, entry, self.ring().head(), end, due)
+            .add(user, entry, self.ring().head(), due)
     }
 
     pub(crate) fn release(&self, pin: &Pin) {

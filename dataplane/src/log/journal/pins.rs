@@ -15,6 +15,10 @@ use crate::log::types::Offset;
 
 /// A log as the journal knows it.
 pub(crate) trait JournalUser {
+    /// Prefetches what [`JournalUser::entry_is_durable`] uses. The second step follows pointers that the first has loaded.
+    fn prefetch_state(&self);
+    fn prefetch_owner(&self);
+
     fn entry_is_durable(&self, offsets: Range<Offset>);
 
     /// The log must write its staged batches to the segment, and then release its pins or mark them as stuck.
@@ -31,9 +35,8 @@ pub(crate) struct Pin {
     head: u64,
     /// When it is written back at the latest.
     due: Instant,
-    end: Cell<Offset>,
-    /// Its batches have left the journal's buffers, so later ones need another pin.
-    is_closed: Cell<bool>,
+    /// `None` while it is open, and covers every further batch of its log.
+    end: Cell<Option<Offset>>,
     phase: Cell<Phase>,
 }
 
@@ -47,24 +50,18 @@ enum Phase {
 }
 
 impl Pin {
-    pub(crate) fn end(&self) -> Offset {
-        self.end.get()
+    /// Whether the segment, which is synced up to this offset, no longer needs it.
+    pub(crate) fn is_covered_by(&self, synced: Offset) -> bool {
+        self.end.get().unwrap_or(Offset(i64::MAX)) <= synced
     }
 
-    /// Makes it cover another batch, unless it is closed.
-    pub(crate) fn extend(&self, end: Offset) -> bool {
-        if !self.is_closed() {
-            self.end.set(end);
-        }
-        !self.is_closed()
-    }
-
-    pub(crate) fn close(&self) {
-        self.is_closed.set(true);
+    /// Its batches, which end at this offset, are leaving the journal's buffers. Later ones need another pin.
+    pub(crate) fn close(&self, end: Offset) {
+        self.end.set(Some(end));
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.is_closed.get()
+        self.end.get().is_some()
     }
 }
 
@@ -86,7 +83,6 @@ impl Pins {
         user: Weak<dyn JournalUser>,
         entry: u64,
         head: u64,
-        end: Offset,
         due: Instant,
     ) -> Rc<Pin> {
         let pin = Rc::new(Pin {
@@ -94,8 +90,7 @@ impl Pins {
             entry,
             head,
             due,
-            end: Cell::new(end),
-            is_closed: Cell::new(false),
+            end: Cell::new(None),
             phase: Cell::new(Phase::Waiting),
         });
         self.all.push_back(Rc::clone(&pin));
@@ -145,6 +140,11 @@ impl Pins {
         self.credit = waiting.min(self.credit + waiting * fraction / 0.75);
     }
 
+    /// Whether the steady rate lets another write-back begin.
+    pub(super) fn has_turn(&self) -> bool {
+        self.credit >= 1.0 && self.writing < WRITE_BACKS_CALM_MAX
+    }
+
     /// The next log to write back. A pin that was made before the journal's head reached `urgent_before` cannot wait for its turn.
     pub(super) fn next_due(
         &mut self,
@@ -155,8 +155,7 @@ impl Pins {
             let pin = self.waiting.front()?;
             if pin.phase.get() != Phase::Released {
                 let is_urgent = pin.head < urgent_before && self.writing < WRITE_BACKS_MAX;
-                let has_turn = self.credit >= 1.0 && self.writing < WRITE_BACKS_CALM_MAX;
-                if !is_urgent && !has_turn && self.aged_at().is_none_or(|due| now < due) {
+                if !is_urgent && !self.has_turn() && self.aged_at().is_none_or(|due| now < due) {
                     return None;
                 }
                 self.next_aged = now.after_ms(WRITE_BACK_AGED_APART_MS);

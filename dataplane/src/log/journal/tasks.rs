@@ -1,9 +1,12 @@
 //! The tasks of a shard's journal. One writes entries, one starts write-backs and reclaims the space that they free, and one extends the file.
 
+use std::cell::Cell;
 use std::io;
 use std::rc::{Rc, Weak};
 
-use crate::io::{BLOCK_BYTES, Instant, Io, WriteDurability};
+use smallvec::SmallVec;
+
+use crate::io::{BLOCK_BYTES, Instant, Io, WriteDurability, prefetch};
 use crate::log::io_watch::Operation;
 use crate::log::journal::files::{self, JournalConfig, JournalFiles};
 use crate::log::journal::format::Header;
@@ -24,6 +27,9 @@ const RECLAIM_PARTS: usize = 16;
 /// Write-back stops waiting for its turn when this part of the space for batches is left.
 const URGENT_PARTS: usize = 8;
 
+/// The state of this many logs is prefetched together when a write completes.
+const PREFETCH_WINDOW: usize = 16;
+
 /// Gives the logs of a shard a journal, which is prepared once it is allowed and needed. Call it before a log is opened.
 pub fn start<I: Io>(io: &I, shared: &Rc<LogShared>, config: JournalConfig) {
     assert!(config.slots >= 2, "a journal needs at least two slots");
@@ -38,6 +44,8 @@ pub fn start<I: Io>(io: &I, shared: &Rc<LogShared>, config: JournalConfig) {
             io: task_io,
             shared,
             files,
+            head_seen: Cell::default(),
+            aged_at_seen: Cell::default(),
         });
         let maintenance = Rc::clone(&tasks);
         tasks.io.spawn(async move { maintenance.maintain().await });
@@ -100,6 +108,10 @@ struct Tasks<I: Io> {
     io: I,
     shared: Rc<LogShared>,
     files: JournalFiles<I>,
+    /// The journal's head after the last write.
+    head_seen: Cell<u64>,
+    /// The time at which [`Tasks::maintain`] expects the next write-back by age.
+    aged_at_seen: Cell<Option<Instant>>,
 }
 
 impl<I: Io> Tasks<I> {
@@ -143,12 +155,16 @@ impl<I: Io> Tasks<I> {
                 .write(&self.files.journal, at, leases, WriteDurability::Synced);
             if self.attempt(writing, bytes).await {
                 (journal.saturation).note_journal_write(bytes, began, self.io.now());
+                let durable_before = journal.ring().durable();
                 let entries = journal.ring_mut().complete(write);
                 let batch_bytes = journal.ring().batch_slots() * self.io.buffer_bytes();
                 (journal.pins.borrow_mut()).note_filled(bytes as f64 / batch_bytes as f64);
                 journal.set_mode(Mode::Open);
                 self.settle_unwritten(entries, true);
-                journal.changed.notify();
+                journal.written.notify();
+                if self.needs_maintenance(durable_before) {
+                    journal.changed.notify();
+                }
                 return;
             }
             // The segments may still be writable, and logs that find they are not will stall and hand their partitions over.
@@ -161,6 +177,17 @@ impl<I: Io> Tasks<I> {
                 .sleep_until(self.io.now().after_ms(SHORTAGE_RETRY_MS))
                 .await;
         }
+    }
+
+    /// Whether a write that has completed may have changed what [`Tasks::maintain`] waits for. Most writes only add to the open pins.
+    fn needs_maintenance(&self, durable_before: u64) -> bool {
+        let (head, pins) = (self.journal().ring().head(), self.journal().pins.borrow());
+        self.head_seen.replace(head) != head
+            || pins.has_turn()
+            || pins
+                .first_entry()
+                .is_none_or(|first| first >= durable_before)
+            || pins.aged_at() != self.aged_at_seen.get()
     }
 
     /// Whether a write succeeded. Any error but a shortage fails the journal and every log of the shard.
@@ -196,12 +223,27 @@ impl<I: Io> Tasks<I> {
     fn settle_unwritten(&self, count: usize, is_durable: bool) {
         let mut bytes = 0;
         let next = || self.journal().unwritten.borrow_mut().pop_front();
-        for entry in std::iter::from_fn(next).take(count) {
+        let mut batches = std::iter::from_fn(next).take(count).filter_map(|entry| {
             bytes += entry.bytes as u64;
-            if let Some((user, offsets)) = entry.batch.filter(|_| is_durable)
-                && let Some(user) = user.upgrade()
-            {
-                user.entry_is_durable(offsets);
+            entry.batch.filter(|_| is_durable)
+        });
+        let mut window = SmallVec::<[_; PREFETCH_WINDOW]>::new();
+        loop {
+            window.extend(batches.by_ref().take(PREFETCH_WINDOW));
+            for (user, _) in &window {
+                prefetch::weak(user);
+            }
+            let users = || window.iter().filter_map(|(user, _)| user.upgrade());
+            users().for_each(|user| user.prefetch_state());
+            users().for_each(|user| user.prefetch_owner());
+            let is_last = window.len() < PREFETCH_WINDOW;
+            for (user, offsets) in window.drain(..) {
+                if let Some(user) = user.upgrade() {
+                    user.entry_is_durable(offsets);
+                }
+            }
+            if is_last {
+                break;
             }
         }
         if let Some(backlog) = self.shared.backlog() {
@@ -224,6 +266,7 @@ impl<I: Io> Tasks<I> {
                 continue;
             }
             let aged_at = journal.pins.borrow().aged_at();
+            self.aged_at_seen.set(aged_at);
             let deadlines = aged_at.into_iter().chain(reclaimable.map(|_| reclaim_by));
             self.wait(&journal.changed, generation, deadlines.min())
                 .await;

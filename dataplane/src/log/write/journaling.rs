@@ -8,7 +8,7 @@ use std::iter;
 use std::ops::Range;
 use std::rc::{Rc, Weak};
 
-use crate::io::{Instant, Io};
+use crate::io::{Instant, Io, prefetch};
 use crate::log::journal::format::{Place, entry_bytes};
 use crate::log::journal::pins::JournalUser;
 use crate::log::journal::policy::Route;
@@ -19,7 +19,7 @@ use crate::log::limits::{
 use crate::log::memory::staged::StagedBatch;
 use crate::log::progress::Supply;
 use crate::log::segments::active::ActiveSegment;
-use crate::log::state::Lifecycle;
+use crate::log::state::{Lifecycle, LogState};
 use crate::log::types::Offset;
 use crate::log::write::writer::Writer;
 use crate::task::select;
@@ -114,11 +114,11 @@ impl<I: Io> Writer<I> {
     }
 
     fn pin(self: &Rc<Self>, entry: u64, end: Offset) {
-        let mut pins = self.journaled.pins.borrow_mut();
-        if !pins.back().is_some_and(|last| last.extend(end)) {
+        if self.journaled.open_pin_end.replace(Some(end)).is_none() {
             let (journal, user): (_, Weak<Self>) =
                 (&self.state.shared.journal, Rc::downgrade(self));
-            pins.push_back(journal.pin(user, entry, end, self.state.io.now()));
+            let pin = journal.pin(user, entry, self.state.io.now());
+            self.journaled.pins.borrow_mut().push_back(pin);
         }
     }
 
@@ -183,8 +183,9 @@ impl<I: Io> Writer<I> {
                 batch.next_offset,
             );
         }
-        if let Some(pin) = self.journaled.pins.borrow().back() {
-            pin.close();
+        if let Some(end) = self.journaled.open_pin_end.take() {
+            let pins = self.journaled.pins.borrow();
+            pins.back().expect("the open pin is the last").close(end);
         }
         if let Some(backlog) = self.backlog() {
             backlog.add_unwritten((before - staged.bytes()) as u64);
@@ -204,9 +205,12 @@ impl<I: Io> Writer<I> {
     /// Frees the journal space of what is synced.
     pub(super) fn release_pins(&self, synced: Offset) {
         let mut pins = self.journaled.pins.borrow_mut();
-        while let Some(pin) = pins.front().filter(|pin| pin.end() <= synced) {
+        while let Some(pin) = pins.front().filter(|pin| pin.is_covered_by(synced)) {
             self.state.shared.journal.release(pin);
             pins.pop_front();
+        }
+        if pins.is_empty() {
+            self.journaled.open_pin_end.set(None);
         }
     }
 
@@ -279,6 +283,14 @@ impl<I: Io> Writer<I> {
 }
 
 impl<I: Io> JournalUser for Writer<I> {
+    fn prefetch_state(&self) {
+        prefetch::shared(&self.state, LogState::<I>::HOT_BYTES);
+    }
+
+    fn prefetch_owner(&self) {
+        self.state.owner.prefetch();
+    }
+
     fn entry_is_durable(&self, offsets: Range<Offset>) {
         let state = &self.state;
         state.progress.journaled(offsets);

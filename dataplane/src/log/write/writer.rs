@@ -44,6 +44,8 @@ pub(super) struct Journaled<I: Io> {
     pub(super) staged: RefCell<Staged<I>>,
     /// Oldest first. Only the last one may still be open.
     pub(super) pins: RefCell<VecDeque<Rc<Pin>>>,
+    /// Where the batches of the open pin end, if there is one. An append then does not touch the pin.
+    pub(super) open_pin_end: Cell<Option<Offset>>,
     /// The number of its newest entry, unless that has been voided.
     pub(super) last_entry: Cell<Option<u64>>,
     pub(super) activity: Activity,
@@ -111,6 +113,7 @@ impl<I: Io> Writer<I> {
                 name: shared.journal.name_of(&state.directory),
                 staged: RefCell::new(Staged::new()),
                 pins: RefCell::default(),
+                open_pin_end: Cell::new(None),
                 last_entry: Cell::new(None),
                 activity: Activity::default(),
                 awaits_buffers: Cell::new(false),
@@ -185,19 +188,7 @@ impl<I: Io> Writer<I> {
     pub(crate) fn prefetch_queues(&self) {
         let journaled = &self.journaled;
         journaled.name.as_deref().inspect(|it| prefetch::value(*it));
-        journaled
-            .pins
-            .borrow()
-            .back()
-            .inspect(|it| prefetch::value(*it));
         journaled.staged.borrow().prefetch_end();
-    }
-
-    #[inline]
-    pub(crate) fn prefetch_pin(&self) {
-        if let Some(pin) = self.journaled.pins.borrow().back() {
-            prefetch::value::<Pin>(pin);
-        }
     }
 
     /// Waits until nothing of this log is on its way to its files.
