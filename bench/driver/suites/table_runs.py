@@ -6,6 +6,7 @@ import functools
 import os
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 
 from driver import disk, workloads
 from driver.clients import franz, process, stock, transactional
@@ -18,7 +19,9 @@ JOURNAL_METRICS = ("millrace_journal_size_bytes", "millrace_journal_used_bytes")
 # With fewer partitions, write-back reaches its steady state during the lead-in.
 FILL_PARTITIONS_MIN = 1000
 # The journal is full when its size and its use have not grown by this factor for this long.
-FILL_GROWTH_MIN, FILL_STEADY_SECONDS, FILL_SECONDS_MAX = 1.03, 1.5, 30
+FILL_GROWTH_MIN, FILL_STEADY_SECONDS, FILL_SECONDS_MAX = 1.03, 1.5, 45
+# A new journal pauses for seconds between the steps of its growth. At the peak rate, the data of that time would dominate the restart.
+RESTART_RECORDS_PER_SECOND, RESTART_STEADY_SECONDS = 30_000, 4.0
 DRAINED_BYTES_MAX = 512 << 10
 # `kafka-producer-perf-test` sends a number of records. One core sends about this many each second.
 PERF_TEST_RECORDS_PER_SECOND = 125_000
@@ -26,12 +29,13 @@ BACKLOG_SECONDS_MAX = 120
 
 
 @contextlib.contextmanager
-def full_journal(server: Server, partitions: int) -> Iterator[None]:
-    """Sends keyed records at the peak rate, and yields under that load once the journal has stopped growing and filling."""
-    with process.running(franz.command(server, franz.flags_of(workloads.keyed(partitions, peak=True)))):
+def full_journal(server: Server, partitions: int, rate: int | None = None, steady_seconds: float = FILL_STEADY_SECONDS) -> Iterator[None]:
+    """Sends keyed records, by default at the peak rate, and yields under that load once the journal has stopped growing and filling."""
+    load = replace(workloads.keyed(partitions), rate=rate)
+    with process.running(franz.command(server, franz.flags_of(load))):
         started_at = grew_at = time.monotonic()
         most = 0.0
-        while time.monotonic() < min(grew_at + FILL_STEADY_SECONDS, started_at + FILL_SECONDS_MAX):
+        while time.monotonic() < min(grew_at + steady_seconds, started_at + FILL_SECONDS_MAX):
             time.sleep(0.25)
             if (level := sum(server.metrics(*JOURNAL_METRICS))) > most * FILL_GROWTH_MIN:
                 most, grew_at = level, time.monotonic()
@@ -112,7 +116,7 @@ class Runner:
 
     def restart(self, server: Server, workload: Workload) -> Run:
         assert isinstance(server, Millrace)
-        with full_journal(server, workload.partitions), server.launching():
+        with full_journal(server, workload.partitions, RESTART_RECORDS_PER_SECOND, RESTART_STEADY_SECONDS), server.launching():
             run = journal_state(server)
             server.cluster.kill("broker")
         with server.launching():
