@@ -1,4 +1,4 @@
-//! Loads the state that an append needs into the CPU's cache, for many logs at once.
+//! Loads the state that an append or a read needs into the CPU's cache, for many logs at once.
 //!
 //! That state is a tree of allocations. A caller passes all its logs through one [`Stage`] before the next, so that each stage follows
 //! pointers which the previous one has loaded, and the cache misses of different logs overlap.
@@ -24,6 +24,9 @@ pub(crate) enum Stage {
     /// The segment and the producer's batches.
     Segment,
     Index,
+    /// For a read, these follow [`Stage::Parts`].
+    NewestStaged,
+    NewestHeader,
 }
 
 impl<I: Io> Log<I> {
@@ -49,6 +52,11 @@ impl<I: Io> Log<I> {
                 segments.with_active(|it| prefetch::shared(&it.segment, Segment::<I>::HOT_BYTES));
                 parts.producers.borrow().prefetch_batches(producer_id);
             }
+            Stage::NewestStaged => {
+                prefetch::shared(&parts.reader, 2 * size_of::<usize>());
+                parts.writer.staged().prefetch_newest();
+            }
+            Stage::NewestHeader => parts.writer.staged().prefetch_newest_header(),
             Stage::Index => parts.state.segments.with_active(|active| {
                 if let Some(index) = &*active.segment.index.borrow() {
                     index.prefetch_end(parts.state.config.get().index_interval_bytes);

@@ -10,6 +10,7 @@ use crate::log::memory::backlog::{Backlog, MemoryCheck};
 use crate::log::memory::cache::TailCache;
 use crate::log::memory::chunks::ChunkCache;
 use crate::log::memory::notes::LogName;
+use crate::log::memory::slice_lists::SliceLists;
 use crate::log::producer_budget::ProducerBudget;
 use crate::log::segments::disk_space::DiskSpace;
 use crate::log::segments::spare::SpareSegments;
@@ -20,6 +21,7 @@ pub struct LogShared {
     pub(crate) producers: Rc<ProducerBudget>,
     pub(crate) tails: TailCache,
     pub(crate) chunks: ChunkCache,
+    pub(crate) slice_lists: SliceLists,
     pub spares: SpareSegments,
     pub(crate) load: WriteLoad,
     pub(crate) disk: DiskSpace,
@@ -72,6 +74,7 @@ impl LogShared {
             producers: Rc::default(),
             tails: TailCache::default(),
             chunks: ChunkCache::new(chunk_buffers),
+            slice_lists: SliceLists::default(),
             spares,
             load: WriteLoad::default(),
             disk: DiskSpace::default(),

@@ -103,7 +103,10 @@ impl Watches {
 
     #[inline]
     pub(super) fn prefetch(&self) {
-        self.0.borrow().first().inspect(|it| prefetch::value(*it));
+        let watches = self.0.borrow();
+        if watches.capacity() > 0 {
+            prefetch::range(watches.as_ptr().cast(), size_of::<Watch>());
+        }
     }
 
     /// How many of the watches belong to a fetch that is waiting now.

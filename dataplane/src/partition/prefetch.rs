@@ -1,4 +1,4 @@
-//! Loads the state of a request's partitions into the CPU's cache before their batches are appended or acknowledged. See `log/prefetch.rs`.
+//! Loads the state of a request's partitions into the CPU's cache before their batches are appended, acknowledged or read. See `log/prefetch.rs`.
 
 use std::rc::Rc;
 
@@ -83,6 +83,30 @@ pub(crate) fn for_acks<'a, I: Io>(partitions: impl Iterator<Item = &'a Rc<Partit
     }
     for partition in partitions {
         partition.log.prefetch(Stage::State, -1);
+    }
+}
+
+/// For reading the newest batches of these partitions.
+pub(crate) fn for_reads<I: Io>(
+    partitions: impl ExactSizeIterator<Item = Option<Rc<Partition<I>>>>,
+) {
+    if partitions.len() < WINDOW_MIN {
+        return;
+    }
+    let partitions: SmallVec<[_; WINDOW]> = partitions.flatten().collect();
+    for partition in &partitions {
+        prefetch::shared(&partition.leadership, Leadership::HOT_BYTES);
+        partition.log.prefetch(Stage::Handle, -1);
+    }
+    for partition in &partitions {
+        partition.leadership.watches.prefetch();
+        partition.log.prefetch(Stage::Parts, -1);
+    }
+    for partition in &partitions {
+        partition.log.prefetch(Stage::NewestStaged, -1);
+    }
+    for partition in &partitions {
+        partition.log.prefetch(Stage::NewestHeader, -1);
     }
 }
 

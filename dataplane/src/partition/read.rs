@@ -8,7 +8,7 @@ use crate::partition::errors;
 use crate::partition::fetch_watch::Watch;
 use crate::partition::partitions::Partitions;
 use crate::partition::routes::{PartitionKey, Readable};
-use crate::partition::{EpochEnd, Isolation, Partition};
+use crate::partition::{EpochEnd, Isolation, Partition, prefetch};
 use crate::task::event::Event;
 use crate::task::pace::Pace;
 use crate::task::select;
@@ -127,8 +127,14 @@ pub(crate) async fn read_and_watch<I: Io>(
     limit.bytes_max = limit.bytes_max.min(partitions.answer_memory.share());
     let mut outcomes = Vec::with_capacity(reads.len());
     let (mut watches, mut pace) = (watches.into_iter(), Pace::default());
-    for read in reads {
+    for (index, read) in reads.iter().enumerate() {
         pace.step().await;
+        if index % prefetch::WINDOW == 0 {
+            let window = reads[index..].iter().take(prefetch::WINDOW);
+            prefetch::for_reads(
+                window.map(|it| partitions.readable_here(it.key, &it.readable).ok()),
+            );
+        }
         let outcome = match read_offsets(partitions, read, watches.next().flatten()) {
             Ok((partition, outcome)) if needs_log(&partition, read, &outcome) => {
                 read_records(partitions, &partition, read, limit, outcome).await

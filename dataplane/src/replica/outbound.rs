@@ -35,14 +35,14 @@ impl Outbound {
 
     /// Adds a frame that has no records.
     pub(super) fn add(&mut self, frame: &ToFollower<'_>) {
-        self.add_with_records(frame, Vec::new(), 0);
+        self.add_with_records(frame, [], 0);
     }
 
     /// Adds a frame whose records are `slices`, which have `bytes` bytes together.
     pub(super) fn add_with_records(
         &mut self,
         frame: &ToFollower<'_>,
-        slices: Vec<Slice>,
+        slices: impl IntoIterator<Item = Slice>,
         bytes: usize,
     ) {
         let is_bundled =
@@ -59,7 +59,7 @@ impl Outbound {
             bundle.record_bytes += bytes;
         }
         frame.write(&mut self.message.inline);
-        if !slices.is_empty() {
+        if bytes > 0 {
             self.list_inline();
             let parts = slices.into_iter().map(GatherPart::Shared);
             self.message.parts.extend(parts);

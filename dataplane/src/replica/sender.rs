@@ -385,7 +385,7 @@ impl<I: Io> Sender<I> {
                     return 0;
                 }
                 return match read {
-                    Ok(read) if read.bytes > 0 => {
+                    Ok(mut read) if read.bytes > 0 => {
                         let high_watermark = partition.high_watermark();
                         fed.change(|feed| feed.sent(Some(read.next_offset), high_watermark));
                         let append = ToFollower::Append {
@@ -393,7 +393,8 @@ impl<I: Io> Sender<I> {
                             high_watermark,
                             records: Records::external(read.bytes),
                         };
-                        message.add_with_records(&append, read.slices, read.bytes);
+                        message.add_with_records(&append, read.slices.drain(..), read.bytes);
+                        self.shard.log_shared.slice_lists.recycle(read.slices);
                         if read.next_offset < partition.log_end() {
                             // The rest follows after the other partitions have had their turn.
                             fed.subscription.tell();

@@ -50,7 +50,8 @@ pub(super) async fn encode<I: Io>(
 ) -> Result<(), RequestError> {
     let (to, image) = (context.to, shard.image());
     let mut hints = LeaderHints::new(&image, shard.broker, &context.peer.listener.name);
-    let mut records: Vec<Slice> = Vec::new();
+    let slices = visits.iter().map(|(_, it)| it.records.slices.len());
+    let mut records: Vec<Slice> = Vec::with_capacity(slices.sum());
     let (mut listing, mut unread) = (Listing::default(), Vec::new());
     listing.partitions.reserve(visits.len());
     let (mut routes, mut pace) = (LastTopic::new(), Pace::default());
@@ -71,7 +72,9 @@ pub(super) async fn encode<I: Io>(
         {
             count_read(&route.metrics, outcome);
         }
-        records.append(&mut outcome.records.slices);
+        let mut slices = std::mem::take(&mut outcome.records.slices);
+        records.append(&mut slices);
+        shard.log_shared.slice_lists.recycle(slices);
         answer.charges.extend(outcome.records.charge.take());
         if let Some(aborted) = &mut outcome.aborted {
             answer.charges.extend(aborted.charge.take());

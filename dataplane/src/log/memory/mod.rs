@@ -4,5 +4,6 @@ pub(crate) mod backlog;
 pub(crate) mod cache;
 pub(crate) mod chunks;
 pub mod notes;
+pub(crate) mod slice_lists;
 pub(crate) mod staged;
 pub(crate) mod tail;

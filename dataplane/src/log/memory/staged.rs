@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
 
-use wire::BatchHeader;
+use wire::{BATCH_HEADER_BYTES, BatchHeader};
 
 use crate::io::{Io, Slice, prefetch};
+use crate::log::memory::slice_lists::SliceLists;
 use crate::log::segments::active::ActiveSegment;
 use crate::log::segments::segment::Segment;
 use crate::log::types::Offset;
@@ -92,17 +93,39 @@ impl<I: Io> Staged<I> {
         }
     }
 
+    /// Prefetches the entries that a search for the newest batch reads.
+    #[inline]
+    pub(crate) fn prefetch_newest(&self) {
+        self.batches.iter().rev().take(2).for_each(prefetch::value);
+    }
+
+    #[inline]
+    pub(crate) fn prefetch_newest_header(&self) {
+        if let Some(newest) = self.batches.back() {
+            prefetch::range(newest.bytes.as_ptr(), BATCH_HEADER_BYTES);
+        }
+    }
+
     /// The batches that overlap `offsets`, as far as they fit into `bytes_max`. It uses neither the index nor the segment.
     ///
     /// `None` if the first one is not staged or does not fit, or if one has no records, since consumers must not get all of those.
-    pub(crate) fn read(&self, offsets: Range<Offset>, bytes_max: usize) -> Option<StagedRead> {
+    pub(crate) fn read(
+        &self,
+        offsets: Range<Offset>,
+        bytes_max: usize,
+        lists: &SliceLists,
+    ) -> Option<StagedRead> {
         let first = self.count_before(|batch| batch.next_offset <= offsets.start);
+        let batches = self.batches.range(first..);
+        if batches.len() == 0 {
+            return None;
+        }
         let mut read = StagedRead {
-            slices: Vec::new(),
+            slices: lists.take(),
             bytes: 0,
             next_offset: offsets.start,
         };
-        for batch in self.batches.range(first..) {
+        for batch in batches {
             if read.next_offset >= offsets.end || read.bytes + batch.bytes.len() > bytes_max {
                 break;
             }

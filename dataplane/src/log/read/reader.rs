@@ -10,6 +10,7 @@ use crate::log::state::LogState;
 use crate::log::types::{Offset, ReadError};
 use crate::log::write::writer::Writer;
 
+#[repr(C)]
 pub(crate) struct Reader<I: Io> {
     pub(super) state: Rc<LogState<I>>,
     /// It has the bytes that are not in the files yet.

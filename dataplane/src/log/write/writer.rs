@@ -1,6 +1,6 @@
 //! The state of one log's write path: its unwritten bytes, and the writes, flushes and seals in progress.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
@@ -181,7 +181,13 @@ impl<I: Io> Writer<I> {
         offsets: Range<Offset>,
         bytes_max: usize,
     ) -> Option<StagedRead> {
-        self.journaled.staged.borrow().read(offsets, bytes_max)
+        self.staged()
+            .read(offsets, bytes_max, &self.state.shared.slice_lists)
+    }
+
+    #[inline]
+    pub(crate) fn staged(&self) -> Ref<'_, Staged<I>> {
+        self.journaled.staged.borrow()
     }
 
     #[inline]
