@@ -158,7 +158,7 @@ def test_a_damaged_segment_costs_only_its_own_records(broker):
         values = re.findall(rb"<\d{8}>", segment.read_bytes())
         if damage is flip:
             # Recovery then reads the segment, whose first batch has an impossible length.
-            (segment.parent / "checkpoint").unlink()
+            remove_checkpoints(segment.parent)
             flip(segment, struct.calcsize(">q"))
             touched += values[:1]
         else:
@@ -197,7 +197,7 @@ def test_a_damaged_compacted_segment_costs_only_its_damaged_records(broker):
     for later in {*alone.parent.glob("*.log")} - {alone}:
         later.unlink()
     flip(flipped, batch_positions(flipped)[2] + 8)
-    (flipped.parent / "checkpoint").unlink(missing_ok=True)
+    remove_checkpoints(flipped.parent)
     broker.start()
     assert [log.end() for log in logs] == [*ends[:2], int(alone.name.split("-")[1])]
     assert [*logs[0].read()] == [1, 2, 3, 4, ends[0] - 1]
@@ -214,7 +214,7 @@ def committed_offsets(cluster):
 def restart_with_damaged_lengths(broker, batch_numbers):
     stop(broker.cluster, "broker", [1])
     segment = min(broker.data.glob("topics/*/0/*.log"))
-    (segment.parent / "checkpoint").unlink(missing_ok=True)
+    remove_checkpoints(segment.parent)
     content, position = segment.read_bytes(), 0
     for number in range(max(batch_numbers) + 1):
         if number in batch_numbers:

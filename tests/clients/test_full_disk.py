@@ -143,7 +143,7 @@ def test_deleting_the_topic_of_a_damaged_log_that_has_no_space_to_open_frees_it(
     # Recovery copies the rest of this segment, which is larger than a shard's reserve.
     segment = max(data.glob("topics/*/0/*.log"), key=lambda it: it.stat().st_size)
     flip(segment, 16)
-    (segment.parent / "checkpoint").unlink()
+    remove_checkpoints(segment.parent)
     take_every_block(data / "filler")
     small.start("broker")
     wait_until(lambda: "log yet" in (small.data / "logs/broker-1.log").read_text(), "the log to wait for space")

@@ -14,6 +14,8 @@ mod crashes;
 mod files;
 #[path = "log_simulated/index_memory.rs"]
 mod index_memory;
+#[path = "log_simulated/interim.rs"]
+mod interim;
 #[path = "log_simulated/journal.rs"]
 mod journal;
 #[path = "log_simulated/journal_histories.rs"]

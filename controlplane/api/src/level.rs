@@ -58,6 +58,8 @@ impl Level {
     pub const BUNDLED_FRAMES: Level = Level(10);
     /// From here on a commit may reserve its partitions for the producer's next transaction.
     pub const RESERVATIONS: Level = Level(10);
+    /// From here on a log may have an interim checkpoint, which a truncation must remove.
+    pub const INTERIM_CHECKPOINTS: Level = Level(10);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 }

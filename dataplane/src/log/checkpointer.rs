@@ -1,52 +1,70 @@
-//! Stores a log's checkpoint and the index of its active segment, which bound what the loader has to read.
+//! Stores a log's checkpoints and the index of its active segment, which bound what the loader has to read.
+//!
+//! A durable checkpoint replaces its file and costs several flushes. An interim one is a single unsynced write (`format/interim.rs`), and
+//! serves as long as the log start and the active segment are those of the durable one.
 
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 
-use crate::io::Io;
+use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Io, OpenMode, WriteDurability};
 use crate::log::format::checkpoint::{CHECKPOINT_FILE, Checkpoint, RecoveryPoint};
+use crate::log::format::interim::{INTERIM_FILE, InterimCheckpoint};
 use crate::log::format::start_marker;
 use crate::log::limits::{
-    READ_AT_OPEN_BYTES_MAX, SEGMENTS_MAX, UNINDEXED_BYTES_MIN, UNINDEXED_PARTS,
+    INTERIM_BYTES_FACTOR, INTERIM_SPAN_BYTES_MAX, READ_AT_OPEN_BYTES_MAX, SEGMENTS_MAX,
+    UNINDEXED_BYTES_MIN, UNINDEXED_PARTS,
 };
 use crate::log::producers::Producers;
+use crate::log::recovery::checkpoints::remove_interim;
+use crate::log::recovery::recovered::Checkpointed;
 use crate::log::segments::segment::Segment;
 use crate::log::state::LogState;
 use crate::log::types::{LogError, Offset};
 use crate::log::write::writer::Writer;
 
+/// The capacity of the buffer that a shard reuses for interim checkpoints.
+const INTERIM_BUFFER_BYTES: usize = 64 * 1024;
+
+#[repr(C)]
 pub(super) struct Checkpointer<I: Io> {
+    /// Bytes appended after the newest recovery point.
+    uncovered_bytes: Cell<u64>,
+
+    // An append uses none of the following.
     state: Rc<LogState<I>>,
     writer: Rc<Writer<I>>,
-    /// The log start and the log end in the stored checkpoint.
-    stored: Cell<(Offset, Offset)>,
-    /// Bytes appended after it.
-    uncovered_bytes: Cell<u64>,
+    stored: Cell<Checkpointed>,
+    /// The length of the last interim checkpoint.
+    interim_length: Cell<u64>,
 }
 
 impl<I: Io> Checkpointer<I> {
+    pub(super) const HOT_BYTES: usize = std::mem::offset_of!(Self, state);
+
     pub(super) fn new(state: Rc<LogState<I>>, writer: Rc<Writer<I>>) -> Checkpointer<I> {
         Checkpointer {
+            uncovered_bytes: Cell::new(0),
             state,
             writer,
-            stored: Cell::default(),
-            uncovered_bytes: Cell::new(0),
+            stored: Cell::new(Checkpointed::NONE),
+            interim_length: Cell::new(0),
         }
     }
 
     /// Takes what the loader found.
-    pub(super) fn reset(&self, stored: (Offset, Offset), uncovered_bytes: u64) {
+    pub(super) fn reset(&self, stored: Checkpointed, uncovered_bytes: u64) {
         self.stored.set(stored);
         self.uncovered_bytes.set(uncovered_bytes);
     }
 
+    /// The log start in the durable checkpoint.
     pub(super) fn stored_start(&self) -> Offset {
-        self.stored.get().0
+        self.stored.get().log_start
     }
 
     pub(super) fn stored_end(&self) -> Offset {
-        self.stored.get().1
+        self.stored.get().log_end
     }
 
     pub(super) fn uncovered_bytes(&self) -> u64 {
@@ -61,14 +79,126 @@ impl<I: Io> Checkpointer<I> {
 
     pub(super) fn is_current(&self) -> bool {
         let progress = &self.state.progress;
-        self.stored.get() == (progress.log_start(), progress.log_end())
+        (self.stored_start(), self.stored_end()) == (progress.log_start(), progress.log_end())
     }
 
     /// Whether a new checkpoint is worth its flushes if the loader would otherwise read this much.
     pub(super) fn is_wanted(&self, read_at_open: u64) -> bool {
         // The loader takes a first segment that starts later than it expects for a loss.
-        let start_is_stored = self.stored_start().max(Offset(0)) == self.state.progress.log_start();
-        read_at_open > READ_AT_OPEN_BYTES_MAX || !start_is_stored
+        read_at_open > READ_AT_OPEN_BYTES_MAX || !self.is_start_stored()
+    }
+
+    fn is_start_stored(&self) -> bool {
+        self.stored_start().max(Offset(0)) == self.state.progress.log_start()
+    }
+
+    /// Bytes after the durable checkpoint, if an interim one can cover them.
+    fn interim_span(&self) -> Option<u64> {
+        self.state.shared.uncheckpointed_bytes_max.get()?;
+        let (base, active) = (self.stored.get().base?, self.state.segments.active());
+        (base.segment == active.segment.base && self.is_start_stored())
+            .then(|| active.bytes() - base.position)
+    }
+
+    /// Whether the next periodic checkpoint may be an interim one.
+    pub(super) fn suffices_interim(&self) -> bool {
+        (self.interim_span()).is_some_and(|bytes| bytes < INTERIM_SPAN_BYTES_MAX)
+    }
+
+    /// Whether a durable checkpoint is due however recent the interim one is.
+    pub(super) fn has_outgrown_durable(&self) -> bool {
+        self.stored.get().interim_bytes >= INTERIM_SPAN_BYTES_MAX
+    }
+
+    /// Whether the log has used up its share of what the shard's recovery may have to read.
+    pub(super) fn is_interim_due(&self) -> bool {
+        let shared = &self.state.shared;
+        let Some(bytes_max) = shared.uncheckpointed_bytes_max.get() else {
+            return false;
+        };
+        let share = bytes_max / shared.journal.waiting_logs().max(1) as u64;
+        let cheap = READ_AT_OPEN_BYTES_MAX.max(INTERIM_BYTES_FACTOR * self.interim_length.get());
+        self.uncovered_bytes() > share.max(cheap) && self.interim_span().is_some()
+    }
+
+    /// Syncs the segments and stores an interim checkpoint, unless the log has changed so that it needs a durable one.
+    pub(super) async fn store_interim(
+        &self,
+        producers: &RefCell<Producers>,
+    ) -> Result<(), LogError> {
+        let state = &*self.state;
+        let _pass = state.file_lock.enter().await;
+        // A truncation may have failed halfway.
+        state.check_not_poisoned()?;
+        let covered_bytes = self.uncovered_bytes();
+        // Another log may use the directory of a closed one.
+        let span = (self.interim_span()).filter(|_| !state.is_closed() && covered_bytes > 0);
+        let Some(interim_bytes) = span else {
+            return Ok(());
+        };
+        let active = Rc::clone(&state.segments.active().segment);
+        let suffix_start = active.index_stored_bytes.get();
+        let index_suffix = (active.index.borrow().as_ref()).map(|it| it.suffix(suffix_start));
+        let interim = InterimCheckpoint {
+            checkpoint: self.snapshot(&active, producers.borrow().clone(), false),
+            suffix_start,
+            index_suffix: index_suffix.expect("the active segment's index is loaded"),
+        };
+        self.writer
+            .sync_until(interim.checkpoint.recovery.offset)
+            .await?;
+        let bytes = interim.encode();
+        self.interim_length.set(bytes.len() as u64);
+        let mut stored = self.stored.get();
+        if let Err(error) = self.overwrite_interim(&bytes).await {
+            stored.base = None;
+            self.stored.set(stored);
+            self.forget_interim();
+            return Err(error.into());
+        }
+        stored.interim_bytes = interim_bytes;
+        self.reset(stored, self.uncovered_bytes() - covered_bytes);
+        Ok(())
+    }
+
+    async fn overwrite_interim(&self, bytes: &[u8]) -> io::Result<()> {
+        let (io, reused) = (&self.state.io, &self.state.shared.interim_buffer);
+        let path = self.state.directory.join(INTERIM_FILE);
+        // An open that may create the file always needs a worker thread.
+        let file = match io.open(&path, OpenMode::Direct).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                io.open(&path, OpenMode::DirectCreate).await?
+            }
+            file => file?,
+        };
+        let length = bytes.len().next_multiple_of(BLOCK_BYTES);
+        let buffer = reused.take().filter(|it| it.capacity() >= length);
+        let buffer = buffer.or_else(|| Buffer::allocate(length.max(INTERIM_BUFFER_BYTES)));
+        let mut buffer = buffer.ok_or(io::ErrorKind::OutOfMemory)?;
+        buffer.extend_from_slice(bytes);
+        buffer.append(length - bytes.len(), |padding| padding.fill(0));
+        let lease = buffer.write_lease(0..length);
+        io.write(&file, FilePosition(0), lease, WriteDurability::Written)
+            .await?;
+        if buffer.capacity() == INTERIM_BUFFER_BYTES && buffer.clear() {
+            reused.set(Some(buffer));
+        }
+        Ok(())
+    }
+
+    /// Must precede the removal of any batch from the log's end. The caller holds the file lock, and has listed the directory.
+    pub(super) async fn remove_interim(&self, names: &[String]) -> io::Result<()> {
+        if names.iter().any(|name| name == INTERIM_FILE) {
+            remove_interim(&self.state.io, &self.state.directory).await?;
+        }
+        self.forget_interim();
+        Ok(())
+    }
+
+    fn forget_interim(&self) {
+        let mut stored = self.stored.get();
+        let uncovered_bytes = self.uncovered_bytes() + std::mem::take(&mut stored.interim_bytes);
+        self.reset(stored, uncovered_bytes);
     }
 
     /// Syncs the segments and stores their state. `clean`: nothing more will be appended.
@@ -100,7 +230,12 @@ impl<I: Io> Checkpointer<I> {
         )
         .await?;
         self.replace(&checkpoint).await?;
-        let stored = (checkpoint.log_start, checkpoint.recovery.offset);
+        let stored = Checkpointed {
+            log_start: checkpoint.log_start,
+            log_end: checkpoint.recovery.offset,
+            base: Some(checkpoint.recovery),
+            interim_bytes: 0,
+        };
         self.reset(stored, self.uncovered_bytes() - covered_bytes);
         Ok(())
     }

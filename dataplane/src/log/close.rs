@@ -18,6 +18,8 @@ impl<I: Io> Log<I> {
         let flushed = self.flush().await;
         writer.quiesce().await;
         writer.leave_journal().await;
+        // An interim checkpoint may be on its way, and must not arrive after the next log has opened the directory.
+        drop(state.file_lock.enter().await);
         flushed?;
         state.check_not_poisoned()?;
         let active = state.segments.active();

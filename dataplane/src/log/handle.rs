@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 use control_api::ids::LeaderEpoch;
 
@@ -13,7 +13,7 @@ use crate::log::checkpointer::Checkpointer;
 use crate::log::cleaner::status::CleanerStatus;
 use crate::log::epochs::EpochStart;
 use crate::log::io_watch::IoWatch;
-use crate::log::limits::CHECKPOINT_ABORTS_MAX;
+use crate::log::limits::{ABORTS_PER_FILE, CHECKPOINT_ABORTS_MAX};
 use crate::log::producer_budget::ProducerAccount;
 use crate::log::producers::{ActiveProducer, Producers};
 use crate::log::progress::{LogOwner, Progress, Supply};
@@ -21,15 +21,15 @@ use crate::log::read::batches::Read;
 use crate::log::read::corruption::scrub::ScrubCursor;
 use crate::log::read::lookup::FoundRecord;
 use crate::log::read::reader::Reader;
-use crate::log::recovery::loader;
 use crate::log::recovery::loss::{self, Loss};
+use crate::log::recovery::open::recover;
 use crate::log::segments::allocator::SegmentAllocator;
 use crate::log::segments::set::SegmentSet;
 use crate::log::shared::LogShared;
 use crate::log::state::{Lifecycle, LogState};
 use crate::log::transactions::state::PageCache;
 use crate::log::types::{Bound, Level, LogConfig, LogError, Offset, ReadError, WaitError};
-use crate::log::write::writer::Writer;
+use crate::log::write::writer::{WriteBackObserver, Writer};
 
 /// Clones are the same log.
 pub struct Log<I: Io>(pub(super) Rc<Parts<I>>);
@@ -60,7 +60,24 @@ pub(super) struct Parts<I: Io> {
 }
 
 impl<I: Io> Parts<I> {
-    pub(super) const HOT_BYTES: usize = std::mem::offset_of!(Self, allocator);
+    pub(super) const HOT_BYTES: usize =
+        std::mem::offset_of!(Self, checkpointer) + Checkpointer::<I>::HOT_BYTES;
+}
+
+impl<I: Io> WriteBackObserver for Parts<I> {
+    /// A checkpoint that begins now needs no segment write of its own.
+    fn write_back_began(self: Rc<Self>) {
+        if !self.checkpointer.is_interim_due() || self.state.file_lock.is_held() {
+            return;
+        }
+        self.state.io.clone().spawn(async move {
+            // A failure of the log itself is reported where it happens.
+            if let Err(LogError::Io(error)) = self.checkpointer.store_interim(&self.producers).await {
+                let directory = self.state.directory.display();
+                tracing::warn!(%directory, %error, "cannot write the interim checkpoint; the next checkpoint will be a durable one");
+            }
+        });
+    }
 }
 
 impl<I: Io> Log<I> {
@@ -73,7 +90,7 @@ impl<I: Io> Log<I> {
         owner: Rc<dyn LogOwner>,
     ) -> Result<Log<I>, LogError> {
         shared.journal.check_open(directory)?;
-        let found = loader::recover(&io, directory, config).await?;
+        let found = recover(&io, directory, config).await?;
         // The journal may have failed meanwhile.
         shared.journal.check_open(directory)?;
         found.active.segment.start_clock(&io, &config);
@@ -97,7 +114,7 @@ impl<I: Io> Log<I> {
         checkpointer.reset(found.checkpointed, found.bytes_since_checkpoint);
         state.tell_owner();
         let producers = Rc::new(RefCell::new(found.producers));
-        Ok(Log(Rc::new(Parts {
+        let parts = Rc::new(Parts {
             producer_account: state.shared.producers.open(&producers),
             reader: Reader::new(Rc::clone(&state), Rc::clone(&writer)),
             state,
@@ -110,7 +127,10 @@ impl<I: Io> Log<I> {
             abort_page: PageCache::default(),
             loss: Cell::new(found.loss),
             opened_clean: found.clean,
-        })))
+        });
+        let observer: Weak<Parts<I>> = Rc::downgrade(&parts);
+        parts.writer.observe_write_backs(observer);
+        Ok(Log(parts))
     }
 
     /// Whether the log ends where an orderly close recorded that it does. A log that is quick to read is closed without that record.
@@ -226,6 +246,25 @@ impl<I: Io> Log<I> {
         self.store_checkpoint(false).await
     }
 
+    /// As [`Log::checkpoint`], with an interim checkpoint where that suffices. It is much cheaper, and a power loss may undo it.
+    pub async fn advance_recovery_point(&self) -> Result<(), LogError> {
+        if !self.suffices_interim() {
+            return self.checkpoint().await;
+        }
+        self.0.checkpointer.store_interim(&self.0.producers).await
+    }
+
+    /// Whether a coming write-back will store a checkpoint if one is needed.
+    pub(crate) fn checkpoints_at_write_back(&self) -> bool {
+        !self.0.writer.staged().is_empty() && self.suffices_interim()
+    }
+
+    fn suffices_interim(&self) -> bool {
+        // Only a durable checkpoint moves aborted transactions to their files.
+        self.0.checkpointer.suffices_interim()
+            && self.0.producers.borrow().transactions.aborts.len() < ABORTS_PER_FILE
+    }
+
     pub(super) async fn store_checkpoint(&self, clean: bool) -> Result<(), LogError> {
         if let Err(error) = Box::pin(self.store_abort_pages()).await {
             if self.0.producers.borrow().transactions.aborts.len() > CHECKPOINT_ABORTS_MAX {
@@ -239,7 +278,8 @@ impl<I: Io> Log<I> {
 
     /// Whether another checkpoint is worth its flushes: opening would have to read much, or could not tell where the log starts.
     pub fn wants_checkpoint(&self) -> bool {
-        self.0.checkpointer.is_wanted(self.bytes_since_checkpoint())
+        let checkpointer = &self.0.checkpointer;
+        checkpointer.is_wanted(self.bytes_since_checkpoint()) || checkpointer.has_outgrown_durable()
     }
 
     pub fn bytes_since_checkpoint(&self) -> u64 {

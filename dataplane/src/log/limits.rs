@@ -157,6 +157,15 @@ pub const READ_ENDS_MAX: usize = 8;
 /// Bytes that a log has grown by when a checkpoint is worth its flushes before its time.
 pub const CHECKPOINT_BYTES_MIN: u64 = 16 * 1024 * 1024;
 
+/// Logs that use the journal store interim checkpoints so often that a shard has at most about this much after its recovery points.
+pub const UNCHECKPOINTED_BYTES_MAX: u64 = 512 * 1024 * 1024;
+
+/// Such a log grows by at least this many times the size of its interim checkpoint from one to the next.
+pub const INTERIM_BYTES_FACTOR: u64 = 16;
+
+/// A durable checkpoint is due once a log has grown by this much, which recovery reads if a power loss tears the interim one.
+pub const INTERIM_SPAN_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
 /// Bytes that opening a log may have to read for want of a checkpoint or an index: about what those would cost to write.
 pub const READ_AT_OPEN_BYTES_MAX: u64 = 64 * 1024;
 
@@ -230,6 +239,7 @@ pub const HUNG_POLL_GAP_MS_MAX: u64 = 1_000;
 /// Segments that a checkpoint can list, and the bytes of its file.
 pub const SEGMENTS_MAX: usize = 100_000;
 pub const CHECKPOINT_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub const INTERIM_FILE_BYTES_MAX: usize = CHECKPOINT_BYTES_MAX + 1024 * 1024;
 
 const _: () = assert!(
     BATCH_BYTES_MAX <= SEGMENT_BYTES_MAX as usize,

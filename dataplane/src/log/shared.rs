@@ -29,6 +29,10 @@ pub struct LogShared {
     pub journal: Journal,
     /// The last verifier's buffer. Mapping a new one costs more than verifying its contents.
     pub(crate) verifier_buffer: Cell<Option<Buffer>>,
+    /// The same for interim checkpoints.
+    pub(crate) interim_buffer: Cell<Option<Buffer>>,
+    /// `None` until interim checkpoints are allowed.
+    pub(crate) uncheckpointed_bytes_max: Cell<Option<u64>>,
     kept: Option<KeptMemory>,
     recycled: Cell<u64>,
     counts: Cell<WriteCounts>,
@@ -80,11 +84,19 @@ impl LogShared {
             disk: DiskSpace::default(),
             starvation: Starvation::default(),
             verifier_buffer: Cell::new(None),
+            interim_buffer: Cell::new(None),
+            uncheckpointed_bytes_max: Cell::new(None),
             kept,
             recycled: Cell::new(0),
             journal: Journal::default(),
             counts: Cell::default(),
         })
+    }
+
+    /// Call it once no earlier release can open the logs, which would not remove these files when it truncates. The logs that use the
+    /// journal then keep about `uncheckpointed_bytes_max` or less after their recovery points.
+    pub fn allow_interim_checkpoints(&self, uncheckpointed_bytes_max: u64) {
+        (self.uncheckpointed_bytes_max).set(Some(uncheckpointed_bytes_max));
     }
 
     /// Whether all logs of the shard are stalled: the disk is full, or logs that cannot write hold the memory.

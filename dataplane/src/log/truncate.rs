@@ -20,7 +20,7 @@ use crate::log::gate::Pass;
 use crate::log::handle::Log;
 use crate::log::limits::{CHECKPOINT_ABORTS_MAX, READ_AT_OPEN_BYTES_MAX};
 use crate::log::producers::Producers;
-use crate::log::recovery::loader;
+use crate::log::recovery::open::recover;
 use crate::log::recovery::witness;
 use crate::log::segments::segment::{Segment, ignore_missing};
 use crate::log::state::Lifecycle;
@@ -116,6 +116,7 @@ impl<I: Io> Log<I> {
         let (io, directory) = (&self.0.state.io, &self.0.state.directory);
         let forget = async || {
             let names = io.list(directory).await?;
+            self.0.checkpointer.remove_interim(&names).await?;
             witness::remove_except(io, directory, &names, None).await
         };
         self.0.state.despite_shortage(forget).await?;
@@ -279,7 +280,7 @@ impl<I: Io> Log<I> {
         parts.allocator.forget_recycled().await;
         let mut config = self.config();
         config.flushed_before = Offset(0);
-        let found = loader::recover(&state.io, &state.directory, config).await?;
+        let found = recover(&state.io, &state.directory, config).await?;
         found.active.segment.start_clock(&state.io, &self.config());
         state.segments.reset(found.segments, found.active);
         state.epochs.replace(found.epochs);

@@ -31,7 +31,7 @@ impl<I: Io> Upkeep<'_, I> {
         if !self.log.wants_checkpoint() {
             return Ok(());
         }
-        self.log.checkpoint().await
+        self.log.advance_recovery_point().await
     }
 
     /// The first of [`Log::corrupt_ranges`].

@@ -185,8 +185,8 @@ async fn checkpoint<I: Io>(shard: &Shard<I>, mut due: Vec<Rc<Partition<I>>>, end
 
 fn is_checkpoint_due<I: Io>(partition: &Partition<I>, tick: u64) -> bool {
     match is_turn_of(partition.identity(), tick) {
-        true => partition.log().wants_checkpoint(),
-        false => tick.is_multiple_of(GROWN_TICKS) && partition.upkeep().has_outgrown_checkpoint(),
+        true if !partition.log().checkpoints_at_write_back() => partition.log().wants_checkpoint(),
+        _ => tick.is_multiple_of(GROWN_TICKS) && partition.upkeep().has_outgrown_checkpoint(),
     }
 }
 

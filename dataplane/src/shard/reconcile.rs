@@ -1,7 +1,7 @@
 //! Makes a shard hold what the metadata says: opens, leads, hands back and deletes partitions, and rebuilds its routes.
 
 use crate::io::Io;
-use crate::log::limits::SHORTAGE_RETRY_MS;
+use crate::log::limits::{SHORTAGE_RETRY_MS, UNCHECKPOINTED_BYTES_MAX};
 use crate::log::{LogConfig, LogError, Offset, is_out_of_space, is_shortage};
 use crate::partition::routes::{PartitionKey, PartitionSlot, Place, TopicRoute, in_sync_min};
 use crate::partition::{Followers, Partition, PartitionIdentity};
@@ -40,6 +40,9 @@ pub fn take<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
     }
     if metadata.image.feature_level >= Level::RESOURCE_LIMITS {
         shard.log_shared.journal.allow_backup();
+    }
+    if metadata.image.feature_level >= Level::INTERIM_CHECKPOINTS {
+        (shard.log_shared).allow_interim_checkpoints(UNCHECKPOINTED_BYTES_MAX);
     }
     apply(shard, metadata);
     pace_openings(shard);

@@ -208,7 +208,9 @@ pub(super) fn damage_metadata(
         Some(index) => (index, Effect::FlipInIndex, Effect::IndexRemoved),
         None => {
             work.records.log_start_may_regress(place);
-            let path = stored::directory(place).join("checkpoint");
+            let interim = stored::files(cluster, broker, place, "interim");
+            let interim = cluster.pick(interim).filter(|_| cluster.draw(2) == 0);
+            let path = interim.unwrap_or_else(|| stored::directory(place).join("checkpoint"));
             (path, Effect::FlipInCheckpoint, Effect::CheckpointRemoved)
         }
     };

@@ -1,5 +1,7 @@
 //! The journal of a shard, one property at a time. `journal_histories.rs` mixes them.
 
+#[path = "journal/checkpoints.rs"]
+mod checkpoints;
 #[path = "journal/saturation.rs"]
 mod saturation;
 

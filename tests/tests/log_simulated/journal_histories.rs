@@ -123,6 +123,7 @@ impl Driver {
                 }
                 4 if !has_refusals => self.check(&log).await,
                 5 => drop(log.checkpoint().await),
+                8..11 => drop(log.advance_recovery_point().await),
                 6 | 7 if self.config.retention_bytes >= 0 => {
                     // The crash may come before retention returns.
                     self.model.borrow_mut().start = log.high_watermark().0 as usize;
@@ -239,6 +240,7 @@ fn history(seed: u64) -> u64 {
             // Without a backup the journal keeps its size.
             if !(seed / 3).is_multiple_of(4) {
                 shared.journal.allow_backup();
+                shared.allow_interim_checkpoints(0);
             }
             io.spawn(options.resize_at_random(io.clone(), Rc::clone(shared), 20));
         }

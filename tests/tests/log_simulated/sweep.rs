@@ -130,9 +130,10 @@ async fn keep_house(io: SimIo, log: Log<SimIo>) {
     loop {
         io.sleep_until(io.now().after_ms(io.random_u64() % 20))
             .await;
-        match io.random_u64() % 3 {
+        match io.random_u64() % 4 {
             0 => drop(log.enforce_retention(io.wall_clock_ms()).await),
             1 => drop(log.checkpoint().await),
+            2 => drop(log.advance_recovery_point().await),
             _ => {
                 let from = log.log_start();
                 drop(log.read(from, 1000, true, Bound::HighWatermark).await);
@@ -163,6 +164,7 @@ impl World {
         let directory = PathBuf::from("/data/spare/0");
         let spares = SpareSegments::new(directory, plan.spares, SEGMENT_BYTES);
         let shared = LogShared::new(Vec::new(), spares, None);
+        shared.allow_interim_checkpoints(0);
         let logs = io.run(async {
             let mut logs = Vec::new();
             for number in 0..LOGS {

@@ -235,6 +235,7 @@ impl Replica {
     async fn open(io: &SimIo, config: LogConfig) -> Replica {
         let kept = io.replay(Path::new(DATA)).await;
         let shared = LogShared::new(Vec::new(), SpareSegments::none(), kept);
+        shared.allow_interim_checkpoints(0);
         let committed = Rc::<Committed>::default();
         let owner = Rc::clone(&committed);
         let log = Log::open(io.clone(), shared, Path::new(DIRECTORY), config, owner);
@@ -272,7 +273,8 @@ async fn step(io: &SimIo, replica: &Replica, model: &mut Model, history: History
     let (log, random) = (&replica.log, |below| io.random_u64() % below);
     let (start, committed, end) = (log.log_start(), log.high_watermark(), log.log_end());
     let (producer, bytes) = (random(PRODUCERS) as i64, 50 + random(900) as usize);
-    match (random(32), history) {
+    match (random(35), history) {
+        (32.., _) => log.advance_recovery_point().await.unwrap(),
         (0..12, _) => model.append(log, model.data(producer), bytes).await,
         (12..20, _) => {
             let marker = model.marker(producer, random(2) == 0);

@@ -29,6 +29,9 @@ use wire::{ApiKey, Array, EncodeError, ErrorCode, RecordTimes, Uuid};
 /// From this version on an answer names the leader of a partition that is not here (KIP-951).
 const LEADER_HINT_VERSION: i16 = 10;
 
+/// A response for up to this many partitions is built on the stack.
+const OUTCOMES_INLINE: usize = 32;
+
 /// A produce request whose batches are appended, or about to be, and not yet all as safe as asked.
 pub struct PendingProduce<I: Io> {
     pub(super) to: AnswerTo,
@@ -272,7 +275,7 @@ impl<I: Io> PendingProduce<I> {
         lease: LeaseState,
     ) -> Result<(), EncodeError> {
         message.charges.extend(self.charge.take());
-        let mut outcomes: SmallVec<[PartitionProduceResponse<'static>; 1]> = self
+        let mut outcomes: SmallVec<[PartitionProduceResponse<'static>; OUTCOMES_INLINE]> = self
             .partitions
             .iter()
             .map(|partition| {

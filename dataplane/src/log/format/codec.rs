@@ -72,6 +72,11 @@ impl Encoder {
         self.0.extend_from_slice(&value.to_le_bytes());
     }
 
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) {
+        self.u32(bytes.len() as u32);
+        self.0.extend_from_slice(bytes);
+    }
+
     pub(crate) fn finish(mut self) -> Vec<u8> {
         let crc = crc32c::crc32c(&self.0);
         self.u32(crc);
@@ -150,6 +155,13 @@ impl<'a> Decoder<'a> {
             return Err(CodecError::Malformed);
         }
         Ok(count)
+    }
+
+    pub(crate) fn bytes(&mut self) -> Result<&'a [u8], CodecError> {
+        let length = self.count(1)?;
+        let (bytes, rest) = self.0.split_at(length);
+        self.0 = rest;
+        Ok(bytes)
     }
 
     pub(crate) fn end(self) -> Result<(), CodecError> {

@@ -17,6 +17,12 @@ const MAGIC: u32 = u32::from_be_bytes(*b"MRIX");
 const VERSION: u16 = 1;
 const ENTRY_BYTES: usize = 16;
 
+/// A suffix is thinned to about this many entries, as long as they stay this close together.
+const SUFFIX_ENTRIES: u64 = 128;
+const SUFFIX_SPACING_BYTES_MAX: u64 = 64 * 1024;
+/// [`Index::prefix`] goes back up to this many entries, so the last ones are not thinned.
+const SUFFIX_DENSE_ENTRIES: usize = 3;
+
 /// No batch was seen, so no timestamp.
 pub(crate) const NO_TIMESTAMP: i64 = -1;
 
@@ -146,6 +152,39 @@ impl Index {
             next_offset: offset_of(next),
             max_timestamp: next.max_timestamp_before,
             max_timestamp_offset: self.max_timestamp_offset.min(offset_of(next)),
+        }
+    }
+
+    /// The index without its entries before `position`. Of many later ones it keeps only some, so that it is cheap to store often.
+    pub(crate) fn suffix(&self, position: u64) -> Index {
+        let all = &self.entries;
+        let later = &all[all.partition_point(|entry| u64::from(entry.position) < position)..];
+        let (thinned, dense) = later.split_at(later.len().saturating_sub(SUFFIX_DENSE_ENTRIES));
+        let bytes = self.covered_bytes.saturating_sub(position);
+        let spacing = (bytes / SUFFIX_ENTRIES).min(SUFFIX_SPACING_BYTES_MAX);
+        let (mut entries, mut next) = (Vec::new(), 0);
+        for entry in thinned {
+            if u64::from(entry.position) >= next {
+                next = u64::from(entry.position) + spacing;
+                entries.push(*entry);
+            }
+        }
+        entries.extend_from_slice(dense);
+        self.with_entries(entries)
+    }
+
+    /// Joins this index and a [suffix](Index::suffix) of the same segment's.
+    pub(crate) fn followed_by(&self, suffix: &Index) -> Index {
+        let end = (suffix.entries.first()).map_or(suffix.covered_bytes, |it| it.position.into());
+        let before = (self.entries).partition_point(|entry| u64::from(entry.position) < end);
+        suffix.with_entries([&self.entries[..before], &suffix.entries].concat())
+    }
+
+    fn with_entries(&self, entries: Vec<Entry>) -> Index {
+        Index {
+            last_position: entries.last().map_or(0, |last| last.position),
+            entries,
+            ..*self
         }
     }
 

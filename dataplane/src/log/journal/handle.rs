@@ -326,6 +326,11 @@ impl Journal {
         }
     }
 
+    /// About how many logs have batches that wait for their write-back.
+    pub(crate) fn waiting_logs(&self) -> usize {
+        self.pins.borrow().waiting()
+    }
+
     /// Whether a replay could read the entry.
     pub(crate) fn is_live(&self, entry: u64) -> bool {
         entry >= self.ring().header().first_entry

@@ -21,6 +21,7 @@ use wire::{BATCH_HEADER_BYTES, BatchHeader};
 use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Io, OpenMode, WriteDurability};
 use crate::log::format::checkpoint::Checkpoint;
 use crate::log::format::filler::filler;
+use crate::log::recovery::checkpoints::remove_interim;
 use crate::log::recovery::directory::SegmentFiles;
 use crate::log::recovery::loss::{self, Loss};
 use crate::log::recovery::witness::Witness;
@@ -159,10 +160,7 @@ impl<I: Io> Gaps<'_, I> {
             files.path(directory, name.base),
             segment_path(directory, name.base),
         );
-        for segment in [&from, &to] {
-            ignore_missing(io.remove_file(&segment.with_extension("index")).await)?;
-        }
-        io.sync_directory(directory).await?;
+        self.remove_indexes([&from, &to]).await?;
         io.rename(&from, &to).await?;
         io.sync_directory(directory).await?;
         self.rewrites.set(self.rewrites.get() + 1);
@@ -225,10 +223,7 @@ impl<I: Io> Gaps<'_, I> {
             files.set_aside(io, directory, &[base]).await?;
         }
         let path = segment_path(directory, base);
-        for segment in [last.path(), path.as_path()] {
-            ignore_missing(io.remove_file(&segment.with_extension("index")).await)?;
-        }
-        io.sync_directory(directory).await?;
+        self.remove_indexes([last.path(), &path]).await?;
         io.rename(temporary, &path).await?;
         io.sync_directory(directory).await?;
         if last.base != base {
@@ -237,6 +232,14 @@ impl<I: Io> Gaps<'_, I> {
             io.sync(&file).await?;
         }
         Ok(())
+    }
+
+    /// Durably removes all that names positions in these segments.
+    async fn remove_indexes(&self, segments: [&Path; 2]) -> io::Result<()> {
+        for segment in segments {
+            ignore_missing(self.io.remove_file(&segment.with_extension("index")).await)?;
+        }
+        remove_interim(self.io, self.directory).await
     }
 
     /// The loader is done, so a later gap is no longer explained by the journal.

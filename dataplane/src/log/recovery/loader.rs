@@ -1,4 +1,4 @@
-//! Opens a partition's directory and finds out where its log ends.
+//! Checks a partition's segments and finds out where its log ends.
 //!
 //! Behind the checkpoint's recovery point everything was flushed: segments are taken as the checkpoint lists them, or their headers
 //! are walked where no index covers them. Past it each batch is checked: a plausible header, an offset that is due, a leader epoch
@@ -27,95 +27,25 @@ use crate::log::epochs::Epochs;
 use crate::log::format::checkpoint::Checkpoint;
 use crate::log::format::cleaner_state::CleanerState;
 use crate::log::format::index::Index;
+use crate::log::format::interim::InterimCheckpoint;
 use crate::log::format::start_marker;
 use crate::log::limits::{KEPT_ZEROS_MAX, TERMINATOR_BYTES};
 use crate::log::producers::{Noted, Producers};
 use crate::log::recovery::cleaned;
-use crate::log::recovery::directory::{
-    SegmentFiles, load_cleaner_state, make_directory_last, read_checkpoint, remove_leftovers,
-};
-use crate::log::recovery::gaps::{Gaps, JOURNAL_GAP_FILE};
+use crate::log::recovery::directory::SegmentFiles;
+use crate::log::recovery::gaps::Gaps;
 use crate::log::recovery::loss::{self, Loss};
-use crate::log::recovery::recovered::Recovered;
-use crate::log::recovery::witness::{self, Witness};
+use crate::log::recovery::recovered::{Checkpointed, Recovered};
 use crate::log::segments::active::ActiveSegment;
 use crate::log::segments::cleaned::CleanedName;
 use crate::log::segments::scan::Scanner;
 use crate::log::segments::segment::{Segment, segment_path};
 use crate::log::types::{LogConfig, Offset, block_floor, is_shortage};
 
-pub(crate) async fn recover<I: Io>(
-    io: &I,
-    directory: &Path,
-    config: LogConfig,
-) -> io::Result<Recovered<I>> {
-    let mut is_missing = false;
-    let mut names = match io.list(directory).await {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            io.create_directories(directory).await?;
-            is_missing = config.existed_before;
-            Vec::new()
-        }
-        names => names?,
-    };
-    if is_missing {
-        Loss::Suffix.mark(io, directory).await?;
-    }
-    if names.is_empty() {
-        make_directory_last(io, directory).await?;
-    }
-    let checkpoint = read_checkpoint(io, directory).await?;
-    remove_leftovers(io, directory, &names).await?;
-    let checkpoint = checkpoint.as_ref();
-    let witness = Witness::stored(&names).max();
-    let witness = witness.filter(|it| !it.is_covered_by(checkpoint));
-    let is_short = match witness {
-        Some(witness) => witness.is_lost(io, directory, &names, checkpoint).await?,
-        None => false,
-    };
-    if is_short {
-        Loss::Suffix.mark(io, directory).await?;
-    }
-    let mut loss = Loss::marked(&names).or((is_missing || is_short).then_some(Loss::Suffix));
-    let gaps = Gaps {
-        io,
-        directory,
-        config,
-        checkpoint,
-        witness,
-        has_journal_gap: names.iter().any(|name| name == JOURNAL_GAP_FILE),
-        bridged: 0.into(),
-        rewrites: 0.into(),
-    };
-    let mut recovered = loop {
-        if let Some(recovered) = recover_segments(&gaps, &names, loss).await? {
-            break recovered;
-        }
-        (names, loss) = (io.list(directory).await?, loss.or(Some(Loss::Suffix)));
-    };
-    gaps.finish().await?;
-    recovered.producers.allow_unknown_sequences();
-    let last_cleaned = recovered.segments.iter().rfind(|it| it.generation > 0);
-    let files_end = last_cleaned.map_or(Offset(0), |segment| segment.next.get());
-    let offsets = recovered.log_start..recovered.log_end;
-    recovered.cleaner = load_cleaner_state(io, directory, &names, offsets, files_end).await?;
-    // A segment that the cleaner left unchanged is active again if no file follows it. It needs another pass once it is closed.
-    recovered.cleaner.cleaned = (recovered.cleaner.cleaned).min(recovered.active.segment.base);
-    // Only committed records are cleaned.
-    recovered.high_watermark = recovered.high_watermark.max(recovered.cleaner.planned_end);
-    // The witnessed bytes can end inside a batch that was never complete, and that is cut off now.
-    let (segment, end) = (recovered.active.segment.base, recovered.active.bytes());
-    let first = recovered.segments.front().map_or(segment, |it| it.base);
-    let is_in_log = |it: &Witness| it.ends_by(segment, end) && !it.ends_by(first, 0);
-    let witness = witness.filter(|it| !is_short && gaps.rewrites.get() == 0 && is_in_log(it));
-    witness::remove_except(io, directory, &names, witness).await?;
-    start_marker::reset(io, directory, &names, recovered.log_start).await?;
-    Ok(recovered)
-}
-
 /// `None` if a gap was bridged, which changes the files.
-async fn recover_segments<I: Io>(
+pub(super) async fn recover_segments<I: Io>(
     gaps: &Gaps<'_, I>,
+    interim: Option<&InterimCheckpoint>,
     names: &[String],
     loss: Option<Loss>,
 ) -> io::Result<Option<Recovered<I>>> {
@@ -128,6 +58,7 @@ async fn recover_segments<I: Io>(
     let log_start = log_start.or_else(|| start_marker::offsets(names).max());
     let log_start = log_start.unwrap_or_default();
     let attempt = |from| Recovery {
+        interim: interim.filter(|_| Option::is_some(&from)),
         loss,
         names,
         flushed: checkpoint.map_or(log_start, |it| it.recovery.offset),
@@ -174,6 +105,8 @@ struct Recovery<'a, I: Io> {
     /// A valid batch lies behind the point where the log ends.
     has_stranded_batch: bool,
     checkpoint: Option<&'a Checkpoint>,
+    /// If the checkpoint comes from there.
+    interim: Option<&'a InterimCheckpoint>,
     segments: VecDeque<Rc<Segment<I>>>,
     epochs: Epochs,
     producers: Producers,
@@ -215,6 +148,7 @@ impl<'a, I: Io> Recovery<'a, I> {
             files,
             has_stranded_batch: false,
             checkpoint,
+            interim: None,
             segments: VecDeque::new(),
             epochs: checkpoint
                 .map(Checkpoint::epochs_of_records)
@@ -400,7 +334,11 @@ impl<'a, I: Io> Recovery<'a, I> {
             .load_index(self.io, checked_from.min(scanner.file_bytes()))
             .await?;
         let stored_bytes = stored.as_ref().map_or(0, Index::covered_bytes);
-        let mut index = stored.unwrap_or_else(|| Index::new(base));
+        let stored = stored.unwrap_or_else(|| Index::new(base));
+        let interim = self
+            .interim
+            .filter(|_| checked_from <= scanner.file_bytes());
+        let mut index = (interim.and_then(|it| it.complete_index(&stored))).unwrap_or(stored);
         let interval = self.config.index_interval_bytes;
         loop {
             let position = index.covered_bytes();
@@ -648,9 +586,8 @@ impl<'a, I: Io> Recovery<'a, I> {
             producers: self.producers,
             cleaner: CleanerState::default(),
             partial: self.partial,
-            checkpointed: self.checkpoint.map_or((Offset(-1), Offset(-1)), |known| {
-                (known.log_start, known.recovery.offset)
-            }),
+            used_checkpoint: self.checkpoint.is_some(),
+            checkpointed: Checkpointed::NONE,
             bytes_since_checkpoint: self.bytes_since_checkpoint,
         })
     }

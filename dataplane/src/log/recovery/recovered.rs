@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use crate::io::Io;
 use crate::log::epochs::Epochs;
+use crate::log::format::checkpoint::RecoveryPoint;
 use crate::log::format::cleaner_state::CleanerState;
 use crate::log::producers::Producers;
 use crate::log::recovery::loss::Loss;
@@ -28,8 +29,30 @@ pub(crate) struct Recovered<I: Io> {
     pub(crate) cleaner: CleanerState,
     /// The bytes of the block that the log ends in.
     pub(crate) partial: Vec<u8>,
-    /// Log start and end as the stored checkpoint has them.
-    pub(crate) checkpointed: (Offset, Offset),
-    /// Bytes behind it.
+    /// Whether the segments agreed with a checkpoint, or all of them were read.
+    pub(super) used_checkpoint: bool,
+    pub(crate) checkpointed: Checkpointed,
+    /// Bytes after the newest recovery point.
     pub(crate) bytes_since_checkpoint: u64,
+}
+
+/// What a log's checkpoint files hold.
+#[derive(Clone, Copy)]
+pub(crate) struct Checkpointed {
+    /// In the durable checkpoint, or -1 without one.
+    pub(crate) log_start: Offset,
+    pub(crate) log_end: Offset,
+    /// The recovery point that an interim checkpoint may continue. `None`: the next checkpoint must be a durable one.
+    pub(crate) base: Option<RecoveryPoint>,
+    /// How far the interim checkpoint lies after it.
+    pub(crate) interim_bytes: u64,
+}
+
+impl Checkpointed {
+    pub(crate) const NONE: Checkpointed = Checkpointed {
+        log_start: Offset(-1),
+        log_end: Offset(-1),
+        base: None,
+        interim_bytes: 0,
+    };
 }

@@ -134,7 +134,7 @@ impl<I: Io> Writer<I> {
         let is_drained = self.drain_staged();
         self.reserved.borrow_mut().clear();
         if is_drained {
-            return;
+            return self.announce_write_back();
         }
         self.journaled.awaits_buffers.set(true);
         let writer = Rc::clone(self);
@@ -162,7 +162,14 @@ impl<I: Io> Writer<I> {
             served.set(served.get() + u64::from(!writer.state.progress.is_poisoned()));
             writer.reserved.borrow_mut().clear();
             writer.journaled.awaits_buffers.set(false);
+            writer.announce_write_back();
         });
+    }
+
+    fn announce_write_back(&self) {
+        if let Some(observer) = self.observer.get().and_then(Weak::upgrade) {
+            observer.write_back_began();
+        }
     }
 
     /// Copies staged batches to the tail while there are buffers. Returns whether none is left.

@@ -1,9 +1,9 @@
 //! The state of one log's write path: its unwritten bytes, and the writes, flushes and seals in progress.
 
-use std::cell::{Cell, Ref, RefCell};
+use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 use crate::io::{Buffer, Instant, Io, Slice, prefetch};
 use crate::log::io_watch::Operation;
@@ -35,6 +35,12 @@ pub(crate) struct Writer<I: Io> {
     pub(super) flush: Flush<I>,
     pub(super) seals: Seals<I>,
     pub(super) shortage: Shortage,
+    pub(super) observer: OnceCell<Weak<dyn WriteBackObserver>>,
+}
+
+pub(crate) trait WriteBackObserver {
+    /// All batches of the log have left the journal's buffers for the segment. It may be called in the middle of an append.
+    fn write_back_began(self: Rc<Self>);
 }
 
 /// What the log has in the shard's journal.
@@ -135,10 +141,16 @@ impl<I: Io> Writer<I> {
                 running: Cell::new(0),
             },
             shortage: Shortage::default(),
+            observer: OnceCell::new(),
             state,
         });
         writer.join_journal();
         writer
+    }
+
+    pub(crate) fn observe_write_backs(&self, observer: Weak<dyn WriteBackObserver>) {
+        let is_first = self.observer.set(observer).is_ok();
+        assert!(is_first, "the writer already has an observer");
     }
 
     /// Starts over after a truncation, before which everything was synced.
