@@ -27,6 +27,11 @@ PARTITIONS = 8
 TOPIC = "damaged"
 
 
+def remove_checkpoints(directory):
+    for path in directory.glob("checkpoint*"):
+        path.unlink()
+
+
 def flip(path, position=20):
     with path.open("r+b") as file:
         content = file.read(position + 1)

@@ -12,7 +12,7 @@ from cluster import Cluster, forget_memory, wait_until
 from secure import SecureCluster, records
 from test_availability import create
 from test_bad_replicas import status
-from test_damaged_files import flip
+from test_damaged_files import flip, remove_checkpoints
 from test_file_systems import as_root
 from test_restore import stop
 from wire import NONE, PRODUCE, Connection, batch, header, i8, produce_request, varint

@@ -65,7 +65,7 @@ impl<I: Io> Parts<I> {
 }
 
 impl<I: Io> WriteBackObserver for Parts<I> {
-    /// A checkpoint that begins now needs no segment write of its own.
+    /// A checkpoint that begins now needs no segment write of its own, unless another batch arrives before its task runs.
     fn write_back_began(self: Rc<Self>) {
         if !self.checkpointer.is_interim_due() || self.state.file_lock.is_held() {
             return;

@@ -39,10 +39,7 @@ impl Checkpoints {
         names: &[String],
     ) -> io::Result<Checkpoints> {
         let has = |file: &str| names.iter().any(|name| name == file);
-        let durable = match has(CHECKPOINT_FILE) {
-            true => read_checkpoint(io, directory).await?,
-            false => None,
-        };
+        let durable = read_checkpoint(io, directory).await?;
         let is_new = !has(CHECKPOINT_FILE) && start_marker::offsets(names).next().is_none();
         let origin = is_new.then(|| Checkpoint::of_start(Offset(0), Offset(0)));
         let base = durable.as_ref().or(origin.as_ref());
