@@ -101,6 +101,7 @@ fn it_costs_one_write_and_no_flush() {
             (after.writes - before.writes, after.syncs - before.syncs),
             (1, 0)
         );
+        assert!(after.cached_bytes > before.cached_bytes);
         assert!(!log.wants_checkpoint());
     };
     io.run(storing).unwrap();
@@ -158,6 +159,7 @@ fn it_does_not_outlive_a_truncation() {
     for durable in [0, 500, 989] {
         assert_replacements_survive(&killed(durable), async |log| {
             log.truncate(Offset(990)).await.unwrap();
+            assert_eq!(log.loss(), None);
         });
     }
 }
