@@ -7,7 +7,8 @@ use thiserror::Error;
 use crate::batch_header::{BATCH_HEADER_BYTES, BatchHeader, Compression, LOG_APPEND_TIME};
 use crate::{ErrorCode, RecordError, RecordTimes, RecordWalk, Records};
 
-const CRC_START: usize = 21;
+/// Where the bytes of a batch start that its CRC covers.
+pub const CRC_START: usize = 21;
 /// The magic byte is the last that all formats share.
 const MAGIC_END: usize = 17;
 const MAGIC: i8 = 2;

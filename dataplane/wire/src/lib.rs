@@ -34,7 +34,9 @@ mod writer;
 
 pub use api::{APIS, Api, ApiKey};
 pub use array::{Array, Iter};
-pub use batch::{Batch, BatchError, Batches, stamp_log_append_time, stamp_offset_and_epoch};
+pub use batch::{
+    Batch, BatchError, Batches, CRC_START, stamp_log_append_time, stamp_offset_and_epoch,
+};
 pub use batch_builder::BatchBuilder;
 pub use batch_header::{
     BATCH_HEADER_BYTES, BatchAttributes, BatchHeader, Compression, TimestampType,

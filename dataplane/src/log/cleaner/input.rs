@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
 
-use wire::{BATCH_HEADER_BYTES, BatchHeader};
+use wire::{BATCH_HEADER_BYTES, BatchHeader, CRC_START};
 
 use crate::io::{Buffer, FilePosition, Io, OpenMode, Slice};
 use crate::log::cleaner::job::Job;
@@ -18,7 +18,6 @@ use crate::log::types::{Boundary, Offset, block_ceil, block_floor};
 use crate::task::lasting::Started;
 use crate::task::pace::Pace;
 
-const CRC_START: usize = 21;
 const CRC_PIECE_BYTES: usize = 64 * 1024;
 
 pub(super) struct Input<'a, I: Io> {

@@ -2,10 +2,11 @@
 
 use std::ops::Range;
 
-use wire::{BATCH_HEADER_BYTES, BatchAttributes, BatchHeader, Compression, NO_TIMESTAMP};
+use wire::{
+    BATCH_HEADER_BYTES, BatchAttributes, BatchHeader, CRC_START, Compression, NO_TIMESTAMP,
+};
 
-/// The bytes of a batch that its CRC does not cover, and those that its length does not count.
-const CRC_START: usize = 21;
+/// The bytes of a batch that its length does not count.
 const LENGTH_START: usize = 12;
 
 /// A batch that stands for removed offsets of one leader epoch. The range has between 1 and 2^31 offsets.

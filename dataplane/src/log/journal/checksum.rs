@@ -4,14 +4,15 @@
 
 use std::sync::LazyLock;
 
+use wire::CRC_START;
+
 use crate::log::limits::JOURNAL_ENTRY_BYTES_MAX;
 
 /// Castagnoli's polynomial, reflected.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// Where a batch has its big-endian CRC, and where the bytes start that it covers.
-const BATCH_CRC_AT: usize = 17;
-const BATCH_COVERED_FROM: usize = 21;
+/// Where a batch has its big-endian CRC.
+const BATCH_CRC_AT: usize = CRC_START - 4;
 
 /// Reading a shorter batch again is as fast as the multiplication.
 const COMBINED_BYTES_MIN: usize = 384;
@@ -34,8 +35,8 @@ pub(super) fn of_entry(seed: u32, bytes: &[u8], batch_bytes: usize) -> u32 {
     if !(COMBINED_BYTES_MIN..=JOURNAL_ENTRY_BYTES_MAX).contains(&batch_bytes) {
         return crc32c::crc32c_append(seed, bytes);
     }
-    let (head, covered) = bytes.split_at(bytes.len() - batch_bytes + BATCH_COVERED_FROM);
-    let stored = &head[head.len() - (BATCH_COVERED_FROM - BATCH_CRC_AT)..];
+    let (head, covered) = bytes.split_at(bytes.len() - batch_bytes + CRC_START);
+    let stored = &head[head.len() - (CRC_START - BATCH_CRC_AT)..];
     let stored = u32::from_be_bytes(stored.try_into().expect("a CRC has four bytes"));
     debug_assert_eq!(stored, crc32c::crc32c(covered), "the batch was validated");
     multiply(crc32c::crc32c_append(seed, head), POWERS[covered.len()]) ^ stored
@@ -61,8 +62,8 @@ mod tests {
         let lengths = (61..JOURNAL_ENTRY_BYTES_MAX).step_by(997);
         for length in lengths.chain(edges.into_iter().flatten()) {
             let mut batch: Vec<u8> = (0..length).map(|at| (at * length / 7) as u8).collect();
-            let crc = crc32c::crc32c(&batch[BATCH_COVERED_FROM..]);
-            batch[BATCH_CRC_AT..BATCH_COVERED_FROM].copy_from_slice(&crc.to_be_bytes());
+            let crc = crc32c::crc32c(&batch[CRC_START..]);
+            batch[BATCH_CRC_AT..CRC_START].copy_from_slice(&crc.to_be_bytes());
             let (seed, entry) = (!(length as u32), [b"header and name", &batch[..]].concat());
             let expected = crc32c::crc32c_append(seed, &entry);
             assert_eq!(of_entry(seed, &entry, length), expected, "{length}");

@@ -12,8 +12,7 @@ use crate::log::segments::segment::Segment;
 use crate::log::state::LogState;
 use crate::log::types::{Boundary, Offset};
 
-/// Where the bytes of a batch start that its CRC covers.
-pub(crate) const CRC_START: u64 = 21;
+pub(crate) const CRC_START: u64 = wire::CRC_START as u64;
 
 #[derive(Default)]
 pub(crate) struct Window {
