@@ -260,9 +260,12 @@ impl<I: Io> Log<I> {
     }
 
     fn suffices_interim(&self) -> bool {
-        // Only a durable checkpoint moves aborted transactions to their files.
-        self.0.checkpointer.suffices_interim()
-            && self.0.producers.borrow().transactions.aborts.len() < ABORTS_PER_FILE
+        self.0.checkpointer.suffices_interim() && !self.has_full_abort_page()
+    }
+
+    /// Only a durable checkpoint moves aborted transactions to their files.
+    fn has_full_abort_page(&self) -> bool {
+        self.0.producers.borrow().transactions.aborts.len() >= ABORTS_PER_FILE
     }
 
     pub(super) async fn store_checkpoint(&self, clean: bool) -> Result<(), LogError> {
@@ -279,7 +282,9 @@ impl<I: Io> Log<I> {
     /// Whether another checkpoint is worth its flushes: opening would have to read much, or could not tell where the log starts.
     pub fn wants_checkpoint(&self) -> bool {
         let checkpointer = &self.0.checkpointer;
-        checkpointer.is_wanted(self.bytes_since_checkpoint()) || checkpointer.has_outgrown_durable()
+        checkpointer.is_wanted(self.bytes_since_checkpoint())
+            || checkpointer.has_outgrown_durable()
+            || self.has_full_abort_page()
     }
 
     pub fn bytes_since_checkpoint(&self) -> u64 {

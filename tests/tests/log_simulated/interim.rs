@@ -176,6 +176,30 @@ fn a_log_that_ends_before_it_has_lost_records_and_does_not_keep_it() {
 }
 
 #[test]
+fn an_index_file_of_lost_batches_is_not_continued() {
+    let simulation = killed(1_000);
+    let segment = simulation.file_bytes(HOST, FIRST_SEGMENT).unwrap();
+    simulation.plant_file(HOST, FIRST_SEGMENT, &segment[..numbered(0, 1).len()]);
+    for batches in [600, 20, 0] {
+        let io = simulation.boot(HOST);
+        let regrowing = async {
+            let log = open_allowed(&io).await;
+            log.clear_loss().await.unwrap();
+            for offset in (0..log.log_end().0).step_by(7).map(Offset) {
+                let read = log.read(offset, 1, true, Bound::LogEnd).await.unwrap();
+                assert_eq!(read.next_offset.0, offset.0 + 1);
+            }
+            for number in 0..batches {
+                append(&log, &one(&value(number, 10_000))).await;
+            }
+            log.advance_recovery_point().await.unwrap();
+        };
+        io.run(regrowing).unwrap();
+        simulation.crash(HOST, CrashKind::ProcessKilled);
+    }
+}
+
+#[test]
 fn closing_waits_for_it() {
     for_each_seed(20, |seed| {
         let simulation = simulation(seed);

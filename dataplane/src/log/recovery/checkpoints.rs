@@ -12,6 +12,7 @@ use crate::log::format::start_marker;
 use crate::log::limits::INTERIM_FILE_BYTES_MAX;
 use crate::log::recovery::directory::read_checkpoint;
 use crate::log::recovery::recovered::Checkpointed;
+use crate::log::segments::cleaned::CleanedName;
 use crate::log::segments::segment::ignore_missing;
 use crate::log::types::{Offset, is_shortage};
 
@@ -40,7 +41,10 @@ impl Checkpoints {
     ) -> io::Result<Checkpoints> {
         let has = |file: &str| names.iter().any(|name| name == file);
         let durable = read_checkpoint(io, directory).await?;
-        let is_new = !has(CHECKPOINT_FILE) && start_marker::offsets(names).next().is_none();
+        // Deletion and compaction both store a durable checkpoint first.
+        let is_new = !has(CHECKPOINT_FILE)
+            && start_marker::offsets(names).next().is_none()
+            && names.iter().all(|name| CleanedName::parse(name).is_none());
         let origin = is_new.then(|| Checkpoint::of_start(Offset(0), Offset(0)));
         let base = durable.as_ref().or(origin.as_ref());
         let found = match has(INTERIM_FILE) {

@@ -126,6 +126,8 @@ struct Cut<I: Io> {
     zeros: u64,
     /// Batches were found that no checkpoint knew, so nobody knows whether they are flushed.
     grown: bool,
+    /// Its index file describes batches that are gone, and would be believed once the segment has regrown.
+    has_stale_index: bool,
 }
 
 impl<'a, I: Io> Recovery<'a, I> {
@@ -331,8 +333,10 @@ impl<'a, I: Io> Recovery<'a, I> {
             return Ok(false);
         }
         let stored = Segment::<I>::new(self.directory, base)
-            .load_index(self.io, checked_from.min(scanner.file_bytes()))
+            .load_index(self.io, u64::MAX)
             .await?;
+        let indexed_bytes = stored.as_ref().map_or(0, Index::covered_bytes);
+        let stored = stored.filter(|_| indexed_bytes <= checked_from.min(scanner.file_bytes()));
         let stored_bytes = stored.as_ref().map_or(0, Index::covered_bytes);
         let stored = stored.unwrap_or_else(|| Index::new(base));
         let interim = self
@@ -406,6 +410,7 @@ impl<'a, I: Io> Recovery<'a, I> {
             file_bytes: scanner.file_bytes(),
             zeros,
             grown,
+            has_stale_index: indexed_bytes > end,
         });
         self.segments.push_back(segment);
         Ok(true)
@@ -537,6 +542,10 @@ impl<'a, I: Io> Recovery<'a, I> {
     /// Ends each scanned file where it has to end. Afterwards all that was found is flushed.
     async fn cut(&self) -> io::Result<()> {
         for cut in &self.cuts {
+            if cut.has_stale_index {
+                cut.segment.remove_index(self.io).await?;
+                self.io.sync_directory(self.directory).await?;
+            }
             let end = self.end_of_file(cut);
             if cut.file_bytes == end && !cut.grown {
                 continue;
