@@ -20,8 +20,9 @@ JOURNAL_METRICS = ("millrace_journal_size_bytes", "millrace_journal_used_bytes")
 FILL_PARTITIONS_MIN = 1000
 # The journal is full when its size and its use have not grown by this factor for this long.
 FILL_GROWTH_MIN, FILL_STEADY_SECONDS, FILL_SECONDS_MAX = 1.03, 1.5, 45
-# A new journal pauses for seconds between the steps of its growth. At the peak rate, the data of that time would dominate the restart.
-RESTART_RECORDS_PER_SECOND, RESTART_STEADY_SECONDS = 30_000, 4.0
+# The peak rate leaves a journal emptier than a fixed rate keeps it, so the next seconds would lack half of their write-back.
+# A new journal pauses for seconds between the steps of its growth.
+PACED_RECORDS_PER_SECOND, PACED_STEADY_SECONDS = 30_000, 4.0
 DRAINED_BYTES_MAX = 512 << 10
 # `kafka-producer-perf-test` sends a number of records. One core sends about this many each second.
 PERF_TEST_RECORDS_PER_SECOND = 125_000
@@ -29,8 +30,9 @@ BACKLOG_SECONDS_MAX = 120
 
 
 @contextlib.contextmanager
-def full_journal(server: Server, partitions: int, rate: int | None = None, steady_seconds: float = FILL_STEADY_SECONDS) -> Iterator[None]:
-    """Sends keyed records, by default at the peak rate, and yields under that load once the journal has stopped growing and filling."""
+def full_journal(server: Server, partitions: int, is_paced: bool) -> Iterator[None]:
+    """Sends keyed records, at a fixed rate or the peak, and yields under that load once the journal has stopped growing and filling."""
+    rate, steady_seconds = (PACED_RECORDS_PER_SECOND, PACED_STEADY_SECONDS) if is_paced else (None, FILL_STEADY_SECONDS)
     load = replace(workloads.keyed(partitions), rate=rate)
     with process.running(franz.command(server, franz.flags_of(load))):
         started_at = grew_at = time.monotonic()
@@ -64,7 +66,7 @@ class Runner:
         if workload.settles:
             self.settle(server, workload)
         elif isinstance(server, Millrace) and workload.partitions >= FILL_PARTITIONS_MIN:
-            with full_journal(server, workload.partitions):
+            with full_journal(server, workload.partitions, is_paced=workload.rate is not None):
                 pass
         elif isinstance(server, Kafka) and workload.keyed and self.is_first_run(server, workload):
             # The warm-up had fewer partitions, and Kafka is slow on a new topic.
@@ -116,7 +118,7 @@ class Runner:
 
     def restart(self, server: Server, workload: Workload) -> Run:
         assert isinstance(server, Millrace)
-        with full_journal(server, workload.partitions, RESTART_RECORDS_PER_SECOND, RESTART_STEADY_SECONDS), server.launching():
+        with full_journal(server, workload.partitions, is_paced=True), server.launching():
             run = journal_state(server)
             server.cluster.kill("broker")
         with server.launching():
