@@ -184,7 +184,8 @@ def test_a_broker_finds_controllers_that_it_was_not_told_of(cluster, tmp_path, s
             assert 77 in live_brokers(admin)
             name = f"found-{broker.pid}"
             admin.create_topics([kafka.admin.NewTopic(name, 1, 1)])
-            assert name in admin.list_topics()
+            # The client may ask another broker, whose metadata can be a moment behind.
+            wait_until(lambda admin=admin, name=name: name in admin.list_topics(), "the topic to be listed")
             admin.close()
             broker.kill()
             broker.wait()
