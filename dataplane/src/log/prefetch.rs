@@ -27,6 +27,10 @@ pub(crate) enum Stage {
     /// For a read, these follow [`Stage::Parts`].
     NewestStaged,
     NewestHeader,
+    /// What replication checks for every batch. These need no earlier stage.
+    Cleaner,
+    /// The same, and the reader with its corrupt ranges.
+    Replica,
 }
 
 impl<I: Io> Log<I> {
@@ -57,6 +61,11 @@ impl<I: Io> Log<I> {
                 parts.writer.staged().prefetch_newest();
             }
             Stage::NewestHeader => parts.writer.staged().prefetch_newest_header(),
+            Stage::Cleaner => prefetch::value(&parts.cleaner),
+            Stage::Replica => {
+                prefetch::value(&parts.cleaner);
+                parts.reader.prefetch();
+            }
             Stage::Index => parts.state.segments.with_active(|active| {
                 if let Some(index) = &*active.segment.index.borrow() {
                     index.prefetch_end(parts.state.config.get().index_interval_bytes);

@@ -7,6 +7,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use smallvec::SmallVec;
+
+use super::prefetch::{WINDOW, WINDOW_MIN};
 use crate::task::event::Event;
 
 /// Of so many turns one at least is for partitions that nobody waits for.
@@ -80,6 +83,16 @@ impl News {
     pub(crate) fn clear(&self) {
         self.release_deferred();
         while self.next().is_some() {}
+    }
+
+    /// The numbers that [`News::next`] will most likely return next, if there are enough of them to prefetch.
+    pub(crate) fn upcoming(&self) -> SmallVec<[u32; WINDOW]> {
+        let (awaited, others) = (self.awaited.borrow(), self.others.borrow());
+        if awaited.len() + others.len() < WINDOW_MIN {
+            return SmallVec::new();
+        }
+        let queued = awaited.iter().chain(others.iter());
+        queued.take(WINDOW).map(|it| it.number).collect()
     }
 
     /// The number of the partition whose turn it is: of its kind the one that has waited longest.

@@ -15,7 +15,7 @@ use crate::log::prefetch::Stage;
 pub(crate) const WINDOW: usize = 12;
 
 /// With fewer partitions, too few cache misses overlap.
-const WINDOW_MIN: usize = 3;
+pub(super) const WINDOW_MIN: usize = 3;
 
 /// For one batch of this producer to each of these partitions of a topic. Those that this shard does not lead are skipped.
 pub(crate) fn in_topic<I: Io>(
@@ -71,6 +71,14 @@ pub(crate) fn for_appends<I: Io>(appends: &[(&Rc<Partition<I>>, i64)]) {
     }
 }
 
+/// As [`for_appends`], on a follower.
+pub(crate) fn for_follower_appends<I: Io>(appends: &[(&Rc<Partition<I>>, i64)]) {
+    for_appends(appends);
+    for (partition, _) in appends {
+        partition.log.prefetch(Stage::Cleaner, -1);
+    }
+}
+
 /// For reading or advancing the offsets of these partitions. While a batch waits for the disk, its partition's state leaves the cache.
 #[inline]
 pub(crate) fn for_acks<'a, I: Io>(partitions: impl Iterator<Item = &'a Rc<Partition<I>>> + Clone) {
@@ -83,6 +91,24 @@ pub(crate) fn for_acks<'a, I: Io>(partitions: impl Iterator<Item = &'a Rc<Partit
     }
     for partition in partitions {
         partition.log.prefetch(Stage::State, -1);
+    }
+}
+
+/// For a replication stream that sends or reports what is new in these partitions. Takes the stream's state of each.
+#[inline]
+pub(crate) fn for_stream<'a, I: Io, T: 'a>(
+    entries: impl Iterator<Item = &'a Rc<T>>,
+    partition_of: impl Fn(&T) -> &Rc<Partition<I>>,
+) {
+    let entries: SmallVec<[_; WINDOW]> = entries.collect();
+    for entry in &entries {
+        prefetch::shared(entry, size_of::<T>());
+    }
+    for entry in &entries {
+        prefetch::shared(partition_of(entry), Partition::<I>::HOT_BYTES);
+    }
+    for entry in &entries {
+        partition_of(entry).log.prefetch(Stage::Replica, -1);
     }
 }
 

@@ -556,7 +556,11 @@ fn many<T>(
     if entries > entries_max {
         return Err(ProtocolError::Value);
     }
-    (0..entries).map(|_| read(reader)).collect()
+    let mut all = Vec::with_capacity(entries);
+    for _ in 0..entries {
+        all.push(read(reader)?);
+    }
+    Ok(all)
 }
 
 fn slot(reader: &mut Reader<'_>) -> Result<Slot, ProtocolError> {

@@ -147,7 +147,7 @@ impl<I: Io> Receiver<I> {
                 prefetch::producer_of(Some(*records)),
             ))
         });
-        prefetch::for_appends(&appends.collect::<SmallVec<[_; prefetch::WINDOW]>>());
+        prefetch::for_follower_appends(&appends.collect::<SmallVec<[_; prefetch::WINDOW]>>());
     }
 
     /// The rare steps are boxed, because this future is built and moved for every frame.
@@ -398,9 +398,18 @@ impl<I: Io> Receiver<I> {
             let seen = self.news.changed.generation();
             message.clear();
             message.inline.append(&mut self.answers.borrow_mut());
-            while stored.len() < STORED_MAX
-                && let Some(number) = self.news.next()
-            {
+            for turn in 0.. {
+                if stored.len() == STORED_MAX {
+                    break;
+                }
+                if turn % prefetch::WINDOW == 0 {
+                    let (slots, numbers) = (self.slots.borrow(), self.news.upcoming());
+                    let upcoming = numbers.iter().filter_map(|it| slots.get(&Slot(*it)));
+                    prefetch::for_stream(upcoming, |it| &it.partition);
+                }
+                let Some(number) = self.news.next() else {
+                    break;
+                };
                 let slot = Slot(number);
                 let followed = self.slots.borrow().get(&slot).cloned();
                 let Some(followed) = followed else { continue };

@@ -254,13 +254,21 @@ impl<I: Io> Sender<I> {
             let mut message = Outbound::new(spent, &mut self.orders.borrow_mut(), may_bundle);
             let (mut bytes, mut is_awaited) = (0, false);
             // What producers wait for is on its way before the disk is asked for what others lack.
-            while bytes < SEND_BYTES_MAX
-                && (!is_awaited || self.news.is_awaited())
-                && let Some(number) = self.news.next()
-            {
+            for turn in 0.. {
+                if bytes >= SEND_BYTES_MAX || is_awaited && !self.news.is_awaited() {
+                    break;
+                }
+                if turn % prefetch::WINDOW == 0 {
+                    let (fed, numbers) = (self.fed.borrow(), self.news.upcoming());
+                    let upcoming = numbers.iter().filter_map(|it| fed.get(it));
+                    prefetch::for_stream(upcoming, |it| &it.partition);
+                }
+                let Some(number) = self.news.next() else {
+                    break;
+                };
                 let fed = self.fed.borrow().get(&number).cloned();
                 if let Some(fed) = fed {
-                    let appended = self.serve(number, &fed, &mut message).await;
+                    let appended = self.serve(number, &fed, now, &mut message).await;
                     bytes += appended;
                     is_awaited |= appended > 0 && fed.subscription.is_awaited();
                 }
@@ -306,7 +314,13 @@ impl<I: Io> Sender<I> {
     }
 
     /// Adds what is next for one partition; returns how many bytes that is.
-    async fn serve(&self, number: u32, fed: &Rc<Fed<I>>, message: &mut Outbound) -> usize {
+    async fn serve(
+        &self,
+        number: u32,
+        fed: &Rc<Fed<I>>,
+        now: Instant,
+        message: &mut Outbound,
+    ) -> usize {
         if !fed.is_current(self.follower) {
             self.leave(number, fed, message);
             return 0;
@@ -337,7 +351,7 @@ impl<I: Io> Sender<I> {
             let slot = fed.slot.get();
             message.add(&ToFollower::Cleaning { slot, progress });
         }
-        let next = (fed.feed.get()).next(partition.log_end(), high_watermark, self.io.now());
+        let next = (fed.feed.get()).next(partition.log_end(), high_watermark, now);
         match next {
             Step::Open => {
                 let slot = Slot(self.next_number());

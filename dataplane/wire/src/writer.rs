@@ -165,6 +165,11 @@ impl<'b> Writer<'b> {
         self.bytes.push(value as u8);
     }
 
+    /// Makes room for this many more external record sets.
+    pub fn reserve_splices(&mut self, count: usize) {
+        self.splices.reserve(count);
+    }
+
     pub(crate) fn write_external(&mut self, len: usize) {
         if len > 0 {
             self.splices.push(Splice {

@@ -98,7 +98,7 @@ impl<I: Io> Reading<'_, I> {
                     shard: holder,
                     slots: Vec::with_capacity(capacity),
                     reads: Vec::with_capacity(capacity),
-                    watches: Vec::new(),
+                    watches: Vec::with_capacity(usize::from(self.leaves_watches) * capacity),
                 });
                 groups.len() - 1
             });

@@ -20,6 +20,9 @@ use crate::task::pace::Pace;
 /// From this version on a response names the leader of a partition that is not here, or that has a newer epoch (KIP-951).
 const LEADER_HINT_VERSION: i16 = 16;
 
+/// About what a partition takes in a response, apart from its records.
+const PARTITION_BYTES: usize = 44;
+
 /// The partitions of a response, and how many consecutive ones belong to each topic.
 #[derive(Default)]
 struct Listing<'a> {
@@ -52,6 +55,9 @@ pub(super) async fn encode<I: Io>(
     let mut hints = LeaderHints::new(&image, shard.broker, &context.peer.listener.name);
     let slices = visits.iter().map(|(_, it)| it.records.slices.len());
     let mut records: Vec<Slice> = Vec::with_capacity(slices.sum());
+    let with_records = visits.iter().filter(|(_, it)| it.bytes() > 0).count();
+    answer.charges.reserve(with_records);
+    answer.parts.reserve(records.capacity() + with_records + 1);
     let (mut listing, mut unread) = (Listing::default(), Vec::new());
     listing.partitions.reserve(visits.len());
     let (mut routes, mut pace) = (LastTopic::new(), Pace::default());
@@ -95,6 +101,7 @@ pub(super) async fn encode<I: Io>(
         pace.step().await;
         listing.add(topic, partition);
     }
+    (answer.inline).reserve(PARTITION_BYTES * (listing.partitions.len() + 1));
     let mut rest = &listing.partitions[..];
     let mut responses = Vec::with_capacity(listing.topics.len());
     for (topic, count) in listing.topics {
@@ -125,6 +132,7 @@ pub(super) async fn encode<I: Io>(
         ..Default::default()
     };
     let appended = respond::append_in_turns(answer, to, records, async |writer, version| {
+        writer.reserve_splices(with_records);
         response.encode_in_turns(writer, version).await
     });
     Ok(appended.await?)

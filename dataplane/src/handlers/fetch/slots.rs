@@ -213,7 +213,8 @@ impl Slots {
 
     /// The slots to read, in order.
     pub(super) fn take_due(&mut self) -> Vec<u32> {
-        let mut due = std::mem::take(&mut self.due);
+        let next = Vec::with_capacity(self.due.len());
+        let mut due = std::mem::replace(&mut self.due, next);
         due.retain(|number| {
             let slot = &mut self.slots[*number as usize];
             slot.is_due = false;

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use crate::io::Io;
+use crate::io::{Io, prefetch};
 use crate::log::limits::READ_ENDS_MAX;
 use crate::log::read::corruption::ranges::Corruption;
 use crate::log::state::LogState;
@@ -27,6 +27,12 @@ impl<I: Io> Reader<I> {
             read_ends: RefCell::default(),
             corruption: Corruption::default(),
         })
+    }
+
+    #[inline]
+    pub(crate) fn prefetch(self: &Rc<Self>) {
+        prefetch::shared(self, std::mem::offset_of!(Self, read_ends));
+        prefetch::value(&self.corruption);
     }
 
     /// Repeats a read that fails while the cleaner replaces segments: its file may have gone.
