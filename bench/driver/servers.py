@@ -138,13 +138,20 @@ class Millrace(Server):
         with host.on_cores(self.cores), mock.patch.dict(os.environ, self.environment):
             yield
 
+    def end_broker(self, number: int) -> None:
+        """A clean shutdown would write a checkpoint for every partition. An instrumented build needs it to write its profile."""
+        if "LLVM_PROFILE_FILE" not in os.environ:
+            os.kill(self.cluster.pid("broker", number), signal.SIGKILL)
+            return
+        os.kill(self.cluster.pid("broker", number), signal.SIGTERM)
+        wait_until(lambda: not self.cluster.is_running("broker", number), "the broker to write its profile", 120, 0.1)
+
     def stop(self, _: object, failure: BaseException | None, __: object) -> None:
         if isinstance(failure, Exception):
             progress("\n".join(self.cluster.log_tails(10)))
-        # A clean shutdown would write a checkpoint for every partition. An instrumented build needs it to write its profile.
-        for number in () if "LLVM_PROFILE_FILE" in os.environ else range(1, self.brokers + 1):
+        for number in range(1, self.brokers + 1):
             with contextlib.suppress(OSError, KeyError):
-                os.kill(self.cluster.pid("broker", number), signal.SIGKILL)
+                self.end_broker(number)
         try:
             with self.launching():
                 self.cluster.stop()
