@@ -13,6 +13,12 @@ use crate::log::segments::segment::Segment;
 use crate::log::state::LogState;
 use crate::log::write::writer::Writer;
 
+/// How many logs are prefetched together. Their state must fit into the first-level cache.
+pub(crate) const WINDOW: usize = 12;
+
+/// With fewer logs, too few cache misses overlap.
+pub(crate) const WINDOW_MIN: usize = 3;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
     Handle,

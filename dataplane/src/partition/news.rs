@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use smallvec::SmallVec;
 
-use super::prefetch::{WINDOW, WINDOW_MIN};
+use crate::log::prefetch::{WINDOW, WINDOW_MIN};
 use crate::task::event::Event;
 
 /// Of so many turns one at least is for partitions that nobody waits for.

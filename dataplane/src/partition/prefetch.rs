@@ -9,13 +9,8 @@ use super::Partition;
 use super::leadership::Leadership;
 use super::routes::{PartitionSlot, TopicRoute};
 use crate::io::{Io, prefetch};
-use crate::log::prefetch::Stage;
-
-/// How many partitions are prefetched together. Their state must fit into the first-level cache.
-pub(crate) const WINDOW: usize = 12;
-
-/// With fewer partitions, too few cache misses overlap.
-pub(super) const WINDOW_MIN: usize = 3;
+pub(crate) use crate::log::prefetch::WINDOW;
+use crate::log::prefetch::{Stage, WINDOW_MIN};
 
 /// For one batch of this producer to each of these partitions of a topic. Those that this shard does not lead are skipped.
 pub(crate) fn in_topic<I: Io>(
