@@ -51,7 +51,7 @@ class Numbers:
                 self.produce(30)
             if tail_bytes(cluster) > least:
                 return
-        raise AssertionError("it has not grown")
+        raise AssertionError(f"it has not grown from {least // MIB} MiB, and is at {tail_bytes(cluster) // MIB} MiB")
 
 
 def test_it_grows_for_consumers_that_lag_and_shrinks_when_others_need_the_room(memory):
