@@ -42,19 +42,52 @@ pub(super) fn of_entry(seed: u32, bytes: &[u8], batch_bytes: usize) -> u32 {
     multiply(crc32c::crc32c_append(seed, head), POWERS[covered.len()]) ^ stored
 }
 
+/// The product modulo the polynomial.
 #[inline]
-fn multiply(mut value: u32, factor: u32) -> u32 {
-    let mut product = 0;
-    for bit in (0..u32::BITS).rev() {
-        product ^= value & (factor >> bit & 1).wrapping_neg();
-        value = times_x(value);
-    }
-    product
+fn multiply(value: u32, factor: u32) -> u32 {
+    // The low half has x^63 to x^32, which the CRC of four bytes reduces.
+    let product = carryless_product(value, factor) << 1;
+    !crc32c::crc32c_append(!0, &(product as u32).to_le_bytes()) ^ (product >> 32) as u32
+}
+
+/// Multiplies every fourth bit of each operand as integers. At most eight ones add up in one place, so no carry reaches the next.
+#[inline]
+fn carryless_product(left: u32, right: u32) -> u64 {
+    const EVERY_FOURTH: u64 = 0x1111_1111_1111_1111;
+    let part = |value: u32, first: u32| u64::from(value) & (EVERY_FOURTH << (first % 4));
+    let bits_from = |first: u32| {
+        let products = (0..4).map(|bit| part(left, bit) * part(right, 4 + first - bit));
+        products.fold(0, |sum, product| sum ^ product) & (EVERY_FOURTH << first)
+    };
+    bits_from(0) | bits_from(1) | bits_from(2) | bits_from(3)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_product_is_that_of_a_multiplication_bit_by_bit() {
+        let samples = [
+            0,
+            1,
+            1 << 31,
+            u32::MAX,
+            0x1111_1111,
+            0x8888_8888,
+            0xdead_beef,
+        ];
+        for (value, factor) in samples
+            .into_iter()
+            .flat_map(|it| samples.map(|by| (it, by)))
+        {
+            let shifted = std::iter::successors(Some(value), |it| Some(times_x(*it)));
+            let terms = (0..u32::BITS).rev().zip(shifted);
+            let terms = terms.filter(|(bit, _)| factor >> bit & 1 == 1);
+            let expected = terms.fold(0, |sum, (_, term)| sum ^ term);
+            assert_eq!(multiply(value, factor), expected, "{value:x} {factor:x}");
+        }
+    }
 
     #[test]
     fn an_entry_has_the_crc_of_its_bytes_at_any_length() {
