@@ -24,6 +24,8 @@ mod retention;
 mod returning;
 #[path = "cluster_simulated/rig.rs"]
 mod rig;
+#[path = "cluster_simulated/rounds.rs"]
+mod rounds;
 #[path = "cluster_simulated/short_replica.rs"]
 mod short_replica;
 #[path = "cluster_simulated/silent_connection.rs"]

@@ -33,6 +33,9 @@ pub const WRITE_CACHING_DEFAULT: &str = "write.caching.default";
 /// The broker's key for the rate of the background scrub. Kafka has no such key.
 pub const LOG_SCRUB_BYTES_PER_SECOND: &str = "log.scrub.bytes.per.second";
 
+/// The broker's key for the interval of replication rounds. Kafka has no such key.
+pub const REPLICA_LINGER_MS: &str = "replica.linger.ms";
+
 /// Leaders and controllers must agree on this key, so it cannot be set for a single broker (KIP-966).
 pub const MIN_ISR: &str = "min.insync.replicas";
 
@@ -249,6 +252,9 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("Time for which a partition retains an idempotent producer's state after its last batch."),
     long("replica.lag.time.max.ms", "30000", 1, None)
         .documented("A follower that has not caught up within this time is removed from the ISR."),
+    int(REPLICA_LINGER_MS, "5", 0, None)
+        .at_most(20)
+        .documented("Longest time that a busy leader holds the small acks=all batches of producers that linger, to flush and replicate them together. 0 gives the lowest latency, for more CPU and disk writes."),
     string("replica.selector.class", "", &["", RACK_AWARE_SELECTOR], None)
         .shown_unset()
         .documented("The rack-aware selector directs consumers that set client.rack to a replica in that rack."),

@@ -74,9 +74,14 @@ impl<R> Outbox<R> {
 
     /// Waits until every response was sent, or the connection is broken.
     pub async fn drained(&self) {
-        while !self.broken.get() && self.bytes.get() > 0 {
+        while !self.broken.get() && !self.is_drained() {
             self.changed.changed_since(self.changed.generation()).await;
         }
+    }
+
+    /// Whether every response was sent.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.bytes.get() == 0
     }
 
     pub fn has_room(&self) -> bool {

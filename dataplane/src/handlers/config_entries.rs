@@ -7,8 +7,8 @@ use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::kafka_settings::{Change, kafka_settings};
 use control_api::topic_config::{
-    BROKER_KEYS, LOG_SCRUB_BYTES_PER_SECOND, PROCESS_KEYS, TOPIC_KEYS, broker_key,
-    counts_for_one_broker, listener_key,
+    BROKER_KEYS, LOG_SCRUB_BYTES_PER_SECOND, PROCESS_KEYS, REPLICA_LINGER_MS, TOPIC_KEYS,
+    broker_key, counts_for_one_broker, listener_key,
 };
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -154,8 +154,8 @@ pub(super) fn of_broker<'a>(
         (entry, change)
     });
     let shown = |(entry, change): &(ConfigEntry<'_>, Change)| {
-        // Kafka has no scrub, so the key is listed only where it is set.
-        if entry.key.name == LOG_SCRUB_BYTES_PER_SECOND {
+        // Kafka has neither key, so they are listed only where they are set.
+        if [LOG_SCRUB_BYTES_PER_SECOND, REPLICA_LINGER_MS].contains(&entry.key.name) {
             return entry.in_force().1 != ConfigSource::Default;
         }
         *change != Change::Hidden || !entry.synonyms.is_empty()

@@ -4,6 +4,7 @@
 //! the partitions of another shard are checked here and go there together, by pointer (`produce/remote.rs`).
 
 mod admission;
+mod linger;
 mod lookahead;
 mod messages;
 mod pending;
@@ -11,12 +12,14 @@ mod remote;
 mod traffic;
 mod walk;
 
+pub(crate) use linger::Linger;
 pub(crate) use pending::Answered;
 pub use pending::PendingProduce;
 pub(crate) use traffic::Traffic;
 pub(crate) use walk::Walk;
 
 use self::admission::Admission;
+use self::linger::Timestamps;
 use self::lookahead::Lookahead;
 use self::pending::{PendingPartition, PendingState, PendingTopic, Prepared};
 use self::remote::RemoteAppends;
@@ -229,6 +232,8 @@ fn begin_batches<I: Io>(
                             version,
                             acks,
                             traffic,
+                            may_wait: pending.may_wait,
+                            timestamps: &mut pending.timestamps,
                             remote: &mut pending.remote,
                             prepared: &mut prepared,
                             admission: pending.admission.as_deref(),
@@ -332,6 +337,8 @@ struct Begun<'a> {
     version: i16,
     acks: i16,
     traffic: &'a Traffic,
+    may_wait: bool,
+    timestamps: &'a mut Timestamps,
     remote: &'a mut RemoteAppends,
     prepared: &'a mut Prepared,
     admission: Option<&'a Admission>,
@@ -349,6 +356,8 @@ fn begin_partition<I: Io>(
         version,
         acks,
         traffic,
+        may_wait,
+        timestamps,
         remote,
         prepared,
         admission,
@@ -397,6 +406,8 @@ fn begin_partition<I: Io>(
             return Err(inspection(shard, frame, &batch));
         }
     };
+    timestamps.add(batch.header.base_timestamp, batch.max_timestamp);
+    verdict.may_wait = may_wait;
     let key = PartitionKey {
         topic: route.id,
         partition: data.index,

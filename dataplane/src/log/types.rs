@@ -7,6 +7,8 @@ use control_api::ids::LeaderEpoch;
 use control_api::topic_config::CompactionConfig;
 use wire::BatchHeader;
 
+use crate::io::Instant;
+
 /// A word of a buffer's notes. The test of their ordering puts loom's in its place.
 pub(crate) type Note = std::sync::atomic::AtomicU64;
 
@@ -89,6 +91,8 @@ pub(crate) enum Acknowledgement {
     FromMemory,
     /// The batch reaches that level with its flush.
     AfterFlush,
+    /// The same, and the journal need not write it before its replication round starts.
+    InRound(Instant),
 }
 
 /// How safe a record is on this broker.

@@ -47,6 +47,7 @@ pub struct ReplicaFamilies {
     pub in_sync_shrinks: IntCounter,
     pub in_sync_expands: IntCounter,
     pub cuts_below_watermark: IntCounter,
+    pub rounds: IntCounter,
     pub health: HealthFamilies,
     pub lag_bytes: IntGaugeVec,
     pub lag_seconds: GaugeVec,
@@ -72,6 +73,11 @@ impl ReplicaFamilies {
             "Times that a follower on this broker truncated committed records because its leader lacks them.",
         )?;
         registry.register(Box::new(cuts_below_watermark.clone()))?;
+        let rounds = IntCounter::new(
+            "millrace_replica_linger_sends_total",
+            "Messages to followers whose batches waited for a replication round, for at most replica.linger.ms.",
+        )?;
+        registry.register(Box::new(rounds.clone()))?;
         let labels = ["follower", "shard"];
         let bytes = Opts::new(
             "millrace_replica_lag_bytes",
@@ -109,6 +115,7 @@ impl ReplicaFamilies {
                 "Times that the ISR expanded for a partition that this broker leads.",
             )?,
             cuts_below_watermark,
+            rounds,
             health: HealthFamilies::new(registry)?,
             lag_bytes,
             lag_seconds,

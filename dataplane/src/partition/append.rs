@@ -106,7 +106,14 @@ pub(crate) fn append<I: Io>(
     if is_unknown && let Some(refusal) = partitions.expects_earlier(route, partition, batch) {
         return Err(Refused::Code(refusal));
     }
+    // A commit waits for its batches, and `write.caching` is a choice of low latency.
+    let may_wait = verdict.may_wait
+        && !partition.leadership.is_alone()
+        && !is_transactional
+        && !partition.write_caching();
     let acknowledgement = match acks {
+        -1 if may_wait => (partitions.rounds.join(partitions.io.coarse_now()))
+            .map_or(Acknowledgement::AfterFlush, Acknowledgement::InRound),
         -1 => Acknowledgement::AfterFlush,
         _ => Acknowledgement::FromMemory,
     };

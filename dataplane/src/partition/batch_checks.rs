@@ -17,6 +17,8 @@ pub struct Verdict {
     pub refusal: Option<ErrorCode>,
     /// For a transactional batch. The Produce handler sets it, or a refusal in its place.
     pub ticket: Ticket,
+    /// Its producer lingers, so it may wait for a replication round. The Produce handler sets it.
+    pub may_wait: bool,
 }
 
 /// Why there is no verdict.
@@ -76,6 +78,7 @@ pub(crate) fn check(
             max_timestamp: batch.max_timestamp,
             refusal,
             ticket: Ticket::None,
+            may_wait: false,
         }),
     }
 }
@@ -179,6 +182,7 @@ mod tests {
             max_timestamp,
             refusal: None,
             ticket: Ticket::None,
+            may_wait: false,
         })
     }
 

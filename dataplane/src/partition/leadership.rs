@@ -15,7 +15,7 @@ use std::task::Waker;
 use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch};
 use smallvec::SmallVec;
 
-use crate::io::prefetch;
+use crate::io::{Instant, prefetch};
 use crate::log::{Level, LogOffsets, LogOwner, Offset};
 use crate::partition::fetch_watch::Watches;
 use crate::partition::news::Subscription;
@@ -302,6 +302,10 @@ impl Leadership {
 
     pub(super) fn tell_streams(&self) {
         self.streams.borrow().iter().for_each(|it| it.tell());
+    }
+
+    pub(super) fn tell_streams_by(&self, deadline: Instant) {
+        (self.streams.borrow().iter()).for_each(|it| it.tell_by(deadline));
     }
 
     /// Tells the streams if they have something to send after the log's offsets have changed.

@@ -34,6 +34,7 @@ mod producer_state;
 pub mod read;
 pub(crate) mod recompression;
 mod roll_call;
+mod rounds;
 pub mod routes;
 pub mod scrub;
 pub mod tickets;
@@ -365,8 +366,12 @@ impl<I: Io> Partition<I> {
             let refused = ErrorCode::KafkaStorageError;
             self.interruption.over(refused, self.io.now());
         }
-        if !self.leadership.is_alone() {
-            self.leadership.tell_streams();
+        match acknowledgement {
+            _ if self.leadership.is_alone() => {}
+            Acknowledgement::InRound(start) => self.leadership.tell_streams_by(start),
+            Acknowledgement::FromMemory | Acknowledgement::AfterFlush => {
+                self.leadership.tell_streams();
+            }
         }
         appended
     }

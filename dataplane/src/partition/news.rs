@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use smallvec::SmallVec;
 
+use crate::io::Instant;
 use crate::log::prefetch::{WINDOW, WINDOW_MIN};
 use crate::task::event::Event;
 
@@ -20,11 +21,15 @@ const TURNS_TO_OTHERS: u32 = 8;
 pub struct News {
     awaited: RefCell<VecDeque<Rc<Subscription>>>,
     others: RefCell<VecDeque<Rc<Subscription>>>,
-    /// Those whose news can wait for [`News::release_deferred`].
+    /// Those whose news can wait for their next turn, or until it is released.
     deferred: RefCell<Vec<Rc<Subscription>>>,
+    /// All that is queued may wait until then.
+    deadline: Cell<Option<Instant>>,
     /// Turns since the others had one.
     awaited_turns: Cell<u32>,
     pub changed: Event,
+    /// Notified when there is deferred news again.
+    pub(crate) first_deferred: Event,
 }
 
 /// One partition's place on one stream.
@@ -36,8 +41,8 @@ pub struct Subscription {
     /// In which queue it stands. It may have left another one without having had its turn there.
     queued: Cell<Option<Queue>>,
     is_in_deferred: Cell<bool>,
-    /// It has had no turn since [`Subscription::tell_later`].
-    has_deferred_news: Cell<bool>,
+    /// `None` if it has had a turn since [`Subscription::tell_later`].
+    deferred_age: Cell<Option<Age>>,
     ended: Cell<bool>,
 }
 
@@ -45,6 +50,13 @@ pub struct Subscription {
 enum Queue {
     Awaited,
     Others,
+}
+
+/// Whether deferred news was there at the last call of [`News::release_old`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Age {
+    New,
+    Old,
 }
 
 impl News {
@@ -55,7 +67,7 @@ impl News {
             is_awaited: Cell::new(false),
             queued: Cell::new(None),
             is_in_deferred: Cell::new(false),
-            has_deferred_news: Cell::new(false),
+            deferred_age: Cell::new(None),
             ended: Cell::new(false),
         })
     }
@@ -65,6 +77,15 @@ impl News {
         !self.awaited.borrow().is_empty()
     }
 
+    /// `None` unless something is queued, and all of it may wait.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.deadline.get()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.awaited.borrow().is_empty() && self.others.borrow().is_empty()
+    }
+
     pub(crate) fn has_deferred(&self) -> bool {
         !self.deferred.borrow().is_empty()
     }
@@ -72,11 +93,20 @@ impl News {
     /// Queues the partitions whose deferred news no turn has covered meanwhile.
     pub(crate) fn release_deferred(&self) {
         for subscription in self.deferred.borrow_mut().drain(..) {
-            subscription.is_in_deferred.set(false);
-            if subscription.has_deferred_news.get() && subscription.queued.get().is_none() {
-                subscription.queue_up();
-            }
+            subscription.release();
         }
+    }
+
+    /// As [`News::release_deferred`], for news that has waited since before the last call. A busy partition's next turn comes first.
+    pub(crate) fn release_old(&self) {
+        self.deferred.borrow_mut().retain(|subscription| {
+            let is_new = subscription.deferred_age.get() == Some(Age::New);
+            match is_new {
+                true => subscription.deferred_age.set(Some(Age::Old)),
+                false => subscription.release(),
+            }
+            is_new
+        });
     }
 
     /// Empties the queues, whose subscriptions keep this alive.
@@ -97,6 +127,7 @@ impl News {
 
     /// The number of the partition whose turn it is: of its kind the one that has waited longest.
     pub fn next(&self) -> Option<u32> {
+        self.deadline.set(None);
         loop {
             let turns = self.awaited_turns.get() + 1;
             let others_are_due = turns >= TURNS_TO_OTHERS && !self.others.borrow().is_empty();
@@ -116,7 +147,7 @@ impl News {
                 Queue::Others => 0,
             });
             next.queued.set(None);
-            next.has_deferred_news.set(false);
+            next.deferred_age.set(None);
             if !next.ended.get() {
                 return Some(next.number);
             }
@@ -127,22 +158,52 @@ impl News {
 impl Subscription {
     /// There is something new.
     pub fn tell(self: &Rc<Self>) {
-        if !self.ended.get() && self.queued.get().is_none() {
-            self.queue_up();
+        if !self.ended.get() {
+            self.news.deadline.set(None);
+            self.enqueue();
             self.news.changed.notify();
         }
     }
 
+    /// There is something new that may wait until `deadline`.
+    pub(super) fn tell_by(self: &Rc<Self>, deadline: Instant) {
+        if self.ended.get() {
+            return;
+        }
+        let news = &self.news;
+        if news.is_empty() || news.deadline.get().is_some_and(|known| deadline < known) {
+            news.deadline.set(Some(deadline));
+            news.changed.notify();
+        }
+        self.enqueue();
+    }
+
     /// There is something new that nobody waits for.
     pub(super) fn tell_later(self: &Rc<Self>) {
-        self.has_deferred_news.set(true);
+        self.deferred_age.update(|age| age.or(Some(Age::New)));
         if self.ended.get() || self.is_in_deferred.replace(true) {
             return;
         }
         let mut deferred = self.news.deferred.borrow_mut();
         deferred.push(Rc::clone(self));
         if deferred.len() == 1 {
+            self.news.first_deferred.notify();
             self.news.changed.notify();
+        }
+    }
+
+    fn release(self: &Rc<Self>) {
+        self.is_in_deferred.set(false);
+        match (self.deferred_age.get(), self.news.deadline.get()) {
+            (None, _) => {}
+            (Some(_), None) => self.tell(),
+            (Some(_), Some(deadline)) => self.tell_by(deadline),
+        }
+    }
+
+    fn enqueue(self: &Rc<Self>) {
+        if self.queued.get().is_none() {
+            self.queue_up();
         }
     }
 
@@ -211,6 +272,36 @@ mod tests {
         news.release_deferred();
         assert!(!news.has_deferred());
         assert_eq!([(); 3].map(|()| news.next()), [Some(2), Some(3), None]);
+    }
+
+    #[test]
+    fn deferred_news_is_released_once_it_has_had_no_turn_for_a_whole_interval() {
+        let news = Rc::new(News::default());
+        let [quiet, busy] = [1, 2].map(|number| news.subscription(number));
+        quiet.tell_later();
+        for released in [None, Some(1), None] {
+            busy.tell();
+            assert_eq!(news.next(), Some(2));
+            busy.tell_later();
+            news.release_old();
+            assert_eq!([(); 2].map(|()| news.next()), [released, None]);
+        }
+    }
+
+    #[test]
+    fn a_stream_may_wait_only_while_all_of_its_news_may() {
+        let news = Rc::new(News::default());
+        let [one, two] = [1, 2].map(|number| news.subscription(number));
+        one.tell_by(Instant(9));
+        two.tell_by(Instant(7));
+        one.tell_by(Instant(8));
+        assert_eq!(news.deadline(), Some(Instant(7)));
+        let seen = news.changed.generation();
+        one.tell();
+        assert_ne!(news.changed.generation(), seen);
+        two.tell_by(Instant(7));
+        assert_eq!(news.deadline(), None);
+        assert_eq!([(); 3].map(|()| news.next()), [Some(1), Some(2), None]);
     }
 
     #[test]

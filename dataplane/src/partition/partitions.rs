@@ -8,6 +8,7 @@ use crate::partition::errors;
 use crate::partition::inspection::Inspector;
 use crate::partition::interruption::{EarlyBatches, Gap, Latest};
 use crate::partition::lease::Lease;
+use crate::partition::rounds::Rounds;
 use crate::partition::routes::{PartitionKey, Place, Readable, Routes, TopicRoute};
 use crate::partition::{EpochEnd, EpochQuery, ListedOffset, OffsetQuery, Partition};
 use control_api::ids::TopicId;
@@ -22,6 +23,7 @@ pub struct Partitions<I: Io> {
     pub(crate) early: EarlyBatches,
     pub answer_memory: AnswerMemory,
     pub(crate) inspector: Inspector,
+    pub(crate) rounds: Rounds,
     pub(crate) routes: RefCell<Routes<I>>,
     pub(crate) transaction_metrics: TransactionMetrics,
     pub(super) next_eviction_warning: Cell<Instant>,
@@ -41,6 +43,7 @@ impl<I: Io> Partitions<I> {
             early,
             answer_memory,
             inspector: Inspector::default(),
+            rounds: Rounds::default(),
             routes: RefCell::default(),
             transaction_metrics,
             next_eviction_warning: Cell::default(),

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use smallvec::SmallVec;
-use wire::{Batch, Records};
+use wire::{BatchHeader, Records};
 
 use super::Partition;
 use super::leadership::Leadership;
@@ -107,6 +107,23 @@ pub(crate) fn for_stream<'a, I: Io, T: 'a>(
     }
 }
 
+/// As [`for_stream`], on a leader. While a batch waits for its round, it leaves the cache.
+#[inline]
+pub(crate) fn for_sends<'a, I: Io, T: 'a>(
+    entries: impl Iterator<Item = &'a Rc<T>>,
+    partition_of: impl Fn(&T) -> &Rc<Partition<I>>,
+) {
+    let entries: SmallVec<[_; WINDOW]> = entries.collect();
+    for_stream(entries.iter().copied(), &partition_of);
+    let partitions = || entries.iter().map(|entry| partition_of(entry));
+    for partition in partitions() {
+        prefetch::shared(&partition.leadership, Leadership::HOT_BYTES);
+        partition.log.prefetch(Stage::Parts, -1);
+    }
+    partitions().for_each(|it| it.log.prefetch(Stage::NewestStaged, -1));
+    partitions().for_each(|it| it.log.prefetch(Stage::NewestHeader, -1));
+}
+
 /// For reading the newest batches of these partitions.
 pub(crate) fn for_reads<I: Io>(
     partitions: impl ExactSizeIterator<Item = Option<Rc<Partition<I>>>>,
@@ -131,8 +148,9 @@ pub(crate) fn for_reads<I: Io>(
     }
 }
 
-/// The producer id in the first batch, or -1.
+/// The producer id in the first batch, or -1 if its header does not lie in one piece.
+#[inline]
 pub(crate) fn producer_of(records: Option<Records<'_>>) -> i64 {
-    let batch = records.and_then(|records| Batch::first(&records).ok());
-    batch.map_or(-1, |batch| batch.header.producer_id)
+    let header = records.and_then(|records| records.pieces().next()?.first_chunk());
+    header.map_or(-1, |header| BatchHeader::parse(header).producer_id)
 }

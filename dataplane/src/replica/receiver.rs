@@ -493,13 +493,10 @@ impl<I: Io> Followed<I> {
     }
 
     async fn hear_high_watermark(&self, high_watermark: Offset) -> Result<(), Refusal> {
-        self.partition
-            .follower()
-            .end_compacted_transactions(high_watermark);
-        self.partition
-            .follower()
-            .hear_high_watermark(high_watermark);
-        match self.partition.follower().has_finished_copy(high_watermark) {
+        let follower = self.partition.follower();
+        follower.end_compacted_transactions(high_watermark);
+        follower.hear_high_watermark(high_watermark);
+        match follower.has_finished_copy(high_watermark) {
             true => self.stored_copy(Box::pin(self.partition.log().end_copy(high_watermark)).await),
             false => Ok(()),
         }

@@ -34,13 +34,14 @@ use crate::partition::watermark::Stored;
 use crate::partition::{Partition, prefetch};
 use crate::shard::Shard;
 use crate::task::log_limit::LogLimit;
+use crate::task::owner::TaskOwner;
 use crate::task::select;
 
 /// A limit may have been changed or lifted by then.
 const LIMITS_REVIEW_MS: u64 = 1_000;
 
-/// A new high watermark goes with the partition's next batches. Those without any are sent together, at most this often.
-const PROGRESS_INTERVAL_MS: u64 = 50;
+/// A new high watermark goes with the partition's next batches. If there are none, it is sent after one to two of these intervals.
+const PROGRESS_INTERVAL_MS: u64 = 25;
 
 /// A follower that is not ready for this long is logged.
 const REFUSALS_MS_MAX: u64 = 10_000;
@@ -200,6 +201,11 @@ impl<I: Io> Sender<I> {
     pub async fn run(&self, link: &Link<I>, redirect: Redirect<'_, I>) -> StreamError {
         self.begin_anew();
         let sending = async { Ok(self.send(link).await?) };
+        let tasks = TaskOwner::default();
+        tasks.spawn(
+            &self.io,
+            release_progress(self.io.clone(), self.news.clone()),
+        );
         let ended = select::either(self.hear(link, redirect), sending).await;
         ended.err().unwrap_or(StreamError::Closed)
     }
@@ -237,18 +243,22 @@ impl<I: Io> Sender<I> {
     }
 
     async fn send(&self, link: &Link<I>) -> io::Result<()> {
-        let (mut spent, mut progress_due) = (Gather::default(), Instant::default());
+        let mut spent = Gather::default();
         loop {
             let now = self.io.now();
             self.end_pauses();
             // Consumers that read from followers wait for the high watermark.
-            if self.news.has_deferred()
-                && (now >= progress_due || self.shard.selects_replicas.get())
-            {
+            if self.shard.selects_replicas.get() {
                 self.news.release_deferred();
-                progress_due = now.after_ms(PROGRESS_INTERVAL_MS);
             }
             let seen = self.news.changed.generation();
+            if let Some(round) = self.news.deadline() {
+                if now < round && self.orders.borrow().is_empty() {
+                    select::until(&self.io, round, self.wait(seen)).await;
+                    continue;
+                }
+                self.shard.metrics.families.replicas.rounds.inc();
+            }
             let may_bundle =
                 (self.shard).with_image(|it| it.feature_level >= Level::BUNDLED_FRAMES);
             let mut message = Outbound::new(spent, &mut self.orders.borrow_mut(), may_bundle);
@@ -261,7 +271,7 @@ impl<I: Io> Sender<I> {
                 if turn % prefetch::WINDOW == 0 {
                     let (fed, numbers) = (self.fed.borrow(), self.news.upcoming());
                     let upcoming = numbers.iter().filter_map(|it| fed.get(it));
-                    prefetch::for_stream(upcoming, |it| &it.partition);
+                    prefetch::for_sends(upcoming, |it| &it.partition);
                 }
                 let Some(number) = self.news.next() else {
                     break;
@@ -275,7 +285,7 @@ impl<I: Io> Sender<I> {
             }
             spent = message.finish();
             if spent.parts.is_empty() {
-                self.wait(seen, progress_due).await;
+                self.wait(seen).await;
                 continue;
             }
             let sent;
@@ -284,12 +294,11 @@ impl<I: Io> Sender<I> {
         }
     }
 
-    /// Until something is new, somebody's pause is over, or deferred high watermarks are due.
-    async fn wait(&self, seen: u64, progress_due: Instant) {
+    /// Until something is new, or a pause is over.
+    async fn wait(&self, seen: u64) {
         let pause_end = self.paused.borrow().first().map(|(until, _)| *until);
-        let progress_due = self.news.has_deferred().then_some(progress_due);
         let changed = self.news.changed.changed_since(seen);
-        match pause_end.into_iter().chain(progress_due).min() {
+        match pause_end {
             Some(deadline) => drop(select::until(&self.io, deadline, changed).await),
             None => changed.await,
         }
@@ -649,5 +658,18 @@ impl<I: Io> Sender<I> {
 
     fn with_slot(&self, slot: Slot) -> Option<Rc<Fed<I>>> {
         self.slots.borrow().get(&slot).cloned()
+    }
+}
+
+/// A task of its own, so that the stream does not set a timer for each of its waits.
+async fn release_progress<I: Io>(io: I, news: Rc<News>) {
+    loop {
+        if !news.has_deferred() {
+            let seen = news.first_deferred.generation();
+            news.first_deferred.changed_since(seen).await;
+        }
+        io.sleep_until(io.now().after_ms(PROGRESS_INTERVAL_MS))
+            .await;
+        news.release_old();
     }
 }

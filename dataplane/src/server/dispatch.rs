@@ -145,6 +145,9 @@ async fn begin_produce<I: Io>(
     let Some(mut produce) = produce else {
         return Ok(Some(begun));
     };
+    let overlaps = !client.outbox.is_drained() && !client.is_sending.get();
+    let (timestamps, now_ms) = (produce.timestamps, shard.io.wall_clock_ms());
+    (client.linger).note(timestamps, started.received, now_ms, overlaps);
     if produce.is_answered(acks)? {
         let bytes = produce.bytes();
         if bytes > REQUEST_BYTES_NOT_COUNTED {
@@ -205,6 +208,7 @@ fn append_batches<I: Io>(
             to,
         })
     });
+    pending.may_wait = client.linger.may_wait(frame.bytes());
     let mut walk = Walk::new(&request);
     walk.catch_up(pending);
     let shard = &client.clients.shard;

@@ -14,7 +14,8 @@ use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
 use control_api::level::Level;
 use control_api::partitions::in_sync_needed;
 use control_api::topic_config::{
-    RACK_AWARE_SELECTOR, TimestampType, TopicConfig, broker_configs, broker_value,
+    RACK_AWARE_SELECTOR, REPLICA_LINGER_MS, TimestampType, TopicConfig, broker_configs,
+    broker_value,
 };
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -69,6 +70,8 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
     let configs = configs_of_broker(image, shard.broker);
     let selector = broker_value(&configs, "replica.selector.class");
     shard.selects_replicas.set(selector == RACK_AWARE_SELECTOR);
+    let linger_ms = broker_value(&configs, REPLICA_LINGER_MS).parse();
+    (shard.partitions.rounds.interval_ms).set(linger_ms.unwrap_or_default());
     let was_complete = shard.complete.replace(metadata.complete);
     let take = |topic: &TopicRecord| {
         let config = TopicConfig::resolve(&topic.configs, &configs);
@@ -400,7 +403,7 @@ async fn open_in_time<I: Io>(
     config: LogConfig,
     refused_first: impl Fn(),
 ) -> Result<Rc<Partition<I>>, LogError> {
-    let mut refused = false;
+    let (mut refused, mut has_missed_file) = (false, false);
     loop {
         let turn = shard.opening_turns.take(&shard.io).await;
         let opened = open_log(shard, directory, identity.clone(), config).await;
@@ -420,6 +423,13 @@ async fn open_in_time<I: Io>(
                     refused_first();
                     shard.changed.notify();
                 }
+            }
+            // A file was removed after the directory was listed. The next attempt treats it like any other missing one.
+            Err(LogError::Io(error))
+                if error.kind() == std::io::ErrorKind::NotFound && !has_missed_file =>
+            {
+                has_missed_file = true;
+                tracing::warn!(partition = %identity, %error, "a file disappeared while the partition's log was opened; retrying");
             }
             opened => return opened,
         }

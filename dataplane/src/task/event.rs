@@ -13,8 +13,15 @@ pub struct Event {
 
 impl Event {
     /// Wakes everyone who waits for a change after [`Event::generation`].
+    #[inline]
     pub fn notify(&self) {
         self.generation.set(self.generation.get().wrapping_add(1));
+        if !self.waiters.borrow().is_empty() {
+            self.wake_waiters();
+        }
+    }
+
+    fn wake_waiters(&self) {
         // A woken task may register again at once only when it runs, which is after this loop.
         self.waiters.borrow_mut().drain(..).for_each(Waker::wake);
     }

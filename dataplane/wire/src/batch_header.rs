@@ -103,6 +103,7 @@ pub struct BatchHeader {
 
 impl BatchHeader {
     /// Reads the fields and judges none of them.
+    #[inline]
     pub fn parse(bytes: &[u8; BATCH_HEADER_BYTES]) -> Self {
         Self {
             base_offset: i64::from_be_bytes(at(bytes, 0)),

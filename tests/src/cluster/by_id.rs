@@ -57,6 +57,18 @@ pub struct Fetched {
 impl Client {
     /// Produces with the client's `acks`.
     pub async fn produce_to(&mut self, place: &Place, batch: &[u8]) -> Option<(ErrorCode, i64)> {
+        let outcome = match self.send_produce(place, batch).await {
+            Some(()) => self.produce_response(0).await,
+            None => None,
+        };
+        if outcome.is_none() {
+            self.leave();
+        }
+        outcome
+    }
+
+    /// The first half of [`Client::produce_to`]; `None` when the connection was lost.
+    pub async fn send_produce(&mut self, place: &Place, batch: &[u8]) -> Option<()> {
         let partitions = [PartitionProduceData {
             index: place.partition,
             records: Some(Records::from_slice(batch)),
@@ -72,7 +84,12 @@ impl Client {
             topic_data: Array::from(&topics),
             ..Default::default()
         });
-        let answer = self.exchange(request, PRODUCE_VERSION).await?;
+        self.send_only(request, PRODUCE_VERSION).await
+    }
+
+    /// The second half, for the request that was followed by `later` others.
+    pub async fn produce_response(&mut self, later: i32) -> Option<(ErrorCode, i64)> {
+        let answer = self.earlier_answer(later, 0).await?;
         let mut reader = answer_reader(&answer, ApiKey::Produce, PRODUCE_VERSION);
         let response = ProduceResponse::decode(&mut reader, PRODUCE_VERSION).unwrap();
         let topic = response.responses.iter().next()?;

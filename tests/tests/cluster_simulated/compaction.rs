@@ -21,12 +21,19 @@ const DELETE_RETENTION_MS: u64 = 1_000;
 
 /// Random histories that all have compacted topics, and draw the other kinds as usual.
 fn sweep(seeds: u64, factor: i16) {
-    for_new_seeds(seeds, |seed| {
-        let kinds = super::KINDS
-            .draw(seed)
-            .union(Kinds::of(&[Kind::Compaction]));
-        run_with(seed, LENGTH, factor, kinds);
-    });
+    for_new_seeds(seeds, |seed| run(seed, factor));
+}
+
+fn run(seed: u64, factor: i16) {
+    let kinds = super::KINDS
+        .draw(seed)
+        .union(Kinds::of(&[Kind::Compaction]));
+    run_with(seed, LENGTH, factor, kinds);
+}
+
+#[test]
+fn a_log_opens_although_the_cleaner_state_is_removed_meanwhile() {
+    run(3_518_536_013, 1);
 }
 
 #[test]

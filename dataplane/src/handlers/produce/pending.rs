@@ -1,6 +1,7 @@
 //! A Produce request between its appends and its response: the state of each batch, the wait for them, and the response.
 
 use super::admission::Admission;
+use super::linger::Timestamps;
 use super::messages::error_message;
 use super::remote::{Receipt, RemoteAppends};
 use crate::handlers::leader_hints::LeaderHints;
@@ -37,6 +38,9 @@ pub struct PendingProduce<I: Io> {
     pub(super) to: AnswerTo,
     /// The end of the request's `timeout_ms`.
     pub(super) deadline: Instant,
+    /// Its producer lingers, so its batches may wait for a replication round.
+    pub(crate) may_wait: bool,
+    pub(crate) timestamps: Timestamps,
     pub(super) topics: Vec<PendingTopic<I>>,
     partitions: Vec<PendingPartition<I>>,
     pub(super) remote: RemoteAppends,
@@ -94,6 +98,7 @@ impl<I: Io> Answered<I> {
         pending.topics.clear();
         pending.partitions.clear();
         pending.remote.clear();
+        pending.timestamps = Timestamps::default();
         (pending.refusal, pending.admission) = (None, None);
         (pending.prepared, pending.charge) = (None, None);
         let mut kept = self.0.borrow_mut();
@@ -149,6 +154,8 @@ impl<I: Io> PendingProduce<I> {
         PendingProduce {
             to: context.to,
             deadline: context.deadline,
+            may_wait: false,
+            timestamps: Timestamps::default(),
             topics: Vec::new(),
             partitions: Vec::new(),
             remote: RemoteAppends::default(),

@@ -59,7 +59,13 @@ impl<I: Io> Writer<I> {
         self.count_unallocated(&segment, segment.bytes() + bytes as u64);
         if route == Route::Journal {
             let is_kept = self.keep(&offsets, bytes, acknowledgement);
-            self.stage(&segment, parts, bytes, offsets, is_kept);
+            let deadline = match acknowledgement {
+                Acknowledgement::InRound(start) => Some(start),
+                Acknowledgement::FromMemory | Acknowledgement::AfterFlush => {
+                    self.journal_deadline(next_offset, is_kept)
+                }
+            };
+            self.stage(&segment, parts, bytes, offsets, deadline);
             self.allocate_early(&segment);
         } else {
             self.copy_to_tail(&segment, parts, next_offset);
@@ -218,7 +224,7 @@ impl<I: Io> Writer<I> {
         bytes: usize,
         acknowledgement: Acknowledgement,
     ) -> bool {
-        if acknowledgement == Acknowledgement::AfterFlush && !self.state.config.get().write_caching
+        if acknowledgement != Acknowledgement::FromMemory && !self.state.config.get().write_caching
         {
             self.backlog().inspect(|it| it.add_unwritten(bytes as u64));
             return false;

@@ -65,14 +65,14 @@ impl<I: Io> Writer<I> {
         self.reserve_buffers(|| usize::from(!journal.fits(entry)))
     }
 
-    /// Adds a batch to the journal. Its memory must be reserved.
+    /// Adds a batch to the journal, which writes it by the deadline, or at once. Its memory must be reserved.
     pub(super) fn stage<'a>(
         self: &Rc<Self>,
         segment: &Rc<ActiveSegment<I>>,
         parts: impl Iterator<Item = &'a [u8]>,
         bytes: usize,
         offsets: Range<Offset>,
-        is_kept: bool,
+        deadline: Option<Instant>,
     ) {
         let (state, journal) = (&*self.state, &self.state.shared.journal);
         let (position, next_offset) = (segment.bytes(), offsets.end);
@@ -95,7 +95,7 @@ impl<I: Io> Writer<I> {
         });
         let is_large = staged.bytes() >= STAGED_BYTES_MAX || staged.count() >= STAGED_BATCHES_MAX;
         drop(staged);
-        journal.write_by(self.journal_deadline(next_offset, is_kept));
+        journal.write_by(deadline);
         if is_large {
             self.write_back();
         } else if state.config.get().write_caching {
@@ -105,7 +105,7 @@ impl<I: Io> Writer<I> {
     }
 
     /// `None`: somebody waits for the journal write.
-    fn journal_deadline(&self, end: Offset, is_kept: bool) -> Option<Instant> {
+    pub(super) fn journal_deadline(&self, end: Offset, is_kept: bool) -> Option<Instant> {
         let config = self.state.config.get();
         let unflushed = (end.0 - self.state.progress.flushed().0) as u64;
         let may_wait = config.write_caching && is_kept && unflushed < config.flush_messages;
