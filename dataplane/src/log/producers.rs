@@ -12,12 +12,14 @@
 //! such a log may be behind the producer, which is then allowed to skip sequences once.
 
 pub(crate) mod eviction;
+mod id_map;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use wire::marker::TransactionMarker;
 
 use self::eviction::{Activity, Class, Counts, EvictionOrder};
+use self::id_map::IdMap;
 use crate::io::prefetch;
 use crate::log::format::filler::is_filler;
 use crate::log::limits::{PRODUCER_BATCHES, PRODUCERS_MAX};
@@ -179,7 +181,7 @@ pub struct ActiveProducer {
 #[derive(Clone, Debug, Default)]
 #[repr(C)]
 pub(crate) struct Producers {
-    states: BTreeMap<i64, Producer>,
+    states: IdMap<Producer>,
     /// The end of the last filler that was copied or recovered.
     removed_end: Offset,
     /// Whether a producer without a state may have appended batches.
@@ -195,7 +197,7 @@ pub(crate) struct Producers {
 /// Compares what a checkpoint stores.
 impl PartialEq for Producers {
     fn eq(&self, other: &Producers) -> bool {
-        self.states == other.states && self.transactions == other.transactions
+        self.iter().eq(other.iter()) && self.transactions == other.transactions
     }
 }
 
@@ -224,7 +226,7 @@ impl Producers {
 
     #[inline]
     pub(crate) fn prefetch_state(&self, producer_id: i64) {
-        (self.states.get(&producer_id)).inspect(|it| prefetch::value(*it));
+        self.states.prefetch(producer_id);
     }
 
     #[inline]
@@ -418,8 +420,7 @@ impl Producers {
     ) -> &mut Producer {
         let producer = self
             .states
-            .entry(batch.producer_id)
-            .or_insert_with(|| Producer {
+            .get_or_insert_with(batch.producer_id, || Producer {
                 epoch: batch.epoch,
                 last_ms: now_ms,
                 in_row: 0,
@@ -499,7 +500,7 @@ impl Producers {
     pub(crate) fn allow_unknown_sequences(&mut self) {
         for (id, marker) in &self.transactions.last_markers {
             if self.states.len() < PRODUCERS_MAX {
-                self.states.entry(*id).or_insert_with(|| Producer {
+                self.states.get_or_insert_with(*id, || Producer {
                     epoch: marker.epoch,
                     last_ms: marker.written_ms,
                     in_row: 0,
@@ -532,7 +533,7 @@ impl Producers {
 
     /// The base offsets of all remembered batches.
     pub(crate) fn batch_offsets(&self) -> BTreeSet<Offset> {
-        let batches = self.states.values().flat_map(|producer| &producer.batches);
+        let batches = self.iter().flat_map(|(_, producer)| &producer.batches);
         batches.map(|batch| batch.base_offset).collect()
     }
 
@@ -563,7 +564,7 @@ impl Producers {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (i64, &Producer)> {
-        self.states.iter().map(|(id, producer)| (*id, producer))
+        self.states.iter()
     }
 
     pub(crate) fn active(&self) -> Vec<ActiveProducer> {
