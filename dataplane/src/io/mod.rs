@@ -140,6 +140,10 @@ pub trait Io: Clone + 'static {
     }
     /// Milliseconds since 1970, for record timestamps and retention only.
     fn wall_clock_ms(&self) -> i64;
+    /// Nanoseconds since 1970, for doing periodic work at the same time as other hosts. Nothing but speed may depend on it.
+    fn wall_clock_nanos(&self) -> u64 {
+        (self.wall_clock_ms() as u64).wrapping_mul(1_000_000)
+    }
     /// Predictable; not for secrets.
     fn random_u64(&self) -> u64;
     /// Fills `bytes` for use as a nonce. The default is reproducible and suits a simulation only; a real world asks the operating system.

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::rc::Rc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ::ring::{Listener, Reservation, Ring, Socket};
 
@@ -120,6 +120,10 @@ impl Io for RingIo {
 
     fn wall_clock_ms(&self) -> i64 {
         self.once_per_turn(&self.clocks.wall_ms, read_wall_clock_ms)
+    }
+
+    fn wall_clock_nanos(&self) -> u64 {
+        read_wall_clock().as_nanos() as u64
     }
 
     /// SplitMix64 (Steele, Lea, Flood 2014): well spread, and not for secrets.
@@ -368,11 +372,13 @@ impl Io for RingIo {
     clippy::disallowed_methods,
     reason = "this is the place where time comes from"
 )]
-fn read_wall_clock_ms() -> i64 {
+fn read_wall_clock() -> Duration {
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
-    since_1970.map_or(0, |elapsed| {
-        i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX)
-    })
+    since_1970.unwrap_or_default()
+}
+
+fn read_wall_clock_ms() -> i64 {
+    i64::try_from(read_wall_clock().as_millis()).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]

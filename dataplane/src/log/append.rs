@@ -51,6 +51,15 @@ impl<I: Io> Log<I> {
     /// As a follower: takes a batch of the leader's log as it is, with its offsets and epoch, and copies it once. It begins at the log's
     /// end.
     pub fn append_as_follower(&self, batch: &Batch<'_>) -> Result<Appended, AppendError> {
+        self.append_replicated(batch, Acknowledgement::AfterFlush)
+    }
+
+    /// As [`Self::append_as_follower`].
+    pub(crate) fn append_replicated(
+        &self,
+        batch: &Batch<'_>,
+        acknowledgement: Acknowledgement,
+    ) -> Result<Appended, AppendError> {
         let state = &*self.0.state;
         state.may_append()?;
         let header = &batch.header;
@@ -67,8 +76,7 @@ impl<I: Io> Log<I> {
         }
         let now_ms = state.io.wall_clock_ms();
         let active_ms = self.active_ms(header, now_ms);
-        let taken =
-            self.append_stamped(batch, stamp, Acknowledgement::AfterFlush, now_ms, active_ms)?;
+        let taken = self.append_stamped(batch, stamp, acknowledgement, now_ms, active_ms)?;
         state
             .epochs
             .borrow_mut()

@@ -33,9 +33,9 @@ pub(crate) enum Stage {
     /// For a read, these follow [`Stage::Parts`].
     NewestStaged,
     NewestHeader,
-    /// What replication checks for every batch. These need no earlier stage.
-    Cleaner,
-    /// The same, and the reader with its corrupt ranges.
+    /// What a follower checks for every batch. It follows [`Stage::Parts`].
+    Follower,
+    /// The cleaner's state, and the reader with its corrupt ranges. It needs no earlier stage.
     Replica,
 }
 
@@ -67,7 +67,10 @@ impl<I: Io> Log<I> {
                 parts.writer.staged().prefetch_newest();
             }
             Stage::NewestHeader => parts.writer.staged().prefetch_newest_header(),
-            Stage::Cleaner => prefetch::value(&parts.cleaner),
+            Stage::Follower => {
+                prefetch::value(&parts.cleaner);
+                (parts.state.epochs.borrow().entries().last()).inspect(|it| prefetch::value(*it));
+            }
             Stage::Replica => {
                 prefetch::value(&parts.cleaner);
                 parts.reader.prefetch();

@@ -91,8 +91,8 @@ pub(crate) enum Acknowledgement {
     FromMemory,
     /// The batch reaches that level with its flush.
     AfterFlush,
-    /// The same, and the journal need not write it before its replication round starts.
-    InRound(Instant),
+    /// The same, and its replication and its journal write may wait for other batches.
+    InRound { send_by: Instant, flush_by: Instant },
 }
 
 /// How safe a record is on this broker.

@@ -112,8 +112,7 @@ pub(crate) fn append<I: Io>(
         && !is_transactional
         && !partition.write_caching();
     let acknowledgement = match acks {
-        -1 if may_wait => (partitions.rounds.join(partitions.io.coarse_now()))
-            .map_or(Acknowledgement::AfterFlush, Acknowledgement::InRound),
+        -1 if may_wait => (partitions.rounds).join(&partitions.io, batch.header.producer_id),
         -1 => Acknowledgement::AfterFlush,
         _ => Acknowledgement::FromMemory,
     };

@@ -14,7 +14,7 @@ use super::marker_flush::flush_markers;
 use super::truncation_guard::TruncationGuard;
 use super::verification::Verification;
 use crate::io::Io;
-use crate::log::{AppendError, Appended, Level, Log, LogError, Offset};
+use crate::log::{Acknowledgement, AppendError, Appended, Level, Log, LogError, Offset};
 use crate::task::lasting::lasting;
 
 pub struct FollowerRole<'a, I: Io> {
@@ -31,10 +31,19 @@ pub struct FollowerRole<'a, I: Io> {
 impl<I: Io> FollowerRole<'_, I> {
     /// Appends a batch of the leader's log as it is.
     pub fn append_as_follower(&self, batch: &Batch<'_>) -> Result<Appended, AppendError> {
+        self.append_replicated(batch, Acknowledgement::AfterFlush)
+    }
+
+    /// As [`Self::append_as_follower`].
+    pub(crate) fn append_replicated(
+        &self,
+        batch: &Batch<'_>,
+        acknowledgement: Acknowledgement,
+    ) -> Result<Appended, AppendError> {
         if self.leadership.leads() {
             return Err(AppendError::Closed);
         }
-        let appended = self.log.append_as_follower(batch);
+        let appended = self.log.append_replicated(batch, acknowledgement);
         if batch.header.attributes.is_control() {
             flush_markers(self.io, self.log, self.leadership);
         }

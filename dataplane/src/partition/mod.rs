@@ -368,7 +368,7 @@ impl<I: Io> Partition<I> {
         }
         match acknowledgement {
             _ if self.leadership.is_alone() => {}
-            Acknowledgement::InRound(start) => self.leadership.tell_streams_by(start),
+            Acknowledgement::InRound { send_by, .. } => self.leadership.tell_streams_by(send_by),
             Acknowledgement::FromMemory | Acknowledgement::AfterFlush => {
                 self.leadership.tell_streams();
             }

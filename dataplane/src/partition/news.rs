@@ -82,7 +82,7 @@ impl News {
         self.deadline.get()
     }
 
-    fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.awaited.borrow().is_empty() && self.others.borrow().is_empty()
     }
 

@@ -70,7 +70,7 @@ pub(crate) fn for_appends<I: Io>(appends: &[(&Rc<Partition<I>>, i64)]) {
 pub(crate) fn for_follower_appends<I: Io>(appends: &[(&Rc<Partition<I>>, i64)]) {
     for_appends(appends);
     for (partition, _) in appends {
-        partition.log.prefetch(Stage::Cleaner, -1);
+        partition.log.prefetch(Stage::Follower, -1);
     }
 }
 

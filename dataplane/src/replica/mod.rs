@@ -22,6 +22,7 @@ pub mod dial;
 pub mod divergence;
 mod eligibility;
 pub mod failures;
+mod followed;
 pub mod follower;
 pub mod handshake;
 pub mod inbound;

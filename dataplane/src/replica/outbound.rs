@@ -9,6 +9,8 @@ const BUNDLED_RECORD_BYTES_MAX: usize = BUNDLE_BYTES_MAX / 4;
 pub(super) struct Outbound {
     message: Gather,
     may_bundle: bool,
+    /// The next bundle is the first of a replication round.
+    pub(super) starts_round: bool,
     /// The inline bytes before this position are in the message's parts.
     listed: usize,
     bundle: Option<OpenBundle>,
@@ -28,6 +30,7 @@ impl Outbound {
         Outbound {
             message,
             may_bundle,
+            starts_round: false,
             listed: 0,
             bundle: None,
         }
@@ -53,7 +56,7 @@ impl Outbound {
         if is_bundled {
             let inline = &mut self.message.inline;
             let bundle = self.bundle.get_or_insert_with(|| OpenBundle {
-                start: protocol::begin_bundle(inline),
+                start: protocol::begin_bundle(inline, std::mem::take(&mut self.starts_round)),
                 record_bytes: 0,
             });
             bundle.record_bytes += bytes;
@@ -169,6 +172,20 @@ mod tests {
             append(&mut outbound, 7, 1);
             assert_eq!(slots(&encoded(outbound)), Ok(expected));
         }
+    }
+
+    #[test]
+    fn only_the_first_bundle_of_a_round_is_marked() {
+        let mut outbound = outbound(true);
+        outbound.starts_round = true;
+        outbound.add(&progress(1));
+        outbound.end_bundle();
+        outbound.add(&progress(2));
+        let stream = encoded(outbound);
+        assert_eq!(slots(&stream), Ok(vec![vec![1], vec![2]]));
+        let kinds = (stream.chunks(stream.len() / 2))
+            .map(|it| (it[4], Frames::new(Reader::new(&it[4..])).starts_round));
+        assert_eq!(Vec::from_iter(kinds), [(12, true), (11, false)]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! Two loops share a [`Receiver`]: one takes frames in order, the other sends answers and, whenever logs have moved, one frame for all of
 //! them. Both end with the connection; the leader opens another.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io;
 use std::rc::Rc;
@@ -12,23 +12,21 @@ use control_api::ids::LeaderEpoch;
 use control_api::level::Level;
 use foldhash::HashMap;
 use smallvec::SmallVec;
-use wire::{Batch, Reader, Records, Scratch};
+use wire::{Reader, Scratch};
 
-use super::follower::{Following, Standing};
+use super::followed::{Followed, standing};
+use super::follower::Following;
 use super::link::Link;
 use super::protocol::{Frames, ProtocolError, Refusal, STORED_MAX, Slot, ToFollower, ToLeader};
-use super::repair::Repair;
 use crate::connection::frame::FrameError;
 use crate::io::{Gather, GatherPart, Io};
-use crate::log::{AppendError, LogError, Offset, trim_filler};
+use crate::log::{Acknowledgement, Offset};
 use crate::metrics::health::ReplicaEvent;
-use crate::partition::news::{News, Subscription};
+use crate::partition::news::News;
 use crate::partition::routes::PartitionKey;
-use crate::partition::watermark::Stored;
-use crate::partition::{Partition, Permission, prefetch};
+use crate::partition::{Permission, prefetch};
 use crate::shard::Shard;
 use crate::task::log_limit::LogLimit;
-use crate::task::pace::Pace;
 use crate::task::select;
 
 #[derive(Debug, thiserror::Error)]
@@ -58,20 +56,6 @@ struct Receiver<I: Io> {
     /// Of which partitions it was said that they keep what their leader lacks.
     kept: RefCell<BTreeSet<PartitionKey>>,
     repair_lines: LogLimit,
-}
-
-/// A partition that the leader has opened a slot for.
-struct Followed<I: Io> {
-    key: PartitionKey,
-    partition: Rc<Partition<I>>,
-    following: Cell<Following>,
-    /// The leader is not told what is stored.
-    is_silent: Cell<bool>,
-    repair: Repair,
-    /// The leader wants to know the cleaned offset, and was last told this one.
-    reports_cleaned: Cell<bool>,
-    told_cleaned: Cell<Option<Offset>>,
-    subscription: Rc<Subscription>,
 }
 
 /// Serves an authenticated stream until it fails. `observe` sees each frame before it is handled.
@@ -111,6 +95,10 @@ impl<I: Io> Receiver<I> {
             let parts: SmallVec<[&[u8]; 8]> = frame.parts().collect();
             let scratch = Scratch::new();
             let mut contained = Frames::new(Reader::fragments(&parts, &scratch));
+            let acknowledgement = match contained.starts_round {
+                true => (self.shard.partitions.rounds).receive(self.shard.io.coarse_now()),
+                false => Acknowledgement::AfterFlush,
+            };
             let mut window: SmallVec<[ToFollower<'_>; prefetch::WINDOW]> = SmallVec::new();
             loop {
                 for frame in contained.by_ref().take(prefetch::WINDOW) {
@@ -123,7 +111,7 @@ impl<I: Io> Receiver<I> {
                 for frame in window.drain(..) {
                     observe(&frame);
                     let slot = frame.slot();
-                    if let Err(refusal) = self.take(frame).await {
+                    if let Err(refusal) = self.take(frame, acknowledgement).await {
                         self.close(slot);
                         self.answer(&ToLeader::Refused { slot, refusal });
                     }
@@ -151,7 +139,11 @@ impl<I: Io> Receiver<I> {
     }
 
     /// The rare steps are boxed, because this future is built and moved for every frame.
-    async fn take(&self, frame: ToFollower<'_>) -> Result<(), Refusal> {
+    async fn take(
+        &self,
+        frame: ToFollower<'_>,
+        acknowledgement: Acknowledgement,
+    ) -> Result<(), Refusal> {
         let slot = frame.slot();
         if let ToFollower::Open {
             topic,
@@ -189,7 +181,7 @@ impl<I: Io> Receiver<I> {
                     .partition
                     .log()
                     .expect_history_until(high_watermark);
-                followed.append(&records).await?;
+                followed.append(&records, acknowledgement).await?;
                 followed.hear_high_watermark(high_watermark).await
             }
             ToFollower::Progress { high_watermark, .. } => {
@@ -248,16 +240,7 @@ impl<I: Io> Receiver<I> {
             lacks_prefix: partition.completeness().lacks_prefix()
                 && self.shard.image().feature_level >= Level::REPLICA_REPORTS,
         });
-        let followed = Followed {
-            key,
-            partition,
-            following: Cell::new(following),
-            is_silent: Cell::new(false),
-            repair: Repair::default(),
-            reports_cleaned: Cell::new(false),
-            told_cleaned: Cell::new(None),
-            subscription,
-        };
+        let followed = Followed::new(key, partition, following, subscription);
         self.slots.borrow_mut().insert(slot, Rc::new(followed));
         Ok(())
     }
@@ -446,161 +429,5 @@ impl<I: Io> Receiver<I> {
             sent?;
             message = returned;
         }
-    }
-}
-
-impl<I: Io> Followed<I> {
-    fn end(&self) {
-        self.subscription.end();
-    }
-
-    fn check(&self) -> Result<(), Refusal> {
-        self.following.get().check(Some(standing(&self.partition)))
-    }
-
-    fn check_append(&self) -> Result<(), Refusal> {
-        let following = self.following.get();
-        following.check_append(Some(standing(&self.partition)))
-    }
-
-    /// What the leader has deleted, no consumer finds here either, should this replica lead. A hand-over deletes before the logs are reconciled.
-    async fn delete(&self, before: Offset) -> Result<Offset, Refusal> {
-        self.check()?;
-        self.done(self.partition.follower().follow_deletion(before).await)
-    }
-
-    fn done<T>(&self, end: Result<T, LogError>) -> Result<T, Refusal> {
-        end.map_err(|error| {
-            if matches!(error, LogError::Closed) {
-                return Refusal::NotYet;
-            }
-            if matches!(error, LogError::Stalled) {
-                return Refusal::Failed;
-            }
-            tracing::error!(partition = %self.partition.identity(), %error, "cannot truncate the log to match the leader");
-            Refusal::Failed
-        })
-    }
-
-    fn stored_copy(&self, stored: Result<(), LogError>) -> Result<(), Refusal> {
-        stored.map_err(|error| {
-            let LogError::Io(error) = error else {
-                return Refusal::NotYet;
-            };
-            tracing::warn!(partition = %self.partition.identity(), %error, "cannot store the cleaner's state; replication retries");
-            Refusal::Failed
-        })
-    }
-
-    async fn hear_high_watermark(&self, high_watermark: Offset) -> Result<(), Refusal> {
-        let follower = self.partition.follower();
-        follower.end_compacted_transactions(high_watermark);
-        follower.hear_high_watermark(high_watermark);
-        match follower.has_finished_copy(high_watermark) {
-            true => self.stored_copy(Box::pin(self.partition.log().end_copy(high_watermark)).await),
-            false => Ok(()),
-        }
-    }
-
-    /// Appends batches in order as they are, each checked: it has come over a network.
-    async fn append(&self, records: &Records<'_>) -> Result<(), Refusal> {
-        let mut pace = Pace::default();
-        for batch in records.batches() {
-            pace.step().await;
-            let batch = batch.map_err(|_| Refusal::Failed)?;
-            batch.check_crc().map_err(|_| Refusal::Failed)?;
-            let (log_start, header) = (self.partition.log_start(), &batch.header);
-            if header.records_count <= header.last_offset_delta {
-                self.check_append()?;
-                self.stored_copy(Box::pin(self.partition.follower().begin_copy()).await)?;
-            }
-            let holds_start =
-                (header.base_offset < log_start.0) && log_start.0 <= header.last_offset();
-            match holds_start && self.partition.log_end() == log_start {
-                true => Box::pin(self.append_first(&batch, log_start)).await?,
-                false if header.records_count == 0 => Box::pin(self.append_rest(&batch)).await?,
-                false => self.append_batch(&batch).await?,
-            }
-        }
-        Ok(())
-    }
-
-    /// DeleteRecords can leave the log start inside a batch. An empty log takes that batch whole, and then deletes its first records.
-    async fn append_first(&self, batch: &Batch<'_>, log_start: Offset) -> Result<(), Refusal> {
-        self.check_append()?;
-        // The replica must not join the ISR while it would show the deleted records.
-        self.is_silent.set(true);
-        let base = Offset(batch.header.base_offset);
-        let producers = self.partition.log().producer_snapshot(log_start);
-        self.done(
-            self.partition
-                .follower()
-                .begin_with_producers(base, producers)
-                .await,
-        )?;
-        self.append_batch(batch).await?;
-        self.done(self.partition.follower().follow_deletion(log_start).await)?;
-        self.is_silent.set(false);
-        self.subscription.tell();
-        Ok(())
-    }
-
-    /// The leader may have compacted the offsets around this log's end into one filler.
-    async fn append_rest(&self, batch: &Batch<'_>) -> Result<(), Refusal> {
-        let Some(rest) = trim_filler(&batch.header, self.partition.log_end().0) else {
-            return self.append_batch(batch).await;
-        };
-        tracing::debug!(partition = %self.partition.identity(), "trimmed a filler");
-        let rest = Batch::first(&Records::from_slice(&rest)).map_err(|_| Refusal::Failed)?;
-        self.append_batch(&rest).await
-    }
-
-    async fn append_batch(&self, batch: &Batch<'_>) -> Result<(), Refusal> {
-        loop {
-            self.check_append()?;
-            // An earlier stream's frames may have been taken after this one was opened.
-            if self.partition.follower().has(batch) {
-                return Ok(());
-            }
-            match self.partition.follower().append_as_follower(batch) {
-                Ok(_) => return Ok(()),
-                Err(AppendError::Busy) => Box::pin(self.partition.room(batch.bytes.len())).await,
-                // The broker is stopping, or the replica is leaving it.
-                Err(AppendError::Closed) => return Err(Refusal::NotYet),
-                // The log has said so once, and the shard reports it.
-                Err(AppendError::Stalled) => return Err(Refusal::Failed),
-                Err(error) => {
-                    tracing::warn!(partition = %self.partition.identity(), %error, "cannot append a batch from the leader");
-                    return Err(Refusal::Failed);
-                }
-            }
-        }
-    }
-
-    fn report_cleaned(&self) -> Option<Offset> {
-        if !self.reports_cleaned.get() || self.check_append().is_err() {
-            return None;
-        }
-        let cleaned = Some(self.partition.log().cleaned());
-        cleaned.filter(|_| self.told_cleaned.replace(cleaned) != cleaned)
-    }
-
-    /// What the leader does not know yet of this log.
-    fn report(&self) -> Option<Stored> {
-        if self.is_silent.get() {
-            return None;
-        }
-        let mut following = self.following.get();
-        let news = following.report(Some(standing(&self.partition)), self.partition.stored());
-        self.following.set(following);
-        news
-    }
-}
-
-fn standing<I: Io>(partition: &Partition<I>) -> Standing {
-    Standing {
-        leads: partition.leads(),
-        leader_epoch: partition.epoch(),
-        has_failed: partition.is_poisoned(),
     }
 }

@@ -259,9 +259,15 @@ impl<I: Io> Sender<I> {
                 }
                 self.shard.metrics.families.replicas.rounds.inc();
             }
+            if self.news.is_empty() && self.orders.borrow().is_empty() {
+                spent.clear();
+                self.wait(seen).await;
+                continue;
+            }
             let may_bundle =
                 (self.shard).with_image(|it| it.feature_level >= Level::BUNDLED_FRAMES);
             let mut message = Outbound::new(spent, &mut self.orders.borrow_mut(), may_bundle);
+            message.starts_round = self.news.deadline().is_some_and(|round| round <= now);
             let (mut bytes, mut is_awaited) = (0, false);
             // What producers wait for is on its way before the disk is asked for what others lack.
             for turn in 0.. {

@@ -71,7 +71,7 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
     let selector = broker_value(&configs, "replica.selector.class");
     shard.selects_replicas.set(selector == RACK_AWARE_SELECTOR);
     let linger_ms = broker_value(&configs, REPLICA_LINGER_MS).parse();
-    (shard.partitions.rounds.interval_ms).set(linger_ms.unwrap_or_default());
+    (shard.partitions.rounds).set_interval_ms(linger_ms.unwrap_or_default());
     let was_complete = shard.complete.replace(metadata.complete);
     let take = |topic: &TopicRecord| {
         let config = TopicConfig::resolve(&topic.configs, &configs);

@@ -309,6 +309,10 @@ impl Io for SimIo {
         self.0.shared.world.borrow().wall_clock_ms(host)
     }
 
+    fn wall_clock_nanos(&self) -> u64 {
+        (self.wall_clock_ms() as u64).wrapping_mul(1_000_000) + self.now().0 % 1_000_000
+    }
+
     fn random_u64(&self) -> u64 {
         self.0.shared.world.borrow_mut().random.next()
     }

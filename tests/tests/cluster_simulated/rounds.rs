@@ -28,7 +28,7 @@ const MEASURED_MS: u64 = 2_000;
 /// The partition, the offset and the value of a batch's first record.
 type Acknowledged = (i32, i64, Vec<u8>);
 
-/// Producers that each send some requests, wait for the responses and pause. Broker 1 leads all their partitions.
+/// Producers that each send some requests, wait for the responses and pause.
 struct Load {
     cluster: Cluster,
     acknowledged: Rc<RefCell<Vec<Acknowledged>>>,
@@ -62,7 +62,18 @@ fn batch(value: &[u8], now_ms: i64, span_ms: i64) -> Vec<u8> {
 }
 
 impl Load {
+    /// Broker 1 leads all partitions.
     fn new(seed: u64, shards: usize, interval_ms: u64, configs: &[(&str, &str)]) -> Load {
+        Load::with_leaders(1, seed, shards, interval_ms, configs)
+    }
+
+    fn with_leaders(
+        leaders: usize,
+        seed: u64,
+        shards: usize,
+        interval_ms: u64,
+        configs: &[(&str, &str)],
+    ) -> Load {
         let journal = JournalOptions {
             slots: 8,
             active_logs_min: 1,
@@ -73,12 +84,17 @@ impl Load {
         cluster.pass(1_000);
         let interval = [("replica.linger.ms", &*interval_ms.to_string())];
         cluster.set_configs(ConfigResource::Broker(None), &interval);
+        let replicas = |partition| {
+            let mut brokers: Vec<_> = cluster.brokers().collect();
+            brokers.rotate_left(partition % leaders);
+            brokers
+        };
         let topic = NewTopic {
             name: TOPIC.into(),
             id: place(0).id,
             partitions: PARTITIONS,
             replication_factor: BROKERS as i16,
-            assignment: vec![cluster.brokers().collect(); PARTITIONS as usize],
+            assignment: (0..PARTITIONS as usize).map(replicas).collect(),
             configs: configs.iter().map(|&(k, v)| (k.into(), v.into())).collect(),
         };
         let creation = MetaCommand::CreateTopics(vec![topic]);
@@ -128,7 +144,8 @@ impl Load {
                 }
             });
         }
-        self.cluster.pass(1_500);
+        // Connections move to their partition's shard after about 2 s, and the new shard has to detect their linger again.
+        self.cluster.pass(3_000);
         // A slow response shows the leader which producers do not wait for it.
         for (is_hung, ms) in [(true, 50), (false, 200)] {
             (self.cluster.simulation).hang_disk(&host(BrokerId(2)), is_hung);
@@ -150,6 +167,8 @@ impl Load {
     }
 
     fn measure(&self) -> Measurement {
+        // Journal writes are published once a second, and the count must not include the time before all producers lingered.
+        self.cluster.pass(1_000);
         let before = self.counts();
         self.latencies_ms.take();
         self.cluster.pass(MEASURED_MS);
@@ -204,6 +223,23 @@ fn a_round_costs_each_replica_one_journal_write_however_many_requests_it_has() {
 }
 
 #[test]
+fn leaders_with_synchronized_clocks_share_journal_writes() {
+    let [synchronized, skewed] = [0, INTERVAL_MS as i64 / 3].map(|skew_ms| {
+        let load = Load::with_leaders(3, 0, 1, INTERVAL_MS, &[]);
+        for id in load.cluster.brokers() {
+            (load.cluster.simulation).skew_clock(&host(id), skew_ms * i64::from(id.0));
+        }
+        load.start(5, 2);
+        let measured = load.measure();
+        assert!(measured.p90_ms < 3 * INTERVAL_MS / 2);
+        measured.journal_writes.iter().sum::<u64>()
+    });
+    let one_per_round = BROKERS as u64 * MEASURED_MS / INTERVAL_MS;
+    assert!(synchronized < one_per_round * 5 / 4, "{synchronized}");
+    assert!(skewed > one_per_round * 3 / 2, "{skewed}");
+}
+
+#[test]
 fn nothing_waits_unless_the_producer_the_topic_and_the_broker_allow_it() {
     for (span_ms, in_flight, interval_ms, write_caching) in [
         (0, 2, INTERVAL_MS, "false"),
@@ -234,9 +270,18 @@ fn a_batch_that_may_not_wait_takes_the_waiting_ones_with_it() {
 fn a_power_loss_during_a_round_loses_no_acknowledged_record() {
     for_each_seed(3, |seed| {
         let shards = 1 + seed as usize % 2;
-        let mut load = Load::new(seed, shards, INTERVAL_MS, &[("min.insync.replicas", "2")]);
+        let leaders = 3 - seed as usize / 2 % 3;
+        let mut load = Load::with_leaders(
+            leaders,
+            seed,
+            shards,
+            INTERVAL_MS,
+            &[("min.insync.replicas", "2")],
+        );
         load.start(5, 2);
-        load.cluster.pass(load.cluster.draw(INTERVAL_MS));
+        let skew_ms = load.cluster.draw(INTERVAL_MS) as i64 - INTERVAL_MS as i64 / 2;
+        (load.cluster.simulation).skew_clock(&host(BrokerId(2)), skew_ms);
+        load.cluster.pass(load.cluster.draw(3 * INTERVAL_MS));
         assert!(load.counts()[1] > 0, "no batch has waited");
         let lost: Vec<_> = load.cluster.brokers().take(1 + seed as usize % 3).collect();
         (lost.iter()).for_each(|id| load.cluster.crash(*id, CrashKind::PowerLost));

@@ -15,7 +15,7 @@ const SPAN_MICROS_MAX: u64 = 8_000;
 const REQUESTS_IN_MEAN: u64 = 8;
 
 /// A request that does not wait for an earlier one's response counts for this many requests.
-const OVERLAP_REQUESTS: u32 = 64;
+const OVERLAP_REQUESTS: u32 = 512;
 
 /// A larger request is efficient by itself.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn a_producer_that_waits_for_its_responses_does_not() {
         assert!(!lingers(&[(6, 900, 0, false); 30]));
-        assert!(!lingers_after_lingering(&[(6, 4, 1, false); 64]));
+        assert!(!lingers_after_lingering(&[(6, 4, 1, false); 512]));
         let two_and_a_flush = [(9, 9, 0, false), (0, 9, 0, true)];
         assert!(!lingers(&two_and_a_flush.repeat(20)));
     }

@@ -283,7 +283,7 @@ impl Journal {
         batch: Option<(Weak<dyn JournalUser>, Range<Offset>)>,
     ) -> (u64, Slice) {
         let fresh = || {
-            // The slot before this one is full, and worth a write.
+            // The slot before this one is full, and may be worth a write.
             self.has_work.notify();
             reserved
                 .borrow_mut()

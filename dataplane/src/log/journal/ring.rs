@@ -175,13 +175,12 @@ impl Ring {
         (number, batch)
     }
 
-    /// Whether the entries that no write has taken span more than one slot.
-    pub(super) fn has_full_slot(&self) -> bool {
-        let first = self.slots.iter().skip(self.index_of(self.unsubmitted_slot));
-        first
-            .filter(|slot| slot.submitted < slot.buffer.len())
-            .count()
-            > 1
+    /// Whether the entries that no write has taken should not wait for their deadline: they span several slots, and fill half of one.
+    pub(super) fn has_large_write(&self) -> bool {
+        let slots = self.slots.iter().skip(self.index_of(self.unsubmitted_slot));
+        let unsubmitted = slots.map(|slot| slot.buffer.len() - slot.submitted);
+        unsubmitted.clone().filter(|bytes| *bytes > 0).count() > 1
+            && unsubmitted.sum::<usize>() >= self.header.slot_bytes / 2
     }
 
     /// Pads and takes the oldest bytes that no write has taken, as far as their slots are adjacent in the file.

@@ -129,7 +129,8 @@ impl<I: Io> Tasks<I> {
         while self.is_running() {
             let generation = journal.has_work.generation();
             let deadline = journal.deadline.get();
-            if !deadline.is_some_and(|due| due <= self.io.now() || journal.ring().has_full_slot()) {
+            if !deadline.is_some_and(|due| due <= self.io.now() || journal.ring().has_large_write())
+            {
                 self.wait(&journal.has_work, generation, deadline).await;
                 continue;
             }

@@ -1,0 +1,218 @@
+//! One partition on a follower's stream: appends the leader's batches to its log, and tracks what the leader has been told.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use wire::{Batch, Records};
+
+use super::follower::{Following, Standing};
+use super::protocol::Refusal;
+use super::repair::Repair;
+use crate::io::Io;
+use crate::log::{Acknowledgement, AppendError, LogError, Offset, trim_filler};
+use crate::partition::Partition;
+use crate::partition::news::Subscription;
+use crate::partition::routes::PartitionKey;
+use crate::partition::watermark::Stored;
+use crate::task::pace::Pace;
+
+/// A partition that the leader has opened a slot for.
+pub(super) struct Followed<I: Io> {
+    pub(super) key: PartitionKey,
+    pub(super) partition: Rc<Partition<I>>,
+    pub(super) following: Cell<Following>,
+    /// The leader is not told what is stored.
+    is_silent: Cell<bool>,
+    pub(super) repair: Repair,
+    /// The leader wants to know the cleaned offset, and was last told this one.
+    pub(super) reports_cleaned: Cell<bool>,
+    told_cleaned: Cell<Option<Offset>>,
+    pub(super) subscription: Rc<Subscription>,
+}
+
+impl<I: Io> Followed<I> {
+    pub(super) fn new(
+        key: PartitionKey,
+        partition: Rc<Partition<I>>,
+        following: Following,
+        subscription: Rc<Subscription>,
+    ) -> Self {
+        Followed {
+            key,
+            partition,
+            following: Cell::new(following),
+            is_silent: Cell::new(false),
+            repair: Repair::default(),
+            reports_cleaned: Cell::new(false),
+            told_cleaned: Cell::new(None),
+            subscription,
+        }
+    }
+
+    pub(super) fn end(&self) {
+        self.subscription.end();
+    }
+
+    pub(super) fn check(&self) -> Result<(), Refusal> {
+        self.following.get().check(Some(standing(&self.partition)))
+    }
+
+    pub(super) fn check_append(&self) -> Result<(), Refusal> {
+        let following = self.following.get();
+        following.check_append(Some(standing(&self.partition)))
+    }
+
+    /// What the leader has deleted, no consumer finds here either, should this replica lead. A hand-over deletes before the logs are reconciled.
+    pub(super) async fn delete(&self, before: Offset) -> Result<Offset, Refusal> {
+        self.check()?;
+        self.done(self.partition.follower().follow_deletion(before).await)
+    }
+
+    pub(super) fn done<T>(&self, end: Result<T, LogError>) -> Result<T, Refusal> {
+        end.map_err(|error| {
+            if matches!(error, LogError::Closed) {
+                return Refusal::NotYet;
+            }
+            if matches!(error, LogError::Stalled) {
+                return Refusal::Failed;
+            }
+            tracing::error!(partition = %self.partition.identity(), %error, "cannot truncate the log to match the leader");
+            Refusal::Failed
+        })
+    }
+
+    pub(super) fn stored_copy(&self, stored: Result<(), LogError>) -> Result<(), Refusal> {
+        stored.map_err(|error| {
+            let LogError::Io(error) = error else {
+                return Refusal::NotYet;
+            };
+            tracing::warn!(partition = %self.partition.identity(), %error, "cannot store the cleaner's state; replication retries");
+            Refusal::Failed
+        })
+    }
+
+    pub(super) async fn hear_high_watermark(&self, high_watermark: Offset) -> Result<(), Refusal> {
+        let follower = self.partition.follower();
+        follower.end_compacted_transactions(high_watermark);
+        follower.hear_high_watermark(high_watermark);
+        match follower.has_finished_copy(high_watermark) {
+            true => self.stored_copy(Box::pin(self.partition.log().end_copy(high_watermark)).await),
+            false => Ok(()),
+        }
+    }
+
+    /// Appends batches in order as they are, each checked: it has come over a network.
+    pub(super) async fn append(
+        &self,
+        records: &Records<'_>,
+        acknowledgement: Acknowledgement,
+    ) -> Result<(), Refusal> {
+        let mut pace = Pace::default();
+        for batch in records.batches() {
+            pace.step().await;
+            let batch = batch.map_err(|_| Refusal::Failed)?;
+            batch.check_crc().map_err(|_| Refusal::Failed)?;
+            let (log_start, header) = (self.partition.log_start(), &batch.header);
+            if header.records_count <= header.last_offset_delta {
+                self.check_append()?;
+                self.stored_copy(Box::pin(self.partition.follower().begin_copy()).await)?;
+            }
+            let holds_start =
+                (header.base_offset < log_start.0) && log_start.0 <= header.last_offset();
+            match holds_start && self.partition.log_end() == log_start {
+                true => Box::pin(self.append_first(&batch, log_start)).await?,
+                false if header.records_count == 0 => Box::pin(self.append_rest(&batch)).await?,
+                false => self.append_batch(&batch, acknowledgement).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// DeleteRecords can leave the log start inside a batch. An empty log takes that batch whole, and then deletes its first records.
+    async fn append_first(&self, batch: &Batch<'_>, log_start: Offset) -> Result<(), Refusal> {
+        self.check_append()?;
+        // The replica must not join the ISR while it would show the deleted records.
+        self.is_silent.set(true);
+        let base = Offset(batch.header.base_offset);
+        let producers = self.partition.log().producer_snapshot(log_start);
+        self.done(
+            self.partition
+                .follower()
+                .begin_with_producers(base, producers)
+                .await,
+        )?;
+        self.append_batch(batch, Acknowledgement::AfterFlush)
+            .await?;
+        self.done(self.partition.follower().follow_deletion(log_start).await)?;
+        self.is_silent.set(false);
+        self.subscription.tell();
+        Ok(())
+    }
+
+    /// The leader may have compacted the offsets around this log's end into one filler.
+    async fn append_rest(&self, batch: &Batch<'_>) -> Result<(), Refusal> {
+        let Some(rest) = trim_filler(&batch.header, self.partition.log_end().0) else {
+            return self.append_batch(batch, Acknowledgement::AfterFlush).await;
+        };
+        tracing::debug!(partition = %self.partition.identity(), "trimmed a filler");
+        let rest = Batch::first(&Records::from_slice(&rest)).map_err(|_| Refusal::Failed)?;
+        self.append_batch(&rest, Acknowledgement::AfterFlush).await
+    }
+
+    async fn append_batch(
+        &self,
+        batch: &Batch<'_>,
+        acknowledgement: Acknowledgement,
+    ) -> Result<(), Refusal> {
+        loop {
+            self.check_append()?;
+            // An earlier stream's frames may have been taken after this one was opened.
+            if self.partition.follower().has(batch) {
+                return Ok(());
+            }
+            match self
+                .partition
+                .follower()
+                .append_replicated(batch, acknowledgement)
+            {
+                Ok(_) => return Ok(()),
+                Err(AppendError::Busy) => Box::pin(self.partition.room(batch.bytes.len())).await,
+                // The broker is stopping, or the replica is leaving it.
+                Err(AppendError::Closed) => return Err(Refusal::NotYet),
+                // The log has said so once, and the shard reports it.
+                Err(AppendError::Stalled) => return Err(Refusal::Failed),
+                Err(error) => {
+                    tracing::warn!(partition = %self.partition.identity(), %error, "cannot append a batch from the leader");
+                    return Err(Refusal::Failed);
+                }
+            }
+        }
+    }
+
+    pub(super) fn report_cleaned(&self) -> Option<Offset> {
+        if !self.reports_cleaned.get() || self.check_append().is_err() {
+            return None;
+        }
+        let cleaned = Some(self.partition.log().cleaned());
+        cleaned.filter(|_| self.told_cleaned.replace(cleaned) != cleaned)
+    }
+
+    /// What the leader does not know yet of this log.
+    pub(super) fn report(&self) -> Option<Stored> {
+        if self.is_silent.get() {
+            return None;
+        }
+        let mut following = self.following.get();
+        let news = following.report(Some(standing(&self.partition)), self.partition.stored());
+        self.following.set(following);
+        news
+    }
+}
+
+pub(super) fn standing<I: Io>(partition: &Partition<I>) -> Standing {
+    Standing {
+        leads: partition.leads(),
+        leader_epoch: partition.epoch(),
+        has_failed: partition.is_poisoned(),
+    }
+}
