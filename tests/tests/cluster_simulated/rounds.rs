@@ -270,7 +270,7 @@ fn a_batch_that_may_not_wait_takes_the_waiting_ones_with_it() {
 fn a_power_loss_during_a_round_loses_no_acknowledged_record() {
     for_each_seed(3, |seed| {
         let shards = 1 + seed as usize % 2;
-        let leaders = 3 - seed as usize / 2 % 3;
+        let leaders = 3 - (seed + seed / 3) as usize % 3;
         let mut load = Load::with_leaders(
             leaders,
             seed,
