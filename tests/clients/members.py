@@ -12,6 +12,7 @@ import pytest
 
 import java_clients
 from cluster import wait_until
+from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from libraries import LIBRARIES, Record, create_topic
 
@@ -38,6 +39,20 @@ MEMBERS = {
     "java-cooperative": ("java", {"partition_assignment_strategy": "org.apache.kafka.clients.consumer.CooperativeStickyAssignor"}),
     "java-consumer-protocol": ("java", {"group_protocol": "consumer"}),
 }
+
+COORDINATOR_MOVING = (KafkaError.NOT_COORDINATOR, KafkaError.COORDINATOR_LOAD_IN_PROGRESS, KafkaError.COORDINATOR_NOT_AVAILABLE)
+
+
+def ask_coordinator(request):
+    """Repeats a request while the coordinator moves or loads. librdkafka leaves some of those retries to the application."""
+    deadline = time.monotonic() + SECONDS
+    while True:
+        try:
+            return request()
+        except KafkaException as error:
+            if error.args[0].code() not in COORDINATOR_MOVING or time.monotonic() > deadline:
+                raise
+        time.sleep(0.05)
 
 
 class Member:
@@ -99,7 +114,7 @@ class Group:
 
     def described(self):
         admin = AdminClient({"bootstrap.servers": self.bootstrap})
-        described = admin.describe_consumer_groups([self.name])[self.name].result(SECONDS)
+        described = ask_coordinator(lambda: admin.describe_consumer_groups([self.name])[self.name].result(SECONDS))
         members = {member.member_id: member.assignment and member.assignment.topic_partitions for member in described.members}
         return described.state, described.coordinator, members
 

@@ -5,11 +5,11 @@ import signal
 import time
 
 import pytest
-from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
+from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from cluster import wait_until
-from members import PARTITIONS, SECONDS, Group, set_sessions
+from members import PARTITIONS, SECONDS, Group, ask_coordinator, set_sessions
 from test_replicas import BROKERS, cluster  # noqa: F401 (the fixture)
 
 
@@ -28,16 +28,7 @@ def group(cluster, topic):  # noqa: F811
 def committed(group):
     consumer = Consumer({"bootstrap.servers": group.bootstrap, "group.id": group.name})
     wanted = [TopicPartition(group.topic, number) for number in range(PARTITIONS)]
-    deadline = time.monotonic() + SECONDS
-    while True:
-        try:
-            partitions = consumer.committed(wanted, SECONDS)
-            break
-        except KafkaException as error:
-            # A broker that has just been woken names the coordinator of before. librdkafka then looks for the new one, and leaves it to
-            # the application to ask again.
-            if error.args[0].code() != KafkaError.NOT_COORDINATOR or time.monotonic() > deadline:
-                raise
+    partitions = ask_coordinator(lambda: consumer.committed(wanted, SECONDS))
     consumer.close()
     return [partition.offset for partition in partitions]
 
