@@ -495,18 +495,27 @@ impl Producers {
         }
     }
 
-    /// After recovery, a producer that is known only by a marker may have lost its batches to retention or a truncation. Like an unknown
-    /// producer, it may then continue with any sequence.
+    /// After recovery, a producer that is known only by a marker or an open transaction may have lost its batches to retention or a
+    /// truncation. Like an unknown producer, it may then continue with any sequence.
     pub(crate) fn allow_unknown_sequences(&mut self) {
-        for (id, marker) in &self.transactions.last_markers {
-            if self.states.len() < PRODUCERS_MAX {
-                self.states.get_or_insert_with(*id, || Producer {
-                    epoch: marker.epoch,
-                    last_ms: marker.written_ms,
-                    in_row: 0,
-                    emptied: 0,
-                    batches: VecDeque::new(),
-                });
+        let (open, markers) = (self.transactions.open(), &self.transactions.last_markers);
+        let open = open.iter().map(|(id, it)| (*id, it.epoch, it.started_ms));
+        let ended = markers
+            .iter()
+            .map(|(id, it)| (*id, it.epoch, it.written_ms));
+        for (id, epoch, last_ms) in open.chain(ended) {
+            if self.states.len() < PRODUCERS_MAX && !self.states.contains_key(&id) {
+                self.order = None;
+                self.states.insert(
+                    id,
+                    Producer {
+                        epoch,
+                        last_ms,
+                        in_row: 0,
+                        emptied: 0,
+                        batches: VecDeque::new(),
+                    },
+                );
             }
         }
     }

@@ -450,6 +450,26 @@ fn a_corrupt_or_missing_file_of_aborts_is_rebuilt_from_the_segments() {
 }
 
 #[test]
+fn a_producer_continues_after_a_transaction_whose_batches_were_deleted_and_truncated() {
+    let (simulation, mut model) = (simulation(1), Model::default());
+    let io = simulation.boot(HOST);
+    let producing = async {
+        let replica = Replica::open(&io, durable()).await;
+        let log = &replica.log;
+        model.append(log, model.data(0), 10).await;
+        model.append(log, model.data(0), 10).await;
+        replica.commit(Offset(1)).await;
+        log.delete_before(Offset(1)).await.unwrap();
+        model.truncate(log.truncate(Offset(1)).await.unwrap());
+        log.begin_epoch(LeaderEpoch(1));
+        model.append(log, model.marker(0, true), 0).await;
+        model.append(log, model.data(0), 10).await;
+        model.compare(&io, log).await;
+    };
+    io.run(producing).unwrap();
+}
+
+#[test]
 fn a_truncation_into_a_file_of_aborts_reopens_the_transactions_there() {
     let (simulation, mut model) = (simulation(1), Model::default());
     let io = simulation.boot(HOST);
