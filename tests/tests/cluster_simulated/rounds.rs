@@ -145,12 +145,7 @@ impl Load {
             });
         }
         // Connections move to their partition's shard after about 2 s, and the new shard has to detect their linger again.
-        self.cluster.pass(3_000);
-        // A slow response shows the leader which producers do not wait for it.
-        for (is_hung, ms) in [(true, 50), (false, 200)] {
-            (self.cluster.simulation).hang_disk(&host(BrokerId(2)), is_hung);
-            self.cluster.pass(ms);
-        }
+        self.cluster.pass(3_250);
     }
 
     /// The batches so far, the leader's delayed sends, and each broker's journal writes.

@@ -17,6 +17,14 @@ const REQUESTS_IN_MEAN: u64 = 8;
 /// A request that does not wait for an earlier one's response counts for this many requests.
 const OVERLAP_REQUESTS: u32 = 512;
 
+/// A producer overlaps its requests only if a response takes longer than its linger. To find out whether it would, this many of its
+/// requests may wait without that evidence.
+const PROBE_REQUESTS: u32 = 48;
+
+/// The requests between two probes. That grows fourfold with each probe that shows no overlap.
+const PROBE_GAP_REQUESTS_MIN: u32 = 512;
+const PROBE_GAP_REQUESTS_MAX: u32 = 32 * 1024;
+
 /// A larger request is efficient by itself.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
 
@@ -40,8 +48,39 @@ impl Timestamps {
 pub(crate) struct Linger {
     last_received: Cell<Instant>,
     mean_span_micros: Cell<u64>,
-    /// What is left of [`OVERLAP_REQUESTS`].
-    overlap_requests: Cell<u32>,
+    overlap: Cell<Overlap>,
+}
+
+/// Whether a producer sends requests without waiting for earlier responses. All fields count requests.
+#[derive(Clone, Copy, Default)]
+struct Overlap {
+    /// What is left of [`OVERLAP_REQUESTS`] or [`PROBE_REQUESTS`].
+    credit: u32,
+    until_probe: u32,
+    probe_gap: u32,
+}
+
+impl Overlap {
+    const SEEN: Overlap = Overlap {
+        credit: OVERLAP_REQUESTS,
+        until_probe: 0,
+        probe_gap: 0,
+    };
+
+    /// After a request that has shown no overlap. `may_probe`: the producer's requests span enough time.
+    #[inline]
+    fn unseen(mut self, may_probe: bool) -> Overlap {
+        if self.credit > 0 {
+            self.credit -= 1;
+        } else if self.until_probe > 0 {
+            self.until_probe -= 1;
+        } else if may_probe {
+            self.probe_gap =
+                (4 * self.probe_gap).clamp(PROBE_GAP_REQUESTS_MIN, PROBE_GAP_REQUESTS_MAX);
+            (self.credit, self.until_probe) = (PROBE_REQUESTS, self.probe_gap);
+        }
+        self
+    }
 }
 
 impl Linger {
@@ -50,7 +89,7 @@ impl Linger {
     pub(crate) fn may_wait(&self, request_bytes: usize) -> bool {
         request_bytes <= REQUEST_BYTES_MAX
             && self.mean_span_micros.get() >= SPAN_MICROS_MIN
-            && self.overlap_requests.get() > 0
+            && self.overlap.get().credit > 0
     }
 
     /// A request spans the time between its records, but no more than the time since the request before it.
@@ -65,11 +104,6 @@ impl Linger {
         overlaps: bool,
     ) {
         let gap_micros = received.nanos_since(self.last_received.replace(received)) / 1_000;
-        self.overlap_requests
-            .update(|left| match overlaps && gap_micros >= SPAN_MICROS_MIN {
-                true => OVERLAP_REQUESTS,
-                false => left.saturating_sub(1),
-            });
         let is_recent = |(_, newest): &(i64, i64)| newest.abs_diff(wall_clock_ms) <= AGE_MS_MAX;
         let mean = timestamps.0.filter(is_recent).map(|(oldest, newest)| {
             let span = newest.abs_diff(oldest).saturating_mul(1_000);
@@ -77,6 +111,11 @@ impl Linger {
             (self.mean_span_micros.get() * (REQUESTS_IN_MEAN - 1) + span) / REQUESTS_IN_MEAN
         });
         self.mean_span_micros.set(mean.unwrap_or(0));
+        self.overlap
+            .update(|overlap| match overlaps && gap_micros >= SPAN_MICROS_MIN {
+                true => Overlap::SEEN,
+                false => overlap.unseen(mean >= Some(SPAN_MICROS_MIN)),
+            });
     }
 }
 
@@ -109,6 +148,7 @@ mod tests {
 
     #[test]
     fn a_producer_that_sends_current_records_by_a_timer_lingers() {
+        assert!(lingers(&[(6, 4, 1, false); 10]), "a probe");
         assert!(lingers_after_lingering(&[]));
         assert!(lingers_after_lingering(&[(6, 4, 1, false); 30]));
     }
@@ -124,10 +164,23 @@ mod tests {
 
     #[test]
     fn a_producer_that_waits_for_its_responses_does_not() {
-        assert!(!lingers(&[(6, 900, 0, false); 30]));
-        assert!(!lingers_after_lingering(&[(6, 4, 1, false); 512]));
+        assert!(!lingers(&[(6, 900, 0, false); 60]));
+        assert!(!lingers_after_lingering(&[(6, 4, 1, false); 600]));
         let two_and_a_flush = [(9, 9, 0, false), (0, 9, 0, true)];
-        assert!(!lingers(&two_and_a_flush.repeat(20)));
+        assert!(!lingers(&two_and_a_flush.repeat(30)));
+    }
+
+    #[test]
+    fn probes_become_rare_while_they_show_no_overlap() {
+        let (mut overlap, mut probes, mut held) = (Overlap::default(), Vec::new(), 0);
+        for request in 0..100_000 {
+            overlap = overlap.unseen(true);
+            probes.extend((overlap.credit == PROBE_REQUESTS).then_some(request));
+            held += u32::from(overlap.credit > 0);
+        }
+        assert_eq!(probes, [0, 561, 2_658, 10_899, 43_716, 76_533]);
+        assert_eq!(held, 6 * PROBE_REQUESTS);
+        assert_eq!(Overlap::default().unseen(false).credit, 0);
     }
 
     #[test]
