@@ -127,6 +127,9 @@ pub const LOGIN_FRAME_BYTES_MAX: usize = 64 * 1024;
 /// Logs that a shard opens at a time. Each takes a buffer to read what it has, and a disk that is given more has no time for anybody else.
 pub const LOGS_OPENED_AT_ONCE_MAX: usize = 8;
 
+/// The same while the broker starts, and has no clients to delay. With fewer, the shard idles while it waits for the disk.
+pub const LOGS_OPENED_AT_START_MAX: usize = 48;
+
 /// Replicas that nobody waits for are opened, and begin to catch up, so far apart; closer where the last would wait longer than the second.
 pub const RETURN_APART_MS: u64 = 10;
 pub const RETURN_MS_MAX: u64 = 5_000;

@@ -3,6 +3,7 @@
 //! On the ring's thread one could wait for ever. The kernel ends unbuffered writes there, when that thread next asks for completions, and
 //! until they have ended it may keep others from a file, and through them from its directory.
 
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
 use std::sync::mpsc::{Sender, channel};
@@ -13,7 +14,11 @@ use std::thread;
 type Call = Box<dyn FnOnce() + Send>;
 
 /// The thread, which ends with this.
-pub(crate) struct Elsewhere(Sender<Call>);
+pub(crate) struct Elsewhere {
+    sender: Sender<Vec<Call>>,
+    /// The calls of this turn. They are sent together, so that the thread wakes once.
+    queued: RefCell<Vec<Call>>,
+}
 
 struct Answer<T> {
     value: Option<T>,
@@ -22,14 +27,24 @@ struct Answer<T> {
 
 impl Elsewhere {
     pub(crate) fn new() -> io::Result<Elsewhere> {
-        let (sender, calls) = channel::<Call>();
+        let (sender, calls) = channel::<Vec<Call>>();
         let thread = thread::Builder::new().name("calls".to_owned());
         thread.spawn(move || {
             // On the ring's own core it would keep the ring waiting. Where it cannot leave, it is still of use.
             let _ = crate::host::unpin();
-            calls.into_iter().for_each(|call| call());
+            calls.into_iter().flatten().for_each(|call| call());
         })?;
-        Ok(Elsewhere(sender))
+        let queued = RefCell::default();
+        Ok(Elsewhere { sender, queued })
+    }
+
+    /// Must be called at the end of each turn.
+    #[inline]
+    pub(crate) fn submit(&self) {
+        if !self.queued.borrow().is_empty() {
+            let sent = self.sender.send(self.queued.take());
+            assert!(sent.is_ok(), "the blocking-call thread has exited");
+        }
     }
 
     /// What `call` returns. Calls are made one after the other.
@@ -42,7 +57,7 @@ impl Elsewhere {
             waiter: None,
         }));
         let shared = Arc::clone(&answer);
-        let sent = self.0.send(Box::new(move || {
+        self.queued.borrow_mut().push(Box::new(move || {
             let value = call();
             let mut answer = lock(&shared);
             answer.value = Some(value);
@@ -50,7 +65,6 @@ impl Elsewhere {
             drop(answer);
             waiter.into_iter().for_each(Waker::wake);
         }));
-        assert!(sent.is_ok(), "the blocking-call thread has exited");
         poll_fn(|context| {
             let mut answer = lock(&answer);
             match answer.value.take() {

@@ -271,6 +271,16 @@ impl Ring {
             )
         };
         let file = self.open_cached(path).await?;
+        // Most of these files fit a pooled buffer, which saves a `statx` on a worker thread, a mapping and its page faults.
+        if let Some(buffer) = self.pool().take() {
+            let capacity = buffer.capacity();
+            let (read, buffer) = self.read(&file, 0, buffer, capacity).await;
+            match read? {
+                bytes if bytes > bytes_max => return Err(too_long()),
+                bytes if bytes < capacity => return Ok(buffer.as_slice().to_vec()),
+                _ => {}
+            }
+        }
         let bytes = usize::try_from(self.file_bytes(&file).await?)
             .ok()
             .filter(|bytes| *bytes <= bytes_max);

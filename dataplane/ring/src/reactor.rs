@@ -327,6 +327,7 @@ impl Reactor {
     // The turn.
 
     fn turn(&self) {
+        self.elsewhere.submit();
         self.rest_unread_receivers();
         self.receive_buffers.borrow_mut().provide();
         self.restart_starved_receivers();

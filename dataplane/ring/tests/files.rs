@@ -242,6 +242,13 @@ fn a_small_file_is_replaced_as_one_step_and_read_up_to_a_limit() {
         );
         ring.replace_file(&path, Vec::new()).await.unwrap();
         assert_eq!(ring.read_file(&path, 5).await.unwrap(), b"");
+        let pooled = ring.pool().buffer_bytes();
+        for length in [4096, pooled - 1, pooled, pooled + 1] {
+            let content = Vec::from_iter((0..length).map(|at| (at % 251) as u8));
+            ring.replace_file(&path, content.clone()).await.unwrap();
+            assert!(ring.read_file(&path, length).await.unwrap() == content);
+            assert!(ring.read_file(&path, length - 1).await.is_err());
+        }
     });
 }
 

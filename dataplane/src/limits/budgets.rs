@@ -2,8 +2,9 @@
 
 use super::{
     COPIED_BYTES_MAX, FRAME_BYTES_MAX, GROUPS_BYTES_MAX, LARGE_FRAME_BYTES_MAX,
-    LARGE_FRAME_RESERVE_BYTES, MOVED_FRAME_BYTES_MAX, PLAIN_REQUEST_BYTES_MAX,
-    REPLICA_FRAME_BYTES_MAX, REQUEST_ELEMENT_BYTES, REQUEST_ELEMENTS_MAX, REQUEST_MEMORY_BYTES_MAX,
+    LARGE_FRAME_RESERVE_BYTES, LOGS_OPENED_AT_ONCE_MAX, LOGS_OPENED_AT_START_MAX,
+    MOVED_FRAME_BYTES_MAX, PLAIN_REQUEST_BYTES_MAX, REPLICA_FRAME_BYTES_MAX, REQUEST_ELEMENT_BYTES,
+    REQUEST_ELEMENTS_MAX, REQUEST_MEMORY_BYTES_MAX,
 };
 use control_api::topic_config::BATCH_BYTES_MAX;
 
@@ -60,6 +61,12 @@ impl Budgets {
             producers: working_bytes / 4,
             partitions: working_bytes / WORKING_BYTES_PER_PARTITION,
         }
+    }
+
+    /// How many logs are opened at a time while the broker starts. Each may read a largest batch, and no log is cleaned yet.
+    pub fn logs_opened_at_start(&self) -> usize {
+        (self.cleaner_map / BATCH_BYTES_MAX)
+            .clamp(LOGS_OPENED_AT_ONCE_MAX, LOGS_OPENED_AT_START_MAX)
     }
 
     /// The array elements that one request may have.

@@ -80,7 +80,7 @@ pub const WRITE_BACKS_MAX: usize = SHARD_WRITES_IN_FLIGHT_MAX;
 pub const WRITE_BACK_AGED_APART_MS: u64 = 5;
 
 /// Segment files that a replay completes at the same time, and the most that it reads of one at once.
-pub const REPLAY_FILES_AT_ONCE: usize = 32;
+pub const REPLAY_FILES_AT_ONCE: usize = 64;
 pub const REPLAY_WINDOW_BYTES: usize = 256 * 1024;
 
 /// Space that is prepared ahead of the writes grows from the first to the second of these.

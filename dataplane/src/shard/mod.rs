@@ -195,7 +195,7 @@ impl<I: Io> Shard<I> {
             openings: Openings::default(),
             health: Health::default(),
             watermarks: Watermarks::default(),
-            opening_turns: OpeningTurns::new(),
+            opening_turns: OpeningTurns::new(parts.budgets.logs_opened_at_start()),
             is_over_capacity: Cell::new(false),
             stopping: Cell::new(false),
             reached: parts.reached,

@@ -17,6 +17,9 @@ const METADATA_LOOK_MS: u64 = 5;
 
 pub(super) struct OpeningTurns {
     turns: Turns,
+    /// These apply instead until the broker is in service.
+    starting_turns: Turns,
+    is_starting: Cell<bool>,
     /// Between the beginnings of two; 0 while somebody may wait.
     apart_nanos: Cell<u64>,
     next: Cell<Instant>,
@@ -26,9 +29,11 @@ pub(super) struct OpeningTurns {
 }
 
 impl OpeningTurns {
-    pub(super) fn new() -> OpeningTurns {
+    pub(super) fn new(starting_at_once: usize) -> OpeningTurns {
         OpeningTurns {
             turns: Turns::new(LOGS_OPENED_AT_ONCE_MAX),
+            starting_turns: Turns::new(starting_at_once),
+            is_starting: Cell::new(false),
             apart_nanos: Cell::new(0),
             next: Cell::default(),
             paused_until: Cell::default(),
@@ -37,7 +42,11 @@ impl OpeningTurns {
     }
 
     pub(super) async fn take<I: Io>(&self, io: &I) -> Turn<'_> {
-        let turn = self.turns.take(io).await;
+        let turns = match self.is_starting.get() {
+            true => &self.starting_turns,
+            false => &self.turns,
+        };
+        let turn = turns.take(io).await;
         while io.now() < self.paused_until.get() {
             io.sleep_until(io.now().after_ms(METADATA_LOOK_MS)).await;
         }
@@ -59,12 +68,14 @@ impl OpeningTurns {
     }
 
     pub(super) fn hurry(&self) {
+        self.is_starting.set(false);
         self.paused_until.take();
         self.apart_nanos.set(0);
     }
 
     /// Sets the pace for a broker that is not in service yet; `logs` are those of this shard.
     pub(super) fn pace<I: Io>(&self, routes: &Routes<I>, broker: BrokerId, logs: usize) {
+        self.is_starting.set(true);
         self.paused_until.take();
         let of_topics = routes.iter().map(|route| spared_replicas(route, broker));
         let spared: Option<u64> = of_topics.sum();

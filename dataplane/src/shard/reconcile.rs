@@ -360,7 +360,7 @@ async fn open<I: Io>(
             if shard.is_unclean_restart {
                 partition.verification().note_unclean_restart();
             }
-            health::verify(&shard, key, &partition).await;
+            Box::pin(health::verify(&shard, key, &partition)).await;
             partition.worklists().attach(&shard.worklists, key);
             Held::Open(partition)
         }
@@ -379,7 +379,7 @@ async fn open<I: Io>(
         let held = shard.held.borrow_mut().insert(key, Held::Leaving(None));
         shard.opening.fetch_sub(1, Ordering::Release);
         shard.changed.notify();
-        leave(shard, key, held, directory, fate).await;
+        Box::pin(leave(shard, key, held, directory, fate)).await;
         return;
     }
     if let Some(route) = shard.partitions.topic_with_id(key.topic) {
@@ -406,7 +406,8 @@ async fn open_in_time<I: Io>(
     let (mut refused, mut has_missed_file) = (false, false);
     loop {
         let turn = shard.opening_turns.take(&shard.io).await;
-        let opened = open_log(shard, directory, identity.clone(), config).await;
+        // Boxed, so that the many tasks that wait for a turn stay small.
+        let opened = Box::pin(open_log(shard, directory, identity.clone(), config)).await;
         drop(turn);
         let is_leaving = matches!(shard.held.borrow().get(&key), Some(Held::Opening(Some(_))));
         match opened {

@@ -6,7 +6,7 @@
 //! Nothing is deleted here: a control plane that lost its state would otherwise take the data with it. Each partition is looked after
 //! by the shard that holds it, or would. What does not look like a topic's directory, such as `lost+found`, is none of ours.
 
-use crate::io::Io;
+use crate::io::{Io, OpenMode};
 use crate::log::ignore_missing;
 use crate::log::replay::TOPICS;
 use crate::partition::routes::PartitionKey;
@@ -107,9 +107,10 @@ pub(crate) async fn take_back<I: Io>(io: &I, data: &Path, partition: &Path) -> i
         return Err(io::ErrorKind::InvalidInput.into());
     };
     let stray = data.join(STRAY).join(shown);
-    match io.list(&stray).await {
-        Ok(names) if names.iter().any(|known| known == name) => {}
-        Ok(_) => return Ok(()),
+    // This runs for every partition, and an open needs no helper thread, unlike a listing.
+    match io.open(&stray.join(name), OpenMode::ReadCached).await {
+        Ok(_) => {}
+        Err(error) if error.kind() == io::ErrorKind::IsADirectory => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     }

@@ -120,14 +120,23 @@ impl SimIo {
 
     /// Writes to the logs what earlier processes left in memory and journals; returns where logs are whose memory survives too.
     pub async fn replay(&self, data: &Path) -> Option<KeptMemory> {
+        self.replay_without(data, None).await
+    }
+
+    /// As [`SimIo::replay`], with the notes of one buffer of each pool erased.
+    pub async fn replay_without(&self, data: &Path, lost: Option<usize>) -> Option<KeptMemory> {
         let Incarnation { host, life } = self.0.incarnation;
         let memory = self.0.shared.world.borrow().hosts[host].memory.clone();
         let earlier = memory.iter().filter(|(of, _)| *of != life);
         let memories = Vec::from_iter(earlier.map(|(_, pool)| Remains {
             buffer_bytes: pool.buffer_bytes(),
             buffers: pool.count(),
-            read: |position: u64, target: &mut [u8]| {
+            read: move |position: u64, target: &mut [u8]| {
                 pool.read_at(position as usize, target);
+                let notes_of = |buffer| pool.count() * pool.buffer_bytes() + buffer * target.len();
+                if lost.map(notes_of) == Some(position as usize) {
+                    target.fill(0);
+                }
                 Ok(())
             },
         }));

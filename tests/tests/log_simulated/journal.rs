@@ -2,10 +2,13 @@
 
 #[path = "journal/checkpoints.rs"]
 mod checkpoints;
+#[path = "journal/replay.rs"]
+mod replay;
 #[path = "journal/saturation.rs"]
 mod saturation;
 
 use dataplane::log::journal::{self, JournalConfig};
+use dataplane::log::limits::JOURNAL_INTERVAL_MS;
 use dataplane::log::{Level, LogError, Loss, WaitError};
 use millrace_tests::cluster::broker::JournalOptions;
 use millrace_tests::sim::{CrashKind, FileFault, Shortage};
@@ -37,10 +40,14 @@ struct Shard {
 impl Shard {
     /// Replays, and opens the logs with a journal that is not allowed yet.
     fn boot(simulation: &Simulation, config: LogConfig) -> Shard {
+        Shard::boot_with(simulation, config, OPTIONS)
+    }
+
+    fn boot_with(simulation: &Simulation, config: LogConfig, options: JournalOptions) -> Shard {
         let io = simulation.boot(HOST);
         let kept = io.run(io.replay(Path::new(DATA))).unwrap();
         let shared = LogShared::new(Vec::new(), SpareSegments::none(), kept);
-        journal::start(&io, &shared, OPTIONS.config());
+        journal::start(&io, &shared, options.config());
         shared.journal.allow_backup();
         let open = |log| {
             io.run(open_beside(&io, &shared, &directory(log), config))
@@ -52,8 +59,23 @@ impl Shard {
 
     /// Each log has the record of round 0, which made the shard prepare its journal.
     fn with_journal(simulation: &Simulation, config: LogConfig) -> Shard {
-        let shard = Shard::boot(simulation, config);
+        Shard::prepare_journal(Shard::boot(simulation, config))
+    }
+
+    /// As [`Shard::with_journal`], but no batch bypasses the journal after a pause.
+    fn always_journaled(simulation: &Simulation, slots: usize) -> Shard {
+        let options = JournalOptions {
+            slots,
+            active_logs_min: 0,
+            ..OPTIONS
+        };
+        Shard::prepare_journal(Shard::boot_with(simulation, durable(), options))
+    }
+
+    fn prepare_journal(shard: Shard) -> Shard {
         shard.shared.journal.allow();
+        // Activity is counted per interval, so no test may depend on how long the logs took to open.
+        shard.pass(JOURNAL_INTERVAL_MS - shard.io.now().0 / 1_000_000 % JOURNAL_INTERVAL_MS);
         shard.produce(0..1);
         shard.pass(90);
         assert!(shard.shared.journal.occupancy().1 > 0);
@@ -172,8 +194,13 @@ fn roomy_simulation() -> Simulation {
 
 #[test]
 fn a_write_back_is_one_write_and_one_sync_however_many_batches_it_has() {
-    let simulation = roomy_simulation();
-    let shard = Shard::with_journal(&simulation, durable());
+    let simulation = Simulation::new(SimOptions {
+        buffers: 400,
+        buffer_bytes: 64 * 1024,
+        ..SimOptions::seeded(1)
+    });
+    // In a journal this large, no write-back falls due by itself.
+    let shard = Shard::always_journaled(&simulation, 256);
     let write_back = || {
         let before = simulation.disk_counters(HOST);
         for log in &shard.logs {
@@ -185,10 +212,10 @@ fn a_write_back_is_one_write_and_one_sync_however_many_batches_it_has() {
     shard.produce(1..2);
     write_back();
     shard.produce(2..6);
-    assert!(shard.logs.iter().all(|log| log.synced() == Offset(2)));
+    let synced = Vec::from_iter(shard.logs.iter().map(Log::synced));
+    assert_eq!(synced, [Offset(2); LOGS]);
     let (writes, syncs) = write_back();
-    // The two others are the journal's header and its backup.
-    assert_eq!(writes, LOGS as u64 + 2);
+    assert_eq!(writes, LOGS as u64);
     assert!(syncs <= writes, "{syncs}");
 }
 
@@ -250,7 +277,7 @@ fn a_grown_journal_needs_fewer_write_backs_and_gives_its_buffers_back() {
 #[test]
 fn a_journal_that_cannot_shrink_for_a_failed_log_still_takes_voids() {
     let simulation = roomy_simulation();
-    let shard = Shard::with_journal(&simulation, durable());
+    let shard = Shard::always_journaled(&simulation, OPTIONS.slots);
     shard.shared.journal.set_extra_buffers(OPTIONS.slots);
     shard.produce(1..2);
     simulation.fail_once(FileFault::WriteError, "t/0/00000000000000000000.log", 0);
@@ -522,123 +549,6 @@ fn edit(simulation: &Simulation, path: &str, change: impl FnOnce(&mut Vec<u8>)) 
     change(&mut bytes);
     simulation.plant_file(HOST, path, &bytes);
     true
-}
-
-fn destroy_first_entry_of_log_20(simulation: &Simulation) -> bool {
-    edit(simulation, JOURNAL, |bytes| {
-        let name = bytes
-            .windows(11)
-            .position(|it| it == b"topics/t/20")
-            .unwrap();
-        bytes[name - 34..name + 100].fill(0);
-    })
-}
-
-#[test]
-fn a_flipped_bit_or_a_lost_header_or_marker_costs_nothing() {
-    let damages: [fn(&Simulation) -> bool; 7] = [
-        |it| it.remove_path(HOST, BACKUP) && it.flip_bit(HOST, JOURNAL, 20, 0),
-        |it| it.remove_path(HOST, BACKUP) && it.flip_bit(HOST, MARKER, 12, 0),
-        |it| (0..7).all(|slot| it.flip_bit(HOST, JOURNAL, 4096 + slot * 65_536 + 200, 0)),
-        |it| edit(it, JOURNAL, |bytes| bytes[..4096].fill(0)),
-        |it| edit(it, MARKER, Vec::clear),
-        |it| edit(it, BACKUP, Vec::clear),
-        |it| it.remove_path(HOST, MARKER),
-    ];
-    for (number, damage) in damages.into_iter().enumerate() {
-        let simulation = simulation(18);
-        // The ring wraps, so a stale copy of the header would not do.
-        Shard::with_journal(&simulation, durable()).produce(1..25);
-        simulation.crash(HOST, CrashKind::PowerLost);
-        assert!(damage(&simulation));
-        let shard = Shard::boot(&simulation, durable());
-        assert_eq!(shard.losses(), 0, "damage {number}");
-        shard.assert_holds(0..LOGS, 25);
-    }
-}
-
-#[test]
-fn a_destroyed_entry_costs_a_sole_replica_one_batch() {
-    for is_sole_replica in [true, false] {
-        let simulation = simulation(19);
-        Shard::with_logs_only_in_the_journal(&simulation)
-            .0
-            .produce(2..4);
-        simulation.crash(HOST, CrashKind::PowerLost);
-        destroy_first_entry_of_log_20(&simulation);
-        let shard = Shard::boot(
-            &simulation,
-            LogConfig {
-                is_sole_replica,
-                ..durable()
-            },
-        );
-        shard.assert_holds(0..20, 4);
-        shard.assert_holds(21..LOGS, 4);
-        let found = shard
-            .io
-            .run(read_from(&shard.logs[20], Offset(0), 200_000))
-            .unwrap();
-        let kept = (1..4)
-            .filter(|_| is_sole_replica)
-            .map(|round| (round as i64, value(round, 500)));
-        assert!(found.into_iter().eq(kept));
-        assert_eq!(shard.logs[20].loss(), Some(Loss::Suffix));
-    }
-}
-
-#[test]
-fn lost_entries_mark_every_log_as_incomplete() {
-    let damages: [fn(&Simulation) -> bool; 5] = [
-        |it| it.remove_path(HOST, JOURNAL),
-        |it| edit(it, JOURNAL, |bytes| bytes.fill(0)),
-        destroy_first_entry_of_log_20,
-        |it| edit(it, JOURNAL, |bytes| bytes.truncate(4096 + 65_536)),
-        |it| it.remove_path(HOST, BACKUP) && edit(it, MARKER, Vec::clear),
-    ];
-    for (number, damage) in damages.into_iter().enumerate() {
-        let simulation = simulation(11);
-        Shard::with_journal(&simulation, durable()).produce(1..3);
-        simulation.crash(HOST, CrashKind::PowerLost);
-        assert!(damage(&simulation));
-        assert_eq!(
-            Shard::boot(&simulation, durable()).losses(),
-            LOGS,
-            "damage {number}"
-        );
-    }
-}
-
-#[test]
-fn one_corrupt_block_does_not_undo_a_truncation() {
-    for block in 0..2 {
-        let simulation = simulation(12);
-        let shard = Shard::with_journal(&simulation, durable());
-        shard.produce(1..2);
-        let before = simulation.file_bytes(HOST, JOURNAL).unwrap();
-        shard
-            .io
-            .run(shard.logs[0].truncate(Offset(1)))
-            .unwrap()
-            .unwrap();
-        simulation.crash(HOST, CrashKind::PowerLost);
-        let after = simulation.file_bytes(HOST, JOURNAL).unwrap();
-        let mut written = (4096..after.len())
-            .step_by(4096)
-            .filter(|at| before[*at..][..4096] != after[*at..][..4096]);
-        let at = written.nth(block).unwrap();
-        edit(&simulation, JOURNAL, |bytes| bytes[at..][..4096].fill(0));
-        Shard::boot(&simulation, durable()).assert_holds(0..1, 1);
-    }
-}
-
-#[test]
-fn a_replay_has_space_on_a_full_disk() {
-    let simulation = simulation(13);
-    Shard::with_logs_only_in_the_journal(&simulation);
-    simulation.crash(HOST, CrashKind::PowerLost);
-    fill_disk(&simulation, &simulation.boot(HOST));
-    Shard::boot(&simulation, durable()).assert_holds(0..LOGS, 2);
 }
 
 #[test]

@@ -40,7 +40,10 @@ impl Checkpoints {
         names: &[String],
     ) -> io::Result<Checkpoints> {
         let has = |file: &str| names.iter().any(|name| name == file);
-        let durable = read_checkpoint(io, directory).await?;
+        let durable = match has(CHECKPOINT_FILE) {
+            true => read_checkpoint(io, directory).await?,
+            false => None,
+        };
         // Deletion and compaction both store a durable checkpoint first.
         let is_new = !has(CHECKPOINT_FILE)
             && start_marker::offsets(names).next().is_none()

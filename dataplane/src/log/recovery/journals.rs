@@ -8,11 +8,11 @@ use std::path::{Component, Path, PathBuf};
 
 use foldhash::HashMap;
 
-use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Io, OpenMode, Pool, Slice};
+use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Io, OpenMode, Slice};
 use crate::log::format::codec::CodecError;
 use crate::log::journal::files::{MARKER_BYTES_MAX, backup_path};
 use crate::log::journal::format::{
-    Backup, Entry, Header, Marker, corrected_slot, entries, salvaged_entries,
+    Backup, Entry, Header, Marker, corrected_slot, entries, length_and_number, salvaged_entries,
 };
 use crate::log::recovery::patch::Extent;
 
@@ -68,13 +68,21 @@ pub(super) async fn read<I: Io>(
         first_entry: 0,
         ..header
     };
-    let is_in_memory = in_memory
+    let first_numbers = in_memory
         .iter()
-        .any(|slot| entries(slot, from_start).next().is_some());
+        .filter_map(|slot| entries(slot, from_start).next());
+    let first_numbers = Vec::from_iter(first_numbers.map(|entry| entry.number));
+    let is_in_memory = !first_numbers.is_empty();
     source.has_unreadable_block = false;
     let mut found = entries_of(&in_memory, header);
-    let known_end = order(&mut found, header).filter(|_| is_in_memory);
-    let on_disk = source.slots(header, known_end).await?;
+    // The file adds to the memory only from the slot on in which the memory's entries end.
+    let last_known = order(&mut found, header).and_then(|end| {
+        first_numbers
+            .into_iter()
+            .filter(|first| *first <= end)
+            .max()
+    });
+    let on_disk = source.slots(header, last_known).await?;
     found.extend(entries_of(&on_disk, header));
     let has_all_slots = match expected_bytes {
         // A longer file was being extended.
@@ -218,8 +226,6 @@ struct Source<'a, I: Io> {
     file: Option<I::File>,
     bytes: u64,
     has_unreadable_block: bool,
-    /// The buffer for long reads.
-    pool: Option<Pool>,
 }
 
 impl<'a, I: Io> Source<'a, I> {
@@ -235,29 +241,29 @@ impl<'a, I: Io> Source<'a, I> {
             file,
             bytes,
             has_unreadable_block: false,
-            pool: None,
         })
     }
 
-    /// With `known_end`, it leaves out the slots that hold only entries before that one.
-    async fn slots(&mut self, header: Header, known_end: Option<u64>) -> io::Result<Vec<Slice>> {
-        let (mut slots, step) = (Vec::new(), SLOTS_PER_READ * header.slot_bytes);
-        // One live entry keeps a whole pool mapped, so it has only the buffer that is reused while slots are left out.
-        self.pool = known_end.and_then(|_| Pool::new(step, 1).ok());
-        let unknown = known_end.map(|first_entry| Header {
-            first_entry,
-            ..header
-        });
-        let mut number = 0;
+    /// With `first_min`, it reads only the first block of the slots that begin with an earlier entry.
+    async fn slots(&mut self, header: Header, first_min: Option<u64>) -> io::Result<Vec<Slice>> {
+        let slots_per_read = first_min.map_or(SLOTS_PER_READ, |_| 1);
+        let (mut slots, step) = (Vec::new(), slots_per_read * header.slot_bytes);
         for position in (BLOCK_BYTES as u64..self.bytes).step_by(step) {
+            if let Some(first_min) = first_min {
+                let block = self.read(position, BLOCK_BYTES).await?;
+                if length_and_number(&block).is_none_or(|(_, number)| number < first_min) {
+                    continue;
+                }
+            }
             let mut rest = self.read(position, step).await?;
+            let mut number = (position - BLOCK_BYTES as u64) / header.slot_bytes as u64;
             while !rest.is_empty() {
                 let mut slot = rest.split_to(header.slot_bytes.min(rest.len()));
                 if let Some(corrected) = corrected_slot(&slot, header) {
                     tracing::warn!(file = %self.path.display(), slot = number, "corrected a flipped bit in the journal. Check the disk");
                     slot = to_slice(&corrected)?;
                 }
-                if unknown.is_none_or(|unknown| entries(&slot, unknown).next().is_some()) {
+                if first_min.is_none() || entries(&slot, header).next().is_some() {
                     slots.push(slot);
                 }
                 number += 1;
@@ -288,11 +294,7 @@ impl<'a, I: Io> Source<'a, I> {
             return Ok(Some(Slice::default()));
         };
         for _ in 0..READ_TRIES {
-            let pool = self.pool.as_ref().filter(|it| it.buffer_bytes() == bytes);
-            let buffer = pool
-                .and_then(Pool::take)
-                .or_else(|| Buffer::allocate(bytes));
-            let buffer = buffer.ok_or(io::ErrorKind::OutOfMemory)?;
+            let buffer = Buffer::allocate(bytes).ok_or(io::ErrorKind::OutOfMemory)?;
             match self
                 .io
                 .read(file, FilePosition(position), buffer, bytes)

@@ -22,7 +22,7 @@ use control_api::ids::LeaderEpoch;
 use wire::marker::{self, TransactionMarker};
 use wire::{BatchHeader, TimestampType};
 
-use crate::io::{Io, OpenMode};
+use crate::io::{BLOCK_BYTES, Io, OpenMode};
 use crate::log::epochs::Epochs;
 use crate::log::format::checkpoint::Checkpoint;
 use crate::log::format::cleaner_state::CleanerState;
@@ -41,6 +41,8 @@ use crate::log::segments::cleaned::CleanedName;
 use crate::log::segments::scan::Scanner;
 use crate::log::segments::segment::{Segment, segment_path};
 use crate::log::types::{LogConfig, Offset, block_floor, is_shortage};
+
+static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
 /// `None` if a gap was bridged, which changes the files.
 pub(super) async fn recover_segments<I: Io>(
@@ -332,9 +334,13 @@ impl<'a, I: Io> Recovery<'a, I> {
         {
             return Ok(false);
         }
-        let stored = Segment::<I>::new(self.directory, base)
-            .load_index(self.io, u64::MAX)
-            .await?;
+        let stored = match self.names.iter().any(|name| name.ends_with(".index")) {
+            true => {
+                let segment = Segment::<I>::new(self.directory, base);
+                segment.load_index(self.io, u64::MAX).await?
+            }
+            false => None,
+        };
         let indexed_bytes = stored.as_ref().map_or(0, Index::covered_bytes);
         let stored = stored.filter(|_| indexed_bytes <= checked_from.min(scanner.file_bytes()));
         let stored_bytes = stored.as_ref().map_or(0, Index::covered_bytes);
@@ -513,7 +519,7 @@ impl<'a, I: Io> Recovery<'a, I> {
         };
         let next = scanner.bytes(end, looked_at as usize).await?;
         let next = next.unwrap_or_default();
-        let are_zeros = |bytes: &[u8]| bytes.iter().fold(0, |all, byte| all | byte) == 0;
+        let are_zeros = |bytes: &[u8]| bytes.chunks(BLOCK_BYTES).all(|it| ZEROS.starts_with(it));
         if !are_zeros(&next[..next.len().min(TERMINATOR_BYTES)]) {
             let directory = self.directory.display();
             tracing::warn!(%directory, segment = %base, position = end, "the log ends in an incomplete or corrupt batch; truncating it");

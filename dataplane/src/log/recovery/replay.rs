@@ -5,11 +5,13 @@
 //!
 //! Shared memory also shows what each log's files held at the very end, which `witness.rs` keeps for the loader.
 
-use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::io;
+use std::mem::take;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
+
+use futures::future::join_all;
 
 use crate::io::{Buffer, FilePosition, Io, OpenMode, WriteDurability};
 use crate::log::journal::files::{marker_of, remove_marker};
@@ -22,7 +24,6 @@ use crate::log::recovery::patch::{Extent, Patch};
 use crate::log::recovery::shared_memory::Remains;
 use crate::log::recovery::witness::{self, Witness, is_segment_lost};
 use crate::log::segments::segment::{ignore_missing, segment_path};
-use crate::task::event::Event;
 
 /// Below the data directory, this holds a directory for each topic, and that one for each partition.
 pub const TOPICS: &str = "topics";
@@ -33,11 +34,13 @@ pub async fn replay<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
     data: &Path,
     memories: &[Remains<R>],
 ) -> io::Result<u64> {
-    let mut logs: BTreeMap<PathBuf, Vec<Extent>> = BTreeMap::new();
+    // Strings compare much faster than paths.
+    let mut logs: BTreeMap<OsString, Vec<Extent>> = BTreeMap::new();
+
     for remains in memories {
         for (run, buffer) in remains.unwritten()? {
             let extent = remains.extent(&run, buffer)?;
-            logs.entry(data.join(run.directory))
+            logs.entry(data.join(run.directory).into())
                 .or_default()
                 .push(extent);
         }
@@ -50,6 +53,7 @@ pub async fn replay<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
         for remains in memories {
             in_memory.extend(remains.journal_slots(name)?);
         }
+
         let marker = data.join(name);
         let contents = journals::read(io, data, &marker, in_memory).await;
         let contents = contents.map_err(|error| naming(&marker, &error))?;
@@ -59,7 +63,9 @@ pub async fn replay<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
                 ignore_missing(io.replace_file(&path, Vec::new()).await)
                     .map_err(|error| naming(&path, &error))?;
             }
-            logs.entry(data.join(log)).or_default().extend(extents);
+            logs.entry(data.join(log).into())
+                .or_default()
+                .extend(extents);
         }
         if let Some(damage) = contents.damage {
             tracing::error!(
@@ -68,7 +74,12 @@ pub async fn replay<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
             is_damaged = true;
         }
     }
-    let bytes = complete_logs(io, logs.into_iter().collect()).await?;
+
+    let logs = logs
+        .into_iter()
+        .map(|(path, extents)| (path.into(), extents));
+    let bytes = complete_logs(io, logs.collect()).await?;
+
     if is_damaged {
         mark_all_incomplete(io, data).await?;
     }
@@ -81,49 +92,67 @@ pub async fn replay<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
     Ok(bytes)
 }
 
-/// The logs that several tasks take turns at.
-#[derive(Default)]
-struct Work {
-    logs: RefCell<Vec<(PathBuf, Vec<Extent>)>>,
-    tasks: Cell<usize>,
-    bytes: Cell<u64>,
-    error: RefCell<Option<io::Error>>,
-    ended: Event,
-}
-
-async fn complete_logs<I: Io>(io: &I, logs: Vec<(PathBuf, Vec<Extent>)>) -> io::Result<u64> {
-    let work = Rc::new(Work::default());
-    work.tasks.set(logs.len().min(REPLAY_FILES_AT_ONCE));
-    work.logs.replace(logs);
-    for _ in 0..work.tasks.get() {
-        let (task_io, work) = (io.clone(), Rc::clone(&work));
-        io.spawn(async move {
-            let (mut buffer, next) = (None, || work.logs.borrow_mut().pop());
-            while let Some((directory, extents)) = next() {
-                match complete_log(&task_io, &directory, extents, &mut buffer).await {
-                    Ok(bytes) => work.bytes.set(work.bytes.get() + bytes),
-                    Err(error) => drop(work.error.replace(Some(naming(&directory, &error)))),
-                }
-            }
-            work.tasks.set(work.tasks.get() - 1);
-            work.ended.notify();
+/// Works on groups of logs, and syncs the files of a group after all its writes. The file system then stores their metadata together.
+///
+/// One log's error does not stop the others.
+async fn complete_logs<I: Io>(io: &I, mut logs: Vec<(PathBuf, Vec<Extent>)>) -> io::Result<u64> {
+    let mut buffers: [_; REPLAY_FILES_AT_ONCE] = std::array::from_fn(|_| None);
+    let (mut bytes, mut failure) = (0, None);
+    for group in logs.chunks_mut(REPLAY_FILES_AT_ONCE) {
+        let writes = (group.iter_mut().zip(&mut buffers)).map(|((directory, extents), buffer)| {
+            complete_log(io, directory, take(extents), buffer)
         });
+        let written = join_all(writes).await;
+        let syncs = written
+            .into_iter()
+            .zip(&*group)
+            .map(async |(written, (directory, _))| {
+                let (bytes, last) = written?;
+                if let Some(last) = last {
+                    last.sync(io, directory).await?;
+                }
+                Ok(bytes)
+            });
+        for (result, (directory, _)) in join_all(syncs).await.into_iter().zip(&*group) {
+            match result {
+                Ok(missing) => bytes += missing,
+                Err(error) => failure = Some(naming(directory, &error)),
+            }
+        }
     }
-    while work.tasks.get() > 0 {
-        work.ended.changed_since(work.ended.generation()).await;
-    }
-    work.error.take().map_or(Ok(work.bytes.get()), Err)
+    failure.map_or(Ok(bytes), Err)
 }
 
+/// A segment needs a sync even if nothing was missing: the earlier process may have written it without a flush.
+struct Unsynced<I: Io> {
+    file: I::File,
+    /// The replay begins at the file's start, so its name may not be durable.
+    is_new: bool,
+}
+
+impl<I: Io> Unsynced<I> {
+    async fn sync(self, io: &I, directory: &Path) -> io::Result<()> {
+        io.sync(&self.file).await?;
+        if self.is_new {
+            io.sync_directory(directory).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns how many bytes were missing, and the last segment, which the caller must sync.
 async fn complete_log<I: Io>(
     io: &I,
     directory: &Path,
     mut extents: Vec<Extent>,
     reused: &mut Option<Buffer>,
-) -> io::Result<u64> {
+) -> io::Result<(u64, Option<Unsynced<I>>)> {
     extents.sort_by_key(|extent| (extent.segment, extent.position));
-    let mut bytes = 0;
+    let (mut bytes, mut last) = (0, None::<Unsynced<I>>);
     for extents in extents.chunk_by(|one, next| one.segment == next.segment) {
+        if let Some(previous) = last.take() {
+            previous.sync(io, directory).await?;
+        }
         let Some(mut patch) = Patch::new(extents) else {
             continue;
         };
@@ -156,13 +185,10 @@ async fn complete_log<I: Io>(
             }
             *reused = Some(buffer);
         }
-        // Also if nothing was missing: the earlier process may have written it without a flush.
-        io.sync(&file).await?;
-        if patch.span().start == 0 {
-            io.sync_directory(directory).await?;
-        }
+        let is_new = patch.span().start == 0;
+        last = Some(Unsynced { file, is_new });
     }
-    Ok(bytes)
+    Ok((bytes, last))
 }
 
 /// Creates the file if its first write never began. `None` if the segment or its log was deleted, or is lost.

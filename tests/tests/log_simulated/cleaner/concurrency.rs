@@ -166,6 +166,8 @@ fn closing_cancels_the_pass_and_waits_for_it() {
     during_a_pass(|it| {
         it.run(it.log.close()).unwrap();
         assert_no_leftovers(&it.world);
+        // A pass whose task has not run yet must get its turn to report that it is cancelled.
+        it.run(sleep(&it.io, 1));
         it.restart(CrashKind::PowerLost);
         it.assert_recovers();
     });
