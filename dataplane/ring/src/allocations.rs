@@ -1,12 +1,10 @@
 //! Counts what each thread allocates, so that anybody can see that a shard's steady path allocates nothing.
 //!
-//! A program opts in with `#[global_allocator]`. Its memory then comes from mimalloc, which is faster than glibc's allocator and uses
-//! transparent huge pages.
+//! A program opts in with `#[global_allocator]`; memory still comes from the system's allocator, which keeps what is freed for the thread
+//! that had it until it is told to give it back.
 
-use std::alloc::{GlobalAlloc, Layout};
+use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
-
-use mimalloc::MiMalloc;
 
 pub struct Counting;
 
@@ -19,7 +17,7 @@ pub fn of_this_thread() -> u64 {
     COUNT.get()
 }
 
-/// For a program that uses glibc's allocator: limits the free memory at the end of each thread's heap, which [`give_back_freed`] does not reach. By default glibc raises that limit
+/// Limits the free memory at the end of each thread's heap, which [`give_back_freed`] does not reach. By default glibc raises that limit
 /// with the largest allocation, up to 64 MiB.
 pub fn limit_kept_memory() {
     #[cfg(target_env = "gnu")]
@@ -32,9 +30,9 @@ pub fn limit_kept_memory() {
     }
 }
 
-/// Returns the freed memory of both allocators to the system. They would keep it for as long as the program allocates nothing.
+/// Gives the system what its allocator keeps of freed memory. While it walks what one thread had, which takes milliseconds once there is
+/// much, that thread may have to wait to allocate.
 pub fn give_back_freed() {
-    mimalloc::collect(true);
     // SAFETY: it touches free memory only, under the allocator's own locks.
     #[cfg(target_env = "gnu")]
     unsafe {
@@ -47,30 +45,30 @@ fn count() {
     let _ = COUNT.try_with(|count| count.set(count.get() + 1));
 }
 
-// SAFETY: every call is passed on to mimalloc as it came. Counting touches a plain number of this thread, so it neither
+// SAFETY: every call is passed on to the system's allocator as it came. Counting touches a plain number of this thread, so it neither
 // allocates nor unwinds.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count();
         // SAFETY: the caller keeps the contract of this very call.
-        unsafe { MiMalloc.alloc(layout) }
+        unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         count();
         // SAFETY: as above.
-        unsafe { MiMalloc.alloc_zeroed(layout) }
+        unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, address: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
         count();
         // SAFETY: as above.
-        unsafe { MiMalloc.realloc(address, layout, bytes) }
+        unsafe { System.realloc(address, layout, bytes) }
     }
 
     unsafe fn dealloc(&self, address: *mut u8, layout: Layout) {
         // SAFETY: as above.
-        unsafe { MiMalloc.dealloc(address, layout) }
+        unsafe { System.dealloc(address, layout) }
     }
 }
 
