@@ -23,6 +23,8 @@ FILL_GROWTH_MIN, FILL_STEADY_SECONDS, FILL_SECONDS_MAX = 1.03, 1.5, 45
 # The peak rate leaves a journal emptier than a fixed rate keeps it, so the next seconds would lack half of their write-back.
 # A new journal pauses for seconds between the steps of its growth.
 PACED_RECORDS_PER_SECOND, PACED_STEADY_SECONDS = 30_000, 4.0
+# A journal at its largest size holds more than this under a steady load. One that cannot grow never does.
+RESTART_JOURNAL_BYTES_MIN = 144 << 20
 DRAINED_BYTES_MAX = 512 << 10
 # `kafka-producer-perf-test` sends a number of records. One core sends about this many each second.
 PERF_TEST_RECORDS_PER_SECOND = 125_000
@@ -119,7 +121,9 @@ class Runner:
     def restart(self, server: Server, workload: Workload) -> Run:
         assert isinstance(server, Millrace)
         with full_journal(server, workload.partitions, is_paced=True), server.launching():
-            run = journal_state(server)
+            deadline = time.monotonic() + FILL_SECONDS_MAX
+            while (run := journal_state(server)).get("journal_used_bytes", 0) < RESTART_JOURNAL_BYTES_MIN and time.monotonic() < deadline:
+                time.sleep(0.25)
             server.cluster.kill("broker")
         with server.launching():
             started_at = time.monotonic()
