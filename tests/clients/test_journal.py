@@ -9,7 +9,7 @@ import time
 import confluent_kafka
 import pytest
 import test_crash
-from cluster import forget_memory, running_cluster, wait_until
+from cluster import SCRIPTS, forget_memory, running_cluster, wait_until
 from libraries import create_topic
 from test_crash import Load, check_acknowledged_are_there, check_each_once_and_in_order, number_of
 from wire import NONE, Connection
@@ -100,6 +100,23 @@ def test_kills_lose_nothing_with_or_without_shared_memory(topic):
         assert "cannot replay" not in broker_log(cluster)
         cluster.stop()
         assert not list(cluster.data.glob("broker-1/journal-*.active"))
+
+
+def test_a_replay_needs_few_file_descriptors(topic, monkeypatch):
+    partitions = 300
+    monkeypatch.setenv("MILLRACE_SHARDS", "1")
+    with running_cluster(controllers=1) as cluster:
+        create_topic(cluster.bootstrap, topic, partitions=partitions)
+        wait_until(lambda: metric(cluster, "millrace_journal_size_bytes"), "the journal")
+        producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True})
+        for partition in list(range(partitions)) * 2:
+            producer.produce(topic, b"x", partition=partition)
+        assert producer.flush(120) == 0
+        cluster.kill("broker")
+        subprocess.run(["prlimit", "--nofile=120", SCRIPTS / "start", "broker", "1", "--data", cluster.data], check=True)
+        assert "recovered unwritten records" in broker_log(cluster)
+        command = ["kcat", "-q", "-b", cluster.bootstrap, "-t", topic, "-C", "-e"]
+        assert subprocess.run(command, capture_output=True, check=True, timeout=180).stdout.split() == [b"x"] * 2 * partitions
 
 
 def test_a_journal_on_another_disk_is_used_and_its_loss_is_reported(topic, tmp_path, monkeypatch):

@@ -209,8 +209,9 @@ fn replay_all(data: &Path, files: &[TailFile], ring: &RingConfig) -> anyhow::Res
         read: |position, target: &mut [u8]| tail.file.read_exact_at(target, position),
     }));
     let bytes = ring.block_on(replay(&io, data, &memories)).context(
-        "cannot write the acknowledged records in the journal or in shared memory to the logs (free disk space or repair the disk. To give up \
-         the records, move the partition directory named below away, or remove journal-N.backup and empty journal-N.active)",
+        "cannot write the acknowledged records in the journal or in shared memory to the logs (free disk space, repair the disk or raise \
+         the open file limit. To give up the records, move the partition directory named below away, or remove journal-N.backup and \
+         empty journal-N.active)",
     )?;
     if bytes > 0 {
         tracing::info!(

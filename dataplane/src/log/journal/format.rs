@@ -278,7 +278,7 @@ fn corrected_entry(bytes: &[u8], header: Header) -> Option<Vec<u8>> {
 }
 
 /// These fields of what may be an entry, unverified.
-pub(crate) fn length_and_number(bytes: &[u8]) -> Option<(u32, u64)> {
+fn length_and_number(bytes: &[u8]) -> Option<(u32, u64)> {
     let (length, rest) = bytes.get(CRC_BYTES..)?.split_first_chunk()?;
     Some((
         u32::from_le_bytes(*length),

@@ -12,7 +12,7 @@ use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Io, OpenMode, Slice};
 use crate::log::format::codec::CodecError;
 use crate::log::journal::files::{MARKER_BYTES_MAX, backup_path};
 use crate::log::journal::format::{
-    Backup, Entry, Header, Marker, corrected_slot, entries, length_and_number, salvaged_entries,
+    Backup, Entry, Header, Marker, corrected_slot, entries, salvaged_entries,
 };
 use crate::log::recovery::patch::Extent;
 
@@ -64,13 +64,9 @@ pub(super) async fn read<I: Io>(
         return unusable(&path);
     };
     // Shared memory holds every live slot, so the file is then not needed.
-    let from_start = Header {
-        first_entry: 0,
-        ..header
-    };
     let first_numbers = in_memory
         .iter()
-        .filter_map(|slot| entries(slot, from_start).next());
+        .filter_map(|slot| entries(slot, from_start(header)).next());
     let first_numbers = Vec::from_iter(first_numbers.map(|entry| entry.number));
     let is_in_memory = !first_numbers.is_empty();
     source.has_unreadable_block = false;
@@ -97,7 +93,7 @@ pub(super) async fn read<I: Io>(
         Some(stored) => stored.salt == salt,
         None => on_disk
             .iter()
-            .any(|slot| entries(slot, from_start).next().is_some()),
+            .any(|slot| entries(slot, from_start(header)).next().is_some()),
     };
     let is_whole = has_all_slots && is_ours && !source.has_unreadable_block;
     let slots = in_memory.iter().chain(&on_disk);
@@ -151,6 +147,14 @@ async fn require_directory<I: Io>(io: &I, journal: &Path) -> io::Result<()> {
         );
         io::Error::new(error.kind(), text)
     })
+}
+
+/// A header with which reclaimed entries are found too.
+fn from_start(header: Header) -> Header {
+    Header {
+        first_entry: 0,
+        ..header
+    }
 }
 
 /// An intact entry, and its slot.
@@ -244,14 +248,15 @@ impl<'a, I: Io> Source<'a, I> {
         })
     }
 
-    /// With `first_min`, it reads only the first block of the slots that begin with an earlier entry.
+    /// With `first_min`, it skips the rest of a slot whose first block holds an intact earlier entry.
     async fn slots(&mut self, header: Header, first_min: Option<u64>) -> io::Result<Vec<Slice>> {
         let slots_per_read = first_min.map_or(SLOTS_PER_READ, |_| 1);
         let (mut slots, step) = (Vec::new(), slots_per_read * header.slot_bytes);
         for position in (BLOCK_BYTES as u64..self.bytes).step_by(step) {
             if let Some(first_min) = first_min {
                 let block = self.read(position, BLOCK_BYTES).await?;
-                if length_and_number(&block).is_none_or(|(_, number)| number < first_min) {
+                let first = entries(&block, from_start(header)).next();
+                if first.is_some_and(|entry| entry.number < first_min) {
                     continue;
                 }
             }

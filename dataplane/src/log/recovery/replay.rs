@@ -133,6 +133,8 @@ struct Unsynced<I: Io> {
 impl<I: Io> Unsynced<I> {
     async fn sync(self, io: &I, directory: &Path) -> io::Result<()> {
         io.sync(&self.file).await?;
+        // The directory takes a descriptor too.
+        drop(self.file);
         if self.is_new {
             io.sync_directory(directory).await?;
         }

@@ -37,7 +37,15 @@ fn a_flipped_bit_or_a_lost_header_or_marker_costs_nothing() {
 
 #[test]
 fn a_replay_reads_from_the_file_what_shared_memory_lacks_and_little_else() {
-    let replay = |crash, lost_buffer| {
+    // Each slot then seems to begin with an earlier entry.
+    let clear_highest_bit_of_first_numbers = |journal: &mut Vec<u8>| {
+        for slot in journal[4096..].chunks_mut(65_536) {
+            let number = u64::from_le_bytes(slot[8..16].try_into().unwrap());
+            let highest = number.checked_ilog2().map_or(0, |bit| 1 << bit);
+            slot[8..16].copy_from_slice(&(number ^ highest).to_le_bytes());
+        }
+    };
+    let replay = |crash, lost_buffer, is_damaged| {
         let simulation = Simulation::new(SimOptions {
             buffers: 24,
             buffer_bytes: 64 * 1024,
@@ -46,6 +54,13 @@ fn a_replay_reads_from_the_file_what_shared_memory_lacks_and_little_else() {
         });
         Shard::with_journal(&simulation, durable()).produce(1..25);
         simulation.crash(HOST, crash);
+        if is_damaged {
+            assert!(edit(
+                &simulation,
+                JOURNAL,
+                clear_highest_bit_of_first_numbers
+            ));
+        }
         let (io, before) = (simulation.boot(HOST), simulation.disk_counters(HOST));
         io.run(io.replay_without(Path::new(DATA), lost_buffer))
             .unwrap();
@@ -56,10 +71,12 @@ fn a_replay_reads_from_the_file_what_shared_memory_lacks_and_little_else() {
         shard.assert_holds(0..LOGS, 25);
         read_bytes
     };
-    let saved = replay(CrashKind::PowerLost, None) - replay(CrashKind::ProcessKilled, None);
+    let saved =
+        replay(CrashKind::PowerLost, None, false) - replay(CrashKind::ProcessKilled, None, false);
     assert!(saved > 4 * 65_536, "{saved}");
     for buffer in 0..24 {
-        replay(CrashKind::ProcessKilled, Some(buffer));
+        replay(CrashKind::ProcessKilled, Some(buffer), false);
+        replay(CrashKind::ProcessKilled, Some(buffer), true);
     }
 }
 
