@@ -252,7 +252,7 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("Time for which a partition retains an idempotent producer's state after its last batch."),
     long("replica.lag.time.max.ms", "30000", 1, None)
         .documented("A follower that has not caught up within this time is removed from the ISR."),
-    int(REPLICA_LINGER_MS, "6", 0, None)
+    int(REPLICA_LINGER_MS, "5", 0, None)
         .at_most(20)
         .documented("Interval at which a busy leader flushes and replicates the small acks=all batches of producers that linger. A batch waits for at most 1.25 intervals. 0 gives the lowest latency, for more CPU and disk writes."),
     string("replica.selector.class", "", &["", RACK_AWARE_SELECTOR], None)
