@@ -1,10 +1,15 @@
 //! Counts what each thread allocates, so that anybody can see that a shard's steady path allocates nothing.
 //!
-//! A program opts in with `#[global_allocator]`; memory still comes from the system's allocator, which keeps what is freed for the thread
-//! that had it until it is told to give it back.
+//! A program opts in with `#[global_allocator]`. Small blocks then come from mimalloc, which is faster than the system's allocator and puts
+//! them on huge pages. Large ones do not: mimalloc keeps so many of them after they are freed that requests exceed their memory budget.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
+
+use mimalloc::MiMalloc;
+
+/// The largest block that mimalloc serves. The state of a partition and of a request consists of smaller ones.
+const SMALL_BYTES_MAX: usize = 8 * 1024;
 
 pub struct Counting;
 
@@ -33,6 +38,7 @@ pub fn limit_kept_memory() {
 /// Gives the system what its allocator keeps of freed memory. While it walks what one thread had, which takes milliseconds once there is
 /// much, that thread may have to wait to allocate.
 pub fn give_back_freed() {
+    mimalloc::collect(true);
     // SAFETY: it touches free memory only, under the allocator's own locks.
     #[cfg(target_env = "gnu")]
     unsafe {
@@ -45,30 +51,76 @@ fn count() {
     let _ = COUNT.try_with(|count| count.set(count.get() + 1));
 }
 
-// SAFETY: every call is passed on to the system's allocator as it came. Counting touches a plain number of this thread, so it neither
-// allocates nor unwinds.
+fn is_small(bytes: usize) -> bool {
+    bytes <= SMALL_BYTES_MAX
+}
+
+// SAFETY: a block's size decides its allocator, and callers pass the size that the block has. Counting touches a plain number of this
+// thread, so it neither allocates nor unwinds.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count();
-        // SAFETY: the caller keeps the contract of this very call.
-        unsafe { System.alloc(layout) }
+        match is_small(layout.size()) {
+            // SAFETY: the caller keeps the contract of this very call.
+            true => unsafe { MiMalloc.alloc(layout) },
+            // SAFETY: as above.
+            false => unsafe { System.alloc(layout) },
+        }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         count();
-        // SAFETY: as above.
-        unsafe { System.alloc_zeroed(layout) }
+        match is_small(layout.size()) {
+            // SAFETY: as above.
+            true => unsafe { MiMalloc.alloc_zeroed(layout) },
+            // SAFETY: as above.
+            false => unsafe { System.alloc_zeroed(layout) },
+        }
     }
 
     unsafe fn realloc(&self, address: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        if is_small(layout.size()) != is_small(bytes) {
+            // SAFETY: as above.
+            return unsafe { self.move_block(address, layout, bytes) };
+        }
         count();
-        // SAFETY: as above.
-        unsafe { System.realloc(address, layout, bytes) }
+        match is_small(bytes) {
+            // SAFETY: as above.
+            true => unsafe { MiMalloc.realloc(address, layout, bytes) },
+            // SAFETY: as above.
+            false => unsafe { System.realloc(address, layout, bytes) },
+        }
     }
 
     unsafe fn dealloc(&self, address: *mut u8, layout: Layout) {
-        // SAFETY: as above.
-        unsafe { System.dealloc(address, layout) }
+        match is_small(layout.size()) {
+            // SAFETY: as above.
+            true => unsafe { MiMalloc.dealloc(address, layout) },
+            // SAFETY: as above.
+            false => unsafe { System.dealloc(address, layout) },
+        }
+    }
+}
+
+impl Counting {
+    /// Resizes a block by copying it to the other allocator.
+    ///
+    /// # Safety
+    ///
+    /// The contract is that of [`GlobalAlloc::realloc`].
+    #[cold]
+    unsafe fn move_block(&self, address: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        // SAFETY: the contract makes the new size valid for this alignment.
+        let resized = unsafe { Layout::from_size_align_unchecked(bytes, layout.align()) };
+        // SAFETY: the contract excludes a size of zero.
+        let moved = unsafe { self.alloc(resized) };
+        if !moved.is_null() {
+            // SAFETY: both blocks are allocated, so they do not overlap, and each has this many bytes.
+            unsafe { moved.copy_from_nonoverlapping(address, layout.size().min(bytes)) };
+            // SAFETY: the block has this layout, and the caller does not use it again.
+            unsafe { self.dealloc(address, layout) };
+        }
+        moved
     }
 }
 
@@ -94,5 +146,26 @@ mod tests {
             std::thread::scope(|scope| scope.spawn(of_this_thread).join().unwrap()),
             0
         );
+    }
+
+    #[test]
+    fn a_resized_block_keeps_its_bytes_and_alignment_in_both_allocators() {
+        let limit = SMALL_BYTES_MAX;
+        let mut layout = Layout::from_size_align(100, 4096).unwrap();
+        // SAFETY: the layout has a size.
+        let mut address = unsafe { Counting.alloc(layout) };
+        for (fill, bytes) in (1..).zip([limit, limit + 1, 100 * limit, limit, 3 * limit, 1]) {
+            // SAFETY: the block has this size.
+            unsafe { address.write_bytes(fill, layout.size()) };
+            // SAFETY: the block has this layout.
+            address = unsafe { Counting.realloc(address, layout, bytes) };
+            // SAFETY: these bytes were written above.
+            let kept = unsafe { std::slice::from_raw_parts(address, layout.size().min(bytes)) };
+            assert!(kept.iter().all(|byte| *byte == fill), "{bytes} bytes");
+            assert_eq!(address.addr() % layout.align(), 0);
+            layout = Layout::from_size_align(bytes, layout.align()).unwrap();
+        }
+        // SAFETY: the block has this layout.
+        unsafe { Counting.dealloc(address, layout) };
     }
 }
