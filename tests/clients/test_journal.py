@@ -102,9 +102,10 @@ def test_kills_lose_nothing_with_or_without_shared_memory(topic):
         assert not list(cluster.data.glob("broker-1/journal-*.active"))
 
 
-def test_a_replay_needs_few_file_descriptors(topic, monkeypatch):
-    partitions = 300
-    monkeypatch.setenv("MILLRACE_SHARDS", "1")
+@pytest.mark.parametrize(("shards", "open_files"), [(1, 120), (8, 256)])
+def test_a_restart_needs_few_file_descriptors(topic, monkeypatch, shards, open_files):
+    partitions = 600
+    monkeypatch.setenv("MILLRACE_SHARDS", str(shards))
     with running_cluster(controllers=1) as cluster:
         create_topic(cluster.bootstrap, topic, partitions=partitions)
         wait_until(lambda: metric(cluster, "millrace_journal_size_bytes"), "the journal")
@@ -113,8 +114,9 @@ def test_a_replay_needs_few_file_descriptors(topic, monkeypatch):
             producer.produce(topic, b"x", partition=partition)
         assert producer.flush(120) == 0
         cluster.kill("broker")
-        subprocess.run(["prlimit", "--nofile=120", SCRIPTS / "start", "broker", "1", "--data", cluster.data], check=True)
+        subprocess.run(["prlimit", f"--nofile={open_files}", SCRIPTS / "start", "broker", "1", "--data", cluster.data], check=True)
         assert "recovered unwritten records" in broker_log(cluster)
+        assert "cannot open the partition's log yet" not in broker_log(cluster)
         command = ["kcat", "-q", "-b", cluster.bootstrap, "-t", topic, "-C", "-e"]
         assert subprocess.run(command, capture_output=True, check=True, timeout=180).stdout.split() == [b"x"] * 2 * partitions
 

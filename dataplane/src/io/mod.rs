@@ -180,6 +180,11 @@ pub trait Io: Clone + 'static {
     /// Capacity of a pooled buffer; a multiple of `BLOCK_BYTES`.
     fn buffer_bytes(&self) -> usize;
 
+    /// This shard's share of the open-file limit, for the files of its logs.
+    fn files_max(&self) -> usize {
+        usize::MAX
+    }
+
     // Sockets.
 
     fn accept(

@@ -72,6 +72,10 @@ impl OpenFiles {
         })
     }
 
+    pub(super) fn descriptors_max(&self) -> usize {
+        4 * self.quarter
+    }
+
     /// Waits until an operation may open one descriptor.
     pub(super) async fn permit(&self) -> LocalSemaphoreReleaser<'_> {
         let permit = self.operations.acquire(1).await;

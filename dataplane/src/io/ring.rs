@@ -170,6 +170,10 @@ impl Io for RingIo {
         self.ring.pool().buffer_bytes()
     }
 
+    fn files_max(&self) -> usize {
+        self.files.descriptors_max()
+    }
+
     async fn accept(&self, listener: &Listener) -> io::Result<(Socket, SocketAddr)> {
         self.ring.accept(listener).await
     }

@@ -161,6 +161,7 @@ impl<I: Io> Shard<I> {
             parts.metrics.transactions.clone(),
         );
         let partitions = Rc::new(partitions);
+        let logs_at_start = (parts.budgets.logs_opened_at_start()).min(parts.io.files_max());
         let frame_memory = Rc::new(FrameMemory::within(parts.budgets));
         Rc::new(Shard {
             id: parts.id,
@@ -195,7 +196,7 @@ impl<I: Io> Shard<I> {
             openings: Openings::default(),
             health: Health::default(),
             watermarks: Watermarks::default(),
-            opening_turns: OpeningTurns::new(parts.budgets.logs_opened_at_start()),
+            opening_turns: OpeningTurns::new(logs_at_start),
             is_over_capacity: Cell::new(false),
             stopping: Cell::new(false),
             reached: parts.reached,
