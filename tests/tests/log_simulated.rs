@@ -89,6 +89,7 @@ fn simulation(seed: u64) -> Simulation {
 async fn open(io: &SimIo, config: LogConfig) -> Log<SimIo> {
     let kept = io.replay(Path::new(DATA)).await;
     let shared = LogShared::new(Vec::new(), SpareSegments::none(), kept);
+    shared.set_synced_segments(io.synced_segments());
     open_beside(io, &shared, DIRECTORY, config).await
 }
 

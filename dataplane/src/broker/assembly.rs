@@ -8,7 +8,7 @@ use crate::io::{BLOCK_BYTES, Io};
 use crate::limits::{Budgets, TAIL_BUFFER_BYTES};
 use crate::log::journal::{self, JournalConfig};
 use crate::log::limits::{BATCH_BYTES_MAX, CHUNKS_MAX, CHUNKS_MIN, JOURNAL_SLOTS_MAX};
-use crate::log::{KeptMemory, LogShared, SpareSegments, spare};
+use crate::log::{KeptMemory, LogShared, SpareSegments, SyncedSegments, spare};
 use crate::metrics::Metrics;
 use crate::partition::interruption::EarlyBatches;
 use crate::partition::lease::Lease;
@@ -72,6 +72,8 @@ pub struct Assembly<I: Io> {
 /// What a shard is started with.
 pub struct ShardSeat<I: Io> {
     pub id: ShardId,
+    /// What this process's replay has synced.
+    pub synced_segments: SyncedSegments,
     common: Common<I>,
     inbox: Receiver<Message<I>>,
 }
@@ -150,6 +152,7 @@ impl<I: Io> Assembly<I> {
         let shards = inboxes.into_iter().enumerate();
         let shards = shards.map(|(index, inbox)| ShardSeat {
             id: ShardId(index),
+            synced_segments: SyncedSegments::default(),
             common: common.clone(),
             inbox,
         });
@@ -201,6 +204,7 @@ impl<I: Io> ShardSeat<I> {
             ),
             keeps.then(|| KeptMemory::new(&shape.data, answered_max as u64)),
         );
+        log_shared.set_synced_segments(self.synced_segments);
         let tail_bytes = shape.buffers * io.buffer_bytes();
         (log_shared.disk).configure(&shape.data, id.0, shape.shards, tail_bytes);
         io.spawn(spare::replenish(io.clone(), Rc::clone(&log_shared)));

@@ -23,9 +23,9 @@ use crate::control::disk_file::{format_disk, mark_lost, stored_disk};
 use crate::io::BLOCK_BYTES;
 use crate::io::ring::RingIo;
 use crate::limits::TAIL_BUFFER_BYTES;
-use crate::log::Remains;
 use crate::log::notes::words_of;
-use crate::log::replay::replay;
+use crate::log::replay::replay_recording;
+use crate::log::{Remains, SyncedSegments};
 
 const FORMAT: &str = "millrace-tail 1";
 const WRITTEN_BY_OTHERS: u32 = 0o002;
@@ -62,7 +62,7 @@ impl KeptTails {
         directory: Option<&Path>,
         boot: &str,
         ring: &RingConfig,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<SyncedSegments> {
         let paths = data.join(PATHS_FILE);
         let unreadable = || format!("cannot read {}", paths.display());
         // The process that wrote the list may have run as another user, and some file systems show none.
@@ -170,10 +170,10 @@ impl KeptTails {
     }
 
     /// Writes to the logs what they lack, which is nothing after an orderly stop unless writes have failed, and removes the files.
-    pub(super) fn end(self, ring: &RingConfig) -> anyhow::Result<()> {
-        replay_all(&self.data, &self.files, ring)?;
+    pub(super) fn end(self, ring: &RingConfig) -> anyhow::Result<SyncedSegments> {
+        let synced = replay_all(&self.data, &self.files, ring)?;
         self.remove();
-        Ok(())
+        Ok(synced)
     }
 
     /// Nobody needs them any more.
@@ -196,7 +196,11 @@ impl KeptTails {
     }
 }
 
-fn replay_all(data: &Path, files: &[TailFile], ring: &RingConfig) -> anyhow::Result<()> {
+fn replay_all(
+    data: &Path,
+    files: &[TailFile],
+    ring: &RingConfig,
+) -> anyhow::Result<SyncedSegments> {
     let ring = Ring::new(RingConfig {
         pool_buffers: 1,
         register_memory: false,
@@ -208,7 +212,8 @@ fn replay_all(data: &Path, files: &[TailFile], ring: &RingConfig) -> anyhow::Res
         buffers: tail.buffers,
         read: |position, target: &mut [u8]| tail.file.read_exact_at(target, position),
     }));
-    let bytes = ring.block_on(replay(&io, data, &memories)).context(
+    let synced = SyncedSegments::default();
+    let bytes = ring.block_on(replay_recording(&io, data, &memories, &synced)).context(
         "cannot write the acknowledged records in the journal or in shared memory to the logs (free disk space, repair the disk or raise \
          the open file limit. To give up the records, move the partition directory named below away, or remove journal-N.backup and \
          empty journal-N.active)",
@@ -219,7 +224,7 @@ fn replay_all(data: &Path, files: &[TailFile], ring: &RingConfig) -> anyhow::Res
             "recovered unwritten records from the journal or from shared memory"
         );
     }
-    Ok(())
+    Ok(synced)
 }
 
 impl ListedTail {

@@ -89,7 +89,7 @@ pub fn run(mut config: BrokerConfig) -> anyhow::Result<()> {
             &ring_config,
         )
     };
-    reserve::retrying(&config.data, recover)?;
+    let synced_segments = reserve::retrying(&config.data, recover)?;
     reserve::release_for_start(&config.data, free_bytes());
     config.fit_tail();
     // Only now: the replay must notice a directory that is missing.
@@ -138,11 +138,14 @@ pub fn run(mut config: BrokerConfig) -> anyhow::Result<()> {
     );
     let registration = registration(&config, &stored, disk)?;
     let Assembly {
-        shards,
+        mut shards,
         link,
         control,
         opening,
     } = Assembly::new(shape, registration, stored, metrics.clone(), link_metrics);
+    for shard in &mut shards {
+        shard.synced_segments = synced_segments.clone();
+    }
     end_on_signal(termination, control)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

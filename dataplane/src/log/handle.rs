@@ -90,7 +90,8 @@ impl<I: Io> Log<I> {
         owner: Rc<dyn LogOwner>,
     ) -> Result<Log<I>, LogError> {
         shared.journal.check_open(directory)?;
-        let found = recover(&io, directory, config).await?;
+        let synced = shared.synced_segments.borrow().take(directory);
+        let found = recover(&io, directory, config, synced).await?;
         // The journal may have failed meanwhile.
         shared.journal.check_open(directory)?;
         found.active.segment.start_clock(&io, &config);

@@ -83,6 +83,9 @@ pub const WRITE_BACK_AGED_APART_MS: u64 = 5;
 pub const REPLAY_FILES_AT_ONCE: usize = 64;
 pub const REPLAY_WINDOW_BYTES: usize = 256 * 1024;
 
+/// Those files are divided into this many groups, which are synced separately.
+pub const REPLAY_GROUPS_AT_ONCE: usize = 4;
+
 /// Space that is prepared ahead of the writes grows from the first to the second of these.
 pub const EXTENT_BYTES_MIN: u64 = 64 * 1024;
 pub const EXTENT_BYTES_MAX: u64 = 32 * 1024 * 1024;

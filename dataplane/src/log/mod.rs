@@ -68,6 +68,7 @@ pub use self::read::lookup::FoundRecord;
 pub use self::recovery::loss::Loss;
 pub use self::recovery::replay;
 pub use self::recovery::shared_memory::Remains;
+pub use self::recovery::synced::SyncedSegments;
 pub(crate) use self::segments::disk_space::is_out_of_space;
 pub(crate) use self::segments::reserve;
 pub(crate) use self::segments::segment::ignore_missing;

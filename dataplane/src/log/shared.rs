@@ -1,6 +1,6 @@
 //! What the logs of one shard share: the journal, memory for recent and for old bytes, and segment files prepared ahead of need.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -12,6 +12,7 @@ use crate::log::memory::chunks::ChunkCache;
 use crate::log::memory::notes::LogName;
 use crate::log::memory::slice_lists::SliceLists;
 use crate::log::producer_budget::ProducerBudget;
+use crate::log::recovery::synced::SyncedSegments;
 use crate::log::segments::disk_space::DiskSpace;
 use crate::log::segments::spare::SpareSegments;
 use crate::log::write::load::WriteLoad;
@@ -33,6 +34,7 @@ pub struct LogShared {
     pub(crate) interim_buffer: Cell<Option<Buffer>>,
     /// `None` until interim checkpoints are allowed.
     pub(crate) uncheckpointed_bytes_max: Cell<Option<u64>>,
+    pub(crate) synced_segments: RefCell<SyncedSegments>,
     kept: Option<KeptMemory>,
     recycled: Cell<u64>,
     counts: Cell<WriteCounts>,
@@ -86,11 +88,17 @@ impl LogShared {
             verifier_buffer: Cell::new(None),
             interim_buffer: Cell::new(None),
             uncheckpointed_bytes_max: Cell::new(None),
+            synced_segments: RefCell::default(),
             kept,
             recycled: Cell::new(0),
             journal: Journal::default(),
             counts: Cell::default(),
         })
+    }
+
+    /// Passes on what this process's replay has synced. Call it before a log is opened.
+    pub fn set_synced_segments(&self, synced: SyncedSegments) {
+        self.synced_segments.replace(synced);
     }
 
     /// Call it once no earlier release can open the logs, which would not remove these files when it truncates. The logs that use the

@@ -280,7 +280,7 @@ impl<I: Io> Log<I> {
         parts.allocator.forget_recycled().await;
         let mut config = self.config();
         config.flushed_before = Offset(0);
-        let found = recover(&state.io, &state.directory, config).await?;
+        let found = recover(&state.io, &state.directory, config, None).await?;
         found.active.segment.start_clock(&state.io, &self.config());
         state.segments.reset(found.segments, found.active);
         state.epochs.replace(found.epochs);

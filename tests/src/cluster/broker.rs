@@ -231,7 +231,8 @@ async fn run(
     let assembly = Assembly::new(shape, registration, stored, metrics, link_metrics);
     *seen.control.borrow_mut() = Some(assembly.control);
     let mut listener = Some(listener);
-    for (seat, inbox) in assembly.shards.into_iter().zip(&assembly.link.shards) {
+    for (mut seat, inbox) in assembly.shards.into_iter().zip(&assembly.link.shards) {
+        seat.synced_segments = io.synced_segments();
         let shard_io = match seat.id.0 {
             0 => io.clone(),
             _ => io.another_shard(),

@@ -18,13 +18,14 @@ use dataplane::io::{
     WriteDurability, WriteLease, WriteLeases,
 };
 use dataplane::log::notes::words_of;
-use dataplane::log::replay::replay;
-use dataplane::log::{KeptMemory, Remains};
+use dataplane::log::replay::replay_recording;
+use dataplane::log::{KeptMemory, Remains, SyncedSegments};
 use ring::memory::Pool;
 
 use super::executor::{EventKey, Threads};
 use super::network::End;
 use super::operation::{OpenFile, Operation, Outcome};
+use super::socket::{SimHandoff, SimListener, SimSocket, SocketHandle};
 use super::world::{Event, Incarnation, RESEND_NANOS, Shared};
 use super::zero_copy::flatten;
 use super::{CrashKind, Stopped, trace};
@@ -43,54 +44,11 @@ struct SimIoInner {
     thread: usize,
     buffers: Pool,
     receive_buffers: Pool,
+    synced_segments: SyncedSegments,
 }
 
 #[derive(Clone)]
 pub struct SimFile(OpenFile);
-
-#[derive(Clone)]
-pub struct SimSocket(Rc<SocketHandle>);
-
-struct SocketHandle {
-    shared: Rc<Shared>,
-    /// Empty once it was handed off.
-    end: Cell<Option<End>>,
-}
-
-impl SocketHandle {
-    fn end(&self) -> End {
-        self.end
-            .get()
-            .expect("a socket is not used after it was handed off")
-    }
-}
-
-impl Drop for SocketHandle {
-    fn drop(&mut self) {
-        if let Some(end) = self.end.get() {
-            self.shared.world.borrow_mut().network.close(end);
-        }
-    }
-}
-
-/// A socket between two shards. The network closes it when this is dropped and nobody took it over.
-pub struct SimHandoff {
-    end: End,
-    _held: Arc<()>,
-}
-
-pub struct SimListener {
-    shared: Rc<Shared>,
-    incarnation: Incarnation,
-    address: SocketAddr,
-}
-
-impl Drop for SimListener {
-    fn drop(&mut self) {
-        let mut world = self.shared.world.borrow_mut();
-        world.network.stop_listening(self.address, self.incarnation);
-    }
-}
 
 impl SimIo {
     pub(super) fn new(shared: Rc<Shared>, incarnation: Incarnation) -> SimIo {
@@ -114,6 +72,7 @@ impl SimIo {
             thread: 0,
             buffers,
             receive_buffers: pool(RECEIVE_BUFFER_BYTES, options.receive_buffers, 0),
+            synced_segments: SyncedSegments::default(),
             shared,
         }))
     }
@@ -141,7 +100,11 @@ impl SimIo {
             },
         }));
         // A file system that is full, or fails, is asked again, as whoever starts a broker would.
-        while replay(self, data, &memories).await.is_err() {
+        let synced = &self.0.synced_segments;
+        while replay_recording(self, data, &memories, synced)
+            .await
+            .is_err()
+        {
             self.sleep_until(self.now().after_ms(100)).await;
         }
         let mut world = self.0.shared.world.borrow_mut();
@@ -150,6 +113,11 @@ impl SimIo {
         let keeps = self.0.shared.options.keeps_memory;
         let answered_max = self.0.buffers.count() / 2 * self.buffer_bytes();
         keeps.then(|| KeptMemory::new(data, answered_max as u64))
+    }
+
+    /// What [`SimIo::replay`] has synced.
+    pub fn synced_segments(&self) -> SyncedSegments {
+        self.0.synced_segments.clone()
     }
 
     /// The `Io` of another shard of the same process: the same life, memory of its own.

@@ -23,6 +23,7 @@ mod names;
 mod network;
 mod operation;
 mod random;
+mod socket;
 mod trace;
 mod world;
 mod zero_copy;
@@ -42,8 +43,9 @@ use world::{Incarnation, Shared, World};
 pub use disk::{DiskCounters, DiskSnapshot};
 pub use executor::speaker;
 pub use faults::{FaultPlan, FileFault, Shortage};
-pub use io::{SimFile, SimHandoff, SimIo, SimListener, SimSocket};
+pub use io::{SimFile, SimIo};
 pub(crate) use random::Random;
+pub use socket::{SimHandoff, SimListener, SimSocket};
 pub use trace::TraceEvent;
 
 /// The shape of a simulated world.

@@ -47,6 +47,7 @@ impl Shard {
         let io = simulation.boot(HOST);
         let kept = io.run(io.replay(Path::new(DATA))).unwrap();
         let shared = LogShared::new(Vec::new(), SpareSegments::none(), kept);
+        shared.set_synced_segments(io.synced_segments());
         journal::start(&io, &shared, options.config());
         shared.journal.allow_backup();
         let open = |log| {

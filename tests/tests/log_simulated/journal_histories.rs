@@ -228,6 +228,7 @@ fn history(seed: u64) -> u64 {
             (io, LogShared::new(Vec::new(), SpareSegments::none(), kept))
         }));
         for (shard, (io, shared)) in shards.iter().enumerate() {
+            shared.set_synced_segments(first.synced_segments());
             journal::start(
                 io,
                 shared,

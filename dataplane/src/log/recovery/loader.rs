@@ -48,6 +48,7 @@ static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 pub(super) async fn recover_segments<I: Io>(
     gaps: &Gaps<'_, I>,
     interim: Option<&InterimCheckpoint>,
+    synced: Option<Offset>,
     names: &[String],
     loss: Option<Loss>,
 ) -> io::Result<Option<Recovered<I>>> {
@@ -61,6 +62,7 @@ pub(super) async fn recover_segments<I: Io>(
     let log_start = log_start.unwrap_or_default();
     let attempt = |from| Recovery {
         interim: interim.filter(|_| Option::is_some(&from)),
+        synced,
         loss,
         names,
         flushed: checkpoint.map_or(log_start, |it| it.recovery.offset),
@@ -109,6 +111,8 @@ struct Recovery<'a, I: Io> {
     checkpoint: Option<&'a Checkpoint>,
     /// If the checkpoint comes from there.
     interim: Option<&'a InterimCheckpoint>,
+    /// The base offset of the segment that the replay has synced.
+    synced: Option<Offset>,
     segments: VecDeque<Rc<Segment<I>>>,
     epochs: Epochs,
     producers: Producers,
@@ -126,7 +130,7 @@ struct Cut<I: Io> {
     file_bytes: u64,
     /// At its end, that may stay.
     zeros: u64,
-    /// Batches were found that no checkpoint knew, so nobody knows whether they are flushed.
+    /// It has batches that may not be flushed: no checkpoint covers them, and the replay did not sync them.
     grown: bool,
     /// Its index file describes batches that are gone, and would be believed once the segment has regrown.
     has_stale_index: bool,
@@ -153,6 +157,7 @@ impl<'a, I: Io> Recovery<'a, I> {
             has_stranded_batch: false,
             checkpoint,
             interim: None,
+            synced: None,
             segments: VecDeque::new(),
             epochs: checkpoint
                 .map(Checkpoint::epochs_of_records)
@@ -409,7 +414,7 @@ impl<'a, I: Io> Recovery<'a, I> {
             .map(|header| header.max_timestamp);
         let segment = Rc::new(Segment::scanned(self.directory, index, first_timestamp));
         segment.index_stored_bytes.set(stored_bytes);
-        let grown = end > checked_from;
+        let grown = end > checked_from && self.synced != Some(base);
         self.bytes_since_checkpoint += end.saturating_sub(checked_from);
         self.cuts.push(Cut {
             segment: Rc::clone(&segment),

@@ -12,4 +12,5 @@ pub(crate) mod patch;
 pub(crate) mod recovered;
 pub mod replay;
 pub(crate) mod shared_memory;
+pub(crate) mod synced;
 pub(crate) mod witness;

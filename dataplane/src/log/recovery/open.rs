@@ -14,10 +14,12 @@ use crate::log::recovery::recovered::Recovered;
 use crate::log::recovery::witness::{self, Witness};
 use crate::log::types::{LogConfig, Offset};
 
+/// `synced`: the base offset of a segment that has not been written since it was synced.
 pub(crate) async fn recover<I: Io>(
     io: &I,
     directory: &Path,
     config: LogConfig,
+    synced: Option<Offset>,
 ) -> io::Result<Recovered<I>> {
     let mut is_missing = false;
     let mut names = match io.list(directory).await {
@@ -59,7 +61,8 @@ pub(crate) async fn recover<I: Io>(
     };
     let mut recovered = loop {
         let interim = (checkpoints.interim.as_ref()).filter(|_| gaps.rewrites.get() == 0);
-        if let Some(recovered) = recover_segments(&gaps, interim, &names, loss).await? {
+        let synced = synced.filter(|_| gaps.rewrites.get() == 0);
+        if let Some(recovered) = recover_segments(&gaps, interim, synced, &names, loss).await? {
             break recovered;
         }
         (names, loss) = (io.list(directory).await?, loss.or(Some(Loss::Suffix)));

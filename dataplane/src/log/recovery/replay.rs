@@ -5,6 +5,7 @@
 //!
 //! Shared memory also shows what each log's files held at the very end, which `witness.rs` keeps for the loader.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io;
@@ -15,15 +16,17 @@ use futures::future::join_all;
 
 use crate::io::{Buffer, FilePosition, Io, OpenMode, WriteDurability};
 use crate::log::journal::files::{marker_of, remove_marker};
-use crate::log::limits::{REPLAY_FILES_AT_ONCE, REPLAY_WINDOW_BYTES};
+use crate::log::limits::{REPLAY_FILES_AT_ONCE, REPLAY_GROUPS_AT_ONCE, REPLAY_WINDOW_BYTES};
 use crate::log::recovery::directory::read_checkpoint;
 use crate::log::recovery::gaps::JOURNAL_GAP_FILE;
 use crate::log::recovery::journals;
 use crate::log::recovery::loss::Loss;
 use crate::log::recovery::patch::{Extent, Patch};
 use crate::log::recovery::shared_memory::Remains;
+use crate::log::recovery::synced::SyncedSegments;
 use crate::log::recovery::witness::{self, Witness, is_segment_lost};
 use crate::log::segments::segment::{ignore_missing, segment_path};
+use crate::log::types::Offset;
 
 /// Below the data directory, this holds a directory for each topic, and that one for each partition.
 pub const TOPICS: &str = "topics";
@@ -33,6 +36,16 @@ pub async fn replay<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
     io: &I,
     data: &Path,
     memories: &[Remains<R>],
+) -> io::Result<u64> {
+    replay_recording(io, data, memories, &SyncedSegments::default()).await
+}
+
+/// As [`replay`], and adds the last segment that it syncs of each log to `synced`.
+pub async fn replay_recording<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
+    io: &I,
+    data: &Path,
+    memories: &[Remains<R>],
+    synced: &SyncedSegments,
 ) -> io::Result<u64> {
     // Strings compare much faster than paths.
     let mut logs: BTreeMap<OsString, Vec<Extent>> = BTreeMap::new();
@@ -78,7 +91,7 @@ pub async fn replay<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
     let logs = logs
         .into_iter()
         .map(|(path, extents)| (path.into(), extents));
-    let bytes = complete_logs(io, logs.collect()).await?;
+    let bytes = complete_logs(io, logs.collect(), synced).await?;
 
     if is_damaged {
         mark_all_incomplete(io, data).await?;
@@ -92,40 +105,55 @@ pub async fn replay<I: Io, R: Fn(u64, &mut [u8]) -> io::Result<()>>(
     Ok(bytes)
 }
 
-/// Works on groups of logs, and syncs the files of a group after all its writes. The file system then stores their metadata together.
+/// Works on several groups of logs at once, so that one group has the CPU while another waits for the disk.
 ///
 /// One log's error does not stop the others.
-async fn complete_logs<I: Io>(io: &I, mut logs: Vec<(PathBuf, Vec<Extent>)>) -> io::Result<u64> {
-    let mut buffers: [_; REPLAY_FILES_AT_ONCE] = std::array::from_fn(|_| None);
-    let (mut bytes, mut failure) = (0, None);
-    for group in logs.chunks_mut(REPLAY_FILES_AT_ONCE) {
-        let writes = (group.iter_mut().zip(&mut buffers)).map(|((directory, extents), buffer)| {
-            complete_log(io, directory, take(extents), buffer)
-        });
-        let written = join_all(writes).await;
-        let syncs = written
-            .into_iter()
-            .zip(&*group)
-            .map(async |(written, (directory, _))| {
-                let (bytes, last) = written?;
-                if let Some(last) = last {
-                    last.sync(io, directory).await?;
-                }
-                Ok(bytes)
-            });
-        for (result, (directory, _)) in join_all(syncs).await.into_iter().zip(&*group) {
-            match result {
-                Ok(missing) => bytes += missing,
-                Err(error) => failure = Some(naming(directory, &error)),
-            }
+async fn complete_logs<I: Io>(
+    io: &I,
+    mut logs: Vec<(PathBuf, Vec<Extent>)>,
+    synced: &SyncedSegments,
+) -> io::Result<u64> {
+    const GROUP_LOGS: usize = REPLAY_FILES_AT_ONCE / REPLAY_GROUPS_AT_ONCE;
+    let groups = RefCell::new(logs.chunks_mut(GROUP_LOGS));
+    let next_group = || groups.borrow_mut().next();
+    let workers = (0..REPLAY_GROUPS_AT_ONCE).map(async |_| {
+        let mut buffers = [const { None }; GROUP_LOGS];
+        let mut results = Vec::new();
+        while let Some(group) = next_group() {
+            results.extend(complete_group(io, group, &mut buffers, synced).await);
         }
-    }
-    failure.map_or(Ok(bytes), Err)
+        results
+    });
+    join_all(workers).await.into_iter().flatten().sum()
+}
+
+/// Syncs the files after all the writes, so that the file system stores their metadata together. Returns each log's missing bytes.
+async fn complete_group<I: Io>(
+    io: &I,
+    group: &mut [(PathBuf, Vec<Extent>)],
+    buffers: &mut [Option<Buffer>],
+    synced: &SyncedSegments,
+) -> Vec<io::Result<u64>> {
+    let writes = (group.iter_mut().zip(buffers))
+        .map(|((directory, extents), buffer)| complete_log(io, directory, take(extents), buffer));
+    let written = join_all(writes).await;
+    let syncs = (written.into_iter().zip(&*group)).map(async |(written, (directory, _))| {
+        let named = |error| naming(directory, &error);
+        let (bytes, last) = written.map_err(named)?;
+        if let Some(last) = last {
+            let segment = last.segment;
+            last.sync(io, directory).await.map_err(named)?;
+            synced.insert(directory, segment);
+        }
+        Ok(bytes)
+    });
+    join_all(syncs).await
 }
 
 /// A segment needs a sync even if nothing was missing: the earlier process may have written it without a flush.
 struct Unsynced<I: Io> {
     file: I::File,
+    segment: Offset,
     /// The replay begins at the file's start, so its name may not be durable.
     is_new: bool,
 }
@@ -188,7 +216,11 @@ async fn complete_log<I: Io>(
             *reused = Some(buffer);
         }
         let is_new = patch.span().start == 0;
-        last = Some(Unsynced { file, is_new });
+        last = Some(Unsynced {
+            file,
+            segment: extents[0].segment,
+            is_new,
+        });
     }
     Ok((bytes, last))
 }

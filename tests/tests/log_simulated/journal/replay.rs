@@ -81,6 +81,20 @@ fn a_replay_reads_from_the_file_what_shared_memory_lacks_and_little_else() {
 }
 
 #[test]
+fn a_restart_syncs_each_replayed_segment_once() {
+    let simulation = simulation(20);
+    Shard::with_journal(&simulation, durable()).produce(1..3);
+    simulation.crash(HOST, CrashKind::PowerLost);
+    let before = simulation.disk_counters(HOST).syncs;
+    Shard::boot(&simulation, durable());
+    let syncs = (simulation.disk_counters(HOST).syncs - before) as usize;
+    assert!((LOGS..LOGS + LOGS / 2).contains(&syncs), "{syncs}");
+    // The replay has removed its marker, so only the segments hold the records now.
+    simulation.crash(HOST, CrashKind::PowerLost);
+    Shard::boot(&simulation, durable()).assert_holds(0..LOGS, 3);
+}
+
+#[test]
 fn a_destroyed_entry_costs_a_sole_replica_one_batch() {
     for is_sole_replica in [true, false] {
         let simulation = simulation(19);
