@@ -56,6 +56,7 @@ impl<I: Io> Log<I> {
         state.close();
         self.cut_has_ended().await;
         self.cleaner_has_stopped().await;
+        let _permit = state.shared.deletions.take(&state.io).await;
         writer.quiesce().await;
         let _pass = state.file_lock.enter().await;
         state.lifecycle.set(Lifecycle::Deleted);

@@ -98,6 +98,8 @@ pub const SLOW_EXTENT_MS: u64 = 10_000;
 /// second for a gigabyte.
 pub const FREED_BYTES_AT_ONCE: u64 = 16 * 1024 * 1024;
 
+/// Logs that a shard deletes at the same time. The writes of all other logs queue behind their write-backs and unlinks.
+pub const DELETIONS_AT_ONCE: usize = 8;
 /// A log recycles freed segments while it has filled two within this time, and one part in so many of the disk is free.
 pub const RECYCLING_TWO_SEGMENTS_MS: u64 = 600_000;
 pub const RECYCLING_FREE_PARTS: u64 = 8;

@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use crate::io::{Buffer, Instant};
 use crate::log::journal::handle::Journal;
+use crate::log::limits::DELETIONS_AT_ONCE;
 use crate::log::memory::backlog::{Backlog, MemoryCheck};
 use crate::log::memory::cache::TailCache;
 use crate::log::memory::chunks::ChunkCache;
@@ -17,6 +18,7 @@ use crate::log::segments::disk_space::DiskSpace;
 use crate::log::segments::spare::SpareSegments;
 use crate::log::write::load::WriteLoad;
 use crate::log::write::starvation::Starvation;
+use crate::task::turns::Turns;
 
 pub struct LogShared {
     pub(crate) producers: Rc<ProducerBudget>,
@@ -35,6 +37,7 @@ pub struct LogShared {
     /// `None` until interim checkpoints are allowed.
     pub(crate) uncheckpointed_bytes_max: Cell<Option<u64>>,
     pub(crate) synced_segments: RefCell<SyncedSegments>,
+    pub(crate) deletions: Turns,
     kept: Option<KeptMemory>,
     recycled: Cell<u64>,
     counts: Cell<WriteCounts>,
@@ -89,6 +92,7 @@ impl LogShared {
             interim_buffer: Cell::new(None),
             uncheckpointed_bytes_max: Cell::new(None),
             synced_segments: RefCell::default(),
+            deletions: Turns::new(DELETIONS_AT_ONCE),
             kept,
             recycled: Cell::new(0),
             journal: Journal::default(),

@@ -2,6 +2,8 @@
 
 #[path = "journal/checkpoints.rs"]
 mod checkpoints;
+#[path = "journal/deletion.rs"]
+mod deletion;
 #[path = "journal/replay.rs"]
 mod replay;
 #[path = "journal/saturation.rs"]
