@@ -16,11 +16,10 @@ use crate::raft::snapshot::SnapshotStore;
 use crate::raft::wire::{WireIntroduction, WireLogId};
 use crate::raft::{Proposal, Raft, TypeConfig, group_name};
 use anyhow::Context;
+use control_api::calls::{Barrier, DescribeQuorum};
 use control_api::client::ControlClient;
 use control_api::level::{Level, Levels};
-use control_api::message::{
-    ControlError, QuorumMember, QuorumStatus, RaftGroupStatus, Request, Response,
-};
+use control_api::message::{ControlError, QuorumMember, QuorumStatus, RaftGroupStatus, Response};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::error::ForwardToLeader;
 use openraft::{Instant, RaftMetrics, ReadPolicy, ServerState, SnapshotPolicy};
@@ -194,7 +193,7 @@ impl<M: Machine> Group<M> {
             let barrier = timeout(QUORUM_PROBE_TIME_MAX, self.read_barrier());
             return matches!(barrier.await, Ok(Ok(())));
         }
-        let read = Request::Barrier { group: self.id };
+        let read = Barrier { group: self.id };
         leader.call(read, QUORUM_PROBE_TIME_MAX).await.is_ok()
     }
 
@@ -203,12 +202,11 @@ impl<M: Machine> Group<M> {
         if self.led_term().is_some() {
             return true;
         }
-        let describe = Request::DescribeQuorum {
+        let describe = DescribeQuorum {
             group: self.id,
             by_leader: true,
         };
-        let Ok(Response::Quorum(quorum)) = leader.call(describe, QUORUM_PROBE_TIME_MAX).await
-        else {
+        let Ok(quorum) = leader.call(describe, QUORUM_PROBE_TIME_MAX).await else {
             return false;
         };
         let wait = self.raft.wait(Some(QUORUM_PROBE_TIME_MAX));
@@ -320,14 +318,6 @@ impl<M: Machine> Group<M> {
             true => Err(ControlError::Unavailable),
             false => Ok(()),
         }
-    }
-}
-
-/// Refuses what a command answered with an error of its own.
-pub(crate) fn accepted(response: Response) -> Result<Response, ControlError> {
-    match response {
-        Response::Error(error) => Err(error),
-        other => Ok(other),
     }
 }
 

@@ -4,50 +4,20 @@
 //! are asked when they are needed: one that does not answer might run an older program, which could not go on. It takes the
 //! leader of `meta` to raise the level; the leader of `offsets` follows.
 
-use crate::command::{MetaCommand, OffsetsCommand};
+use crate::command::OffsetsCommand;
 use crate::group::Group;
 use crate::member::node_of;
 use crate::node::Node;
 use crate::raft::machine::Machine;
 use crate::raft::network::introduce;
 use control_api::level::{Level, Levels};
-use control_api::message::{ControlError, Response};
+use control_api::message::ControlError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
-use tracing::info;
 
 const FOLLOW_LOOK: Duration = Duration::from_millis(200);
-
-/// Raises the level, or says why that cannot be done now.
-pub(crate) async fn raise(
-    node: &Node,
-    level: Level,
-    validate_only: bool,
-) -> Result<Response, ControlError> {
-    node.meta.require_leader()?;
-    for (member, supported) in all_supported(node).await {
-        let whose = format!("controller {}", node_of(member));
-        let Some(levels) = supported else {
-            return Err(ControlError::UnsupportedLevel(format!(
-                "{whose} does not respond, so its supported feature levels are unknown; start it or remove it from the quorum"
-            )));
-        };
-        if !levels.contain(level) {
-            return Err(ControlError::UnsupportedLevel(format!(
-                "{whose} supports feature levels {levels}, not {level}"
-            )));
-        }
-    }
-    let answer = node
-        .change(MetaCommand::RaiseFeatureLevel(level), validate_only)
-        .await?;
-    if !validate_only {
-        info!(level = level.0, "feature level raised");
-    }
-    Ok(answer)
-}
 
 /// Whether a controller may become a member while the cluster is where it is.
 pub(crate) fn check_joining(node: &Node, member: u64, theirs: Levels) -> Result<(), ControlError> {
@@ -70,7 +40,7 @@ pub(crate) async fn first(node: &Node) -> Level {
 }
 
 /// What each member of either group supports; `None` for one that does not answer.
-async fn all_supported(node: &Node) -> BTreeMap<u64, Option<Levels>> {
+pub(crate) async fn all_supported(node: &Node) -> BTreeMap<u64, Option<Levels>> {
     let mut all = members(&node.meta);
     all.extend(members(&node.offsets));
     let asked = all.into_iter().map(|(member, address)| async move {

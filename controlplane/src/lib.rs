@@ -1,9 +1,10 @@
 //! Millrace's control plane: two Raft groups that keep the cluster's metadata and the consumers' offsets.
 //!
-//! [`meta::MetaState`] and [`offsets::OffsetsState`] are pure state machines that a simulator can run without tokio or Raft.
-//! Everything else puts them behind openraft, a listener and an operator's command line.
+//! [`meta::MetaState`] and [`offsets::OffsetsState`] are pure state machines. The simulator runs them and the [`handlers`] without tokio or
+//! Raft. Everything else puts them behind openraft, a listener and an operator's command line.
 
 mod admission;
+mod backend;
 mod clock;
 pub mod command;
 pub mod config;
@@ -15,6 +16,7 @@ mod descriptors;
 #[cfg(test)]
 mod golden_tests;
 mod group;
+pub mod handlers;
 pub mod history;
 mod http;
 mod identity;
@@ -33,17 +35,13 @@ pub mod proposal;
 pub mod quorum;
 pub mod raft;
 mod raft_timers;
-mod replica_reports;
-mod requests;
 pub mod restore;
 pub mod rules;
 pub mod running;
-mod security_requests;
 mod server;
 pub mod sessions;
 mod settings;
 mod supervise;
 #[cfg(test)]
 mod testing;
-mod transaction_requests;
 mod watch;

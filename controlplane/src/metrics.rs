@@ -9,6 +9,7 @@ mod transactions;
 use self::kraft::KraftMetrics;
 use self::transactions::TransactionMetrics;
 use crate::group::{Group, Times, follower_lag};
+use crate::handlers::metrics::HandlerMetrics;
 use crate::member::node_of;
 use crate::meta::{Elections, MetaState};
 use crate::offsets::OffsetsState;
@@ -16,7 +17,6 @@ use crate::raft::group_name;
 use crate::raft::machine::Machine;
 use crate::rules::Rules;
 use control_api::image::{MetadataImage, PartitionRecord};
-use control_api::message::ControlError;
 use control_api::process::ProcessCollector;
 use openraft::ServerState;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
@@ -24,23 +24,26 @@ use std::time::Duration;
 
 pub struct Metrics {
     registry: Registry,
+    handlers: HandlerMetrics,
     pub connections: IntGauge,
     /// By result.
     pub handshakes: IntCounterVec,
-    /// By group.
-    pub proposals: IntCounterVec,
-    pub offset_commits: IntCounter,
-    /// By reason.
-    refused_commits: IntCounterVec,
     pub offsets_expired: IntCounter,
-    /// By reason.
-    pub fences: IntCounterVec,
     /// By what the new leader was before.
     elections: IntCounterVec,
     raft: RaftGauges,
     cluster: ClusterGauges,
     kraft: KraftMetrics,
-    pub(crate) transactions: TransactionMetrics,
+    transactions: TransactionMetrics,
+}
+
+/// The handlers' counters are public fields of this type in earlier releases.
+impl std::ops::Deref for Metrics {
+    type Target = HandlerMetrics;
+
+    fn deref(&self) -> &HandlerMetrics {
+        &self.handlers
+    }
 }
 
 /// Each by group; the lag by follower too.
@@ -159,8 +162,9 @@ impl KafkaGauges {
 }
 
 impl Metrics {
-    pub fn new(groups: [&Times; 2]) -> prometheus::Result<Self> {
+    pub(crate) fn new(groups: [&Times; 2], handlers: &HandlerMetrics) -> prometheus::Result<Self> {
         let registry = Registry::new();
+        handlers.register(&registry)?;
         for times in groups {
             registry.register(Box::new(times.proposal.clone()))?;
             registry.register(Box::new(times.flush.clone()))?;
@@ -189,46 +193,11 @@ impl Metrics {
             &["group", "follower"],
         )?;
         registry.register(Box::new(follower_lag.clone()))?;
-        let proposals = IntCounterVec::new(
-            Opts::new(
-                "millrace_raft_proposals_total",
-                "Commands that this controller proposed for brokers and operators.",
-            ),
-            &["group"],
-        )?;
-        registry.register(Box::new(proposals.clone()))?;
-        let offset_commits = IntCounter::new(
-            "millrace_controller_offset_commits_total",
-            "Offset commits that this controller committed as the leader.",
-        )?;
-        registry.register(Box::new(offset_commits.clone()))?;
-        let refused_commits = IntCounterVec::new(
-            Opts::new(
-                "millrace_controller_offset_commits_refused_total",
-                "Offset commits that this controller rejected, by reason: limit (too many groups or offsets), fenced or invalid.",
-            ),
-            &["reason"],
-        )?;
-        registry.register(Box::new(refused_commits.clone()))?;
-        for reason in ["limit", "fenced", "invalid"] {
-            refused_commits.with_label_values(&[reason]);
-        }
         let offsets_expired = IntCounter::new(
             "millrace_controller_offsets_expired_total",
             "Committed offsets that this controller removed because they expired.",
         )?;
         registry.register(Box::new(offsets_expired.clone()))?;
-        let fences = IntCounterVec::new(
-            Opts::new(
-                "millrace_controller_fences_total",
-                "Brokers that this controller fenced, by reason: silent (the session ended) or left (the broker shut down).",
-            ),
-            &["reason"],
-        )?;
-        registry.register(Box::new(fences.clone()))?;
-        for reason in ["silent", "left"] {
-            fences.with_label_values(&[reason]);
-        }
         let elections = IntCounterVec::new(
             Opts::new(
                 "millrace_controller_elections_total",
@@ -249,16 +218,13 @@ impl Metrics {
             handshakes.with_label_values(&[result]);
         }
         Ok(Metrics {
+            handlers: handlers.clone(),
             handshakes,
             connections: gauge(
                 "millrace_controller_connections",
                 "Open connections on the control port.",
             )?,
-            proposals,
-            offset_commits,
-            refused_commits,
             offsets_expired,
-            fences,
             elections,
             raft: RaftGauges {
                 leader: by_group(
@@ -352,17 +318,6 @@ impl Metrics {
             transactions: TransactionMetrics::new(&registry)?,
             registry,
         })
-    }
-
-    pub fn count_refused_commits(&self, results: &[Result<(), ControlError>]) {
-        for error in results.iter().filter_map(|result| result.as_ref().err()) {
-            let reason = match error {
-                ControlError::LimitReached(_) => "limit",
-                ControlError::FencedCommit | ControlError::TransactionEnded => "fenced",
-                _ => "invalid",
-            };
-            self.refused_commits.with_label_values(&[reason]).inc();
-        }
     }
 
     fn read_elections(&self, counted: Elections) {

@@ -37,9 +37,10 @@ pub use users::{create_user, delete_user, list_users};
 
 use answers::{Answers, TIME_MAX, newest, print};
 use anyhow::{Context, bail};
+use control_api::calls::Status;
 use control_api::client::ControlClient;
 use control_api::level::Level;
-use control_api::message::{NodeStatus, RaftGroupStatus, Request, Response};
+use control_api::message::{NodeStatus, RaftGroupStatus};
 use control_api::security::SecuritySummary;
 use control_api::transactions::TransactionSummary;
 use partition_health::Findings;
@@ -132,12 +133,8 @@ pub async fn ask(
 
 async fn statuses(client: &ControlClient, controllers: &[String]) -> Answers {
     let asked = controllers.iter().map(|address| async {
-        let answer = client.call_one(address, Request::Status, TIME_MAX).await;
-        let status = match answer {
-            Ok(Response::Status(status)) => Ok(*status),
-            Ok(other) => Err(format!("unexpected response: {other:?}")),
-            Err(error) => Err(error.to_string()),
-        };
+        let status = client.call_one(address, Status, TIME_MAX).await;
+        let status = status.map(|it| *it).map_err(|error| error.to_string());
         (address.clone(), status)
     });
     futures::future::join_all(asked).await

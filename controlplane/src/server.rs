@@ -6,13 +6,14 @@
 
 use crate::command::RegisteredBroker;
 use crate::deaths;
+use crate::handlers::Handlers;
 use crate::limits::{
     CLIENT_MEMORY_BYTES_MAX, CONTROLLER_MEMORY_BYTES_MAX, CONTROLLERS_MAX, FRAME_TIME_MAX,
     HANDSHAKE_TIME_MAX, PEER_FRAME_BYTES_MAX, STRANGERS_MAX,
 };
 use crate::node::Node;
 use crate::raft::network::ProvenConnection;
-use crate::{peer, requests, watch};
+use crate::{peer, watch};
 use control_api::frame::{
     self, ControlFrameReader, FRAME_BYTES_MAX, FrameError, FrameMemory, KIND_REQUEST,
     KIND_RESPONSE, META_GROUP, OFFSETS_GROUP, REQUEST_BYTES_MAX,
@@ -177,6 +178,7 @@ async fn requests(
     mut link: ProvenConnection,
     heard: &mut Option<RegisteredBroker>,
 ) -> Result<(), FrameError> {
+    let handlers = Handlers(Arc::clone(node));
     loop {
         let frame = match timeout(IDLE_TIME_MAX, link.reader.next()).await {
             Ok(Err(FrameError::Closed)) | Err(_) => return Ok(()),
@@ -197,7 +199,7 @@ async fn requests(
                     let leaves = beat.goodbye || beat.wants_shutdown;
                     *heard = (!leaves).then_some(RegisteredBroker { id, epoch });
                 }
-                let response = requests::answer(node, request).await;
+                let response = request.dispatch(&handlers).await;
                 // A refusal may be what tells a program that it is too old, so that one reads it.
                 let level = match &response {
                     Response::Error(_) => Level::FIRST,

@@ -13,9 +13,9 @@ use crate::offsets::OffsetsState;
 use crate::quorum::change;
 use crate::raft::machine::Machine;
 use crate::raft::{LogId, Raft, group_name};
+use control_api::calls::MetadataIndex;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
-use control_api::message::{Request, Response};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::Arc;
@@ -171,11 +171,7 @@ pub(crate) async fn forget_deleted_topics(node: Arc<Node>) {
         }
         // This node's metadata may be behind: only what is missing at an index that the `meta` leader vouches for now was
         // deleted, because offsets are committed only for topics that exist.
-        let asked = node
-            .client
-            .call(Request::MetadataIndex, CLEAR_UP_LOOK)
-            .await;
-        let Ok(Response::MetadataIndex(index)) = asked else {
+        let Ok(index) = node.client.call(MetadataIndex, CLEAR_UP_LOOK).await else {
             continue;
         };
         let mut applied = node.meta.shared.applied();

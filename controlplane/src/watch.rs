@@ -6,11 +6,12 @@ use crate::history::Next;
 use crate::node::Node;
 use crate::raft::network::ProvenConnection;
 use bytes::Bytes;
+use control_api::calls::MetadataIndex;
 use control_api::client::KEEP_ALIVE;
 use control_api::frame::{self, FrameError, KIND_UPDATE, META_GROUP};
 use control_api::ids::Position;
 use control_api::image::MetadataImage;
-use control_api::message::{MetadataUpdate, Request, Response};
+use control_api::message::MetadataUpdate;
 use std::io;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
@@ -86,8 +87,8 @@ async fn wait(
 
 /// Whether the leader, which has every committed entry, confirms that the log ends before `position`.
 async fn is_beyond_leader(node: &Node, position: Position) -> bool {
-    let asked = node.client.call(Request::MetadataIndex, KEEP_ALIVE).await;
-    matches!(asked, Ok(Response::MetadataIndex(index)) if index < position.index)
+    let asked = node.client.call(MetadataIndex, KEEP_ALIVE).await;
+    asked.is_ok_and(|index| index < position.index)
 }
 
 async fn replace(

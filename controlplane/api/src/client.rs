@@ -4,6 +4,7 @@
 //! every request may be repeated. Each call in flight has a connection of its own, taken from a small pool, so a slow one
 //! never delays a heartbeat.
 
+use crate::calls::Call;
 use crate::frame::{self, ControlFrameReader, FrameError};
 use crate::handshake::{Party, Role};
 use crate::ids::Position;
@@ -126,8 +127,17 @@ impl ControlClient {
         )
     }
 
-    /// Asks the leader of the request's group. A `Response::Error` comes back as [`ClientError::Refused`].
-    pub async fn call(
+    /// Sends the call to the leader of its Raft group. An error response comes back as [`ClientError::Refused`].
+    pub async fn call<C: Call>(
+        &self,
+        call: C,
+        deadline: Duration,
+    ) -> Result<C::Reply, ClientError> {
+        let (request, decoder) = call.prepare();
+        Ok(decoder.decode(self.send_to_leader(request, deadline).await?)?)
+    }
+
+    async fn send_to_leader(
         &self,
         request: Request,
         deadline: Duration,
@@ -195,17 +205,17 @@ impl ControlClient {
         Err(ClientError::Unavailable(why))
     }
 
-    /// Asks this one controller, leader or not. For `Request::Status`.
-    pub async fn call_one(
+    /// Sends the call to this controller, whether it leads or not.
+    pub async fn call_one<C: Call>(
         &self,
         address: &str,
-        request: Request,
+        call: C,
         deadline: Duration,
-    ) -> Result<Response, ClientError> {
+    ) -> Result<C::Reply, ClientError> {
+        let (request, decoder) = call.prepare();
         let bytes = self.encode(&request);
         match timeout(deadline, self.attempt(address, &bytes)).await {
-            Ok(Ok(Response::Error(error))) => Err(error.into()),
-            Ok(Ok(response)) => Ok(response),
+            Ok(Ok(response)) => Ok(decoder.decode(response)?),
             Ok(Err(error)) => Err(ClientError::Unavailable(format!("{address}: {error}"))),
             Err(_) => Err(ClientError::Unavailable(format!(
                 "request to {address} timed out"

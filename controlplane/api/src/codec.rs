@@ -30,7 +30,9 @@ const DEPTH_MAX: NonZeroUsize = NonZeroUsize::new(64).expect("64 is not zero");
 const TRIAL_VERSION: u8 = 200;
 const TRIAL_FIELD: [u8; 4] = *b"more";
 
-/// What is said of a kind: which numbers are whose. None is ever given again.
+/// The ranges of kinds, for error messages. No number is ever reused within a family.
+///
+/// Requests and responses may also take numbers outside their ranges, because the frame header already identifies them.
 const FAMILIES: [(std::ops::RangeInclusive<u8>, &str); 15] = [
     (0..=1, "data in an old format without a type tag"),
     (2..=2, "an empty message"),
@@ -61,7 +63,7 @@ pub enum CodecError {
     #[error("found {} (kind {found}), expected {} of a kind that this program supports", family(*found), family(*wanted))]
     Foreign { found: u8, wanted: u8 },
     #[error(
-        "found {} {name} of version {version}, but this program reads up to version {newest}; upgrade this program", family(*kind)
+        "found {name} (kind {kind}) of version {version}, but this program reads up to version {newest}; upgrade this program"
     )]
     UnknownVersion {
         kind: u8,
@@ -357,7 +359,7 @@ mod tests {
     use crate::ids::{BrokerId, TopicId};
     use crate::image::{MetadataEvent, MetadataImage};
     use crate::message::{MetadataUpdate, NewTopic, Request, Response};
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, BTreeSet};
 
     fn request() -> Request {
         let configs = (0..40).map(|i| (format!("key.{i}"), format!("value {i}")));
@@ -412,7 +414,7 @@ mod tests {
         };
         assert_eq!(
             refusal(kind, 77),
-            "found a request CreateTopics of version 77, but this program reads up to version 1; upgrade this program"
+            "found CreateTopics (kind 19) of version 77, but this program reads up to version 1; upgrade this program"
         );
         assert_eq!(
             refusal(120, version),
@@ -441,8 +443,10 @@ mod tests {
         }
         let mut seen = BTreeMap::new();
         check::<()>(&mut seen);
-        check::<Request>(&mut seen);
-        check::<Response>(&mut seen);
+        for kinds in [Request::KINDS, Response::KINDS] {
+            let numbers = BTreeSet::from_iter(kinds.iter().map(|it| it.kind));
+            assert_eq!(numbers.len(), kinds.len());
+        }
         check::<MetadataUpdate>(&mut seen);
         check::<MetadataEvent>(&mut seen);
         check::<MetadataImage>(&mut seen);

@@ -4,6 +4,7 @@
 //! The data plane depends on this crate alone, never on the controller. Everything here is archived with rkyv and read with
 //! checked access.
 
+pub mod calls;
 pub mod client;
 pub mod codec;
 pub mod config_key;

@@ -1,4 +1,4 @@
-//! Requests that brokers and operators send to a controller, and the answers.
+//! The responses of a controller, its metadata stream, and the types in its calls ([`crate::calls`]).
 //!
 //! One request frame gets one answer frame, in order, except `WatchMetadata`, after which the connection carries
 //! `MetadataUpdate` frames until it closes.
@@ -6,33 +6,24 @@
 mod error;
 
 pub use self::error::ControlError;
+pub use crate::calls::Request;
 use crate::codec::{self, CodecError, Format, Kind, Tag};
 use crate::frame::{META_GROUP, OFFSETS_GROUP};
-use crate::groups::parts::{GroupPage, PageStart};
-use crate::groups::{
-    CoordinatorClaim, GroupChange, GroupSummaries, GroupsWithoutMembers, LogEnd, StoredGroup,
-};
-use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, Position, RegisteredBroker, TopicId};
+use crate::groups::parts::GroupPage;
+use crate::groups::{GroupSummaries, GroupsWithoutMembers, StoredGroup};
+use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, Position, TopicId};
 use crate::image::{MetadataEvent, MetadataImage, TopicRecord};
 use crate::level::{Level, Levels};
-use crate::partitions::{
-    ElectionRefusal, InSyncChange, InSyncRefusal, OngoingReassignment, Reassignment,
-    ReassignmentRefusal,
-};
-use crate::registration::RegistrationWithoutDisk;
+use crate::partitions::{ElectionRefusal, InSyncRefusal, OngoingReassignment, ReassignmentRefusal};
 pub use crate::registration::{BrokerDisk, BrokerRegistration};
-use crate::replica_health::{DiskGeneration, PartitionHealth, ReplicaReports};
-use crate::security::acl::{Acl, AclFilter};
-use crate::security::quota::QuotaChange;
-use crate::security::scram::UserChange;
-use crate::security::{Endpoint, SecuritySummary};
-use crate::storage_health::{StorageChange, StorageHealth};
+use crate::replica_health::PartitionHealth;
+use crate::security::SecuritySummary;
+use crate::security::acl::Acl;
+use crate::storage_health::StorageHealth;
 use crate::stored_image::{ImageV1, ImageV2};
 use crate::stored_status::{AsSections, OldStatus};
-use crate::transactions::record::TransactionChange;
 use crate::transactions::{
-    PartitionId, Resolution, ResolutionsWithOwners, StableOffsets, TransactionPage,
-    TransactionSummary,
+    Resolution, ResolutionsWithOwners, StableOffsets, TransactionPage, TransactionSummary,
 };
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -41,278 +32,7 @@ use std::time::Duration;
 /// How often a broker sends a heartbeat: several fit into a session, so that one lost heartbeat does not end it.
 pub const BROKER_HEARTBEAT: Duration = Duration::from_millis(150);
 
-#[derive(Clone, Debug, PartialEq)]
-pub enum Request {
-    /// Answered by `Response::Registered`.
-    RegisterBroker(BrokerRegistration),
-    /// The settings of the `meta` leader, under Kafka's names. Answered by `Response::Settings`, from feature level 9 on.
-    DescribeSettings,
-    /// Soft state on the `meta` leader. Answered by `Response::Heartbeat`.
-    Heartbeat(BrokerHeartbeat),
-    /// Starts the metadata stream: everything after `from`, or a snapshot first where that is gone, or where this log never had it.
-    /// Index 0 asks for a snapshot.
-    WatchMetadata { from: Position },
-    /// Answered by `Response::Topics`, one result per topic in order.
-    CreateTopics {
-        topics: Vec<NewTopic>,
-        validate_only: bool,
-    },
-    /// Answered by `Response::Topics`: the records that were deleted.
-    DeleteTopics { topics: Vec<TopicId> },
-    /// Answered by `Response::Topics`.
-    CreatePartitions {
-        topics: Vec<NewPartitions>,
-        validate_only: bool,
-    },
-    /// Answered by `Response::Done`, one result per change in order. A change is applied whole or not at all.
-    AlterConfigs {
-        changes: Vec<ConfigChange>,
-        validate_only: bool,
-    },
-    /// Answered by `Response::ProducerIds`.
-    AllocateProducerIds {
-        broker: BrokerId,
-        epoch: BrokerEpoch,
-    },
-    /// Group `offsets`. Answered by `Response::Done`, one result per commit in order, after Raft has committed it.
-    CommitOffsets { commits: Vec<OffsetCommit> },
-    /// Group `offsets`, linearizable. Answered by `Response::Offsets`.
-    FetchOffsets {
-        group: String,
-        which: OffsetSelection,
-    },
-    /// Removes committed offsets of a group. Answered by `Response::Done` with one result.
-    DeleteOffsets {
-        group: String,
-        coordinator_epoch: i32,
-        partitions: Vec<(TopicId, u32)>,
-    },
-    /// Any node answers. `Response::Status`.
-    Status,
-    /// Answered by `Response::MetadataIndex`: an image at that index or later has everything acknowledged so far.
-    MetadataIndex,
-    /// Answered by `Response::Done` once a majority of the group has confirmed its leader.
-    Barrier { group: u8 },
-    /// Removes groups (by name, with the epoch of their coordinator) and all their offsets. Answered by `Response::Done`, one
-    /// result per group in order.
-    DeleteGroups { groups: Vec<(String, i32)> },
-    /// Group `offsets`, linearizable: which groups there are, some at a time in name order. Answered by `Response::Groups`;
-    /// the next question names the last group of the answer, until an answer is empty.
-    ListGroups { after: Option<String> },
-    /// Group `offsets`, linearizable. Answered by `Response::Done`, one result per group in order.
-    FindGroups { groups: Vec<String> },
-    /// Who is in a Raft group, as far as the node knows that answers: any, or only the leader. `Response::Quorum`.
-    DescribeQuorum { group: u8, by_leader: bool },
-    /// Changes who is in a Raft group. Answered by `Response::Done` with one result, or by `Response::Pending` while there is
-    /// something left to do: then the request is to be repeated.
-    ChangeQuorum { group: u8, change: QuorumChange },
-    /// Answered by `Response::Done` with one result: refused unless every controller and broker supports the level.
-    RaiseFeatureLevel { level: Level, validate_only: bool },
-    /// Forgets a broker that is gone for good. Answered by `Response::Done` with one result: refused while it lives.
-    UnregisterBroker { broker: BrokerId },
-    /// From the leader of these partitions. Answered by `Response::PartitionsAltered`, one result per change in order. It may be
-    /// repeated: what is so already is a success.
-    AlterPartitions {
-        broker: RegisteredBroker,
-        changes: Vec<InSyncChange>,
-    },
-    /// Has partitions, or all, led by their first replicas, or by any that is there where there is no leader, which may lose what was
-    /// acknowledged. Answered by `Response::LeadersElected`.
-    ElectLeaders {
-        partitions: Option<Vec<(TopicId, u32)>>,
-        unclean: bool,
-    },
-    /// Answered by `Response::PartitionsReassigned`, one result per partition in order, once that has begun.
-    ReassignPartitions { partitions: Vec<Reassignment> },
-    /// Answered by `Response::Reassignments`.
-    ListReassignments,
-    /// The logs of these partitions have failed in this process, which serves them no more. Answered by `Response::Done` with one
-    /// result. It may be repeated.
-    PartitionsFailed {
-        broker: RegisteredBroker,
-        partitions: Vec<(TopicId, u32)>,
-    },
-    /// Group `offsets`. Answered by `Response::Done`, one result per claim in order.
-    ClaimCoordinators(Vec<CoordinatorClaim>),
-    /// Group `offsets`, linearizable: the groups of these coordinator shards that have members, some at a time in name order. Answered by
-    /// `Response::StoredGroups`; the next question names the last group of the answer, until an answer is empty.
-    LoadGroups {
-        shards: Vec<u32>,
-        after: Option<String>,
-    },
-    /// Group `offsets`. Answered by `Response::Done`, one result per change in order, after Raft has committed it. It may be repeated.
-    ChangeGroups(Vec<GroupChange>),
-    /// Soft state on the leader of `offsets`, for its metrics. Answered by `Response::Done`.
-    ReportLogEnds(Vec<LogEnd>),
-    /// Which replicas may lead these partitions although they are not in sync (KIP-966). Answered by `Response::EligibleReplicas`, in order.
-    FindEligibleReplicas(Vec<(TopicId, u32)>),
-    /// Group `offsets`, linearizable: those of these groups that are known, in the order asked for. Answered by `Response::Groups`.
-    SummarizeGroups { groups: Vec<String> },
-    /// Sent as part of a registration, and whenever the broker has stored a higher generation. Answered by `Response::DiskChecked`.
-    ReportDiskGeneration {
-        broker: RegisteredBroker,
-        generation: DiskGeneration,
-    },
-    /// Answered by `Response::MetadataIndex`: an image at that index shows the effects of the reports.
-    ReportReplicas(ReplicaReports),
-    /// Linearizable. Describes these partitions, or with `None` all that have a problem. Answered by `Response::ReplicaHealth`.
-    DescribeReplicaHealth(Option<Vec<(TopicId, u32)>>),
-    /// As `LoadGroups`, for groups of any size. Answered by `Response::GroupPage`. Needs feature level 9.
-    LoadGroupPage { shards: Vec<u32>, start: PageStart },
-    /// Answered by `Response::Done`, one result per ACL in order. This and the following need [`Level::SECURITY`].
-    CreateAcls(Vec<Acl>),
-    /// Answered by `Response::AclsDeleted`.
-    DeleteAcls(Vec<AclFilter>),
-    /// Answered by `Response::Done`, one result per change in order.
-    AlterUsers(Vec<UserChange>),
-    /// Answered by `Response::Done`, one result per change in order.
-    AlterQuotas {
-        changes: Vec<QuotaChange>,
-        validate_only: bool,
-    },
-    /// Replaces the listeners of a broker. Answered by `Response::Done` with one result.
-    SetEndpoints {
-        broker: RegisteredBroker,
-        endpoints: Vec<Endpoint>,
-    },
-    /// Answered by `Response::Security`: by any node, or only by the leader if `linearizable`.
-    DescribeSecurity { linearizable: bool },
-    /// Answered by `Response::Done`, one result per change in order. It may be repeated. This and the following go to group `offsets`
-    /// and need [`Level::TRANSACTIONS`].
-    ChangeTransactions(Vec<TransactionChange>),
-    /// Linearizable: the records of these coordinator shards. Answered by `Response::Transactions`.
-    LoadTransactions {
-        shards: Vec<u32>,
-        after: Option<String>,
-    },
-    /// Linearizable. Each entry has a producer id. Answered by `Response::Resolutions`, in order.
-    ResolveTransactions(Vec<(i64, PartitionId)>),
-    /// Linearizable. Answered by `Response::StableOffsets`.
-    FetchStableOffsets {
-        group: String,
-        which: OffsetSelection,
-    },
-    /// Any node answers, from its own state, with `Response::TransactionSummary`.
-    SummarizeTransactions,
-    /// Linearizable. Answered by `Response::StorageHealth`. This and the following need [`Level::RESOURCE_LIMITS`].
-    DescribeStorage,
-    /// Answered by `Response::Done` with one result. It may be repeated.
-    ChangeStorage(StorageChange),
-}
-
-crate::formats! {
-    enum Request {
-        16 RegisterBroker(BrokerRegistration) was [1 below 4: RegistrationWithoutDisk],
-        17 Heartbeat(BrokerHeartbeat),
-        18 WatchMetadata { from: Position },
-        19 CreateTopics { topics: Vec<NewTopic>, validate_only: bool },
-        20 DeleteTopics { topics: Vec<TopicId> },
-        21 CreatePartitions { topics: Vec<NewPartitions>, validate_only: bool },
-        22 AlterConfigs { changes: Vec<ConfigChange>, validate_only: bool },
-        23 AllocateProducerIds { broker: BrokerId, epoch: BrokerEpoch },
-        24 CommitOffsets { commits: Vec<OffsetCommit> },
-        25 FetchOffsets { group: String, which: OffsetSelection },
-        26 DeleteOffsets { group: String, coordinator_epoch: i32, partitions: Vec<(TopicId, u32)> },
-        27 Status,
-        28 MetadataIndex,
-        29 Barrier { group: u8 },
-        30 DeleteGroups { groups: Vec<(String, i32)> },
-        31 ListGroups { after: Option<String> },
-        32 FindGroups { groups: Vec<String> },
-        33 DescribeQuorum { group: u8, by_leader: bool },
-        34 ChangeQuorum { group: u8, change: QuorumChange },
-        35 RaiseFeatureLevel { level: Level, validate_only: bool },
-        36 UnregisterBroker { broker: BrokerId },
-        37 AlterPartitions { broker: RegisteredBroker, changes: Vec<InSyncChange> },
-        38 ElectLeaders { partitions: Option<Vec<(TopicId, u32)>>, unclean: bool },
-        15 DescribeSettings,
-        39 ReassignPartitions { partitions: Vec<Reassignment> },
-        40 ListReassignments,
-        41 PartitionsFailed { broker: RegisteredBroker, partitions: Vec<(TopicId, u32)> },
-        42 ClaimCoordinators(Vec<CoordinatorClaim>),
-        43 LoadGroups { shards: Vec<u32>, after: Option<String> },
-        44 ChangeGroups(Vec<GroupChange>),
-        45 ReportLogEnds(Vec<LogEnd>),
-        46 FindEligibleReplicas(Vec<(TopicId, u32)>),
-        47 SummarizeGroups { groups: Vec<String> },
-        3 ReportDiskGeneration { broker: RegisteredBroker, generation: DiskGeneration },
-        4 ReportReplicas(ReplicaReports),
-        5 DescribeReplicaHealth(Option<Vec<(TopicId, u32)>>),
-        6 LoadGroupPage { shards: Vec<u32>, start: PageStart },
-        7 CreateAcls(Vec<Acl>),
-        8 DeleteAcls(Vec<AclFilter>),
-        9 AlterUsers(Vec<UserChange>),
-        10 AlterQuotas { changes: Vec<QuotaChange>, validate_only: bool },
-        11 SetEndpoints { broker: RegisteredBroker, endpoints: Vec<Endpoint> },
-        12 DescribeSecurity { linearizable: bool },
-        176 ChangeTransactions(Vec<TransactionChange>),
-        177 LoadTransactions { shards: Vec<u32>, after: Option<String> },
-        178 ResolveTransactions(Vec<(i64, PartitionId)>),
-        179 FetchStableOffsets { group: String, which: OffsetSelection },
-        180 SummarizeTransactions,
-        13 DescribeStorage,
-        14 ChangeStorage(StorageChange),
-    }
-}
-
-impl Request {
-    /// The Raft group whose leader answers. Any node answers `WatchMetadata` and `Status`.
-    pub fn group(&self) -> u8 {
-        match self {
-            Request::CommitOffsets { .. }
-            | Request::FetchOffsets { .. }
-            | Request::DeleteOffsets { .. }
-            | Request::DeleteGroups { .. }
-            | Request::ListGroups { .. }
-            | Request::FindGroups { .. }
-            | Request::SummarizeGroups { .. }
-            | Request::ClaimCoordinators(_)
-            | Request::LoadGroups { .. }
-            | Request::LoadGroupPage { .. }
-            | Request::ChangeGroups(_)
-            | Request::ChangeTransactions(_)
-            | Request::LoadTransactions { .. }
-            | Request::ResolveTransactions(_)
-            | Request::FetchStableOffsets { .. }
-            | Request::SummarizeTransactions
-            | Request::ReportLogEnds(_) => OFFSETS_GROUP,
-            Request::Barrier { group }
-            | Request::DescribeQuorum { group, .. }
-            | Request::ChangeQuorum { group, .. } => *group,
-            Request::RegisterBroker(_)
-            | Request::Heartbeat(_)
-            | Request::WatchMetadata { .. }
-            | Request::CreateTopics { .. }
-            | Request::DeleteTopics { .. }
-            | Request::CreatePartitions { .. }
-            | Request::AlterConfigs { .. }
-            | Request::AllocateProducerIds { .. }
-            | Request::Status
-            | Request::DescribeSettings
-            | Request::MetadataIndex
-            | Request::RaiseFeatureLevel { .. }
-            | Request::UnregisterBroker { .. }
-            | Request::AlterPartitions { .. }
-            | Request::ElectLeaders { .. }
-            | Request::ReassignPartitions { .. }
-            | Request::ListReassignments
-            | Request::FindEligibleReplicas(_)
-            | Request::ReportDiskGeneration { .. }
-            | Request::ReportReplicas(_)
-            | Request::DescribeReplicaHealth(_)
-            | Request::DescribeStorage
-            | Request::ChangeStorage(_)
-            | Request::CreateAcls(_)
-            | Request::DeleteAcls(_)
-            | Request::AlterUsers(_)
-            | Request::AlterQuotas { .. }
-            | Request::SetEndpoints { .. }
-            | Request::DescribeSecurity { .. }
-            | Request::PartitionsFailed { .. } => META_GROUP,
-        }
-    }
-}
-
+/// The reply to any call, as it is sent, and the result of a Raft command. A new kind takes any number that no response has had.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Response {
     Error(ControlError),

@@ -1,13 +1,10 @@
 //! Metrics of the stored transaction state.
 
 use crate::rules::Rules;
-use control_api::message::ControlError;
 use control_api::transactions::TransactionSummary;
-use prometheus::{IntCounterVec, IntGauge, Opts, Registry};
+use prometheus::{IntGauge, Registry};
 
 pub(crate) struct TransactionMetrics {
-    /// By result.
-    changes: IntCounterVec,
     ids: IntGauge,
     ids_max: IntGauge,
     bytes: IntGauge,
@@ -26,17 +23,7 @@ impl TransactionMetrics {
             registry.register(Box::new(gauge.clone()))?;
             prometheus::Result::Ok(gauge)
         };
-        let options = Opts::new(
-            "millrace_controller_transaction_changes_total",
-            "Changes of transaction state that this controller proposed, by result: applied, fenced or limit.",
-        );
-        let changes = IntCounterVec::new(options, &["result"])?;
-        registry.register(Box::new(changes.clone()))?;
-        for result in ["applied", "fenced", "limit"] {
-            changes.with_label_values(&[result]);
-        }
         Ok(TransactionMetrics {
-            changes,
             ids: gauge(
                 "millrace_controller_transactional_ids",
                 "Transactional ids that are stored.",
@@ -74,17 +61,6 @@ impl TransactionMetrics {
                 "Consumer offsets in open transactions.",
             )?,
         })
-    }
-
-    pub(crate) fn count_changes(&self, results: &[Result<(), ControlError>]) {
-        for result in results {
-            let label = match result {
-                Ok(()) => "applied",
-                Err(ControlError::LimitReached(_)) => "limit",
-                Err(_) => "fenced",
-            };
-            self.changes.with_label_values(&[label]).inc();
-        }
     }
 
     pub(super) fn read(&self, summary: &TransactionSummary, rules: &Rules) {

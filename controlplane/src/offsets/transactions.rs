@@ -6,7 +6,7 @@ use super::OffsetsState;
 use super::transaction_store::{TransactionStore, exceeds_partitions, is_reserved, raise};
 use crate::rules::Rules;
 use control_api::image::coordinator_shard;
-use control_api::message::{ControlError, Response};
+use control_api::message::ControlError;
 use control_api::transactions::record::{
     Ending, TransactionAction, TransactionChange, TransactionRecord,
 };
@@ -43,8 +43,8 @@ impl OffsetsState {
         entries.iter().map(resolve).collect()
     }
 
-    /// The response to `ResolveTransactions`.
-    pub fn resolution_response(&self, entries: &[(i64, PartitionId)]) -> Response {
+    /// The reply to `ResolveTransactions`.
+    pub fn resolutions_with_owners(&self, entries: &[(i64, PartitionId)]) -> ResolutionsWithOwners {
         let resolutions = self.resolve_transactions(entries);
         let (mut owners, mut bytes) = (Vec::new(), 0);
         for ((entry, (producer_id, _)), resolution) in (0..).zip(entries).zip(&resolutions) {
@@ -61,12 +61,9 @@ impl OffsetsState {
                 });
             }
         }
-        match owners.is_empty() {
-            true => Response::Resolutions(resolutions),
-            false => Response::ResolutionsWithOwners(ResolutionsWithOwners {
-                resolutions,
-                owners,
-            }),
+        ResolutionsWithOwners {
+            resolutions,
+            owners,
         }
     }
 

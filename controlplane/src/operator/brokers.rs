@@ -3,11 +3,11 @@
 use super::security::listeners;
 use super::table::Table;
 use anyhow::{Context, bail};
+use control_api::calls::{Status, UnregisterBroker};
 use control_api::client::ControlClient;
 use control_api::cordon::is_cordoned;
 use control_api::ids::BrokerId;
 use control_api::image::{BrokerRecord, MetadataImage, PartitionRecord};
-use control_api::message::{Request, Response};
 use control_api::security::SecuritySummary;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -69,18 +69,15 @@ fn state(broker: &BrokerRecord) -> &'static str {
 
 /// Forgets a broker that is gone. Answers with what that leaves behind.
 pub async fn remove_broker(client: &ControlClient, id: BrokerId) -> anyhow::Result<String> {
-    let request = Request::UnregisterBroker { broker: id };
-    match client.call(request, ASK_TIME_MAX).await {
-        Ok(Response::Done(_)) => {}
-        Ok(other) => bail!("unexpected response from a controller: {other:?}"),
-        Err(error) => bail!("cannot remove broker {id}: {error}"),
+    if let Err(error) = client
+        .call(UnregisterBroker { broker: id }, ASK_TIME_MAX)
+        .await
+    {
+        bail!("cannot remove broker {id}: {error}");
     }
-    let status = client.call(Request::Status, ASK_TIME_MAX).await;
-    let Response::Status(status) =
-        status.context("the broker was removed, but the check for offline partitions failed")?
-    else {
-        bail!("unexpected response from a controller to a status request");
-    };
+    let status = client.call(Status, ASK_TIME_MAX).await;
+    let status =
+        status.context("the broker was removed, but the check for offline partitions failed")?;
     let alone = |one: &&PartitionRecord| one.replicas == [id] && one.leader.is_none();
     Ok(match partitions(&status.image).filter(alone).count() {
         0 => format!("removed broker {id}\n"),

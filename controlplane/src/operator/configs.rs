@@ -3,10 +3,11 @@
 use super::answers::{Answer, Form, print};
 use super::moves;
 use super::table::Table;
-use anyhow::{Context, bail};
+use anyhow::Context;
+use control_api::calls::AlterConfigs;
 use control_api::client::ControlClient;
 use control_api::cordon::CORDONED_LOG_DIRS;
-use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, Request, Response};
+use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
 use control_api::topic_config::BROKER_KEYS;
 use serde_json::json;
 use std::time::Duration;
@@ -46,14 +47,11 @@ pub async fn set_configs(
         operations: operations.collect(),
         replace_all: false,
     };
-    let request = Request::AlterConfigs {
+    let request = AlterConfigs {
         changes: vec![change],
         validate_only: false,
     };
-    let answer = client.call(request, SET_TIME_MAX).await;
-    match answer.context("cannot change the configs")? {
-        Response::Done(results) => results.into_iter().collect::<Result<(), _>>()?,
-        other => bail!("unexpected response from a controller: {other:?}"),
-    }
+    let results = client.call(request, SET_TIME_MAX).await;
+    results.context("cannot change the configs")?.remove(0)?;
     Ok(())
 }

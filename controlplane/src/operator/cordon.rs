@@ -1,10 +1,11 @@
 //! Cordons and uncordons a broker by changing its `cordoned.log.dirs` (KIP-1066).
 
-use anyhow::{Context, bail};
+use anyhow::Context;
+use control_api::calls::AlterConfigs;
 use control_api::client::ControlClient;
 use control_api::cordon::{ALL_LOG_DIRS, CORDONED_LOG_DIRS};
 use control_api::ids::BrokerId;
-use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, Request, Response};
+use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
 use std::time::Duration;
 
 /// Long enough for an election among the controllers.
@@ -28,16 +29,11 @@ pub async fn set_cordoned(
         operations: vec![operation],
         replace_all: false,
     };
-    let request = Request::AlterConfigs {
+    let request = AlterConfigs {
         changes: vec![change],
         validate_only: false,
     };
     let failed = || format!("cannot {verb} broker {broker}");
-    match client.call(request, TIME_MAX).await.with_context(failed)? {
-        Response::Done(results) => {
-            let result: Result<(), _> = results.into_iter().collect();
-            result.with_context(failed)
-        }
-        other => bail!("unexpected response from a controller: {other:?}"),
-    }
+    let mut results = client.call(request, TIME_MAX).await.with_context(failed)?;
+    results.remove(0).with_context(failed)
 }

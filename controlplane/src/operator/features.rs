@@ -3,25 +3,21 @@
 use super::answers::{Answer, Answers, Form, TIME_MAX, newest, print};
 use super::table::Table;
 use anyhow::Context;
+use control_api::calls::RaiseFeatureLevel;
 use control_api::client::ControlClient;
 use control_api::level::{FEATURE_NAME, Level};
-use control_api::message::{Request, Response};
 use serde_json::json;
 
 /// Asking every controller takes its time.
 const TRIES_PER_RAISE: u32 = 5;
 
 pub(super) async fn raise(client: &ControlClient, level: Level) -> anyhow::Result<()> {
-    let request = Request::RaiseFeatureLevel {
+    let request = RaiseFeatureLevel {
         level,
         validate_only: false,
     };
-    let answer = client.call(request, TRIES_PER_RAISE * TIME_MAX).await;
-    match answer.context("cannot raise the feature level")? {
-        Response::Done(results) => results.into_iter().collect::<Result<(), _>>()?,
-        other => anyhow::bail!("unexpected response from a controller: {other:?}"),
-    }
-    Ok(())
+    let raised = client.call(request, TRIES_PER_RAISE * TIME_MAX).await;
+    raised.context("cannot raise the feature level")
 }
 
 /// One row for each program.

@@ -7,11 +7,12 @@ use super::kafka::{Body, Broker, Reader, check};
 use super::moves;
 use super::table::Table;
 use anyhow::{Context, bail};
+use control_api::calls::{FetchOffsets, ListGroups, LoadGroups};
 use control_api::client::ControlClient;
 use control_api::groups::{GroupSummaries, GroupSummary, StoredConsumers, StoredMembers};
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, coordinator_shard};
-use control_api::message::{OffsetSelection, Request, Response};
+use control_api::message::OffsetSelection;
 use control_api::printable::Printable;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -74,14 +75,12 @@ async fn all(client: &ControlClient) -> anyhow::Result<Vec<GroupSummary>> {
     let mut groups: Vec<GroupSummary> = Vec::new();
     loop {
         let after = groups.last().map(|group| group.name.clone());
-        let answer = client
-            .call(Request::ListGroups { after }, 3 * TIME_MAX)
-            .await;
-        match answer.context("cannot list the groups")? {
-            Response::Groups(GroupSummaries(more)) if more.is_empty() => return Ok(groups),
-            Response::Groups(GroupSummaries(more)) => groups.extend(more),
-            other => bail!("unexpected response from a controller: {other:?}"),
+        let page = client.call(ListGroups { after }, 3 * TIME_MAX).await;
+        let GroupSummaries(page) = page.context("cannot list the groups")?;
+        if page.is_empty() {
+            return Ok(groups);
         }
+        groups.extend(page);
     }
 }
 
@@ -263,13 +262,12 @@ async fn consumers(
     let mut after = Some(before);
     loop {
         let shards = vec![coordinator_shard(name)];
-        let answer = client
-            .call(Request::LoadGroups { shards, after }, 3 * TIME_MAX)
-            .await;
-        let groups = match answer {
-            Ok(Response::StoredGroups(groups)) => groups,
+        let Ok(groups) = client
+            .call(LoadGroups { shards, after }, 3 * TIME_MAX)
+            .await
+        else {
             // Below feature level 5 there are none.
-            _ => return Ok(None),
+            return Ok(None);
         };
         let Some(last) = groups.last() else {
             return Ok(None);
@@ -366,14 +364,10 @@ async fn committed(
     name: &str,
 ) -> anyhow::Result<BTreeMap<Partition, Option<i64>>> {
     let (group, which) = (name.to_owned(), OffsetSelection::All);
-    let answer = client
-        .call(Request::FetchOffsets { group, which }, 3 * TIME_MAX)
+    let committed = client
+        .call(FetchOffsets { group, which }, 3 * TIME_MAX)
         .await;
-    let Response::Offsets(committed) =
-        answer.context("cannot fetch the group's committed offsets")?
-    else {
-        bail!("unexpected response from a controller to an offset fetch");
-    };
+    let committed = committed.context("cannot fetch the group's committed offsets")?;
     let name_of = |topic: &TopicId| Some(image.topics.get(topic)?.name.clone());
     let committed = committed.iter().filter_map(|one| {
         let number = i32::try_from(one.partition).ok()?;

@@ -5,12 +5,12 @@ use super::health::some;
 use super::placement::Placement;
 use crate::rules::Rules;
 use anyhow::{Context, bail, ensure};
+use control_api::calls::{ListReassignments, MetadataIndex, ReassignPartitions, Status};
 use control_api::client::ControlClient;
 use control_api::cordon::is_cordoned;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord};
 use control_api::level::Level;
-use control_api::message::{Request, Response};
 use control_api::partitions::{OngoingReassignment, Reassignment, ReassignmentRefusal};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -266,29 +266,23 @@ fn partitions(image: &MetadataImage) -> impl Iterator<Item = ((TopicId, u32), &P
 
 /// The partitions whose replicas are being moved.
 pub(super) async fn under_way(client: &ControlClient) -> anyhow::Result<UnderWay> {
-    match client.call(Request::ListReassignments, ASK_TIME_MAX).await {
-        Ok(Response::Reassignments(all)) => {
-            let all = all.into_iter();
-            Ok(all.map(|one| ((one.topic, one.partition), one)).collect())
-        }
-        Ok(other) => bail!("unexpected response from a controller: {other:?}"),
-        Err(error) => Err(error).context("cannot list the reassignments in progress"),
-    }
+    let all = client.call(ListReassignments, ASK_TIME_MAX).await;
+    let all = all
+        .context("cannot list the reassignments in progress")?
+        .into_iter();
+    Ok(all.map(|one| ((one.topic, one.partition), one)).collect())
 }
 
 /// All that was committed until now. Any controller says what it knows, which may be less.
 pub(super) async fn metadata(client: &ControlClient) -> anyhow::Result<MetadataImage> {
     const UNKNOWN: &str = "cannot fetch the cluster metadata";
-    let now = client.call(Request::MetadataIndex, ASK_TIME_MAX).await;
-    let Response::MetadataIndex(index) = now.context(UNKNOWN)? else {
-        bail!("unexpected response from a controller to a metadata index request");
-    };
+    let index = client
+        .call(MetadataIndex, ASK_TIME_MAX)
+        .await
+        .context(UNKNOWN)?;
     let deadline = Instant::now() + ASK_TIME_MAX;
     while Instant::now() < deadline {
-        let status = client.call(Request::Status, ASK_TIME_MAX).await;
-        let Response::Status(status) = status.context(UNKNOWN)? else {
-            bail!("unexpected response from a controller to a status request");
-        };
+        let status = client.call(Status, ASK_TIME_MAX).await.context(UNKNOWN)?;
         let meta = status.groups.iter().find(|group| group.name == "meta");
         if meta.is_some_and(|meta| meta.applied_index >= index) {
             return Ok(status.image);
@@ -302,17 +296,14 @@ async fn begin(client: &ControlClient, partitions: Vec<Reassignment>) -> anyhow:
     if partitions.is_empty() {
         return Ok(());
     }
-    let request = Request::ReassignPartitions { partitions };
-    match client.call(request, ASK_TIME_MAX).await {
-        Ok(Response::PartitionsReassigned(results)) => {
-            let refused = results.into_iter().filter_map(Result::err);
-            // A topic may have been deleted meanwhile.
-            let mut refused = refused.filter(|why| *why != ReassignmentRefusal::UnknownPartition);
-            refused.next().map_or(Ok(()), |why| Err(why.into()))
-        }
-        Ok(other) => bail!("unexpected response from a controller: {other:?}"),
-        Err(error) => Err(error).context("cannot start the reassignment"),
-    }
+    let results = client
+        .call(ReassignPartitions { partitions }, ASK_TIME_MAX)
+        .await;
+    let results = results.context("cannot start the reassignment")?;
+    let mut refused = results.into_iter().filter_map(Result::err);
+    // A topic may have been deleted meanwhile.
+    let refused = refused.find(|why| *why != ReassignmentRefusal::UnknownPartition);
+    refused.map_or(Ok(()), |why| Err(why.into()))
 }
 
 #[cfg(test)]

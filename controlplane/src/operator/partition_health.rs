@@ -2,11 +2,11 @@
 
 use super::health::some;
 use super::moves::{self, UnderWay};
+use control_api::calls::DescribeReplicaHealth;
 use control_api::client::ControlClient;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
 use control_api::level::Level;
-use control_api::message::{Request, Response};
 use control_api::replica_health::PartitionHealth;
 use control_api::topic_config::{TopicConfig, broker_configs};
 use std::collections::BTreeMap;
@@ -94,10 +94,10 @@ pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findi
         }
         return findings;
     }
-    let request = Request::DescribeReplicaHealth(None);
+    let request = DescribeReplicaHealth(None);
     match client.call(request, DESCRIBE_TIME_MAX).await {
-        Ok(Response::ReplicaHealth(reported)) => findings(image, &reported),
-        Ok(_) | Err(_) => {
+        Ok(reported) => findings(image, &reported),
+        Err(_) => {
             let mut findings = findings(image, &[]);
             let text = "unknown: the active controller did not report which replicas are stalled or corrupt";
             findings.warnings.push(text.to_owned());

@@ -5,11 +5,10 @@ use super::table::Table;
 use crate::member::disk_text;
 use crate::raft::group_name;
 use anyhow::bail;
+use control_api::calls::{ChangeQuorum, DescribeQuorum, QuorumProgress};
 use control_api::client::{ClientError, ControlClient};
 use control_api::frame::{META_GROUP, OFFSETS_GROUP};
-use control_api::message::{
-    ControlError, QUORUM_GROUPS, QuorumChange, QuorumStatus, Request, Response,
-};
+use control_api::message::{QUORUM_GROUPS, QuorumChange, QuorumStatus};
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -74,11 +73,9 @@ pub async fn change_quorum(
                 bail!("{name}: the quorum change timed out: {waiting}");
             }
             let change = change.clone();
-            let request = Request::ChangeQuorum { group, change };
-            match client.call(request, left).await {
-                Ok(Response::Done(_)) => break,
-                Ok(Response::Pending(why)) => waiting = why,
-                Ok(other) => bail!("unexpected response from a controller: {other:?}"),
+            match client.call(ChangeQuorum { group, change }, left).await {
+                Ok(QuorumProgress::Done) => break,
+                Ok(QuorumProgress::Pending(why)) => waiting = why,
                 Err(error) => bail!("{name}: {error}"),
             }
             sleep(PENDING_PAUSE).await;
@@ -104,10 +101,7 @@ async fn check(client: &ControlClient, change: &QuorumChange) -> anyhow::Result<
 /// What the leader of the group says.
 async fn describe(client: &ControlClient, group: u8) -> Result<QuorumStatus, ClientError> {
     let by_leader = true;
-    let request = Request::DescribeQuorum { group, by_leader };
-    match client.call(request, ASK_TIME_MAX).await? {
-        Response::Quorum(quorum) => Ok(quorum),
-        // Only a controller of another version answers with anything else.
-        _ => Err(ControlError::UnsupportedVersion.into()),
-    }
+    client
+        .call(DescribeQuorum { group, by_leader }, ASK_TIME_MAX)
+        .await
 }

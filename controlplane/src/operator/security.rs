@@ -1,12 +1,12 @@
 //! The security part of `status` and `brokers`: each broker's listeners, and how many ACLs, users and quotas there are.
 
 use super::answers::{Answers, TIME_MAX};
-use anyhow::bail;
+use control_api::calls::DescribeSecurity;
 use control_api::client::ControlClient;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
-use control_api::message::{NodeStatus, Request, Response};
+use control_api::message::NodeStatus;
 use control_api::security::SecuritySummary;
 
 /// Asks the controller that sent `newest`, so that it works without a quorum. A status has no security state: it would carry the SCRAM keys.
@@ -20,13 +20,10 @@ pub(super) async fn summary(
     let Some((address, _)) = node.filter(|_| newest.feature_level >= Level::SECURITY) else {
         return Ok(SecuritySummary::default());
     };
-    let request = Request::DescribeSecurity {
+    let request = DescribeSecurity {
         linearizable: false,
     };
-    match client.call_one(address, request, TIME_MAX).await? {
-        Response::Security(summary) => Ok(summary),
-        other => bail!("unexpected response from a controller: {other:?}"),
-    }
+    Ok(client.call_one(address, request, TIME_MAX).await?)
 }
 
 /// Each as `NAME://HOST:PORT`.

@@ -5,11 +5,11 @@ use super::health::some;
 use super::partition_health::Findings;
 use super::table::Table;
 use anyhow::{Context, bail};
+use control_api::calls::{ChangeStorage, DescribeStorage, Status};
 use control_api::client::ControlClient;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
-use control_api::message::{Request, Response};
 use control_api::storage_health::{LossCause, StorageChange, StorageHealth};
 use serde_json::json;
 use std::time::Duration;
@@ -24,10 +24,7 @@ pub async fn losses(
     acknowledge: bool,
     form: Form,
 ) -> anyhow::Result<Answer> {
-    let image = match client.call(Request::Status, COMMAND_TIME_MAX).await? {
-        Response::Status(status) => status.image,
-        other => bail!("unexpected response from a controller: {other:?}"),
-    };
+    let image = client.call(Status, COMMAND_TIME_MAX).await?.image;
     let needed = Level::RESOURCE_LIMITS;
     if image.feature_level < needed {
         bail!(
@@ -44,7 +41,7 @@ pub async fn losses(
     let mut losses = describe(client, COMMAND_TIME_MAX).await?.losses;
     losses.retain(|(id, ..)| topic.is_none_or(|topic| topic == *id));
     if acknowledge && let Some(index_max) = losses.iter().map(|(.., loss)| loss.index).max() {
-        let request = Request::ChangeStorage(StorageChange::AcknowledgeLosses { topic, index_max });
+        let request = ChangeStorage(StorageChange::AcknowledgeLosses { topic, index_max });
         let response = client.call(request, COMMAND_TIME_MAX).await;
         response.context("cannot acknowledge the losses")?;
     }
@@ -107,10 +104,7 @@ pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findi
 }
 
 async fn describe(client: &ControlClient, time: Duration) -> anyhow::Result<StorageHealth> {
-    match client.call(Request::DescribeStorage, time).await? {
-        Response::StorageHealth(health) => Ok(health),
-        other => bail!("unexpected response from a controller: {other:?}"),
-    }
+    Ok(client.call(DescribeStorage, time).await?)
 }
 
 fn topic_name(image: &MetadataImage, id: TopicId) -> String {

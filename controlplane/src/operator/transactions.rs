@@ -3,11 +3,11 @@
 use super::answers::{Answers, TIME_MAX};
 use crate::clock::seconds_since;
 use crate::rules::Rules;
-use anyhow::bail;
+use control_api::calls::SummarizeTransactions;
 use control_api::client::ControlClient;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
-use control_api::message::{NodeStatus, Request, Response};
+use control_api::message::NodeStatus;
 use control_api::transactions::TransactionSummary;
 use control_api::transactions::config::TransactionConfig;
 use serde_json::{Value, json};
@@ -30,11 +30,9 @@ pub(super) async fn summary(
     let Some((address, _)) = nodes.max_by_key(|(_, node)| applied(node)) else {
         return Ok(TransactionSummary::default());
     };
-    let request = Request::SummarizeTransactions;
-    match client.call_one(address, request, TIME_MAX).await? {
-        Response::TransactionSummary(summary) => Ok(summary),
-        other => bail!("unexpected response from a controller: {other:?}"),
-    }
+    Ok(client
+        .call_one(address, SummarizeTransactions, TIME_MAX)
+        .await?)
 }
 
 pub(super) fn warnings(summary: &TransactionSummary, image: &MetadataImage) -> Vec<String> {

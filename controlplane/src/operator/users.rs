@@ -3,9 +3,9 @@
 use super::answers::{Answer, Form, TIME_MAX, print};
 use super::table::Table;
 use anyhow::{Context, bail};
+use control_api::calls::{AlterUsers, DescribeSecurity, Status};
 use control_api::client::ControlClient;
 use control_api::level::Level;
-use control_api::message::{Request, Response};
 use control_api::printable::Printable;
 use control_api::security::UserSummary;
 use control_api::security::scram::{ScramCredential, ScramMechanism, UserChange};
@@ -64,11 +64,8 @@ async fn alter(
     credentials: Vec<(ScramMechanism, Option<ScramCredential>)>,
 ) -> anyhow::Result<()> {
     let name = name.to_owned();
-    let request = Request::AlterUsers(vec![UserChange { name, credentials }]);
-    match client.call(request, CALL_TIME_MAX).await? {
-        Response::Done(results) => Ok(results.into_iter().collect::<Result<(), _>>()?),
-        other => bail!("unexpected response from a controller: {other:?}"),
-    }
+    let request = AlterUsers(vec![UserChange { name, credentials }]);
+    Ok(client.call(request, CALL_TIME_MAX).await?.remove(0)?)
 }
 
 async fn mechanisms_of(client: &ControlClient, name: &str) -> anyhow::Result<Vec<ScramMechanism>> {
@@ -78,16 +75,15 @@ async fn mechanisms_of(client: &ControlClient, name: &str) -> anyhow::Result<Vec
 }
 
 async fn users(client: &ControlClient) -> anyhow::Result<Vec<UserSummary>> {
-    let request = Request::DescribeSecurity { linearizable: true };
+    let request = DescribeSecurity { linearizable: true };
     let error = match client.call(request, CALL_TIME_MAX).await {
-        Ok(Response::Security(summary)) => return Ok(summary.users),
-        Ok(other) => bail!("unexpected response from a controller: {other:?}"),
+        Ok(summary) => return Ok(summary.users),
         Err(error) => error,
     };
     // A controller of an earlier release closes the connection instead of refusing the request.
     let needed = Level::SECURITY;
-    match client.call(Request::Status, TIME_MAX).await {
-        Ok(Response::Status(status)) if (Level::FIRST..needed).contains(&status.feature_level) => {
+    match client.call(Status, TIME_MAX).await {
+        Ok(status) if (Level::FIRST..needed).contains(&status.feature_level) => {
             bail!(
                 "users need feature level {needed}, and the cluster is at {}; upgrade all brokers and controllers, then run `millrace-controller features --raise {needed}`",
                 status.feature_level

@@ -13,8 +13,9 @@ use crate::node::Node;
 use crate::raft::machine::Machine;
 use crate::raft::network::introduce;
 use crate::rules::Rules;
+use control_api::calls::QuorumProgress;
 use control_api::level::Level;
-use control_api::message::{ControlError, QuorumChange, Response};
+use control_api::message::{ControlError, QuorumChange};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -27,13 +28,13 @@ pub(crate) async fn change<M: Machine>(
     node: &Node,
     group: &Group<M>,
     change: QuorumChange,
-) -> Result<Response, ControlError> {
+) -> Result<QuorumProgress, ControlError> {
     group.require_leader()?;
     let metrics = group.metrics();
     let membership = metrics.membership_config.membership();
     if membership.get_joint_config().len() > 1 {
         let text = "another voter change is in progress".to_owned();
-        return Ok(Response::Pending(text));
+        return Ok(QuorumProgress::Pending(text));
     }
     let pending = match change {
         QuorumChange::Add {
@@ -53,10 +54,7 @@ pub(crate) async fn change<M: Machine>(
             take(group, plan::transfer(&members(group).await, id), "").await?
         }
     };
-    Ok(match pending {
-        Some(text) => Response::Pending(text),
-        None => Response::Done(vec![Ok(())]),
-    })
+    Ok(pending.map_or(QuorumProgress::Done, QuorumProgress::Pending))
 }
 
 async fn add<M: Machine>(

@@ -7,7 +7,8 @@ use crate::member::{disk_of, disk_text, node_of};
 use crate::node::Node;
 use crate::raft::machine::Machine;
 use crate::raft::{TypeConfig, group_name};
-use control_api::message::{QuorumChange, QuorumMember, QuorumStatus, Request, Response};
+use control_api::calls::{ChangeQuorum, DescribeQuorum};
+use control_api::message::{QuorumChange, QuorumMember, QuorumStatus};
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::Arc;
@@ -77,7 +78,7 @@ async fn announce_address_to<M: Machine>(node: &Node, group: &Group<M>) {
             Some(_) => change::change(node, group, change).await.is_ok(),
             None => {
                 let group = group.id;
-                let request = Request::ChangeQuorum { group, change };
+                let request = ChangeQuorum { group, change };
                 node.client.call(request, ASK_TIME_MAX).await.is_ok()
             }
         };
@@ -112,12 +113,12 @@ async fn is_out_of<M: Machine>(node: &Node, group: &Group<M>) -> bool {
     if waits || group.led_term().is_some() || group.memory.silence() < SILENCE_MAX {
         return false;
     }
-    let request = Request::DescribeQuorum {
+    let request = DescribeQuorum {
         group: group.id,
         by_leader: true,
     };
     let asked = node.client.call(request, ASK_TIME_MAX).await;
-    matches!(asked, Ok(Response::Quorum(newest)) if is_out(&metrics, &newest))
+    asked.is_ok_and(|newest| is_out(&metrics, &newest))
 }
 
 /// Whether the newest members are without this one. An older leader's word does not count.

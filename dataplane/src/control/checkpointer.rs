@@ -11,10 +11,10 @@ use super::machine::Failure;
 use crate::log::gate::Gate;
 use crate::partition::routes::ShardId;
 use crate::task::event::Event;
+use control_api::calls::ReportDiskGeneration;
 use control_api::codec::{self, Format};
 use control_api::ids::RegisteredBroker;
 use control_api::level::Level;
-use control_api::message::{Request, Response};
 use control_api::replica_health::{DiskGeneration, ReplicaCheckpoint, StoredWatermark};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -81,8 +81,8 @@ impl Checkpointer {
         broker: RegisteredBroker,
     ) -> Result<(), Failure> {
         let generation = self.found.max(self.stored.get());
-        let request = Request::ReportDiskGeneration { broker, generation };
-        if door.call(request).await? == (Response::DiskChecked { is_older: true }) {
+        let request = ReportDiskGeneration { broker, generation };
+        if door.invoke(request).await?.is_older {
             tracing::warn!(
                 "the data directory is an older copy of the one this broker last used; its replicas must catch up before they can lead"
             );
@@ -148,8 +148,8 @@ impl Checkpointer {
         let Some(broker) = self.registration.get() else {
             return;
         };
-        let request = Request::ReportDiskGeneration { broker, generation };
-        if generation != self.reported.get() && door.call(request).await.is_ok() {
+        let request = ReportDiskGeneration { broker, generation };
+        if generation != self.reported.get() && door.invoke(request).await.is_ok() {
             self.reported.set(generation);
         }
     }

@@ -5,6 +5,7 @@
 
 use super::machine::Failure;
 use crate::io::{Instant, Io};
+use control_api::calls::Call;
 use control_api::ids::Position;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
@@ -28,6 +29,14 @@ pub trait Door: 'static {
     /// Asks whoever leads, again and again until somebody answers or it has taken too long: a request may arrive more than once. A
     /// heartbeat waits for no other call.
     fn call(&self, request: Request) -> impl Future<Output = Result<Response, Failure>>;
+    /// [`Door::call`] for a call that names its reply.
+    fn invoke<C: Call>(&self, call: C) -> impl Future<Output = Result<C::Reply, Failure>> {
+        let (request, decoder) = call.prepare();
+        async move {
+            let response = self.call(request).await?;
+            decoder.decode(response).map_err(Failure::Refused)
+        }
+    }
     /// Begins to follow the metadata after this place. An error is for the broker's log only.
     fn watch(&self, from: Position) -> impl Future<Output = Result<Self::Updates, String>>;
     /// The next update. After an error the stream is of no more use.

@@ -104,7 +104,7 @@ mod tests {
     fn an_image_of_another_program_is_refused_and_named() {
         let mut bytes = encode_image(&MetadataImage::default());
         for (kind, version, said) in [
-            (120, 9, "a metadata image MetadataImage of version 9"),
+            (120, 9, "MetadataImage (kind 120) of version 9"),
             (0, 1, "an old format without a type tag"),
             (225, 1, "a snapshot"),
         ] {

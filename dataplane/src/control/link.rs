@@ -5,7 +5,7 @@
 use super::catch_up::CatchUp;
 use super::checkpointer::Checkpointer;
 use super::door::Door;
-use super::machine::{Beaten, Effect, Event, Failure, Machine, TURN_MS};
+use super::machine::{Effect, Event, Failure, Machine, TURN_MS};
 use super::metrics::LinkMetrics;
 use crate::io::Io;
 use crate::limits::INBOX_FULL_PAUSE_MS;
@@ -16,6 +16,9 @@ use crate::shard::message::{ControlMessage, Message};
 use crate::shard::question::Reply;
 use crate::task::event::Event as Signal;
 use crate::task::select;
+use control_api::calls::{
+    DescribeReplicaHealth, Heartbeat, PartitionsFailed, RegisterBroker, Registration, SetEndpoints,
+};
 use control_api::ids::{Position, RegisteredBroker, TopicId};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
@@ -185,14 +188,14 @@ impl<D: Door> Link<D> {
     async fn register(self: Rc<Self>) {
         let level = self.machine.borrow().image().feature_level;
         self.door.speak_at(level);
-        let request = Request::RegisterBroker(self.registration.clone());
-        let answer = match self.door.call(request).await {
-            Ok(Response::Registered { epoch, .. }) => {
+        let request = RegisterBroker(self.registration.clone());
+        let answer = match self.door.invoke(request).await {
+            Ok(Registration { epoch, .. }) => {
                 let id = self.registration.id;
                 let completed = self.complete_registration(RegisteredBroker { id, epoch }, level);
                 completed.await.map(|()| epoch)
             }
-            other => Err(failure(other)),
+            Err(failure) => Err(failure),
         };
         let has_said_all = answer.is_ok() && level >= Level::DISKS;
         self.step(Event::Registered(answer));
@@ -215,8 +218,8 @@ impl<D: Door> Link<D> {
         }
         if level >= Level::SECURITY {
             let endpoints = self.endpoints.clone();
-            let request = Request::SetEndpoints { broker, endpoints };
-            self.door.call(request).await?;
+            let request = SetEndpoints { broker, endpoints };
+            self.door.invoke(request).await?;
         } else if level >= Level::FIRST && self.needs_endpoints {
             tracing::error!(
                 %level,
@@ -238,15 +241,15 @@ impl<D: Door> Link<D> {
         broker: RegisteredBroker,
         partitions: Vec<(TopicId, u32)>,
     ) {
-        let request = Request::PartitionsFailed {
+        let request = PartitionsFailed {
             broker,
             partitions: partitions.clone(),
         };
-        let answer = self.door.call(request).await;
+        let answer = self.door.invoke(request).await;
         self.step(Event::ToldFailures {
             epoch: broker.epoch,
             partitions,
-            heard: matches!(answer, Ok(Response::Done(_))),
+            heard: answer.is_ok(),
         });
     }
 
@@ -263,20 +266,7 @@ impl<D: Door> Link<D> {
             beat.metadata_index = 0;
         }
         let sent = self.door.now();
-        let answer = match self.door.call(Request::Heartbeat(beat)).await {
-            Ok(Response::Heartbeat {
-                fenced,
-                may_shut_down,
-                metadata_index,
-                lease_ms,
-            }) => Ok(Beaten {
-                fenced,
-                may_shut_down,
-                metadata_index,
-                lease_ms,
-            }),
-            other => Err(failure(other)),
-        };
+        let answer = self.door.invoke(Heartbeat(beat)).await;
         if !matches!(answer, Err(Failure::Unreachable)) {
             self.metrics.beaten(self.door.now().nanos_since(sent));
         }
@@ -346,8 +336,7 @@ impl<D: Door> Link<D> {
                 continue;
             }
             // The heartbeats report unreachable controllers.
-            let response = self.door.call(Request::DescribeReplicaHealth(None)).await;
-            if let Ok(Response::ReplicaHealth(health)) = response {
+            if let Ok(health) = self.door.invoke(DescribeReplicaHealth(None)).await {
                 self.catch_up.borrow_mut().set_health(health);
                 self.update_catch_up();
             }
@@ -395,15 +384,7 @@ impl<D: Door> Link<D> {
                 } => {
                     let link = self.clone();
                     self.door.spawn(async move {
-                        // Controllers that are behind would respond from metadata and offsets that are out of date.
-                        let answer = match link.metrics.is_ahead() {
-                            true => Err(Failure::Unreachable),
-                            false => link.door.call(request).await,
-                        };
-                        let answer = answer.map_err(|failure| match failure {
-                            Failure::Refused(refusal) => refusal,
-                            Failure::Unreachable => ControlError::Unavailable,
-                        });
+                        let answer = link.forward(request).await;
                         let message = Message::Reply(Reply::Control(call, answer));
                         link.send(&link.shards[from.0], message).await;
                     });
@@ -433,18 +414,29 @@ impl<D: Door> Link<D> {
         }
     }
 
+    /// Sends a shard's request to the controllers.
+    async fn forward(&self, request: Request) -> Result<Response, ControlError> {
+        // Controllers that are behind would respond from metadata and offsets that are out of date.
+        if self.metrics.is_ahead() {
+            return Err(ControlError::Unavailable);
+        }
+        // A controller of an earlier release would close the connection, and the call would be repeated until its deadline.
+        let level = self.machine.borrow().image().feature_level;
+        if (Level::FIRST..request.level()).contains(&level) {
+            return Err(ControlError::UnsupportedVersion);
+        }
+        let response = self.door.call(request).await;
+        response.map_err(|failure| match failure {
+            Failure::Refused(refusal) => refusal,
+            Failure::Unreachable => ControlError::Unavailable,
+        })
+    }
+
     /// Sends to a shard, waiting while its inbox is full.
     async fn send(&self, shard: &Sender<Message<D::Io>>, message: Message<D::Io>) {
         let pause = || self.door.sleep_ms(INBOX_FULL_PAUSE_MS);
         shard.send(message, pause).await;
     }
-}
-
-/// Why a call did not have the answer that belongs to it.
-fn failure(answer: Result<Response, Failure>) -> Failure {
-    // Only a controller of another version answers with anything else.
-    let other = Failure::Refused(ControlError::UnsupportedVersion);
-    answer.err().unwrap_or(other)
 }
 
 #[cfg(test)]

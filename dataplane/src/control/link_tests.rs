@@ -108,6 +108,7 @@ async fn stream_metadata(mut connection: ControlFrameReader<TcpStream>) {
     let image = MetadataImage {
         index: 7,
         term: 1,
+        feature_level: Level::FIRST,
         ..MetadataImage::default()
     };
     let keep_alive = MetadataUpdate::KeepAlive {
@@ -226,6 +227,28 @@ fn heartbeats_do_not_wait_behind_commits_that_nobody_answers() {
         assert!(!given_up, "all of them were in the way all the time");
     }
     std::fs::remove_dir_all(data).unwrap();
+}
+
+#[test]
+fn a_call_above_the_feature_level_is_refused_without_being_sent() {
+    let controller = Arc::<Controller>::default();
+    let data = directory("level");
+    let (to_link, from_link) = start_link(controller.start(), data.clone());
+    let receive = || runtime().block_on(from_link.receive());
+    while !matches!(receive(), Message::Metadata(it) if it.image.index == 7) {}
+    let call = ControlMessage::Call {
+        from: ShardId(0),
+        call: some_call(),
+        request: Request::ChangeTransactions(Vec::new()),
+    };
+    assert!(to_link.try_send(call).is_ok());
+    let answer = loop {
+        if let Message::Reply(Reply::Control(_, answer)) = receive() {
+            break answer;
+        }
+    };
+    assert_eq!(answer, Err(ControlError::UnsupportedVersion));
+    let _ = std::fs::remove_dir_all(data);
 }
 
 /// Nobody reads the pipe that is where the image goes, so opening it takes for ever, as on a disk that hangs.

@@ -77,14 +77,7 @@ pub enum Event {
     ShardStopped,
 }
 
-/// What a heartbeat is answered with.
-#[derive(Clone, Copy, Debug)]
-pub struct Beaten {
-    pub fenced: bool,
-    pub may_shut_down: bool,
-    pub metadata_index: u64,
-    pub lease_ms: u32,
-}
+pub use control_api::calls::HeartbeatResponse as Beaten;
 
 #[derive(Debug)]
 pub enum Failure {

@@ -1,10 +1,10 @@
 //! Shows the size of `stray/` in the broker's metrics, and reports it to the controllers for `status`.
 
 use super::stray_files;
+use control_api::calls::ChangeStorage;
 use control_api::client::ControlClient;
 use control_api::ids::BrokerId;
 use control_api::level::{ClusterLevel, Level};
-use control_api::message::Request;
 use control_api::storage_health::{StorageChange, StrayTotals};
 use prometheus::{IntGauge, Registry};
 use std::io;
@@ -53,8 +53,7 @@ impl StrayReporter {
             match measured {
                 Ok(totals) if reported != Some(totals) && level.get() >= Level::RESOURCE_LIMITS => {
                     let broker = self.broker;
-                    let request =
-                        Request::ChangeStorage(StorageChange::ReportStrays { broker, totals });
+                    let request = ChangeStorage(StorageChange::ReportStrays { broker, totals });
                     let response = client.call(request, REPORT_DEADLINE).await;
                     reported = response.is_ok().then_some(totals);
                 }

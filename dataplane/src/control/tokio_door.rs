@@ -9,6 +9,7 @@ use super::machine::Failure;
 use super::stray_report::StrayReporter;
 use crate::io::Instant;
 use crate::io::ring::RingIo;
+use control_api::calls::DescribeQuorum;
 use control_api::client::{ClientError, ControlClient};
 use control_api::frame::META_GROUP;
 use control_api::handshake::{Party, Role};
@@ -175,13 +176,13 @@ async fn aside(work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Re
 async fn learn_controllers(clients: [Rc<ControlClient>; 2], data: PathBuf, mut known: Vec<String>) {
     let mut newest = (0, 0);
     loop {
-        let request = Request::DescribeQuorum {
+        let request = DescribeQuorum {
             group: META_GROUP,
             by_leader: false,
         };
         let asked = clients[0].call(request, CONTROLLERS_DEADLINE).await;
         // Whoever answers may be behind what another has said.
-        if let Ok(Response::Quorum(quorum)) = asked
+        if let Ok(quorum) = asked
             && quorum.changed_at >= newest
         {
             newest = quorum.changed_at;

@@ -6,8 +6,9 @@
 use crate::io::Io;
 use crate::shard::group_question::{Change, Commit};
 use crate::shard::peers::Peers;
+use control_api::calls::{ChangeGroups, CommitOffsets, DeleteGroups, DeleteOffsets};
 use control_api::groups::{GroupAction, GroupChange, PartitionOffset};
-use control_api::message::{ControlError, OffsetCommit, Request, Response};
+use control_api::message::{ControlError, OffsetCommit};
 use control_api::transactions::StagedOffsets;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -48,13 +49,7 @@ impl Changes {
                 self.is_asking.set(false);
                 return;
             }
-            let answer = peers.ask_control(Request::ChangeGroups(changes)).await;
-            let results = match answer {
-                Ok(Response::Done(results)) if results.len() == waiting.len() => results,
-                // Only a controller of another version answers with anything else.
-                Ok(_) => vec![Err(ControlError::UnsupportedVersion); waiting.len()],
-                Err(error) => vec![Err(error); waiting.len()],
-            };
+            let results = peers.call_controller_batch(ChangeGroups(changes)).await;
             for (then, result) in waiting.into_iter().zip(results) {
                 then(result);
             }
@@ -113,9 +108,14 @@ pub(super) fn commit_action(commit: Commit) -> GroupAction {
     }
 }
 
-/// As it is said below feature level 5.
-pub(super) fn plain_request(group: String, coordinator_epoch: i32, change: Change) -> Request {
-    match change {
+/// Makes a change with the calls that exist below feature level 5.
+pub(super) async fn make_without_claim<I: Io>(
+    peers: &Peers<I>,
+    group: String,
+    coordinator_epoch: i32,
+    change: Change,
+) -> Result<(), ControlError> {
+    let results = match change {
         Change::Commit(Commit {
             sender, offsets, ..
         }) => {
@@ -131,19 +131,23 @@ pub(super) fn plain_request(group: String, coordinator_epoch: i32, change: Chang
                 generation: sender.generation,
                 retention_ms: one.retention_ms,
             });
-            Request::CommitOffsets {
-                commits: commits.collect(),
-            }
+            let commits = commits.collect();
+            peers.call_controller(CommitOffsets { commits }).await
         }
-        Change::DeleteOffsets(partitions) => Request::DeleteOffsets {
-            group,
-            coordinator_epoch,
-            partitions,
-        },
-        Change::Delete => Request::DeleteGroups {
-            groups: vec![(group, coordinator_epoch)],
-        },
-    }
+        Change::DeleteOffsets(partitions) => {
+            let call = DeleteOffsets {
+                group,
+                coordinator_epoch,
+                partitions,
+            };
+            peers.call_controller(call).await
+        }
+        Change::Delete => {
+            let groups = vec![(group, coordinator_epoch)];
+            peers.call_controller(DeleteGroups { groups }).await
+        }
+    };
+    results?.into_iter().collect()
 }
 
 #[cfg(test)]

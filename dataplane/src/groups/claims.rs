@@ -11,11 +11,12 @@ use super::ownership;
 use crate::io::Io;
 use crate::shard::peers::Peers;
 use crate::task::pace::Pace;
+use control_api::calls::{ClaimCoordinators, LoadGroupPage, LoadGroups};
 use control_api::groups::parts::PageStart;
 use control_api::groups::{CoordinatorClaim, StoredGroup};
 use control_api::image::{MetadataImage, coordinator_shard};
 use control_api::level::Level;
-use control_api::message::{ControlError, Request, Response};
+use control_api::message::ControlError;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -101,14 +102,11 @@ async fn take_over<I: Io>(
     claims: Vec<CoordinatorClaim>,
 ) -> Result<(), ControlError> {
     let peers = &coordinator.shard.peers;
-    match peers
-        .ask_control(Request::ClaimCoordinators(claims.clone()))
-        .await?
-    {
-        // One that is refused is another's by now: the metadata will say so.
-        Response::Done(results) => results.into_iter().collect::<Result<(), ControlError>>()?,
-        _ => return Err(ControlError::UnsupportedVersion),
-    }
+    // A claim is refused if another broker owns the shard by now. The metadata will show that.
+    let results = peers
+        .call_controller(ClaimCoordinators(claims.clone()))
+        .await?;
+    results.into_iter().collect::<Result<(), ControlError>>()?;
     let epochs: BTreeMap<u32, i32> = claims.iter().map(|one| (one.shard, one.epoch)).collect();
     // Groups that are here already are from before the feature level was raised, and nobody has kept them.
     let unstored = coordinator.names(|name| epochs.contains_key(&coordinator_shard(name)));
@@ -138,13 +136,10 @@ async fn load_pages<I: Io>(
     let mut next = Some(PageStart::default());
     while let Some(start) = next {
         let shards = shards.to_vec();
-        next = match peers
-            .ask_control(Request::LoadGroupPage { shards, start })
-            .await?
-        {
-            Response::GroupPage(page) => page.append_to(&mut groups),
-            _ => return Err(ControlError::UnsupportedVersion),
-        };
+        let page = peers
+            .call_controller(LoadGroupPage { shards, start })
+            .await?;
+        next = page.append_to(&mut groups);
     }
     Ok(groups)
 }
@@ -156,13 +151,10 @@ async fn load_whole_groups<I: Io>(
     let mut groups: Vec<StoredGroup> = Vec::new();
     loop {
         let (shards, after) = (shards.to_vec(), groups.last().map(|last| last.name.clone()));
-        match peers
-            .ask_control(Request::LoadGroups { shards, after })
-            .await?
-        {
-            Response::StoredGroups(more) if more.is_empty() => return Ok(groups),
-            Response::StoredGroups(more) => groups.extend(more),
-            _ => return Err(ControlError::UnsupportedVersion),
+        let page = peers.call_controller(LoadGroups { shards, after }).await?;
+        if page.is_empty() {
+            return Ok(groups);
         }
+        groups.extend(page);
     }
 }

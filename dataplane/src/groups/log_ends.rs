@@ -4,9 +4,9 @@ use crate::io::Io;
 use crate::log::Offset;
 use crate::partition::routes::PartitionKey;
 use crate::shard::{Shard, log_sizes};
+use control_api::calls::ReportLogEnds;
 use control_api::groups::LogEnd;
 use control_api::level::Level;
-use control_api::message::Request;
 use std::rc::Rc;
 
 const PAUSE_MS: u64 = 5_000;
@@ -26,9 +26,9 @@ pub(crate) async fn report<I: Io>(shard: Rc<Shard<I>>) {
             let entries = ends
                 .iter()
                 .flat_map(|(key, end)| entries(&shard, *key, *end));
-            let request = Request::ReportLogEnds(entries.collect());
+            let request = ReportLogEnds(entries.collect());
             // What is missing comes with the next one.
-            let _ = shard.peers.ask_control(request).await;
+            let _ = shard.peers.call_controller(request).await;
         }
     }
 }

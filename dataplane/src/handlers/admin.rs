@@ -8,9 +8,10 @@ use crate::request::errors::control_error_code;
 use crate::shard::Shard;
 use crate::shard::ready;
 use crate::task::select;
+use control_api::calls::{Call, TopicResults};
 use control_api::ids::TopicId;
-use control_api::image::{MetadataImage, TopicRecord};
-use control_api::message::{ControlError, Request, Response};
+use control_api::image::MetadataImage;
+use control_api::message::ControlError;
 use control_api::security::acl::{Operation, ResourceType};
 use wire::ErrorCode;
 
@@ -168,32 +169,14 @@ pub(super) async fn wait_for_service<I: Io>(shard: &Shard<I>) {
     shard.wait_until(deadline, || shard.is_registered()).await;
 }
 
-/// Asks for `items` topics to be changed. What is wrong with the whole call is wrong with each of them.
-pub(super) async fn ask_topics<I: Io>(
-    shard: &Shard<I>,
-    request: Request,
-    items: usize,
-) -> Vec<Result<TopicRecord, ControlError>> {
-    if items == 0 {
-        return Vec::new();
-    }
-    let error = match shard.peers.ask_control(request).await {
-        Ok(Response::Topics(results)) if results.len() == items => return results,
-        // Only a controller of another version answers with anything else.
-        Ok(_) => ControlError::UnsupportedVersion,
-        Err(error) => error,
-    };
-    vec![Err(error); items]
-}
-
-/// As [`ask_topics`], but gives up after the request's `timeout_ms`, if that is positive. The change may still be made then.
+/// Changes `items` topics, but gives up after the request's `timeout_ms`, if that is positive. The change may still be made then.
 pub(super) async fn ask_topics_within<I: Io>(
     shard: &Shard<I>,
-    request: Request,
+    call: impl Call<Reply = TopicResults>,
     items: usize,
     timeout_ms: i32,
-) -> Vec<Result<TopicRecord, ControlError>> {
-    let asking = ask_topics(shard, request, items);
+) -> TopicResults {
+    let asking = shard.peers.call_controller_batch(call);
     let Ok(timeout_ms @ 1..) = u64::try_from(timeout_ms) else {
         return asking.await;
     };
@@ -203,23 +186,6 @@ pub(super) async fn ask_topics_within<I: Io>(
         .after_ms(timeout_ms.max(CONTROLLER_WAIT_MS_MIN));
     let results = select::until(&shard.io, deadline, asking).await;
     results.unwrap_or_else(|| vec![Err(ControlError::Unavailable); items])
-}
-
-/// As [`ask_topics`], for changes that are answered with nothing but whether they were made.
-pub(super) async fn ask_done<I: Io>(
-    shard: &Shard<I>,
-    request: Request,
-    items: usize,
-) -> Vec<Result<(), ControlError>> {
-    if items == 0 {
-        return Vec::new();
-    }
-    let error = match shard.peers.ask_control(request).await {
-        Ok(Response::Done(results)) if results.len() == items => return results,
-        Ok(_) => ControlError::UnsupportedVersion,
-        Err(error) => error,
-    };
-    vec![Err(error); items]
 }
 
 /// Waits until this broker has seen a change that was made, at most about as long as the client waits.

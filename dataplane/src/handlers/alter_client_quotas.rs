@@ -8,7 +8,7 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::task::pace::Pace;
-use control_api::message::Request;
+use control_api::calls::AlterQuotas;
 use control_api::security::SecurityImage;
 use control_api::security::acl::ResourceType;
 use control_api::security::quota::{
@@ -105,7 +105,7 @@ async fn alter<'a, I: Io>(
         pace.steps(1 + elements).await;
     }
     let validate_only = request.validate_only;
-    let to_request = |changes| Request::AlterQuotas {
+    let to_request = |changes| AlterQuotas {
         changes,
         validate_only,
     };

@@ -11,10 +11,10 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
+use control_api::calls::ReassignPartitions;
 use control_api::cordon;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
-use control_api::message::{ControlError, Request, Response};
 use control_api::partitions::{OngoingReassignment, Reassignment, ReassignmentRefusal};
 use std::collections::HashSet;
 use wire::messages::alter_partition_reassignments::{
@@ -126,14 +126,10 @@ async fn begin<I: Io>(
     if partitions.is_empty() {
         return Ok(admin::merge::<_, Refusal>(verdicts, Vec::new()));
     }
-    let request = Request::ReassignPartitions {
+    let request = ReassignPartitions {
         partitions: partitions.clone(),
     };
-    let answers = match shard.peers.ask_control(request).await? {
-        Response::PartitionsReassigned(answers) if answers.len() == partitions.len() => answers,
-        // Only a controller of another version answers with anything else.
-        _ => return Err(ControlError::UnsupportedVersion.into()),
-    };
+    let answers = shard.peers.call_controller(request).await?;
     let answers = partitions.iter().zip(answers);
     let answers = answers
         .map(|(wanted, answer)| answer.map_err(|refusal| in_kafkas_words(image, wanted, refusal)));

@@ -10,7 +10,8 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::task::pace::Pace;
-use control_api::message::{ControlError, Request};
+use control_api::calls::AlterUsers;
+use control_api::message::ControlError;
 use control_api::security::SecurityImage;
 use control_api::security::scram::{ScramCredential, ScramMechanism, UserChange};
 use std::collections::BTreeMap;
@@ -98,7 +99,7 @@ async fn alter<I: Io>(
         planned.push(plan(&image.security, name, alteration));
         pace.steps(DERIVATION_STEPS).await;
     }
-    let mut results = security_admin::submit(shard, &planned, Request::AlterUsers).await?;
+    let mut results = security_admin::submit(shard, &planned, AlterUsers).await?;
     // The controller client repeats a slow request, and the second attempt misses what the first one deleted.
     for (change, result) in planned.iter().zip(&mut results) {
         let is_missing = matches!(result, Err(it) if it.code == ErrorCode::ResourceNotFound);

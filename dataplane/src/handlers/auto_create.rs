@@ -8,7 +8,8 @@ use crate::shard::reconcile::configs_of_broker;
 use crate::task::lasting::lasting;
 use crate::task::pace::Pace;
 use crate::task::select;
-use control_api::message::{ControlError, NewTopic, Request};
+use control_api::calls::CreateTopics;
+use control_api::message::{ControlError, NewTopic};
 use control_api::topic_config::{broker_value, is_reserved_topic};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -129,11 +130,11 @@ async fn ask<I: Io>(
             assignment: Vec::new(),
             configs: BTreeMap::new(),
         });
-        let request = Request::CreateTopics {
+        let request = CreateTopics {
             topics: topics.collect(),
             validate_only: false,
         };
-        let results = admin::ask_topics(&shard, request, names.len()).await;
+        let results = shard.peers.call_controller_batch(request).await;
         for (name, result) in names.iter().zip(results) {
             under_way.borrow_mut().remove(name);
             mutation_quota::refund_if_refused(&shard, quota, mutations, &result);

@@ -9,10 +9,11 @@ use crate::io::Io;
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::access::Access;
 use crate::shard::Shard;
+use control_api::calls::AlterConfigs;
 use control_api::config_key::ConfigType;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
-use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, Request};
+use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
 use control_api::security::acl::Operation;
 use control_api::topic_config::{MIN_ISR, check_broker_config, check_topic_config, topic_key};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -98,11 +99,11 @@ pub(super) async fn alter<I: Io>(
         })
     });
     let (changes, verdicts) = admin::split(planned);
-    let request = Request::AlterConfigs {
+    let request = AlterConfigs {
         changes: changes.clone(),
         validate_only,
     };
-    let answers = admin::ask_done(shard, request, changes.len()).await;
+    let answers = shard.peers.call_controller_batch(request).await;
     if !validate_only {
         let made = changes.iter().zip(&answers);
         let made: Vec<_> = made

@@ -9,7 +9,7 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::task::pace::Pace;
-use control_api::message::Request;
+use control_api::calls::CreateAcls;
 use control_api::security::SecurityImage;
 use control_api::security::acl::{
     Acl, AclEntry, Operation, PatternFilter, PatternType, Permission, ResourcePattern, ResourceType,
@@ -75,7 +75,7 @@ async fn create<I: Io>(
         planned.push(parse(&creation));
         pace.step().await;
     }
-    security_admin::commit(shard, planned, Request::CreateAcls).await
+    security_admin::commit(shard, planned, CreateAcls).await
 }
 
 fn codes(creation: &AclCreation<'_>) -> [i8; 4] {

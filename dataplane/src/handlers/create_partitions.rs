@@ -9,9 +9,10 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
 use crate::shard::Shard;
+use control_api::calls::CreatePartitions;
 use control_api::ids::BrokerId;
 use control_api::image::{MetadataImage, TopicRecord};
-use control_api::message::{NewPartitions, Request};
+use control_api::message::NewPartitions;
 use control_api::security::acl::Operation;
 use std::collections::HashSet;
 use wire::messages::create_partitions::{
@@ -52,7 +53,7 @@ pub(crate) async fn handle<I: Io>(
     let charged = mutation_quota::charge(shard, context, &mut planned, mutations).await;
     let (topics, verdicts) = admin::split(planned);
     let asked = topics.len();
-    let question = Request::CreatePartitions {
+    let question = CreatePartitions {
         topics,
         validate_only: request.validate_only,
     };

@@ -12,9 +12,10 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
+use control_api::calls::CreateTopics;
 use control_api::ids::BrokerId;
 use control_api::image::{MetadataImage, TopicRecord};
-use control_api::message::{NewTopic, Request};
+use control_api::message::NewTopic;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use control_api::topic_config::check_not_reserved;
 use std::collections::{BTreeMap, HashSet};
@@ -43,7 +44,7 @@ pub(crate) async fn handle<I: Io>(
     let charged = mutation_quota::charge(shard, context, &mut planned, mutations).await;
     let (topics, verdicts) = admin::split(planned);
     let asked = topics.len();
-    let question = Request::CreateTopics {
+    let question = CreateTopics {
         topics,
         validate_only: request.validate_only,
     };

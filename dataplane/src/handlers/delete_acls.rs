@@ -9,7 +9,8 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::task::pace::Pace;
-use control_api::message::{ControlError, Request, Response};
+use control_api::calls::DeleteAcls;
+use control_api::message::ControlError;
 use control_api::security::SecurityImage;
 use control_api::security::acl::{Acl, AclFilter};
 use control_api::security::size::acl_bytes;
@@ -135,15 +136,10 @@ async fn ask_controllers<I: Io>(
     shard: &Shard<I>,
     filters: Vec<AclFilter>,
 ) -> Result<Vec<Result<Vec<Acl>, ControlError>>, ControlError> {
-    let count = filters.len();
-    if count == 0 {
+    if filters.is_empty() {
         return Ok(Vec::new());
     }
-    let response = shard.peers.ask_control(Request::DeleteAcls(filters)).await;
-    match response? {
-        Response::AclsDeleted(results) if results.len() == count => Ok(results),
-        _ => Err(ControlError::UnsupportedVersion),
-    }
+    shard.peers.call_controller(DeleteAcls(filters)).await
 }
 
 fn describe(acl: &Acl) -> DeleteAclsMatchingAcl<'_> {

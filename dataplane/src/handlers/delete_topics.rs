@@ -11,9 +11,9 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond;
 use crate::shard::Shard;
 use crate::task::pace::Pace;
+use control_api::calls::DeleteTopics;
 use control_api::ids::TopicId;
 use control_api::image::{MetadataImage, TopicRecord};
-use control_api::message::Request;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use std::collections::{HashMap, HashSet};
 use wire::messages::delete_topics::{
@@ -66,7 +66,7 @@ pub(crate) async fn handle<I: Io>(
     let charged = mutation_quota::charge(shard, context, &mut planned, mutations).await;
     let (ids, verdicts) = admin::split(planned);
     let asked = ids.len();
-    let deletion = Request::DeleteTopics { topics: ids };
+    let deletion = DeleteTopics { topics: ids };
     let answers = admin::ask_topics_within(shard, deletion, asked, request.timeout_ms).await;
     charged.refund_refused(shard, &answers);
     let results = admin::merge(verdicts, answers);

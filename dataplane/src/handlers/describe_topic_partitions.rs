@@ -11,10 +11,10 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::task::pace::Pace;
+use control_api::calls::FindEligibleReplicas;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
-use control_api::message::{Request, Response};
 use control_api::security::acl::{Operation, ResourceType};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::messages::describe_topic_partitions::{
@@ -117,16 +117,16 @@ async fn eligible<I: Io>(
     if partitions.is_empty() || image.feature_level < Level::GROUPS {
         return BTreeMap::new();
     }
-    let request = Request::FindEligibleReplicas(partitions.clone());
-    match shard.peers.ask_control(request).await {
-        Ok(Response::EligibleReplicas(found)) => {
+    let request = FindEligibleReplicas(partitions.clone());
+    match shard.peers.call_controller(request).await {
+        Ok(found) => {
             let ids = |brokers: Vec<BrokerId>| brokers.iter().map(|id| id.0).collect();
             partitions
                 .into_iter()
                 .zip(found.into_iter().map(ids))
                 .collect()
         }
-        _ => BTreeMap::new(),
+        Err(_) => BTreeMap::new(),
     }
 }
 

@@ -9,8 +9,8 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
+use control_api::calls::ElectLeaders;
 use control_api::image::MetadataImage;
-use control_api::message::{ControlError, Request, Response};
 use control_api::partitions::ElectionRefusal;
 use wire::messages::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
@@ -161,21 +161,14 @@ async fn ask<I: Io>(
     partitions: Option<Vec<PartitionId>>,
     unclean: bool,
 ) -> Result<Vec<(PartitionId, Result<(), ElectionRefusal>)>, Refusal> {
-    let asked = partitions.as_ref().map(Vec::len);
-    let request = Request::ElectLeaders {
+    let request = ElectLeaders {
         partitions,
         unclean,
     };
-    match shard.peers.ask_control(request).await? {
-        Response::LeadersElected(answers) if asked.is_none_or(|asked| answers.len() == asked) => {
-            let answers = answers.into_iter();
-            Ok(answers
-                .map(|(topic, number, answer)| ((topic, number), answer))
-                .collect())
-        }
-        // Only a controller of another version answers with anything else.
-        _ => Err(ControlError::UnsupportedVersion.into()),
-    }
+    let results = shard.peers.call_controller(request).await?.into_iter();
+    Ok(results
+        .map(|(topic, number, result)| ((topic, number), result))
+        .collect())
 }
 
 fn find(image: &MetadataImage, topic: &str, partition: i32) -> Result<PartitionId, Refusal> {

@@ -15,9 +15,10 @@ use crate::shard::group_question::{
 };
 use crate::shard::question::Answer;
 use crate::task::pace::Pace;
+use control_api::calls::{FindGroups, SummarizeGroups};
 use control_api::groups::{GroupSummaries, GroupSummary};
 use control_api::level::Level;
-use control_api::message::{ControlError, Request, Response};
+use control_api::message::ControlError;
 use wire::ErrorCode;
 
 /// Bytes of names that one question carries; more become several.
@@ -146,7 +147,10 @@ async fn summarize<I: Io>(
 ) -> Vec<Result<GroupSummary, ErrorCode>> {
     let (count, groups) = (names.len(), names.clone());
     if shard.image().feature_level < Level::GROUPS {
-        let known = ask_each(shard, Request::FindGroups { groups }, count).await;
+        let known = shard
+            .peers
+            .call_controller_batch(FindGroups { groups })
+            .await;
         let summary = |name| GroupSummary {
             name,
             offsets: 0,
@@ -154,19 +158,20 @@ async fn summarize<I: Io>(
             protocol_type: None,
             members: 0,
         };
-        let known = known.into_iter().zip(names);
+        let known = known
+            .into_iter()
+            .map(|result| result.map_err(|error| error_code(&error)));
+        let known = known.zip(names);
         return known
             .map(|(known, name)| known.map(|()| summary(name)))
             .collect();
     }
     let known = match shard
         .peers
-        .ask_control(Request::SummarizeGroups { groups })
+        .call_controller(SummarizeGroups { groups })
         .await
     {
-        Ok(Response::Groups(GroupSummaries(known))) => known,
-        // Only a controller of another version answers with anything else.
-        Ok(_) => return vec![Err(ErrorCode::UnsupportedVersion); count],
+        Ok(GroupSummaries(known)) => known,
         Err(error) => return vec![Err(error_code(&error)); count],
     };
     let mut known = known.into_iter().peekable();
@@ -237,24 +242,6 @@ pub(super) fn error_code(error: &ControlError) -> ErrorCode {
         ControlError::TransactionEnded => ErrorCode::CoordinatorLoadInProgress,
         other => control_error_code(other),
     }
-}
-
-/// Asks about `items` groups. What is wrong with the whole question is wrong with each of them.
-async fn ask_each<I: Io>(
-    shard: &Shard<I>,
-    request: Request,
-    items: usize,
-) -> Vec<Result<(), ErrorCode>> {
-    let results = match shard.peers.ask_control(request).await {
-        Ok(Response::Done(results)) if results.len() == items => results,
-        // Only a controller of another version answers with anything else.
-        Ok(_) => vec![Err(ControlError::UnsupportedVersion); items],
-        Err(error) => vec![Err(error); items],
-    };
-    let results = results.into_iter();
-    results
-        .map(|result| result.map_err(|error| error_code(&error)))
-        .collect()
 }
 
 /// Cuts a list so that each part's names come to about [`QUESTION_BYTES_MAX`] at most.

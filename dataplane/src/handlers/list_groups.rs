@@ -14,9 +14,9 @@ use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::shard::group_question::{GroupQuestion, ListedGroup as LiveGroup, ListedGroups, Name};
 use crate::task::pace::Pace;
+use control_api::calls::ListGroups;
 use control_api::groups::{GroupSummaries, GroupSummary};
 use control_api::image::MetadataImage;
-use control_api::message::{Request, Response};
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use std::collections::BTreeMap;
 use wire::messages::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
@@ -94,11 +94,8 @@ async fn coordinated<I: Io>(
     let mut groups: BTreeMap<String, LiveGroup> = BTreeMap::new();
     let mut after = None;
     loop {
-        let known = match shard.peers.ask_control(Request::ListGroups { after }).await {
-            Ok(Response::Groups(GroupSummaries(known))) => known,
-            Ok(_) => return Err(ErrorCode::UnsupportedVersion),
-            Err(error) => return Err(error_code(&error)),
-        };
+        let page = shard.peers.call_controller(ListGroups { after }).await;
+        let GroupSummaries(known) = page.map_err(|error| error_code(&error))?;
         let Some(last) = known.last() else {
             break;
         };

@@ -8,8 +8,9 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::task::pace::Pace;
+use control_api::calls::ListReassignments;
 use control_api::ids::BrokerId;
-use control_api::message::{ControlError, Request, Response};
+use control_api::message::ControlError;
 use control_api::partitions::OngoingReassignment;
 use std::collections::HashSet;
 use wire::Array;
@@ -105,11 +106,7 @@ async fn deny(
 pub(super) async fn ongoing<I: Io>(
     shard: &Shard<I>,
 ) -> Result<Vec<OngoingReassignment>, ControlError> {
-    match shard.peers.ask_control(Request::ListReassignments).await? {
-        Response::Reassignments(ongoing) => Ok(ongoing),
-        // Only a controller of another version answers with anything else.
-        _ => Err(ControlError::UnsupportedVersion),
-    }
+    shard.peers.call_controller(ListReassignments).await
 }
 
 /// The partitions that the request names; `None` asks for all.

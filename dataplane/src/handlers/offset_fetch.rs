@@ -14,10 +14,11 @@ use crate::request::errors::RequestError;
 use crate::shard::Shard;
 use crate::shard::group_question::{GroupQuestion, Sender};
 use crate::task::pace::Pace;
+use control_api::calls::{FetchOffsets, FetchStableOffsets, MetadataIndex};
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
-use control_api::message::{CommittedOffset, OffsetSelection, Request, Response};
+use control_api::message::{CommittedOffset, OffsetSelection};
 use control_api::security::acl::{Operation, ResourceType};
 use control_api::transactions::{PartitionId, StableOffsets};
 use std::collections::{BTreeMap, HashMap};
@@ -152,9 +153,7 @@ async fn confirm_unknown_topics<I: Io>(
         if topic.find(&image).is_some() || is_hidden() {
             continue;
         }
-        let Ok(Response::MetadataIndex(index)) =
-            shard.peers.ask_control(Request::MetadataIndex).await
-        else {
+        let Ok(index) = shard.peers.call_controller(MetadataIndex).await else {
             return Err(ErrorCode::CoordinatorLoadInProgress);
         };
         let is_current = shard
@@ -265,15 +264,12 @@ async fn fetch_stable<I: Io>(
     pace: &mut Pace,
 ) -> Result<StableOffsets, ErrorCode> {
     let is_all = matches!(which, OffsetSelection::All);
-    let request = Request::FetchStableOffsets {
+    let request = FetchStableOffsets {
         group: group.to_owned(),
         which,
     };
-    let mut stable = match shard.peers.ask_control(request).await {
-        Ok(Response::StableOffsets(stable)) => stable,
-        Ok(_) => return Err(ErrorCode::UnsupportedVersion),
-        Err(error) => return Err(error_code(&error)),
-    };
+    let stable = shard.peers.call_controller(request).await;
+    let mut stable = stable.map_err(|error| error_code(&error))?;
     if is_all && !stable.unstable.is_empty() {
         // Kafka lists an unstable partition only if it also has a committed offset.
         let which = OffsetSelection::Partitions(stable.unstable.clone());
@@ -314,13 +310,9 @@ async fn fetch_committed<I: Io>(
     which: OffsetSelection,
 ) -> Result<Vec<CommittedOffset>, ErrorCode> {
     let group = group.to_owned();
-    let request = Request::FetchOffsets { group, which };
-    match shard.peers.ask_control(request).await {
-        Ok(Response::Offsets(committed)) => Ok(committed),
-        // Only a controller of another version answers with anything else.
-        Ok(_) => Err(ErrorCode::UnsupportedVersion),
-        Err(error) => Err(error_code(&error)),
-    }
+    let request = FetchOffsets { group, which };
+    let committed = shard.peers.call_controller(request).await;
+    committed.map_err(|error| error_code(&error))
 }
 
 async fn selection(image: &MetadataImage, wanted: &Wanted<'_>, pace: &mut Pace) -> OffsetSelection {

@@ -5,9 +5,8 @@ use super::admin::{self, Refusal};
 use crate::io::Io;
 use crate::request::access::Access;
 use crate::shard::Shard;
-use control_api::message::{
-    ControlError, QUORUM_GROUPS, QuorumChange, QuorumStatus, Request, Response,
-};
+use control_api::calls::{ChangeQuorum, DescribeQuorum, QuorumProgress};
+use control_api::message::{ControlError, QUORUM_GROUPS, QuorumChange, QuorumStatus};
 use control_api::security::acl::ResourceType;
 use wire::{ErrorCode, Uuid};
 
@@ -46,15 +45,10 @@ pub(super) async fn describe<I: Io>(
     group: u8,
 ) -> Result<QuorumStatus, ControlError> {
     let by_leader = true;
-    match shard
+    shard
         .peers
-        .ask_control(Request::DescribeQuorum { group, by_leader })
-        .await?
-    {
-        Response::Quorum(quorum) => Ok(quorum),
-        // Only a controller of another version answers with anything else.
-        _ => Err(ControlError::UnsupportedVersion),
-    }
+        .call_controller(DescribeQuorum { group, by_leader })
+        .await
 }
 
 /// Changes the members of both groups, one after the other, and waits for so long until it is done.
@@ -67,14 +61,11 @@ pub(super) async fn change<I: Io>(
     for group in QUORUM_GROUPS {
         loop {
             let change = change.clone();
-            let asked = shard
-                .peers
-                .ask_control(Request::ChangeQuorum { group, change });
+            let asked = shard.peers.call_controller(ChangeQuorum { group, change });
             match asked.await? {
-                Response::Done(_) => break,
-                Response::Pending(_) if shard.io.now() < deadline => {}
-                Response::Pending(_) => return Err(ControlError::Unavailable),
-                _ => return Err(ControlError::UnsupportedVersion),
+                QuorumProgress::Done => break,
+                QuorumProgress::Pending(_) if shard.io.now() < deadline => {}
+                QuorumProgress::Pending(_) => return Err(ControlError::Unavailable),
             }
             let pause = shard.io.now().after_ms(PENDING_PAUSE_MS);
             shard.io.sleep_until(pause).await;

@@ -6,10 +6,11 @@ use crate::io::Io;
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::shard::Shard;
 use crate::task::pace::Pace;
+use control_api::calls::{self, Call};
 use control_api::frame::REQUEST_BYTES_MAX;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
-use control_api::message::{ControlError, Request};
+use control_api::message::ControlError;
 use control_api::security::SecurityImage;
 
 /// How long a response waits for the committed change to reach this broker.
@@ -69,10 +70,10 @@ pub(super) async fn valid_items<I: Io, T: Item>(
 }
 
 /// Sends the valid changes to the controllers, and waits until every shard of this broker enforces those that were made.
-pub(super) async fn commit<I: Io, T: Change>(
+pub(super) async fn commit<I: Io, T: Change, C: Call<Reply = calls::Results>>(
     shard: &Shard<I>,
     planned: Vec<Result<T, Refusal>>,
-    request: impl FnOnce(Vec<T>) -> Request,
+    request: impl FnOnce(Vec<T>) -> C,
 ) -> Results<()> {
     let results = submit(shard, &planned, request).await?;
     wait_for_changes(shard, planned, &results).await;
@@ -93,14 +94,13 @@ pub(super) async fn wait_for_changes<I: Io, T: Change>(
 }
 
 /// Sends the valid items to the controllers, and returns a result for every planned item.
-pub(super) async fn submit<I: Io, T: Item>(
+pub(super) async fn submit<I: Io, T: Item, C: Call<Reply = calls::Results>>(
     shard: &Shard<I>,
     planned: &[Result<T, Refusal>],
-    request: impl FnOnce(Vec<T>) -> Request,
+    request: impl FnOnce(Vec<T>) -> C,
 ) -> Results<()> {
     let items = valid_items(shard, planned).await?;
-    let count = items.len();
-    let responses = admin::ask_done(shard, request(items), count).await;
+    let responses = shard.peers.call_controller_batch(request(items)).await;
     Ok(admin::merge(verdicts(planned), responses))
 }
 

@@ -7,9 +7,10 @@ use crate::limits::{
 };
 use crate::shard::Shard;
 use crate::task::select;
+use control_api::calls::DescribeSettings;
 use control_api::image::COORDINATOR_SHARDS;
 use control_api::level::Level;
-use control_api::message::{BROKER_HEARTBEAT, Request, Response};
+use control_api::message::BROKER_HEARTBEAT;
 use std::collections::BTreeMap;
 
 const CONTROLLER_WAIT_MS: u64 = 2_000;
@@ -48,10 +49,8 @@ pub(super) async fn collect<I: Io>(shard: &Shard<I>) -> BTreeMap<String, String>
     values.extend(shard.security.described.clone());
     if shard.image().feature_level >= Level::SECTIONS {
         let deadline = shard.io.now().after_ms(CONTROLLER_WAIT_MS);
-        let asking = shard.peers.ask_control(Request::DescribeSettings);
-        if let Some(Ok(Response::Settings(settings))) =
-            select::until(&shard.io, deadline, asking).await
-        {
+        let asking = shard.peers.call_controller(DescribeSettings);
+        if let Some(Ok(settings)) = select::until(&shard.io, deadline, asking).await {
             values.extend(settings);
         }
     }

@@ -7,9 +7,9 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
 use crate::shard::Shard;
+use control_api::calls::UnregisterBroker;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
-use control_api::message::Request;
 use wire::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 
 /// The versions that are served.
@@ -40,8 +40,10 @@ async fn unregister<I: Io>(
 ) -> Result<(), Refusal> {
     admin::check_cluster(&context.access)?;
     quorum::check_changes_are_enabled(shard)?;
-    let mut answers = admin::ask_done(shard, Request::UnregisterBroker { broker }, 1).await;
-    answers.remove(0)?;
+    shard
+        .peers
+        .call_controller(UnregisterBroker { broker })
+        .await?;
     let forgotten = |image: &MetadataImage| !image.brokers.contains_key(&broker);
     // The request names no time.
     admin::catch_up(shard, 0, forgotten).await;

@@ -9,8 +9,8 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
 use crate::shard::Shard;
+use control_api::calls::RaiseFeatureLevel;
 use control_api::level::{FEATURE_NAME, Level};
-use control_api::message::Request;
 use wire::messages::update_features::{
     FeatureUpdateKey, UpdatableFeatureResult, UpdateFeaturesRequest, UpdateFeaturesResponse,
 };
@@ -131,12 +131,11 @@ async fn raise<I: Io>(
     context: &RequestContext<'_>,
     request: &UpdateFeaturesRequest<'_>,
 ) -> Result<(), Refusal> {
-    let ask = Request::RaiseFeatureLevel {
+    let ask = RaiseFeatureLevel {
         level,
         validate_only: request.validate_only,
     };
-    let mut answers = admin::ask_done(shard, ask, 1).await;
-    answers.remove(0)?;
+    shard.peers.call_controller(ask).await?;
     if !request.validate_only {
         let raised = |image: &control_api::image::MetadataImage| image.feature_level >= level;
         let wait_ms = context.ms_left(shard.io.now());

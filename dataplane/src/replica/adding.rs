@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use control_api::message::{Request, Response};
+use control_api::calls::ListReassignments;
 
 use crate::io::Io;
 use crate::partition::Partition;
@@ -40,10 +40,10 @@ impl AddingLookup {
         self.in_flight.set(true);
         let (peers, in_flight) = (shard.peers.clone(), self.in_flight.clone());
         shard.io.spawn(async move {
-            let response = peers.ask_control(Request::ListReassignments).await;
+            let response = peers.call_controller(ListReassignments).await;
             in_flight.set(false);
             // The control link reports unreachable controllers, and the next review asks again.
-            let Ok(Response::Reassignments(ongoing)) = response else {
+            let Ok(ongoing) = response else {
                 return;
             };
             let ongoing = ongoing.into_iter();

@@ -3,8 +3,8 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use control_api::calls::FindEligibleReplicas;
 use control_api::ids::BrokerId;
-use control_api::message::{Request, Response};
 use control_api::partitions::in_sync_needed;
 
 use crate::io::Io;
@@ -38,13 +38,11 @@ impl Eligibility {
             State::Unknown => self.0.set(State::Asking),
         }
         let (state, peers) = (self.0.clone(), shard.peers.clone());
-        let request = Request::FindEligibleReplicas(vec![(key.topic, key.partition as u32)]);
+        let request = FindEligibleReplicas(vec![(key.topic, key.partition as u32)]);
         shard.io.spawn(async move {
-            state.set(match peers.ask_control(request).await {
-                Ok(Response::EligibleReplicas(all)) => {
-                    State::Known(all.concat().contains(&follower))
-                }
-                Ok(_) | Err(_) => State::Unknown,
+            state.set(match peers.call_controller(request).await {
+                Ok(all) => State::Known(all.concat().contains(&follower)),
+                Err(_) => State::Unknown,
             });
         });
         None

@@ -8,10 +8,10 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use control_api::calls::AlterPartitions;
 use control_api::ids::{BrokerId, Incarnation, LeaderEpoch, RegisteredBroker};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
-use control_api::message::{Request, Response};
 use control_api::partitions::{InSyncChange, InSyncRefusal};
 use control_api::topic_config::broker_value;
 
@@ -237,12 +237,12 @@ impl<I: Io> Streams<I> {
             .iter()
             .map(|change| (change.topic, change.partition, change.leader_epoch))
             .collect();
-        let request = Request::AlterPartitions {
+        let request = AlterPartitions {
             broker: ours,
             changes,
         };
-        let answer = self.shard.peers.ask_control(request).await;
-        let Ok(Response::PartitionsAltered(results)) = answer else {
+        let answer = self.shard.peers.call_controller(request).await;
+        let Ok(results) = answer else {
             // It may have been committed all the same, so who was proposed goes on counting until the metadata says.
             return;
         };

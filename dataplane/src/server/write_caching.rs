@@ -5,7 +5,8 @@
 
 use crate::io::Io;
 use crate::shard::Shard;
-use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, Request, Response};
+use control_api::calls::AlterConfigs;
+use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
 use control_api::topic_config::WRITE_CACHING_DEFAULT;
 use std::rc::Rc;
 
@@ -34,19 +35,14 @@ pub(crate) async fn set<I: Io>(shard: Rc<Shard<I>>, wanted: bool) {
             )],
             replace_all: false,
         };
-        let request = Request::AlterConfigs {
+        let request = AlterConfigs {
             changes: vec![change],
             validate_only: false,
         };
-        let refused = match shard.peers.ask_control(request).await {
-            Ok(Response::Done(results)) => match results.into_iter().collect::<Result<(), _>>() {
-                Ok(()) => return,
-                Err(error) => error.to_string(),
-            },
-            Ok(_) => "unexpected response; the controllers may run a different version".to_owned(),
-            Err(error) => error.to_string(),
+        let Err(error) = shard.peers.call_controller_batch(request).await.remove(0) else {
+            return;
         };
-        tracing::warn!(error = %refused, "cannot apply --write-caching yet; retrying");
+        tracing::warn!(%error, "cannot apply --write-caching yet; retrying");
         let pause = shard.io.now().after_ms(PAUSE_MS);
         shard.io.sleep_until(pause).await;
     }

@@ -11,10 +11,10 @@ use crate::partition::worklist::Task;
 use crate::shard::held::Held;
 use crate::shard::{Shard, watermarks};
 use crate::task::select;
+use control_api::calls::{DescribeReplicaHealth, ReportReplicas};
 use control_api::ids::{BrokerEpoch, LeaderEpoch, RegisteredBroker, TopicId};
 use control_api::image::PartitionRecord;
 use control_api::level::Level;
-use control_api::message::{Request, Response};
 use control_api::partitions::in_sync_needed;
 use control_api::replica_health::{
     REPORTS_MAX, ReplicaCondition, ReplicaEvent, ReplicaReport, ReplicaReports,
@@ -301,13 +301,13 @@ impl Reporter {
             partition: key.partition as u32,
             event: event.clone(),
         });
-        let request = Request::ReportReplicas(ReplicaReports {
+        let request = ReportReplicas(ReplicaReports {
             broker,
             shard: shard.id.0 as u32,
             sequence: self.sequence,
             reports: reports.collect(),
         });
-        let Ok(Response::MetadataIndex(index)) = shard.peers.ask_control(request).await else {
+        let Ok(index) = shard.peers.call_controller(request).await else {
             for (key, event) in events {
                 if let ReplicaEvent::Condition(_) = event {
                     self.reported.insert(*key, None);
@@ -418,8 +418,8 @@ async fn ask_for_unclean_epochs<I: Io>(shard: &Shard<I>, candidates: &[Partition
     }
     for waiting in waiting.chunks(REPORTS_MAX) {
         let places = waiting.iter().map(|(place, ..)| *place).collect();
-        let request = Request::DescribeReplicaHealth(Some(places));
-        let Ok(Response::ReplicaHealth(described)) = shard.peers.ask_control(request).await else {
+        let request = DescribeReplicaHealth(Some(places));
+        let Ok(described) = shard.peers.call_controller(request).await else {
             return;
         };
         for ((_, partition, asked_in), health) in waiting.iter().zip(described) {

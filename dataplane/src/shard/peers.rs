@@ -14,6 +14,7 @@ use crate::shard::message::{ControlMessage, Message};
 use crate::shard::question::{Answer, OpenCalls, Question, Reply};
 use crate::shard::transaction_messages::{CoordinatorAnswer, CoordinatorRequest};
 use crate::task::line::Line;
+use control_api::calls::{self, Outcome};
 use control_api::message::{ControlError, Request, Response};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -67,8 +68,31 @@ impl<I: Io> Peers<I> {
         self.shards.len()
     }
 
-    /// Asks the control plane.
-    pub(crate) async fn ask_control(&self, request: Request) -> Result<Response, ControlError> {
+    /// Sends a call to the controllers through the control link.
+    pub(crate) async fn call_controller<C: calls::Call>(&self, call: C) -> Outcome<C> {
+        let (request, decoder) = call.prepare();
+        decoder.decode(self.send_to_controller(request).await?)
+    }
+
+    /// For a call with one result per item. An error of the whole call becomes the result of each item, and an empty call is not sent.
+    pub(crate) async fn call_controller_batch<T>(
+        &self,
+        call: impl calls::Call<Reply = Vec<Result<T, ControlError>>>,
+    ) -> Vec<Result<T, ControlError>>
+    where
+        Vec<Result<T, ControlError>>: calls::Reply,
+    {
+        let (request, decoder) = call.prepare();
+        let items = request.items().unwrap_or(1);
+        if items == 0 {
+            return Vec::new();
+        }
+        let response = self.send_to_controller(request).await;
+        let results = response.and_then(|response| decoder.decode(response));
+        results.unwrap_or_else(|error| (0..items).map(|_| Err(error.clone())).collect())
+    }
+
+    async fn send_to_controller(&self, request: Request) -> Result<Response, ControlError> {
         let Some(call) = self.calls.open() else {
             return Err(ControlError::Unavailable);
         };
@@ -79,10 +103,7 @@ impl<I: Io> Peers<I> {
             request,
         })
         .await;
-        match call.await {
-            Ok(Response::Error(error)) => Err(error),
-            result => result,
-        }
+        call.await
     }
 
     /// Waits until the control link has tried to store the published watermarks. False if too many calls are open.

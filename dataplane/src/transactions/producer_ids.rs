@@ -3,7 +3,7 @@
 use crate::io::Io;
 use crate::shard::Shard;
 use crate::task::event::Event;
-use control_api::message::{Request, Response};
+use control_api::calls::{AllocateProducerIds, ProducerIdBlock};
 use std::cell::RefCell;
 use std::rc::Rc;
 use wire::ErrorCode;
@@ -88,13 +88,13 @@ impl<'a> Allocation<'a> {
         let answer = match epoch {
             Some(epoch) => shard
                 .peers
-                .ask_control(Request::AllocateProducerIds { broker, epoch }),
+                .call_controller(AllocateProducerIds { broker, epoch }),
             // Not registered yet.
             None => return Err(ErrorCode::CoordinatorLoadInProgress),
         };
         match answer.await {
             // Restored controllers can respond before the metadata stream has shown that they are behind.
-            Ok(Response::ProducerIds { first, .. }) if first < unused_from => {
+            Ok(ProducerIdBlock { first, .. }) if first < unused_from => {
                 tracing::warn!(
                     first,
                     unused_from,
@@ -102,11 +102,10 @@ impl<'a> Allocation<'a> {
                 );
                 Err(ErrorCode::CoordinatorLoadInProgress)
             }
-            Ok(Response::ProducerIds { first, count }) => {
+            Ok(ProducerIdBlock { first, count }) => {
                 self.block.borrow_mut().fill(first, count);
                 Ok(())
             }
-            Ok(_) => Err(ErrorCode::UnsupportedVersion),
             // Whatever is in the way, no majority or a registration that is being renewed, passes.
             Err(error) => {
                 tracing::warn!(%error, "cannot allocate producer ids from the controllers");

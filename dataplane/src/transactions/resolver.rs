@@ -12,8 +12,9 @@ use crate::partition::worklist::Task;
 use crate::shard::Shard;
 use crate::shard::transaction_question::admit;
 use crate::task::log_limit::LogLimit;
+use control_api::calls::ResolveTransactions;
 use control_api::level::Level;
-use control_api::message::{ControlError, Request, Response};
+use control_api::message::ControlError;
 use control_api::transactions::calls::{AdmitMode, AdmitRequest, MarkerSafety};
 use control_api::transactions::{Producer, RESOLUTIONS_MAX, ReservationOwner, Resolution};
 use std::collections::BTreeMap;
@@ -117,16 +118,9 @@ async fn ask<I: Io>(
             (open.key.topic, open.key.partition as u32),
         )
     };
-    let request = Request::ResolveTransactions(due.iter().map(entry).collect());
-    match shard.peers.ask_control(request).await? {
-        Response::Resolutions(resolutions) if resolutions.len() == due.len() => {
-            Ok((resolutions, Vec::new()))
-        }
-        Response::ResolutionsWithOwners(it) if it.resolutions.len() == due.len() => {
-            Ok((it.resolutions, it.owners))
-        }
-        _ => Err(ControlError::UnsupportedVersion),
-    }
+    let request = ResolveTransactions(due.iter().map(entry).collect());
+    let reply = shard.peers.call_controller(request).await?;
+    Ok((reply.resolutions, reply.owners))
 }
 
 /// An admission makes the coordinator store the transaction. After a failure the next round reports it again.

@@ -1,4 +1,4 @@
-//! The control plane as brokers see it: its pure state machines behind sessions, without tokio or Raft.
+//! The control plane as brokers see it: the real handlers and state machines, without tokio or Raft.
 //!
 //! One of them stands for all controllers. What Raft keeps is kept, in one log; what it does not promise is drawn by the door: who leads
 //! changes, requests are lost, come late and come twice.
@@ -8,24 +8,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use control_api::calls::Reply;
 use control_api::ids::{BrokerId, Incarnation, Position, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage};
 use control_api::level::Level;
-use control_api::message::{
-    BrokerHeartbeat, BrokerRegistration, ControlError, MetadataUpdate, Request, Response,
-};
-use controlplane::command::{MetaCommand, RegisteredBroker};
+use control_api::message::{ControlError, MetadataUpdate, Request, Response};
+use controlplane::command::{MetaCommand, OffsetsCommand, RegisteredBroker};
+use controlplane::handlers::{HandlerConfig, HandlerState, PageLimits};
 use controlplane::history::{History, Next};
 use controlplane::meta::MetaState;
 use controlplane::offsets::OffsetsState;
-use controlplane::proposal;
-use controlplane::sessions::Sessions;
 use dataplane::io::Instant;
 use dataplane::task::event::Event;
 
-use super::offsets;
+mod backend;
 
 pub const SESSION_MS: u64 = 1_000;
+
+const HANDLER_CONFIG: HandlerConfig = HandlerConfig {
+    node: 1,
+    session_timeout: Duration::from_millis(SESSION_MS),
+    memory_bytes: 1 << 30,
+    // Small enough that replies span pages.
+    pages: PageLimits {
+        groups: 3,
+        group_bytes: 500,
+        transaction_bytes: 500,
+    },
+};
 
 /// Sees every command that was applied, what it answered and the state that it came to.
 pub type Witness = Box<dyn FnMut(&MetaCommand, &Response, &MetaState)>;
@@ -64,7 +74,7 @@ pub struct ControlPlane {
     pub cuts: BTreeSet<(BrokerId, Way)>,
     /// There is more of it.
     pub changed: Rc<Event>,
-    sessions: Sessions,
+    handlers: Rc<HandlerState>,
     /// Whether a majority answers.
     available: bool,
     /// How long what shards ask takes beyond the way there and back.
@@ -86,7 +96,7 @@ impl ControlPlane {
     pub fn new() -> ControlPlane {
         let mut control = ControlPlane {
             meta: MetaState::default(),
-            offsets: offsets::at_newest_level(),
+            offsets: empty_offsets(),
             last: Position { term: 1, index: 0 },
             history: History::default(),
             changes: Vec::new(),
@@ -99,7 +109,7 @@ impl ControlPlane {
             untold: None,
             cuts: BTreeSet::new(),
             changed: Rc::default(),
-            sessions: Sessions::new(Duration::from_millis(SESSION_MS)),
+            handlers: Rc::new(HandlerState::new(HANDLER_CONFIG).expect("the metrics are valid")),
             available: true,
             answers_after_ms: 0,
             creations: Vec::new(),
@@ -202,7 +212,7 @@ impl ControlPlane {
         let changed = meta.image().position();
         self.history.restart(changed, last, meta.digest());
         self.meta = meta;
-        self.offsets = offsets::at_newest_level();
+        self.offsets = empty_offsets();
         self.last = Position { term, ..last };
         self.losses += 1;
         self.elect();
@@ -235,8 +245,12 @@ impl ControlPlane {
         for (_, request) in due {
             let _ = self.answer(request, now);
         }
-        self.lead(now);
-        for broker in self.sessions.dead(self.meta.image(), moment(now)) {
+        let dead = {
+            let mut sessions = self.handlers.sessions();
+            sessions.lead(self.last.term, self.image(), moment(now));
+            sessions.dead(self.image(), moment(now))
+        };
+        for broker in dead {
             self.propose(&MetaCommand::FenceBroker(broker));
         }
     }
@@ -250,113 +264,31 @@ impl ControlPlane {
             && reached(Way::ToBroker)
         {
             let epoch = record.epoch;
-            self.sessions.presume_dead(RegisteredBroker { id, epoch });
+            self.handlers
+                .sessions()
+                .presume_dead(RegisteredBroker { id, epoch });
         }
     }
 
-    /// Each term grants everyone a fresh session.
-    fn lead(&mut self, now: Instant) {
-        let term = self.last.term;
-        self.sessions.lead(term, self.meta.image(), moment(now));
-    }
-
-    /// As a controller that leads does.
+    /// Runs the controller's handler for the request.
     pub fn answer(&mut self, request: Request, now: Instant) -> Result<Response, ControlError> {
-        let command = match request {
-            Request::RegisterBroker(new) => return self.register(&new, now),
-            Request::Heartbeat(beat) => return self.beat(&beat, now),
-            Request::CreateTopics { topics, .. } => {
-                self.creations.push(topics.len());
-                let (topics, refused) = proposal::topics(self.meta.image(), topics);
-                return Ok(match self.propose(&MetaCommand::CreateTopics(topics)) {
-                    Response::Topics(answers) => {
-                        Response::Topics(proposal::weave(answers, refused))
-                    }
-                    other => other,
-                });
-            }
-            Request::DeleteTopics { topics } => MetaCommand::DeleteTopics(topics),
-            Request::CreatePartitions { topics, .. } => MetaCommand::CreatePartitions(topics),
-            Request::AlterConfigs { changes, .. } => MetaCommand::AlterConfigs {
-                changes,
-                list_defaults: BTreeMap::new(),
-            },
-            Request::AllocateProducerIds { broker, epoch } => {
-                MetaCommand::AllocateProducerIds(RegisteredBroker { id: broker, epoch })
-            }
-            Request::AlterPartitions { broker, changes } => {
-                MetaCommand::AlterPartitions { broker, changes }
-            }
-            Request::PartitionsFailed { broker, partitions } => {
-                MetaCommand::PartitionsFailed { broker, partitions }
-            }
-            Request::ElectLeaders {
-                partitions,
-                unclean,
-            } => MetaCommand::ElectLeaders {
-                partitions,
-                unclean,
-            },
-            Request::ReassignPartitions { partitions } => {
-                MetaCommand::ReassignPartitions(partitions)
-            }
-            Request::ReportDiskGeneration { broker, generation } => {
-                MetaCommand::ReportDiskGeneration { broker, generation }
-            }
-            Request::ReportReplicas(reports) => MetaCommand::ReportReplicas(reports),
-            Request::DescribeReplicaHealth(places) => {
-                let described = self.meta.replica_health(places.as_deref());
-                return Ok(Response::ReplicaHealth(described));
-            }
-            Request::FindEligibleReplicas(places) => {
-                let places = places.iter();
-                let eligible = places.map(|(topic, number)| self.meta.eligible(*topic, *number));
-                let eligible = eligible.map(<[BrokerId]>::to_vec).collect();
-                return Ok(Response::EligibleReplicas(eligible));
-            }
-            Request::MetadataIndex => return Ok(Response::MetadataIndex(self.image().index)),
-            Request::ListReassignments => {
-                return Ok(Response::Reassignments(self.meta.reassignments()));
-            }
-            other => return offsets::answer(&mut self.offsets, other),
+        if let Request::CreateTopics { topics, .. } = &request {
+            self.creations.push(topics.len());
+        }
+        let incarnation = match &request {
+            Request::RegisterBroker(registration) => Some(registration.incarnation),
+            _ => None,
         };
-        Ok(self.propose(&command))
+        let response = Response::from_response(backend::dispatch(self, request, moment(now)))?;
+        self.registrations.extend(incarnation);
+        Ok(response)
     }
+}
 
-    fn register(
-        &mut self,
-        new: &BrokerRegistration,
-        now: Instant,
-    ) -> Result<Response, ControlError> {
-        self.lead(now);
-        let wanted = self.sessions.register(new, moment(now))?;
-        let answer = self.propose(&wanted);
-        if let Response::Registered { epoch, .. } = &answer {
-            let incarnation = new.incarnation;
-            self.sessions
-                .renew(new.id, *epoch, incarnation, moment(now));
-            self.registrations.push(incarnation);
-        }
-        Ok(answer)
-    }
-
-    fn beat(&mut self, beat: &BrokerHeartbeat, now: Instant) -> Result<Response, ControlError> {
-        self.lead(now);
-        let wanted = self.sessions.beat(beat, self.meta.image(), moment(now))?;
-        if let Some(command) = wanted {
-            self.propose(&command);
-        }
-        if beat.goodbye {
-            self.sessions.end(beat.id);
-        }
-        let record = &self.image().brokers[&beat.id];
-        Ok(Response::Heartbeat {
-            fenced: record.fenced,
-            may_shut_down: record.shutting_down || record.fenced,
-            metadata_index: self.image().index,
-            lease_ms: (SESSION_MS / 2) as u32,
-        })
-    }
+fn empty_offsets() -> OffsetsState {
+    let mut state = OffsetsState::default();
+    state.apply(&OffsetsCommand::RaiseFeatureLevel(Level::NEWEST));
+    state
 }
 
 /// The replicas of a partition that have everything that was acknowledged, as far as controllers know.

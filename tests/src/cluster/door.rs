@@ -221,7 +221,7 @@ impl Door for SimDoor {
         let deadline = self.io.now().after_ms(patience_ms);
         loop {
             match self.try_call(&request).await {
-                Some(Ok(Response::Error(refusal)) | Err(refusal)) => {
+                Some(Err(refusal)) => {
                     return Err(Failure::Refused(refusal));
                 }
                 Some(Ok(response)) => return Ok(response),

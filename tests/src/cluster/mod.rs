@@ -29,7 +29,6 @@ pub mod keyed;
 pub mod kinds;
 pub mod logged_effects;
 pub mod losses;
-mod offsets;
 pub mod operator;
 pub mod run;
 mod scenarios;

@@ -10,7 +10,7 @@ use crate::shard::group_question::{Change, ChangeAnswer, ChangeRefusal};
 use control_api::groups::parts::ConsumersUpdate;
 use control_api::groups::{Authority, GroupAction, GroupChange, StoredConsumers};
 use control_api::level::Level;
-use control_api::message::{ControlError, Response};
+use control_api::message::ControlError;
 use std::rc::Rc;
 use wire::ErrorCode;
 
@@ -133,14 +133,9 @@ impl<I: Io> Coordinator<I> {
             let change = GroupChange { group, by, action };
             return self.changes.make(io, peers, change, then);
         }
-        let request = changes::plain_request(group, by.epoch, change);
         let peers = peers.clone();
         io.spawn(async move {
-            then(match peers.ask_control(request).await {
-                Ok(Response::Done(results)) => results.into_iter().collect(),
-                Ok(_) => Err(ControlError::UnsupportedVersion),
-                Err(error) => Err(error),
-            });
+            then(changes::make_without_claim(&peers, group, by.epoch, change).await);
         });
     }
 

@@ -5,8 +5,8 @@
 use super::Coordinator;
 use crate::io::Io;
 use crate::shard::group_question::{Commit, JoinRefusal, Name, Ticket};
+use control_api::calls::SummarizeGroups;
 use control_api::groups::GroupSummaries;
-use control_api::message::{Request, Response};
 use std::rc::Rc;
 use wire::ErrorCode;
 
@@ -87,8 +87,8 @@ impl<I: Io> Coordinator<I> {
     fn look_up(&self, name: &str, then: impl FnOnce(Result<Stored, ErrorCode>) + 'static) {
         let (peers, groups) = (self.shard.peers.clone(), vec![name.to_owned()]);
         self.shard.io.spawn(async move {
-            let response = peers.ask_control(Request::SummarizeGroups { groups }).await;
-            let Ok(Response::Groups(GroupSummaries(found))) = response else {
+            let response = peers.call_controller(SummarizeGroups { groups }).await;
+            let Ok(GroupSummaries(found)) = response else {
                 return then(Err(ErrorCode::CoordinatorNotAvailable));
             };
             then(Ok(match found.first() {

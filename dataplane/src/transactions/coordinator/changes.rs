@@ -6,8 +6,9 @@ use crate::task::select;
 use crate::transactions::confirmation::{Confirmation, Confirmed};
 use crate::transactions::rules::LIMIT_REACHED;
 use crate::transactions::slot::{Outcome, Pending, Slot, millis};
+use control_api::calls::{Call, ChangeTransactions, ClaimCoordinators, Results};
 use control_api::groups::Authority;
-use control_api::message::{ControlError, Request, Response};
+use control_api::message::ControlError;
 use control_api::transactions::record::{
     Ending, PARTITION_BYTES, TransactionAction, TransactionChange,
 };
@@ -83,8 +84,8 @@ impl<I: Io> Coordinator<I> {
             let mut claims: Vec<_> = waiting.iter().map(|one| one.0).collect();
             claims.sort_unstable_by_key(|claim| (claim.shard, claim.epoch));
             claims.dedup();
-            let request = Request::ClaimCoordinators(claims.clone());
-            let results = self.ask("confirm", request, claims.len()).await;
+            let request = ClaimCoordinators(claims.clone());
+            let results = self.ask("confirm", request).await;
             for Confirmation(claim, confirmed) in waiting {
                 let mut results = claims.iter().zip(results.iter().flatten());
                 let result = match results.find(|(asked, _)| **asked == claim) {
@@ -116,8 +117,8 @@ impl<I: Io> Coordinator<I> {
             let mut failures = 0;
             while !batch.is_empty() {
                 let changes = batch.iter().map(|sent| sent.change.clone()).collect();
-                let request = Request::ChangeTransactions(changes);
-                if let Some(results) = self.ask("change", request, batch.len()).await {
+                let request = ChangeTransactions(changes);
+                if let Some(results) = self.ask("change", request).await {
                     let results = batch.into_iter().zip(results);
                     batch = results
                         .filter_map(|(sent, result)| self.settle(sent, result))
@@ -132,19 +133,11 @@ impl<I: Io> Coordinator<I> {
     }
 
     /// One result per item, or `None` if the outcome is unknown.
-    async fn ask(
-        &self,
-        operation: &str,
-        request: Request,
-        items: usize,
-    ) -> Option<Vec<Result<(), ControlError>>> {
-        let error = match self.shard.peers.ask_control(request).await {
-            Ok(Response::Done(results)) if results.len() == items => return Some(results),
-            Ok(_) => ControlError::UnsupportedVersion,
-            Err(error) => error,
-        };
-        self.report_failure(operation, &error);
-        None
+    async fn ask(&self, operation: &str, call: impl Call<Reply = Results>) -> Option<Results> {
+        let results = self.shard.peers.call_controller(call).await;
+        results
+            .inspect_err(|error| self.report_failure(operation, error))
+            .ok()
     }
 
     fn mark_sent(&self, slot: Rc<Slot>) -> Option<Sent> {

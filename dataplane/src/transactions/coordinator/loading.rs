@@ -8,9 +8,10 @@ use crate::io::Io;
 use crate::task::pace::Pace;
 use crate::task::select;
 use crate::transactions::slot::{Slot, State, idle_ms, millis};
+use control_api::calls::LoadTransactions;
 use control_api::groups::CoordinatorClaim;
 use control_api::image::coordinator_shard;
-use control_api::message::{ControlError, Request, Response};
+use control_api::message::ControlError;
 use control_api::transactions::config::TransactionConfig;
 use control_api::transactions::record::TransactionRecord;
 use std::collections::BTreeMap;
@@ -75,10 +76,8 @@ impl<I: Io> Coordinator<I> {
         let (mut after, mut is_last) = (None, claims.is_empty());
         while !is_last {
             let shards = claims.iter().map(|claim| claim.shard).collect();
-            let request = Request::LoadTransactions { shards, after };
-            let Response::Transactions(page) = self.shard.peers.ask_control(request).await? else {
-                return Err(ControlError::UnsupportedVersion);
-            };
+            let request = LoadTransactions { shards, after };
+            let page = self.shard.peers.call_controller(request).await?;
             after = page.records.last().map(|last| last.id.clone());
             is_last = page.is_last || after.is_none();
             for record in page.records {

@@ -5,9 +5,9 @@ use crate::io::Io;
 use crate::shard::transaction_question::write_markers;
 use crate::transactions::batches::Batches;
 use crate::transactions::slot::Slot;
+use control_api::calls::MetadataIndex;
 use control_api::ids::BrokerId;
 use control_api::image::{MetadataImage, PartitionRecord};
-use control_api::message::{Request, Response};
 use control_api::printable::Printable;
 use control_api::transactions::calls::MarkerSafety;
 use control_api::transactions::{Marker, PartitionId};
@@ -163,8 +163,7 @@ impl<I: Io> Coordinator<I> {
             |partition| shard.with_image(|image| record_of(image, partition).is_none());
         let mut is_current = false;
         if markers.iter().any(|(partition, _)| is_missing(*partition))
-            && let Ok(Response::MetadataIndex(index)) =
-                shard.peers.ask_control(Request::MetadataIndex).await
+            && let Ok(index) = shard.peers.call_controller(MetadataIndex).await
         {
             let has_reached = |image: &MetadataImage| image.index >= index;
             is_current = shard

@@ -1,16 +1,20 @@
 //! Serves the requests for ACLs, SCRAM users, client quotas and endpoints: validates the items, splits them into commands and logs the changes.
 
-use crate::command::{MetaCommand, PLAIN_COMMAND_BYTES_MAX, RegisteredBroker};
+use super::{Backend, Handlers, RaftGroup};
+use crate::command::{MetaCommand, PLAIN_COMMAND_BYTES_MAX};
 use crate::meta::MetaState;
-use crate::node::Node;
+use control_api::calls::{
+    AlterQuotas, AlterUsers, CreateAcls, DeleteAcls, DescribeSecurity, Handler, Outcome, Results,
+    SetEndpoints,
+};
 use control_api::level::Level;
-use control_api::message::{ControlError, Response};
+use control_api::message::ControlError;
 use control_api::printable::Printable;
-use control_api::security::acl::{Acl, AclFilter};
+use control_api::security::acl::Acl;
+use control_api::security::check_endpoints;
 use control_api::security::quota::QuotaChange;
 use control_api::security::scram::UserChange;
 use control_api::security::size::{acl_bytes, entity_bytes, user_bytes};
-use control_api::security::{Endpoint, check_endpoints};
 use std::fmt::Display;
 use tracing::info;
 
@@ -101,65 +105,61 @@ impl Item for QuotaChange {
 }
 
 /// Existing ACLs are not proposed again, so a large request that timed out makes progress each time it is repeated.
-pub(crate) async fn create_acls(node: &Node, acls: Vec<Acl>) -> Result<Response, ControlError> {
-    require_level(node)?;
-    node.meta.read_barrier().await?;
-    let security = node.meta.shared.read(|it| it.image().security.clone());
-    propose_items(node, acls, |acl| security.has_acl(acl), false).await
+impl<B: Backend> Handler<CreateAcls> for Handlers<B> {
+    async fn handle(&self, CreateAcls(acls): CreateAcls) -> Outcome<CreateAcls> {
+        require_level(&self.0)?;
+        let security = self.read_meta(|it| it.image().security.clone()).await?;
+        propose_items(self, acls, |acl| security.has_acl(acl), false).await
+    }
 }
 
-pub(crate) async fn delete_acls(
-    node: &Node,
-    filters: Vec<AclFilter>,
-) -> Result<Response, ControlError> {
-    require_level(node)?;
-    let response = node.change(MetaCommand::DeleteAcls(filters), false).await?;
-    if let Response::AclsDeleted(results) = &response {
+impl<B: Backend> Handler<DeleteAcls> for Handlers<B> {
+    async fn handle(&self, DeleteAcls(filters): DeleteAcls) -> Outcome<DeleteAcls> {
+        require_level(&self.0)?;
+        let command = MetaCommand::DeleteAcls(filters);
+        let results: Vec<Result<Vec<Acl>, ControlError>> = self.change_meta(command).await?;
         log_changes("ACL deleted", results.iter().flatten().flatten(), |acl| acl);
+        Ok(results)
     }
-    Ok(response)
 }
 
-pub(crate) async fn alter_users(
-    node: &Node,
-    changes: Vec<UserChange>,
-) -> Result<Response, ControlError> {
-    require_level(node)?;
-    propose_items(node, changes, |_| false, false).await
-}
-
-pub(crate) async fn alter_quotas(
-    node: &Node,
-    changes: Vec<QuotaChange>,
-    validate_only: bool,
-) -> Result<Response, ControlError> {
-    require_level(node)?;
-    propose_items(node, changes, |_| false, validate_only).await
-}
-
-pub(crate) async fn set_endpoints(
-    node: &Node,
-    broker: RegisteredBroker,
-    endpoints: Vec<Endpoint>,
-) -> Result<Response, ControlError> {
-    require_level(node)?;
-    check_endpoints(&endpoints).map_err(ControlError::InvalidRequest)?;
-    let command = MetaCommand::SetEndpoints { broker, endpoints };
-    node.change(command, false).await
-}
-
-pub(crate) async fn describe(node: &Node, linearizable: bool) -> Result<Response, ControlError> {
-    if linearizable {
-        require_level(node)?;
-        node.meta.read_barrier().await?;
+impl<B: Backend> Handler<AlterUsers> for Handlers<B> {
+    async fn handle(&self, AlterUsers(changes): AlterUsers) -> Outcome<AlterUsers> {
+        require_level(&self.0)?;
+        propose_items(self, changes, |_| false, false).await
     }
-    let security = node.meta.shared.read(|it| it.image().security.clone());
-    Ok(Response::Security(security.summary()))
 }
 
-fn require_level(node: &Node) -> Result<(), ControlError> {
-    node.meta.require_leader()?;
-    match node.meta.shared.read(MetaState::feature_level) {
+impl<B: Backend> Handler<AlterQuotas> for Handlers<B> {
+    async fn handle(&self, call: AlterQuotas) -> Outcome<AlterQuotas> {
+        require_level(&self.0)?;
+        propose_items(self, call.changes, |_| false, call.validate_only).await
+    }
+}
+
+impl<B: Backend> Handler<SetEndpoints> for Handlers<B> {
+    async fn handle(&self, call: SetEndpoints) -> Outcome<SetEndpoints> {
+        require_level(&self.0)?;
+        let SetEndpoints { broker, endpoints } = call;
+        check_endpoints(&endpoints).map_err(ControlError::InvalidRequest)?;
+        self.change_meta(MetaCommand::SetEndpoints { broker, endpoints })
+            .await
+    }
+}
+
+impl<B: Backend> Handler<DescribeSecurity> for Handlers<B> {
+    async fn handle(&self, call: DescribeSecurity) -> Outcome<DescribeSecurity> {
+        if call.linearizable {
+            require_level(&self.0)?;
+            self.0.read_barrier(RaftGroup::Meta).await?;
+        }
+        Ok(self.0.meta(|it| it.image().security.clone()).summary())
+    }
+}
+
+fn require_level(backend: &impl Backend) -> Result<(), ControlError> {
+    backend.require_leader(RaftGroup::Meta)?;
+    match backend.meta(MetaState::feature_level) {
         // The cluster is being formed, and the client retries.
         Level(0) => Err(ControlError::Unavailable),
         level if level < Level::SECURITY => Err(ControlError::UnsupportedVersion),
@@ -168,22 +168,19 @@ fn require_level(node: &Node) -> Result<(), ControlError> {
 }
 
 /// Proposes the valid items in order, except those for which `is_done` holds.
-async fn propose_items<T: Item>(
-    node: &Node,
+async fn propose_items<B: Backend, T: Item>(
+    handlers: &Handlers<B>,
     items: Vec<T>,
     is_done: impl Fn(&T) -> bool,
     validate_only: bool,
-) -> Result<Response, ControlError> {
+) -> Result<Results, ControlError> {
     let check = |item: &T| item.check().map_err(ControlError::InvalidRequest);
     let mut results: Vec<_> = items.iter().map(check).collect();
     let places = (0..items.len()).filter(|&it| results[it].is_ok() && !is_done(&items[it]));
     let batches = split(&items, places);
     for batch in batches {
         let command = T::command(batch.iter().map(|&it| items[it].clone()).collect());
-        let applied = match node.change(command, validate_only).await? {
-            Response::Done(applied) => applied,
-            other => return Ok(other),
-        };
+        let applied: Results = handlers.change_or_validate(command, validate_only).await?;
         for (&place, result) in batch.iter().zip(applied) {
             results[place] = result;
         }
@@ -192,7 +189,7 @@ async fn propose_items<T: Item>(
             log_changes(T::LOG_MESSAGE, changed, |&it| items[it].describe());
         }
     }
-    Ok(Response::Done(results))
+    Ok(results)
 }
 
 /// Groups the places of items so that each group fits a command.

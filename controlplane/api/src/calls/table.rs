@@ -1,0 +1,161 @@
+//! Every call to the controllers.
+//!
+//! ```text
+//! KIND Name { fields } -> Reply [items], RAFT GROUP, FEATURE LEVEL;
+//! ```
+//! - The kind is any number that no other request has ever had. The frame header distinguishes requests from everything else.
+//! - With `[items]`, the reply has one result for each of these items, in order.
+//! - A broker sends a call only from its feature level on, because an older controller closes the connection on an unknown kind.
+//!
+//! A client repeats a call that got no response, so every call must be idempotent. A linearizable read first confirms the leader.
+
+use super::expand::calls;
+use super::{
+    Call, DiskCheck, Handler, HeartbeatResponse, ProducerIdBlock, QuorumProgress, Registration,
+    Reply, Results, TopicResults,
+};
+use crate::frame::{META_GROUP as META, OFFSETS_GROUP as OFFSETS};
+use crate::groups::parts::{GroupPage, PageStart};
+use crate::groups::{CoordinatorClaim, GroupChange, GroupSummaries, LogEnd, StoredGroup};
+use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, Position, RegisteredBroker, TopicId};
+use crate::level::Level;
+use crate::message::{
+    BrokerHeartbeat, CommittedOffset, ConfigChange, ControlError, NewPartitions, NewTopic,
+    NodeStatus, OffsetCommit, OffsetSelection, QuorumChange, QuorumStatus, Response,
+};
+use crate::partitions::{
+    ElectionRefusal, InSyncChange, InSyncRefusal, OngoingReassignment, Reassignment,
+    ReassignmentRefusal,
+};
+use crate::registration::{BrokerRegistration, RegistrationWithoutDisk};
+use crate::replica_health::{DiskGeneration, PartitionHealth, ReplicaReports};
+use crate::security::acl::{Acl, AclFilter};
+use crate::security::quota::QuotaChange;
+use crate::security::scram::UserChange;
+use crate::security::{Endpoint, SecuritySummary};
+use crate::storage_health::{StorageChange, StorageHealth};
+use crate::transactions::record::TransactionChange;
+use crate::transactions::{
+    PartitionId, ResolutionsWithOwners, StableOffsets, TransactionPage, TransactionSummary,
+};
+use std::collections::BTreeMap;
+
+calls! {
+    // Brokers.
+
+    16 RegisterBroker(registration: BrokerRegistration) was [1 below 4: RegistrationWithoutDisk]
+        -> Registration, META, Level::FIRST;
+    /// Renews the broker's session, which only the leader keeps.
+    17 Heartbeat(heartbeat: BrokerHeartbeat) -> HeartbeatResponse, META, Level::FIRST;
+    /// Removes a broker that is gone for good. It is refused while the broker has a session.
+    36 UnregisterBroker { broker: BrokerId } -> (), META, Level(2);
+    /// Replaces the listeners of a broker.
+    11 SetEndpoints { broker: RegisteredBroker, endpoints: Vec<Endpoint> } -> (), META, Level::SECURITY;
+    23 AllocateProducerIds { broker: BrokerId, epoch: BrokerEpoch } -> ProducerIdBlock, META, Level::FIRST;
+
+    // The cluster.
+
+    /// Turns the connection into a stream of `MetadataUpdate` frames, starting after `from`. The stream begins with a snapshot if
+    /// `from` has index 0 or is not in the log. Any controller responds.
+    18 WatchMetadata { from: Position } -> (), META, Level::FIRST;
+    /// Linearizable. An image at the returned index or later has every change that has been acknowledged.
+    28 MetadataIndex -> u64, META, Level::FIRST;
+    /// Any controller responds, from its own state.
+    27 Status -> Box<NodeStatus>, META, Level::FIRST;
+    /// The leader's settings, under Kafka's names.
+    15 DescribeSettings -> BTreeMap<String, String>, META, Level::SECTIONS;
+    /// Succeeds once a majority of the group has confirmed its leader.
+    29 Barrier { group: u8 } -> (), *group, Level::FIRST;
+    /// The members of a Raft group. Any controller responds, unless `by_leader` is set.
+    33 DescribeQuorum { group: u8, by_leader: bool } -> QuorumStatus, *group, Level::FIRST;
+    /// Changes the members of a Raft group. The caller repeats it until it is done.
+    34 ChangeQuorum { group: u8, change: QuorumChange } -> QuorumProgress, *group, Level::FIRST;
+    /// It is refused unless every controller and broker supports the level.
+    35 RaiseFeatureLevel { level: Level, validate_only: bool } -> (), META, Level::FIRST;
+
+    // Topics and configs.
+
+    19 CreateTopics { topics: Vec<NewTopic>, validate_only: bool } -> TopicResults [topics], META, Level::FIRST;
+    /// Returns the deleted records.
+    20 DeleteTopics { topics: Vec<TopicId> } -> TopicResults [topics], META, Level::FIRST;
+    21 CreatePartitions { topics: Vec<NewPartitions>, validate_only: bool } -> TopicResults [topics], META, Level::FIRST;
+    /// Each change is atomic.
+    22 AlterConfigs { changes: Vec<ConfigChange>, validate_only: bool } -> Results [changes], META, Level::FIRST;
+
+    // Partitions and their replicas.
+
+    /// A leader changes the ISRs of its partitions. Returns the new partition epochs.
+    37 AlterPartitions { broker: RegisteredBroker, changes: Vec<InSyncChange> }
+        -> Vec<Result<PartitionEpoch, InSyncRefusal>> [changes], META, Level(3);
+    /// Runs preferred or unclean elections. `None` selects all partitions, and the reply then omits those that need no election.
+    38 ElectLeaders { partitions: Option<Vec<(TopicId, u32)>>, unclean: bool }
+        -> Vec<(TopicId, u32, Result<(), ElectionRefusal>)> [partitions.as_ref()?], META, Level(3);
+    /// Returns once the reassignments have started.
+    39 ReassignPartitions { partitions: Vec<Reassignment> }
+        -> Vec<Result<(), ReassignmentRefusal>> [partitions], META, Level(3);
+    /// Linearizable.
+    40 ListReassignments -> Vec<OngoingReassignment>, META, Level::FIRST;
+    /// Linearizable. The replicas that may lead although they are not in the ISR (KIP-966).
+    46 FindEligibleReplicas(partitions: Vec<(TopicId, u32)>) -> Vec<Vec<BrokerId>> [partitions], META, Level::FIRST;
+    /// The logs of these partitions have failed in this process, which no longer serves them.
+    41 PartitionsFailed { broker: RegisteredBroker, partitions: Vec<(TopicId, u32)> } -> (), META, Level::DISKS;
+    /// Sent during a registration, and whenever the broker has stored a higher generation.
+    3 ReportDiskGeneration { broker: RegisteredBroker, generation: DiskGeneration } -> DiskCheck, META, Level::REPLICA_REPORTS;
+    /// An image at the returned index shows the effects of the reports.
+    4 ReportReplicas(reports: ReplicaReports) -> u64, META, Level::REPLICA_REPORTS;
+    /// Linearizable. `None` selects all partitions that have a problem.
+    5 DescribeReplicaHealth(partitions: Option<Vec<(TopicId, u32)>>)
+        -> Vec<PartitionHealth> [partitions.as_ref()?], META, Level::REPLICA_REPORTS;
+    /// Linearizable.
+    13 DescribeStorage -> StorageHealth, META, Level::RESOURCE_LIMITS;
+    14 ChangeStorage(change: StorageChange) -> (), META, Level::RESOURCE_LIMITS;
+
+    // Security.
+
+    7 CreateAcls(acls: Vec<Acl>) -> Results [acls], META, Level::SECURITY;
+    /// Returns the ACLs that each filter matched.
+    8 DeleteAcls(filters: Vec<AclFilter>) -> Vec<Result<Vec<Acl>, ControlError>> [filters], META, Level::SECURITY;
+    9 AlterUsers(changes: Vec<UserChange>) -> Results [changes], META, Level::SECURITY;
+    10 AlterQuotas { changes: Vec<QuotaChange>, validate_only: bool } -> Results [changes], META, Level::SECURITY;
+    /// Any controller responds, unless `linearizable` is set.
+    12 DescribeSecurity { linearizable: bool } -> SecuritySummary, META, Level::SECURITY;
+
+    // Committed offsets. From feature level 5 on, coordinators change them with `ChangeGroups`.
+
+    24 CommitOffsets { commits: Vec<OffsetCommit> } -> Results [commits], OFFSETS, Level::FIRST;
+    /// Returns one result.
+    26 DeleteOffsets { group: String, coordinator_epoch: i32, partitions: Vec<(TopicId, u32)> } -> Results, OFFSETS, Level::FIRST;
+    /// Removes groups and their offsets. Each name comes with the epoch of its coordinator.
+    30 DeleteGroups { groups: Vec<(String, i32)> } -> Results [groups], OFFSETS, Level::FIRST;
+    /// Linearizable.
+    25 FetchOffsets { group: String, which: OffsetSelection } -> Vec<CommittedOffset>, OFFSETS, Level::FIRST;
+    /// Linearizable. Also lists the partitions that have offsets in an open transaction.
+    179 FetchStableOffsets { group: String, which: OffsetSelection } -> StableOffsets, OFFSETS, Level::TRANSACTIONS;
+    /// For the leader's lag metrics. It is not stored.
+    45 ReportLogEnds(ends: Vec<LogEnd>) -> (), OFFSETS, Level::FIRST;
+
+    // Groups.
+
+    42 ClaimCoordinators(claims: Vec<CoordinatorClaim>) -> Results [claims], OFFSETS, Level::GROUPS;
+    44 ChangeGroups(changes: Vec<GroupChange>) -> Results [changes], OFFSETS, Level::GROUPS;
+    /// Linearizable. One page of groups in name order. The caller continues after the last name until a page is empty.
+    31 ListGroups { after: Option<String> } -> GroupSummaries, OFFSETS, Level::FIRST;
+    /// Linearizable. Whether each group exists.
+    32 FindGroups { groups: Vec<String> } -> Results [groups], OFFSETS, Level::FIRST;
+    /// Linearizable. The groups that exist, in the order of the request.
+    47 SummarizeGroups { groups: Vec<String> } -> GroupSummaries, OFFSETS, Level::FIRST;
+    /// Linearizable. The groups with members in these coordinator shards, paged like `ListGroups`.
+    43 LoadGroups { shards: Vec<u32>, after: Option<String> } -> Vec<StoredGroup>, OFFSETS, Level::FIRST;
+    /// Like `LoadGroups`, but a group may span pages.
+    6 LoadGroupPage { shards: Vec<u32>, start: PageStart } -> GroupPage, OFFSETS, Level::SECTIONS;
+
+    // Transactions.
+
+    176 ChangeTransactions(changes: Vec<TransactionChange>) -> Results [changes], OFFSETS, Level::TRANSACTIONS;
+    /// Linearizable. One page of the records of these coordinator shards.
+    177 LoadTransactions { shards: Vec<u32>, after: Option<String> } -> TransactionPage, OFFSETS, Level::TRANSACTIONS;
+    /// Linearizable. Each entry is a producer id and a partition in which it has an open transaction.
+    178 ResolveTransactions(entries: Vec<(i64, PartitionId)>) -> ResolutionsWithOwners [entries], OFFSETS, Level::TRANSACTIONS;
+    /// Any controller responds, from its own state.
+    180 SummarizeTransactions -> TransactionSummary, OFFSETS, Level::TRANSACTIONS;
+}

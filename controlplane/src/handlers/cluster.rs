@@ -1,0 +1,112 @@
+//! The controllers themselves: their status, their Raft groups and the feature level.
+
+use super::{Backend, Handlers, RaftGroup};
+use crate::command::MetaCommand;
+use crate::meta::MetaState;
+use crate::offsets::OffsetsState;
+use control_api::calls::{
+    Barrier, ChangeQuorum, DescribeQuorum, DescribeSettings, Handler, MetadataIndex, Outcome,
+    RaiseFeatureLevel, Status, WatchMetadata,
+};
+use control_api::image::MetadataImage;
+use control_api::level::Levels;
+use control_api::message::{ControlError, NodeStatus};
+use control_api::security::SecurityImage;
+use tracing::info;
+
+/// The server starts the stream before it dispatches a request.
+impl<B: Backend> Handler<WatchMetadata> for Handlers<B> {
+    async fn handle(&self, _: WatchMetadata) -> Outcome<WatchMetadata> {
+        let text = "a metadata stream needs a dedicated connection";
+        Err(ControlError::InvalidRequest(text.to_owned()))
+    }
+}
+
+/// This may be beyond the last change of the metadata. Keep-alives bring a broker's image to the same index.
+impl<B: Backend> Handler<MetadataIndex> for Handlers<B> {
+    async fn handle(&self, _: MetadataIndex) -> Outcome<MetadataIndex> {
+        self.0.read_barrier(RaftGroup::Meta).await?;
+        Ok(self.0.meta_applied_index())
+    }
+}
+
+impl<B: Backend> Handler<Status> for Handlers<B> {
+    async fn handle(&self, _: Status) -> Outcome<Status> {
+        let backend = &self.0;
+        let groups = [RaftGroup::Meta, RaftGroup::Offsets].map(|it| backend.raft_status(it));
+        Ok(Box::new(NodeStatus {
+            node: self.config().node,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            groups: groups.into(),
+            image: MetadataImage {
+                security: SecurityImage::default(),
+                ..backend.meta(|state| state.image().clone())
+            },
+            feature_level: backend.meta(MetaState::feature_level),
+            levels: Levels::supported(),
+            last_beats_ms: match backend.require_leader(RaftGroup::Meta) {
+                Ok(_) => backend.state().sessions().silences_ms(backend.now()),
+                Err(_) => Vec::new(),
+            },
+            offset_groups: backend.offsets(OffsetsState::group_count) as u64,
+            committed_offsets: backend.offsets(OffsetsState::offset_count) as u64,
+        }))
+    }
+}
+
+impl<B: Backend> Handler<DescribeSettings> for Handlers<B> {
+    async fn handle(&self, _: DescribeSettings) -> Outcome<DescribeSettings> {
+        self.0.require_leader(RaftGroup::Meta)?;
+        Ok(self.0.settings())
+    }
+}
+
+impl<B: Backend> Handler<Barrier> for Handlers<B> {
+    async fn handle(&self, call: Barrier) -> Outcome<Barrier> {
+        self.0.read_barrier(call.group.try_into()?).await
+    }
+}
+
+impl<B: Backend> Handler<DescribeQuorum> for Handlers<B> {
+    async fn handle(&self, call: DescribeQuorum) -> Outcome<DescribeQuorum> {
+        let group = call.group.try_into()?;
+        if call.by_leader {
+            self.0.require_leader(group)?;
+        }
+        Ok(self.0.quorum(group))
+    }
+}
+
+impl<B: Backend> Handler<ChangeQuorum> for Handlers<B> {
+    async fn handle(&self, call: ChangeQuorum) -> Outcome<ChangeQuorum> {
+        let group = call.group.try_into()?;
+        self.0.change_quorum(group, call.change).await
+    }
+}
+
+/// This checks the controllers. Applying the command checks the brokers, whose levels are in the metadata.
+impl<B: Backend> Handler<RaiseFeatureLevel> for Handlers<B> {
+    async fn handle(&self, call: RaiseFeatureLevel) -> Outcome<RaiseFeatureLevel> {
+        self.0.require_leader(RaftGroup::Meta)?;
+        let level = call.level;
+        for (controller, levels) in self.0.supported_levels().await {
+            let Some(levels) = levels else {
+                return Err(ControlError::UnsupportedLevel(format!(
+                    "controller {controller} does not respond, so its supported feature levels are unknown; start it or remove it from the quorum"
+                )));
+            };
+            if !levels.contain(level) {
+                return Err(ControlError::UnsupportedLevel(format!(
+                    "controller {controller} supports feature levels {levels}, not {level}"
+                )));
+            }
+        }
+        let command = MetaCommand::RaiseFeatureLevel(level);
+        self.change_or_validate::<()>(command, call.validate_only)
+            .await?;
+        if !call.validate_only {
+            info!(level = level.0, "feature level raised");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,148 @@
+//! The stored members of groups, and the claims of their coordinators.
+
+use super::{Backend, Handlers};
+use crate::command::{OffsetsCommand, PLAIN_COMMAND_BYTES_MAX};
+use crate::{admission, proposal};
+use control_api::calls::{
+    ChangeGroups, ClaimCoordinators, FindGroups, Handler, ListGroups, LoadGroupPage, LoadGroups,
+    Outcome, SummarizeGroups,
+};
+use control_api::frame::FRAME_BYTES_MAX;
+use control_api::groups::{
+    GroupAction, GroupChange, GroupSummaries, GroupSummary, StoredGroup, StoredMembers,
+};
+use control_api::level::Level;
+use control_api::message::ControlError;
+
+impl<B: Backend> Handler<ClaimCoordinators> for Handlers<B> {
+    async fn handle(&self, call: ClaimCoordinators) -> Outcome<ClaimCoordinators> {
+        self.change_offsets(OffsetsCommand::ClaimCoordinators(call.0))
+            .await
+    }
+}
+
+impl<B: Backend> Handler<ChangeGroups> for Handlers<B> {
+    async fn handle(&self, ChangeGroups(changes): ChangeGroups) -> Outcome<ChangeGroups> {
+        let (changes, refused) = self.0.offsets(|state| {
+            let admit = |change| admission::admit(state, change, self.config().memory_bytes);
+            proposal::sort(changes.into_iter().map(admit))
+        });
+        let offsets: usize = changes.iter().map(offset_count).sum();
+        let command = OffsetsCommand::ChangeGroups(changes);
+        let results = proposal::weave(self.change_offsets_at_level(command).await?, refused);
+        self.metrics().count_refused_commits(&results);
+        self.metrics().offset_commits.inc_by(offsets as u64);
+        Ok(results)
+    }
+}
+
+impl<B: Backend> Handler<ListGroups> for Handlers<B> {
+    async fn handle(&self, call: ListGroups) -> Outcome<ListGroups> {
+        self.read_offsets(|state| {
+            let groups = state.groups_after(call.after.as_deref());
+            let bytes = |group: &GroupSummary| group.name.len() + protocol_type_bytes(group);
+            GroupSummaries(page(groups.take(self.config().pages.groups), bytes))
+        })
+        .await
+    }
+}
+
+impl<B: Backend> Handler<FindGroups> for Handlers<B> {
+    async fn handle(&self, call: FindGroups) -> Outcome<FindGroups> {
+        self.read_offsets(|state| {
+            let known = call.groups.iter().map(|group| match state.knows(group) {
+                true => Ok(()),
+                false => Err(ControlError::UnknownGroup),
+            });
+            known.collect()
+        })
+        .await
+    }
+}
+
+impl<B: Backend> Handler<SummarizeGroups> for Handlers<B> {
+    async fn handle(&self, call: SummarizeGroups) -> Outcome<SummarizeGroups> {
+        self.read_offsets(|state| {
+            let known = call.groups.iter().filter_map(|group| state.summary(group));
+            let (mut groups, mut bytes) = (Vec::from_iter(known), 0);
+            // Clients choose the protocol types, so only a limit on their total size bounds the response.
+            for group in &mut groups {
+                bytes += protocol_type_bytes(group);
+                group
+                    .protocol_type
+                    .take_if(|_| bytes >= PLAIN_COMMAND_BYTES_MAX);
+            }
+            GroupSummaries(groups)
+        })
+        .await
+    }
+}
+
+impl<B: Backend> Handler<LoadGroups> for Handlers<B> {
+    async fn handle(&self, call: LoadGroups) -> Outcome<LoadGroups> {
+        self.read_offsets(|state| {
+            let groups = state.stored_groups(&call.shards, call.after.as_deref());
+            let bytes = |group: &StoredGroup| group.name.len() + group.members.bytes();
+            let mut groups = page(groups.take(self.config().pages.groups), bytes);
+            if state.feature_level() >= Level::SECTIONS {
+                groups.iter_mut().for_each(fit_into_frame);
+            }
+            groups
+        })
+        .await
+    }
+}
+
+impl<B: Backend> Handler<LoadGroupPage> for Handlers<B> {
+    async fn handle(&self, call: LoadGroupPage) -> Outcome<LoadGroupPage> {
+        let page_bytes = self.config().pages.group_bytes;
+        self.read_offsets(|state| state.group_page(&call.shards, &call.start, page_bytes))
+            .await
+    }
+}
+
+fn offset_count(change: &GroupChange) -> usize {
+    match &change.action {
+        GroupAction::Commit(offsets) => offsets.len(),
+        GroupAction::Stage(staged) => staged.offsets.len(),
+        GroupAction::Complete(_)
+        | GroupAction::ChangeConsumers(_)
+        | GroupAction::AmendGeneration(_)
+        | GroupAction::UpdateConsumers(_)
+        | GroupAction::DeleteOffsets(_)
+        | GroupAction::Delete => 0,
+    }
+}
+
+fn protocol_type_bytes(group: &GroupSummary) -> usize {
+    group.protocol_type.as_ref().map_or(0, String::len)
+}
+
+/// Takes items until they exceed a size limit. It always takes the first, so that paging makes progress.
+fn page<T>(items: impl Iterator<Item = T>, bytes: impl Fn(&T) -> usize) -> Vec<T> {
+    let mut total = 0;
+    let fits = |item: &T| {
+        let had_space = total < PLAIN_COMMAND_BYTES_MAX;
+        total += bytes(item);
+        had_space
+    };
+    items.take_while(fits).collect()
+}
+
+/// Leaves out the subscriptions of a group that no response could hold. From feature level 9 on coordinators load pages, and only
+/// `groups describe`, which shows no subscriptions, loads whole groups.
+fn fit_into_frame(group: &mut StoredGroup) {
+    if group.members.bytes() + 2 * PLAIN_COMMAND_BYTES_MAX < FRAME_BYTES_MAX {
+        return;
+    }
+    match &mut group.members {
+        StoredMembers::Classic(generation) => {
+            let members = generation.members.iter_mut();
+            members.for_each(|member| member.metadata = Default::default());
+        }
+        StoredMembers::Consumer(consumers) => {
+            let members = consumers.members.iter_mut();
+            members.for_each(|member| member.topics = Default::default());
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! ISRs, elections, reassignments, and what brokers report about their replicas and disks.
+
+use super::{Backend, Handlers};
+use crate::admission;
+use crate::command::MetaCommand;
+use crate::limits::IN_SYNC_CHANGES_PER_COMMAND;
+use crate::meta::MetaState;
+use control_api::calls::{
+    AlterPartitions, ChangeStorage, DescribeReplicaHealth, DescribeStorage, DiskCheck,
+    ElectLeaders, FindEligibleReplicas, Handler, ListReassignments, Outcome, PartitionsFailed,
+    ReassignPartitions, ReportDiskGeneration, ReportReplicas,
+};
+use control_api::message::ControlError;
+use control_api::replica_health::{REPORTS_MAX, ReplicaEvent};
+use control_api::storage_health::StorageChange;
+use tracing::{info, warn};
+
+/// A description covers at most this many partitions, as many as a cluster can have.
+const DESCRIBED_MAX: usize = 100_000;
+
+impl<B: Backend> Handler<AlterPartitions> for Handlers<B> {
+    async fn handle(&self, call: AlterPartitions) -> Outcome<AlterPartitions> {
+        let mut results = Vec::with_capacity(call.changes.len());
+        for changes in call.changes.chunks(IN_SYNC_CHANGES_PER_COMMAND) {
+            let (broker, changes) = (call.broker, changes.to_vec());
+            let command = MetaCommand::AlterPartitions { broker, changes };
+            results.append(&mut self.change_meta(command).await?);
+        }
+        Ok(results)
+    }
+}
+
+impl<B: Backend> Handler<ElectLeaders> for Handlers<B> {
+    async fn handle(&self, call: ElectLeaders) -> Outcome<ElectLeaders> {
+        let command = MetaCommand::ElectLeaders {
+            partitions: call.partitions,
+            unclean: call.unclean,
+        };
+        self.change_meta(command).await
+    }
+}
+
+impl<B: Backend> Handler<ReassignPartitions> for Handlers<B> {
+    async fn handle(&self, call: ReassignPartitions) -> Outcome<ReassignPartitions> {
+        let command = MetaCommand::ReassignPartitions(call.partitions);
+        self.change_meta(command).await
+    }
+}
+
+impl<B: Backend> Handler<ListReassignments> for Handlers<B> {
+    async fn handle(&self, _: ListReassignments) -> Outcome<ListReassignments> {
+        self.read_meta(MetaState::reassignments).await
+    }
+}
+
+impl<B: Backend> Handler<FindEligibleReplicas> for Handlers<B> {
+    async fn handle(&self, call: FindEligibleReplicas) -> Outcome<FindEligibleReplicas> {
+        self.read_meta(|state| {
+            let eligible = |(topic, number)| state.eligible(topic, number).to_vec();
+            call.0.into_iter().map(eligible).collect()
+        })
+        .await
+    }
+}
+
+impl<B: Backend> Handler<PartitionsFailed> for Handlers<B> {
+    async fn handle(&self, call: PartitionsFailed) -> Outcome<PartitionsFailed> {
+        for partitions in call.partitions.chunks(IN_SYNC_CHANGES_PER_COMMAND) {
+            let (broker, partitions) = (call.broker, partitions.to_vec());
+            let command = MetaCommand::PartitionsFailed { broker, partitions };
+            self.change_meta::<()>(command).await?;
+        }
+        warn!(
+            broker = call.broker.id.0,
+            partitions = call.partitions.len(),
+            "broker reported failed partition logs; leadership moves to other replicas where possible"
+        );
+        Ok(())
+    }
+}
+
+impl<B: Backend> Handler<ReportDiskGeneration> for Handlers<B> {
+    async fn handle(&self, call: ReportDiskGeneration) -> Outcome<ReportDiskGeneration> {
+        let ReportDiskGeneration { broker, generation } = call;
+        let command = MetaCommand::ReportDiskGeneration { broker, generation };
+        let check: DiskCheck = self.change_meta(command).await?;
+        if check.is_older {
+            warn!(
+                broker = broker.id.0,
+                "the broker started on an older copy of its data directory; its replicas leave the ISR until they have caught up"
+            );
+        }
+        Ok(check)
+    }
+}
+
+impl<B: Backend> Handler<ReportReplicas> for Handlers<B> {
+    async fn handle(&self, ReportReplicas(all): ReportReplicas) -> Outcome<ReportReplicas> {
+        if all.reports.len() > REPORTS_MAX {
+            let text = format!("a request carries at most {REPORTS_MAX} replica reports");
+            return Err(ControlError::InvalidRequest(text));
+        }
+        let (mut incomplete, mut stalled, mut corrupt, mut diverged) = (0, 0, 0, 0);
+        for report in &all.reports {
+            match report.event {
+                ReplicaEvent::Incomplete { .. } => incomplete += 1,
+                ReplicaEvent::Condition(condition) => {
+                    stalled += u32::from(condition.stalled);
+                    corrupt += u32::from(condition.corrupt);
+                    diverged += u32::from(condition.diverged);
+                }
+                ReplicaEvent::LogEnd { .. } => {}
+            }
+        }
+        let broker = all.broker.id.0;
+        let index = self.change_meta(MetaCommand::ReportReplicas(all)).await?;
+        if incomplete + stalled + corrupt + diverged > 0 {
+            warn!(
+                broker,
+                incomplete, stalled, corrupt, diverged, "the broker reports unhealthy replicas"
+            );
+        }
+        Ok(index)
+    }
+}
+
+impl<B: Backend> Handler<DescribeReplicaHealth> for Handlers<B> {
+    async fn handle(&self, call: DescribeReplicaHealth) -> Outcome<DescribeReplicaHealth> {
+        let partitions = call.0.as_deref();
+        if partitions.is_some_and(|it| it.len() > DESCRIBED_MAX) {
+            let text = format!("a request names at most {DESCRIBED_MAX} partitions");
+            return Err(ControlError::InvalidRequest(text));
+        }
+        self.read_meta(|state| state.replica_health(partitions))
+            .await
+    }
+}
+
+impl<B: Backend> Handler<DescribeStorage> for Handlers<B> {
+    async fn handle(&self, _: DescribeStorage) -> Outcome<DescribeStorage> {
+        let mut health = self.read_meta(MetaState::storage_health).await?;
+        let memory_bytes = self.config().memory_bytes;
+        health.refuses_new_groups =
+            !(self.0).offsets(|state| admission::has_room_for_groups(state, memory_bytes));
+        Ok(health)
+    }
+}
+
+impl<B: Backend> Handler<ChangeStorage> for Handlers<B> {
+    async fn handle(&self, ChangeStorage(change): ChangeStorage) -> Outcome<ChangeStorage> {
+        // Every broker reports at its start, and most have nothing new.
+        if let StorageChange::ReportStrays { broker, totals } = change
+            && self.read_meta(|state| state.strays(broker)).await? == totals
+        {
+            return Ok(());
+        }
+        self.change_meta::<()>(MetaCommand::ChangeStorage(change))
+            .await?;
+        if let StorageChange::AcknowledgeLosses { topic, .. } = change {
+            let topic = topic.map_or_else(|| "all".to_owned(), |id| id.to_string());
+            info!(%topic, "an operator acknowledged data loss");
+        }
+        Ok(())
+    }
+}

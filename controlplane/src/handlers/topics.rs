@@ -1,0 +1,68 @@
+//! Topics and configs.
+
+use super::{Backend, Handlers, RaftGroup};
+use crate::command::MetaCommand;
+use crate::proposal;
+use control_api::calls::{
+    AlterConfigs, CreatePartitions, CreateTopics, DeleteTopics, Handler, Outcome, TopicResults,
+};
+use control_api::message::ControlError;
+use tracing::info;
+
+impl<B: Backend> Handler<CreateTopics> for Handlers<B> {
+    async fn handle(&self, call: CreateTopics) -> Outcome<CreateTopics> {
+        self.0.require_leader(RaftGroup::Meta)?;
+        let (topics, refused) = (self.0).meta(|state| proposal::topics(state.image(), call.topics));
+        let mut results = Vec::new();
+        if !topics.is_empty() {
+            let command = MetaCommand::CreateTopics(topics);
+            results = change_topics(self, command, call.validate_only, "topic created").await?;
+        }
+        Ok(proposal::weave(results, refused))
+    }
+}
+
+impl<B: Backend> Handler<DeleteTopics> for Handlers<B> {
+    async fn handle(&self, call: DeleteTopics) -> Outcome<DeleteTopics> {
+        let command = MetaCommand::DeleteTopics(call.topics);
+        change_topics(self, command, false, "topic deleted").await
+    }
+}
+
+impl<B: Backend> Handler<CreatePartitions> for Handlers<B> {
+    async fn handle(&self, call: CreatePartitions) -> Outcome<CreatePartitions> {
+        let command = MetaCommand::CreatePartitions(call.topics);
+        change_topics(self, command, call.validate_only, "partitions added").await
+    }
+}
+
+impl<B: Backend> Handler<AlterConfigs> for Handlers<B> {
+    async fn handle(&self, call: AlterConfigs) -> Outcome<AlterConfigs> {
+        self.0.require_leader(RaftGroup::Meta)?;
+        let (changes, list_defaults, refused) =
+            (self.0).meta(|state| proposal::config_changes(state.image(), call.changes));
+        let mut results = Vec::new();
+        if !changes.is_empty() {
+            let command = MetaCommand::AlterConfigs {
+                changes,
+                list_defaults,
+            };
+            results = self.change_or_validate(command, call.validate_only).await?;
+        }
+        Ok(proposal::weave(results, refused))
+    }
+}
+
+/// Logs `message` for each topic that the command changed.
+async fn change_topics<B: Backend>(
+    handlers: &Handlers<B>,
+    command: MetaCommand,
+    validate_only: bool,
+    message: &str,
+) -> Result<TopicResults, ControlError> {
+    let results: TopicResults = handlers.change_or_validate(command, validate_only).await?;
+    for topic in results.iter().flatten().filter(|_| !validate_only) {
+        info!(topic = topic.name, id = %topic.id, partitions = topic.partitions.len(), "{message}");
+    }
+    Ok(results)
+}

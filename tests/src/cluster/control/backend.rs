@@ -1,0 +1,153 @@
+//! Runs the controller's handlers on the simulated control plane: one controller that leads both Raft groups and commits at once.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::pin::pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use control_api::calls::{QuorumProgress, Request};
+use control_api::codec;
+use control_api::level::{Level, Levels};
+use control_api::message::{
+    ControlError, QuorumChange, QuorumMember, QuorumStatus, RaftGroupStatus, Response,
+};
+use controlplane::command::{Command, MetaCommand, OffsetsCommand, proposed};
+use controlplane::handlers::{Backend, HandlerState, Handlers, RaftGroup};
+use controlplane::meta::MetaState;
+use controlplane::offsets::OffsetsState;
+
+use super::{ControlPlane, HANDLER_CONFIG};
+
+const NODE: u64 = HANDLER_CONFIG.node;
+const ADDRESS: &str = "controller:9093";
+
+pub(super) fn dispatch(control: &mut ControlPlane, request: Request, now: Duration) -> Response {
+    let handlers = Handlers(SimBackend {
+        state: Rc::clone(&control.handlers),
+        control: RefCell::new(control),
+        now,
+    });
+    let response = pin!(request.dispatch(&handlers));
+    match response.poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(response) => response,
+        Poll::Pending => panic!("a handler waits for something other than its backend"),
+    }
+}
+
+struct SimBackend<'a> {
+    control: RefCell<&'a mut ControlPlane>,
+    state: Rc<HandlerState>,
+    now: Duration,
+}
+
+/// The command as it is read back from a Raft log at this feature level.
+fn logged<C: Command>(command: &C, level: Level) -> Result<C, ControlError> {
+    Ok(codec::decode(&proposed(command, level)?).expect("it was just encoded"))
+}
+
+impl Backend for SimBackend<'_> {
+    fn state(&self) -> &HandlerState {
+        &self.state
+    }
+
+    fn now(&self) -> Duration {
+        self.now
+    }
+
+    fn settings(&self) -> BTreeMap<String, String> {
+        let session_ms = HANDLER_CONFIG.session_timeout.as_millis().to_string();
+        BTreeMap::from([("broker.session.timeout.ms".to_owned(), session_ms)])
+    }
+
+    fn meta<T>(&self, read: impl FnOnce(&MetaState) -> T) -> T {
+        read(&self.control.borrow().meta)
+    }
+
+    fn offsets<T>(&self, read: impl FnOnce(&OffsetsState) -> T) -> T {
+        read(&self.control.borrow().offsets)
+    }
+
+    fn meta_applied_index(&self) -> u64 {
+        self.control.borrow().last.index
+    }
+
+    fn require_leader(&self, _: RaftGroup) -> Result<u64, ControlError> {
+        Ok(self.control.borrow().last.term)
+    }
+
+    async fn read_barrier(&self, _: RaftGroup) -> Result<(), ControlError> {
+        Ok(())
+    }
+
+    async fn propose_meta(&self, command: &MetaCommand) -> Result<Response, ControlError> {
+        let command = logged(command, self.meta(MetaState::feature_level))?;
+        Ok(self.control.borrow_mut().propose(&command))
+    }
+
+    async fn propose_offsets(&self, command: &OffsetsCommand) -> Result<Response, ControlError> {
+        let command = logged(command, self.offsets(OffsetsState::feature_level))?;
+        tracing::debug!(?command, "applying");
+        Ok(self.control.borrow_mut().offsets.apply(&command))
+    }
+
+    /// Both groups report the log of `meta`, because `offsets` has none here.
+    fn raft_status(&self, group: RaftGroup) -> RaftGroupStatus {
+        let last = self.control.borrow().last;
+        RaftGroupStatus {
+            name: format!("{group:?}").to_lowercase(),
+            role: "leader".to_owned(),
+            leader: Some(NODE),
+            term: last.term,
+            last_log_index: last.index,
+            applied_index: last.index,
+            follower_lag: Vec::new(),
+            has_majority: true,
+            voters: vec![(NODE, ADDRESS.to_owned())],
+            snapshot_index: 0,
+            snapshot_age_ms: None,
+            digests: Vec::new(),
+        }
+    }
+
+    fn quorum(&self, _: RaftGroup) -> QuorumStatus {
+        let last = self.control.borrow().last;
+        QuorumStatus {
+            leader: Some(NODE),
+            term: last.term,
+            changed_at: (0, 0),
+            committed_index: last.index,
+            last_index: last.index,
+            members: vec![QuorumMember {
+                node: NODE,
+                disk: 1,
+                address: ADDRESS.to_owned(),
+                votes: true,
+                last_index: Some(last.index),
+                silent_ms: Some(0),
+            }],
+        }
+    }
+
+    async fn change_quorum(
+        &self,
+        _: RaftGroup,
+        _: QuorumChange,
+    ) -> Result<QuorumProgress, ControlError> {
+        let text = "the members of a simulated quorum are fixed";
+        Err(ControlError::InvalidRequest(text.to_owned()))
+    }
+
+    async fn supported_levels(&self) -> Vec<(u64, Option<Levels>)> {
+        vec![(NODE, Some(Levels::supported()))]
+    }
+
+    async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ControlError> {
+        Ok(work())
+    }
+}
