@@ -26,6 +26,7 @@ use values::{
 };
 
 mod replica_health;
+mod replica_state;
 mod security;
 mod storage_health;
 mod transactions;
@@ -112,7 +113,9 @@ fn every_version_of_everything_is_still_read() {
         .concat(),
         &mut known,
     );
-    let all_events = events().into_iter().chain([group_event()]);
+    let all_events = events()
+        .into_iter()
+        .chain([group_event(), replica_state::event()]);
     let all_events = all_events.chain(security::events());
     check("event", all_events.collect(), &mut known);
     // They have events and images in them, whose own forms have changed since.
@@ -152,7 +155,7 @@ fn every_version_of_everything_is_still_read() {
     let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
     let others = ["snapshot.1", "log.1", "metadata.image.1", GROUP_CONFIGS];
     known.extend(others.map(str::to_owned));
-    known.extend([STORAGE_SECTIONS, RESERVATIONS].map(str::to_owned));
+    known.extend([STORAGE_SECTIONS, RESERVATIONS, replica_state::IMAGE].map(str::to_owned));
     known.insert(replica_health::DISK_FULL.to_owned());
     known.extend([GROUP_PARTS, SECURITY_SECTIONS, STAGE, TRANSACTION_SECTIONS].map(str::to_owned));
     known.extend(quorum_changes().into_iter().map(|(file, _)| file));
@@ -162,6 +165,17 @@ fn every_version_of_everything_is_still_read() {
         .filter(|name| !known.contains(name) && is_ours(name) && name != "releases")
         .collect();
     assert!(strange.is_empty(), "nothing reads {strange:?}");
+}
+
+#[test]
+fn the_replica_state_section_and_its_digest_never_change() {
+    let mut image = image();
+    image.feature_level = Level::REPLICA_STATE;
+    let digest = image.apply(image.position(), &[replica_state::event()]);
+    let bytes = codec::encode_at(Level::REPLICA_STATE, &image);
+    assert_eq!(golden(replica_state::IMAGE, || bytes.clone()), bytes);
+    assert_eq!(codec::decode(&bytes), Ok(image));
+    assert_eq!(digest, 9_198_675_662_650_149_498);
 }
 
 /// They are of one kind, so one file of that kind does not show them all.

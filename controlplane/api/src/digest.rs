@@ -8,6 +8,8 @@
 use crate::ids::{BrokerId, TopicId};
 use crate::image::{BrokerRecord, MetadataEvent, MetadataImage, PartitionRecord, TopicRecord};
 use crate::level::Level;
+use crate::replica_state::ReplicaState;
+use crate::sections::Sectioned;
 use crate::security::acl::{AclEntry, ResourcePattern};
 use crate::security::quota::QuotaEntity;
 use std::collections::BTreeMap;
@@ -83,6 +85,7 @@ impl MetadataImage {
             self.producer_id_entry(),
             self.level_entry(),
             self.security_entries(),
+            sum(self.replica_states.iter().map(replica_state_entry)),
         ];
         sum(parts.into_iter())
     }
@@ -97,9 +100,20 @@ impl MetadataImage {
                 let topic_entries = self.topics.get(&topic.id).map_or(0, topic_entries);
                 topic_entries.wrapping_add(self.name_entry(&topic.name))
             }
-            MetadataEvent::TopicDeleted(id) => self.topics.get(id).map_or(0, |topic| {
-                topic_entries(topic).wrapping_add(self.name_entry(&topic.name))
-            }),
+            MetadataEvent::TopicDeleted(id) => {
+                let entries = self.topics.get(id).map_or(0, |topic| {
+                    topic_entries(topic).wrapping_add(self.name_entry(&topic.name))
+                });
+                entries.wrapping_add(sum(self.replica_states_of(*id).map(replica_state_entry)))
+            }
+            MetadataEvent::ReplicaStateChanged {
+                topic, partition, ..
+            } => {
+                let state = self.replica_state(*topic, *partition);
+                state.map_or(0, |state| {
+                    replica_state_entry((&(*topic, *partition), state))
+                })
+            }
             MetadataEvent::PartitionChanged {
                 topic, partition, ..
             } => {
@@ -235,6 +249,16 @@ impl MetadataImage {
             next => Entry::of("producer id").number(next).sum(),
         }
     }
+}
+
+/// It covers the archived fields, so a new field needs no change here.
+fn replica_state_entry(((topic, partition), state): (&(TopicId, u32), &ReplicaState)) -> u64 {
+    let entry = Entry::of("replica state")
+        .bytes(&topic.0)
+        .number(*partition);
+    let fields = state.to_sections();
+    let add = |entry: Entry, (number, archive): (u16, &[u8])| entry.number(number).bytes(archive);
+    fields.archives().fold(entry, add).sum()
 }
 
 fn acl_entry(pattern: &ResourcePattern, entry: &AclEntry) -> u64 {

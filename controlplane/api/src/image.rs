@@ -9,6 +9,7 @@ use crate::ids::{
 };
 use crate::level::{Level, Levels};
 use crate::map::Map;
+use crate::replica_state::ReplicaState;
 use crate::security::acl::{AclEntry, ResourcePattern};
 use crate::security::quota::{QuotaEntity, QuotaKey, QuotaValue};
 use crate::security::scram::{ScramCredential, ScramMechanism};
@@ -48,6 +49,8 @@ pub struct MetadataImage {
     pub feature_level: Level,
     /// Empty below [`Level::SECURITY`].
     pub security: SecurityImage,
+    /// By topic and partition, where it is not empty. Empty below [`Level::REPLICA_STATE`].
+    pub replica_states: Map<(TopicId, u32), ReplicaState>,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -154,6 +157,11 @@ pub enum MetadataEvent {
         broker: BrokerId,
         endpoints: Vec<Endpoint>,
     },
+    ReplicaStateChanged {
+        topic: TopicId,
+        partition: u32,
+        state: ReplicaState,
+    },
 }
 
 crate::formats! {
@@ -175,6 +183,7 @@ crate::formats! {
         102 UserChanged { name: String, credentials: BTreeMap<ScramMechanism, ScramCredential> },
         103 QuotasChanged { entity: QuotaEntity, values: BTreeMap<QuotaKey, QuotaValue> },
         104 EndpointsChanged { broker: BrokerId, endpoints: Vec<Endpoint> },
+        105 ReplicaStateChanged { topic: TopicId, partition: u32, state: ReplicaState },
     }
 }
 
@@ -225,6 +234,10 @@ impl MetadataImage {
                 if let Some(topic) = self.topics.get(id) {
                     self.topic_ids.remove(&topic.name);
                     self.topics.remove(id);
+                }
+                let states = self.replica_states_of(*id).map(|(key, _)| *key);
+                for key in states.collect::<Vec<_>>() {
+                    self.replica_states.remove(&key);
                 }
             }
             MetadataEvent::PartitionChanged {
@@ -304,12 +317,36 @@ impl MetadataImage {
             MetadataEvent::EndpointsChanged { broker, endpoints } => {
                 self.security.endpoints.insert(*broker, endpoints.clone());
             }
+            MetadataEvent::ReplicaStateChanged {
+                topic,
+                partition,
+                state,
+            } => {
+                let key = (*topic, *partition);
+                if *state == ReplicaState::default() {
+                    self.replica_states.remove(&key);
+                } else {
+                    self.replica_states.insert(key, state.clone());
+                }
+            }
         }
     }
 
     /// The topic of that name.
     pub fn topic(&self, name: &str) -> Option<&TopicRecord> {
         self.topic_ids.get(name).and_then(|id| self.topics.get(id))
+    }
+
+    /// `None` if it is empty, and below [`Level::REPLICA_STATE`].
+    pub fn replica_state(&self, topic: TopicId, partition: u32) -> Option<&ReplicaState> {
+        self.replica_states.get(&(topic, partition))
+    }
+
+    pub(crate) fn replica_states_of(
+        &self,
+        topic: TopicId,
+    ) -> impl Iterator<Item = (&(TopicId, u32), &ReplicaState)> {
+        self.replica_states.range((topic, 0)..=(topic, u32::MAX))
     }
 
     /// Brokers that clients may be sent to, in id order.

@@ -31,6 +31,7 @@ pub mod printable;
 pub mod process;
 pub mod registration;
 pub mod replica_health;
+pub mod replica_state;
 pub mod resolver;
 pub mod scrapers;
 pub mod secret;

@@ -376,7 +376,7 @@ pub struct NodeStatus {
     /// Of the controller's program.
     pub version: String,
     pub groups: Vec<RaftGroupStatus>,
-    /// Without its security state.
+    /// Without its security state and replica states.
     #[rkyv(with = AsSections)]
     pub image: MetadataImage,
     /// Which commands may be in the log.

@@ -24,14 +24,14 @@ impl SectionId {
     }
 }
 
-#[derive(Archive, Serialize, Deserialize)]
+#[derive(Archive, Serialize, Deserialize, Debug, PartialEq, Eq)]
 pub struct Section {
     number: u16,
     version: u8,
     archive: Vec<u8>,
 }
 
-#[derive(Archive, Serialize, Deserialize, Default)]
+#[derive(Archive, Serialize, Deserialize, Debug, Default, PartialEq, Eq)]
 pub struct Sections(Vec<Section>);
 
 impl Sections {
@@ -46,6 +46,11 @@ impl Sections {
             version: id.version,
             archive,
         });
+    }
+
+    /// The number and the archive of each section.
+    pub(crate) fn archives(&self) -> impl Iterator<Item = (u16, &[u8])> {
+        self.0.iter().map(|it| (it.number, &it.archive[..]))
     }
 
     /// Removes a section and decodes it. Call it once for each version that the section has had.
@@ -112,6 +117,59 @@ macro_rules! sectioned {
         }
     };
 }
+
+/// Declares a struct that is archived as one section for each numbered field, so that a field can be added without a new version.
+macro_rules! extensible {
+    (
+        $(#[$doc:meta])*
+        $visibility:vis struct $name:ident { $($(#[$field_doc:meta])* $number:literal $field:ident: $type:ty,)+ }
+    ) => {
+        $(#[$doc])*
+        #[derive(Clone, Debug, Default, PartialEq, Eq)]
+        $visibility struct $name { $($(#[$field_doc])* $visibility $field: $type,)+ }
+
+        const _: () = {
+            use $crate::sections::{ArchivedSections, SectionId, Sectioned, Sections, SectionsResolver};
+            use rkyv::rancor::{Fallible, Source};
+
+            impl Sectioned for $name {
+                fn put_sections(&self, sections: &mut Sections) {
+                    $(sections.put(SectionId::new($number, 1), &self.$field);)+
+                }
+
+                fn take_sections(sections: &mut Sections) -> Result<Self, $crate::codec::CodecError> {
+                    Ok($name { $($field: sections.take(SectionId::new($number, 1))?,)+ })
+                }
+            }
+
+            impl rkyv::Archive for $name {
+                type Archived = ArchivedSections;
+                type Resolver = (Sections, SectionsResolver);
+
+                fn resolve(&self, (sections, resolver): Self::Resolver, out: rkyv::Place<ArchivedSections>) {
+                    sections.resolve(resolver, out);
+                }
+            }
+
+            impl<S: Fallible + rkyv::ser::Allocator + rkyv::ser::Writer + ?Sized> rkyv::Serialize<S> for $name {
+                fn serialize(&self, serializer: &mut S) -> Result<Self::Resolver, S::Error> {
+                    let sections = self.to_sections();
+                    let resolver = sections.serialize(serializer)?;
+                    Ok((sections, resolver))
+                }
+            }
+
+            impl<D: Fallible<Error: Source> + ?Sized> rkyv::Deserialize<$name, D> for ArchivedSections {
+                fn deserialize(&self, deserializer: &mut D) -> Result<$name, D::Error> {
+                    let sections = rkyv::Deserialize::<Sections, D>::deserialize(self, deserializer)?;
+                    $name::from_sections(sections).map_err(D::Error::new)
+                }
+            }
+        };
+    };
+}
+
+pub(crate) use extensible;
 
 #[cfg(test)]
 mod tests {

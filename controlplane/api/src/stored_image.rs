@@ -24,6 +24,7 @@ const ACLS: SectionId = SectionId::new(9, 1);
 const USERS: SectionId = SectionId::new(10, 1);
 const QUOTAS: SectionId = SectionId::new(11, 1);
 const ENDPOINTS: SectionId = SectionId::new(12, 1);
+const REPLICA_STATES: SectionId = SectionId::new(13, 1);
 
 crate::sectioned! { MetadataImage: 120 was [1 below 6: ImageV1, 2 below 9: ImageV2] }
 
@@ -48,6 +49,7 @@ impl Sectioned for MetadataImage {
         sections.put(USERS, &self.security.users);
         sections.put(QUOTAS, &self.security.quotas);
         sections.put(ENDPOINTS, &self.security.endpoints);
+        sections.put(REPLICA_STATES, &self.replica_states);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
@@ -76,6 +78,7 @@ impl Sectioned for MetadataImage {
         };
         Ok(MetadataImage {
             security,
+            replica_states: sections.take(REPLICA_STATES)?,
             ..parts.into()
         })
     }
@@ -290,7 +293,7 @@ impl From<ImageV2> for MetadataImage {
             coordinators: stored.coordinators.into_iter().map(Into::into).collect(),
             next_producer_id: stored.next_producer_id,
             feature_level: stored.feature_level,
-            security: SecurityImage::default(),
+            ..MetadataImage::default()
         }
     }
 }

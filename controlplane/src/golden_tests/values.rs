@@ -483,6 +483,7 @@ pub(super) fn image() -> MetadataImage {
         next_producer_id: 2_000,
         feature_level: Level(1),
         security: Default::default(),
+        replica_states: Default::default(),
     }
 }
 

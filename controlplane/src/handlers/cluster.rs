@@ -10,6 +10,7 @@ use control_api::calls::{
 };
 use control_api::image::MetadataImage;
 use control_api::level::Levels;
+use control_api::map::Map;
 use control_api::message::{ControlError, NodeStatus};
 use control_api::security::SecurityImage;
 use tracing::info;
@@ -40,6 +41,8 @@ impl<B: Backend> Handler<Status> for Handlers<B> {
             groups: groups.into(),
             image: MetadataImage {
                 security: SecurityImage::default(),
+                // Operator commands of earlier releases would refuse the section.
+                replica_states: Map::default(),
                 ..backend.meta(|state| state.image().clone())
             },
             feature_level: backend.meta(MetaState::feature_level),

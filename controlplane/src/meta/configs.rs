@@ -40,6 +40,7 @@ pub(super) fn alter(
         ConfigResource::Group(group) => MetadataEvent::GroupConfigsChanged { group, configs },
     });
     change.unpublished.settings_changed(change.image);
+    super::replica_state::publish_all(change);
     let image = &*change.image;
     change.integrity.change_all(|place, integrity| {
         if let Some(record) = super::partition(image, place) {

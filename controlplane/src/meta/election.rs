@@ -15,7 +15,7 @@
 //! no more to `acks=all`, until it has grown.
 
 use super::unpublished::{Partition, has_enough};
-use super::{Change, configs, partition, storage_health};
+use super::{Change, configs, partition, replica_state, storage_health};
 use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord};
 use control_api::partitions::ElectionRefusal;
@@ -130,7 +130,7 @@ fn settle_where(change: &mut Change, concerned: impl Fn(&PartitionRecord) -> boo
     }
 }
 
-/// Elects a leader by the topic's rules, if there is to be another one. Where nothing comes of it for brokers, they are told nothing.
+/// Elects a leader by the topic's rules, if there is to be another one. The partition epoch rises only if the leader or the ISR changes.
 pub(super) fn settle(change: &mut Change, place: (TopicId, u32), wanted: Partition) {
     let mut candidates = wanted.record.replicas.clone();
     candidates.retain(|id| configs::allows_unclean_election(change, place.0, *id));
@@ -143,6 +143,7 @@ pub(super) fn settle(change: &mut Change, place: (TopicId, u32), wanted: Partiti
         true => {
             change.unpublished.keep(place, settled.reserve);
             change.integrity.store(place, settled.integrity);
+            replica_state::publish(change, place);
         }
         false => change.push_partition(place, settled),
     }

@@ -13,6 +13,7 @@ mod in_sync;
 mod integrity;
 mod placement;
 mod reassignment;
+mod replica_state;
 mod replicas;
 mod reports;
 mod security;
@@ -357,6 +358,7 @@ impl Change<'_> {
             partition,
             record,
         });
+        replica_state::publish(self, place);
     }
 
     /// How many partitions the topic has that an event makes longer, makes or removes; 0 for other events.
@@ -378,6 +380,7 @@ impl Change<'_> {
             | MetadataEvent::UserChanged { .. }
             | MetadataEvent::QuotasChanged { .. }
             | MetadataEvent::EndpointsChanged { .. }
+            | MetadataEvent::ReplicaStateChanged { .. }
             | MetadataEvent::GroupConfigsChanged { .. } => return 0,
         };
         let topic = self.image.topics.get(topic);
@@ -412,6 +415,7 @@ fn raise(change: &mut Change, level: Level) -> Result<(), ControlError> {
     if !change.rules.tracks_integrity && Rules::of(level).tracks_integrity {
         reports::begin(change);
     }
+    replica_state::publish_all(change);
     Ok(())
 }
 

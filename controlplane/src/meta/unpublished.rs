@@ -1,4 +1,4 @@
-//! What controllers know beside the metadata, and brokers need not.
+//! The controllers' state outside the metadata image. `replica_state.rs` publishes a part of it.
 
 use super::integrity::PartitionIntegrity;
 use super::reassignment::Moves;

@@ -88,6 +88,8 @@ fn raise(mut image: MetadataImage) -> Option<MetadataImage> {
     image.next_producer_id = image.next_producer_id.checked_add(PRODUCER_ID_MARGIN)?;
     image.brokers.clear();
     image.security.endpoints.clear();
+    // The restored controllers know of no reassignment, and of no eligible or failed replica.
+    image.replica_states = Default::default();
     for coordinator in &mut image.coordinators {
         coordinator.owner = None;
         coordinator.epoch = coordinator.epoch.checked_add(EPOCH_MARGIN)?;

@@ -58,6 +58,7 @@ pub(super) fn check_event(ours: &MetadataImage, event: &MetadataEvent) -> Checke
         | MetadataEvent::UserChanged { .. }
         | MetadataEvent::QuotasChanged { .. }
         | MetadataEvent::EndpointsChanged { .. }
+        | MetadataEvent::ReplicaStateChanged { .. }
         | MetadataEvent::GroupConfigsChanged { .. } => Ok(()),
     }
 }

@@ -100,8 +100,8 @@ pub(crate) async fn handle<I: Io>(
     .await
 }
 
-/// Who may lead although it is not in sync, as the control plane knows it; nobody else does. While that does not answer, there are none to be
-/// seen: an answer without the list would say so, but Kafka's own client fails on it.
+/// The eligible leader replicas. Below feature level 10 only the controllers know them. If they do not respond, the lists are empty,
+/// because Kafka's own client fails on a null list.
 async fn eligible<I: Io>(
     shard: &Shard<I>,
     image: &MetadataImage,
@@ -117,17 +117,20 @@ async fn eligible<I: Io>(
     if partitions.is_empty() || image.feature_level < Level::GROUPS {
         return BTreeMap::new();
     }
-    let request = FindEligibleReplicas(partitions.clone());
-    match shard.peers.call_controller(request).await {
-        Ok(found) => {
-            let ids = |brokers: Vec<BrokerId>| brokers.iter().map(|id| id.0).collect();
-            partitions
-                .into_iter()
-                .zip(found.into_iter().map(ids))
-                .collect()
+    let found = match image.feature_level >= Level::REPLICA_STATE {
+        true => {
+            let states = partitions.iter().map(|it| image.replica_state(it.0, it.1));
+            let eligible = states.map(|state| state.map(|it| it.eligible.clone()));
+            eligible.map(Option::unwrap_or_default).collect()
         }
-        Err(_) => BTreeMap::new(),
-    }
+        false => {
+            let call = FindEligibleReplicas(partitions.clone());
+            shard.peers.call_controller(call).await.unwrap_or_default()
+        }
+    };
+    let ids = |brokers: Vec<BrokerId>| brokers.iter().map(|id| id.0).collect();
+    let found = found.into_iter().map(ids);
+    partitions.into_iter().zip(found).collect()
 }
 
 async fn page<'a>(
@@ -185,8 +188,8 @@ async fn page<'a>(
             continue;
         };
         let numbered = (0..).zip(&topic.partitions).skip(from).take(room);
-        let partitions =
-            numbered.map(|(number, record)| partition_answer(image, number, record, view));
+        let partitions = numbered
+            .map(|(number, record)| partition_answer(image, topic.id, number, record, view));
         let partitions: Vec<PartitionAnswer> = partitions.collect();
         pace.steps(partitions.len()).await;
         let end = from.saturating_add(partitions.len());

@@ -340,7 +340,7 @@ fn topic_answer<'a>(
 ) -> TopicAnswer<'a> {
     let partitions = (0..).zip(&topic.partitions);
     let partitions =
-        partitions.map(|(number, record)| partition_answer(image, number, record, view));
+        partitions.map(|(number, record)| partition_answer(image, topic.id, number, record, view));
     TopicAnswer {
         error: ErrorCode::None,
         name: Some(&topic.name),
@@ -351,6 +351,7 @@ fn topic_answer<'a>(
 
 pub(super) fn partition_answer(
     image: &MetadataImage,
+    topic: TopicId,
     number: i32,
     record: &PartitionRecord,
     View { listener, version }: View<'_>,
@@ -375,7 +376,9 @@ pub(super) fn partition_answer(
         Some(_) if hidden => ErrorCode::ReplicaNotAvailable,
         Some(_) => ErrorCode::None,
     };
-    let offline = record.replicas.iter().filter(|id| !is_live(id));
+    let state = image.replica_state(topic, number as u32);
+    let has_failed = |id: &BrokerId| state.is_some_and(|it| it.failed.contains(id));
+    let offline = (record.replicas.iter()).filter(|id| !is_live(id) || has_failed(id));
     PartitionAnswer {
         error,
         number,
@@ -540,13 +543,32 @@ mod tests {
     #[test]
     fn a_replica_on_a_fenced_broker_is_offline() {
         let image = image(Some(1));
-        let partition = partition_answer(&image, 0, &image.topics[&TOPIC].partitions[0], view(9));
+        let partition = partition_answer(
+            &image,
+            TOPIC,
+            0,
+            &image.topics[&TOPIC].partitions[0],
+            view(9),
+        );
         assert_eq!(partition.error, ErrorCode::None);
         assert_eq!((partition.leader, partition.leader_epoch), (1, 3));
         assert_eq!(
             (partition.replicas, partition.offline),
             (vec![1, 2], vec![2])
         );
+    }
+
+    #[test]
+    fn a_replica_whose_log_has_failed_is_offline() {
+        let mut image = image(Some(1));
+        let state = control_api::replica_state::ReplicaState {
+            failed: vec![BrokerId(1)],
+            ..Default::default()
+        };
+        image.replica_states.insert((TOPIC, 0), state);
+        let record = &image.topics[&TOPIC].partitions[0];
+        let offline = |number| partition_answer(&image, TOPIC, number, record, view(9)).offline;
+        assert_eq!((offline(0), offline(1)), (vec![1, 2], vec![2]));
     }
 
     #[test]
@@ -558,7 +580,7 @@ mod tests {
             (6, ErrorCode::ListenerNotFound),
         ] {
             let listener = "SSL";
-            let partition = partition_answer(&image, 0, record, View { listener, version });
+            let partition = partition_answer(&image, TOPIC, 0, record, View { listener, version });
             assert_eq!((partition.error, partition.leader), (error, NO_LEADER));
             assert_eq!(partition.offline, [1, 2]);
         }
@@ -567,7 +589,13 @@ mod tests {
     #[test]
     fn version_0_leaves_out_replicas_that_cannot_be_reached() {
         let image = image(Some(1));
-        let partition = partition_answer(&image, 0, &image.topics[&TOPIC].partitions[0], view(0));
+        let partition = partition_answer(
+            &image,
+            TOPIC,
+            0,
+            &image.topics[&TOPIC].partitions[0],
+            view(0),
+        );
         assert_eq!(partition.error, ErrorCode::ReplicaNotAvailable);
         assert_eq!(partition.replicas, [1]);
     }
@@ -576,8 +604,13 @@ mod tests {
     fn a_partition_that_no_live_broker_leads_has_no_leader() {
         for leader in [None, Some(2)] {
             let image = image(leader);
-            let partition =
-                partition_answer(&image, 0, &image.topics[&TOPIC].partitions[0], view(9));
+            let partition = partition_answer(
+                &image,
+                TOPIC,
+                0,
+                &image.topics[&TOPIC].partitions[0],
+                view(9),
+            );
             assert_eq!(partition.error, ErrorCode::LeaderNotAvailable);
             assert_eq!(partition.leader, NO_LEADER);
         }

@@ -1,4 +1,5 @@
-//! Asks the controllers which replicas a reassignment is adding, for partitions whose ISR is incomplete. The metadata does not say.
+//! Asks the controllers which replicas a reassignment is adding, for partitions whose ISR is incomplete. Only the metadata
+//! below feature level 10 lacks them.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -110,6 +110,7 @@ impl Changed {
             | MetadataEvent::UserChanged { .. }
             | MetadataEvent::QuotasChanged { .. }
             | MetadataEvent::EndpointsChanged { .. }
+            | MetadataEvent::ReplicaStateChanged { .. }
             | MetadataEvent::GroupConfigsChanged { .. } => return,
         };
         if let Changed::Topics(topics) = self {

@@ -323,6 +323,15 @@ fn lead<I: Io>(
         return;
     }
     partition.lead_others(record.leader_epoch, &followers);
+    if image.feature_level >= Level::REPLICA_STATE
+        && let Some(epoch) = partition
+            .adding_replicas()
+            .epoch_with_unknown_adding_replicas()
+    {
+        let state = image.replica_state(key.topic, key.partition as u32);
+        let adding = state.map(|it| it.adding.clone()).unwrap_or_default();
+        (partition.adding_replicas()).set_adding_replicas(epoch, adding);
+    }
     shard.newly_led.borrow_mut().push((key, partition.clone()));
 }
 

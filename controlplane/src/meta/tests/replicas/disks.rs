@@ -1,5 +1,6 @@
 //! What controllers remember beside the metadata: who is eligible, which disks there are, what has failed, and which topics are gone.
 
+mod published;
 mod reports;
 
 use super::*;

@@ -1,0 +1,42 @@
+//! Publishes the reassignments and the eligible and failed replicas in the metadata image.
+
+use super::Change;
+use control_api::ids::TopicId;
+use control_api::image::MetadataEvent;
+use control_api::level::Level;
+use control_api::replica_state::ReplicaState;
+use std::collections::BTreeSet;
+
+/// Call it after a change of the partition's entry in `moves` or `reserves`.
+pub(super) fn publish(change: &mut Change, key: (TopicId, u32)) {
+    if change.image.feature_level < Level::REPLICA_STATE {
+        return;
+    }
+    let mut state = ReplicaState::default();
+    if let Some(reassignment) = change.unpublished.moves.get(&key) {
+        state.adding.clone_from(&reassignment.adding);
+        state.removing.clone_from(&reassignment.removing);
+    }
+    if let Some(reserve) = change.unpublished.reserves.get(&key) {
+        state.eligible.clone_from(&reserve.eligible);
+        state.failed.clone_from(&reserve.failed);
+    }
+    let (topic, partition) = key;
+    let published = change.image.replica_state(topic, partition);
+    if state != *published.unwrap_or(&ReplicaState::default()) {
+        change.push(MetadataEvent::ReplicaStateChanged {
+            topic,
+            partition,
+            state,
+        });
+    }
+}
+
+/// Visits only the partitions that have, or had, a replica state.
+pub(super) fn publish_all(change: &mut Change) {
+    let current = (change.unpublished.moves.keys()).chain(change.unpublished.reserves.keys());
+    let keys = current.chain(change.image.replica_states.keys()).copied();
+    for key in keys.collect::<BTreeSet<_>>() {
+        publish(change, key);
+    }
+}
