@@ -29,6 +29,7 @@ pub mod parse;
 pub mod partitions;
 pub mod printable;
 pub mod process;
+pub mod recovery;
 pub mod registration;
 pub mod replica_health;
 pub mod replica_state;
