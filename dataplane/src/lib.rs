@@ -22,6 +22,7 @@
 pub mod broker;
 pub mod connection;
 pub mod control;
+mod coordination;
 pub mod groups;
 pub mod handlers;
 pub mod io;

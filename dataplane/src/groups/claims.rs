@@ -1,131 +1,53 @@
-//! Which coordinator shards this broker has claimed, and what it takes over with them.
-//!
-//! ```text
-//! metadata: this broker coordinates 7 under epoch 5 --> claim (7, 5) --> load the groups of 7 --> serve them
-//! ```
-//! Once the claim is committed, nothing that the coordinator before decides is taken any more, so what is loaded then is the last of it.
-//! Until then clients are told that the groups are being loaded. Below feature level 5 nobody claims.
+//! Loads the groups of the coordinator shards that this broker has claimed. Below feature level 5 nothing is stored or loaded.
 
 use super::coordinator::Coordinator;
-use super::ownership;
+use crate::coordination::runtime::StateMachine;
 use crate::io::Io;
 use crate::shard::peers::Peers;
 use crate::task::pace::Pace;
-use control_api::calls::{ClaimCoordinators, LoadGroupPage, LoadGroups};
+use control_api::calls::{LoadGroupPage, LoadGroups};
 use control_api::groups::parts::PageStart;
 use control_api::groups::{CoordinatorClaim, StoredGroup};
-use control_api::image::{MetadataImage, coordinator_shard};
+use control_api::image::coordinator_shard;
 use control_api::level::Level;
 use control_api::message::ControlError;
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// After a claim that did not go well, until the next.
-const CLAIM_PAUSE_MS: u64 = 100;
+impl<I: Io> StateMachine for Coordinator<I> {
+    const NAME: &'static str = "consumer groups";
+    const LEVEL: Level = Level::GROUPS;
 
-/// While a takeover keeps failing, it is reported after this time and then at this interval.
-const FAILURE_REPORT_MS: u64 = 5_000;
-
-/// The epoch under which each coordinator shard is claimed whose groups are here.
-#[derive(Default)]
-pub(super) struct Claims(RefCell<BTreeMap<u32, i32>>);
-
-impl Claims {
-    pub(super) fn has(&self, group: &str, epoch: i32) -> bool {
-        self.0.borrow().get(&coordinator_shard(group)) == Some(&epoch)
+    /// It checks each group against the metadata, because groups also exist below [`Self::LEVEL`].
+    fn retain(self: &Rc<Self>, _owned: &[CoordinatorClaim]) {
+        self.let_go();
     }
 
-    fn wanted(&self, owned: Vec<CoordinatorClaim>) -> Vec<CoordinatorClaim> {
-        let claimed = self.0.borrow();
-        let is_new = |claim: &CoordinatorClaim| claimed.get(&claim.shard) != Some(&claim.epoch);
-        owned.into_iter().filter(is_new).collect()
+    fn is_loaded(&self, claim: CoordinatorClaim) -> bool {
+        self.loaded.borrow().get(&claim.shard) == Some(&claim.epoch)
     }
-}
 
-/// Whether the controllers have committed this claim. The transaction coordinator relies on the same claims.
-pub(crate) fn is_claimed<I: Io>(coordinator: &Coordinator<I>, claim: CoordinatorClaim) -> bool {
-    coordinator.claims.0.borrow().get(&claim.shard) == Some(&claim.epoch)
-}
-
-/// Takes over what the metadata says, and lets go of what it says is another's, for as long as the shard runs.
-pub(crate) async fn follow_metadata<I: Io>(coordinator: Rc<Coordinator<I>>) {
-    let shard = &coordinator.shard;
-    let mut report_at = None;
-    loop {
-        let seen = shard.changed.generation();
-        coordinator.let_go();
-        let wanted = coordinator
-            .claims
-            .wanted(owned(&coordinator, &shard.image()));
-        if wanted.is_empty() {
-            report_at = None;
-            shard.changed.changed_since(seen).await;
-        } else if let Err(error) = take_over(&coordinator, wanted).await {
-            let now = shard.io.now();
-            let next_report = now.after_ms(FAILURE_REPORT_MS);
-            if now >= *report_at.get_or_insert(next_report) {
-                report_at = Some(next_report);
-                tracing::warn!(%error, "cannot load consumer groups from the controllers; their clients get COORDINATOR_LOAD_IN_PROGRESS");
-            } else {
-                tracing::debug!(%error, "cannot load consumer groups yet; retrying");
+    async fn load(self: &Rc<Self>, claims: &[CoordinatorClaim]) -> Result<(), ControlError> {
+        let epochs: BTreeMap<u32, i32> = claims.iter().map(|one| (one.shard, one.epoch)).collect();
+        // Groups that are already in memory date from before the feature level was raised, and were never stored.
+        let unstored = self.names(|name| epochs.contains_key(&coordinator_shard(name)));
+        let (peers, shards) = (&self.shard.peers, Vec::from_iter(epochs.keys().copied()));
+        // A group's sessions start when it is installed, so all groups are read first.
+        let groups = match self.shard.image().feature_level >= Level::SECTIONS {
+            true => load_pages(peers, &shards).await?,
+            false => load_whole_groups(peers, &shards).await?,
+        };
+        let mut pace = Pace::default();
+        for group in groups {
+            pace.step().await;
+            if let Some(epoch) = epochs.get(&coordinator_shard(&group.name)) {
+                self.take_over(&group.name, *epoch, group.members);
             }
-            shard.io.sleep_until(now.after_ms(CLAIM_PAUSE_MS)).await;
         }
+        self.loaded.borrow_mut().extend(epochs);
+        self.store_all(unstored);
+        Ok(())
     }
-}
-
-/// What this shard is to claim, as far as the metadata knows.
-pub(crate) fn owned<I: Io>(
-    coordinator: &Coordinator<I>,
-    image: &MetadataImage,
-) -> Vec<CoordinatorClaim> {
-    let shard = &coordinator.shard;
-    // What an earlier process of this broker coordinates is not this one's yet.
-    if image.feature_level < Level::GROUPS || !shard.is_registered() {
-        return Vec::new();
-    }
-    let records = (0..).zip(&image.coordinators);
-    let own = records.filter(|(number, record)| {
-        let home = ownership::home_of_shard(*number, shard.peers.count());
-        record.owner == Some(shard.broker) && home == shard.id
-    });
-    own.map(|(shard, record)| CoordinatorClaim {
-        shard,
-        epoch: record.epoch,
-    })
-    .collect()
-}
-
-async fn take_over<I: Io>(
-    coordinator: &Rc<Coordinator<I>>,
-    claims: Vec<CoordinatorClaim>,
-) -> Result<(), ControlError> {
-    let peers = &coordinator.shard.peers;
-    // A claim is refused if another broker owns the shard by now. The metadata will show that.
-    let results = peers
-        .call_controller(ClaimCoordinators(claims.clone()))
-        .await?;
-    results.into_iter().collect::<Result<(), ControlError>>()?;
-    let epochs: BTreeMap<u32, i32> = claims.iter().map(|one| (one.shard, one.epoch)).collect();
-    // Groups that are here already are from before the feature level was raised, and nobody has kept them.
-    let unstored = coordinator.names(|name| epochs.contains_key(&coordinator_shard(name)));
-    let shards: Vec<u32> = epochs.keys().copied().collect();
-    // Sessions begin when a group is taken over, so that waits until all are loaded.
-    let groups = match coordinator.shard.image().feature_level >= Level::SECTIONS {
-        true => load_pages(peers, &shards).await?,
-        false => load_whole_groups(peers, &shards).await?,
-    };
-    let mut pace = Pace::default();
-    for group in groups {
-        pace.step().await;
-        if let Some(epoch) = epochs.get(&coordinator_shard(&group.name)) {
-            coordinator.take_over(&group.name, *epoch, group.members);
-        }
-    }
-    coordinator.claims.0.borrow_mut().extend(epochs);
-    coordinator.store_all(unstored);
-    Ok(())
 }
 
 async fn load_pages<I: Io>(

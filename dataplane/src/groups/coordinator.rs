@@ -1,6 +1,6 @@
 //! The groups that one shard coordinates: it gives them what clients ask, lets time pass, and does what they want done.
 //!
-//! Which shard of which broker a group is on follows from its name and the metadata (`ownership.rs`); requests hop there. From feature level 5
+//! Which shard of which broker a group is on follows from its name and the metadata (`coordination/ownership.rs`); requests hop there. From feature level 5
 //! on the control plane keeps each generation before its members have their assignments, so another coordinator goes on with them
 //! (`claims.rs`). Below it, and whenever another one has taken over, what is here is forgotten: whoever waits is told, and finds that one.
 
@@ -10,11 +10,11 @@ mod empty_groups;
 mod generations;
 
 use super::changes::Changes;
-use super::claims::Claims;
 use super::classic::{self, ClassicGroup, GroupConfig, NEVER};
 use super::consumer::{self, ConsumerConfig, ConsumerGroup, Migration};
 use super::group::{Effect, Group};
-use super::{ownership, stored};
+use super::stored;
+use crate::coordination::ownership;
 use crate::io::{Instant, Io};
 use crate::limits::GROUPS_HELD_UP_MS;
 use crate::partition::routes::ShardId;
@@ -31,6 +31,7 @@ use crate::task::log_limit::LogLimit;
 use crate::task::select;
 use control_api::group_config::{HEARTBEAT_INTERVAL_MS, SESSION_TIMEOUT_MS, group_value};
 use control_api::groups::StoredMembers;
+use control_api::image::coordinator_shard;
 use control_api::topic_config::broker_value;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +41,8 @@ use wire::ErrorCode;
 
 pub struct Coordinator<I: Io> {
     pub(super) shard: Rc<Shard<I>>,
-    pub(super) claims: Claims,
+    /// By coordinator shard, the epoch in which its groups were loaded.
+    pub(super) loaded: RefCell<BTreeMap<u32, i32>>,
     groups: RefCell<BTreeMap<Rc<str>, Held>>,
     /// What all of them take of memory.
     bytes: Cell<usize>,
@@ -72,7 +74,7 @@ impl<I: Io> Coordinator<I> {
     pub(crate) fn new(shard: Rc<Shard<I>>) -> Rc<Self> {
         Rc::new(Coordinator {
             shard,
-            claims: Claims::default(),
+            loaded: RefCell::default(),
             groups: RefCell::default(),
             bytes: Cell::default(),
             generation: Cell::default(),
@@ -438,7 +440,8 @@ impl<I: Io> Coordinator<I> {
     /// Under which epoch this broker coordinates the group, if it does and has what the one before it left.
     fn epoch(&self, name: &str) -> Result<i32, ErrorCode> {
         let epoch = self.owned(name)?;
-        match self.takes_changes() && !self.claims.has(name, epoch) {
+        let is_loaded = self.loaded.borrow().get(&coordinator_shard(name)) == Some(&epoch);
+        match self.takes_changes() && !is_loaded {
             true => Err(ErrorCode::CoordinatorLoadInProgress),
             false => Ok(epoch),
         }

@@ -11,6 +11,5 @@ pub mod coordinator;
 pub mod group;
 pub(crate) mod log_ends;
 pub mod members;
-pub(crate) mod ownership;
 pub mod stored;
 pub(crate) mod subscription;

@@ -2,7 +2,7 @@
 
 use super::authorized_operations;
 use super::groups::{self, DEAD, EMPTY, STABLE, not_found};
-use crate::groups::ownership::check_coordinator;
+use crate::coordination::ownership::check_coordinator;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::context::{RequestContext, Versions};

@@ -2,7 +2,7 @@
 
 use super::leader_hints::Node;
 use super::{admin, transactions};
-use crate::groups::ownership;
+use crate::coordination::ownership;
 use crate::io::{Gather, Io};
 use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};

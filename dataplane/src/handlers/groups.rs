@@ -2,7 +2,7 @@
 //! client is told.
 
 use super::staleness::Staleness;
-use crate::groups::ownership::{check_coordinator, home_of};
+use crate::coordination::ownership::{check_coordinator, home_of};
 use crate::io::Io;
 use crate::partition::routes::ShardId;
 use crate::request::access::Access;

@@ -3,7 +3,7 @@
 
 use super::groups::{CLASSIC, EMPTY, error_code};
 use super::staleness::Staleness;
-use crate::groups::ownership::check_coordinator;
+use crate::coordination::ownership::check_coordinator;
 use crate::groups::subscription::CONSUMER;
 use crate::io::{Gather, Io};
 use crate::partition::routes::ShardId;

@@ -5,7 +5,7 @@ mod response;
 use self::response::{encode_group, encode_groups};
 use super::groups::{ask_coordinator, authorize, error_code, sender};
 use super::staleness::Staleness;
-use crate::groups::ownership::check_coordinator;
+use crate::coordination::ownership::check_coordinator;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::access::Access;

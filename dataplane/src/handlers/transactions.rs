@@ -1,7 +1,7 @@
 //! What the handlers of the transaction APIs share: the checks before a request goes to its coordinator.
 
 use super::staleness::Staleness;
-use crate::groups::ownership::{check_coordinator, home_of};
+use crate::coordination::ownership::{check_coordinator, home_of};
 use crate::io::Io;
 use crate::request::access::Access;
 use crate::shard::Shard;

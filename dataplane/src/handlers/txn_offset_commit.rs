@@ -6,7 +6,7 @@
 use super::groups::{change, sender};
 use super::offset_commit::{self, ResultSlot};
 use super::transactions;
-use crate::groups::ownership::check_coordinator;
+use crate::coordination::ownership::check_coordinator;
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;

@@ -20,8 +20,9 @@ pub(crate) mod write_caching;
 
 use self::clients::Clients;
 use crate::connection::stream::Stream;
+use crate::coordination::runtime::CoordinatorRuntime;
 use crate::groups::coordinator::Coordinator;
-use crate::groups::{claims, log_ends};
+use crate::groups::log_ends;
 use crate::io::Io;
 use crate::replica::failures::FailureHistory;
 use crate::replica::inbound::Inbound;
@@ -85,16 +86,26 @@ impl<I: Io> Server<I> {
         shard.io.spawn(health::run(shard.clone()));
         shard.io.spawn(coordinator.clone().run());
         shard.io.spawn(log_ends::report(shard.clone()));
-        shard.io.spawn(claims::follow_metadata(coordinator.clone()));
-        let transaction_coordinator =
-            TransactionCoordinator::new(shard.clone(), coordinator.clone());
+        let runtime = CoordinatorRuntime::new(
+            shard.io.clone(),
+            shard.peers.clone(),
+            shard.broker,
+            shard.id,
+        );
+        let transaction_coordinator = TransactionCoordinator::new(shard.clone(), runtime.clone());
+        shard.io.spawn(runtime.clone().claim());
+        shard.io.spawn(runtime.clone().drive(coordinator.clone()));
+        (shard.io).spawn(runtime.clone().drive(transaction_coordinator.clone()));
         shard.io.spawn(transaction_coordinator.clone().run());
         shard.io.spawn(resolver::run(shard.clone()));
         (shard.io).spawn(caller::run(shard.clone(), replication_failures.clone()));
         let inbound = Inbound::new(shard.clone(), replication_failures.clone());
         loop {
             match inbox.receive().await {
-                Message::Metadata(metadata) => reconcile::take(shard, &metadata),
+                Message::Metadata(metadata) => {
+                    reconcile::take(shard, &metadata);
+                    runtime.assign(&metadata);
+                }
                 Message::Watermarks(stored) => watermarks::load(shard, stored),
                 Message::Connection {
                     handoff,

@@ -25,7 +25,7 @@ pub(super) fn serve<I: Io>(
 
 #[cfg(test)]
 mod tests {
-    use crate::groups::ownership;
+    use crate::coordination::ownership;
     use crate::shard::transaction_question;
 
     #[test]

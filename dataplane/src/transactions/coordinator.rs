@@ -17,7 +17,8 @@ use super::idle_ids::IdleIds;
 use super::producer_ids::{self, ProducerIds};
 use super::rules::{self, Step};
 use super::slot::{Outcome, Slot, State};
-use crate::groups::{self, claims, ownership};
+use crate::coordination::ownership;
+use crate::coordination::runtime::{CoordinatorRuntime, StateMachine};
 use crate::io::{Instant, Io};
 use crate::metrics::transaction_coordinator::TransactionCoordinatorMetrics;
 use crate::shard::Shard;
@@ -61,7 +62,7 @@ type Timer = (Instant, Rc<str>);
 
 pub(crate) struct Coordinator<I: Io> {
     shard: Rc<Shard<I>>,
-    groups: Rc<groups::coordinator::Coordinator<I>>,
+    runtime: Rc<CoordinatorRuntime<I>>,
     /// By coordinator shard.
     loaded: RefCell<BTreeMap<u32, Loaded>>,
     unloaded: Event,
@@ -109,14 +110,11 @@ impl Drop for Held<'_> {
 }
 
 impl<I: Io> Coordinator<I> {
-    pub(crate) fn new(
-        shard: Rc<Shard<I>>,
-        groups: Rc<groups::coordinator::Coordinator<I>>,
-    ) -> Rc<Self> {
+    pub(crate) fn new(shard: Rc<Shard<I>>, runtime: Rc<CoordinatorRuntime<I>>) -> Rc<Self> {
         let config = shard.with_image(|image| TransactionConfig::of(image, Some(shard.broker)));
         Rc::new(Coordinator {
             shard,
-            groups,
+            runtime,
             loaded: RefCell::default(),
             unloaded: Event::default(),
             owned_count: Cell::new(0),
@@ -140,10 +138,9 @@ impl<I: Io> Coordinator<I> {
         })
     }
 
-    /// Follows the metadata and runs the timers, for as long as the shard runs.
+    /// Runs the timers, for as long as the shard runs.
     pub(crate) async fn run(self: Rc<Self>) {
-        let duties = select::either(self.run_timers(), self.remove_idle_ids());
-        select::first(self.follow_metadata(), duties).await;
+        select::either(self.run_timers(), self.remove_idle_ids()).await;
     }
 
     pub(crate) async fn handle(self: &Rc<Self>, request: CoordinatorRequest) -> CoordinatorAnswer {
@@ -412,7 +409,7 @@ impl<I: Io> Coordinator<I> {
         after: Option<&str>,
         slots_of: fn(&Loaded) -> &BTreeMap<Rc<str>, Rc<Slot>>,
     ) -> CoordinatorAnswer {
-        let owned = self.owned();
+        let owned = self.runtime.owned(Self::LEVEL);
         if !self.shard.is_registered() || !owned.iter().all(|claim| self.is_loaded(*claim)) {
             return Err(ErrorCode::CoordinatorLoadInProgress);
         }
@@ -495,22 +492,6 @@ impl<I: Io> Coordinator<I> {
         let counts = [&self.held, &slot.held];
         counts.iter().for_each(|count| count.set(count.get() + 1));
         Ok(Held(counts))
-    }
-
-    /// The coordinator shards that the metadata assigns to this shard.
-    fn owned(&self) -> Vec<CoordinatorClaim> {
-        self.shard
-            .with_image(|image| match image.feature_level >= Level::TRANSACTIONS {
-                true => claims::owned(&self.groups, image),
-                false => Vec::new(),
-            })
-    }
-
-    fn is_loaded(&self, claim: CoordinatorClaim) -> bool {
-        let loaded = self.loaded.borrow();
-        loaded
-            .get(&claim.shard)
-            .is_some_and(|loaded| loaded.epoch == claim.epoch)
     }
 
     fn has_lease(&self) -> bool {

@@ -1,60 +1,53 @@
 //! Loads the records of the coordinator shards that this broker has claimed, and drops those that it has lost.
-//!
-//! The group coordinator makes the claims (`groups/claims.rs`) and never waits for anything here.
 
 use super::{Coordinator, Loaded};
-use crate::groups::claims;
+use crate::coordination::runtime::StateMachine;
 use crate::io::Io;
 use crate::task::pace::Pace;
-use crate::task::select;
 use crate::transactions::slot::{Slot, State, idle_ms, millis};
 use control_api::calls::LoadTransactions;
 use control_api::groups::CoordinatorClaim;
 use control_api::image::coordinator_shard;
+use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::transactions::config::TransactionConfig;
 use control_api::transactions::record::TransactionRecord;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// How often a coordinator shard that is owned but cannot be loaded yet is checked.
-const CLAIM_POLL_MS: u64 = 20;
-/// After a failed load, or a change that the controllers fenced.
-const RELOAD_PAUSE_MS: u64 = 250;
+impl<I: Io> StateMachine for Coordinator<I> {
+    const NAME: &'static str = "transactions";
+    const LEVEL: Level = Level::TRANSACTIONS;
 
-impl<I: Io> Coordinator<I> {
-    pub(super) async fn follow_metadata(self: &Rc<Self>) {
-        let shard = &self.shard;
-        loop {
-            let seen = shard.changed.generation();
-            self.read_config();
-            let mut wanted = self.owned();
-            self.unload_all_but(&wanted);
-            self.owned_count.set(wanted.len());
-            wanted.retain(|claim| !self.is_loaded(*claim));
-            let pause_ms = if wanted.is_empty() {
-                let unloaded = self.unloaded.changed_since(self.unloaded.generation());
-                if select::first(shard.changed.changed_since(seen), unloaded).await {
-                    continue;
-                }
-                RELOAD_PAUSE_MS
-            } else {
-                wanted.retain(|claim| self.may_load(*claim));
-                match self.load(&wanted).await {
-                    Ok(()) => CLAIM_POLL_MS,
-                    Err(error) => {
-                        self.report_failure("load", &error);
-                        RELOAD_PAUSE_MS
-                    }
-                }
-            };
-            shard
-                .io
-                .sleep_until(shard.io.now().after_ms(pause_ms))
-                .await;
-        }
+    fn retain(self: &Rc<Self>, owned: &[CoordinatorClaim]) {
+        self.read_config();
+        self.unload_all_but(owned);
+        self.owned_count.set(owned.len());
     }
 
+    fn is_loaded(&self, claim: CoordinatorClaim) -> bool {
+        let loaded = self.loaded.borrow();
+        (loaded.get(&claim.shard)).is_some_and(|loaded| loaded.epoch == claim.epoch)
+    }
+
+    fn may_load(&self, claim: CoordinatorClaim) -> bool {
+        let unsettled = self.unsettled.borrow().get(&claim.shard).copied();
+        unsettled.unwrap_or(0) == 0
+    }
+
+    async fn load(self: &Rc<Self>, claims: &[CoordinatorClaim]) -> Result<(), ControlError> {
+        let loaded = self.load_records(claims).await;
+        loaded.inspect_err(|error| self.report_failure("load", error))
+    }
+
+    async fn unloaded(&self) {
+        self.unloaded
+            .changed_since(self.unloaded.generation())
+            .await;
+    }
+}
+
+impl<I: Io> Coordinator<I> {
     fn read_config(&self) {
         let shard = &self.shard;
         let config = shard.with_image(|image| TransactionConfig::of(image, Some(shard.broker)));
@@ -65,15 +58,12 @@ impl<I: Io> Coordinator<I> {
         }
     }
 
-    /// The claim fences earlier coordinators. This coordinator's own changes must have settled, or one could follow the read.
-    fn may_load(&self, claim: CoordinatorClaim) -> bool {
-        let unsettled = self.unsettled.borrow().get(&claim.shard).copied();
-        claims::is_claimed(&self.groups, claim) && unsettled.unwrap_or(0) == 0
-    }
-
-    async fn load(self: &Rc<Self>, claims: &[CoordinatorClaim]) -> Result<(), ControlError> {
+    async fn load_records(
+        self: &Rc<Self>,
+        claims: &[CoordinatorClaim],
+    ) -> Result<(), ControlError> {
         let mut records: BTreeMap<u32, Vec<TransactionRecord>> = BTreeMap::new();
-        let (mut after, mut is_last) = (None, claims.is_empty());
+        let (mut after, mut is_last) = (None, false);
         while !is_last {
             let shards = claims.iter().map(|claim| claim.shard).collect();
             let request = LoadTransactions { shards, after };
