@@ -40,8 +40,9 @@ pub(super) fn register(
     if is_other_process {
         // The new process may have other listeners, and publishes them before it is unfenced.
         security::replace_endpoints(change, new.id, &[]);
-        change.unpublished.forget_failures(new.id);
-        super::replica_state::publish_all(change);
+        for key in change.unpublished.forget_failures(new.id) {
+            super::replica_state::publish(change, key);
+        }
         change.integrity.forget_process(new.id);
         if change.image.feature_level >= Level::GROUPS {
             // It has nothing of what the process before it had in memory.

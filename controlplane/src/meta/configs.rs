@@ -39,8 +39,13 @@ pub(super) fn alter(
         ConfigResource::Broker(broker) => MetadataEvent::BrokerConfigsChanged { broker, configs },
         ConfigResource::Group(group) => MetadataEvent::GroupConfigsChanged { group, configs },
     });
-    change.unpublished.settings_changed(change.image);
-    super::replica_state::publish_all(change);
+    let topic = match wanted.resource {
+        ConfigResource::Topic(topic) => Some(topic),
+        ConfigResource::Broker(_) | ConfigResource::Group(_) => None,
+    };
+    for key in change.unpublished.settings_changed(change.image, topic) {
+        super::replica_state::publish(change, key);
+    }
     let image = &*change.image;
     change.integrity.change_all(|place, integrity| {
         if let Some(record) = super::partition(image, place) {

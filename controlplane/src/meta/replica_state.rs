@@ -32,10 +32,11 @@ pub(super) fn publish(change: &mut Change, key: (TopicId, u32)) {
     }
 }
 
-/// Visits only the partitions that have, or had, a replica state.
+/// For a raise of the feature level.
 pub(super) fn publish_all(change: &mut Change) {
-    let current = (change.unpublished.moves.keys()).chain(change.unpublished.reserves.keys());
-    let keys = current.chain(change.image.replica_states.keys()).copied();
+    let keys = (change.unpublished.moves.keys())
+        .chain(change.unpublished.reserves.keys())
+        .copied();
     for key in keys.collect::<BTreeSet<_>>() {
         publish(change, key);
     }

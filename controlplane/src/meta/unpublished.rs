@@ -62,14 +62,19 @@ impl Unpublished {
         self.deleted.drain(..excess);
     }
 
-    /// Another process has taken the broker's place, and opens the logs anew.
-    pub(super) fn forget_failures(&mut self, broker: BrokerId) {
-        self.change_reserves(|_, reserve| reserve.failed.retain(|id| *id != broker));
+    /// Another process has taken the broker's place, and opens the logs anew. Returns the partitions that changed.
+    pub(super) fn forget_failures(&mut self, broker: BrokerId) -> Vec<(TopicId, u32)> {
+        self.change_reserves(None, |_, reserve| reserve.failed.retain(|id| *id != broker))
     }
 
-    /// Settings have changed: where the in-sync set is large enough now, its leader may go on without the others at any moment.
-    pub(super) fn settings_changed(&mut self, image: &MetadataImage) {
-        self.change_reserves(|(topic, number), reserve| {
+    /// The settings of one topic, or of all, have changed. Where the ISR is now large enough, its leader may commit without the eligible
+    /// replicas. Returns the partitions that changed.
+    pub(super) fn settings_changed(
+        &mut self,
+        image: &MetadataImage,
+        only: Option<TopicId>,
+    ) -> Vec<(TopicId, u32)> {
+        self.change_reserves(only, |(topic, number), reserve| {
             let topic = image.topics.get(topic);
             let enough = topic.is_none_or(|topic| {
                 let record = topic.partitions.get(*number as usize);
@@ -78,19 +83,30 @@ impl Unpublished {
             if enough {
                 reserve.eligible.clear();
             }
-        });
+        })
     }
 
-    fn change_reserves(&mut self, change: impl Fn(&(TopicId, u32), &mut Reserve)) {
-        let changed = self.reserves.iter().filter_map(|(place, before)| {
-            let mut reserve = before.clone();
-            change(place, &mut reserve);
-            (reserve != *before).then_some((*place, reserve))
-        });
+    fn change_reserves(
+        &mut self,
+        only: Option<TopicId>,
+        change: impl Fn(&(TopicId, u32), &mut Reserve),
+    ) -> Vec<(TopicId, u32)> {
+        let first = (only.unwrap_or(TopicId::ZERO), 0);
+        let last = (only.unwrap_or(TopicId([u8::MAX; 16])), u32::MAX);
+        let changed = self
+            .reserves
+            .range(first..=last)
+            .filter_map(|(place, before)| {
+                let mut reserve = before.clone();
+                change(place, &mut reserve);
+                (reserve != *before).then_some((*place, reserve))
+            });
         let changed: Vec<_> = changed.collect();
-        changed
-            .into_iter()
-            .for_each(|(place, reserve)| self.keep(place, reserve));
+        let keys = changed.iter().map(|(key, _)| *key).collect();
+        for (key, reserve) in changed {
+            self.keep(key, reserve);
+        }
+        keys
     }
 
     /// The disks of brokers that are gone are remembered while there are replicas that count on them.
