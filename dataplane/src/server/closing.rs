@@ -10,6 +10,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 const PROGRESS_MS: u64 = 1000;
+const DELETION_POLL_MS: u64 = 20;
 
 /// Closes all that are open; one that cannot be closed in order is said and left to recovery. Whether there was none.
 pub(super) async fn close_partitions<I: Io>(shard: &Rc<Shard<I>>) -> bool {
@@ -51,6 +52,22 @@ pub(super) async fn close_partitions<I: Io>(shard: &Rc<Shard<I>>) -> bool {
                 closed.get()
             );
         }
+    }
+}
+
+/// The next process would not know that these partitions were deleted, and would move their files to `stray/`.
+pub(super) async fn finish_deletions<I: Io>(shard: &Shard<I>) {
+    let mut log_at = shard.io.now().after_ms(PROGRESS_MS);
+    while let left @ 1.. = shard.leaving_count() {
+        let now = shard.io.now();
+        if now >= log_at {
+            log_at = now.after_ms(PROGRESS_MS);
+            tracing::info!(
+                shard = shard.id.0,
+                "shutting down: {left} partitions are still being deleted"
+            );
+        }
+        shard.io.sleep_until(now.after_ms(DELETION_POLL_MS)).await;
     }
 }
 

@@ -135,6 +135,7 @@ impl<I: Io> Server<I> {
         }
         shard.stopping.set(true);
         shard.broker_calls.close();
+        closing::finish_deletions(shard).await;
         let clean = closing::close_partitions(shard).await;
         let clean = closing::close_journal(shard).await && clean;
         let clean = clean && unverified::record(shard).await;

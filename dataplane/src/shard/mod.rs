@@ -280,6 +280,14 @@ impl<I: Io> Shard<I> {
         self.registered.get()
     }
 
+    /// How many partitions are being deleted or moved to `stray/`.
+    pub(crate) fn leaving_count(&self) -> usize {
+        let held = self.held.borrow();
+        held.values()
+            .filter(|it| matches!(it, Held::Leaving(_)))
+            .count()
+    }
+
     /// A partition whose log is open here, whoever leads it.
     pub(crate) fn open_partition(&self, key: PartitionKey) -> Option<Rc<Partition<I>>> {
         match self.held.borrow().get(&key) {

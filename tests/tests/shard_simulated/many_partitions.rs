@@ -265,3 +265,32 @@ fn an_idle_shard_visits_its_partitions_only_for_retention() {
     assert_eq!(rig.metric("kafka_log_log_logendoffset", "77"), 1);
     assert_eq!(rig.metric("millrace_partition_high_watermark", "77"), 1);
 }
+
+#[test]
+fn a_stop_finishes_the_deletion_of_a_topic() {
+    let rig = Rig::new(1, 1);
+    for partition in 0..PARTITIONS {
+        rig.produce(partition);
+    }
+    let files = || {
+        let paths = rig.world.simulation.paths("broker").into_iter();
+        paths
+            .filter(|path| path.extension().is_some_and(|it| it == "log"))
+            .count()
+    };
+    rig.world.pass(&rig.io, 40_000);
+    let before = files();
+    rig.world.simulation.slow_disk("broker", 100);
+    let topic = rig.world.control.borrow().image().topic_ids[TOPIC];
+    let deletion = controlplane::command::MetaCommand::DeleteTopics(vec![topic]);
+    rig.world.control.borrow_mut().propose(&deletion);
+    while files() == before {
+        rig.world.pass(&rig.io, 10);
+    }
+    assert!(files() > before / 2);
+    rig.process.stop_shards();
+    while rig.process.stopped.get() == 0 {
+        rig.world.pass(&rig.io, 10);
+    }
+    assert_eq!(files(), 0);
+}
