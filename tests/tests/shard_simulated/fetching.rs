@@ -497,9 +497,15 @@ fn an_incremental_fetch_parked_on_a_topic_that_is_deleted_is_answered_at_once() 
                     session: (session, 1),
                     ..first
                 };
-                let answer = fetch(&io, &mut client, next).await;
+                let mut answer = fetch(&io, &mut client, next).await;
+                let mut after_ms = answer.after_ms;
+                // The partitions' shard may learn of the deletion before the connection's. The next response then has the rest.
+                if shards > 1 && answer.errors == [error; PARTITIONS as usize / 2] {
+                    let session = (session, 2);
+                    answer = fetch(&io, &mut client, Ask { session, ..next }).await;
+                    after_ms += answer.after_ms;
+                }
                 assert_eq!(answer.errors, [error; PARTITIONS as usize]);
-                let after_ms = answer.after_ms;
                 assert!((1000..2000).contains(&after_ms), "{after_ms} ms");
             });
         }
