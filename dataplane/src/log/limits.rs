@@ -103,6 +103,8 @@ pub const DELETIONS_AT_ONCE: usize = 8;
 /// A log recycles freed segments while it has filled two within this time, and one part in so many of the disk is free.
 pub const RECYCLING_TWO_SEGMENTS_MS: u64 = 600_000;
 pub const RECYCLING_FREE_PARTS: u64 = 8;
+/// On a large disk, free space for this many of the log's segments is enough.
+pub const RECYCLING_FREE_SEGMENTS: u64 = 128;
 
 /// What waits for that in one log; one file may be longer.
 pub const RECYCLED_BYTES_MAX: u64 = 1 << 30;

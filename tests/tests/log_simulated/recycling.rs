@@ -156,6 +156,15 @@ fn files_are_given_back_once_the_log_slows_down_or_the_disk_gets_full() {
     }
 }
 
+#[test]
+fn a_large_disk_needs_less_than_an_eighth_free() {
+    let simulation = small_tail(1, false);
+    simulation.set_disk_bytes(HOST, 1 << 40);
+    simulation.fill_disk(HOST, Some(1 << 30));
+    Busy::boot(&simulation, 4_000, false).have_a_file_wait(&simulation);
+    assert!(waiting(&simulation) > 0);
+}
+
 /// The offsets of their batches could come again.
 #[test]
 fn no_file_waits_beyond_a_cut_and_the_log_goes_on_without() {

@@ -18,7 +18,8 @@ use std::rc::Rc;
 
 use crate::io::{BLOCK_BYTES, FilePosition, Instant, Io, WriteDurability};
 use crate::log::limits::{
-    RECYCLED_BYTES_MAX, RECYCLED_FILES_MAX, RECYCLING_FREE_PARTS, RECYCLING_TWO_SEGMENTS_MS,
+    RECYCLED_BYTES_MAX, RECYCLED_FILES_MAX, RECYCLING_FREE_PARTS, RECYCLING_FREE_SEGMENTS,
+    RECYCLING_TWO_SEGMENTS_MS,
 };
 use crate::log::segments::active::ActiveSegment;
 use crate::log::segments::segment::{Segment, ignore_missing, remove_segment_file};
@@ -187,7 +188,9 @@ impl<I: Io> SegmentAllocator<I> {
             return false;
         }
         let volume = self.state.io.volume_bytes(&self.state.directory).await;
-        volume.is_none_or(|volume| volume.usable >= volume.total / RECYCLING_FREE_PARTS)
+        let segment_bytes = self.state.config.get().segment_bytes;
+        let enough = segment_bytes.saturating_mul(RECYCLING_FREE_SEGMENTS);
+        volume.is_none_or(|volume| volume.usable >= enough.min(volume.total / RECYCLING_FREE_PARTS))
     }
 
     async fn make_ready(&self, file: I::File, freed: FreedFile, blocks: Vec<u64>) {
