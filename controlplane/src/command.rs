@@ -14,6 +14,7 @@ use control_api::message::{
     BrokerRegistration, ConfigChange, ConfigResource, ControlError, NewPartitions, NewTopic,
 };
 use control_api::partitions::{InSyncChange, Reassignment};
+use control_api::recovery::NewEpoch;
 use control_api::registration::RegistrationWithoutDisk;
 use control_api::replica_health::{DiskGeneration, ReplicaReports};
 use control_api::security::Endpoint;
@@ -117,6 +118,10 @@ pub enum MetaCommand {
         endpoints: Vec<Endpoint>,
     },
     ChangeStorage(StorageChange),
+    BeginEpochs {
+        broker: RegisteredBroker,
+        epochs: Vec<NewEpoch>,
+    },
 }
 
 formats! {
@@ -145,6 +150,7 @@ formats! {
         149 AlterQuotas(Vec<QuotaChange>),
         150 SetEndpoints { broker: RegisteredBroker, endpoints: Vec<Endpoint> },
         151 ChangeStorage(StorageChange),
+        152 BeginEpochs { broker: RegisteredBroker, epochs: Vec<NewEpoch> },
     }
 }
 
@@ -181,6 +187,7 @@ impl Command for MetaCommand {
             | MetaCommand::AlterQuotas(_)
             | MetaCommand::SetEndpoints { .. } => Level::SECURITY,
             MetaCommand::ChangeStorage(_) => Level::RESOURCE_LIMITS,
+            MetaCommand::BeginEpochs { .. } => Level::RECOVERY,
         }
     }
 

@@ -25,6 +25,7 @@ use values::{
     offsets_commands, offsets_image, quorum_changes, requests, responses, updates,
 };
 
+mod recovery;
 mod replica_health;
 mod replica_state;
 mod security;
@@ -96,6 +97,7 @@ fn every_version_of_everything_is_still_read() {
             security::requests(),
             transactions::requests(),
             storage_health::requests(),
+            recovery::requests(),
         ]
         .concat(),
         &mut known,
@@ -109,6 +111,7 @@ fn every_version_of_everything_is_still_read() {
             security::responses(),
             transactions::responses(),
             vec![storage_health::response()],
+            recovery::responses(),
         ]
         .concat(),
         &mut known,
@@ -132,7 +135,7 @@ fn every_version_of_everything_is_still_read() {
             meta_commands(),
             replica_health::commands(),
             security::commands(),
-            vec![storage_health::acknowledge(90)],
+            vec![storage_health::acknowledge(90), recovery::command()],
         ]
         .concat(),
         &mut known,
@@ -155,7 +158,15 @@ fn every_version_of_everything_is_still_read() {
     let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
     let others = ["snapshot.1", "log.1", "metadata.image.1", GROUP_CONFIGS];
     known.extend(others.map(str::to_owned));
-    known.extend([STORAGE_SECTIONS, RESERVATIONS, replica_state::IMAGE].map(str::to_owned));
+    known.extend(
+        [
+            STORAGE_SECTIONS,
+            RESERVATIONS,
+            replica_state::IMAGE,
+            recovery::STATE,
+        ]
+        .map(str::to_owned),
+    );
     known.insert(replica_health::DISK_FULL.to_owned());
     known.extend([GROUP_PARTS, SECURITY_SECTIONS, STAGE, TRANSACTION_SECTIONS].map(str::to_owned));
     known.extend(quorum_changes().into_iter().map(|(file, _)| file));
@@ -256,6 +267,14 @@ fn the_sections_of_losses_and_strays_are_still_read() {
     let state = storage_health::state();
     let bytes = codec::encode_at(Level::RESOURCE_LIMITS, &state);
     assert_eq!(golden(STORAGE_SECTIONS, || bytes.clone()), bytes);
+    assert_eq!(codec::decode(&bytes), Ok(state));
+}
+
+#[test]
+fn the_recovery_section_is_still_read() {
+    let state = recovery::state();
+    let bytes = codec::encode_at(Level::RECOVERY, &state);
+    assert_eq!(golden(recovery::STATE, || bytes.clone()), bytes);
     assert_eq!(codec::decode(&bytes), Ok(state));
 }
 

@@ -13,6 +13,7 @@ mod moves;
 mod partition_health;
 mod placement;
 mod quorum;
+mod recovery;
 mod reset_target;
 mod security;
 mod storage_health;

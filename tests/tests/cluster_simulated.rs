@@ -18,6 +18,8 @@ mod idle_partition;
 mod log_start;
 #[path = "cluster_simulated/paused_leader.rs"]
 mod paused_leader;
+#[path = "cluster_simulated/recovery.rs"]
+mod recovery;
 #[path = "cluster_simulated/retention.rs"]
 mod retention;
 #[path = "cluster_simulated/returning.rs"]

@@ -27,6 +27,8 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::{Hash, Hasher};
 
 const BROKERS: i32 = 3;
+/// The last feature level that elects without reports, which this model does not have.
+const LEGACY: Level = Level(9);
 const PROPOSALS_MAX: usize = 2;
 const TOPIC: TopicId = TopicId([7; 16]);
 
@@ -90,7 +92,7 @@ struct Seen {
 }
 
 impl World {
-    fn new(unclean: bool, in_sync_min: usize) -> World {
+    fn new(level: Level, unclean: bool, in_sync_min: usize) -> World {
         let mut meta = MetaState::default();
         let mut last = Position { term: 1, index: 0 };
         let mut run = |command| {
@@ -99,7 +101,7 @@ impl World {
         };
         run(MetaCommand::Bootstrap {
             cluster_id: "model".to_owned(),
-            feature_level: Level::TRIAL,
+            feature_level: level,
         });
         let mut registered = Vec::new();
         for id in 1..=BROKERS {
@@ -445,8 +447,8 @@ fn registration(id: i32, life: u8, disk: DiskId) -> BrokerRegistration {
 }
 
 /// Broker 2 was away, and its leader knows that it is in sync no more.
-fn with_one_behind(unclean: bool, in_sync_min: usize, seen: &mut Seen) -> World {
-    let mut world = World::new(unclean, in_sync_min);
+fn with_one_behind(level: Level, unclean: bool, in_sync_min: usize, seen: &mut Seen) -> World {
+    let mut world = World::new(level, unclean, in_sync_min);
     for action in [
         Action::Fence(2),
         Action::Unfence(2),
@@ -491,9 +493,14 @@ fn search(start: World, steps: usize, seen: &mut Seen) {
 fn whoever_is_in_sync_has_everything_and_only_they_lead() {
     for_each_seed(1, |seed| {
         let mut seen = Seen::default();
-        for in_sync_min in [1, 2] {
-            search(World::new(false, in_sync_min), 3, &mut seen);
-            let world = with_one_behind(false, in_sync_min, &mut seen);
+        for (level, in_sync_min) in [
+            (Level::TRIAL, 1),
+            (Level::TRIAL, 2),
+            (LEGACY, 1),
+            (LEGACY, 2),
+        ] {
+            search(World::new(level, false, in_sync_min), 3, &mut seen);
+            let world = with_one_behind(level, false, in_sync_min, &mut seen);
             search(world, 3 + seed as usize, &mut seen);
         }
         let (steps, states) = (seen.steps, seen.states);
@@ -510,7 +517,7 @@ fn whoever_is_in_sync_has_everything_and_only_they_lead() {
 fn another_leads_only_where_that_is_allowed_and_nobody_in_sync_lives() {
     for_each_seed(1, |_| {
         let mut seen = Seen::default();
-        search(with_one_behind(true, 1, &mut seen), 2, &mut seen);
+        search(with_one_behind(LEGACY, true, 1, &mut seen), 2, &mut seen);
         assert!(seen.unclean > 0);
     });
 }

@@ -62,6 +62,8 @@ impl Level {
     pub const INTERIM_CHECKPOINTS: Level = Level(10);
     /// From here on the metadata has each partition's adding, removing, eligible and failed replicas.
     pub const REPLICA_STATE: Level = Level(10);
+    /// From here on the controllers store each partition's epoch chain, and elect leaders by [`crate::recovery`].
+    pub const RECOVERY: Level = Level(10);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 }

@@ -15,6 +15,7 @@ use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, Position, TopicId};
 use crate::image::{MetadataEvent, MetadataImage, TopicRecord};
 use crate::level::{Level, Levels};
 use crate::partitions::{ElectionRefusal, InSyncRefusal, OngoingReassignment, ReassignmentRefusal};
+use crate::recovery::{EpochOutcome, PartitionRecovery};
 pub use crate::registration::{BrokerDisk, BrokerRegistration};
 use crate::replica_health::PartitionHealth;
 use crate::security::SecuritySummary;
@@ -86,6 +87,8 @@ pub enum Response {
     StorageHealth(StorageHealth),
     /// In place of `Resolutions`, if some are due to reservations.
     ResolutionsWithOwners(ResolutionsWithOwners),
+    EpochsBegun(Vec<EpochOutcome>),
+    Recovery(Vec<PartitionRecovery>),
 }
 
 /// One member of a Raft group: a disk of a node, and where the node is.
@@ -173,6 +176,8 @@ crate::formats! {
         74 TransactionSummary(TransactionSummary),
         75 StorageHealth(StorageHealth),
         76 ResolutionsWithOwners(ResolutionsWithOwners),
+        77 EpochsBegun(Vec<EpochOutcome>),
+        79 Recovery(Vec<PartitionRecovery>),
     }
 }
 

@@ -22,7 +22,9 @@ pub struct DiskGeneration {
 }
 
 /// An offset and the leader epoch that belongs to it.
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash,
+)]
 pub struct LogPosition {
     pub epoch: LeaderEpoch,
     pub offset: i64,
@@ -36,7 +38,8 @@ impl LogPosition {
 /// What a replica's log holds while its partition has no leader.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct LogSummary {
-    /// Where the newest leader epochs with records start, oldest first.
+    /// Where the newest leader epochs with records start, oldest first. From feature level 10 on, an empty log lists at its end the last
+    /// epoch in which it is known to have agreed with the leader.
     pub epochs: Vec<LogPosition>,
     pub log_end: i64,
     /// The log has lost records at its start.
@@ -44,6 +47,11 @@ pub struct LogSummary {
 }
 
 impl LogSummary {
+    /// The listed epochs that have records.
+    pub fn epochs_with_records(&self) -> &[LogPosition] {
+        &self.epochs[..self.epochs.partition_point(|it| it.offset < self.log_end)]
+    }
+
     /// The epoch of the last record, and the log end.
     pub fn end(&self) -> LogPosition {
         let last = self.epochs.last();

@@ -12,7 +12,7 @@ extensible! {
         1 adding: Vec<BrokerId>,
         /// The replicas that it removes once the others are in the ISR.
         2 removing: Vec<BrokerId>,
-        /// The replicas outside the ISR that have every committed record, and may lead (KIP-966).
+        /// The replicas outside the ISR that have every committed record unless they are damaged (KIP-966).
         3 eligible: Vec<BrokerId>,
         /// The replicas whose log has failed in the broker's current process.
         4 failed: Vec<BrokerId>,

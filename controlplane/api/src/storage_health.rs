@@ -14,6 +14,8 @@ pub enum LossCause {
     OtherDisk,
     /// A replica that had lost records was elected before another one could repair it.
     DamagedLeader,
+    /// A leader was elected although no replica was known to have every committed record.
+    UncleanElection,
 }
 
 /// The latest unacknowledged loss of a partition.

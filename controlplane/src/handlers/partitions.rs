@@ -6,9 +6,9 @@ use crate::command::MetaCommand;
 use crate::limits::IN_SYNC_CHANGES_PER_COMMAND;
 use crate::meta::MetaState;
 use control_api::calls::{
-    AlterPartitions, ChangeStorage, DescribeReplicaHealth, DescribeStorage, DiskCheck,
-    ElectLeaders, FindEligibleReplicas, Handler, ListReassignments, Outcome, PartitionsFailed,
-    ReassignPartitions, ReportDiskGeneration, ReportReplicas,
+    AlterPartitions, BeginEpochs, ChangeStorage, DescribeRecovery, DescribeReplicaHealth,
+    DescribeStorage, DiskCheck, ElectLeaders, FindEligibleReplicas, Handler, ListReassignments,
+    Outcome, PartitionsFailed, ReassignPartitions, ReportDiskGeneration, ReportReplicas,
 };
 use control_api::message::ControlError;
 use control_api::replica_health::{REPORTS_MAX, ReplicaEvent};
@@ -121,6 +121,23 @@ impl<B: Backend> Handler<ReportReplicas> for Handlers<B> {
             );
         }
         Ok(index)
+    }
+}
+
+impl<B: Backend> Handler<BeginEpochs> for Handlers<B> {
+    async fn handle(&self, BeginEpochs { broker, epochs }: BeginEpochs) -> Outcome<BeginEpochs> {
+        if epochs.len() > REPORTS_MAX {
+            let text = format!("a request begins at most {REPORTS_MAX} leader epochs");
+            return Err(ControlError::InvalidRequest(text));
+        }
+        self.change_meta(MetaCommand::BeginEpochs { broker, epochs })
+            .await
+    }
+}
+
+impl<B: Backend> Handler<DescribeRecovery> for Handlers<B> {
+    async fn handle(&self, _: DescribeRecovery) -> Outcome<DescribeRecovery> {
+        self.read_meta(MetaState::recoveries).await
     }
 }
 

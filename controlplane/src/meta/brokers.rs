@@ -44,6 +44,9 @@ pub(super) fn register(
             super::replica_state::publish(change, key);
         }
         change.integrity.forget_process(new.id);
+        if change.uses_recovery_rule() {
+            super::recovery::note_restart(change, new.id);
+        }
         if change.image.feature_level >= Level::GROUPS {
             // It has nothing of what the process before it had in memory.
             coordinators::balance(change);

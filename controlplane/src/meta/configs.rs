@@ -30,7 +30,9 @@ pub(super) fn alter(
     if configs == current {
         return Ok(());
     }
-    let allows_more = current.get(UNCLEAN) != configs.get(UNCLEAN);
+    let differs = |key| current.get(key) != configs.get(key);
+    let allows_more =
+        differs(UNCLEAN) || change.uses_recovery_rule() && differs("min.insync.replicas");
     if let ConfigResource::Group(name) = &wanted.resource {
         check_group(change, name)?;
     }

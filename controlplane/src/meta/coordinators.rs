@@ -1,6 +1,6 @@
 //! Which broker coordinates the consumer groups of each coordinator shard.
 
-use super::{Change, election};
+use super::{Change, availability};
 use control_api::ids::BrokerId;
 use control_api::image::{COORDINATOR_SHARDS, CoordinatorRecord, MetadataEvent};
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 pub(super) fn balance(change: &mut Change) {
     let brokers = change.image.brokers.keys().copied();
     let available: Vec<BrokerId> = brokers
-        .filter(|id| election::is_available(change.image, *id))
+        .filter(|id| availability::is_available(change.image, *id))
         .collect();
     let shards = COORDINATOR_SHARDS as usize;
     let brokers = available.len().max(1);

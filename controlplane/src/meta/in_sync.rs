@@ -3,12 +3,13 @@
 //! What a leader says may be late or repeated, so it names the state that it was in. Fencing and elections change the same sets
 //! without being asked ([`super::election`]).
 
+use super::recovery::{self, Unclean};
 use super::unpublished::Partition;
-use super::{Change, brokers, election, reassignment};
+use super::{Change, availability, brokers, election, reassignment};
 use control_api::ids::{BrokerId, PartitionEpoch, RegisteredBroker, TopicId};
 use control_api::image::MetadataImage;
 use control_api::message::{ControlError, Response};
-use control_api::partitions::{InSyncChange, InSyncRefusal};
+use control_api::partitions::{InSyncChange, InSyncRefusal, in_sync_needed};
 
 pub(super) fn alter(
     change: &mut Change,
@@ -53,10 +54,16 @@ fn alter_one(
             return Err(InSyncRefusal::Ineligible(member.id));
         }
     }
-    let in_sync = record.replicas.iter().copied().filter(asked).collect();
-    let altered = reassignment::ended(change, place, known.with_in_sync(in_sync));
+    let altered = if change.uses_recovery_rule() {
+        let altered = recovery::with_isr(change.image, place.0, known, &wanted.in_sync);
+        altered.map_err(|_| InSyncRefusal::PartitionChanged)?
+    } else {
+        let in_sync = record.replicas.iter().copied().filter(asked).collect();
+        known.with_in_sync(in_sync)
+    };
+    let altered = reassignment::ended(change, place, altered);
     // A leader that wants to stop has waited for somebody who can take over.
-    let altered = election::settled(change, place.0, altered, &[]);
+    let altered = election::settled(change, place, altered, Unclean::Never);
     let record = &altered.record;
     let (epoch, leads) = (record.partition_epoch, record.leader == Some(leader));
     change.push_partition(place, altered);
@@ -76,14 +83,22 @@ fn hand_over(
 ) -> InSyncRefusal {
     // An unclean election has given up what others hold beyond this leader's log.
     let is_unclean = known.integrity.unclean_epoch == Some(known.record.leader_epoch);
-    let ([successor], true) = (wanted, change.rules.tracks_integrity && !is_unclean) else {
+    // The recovery rule needs no correction, except that it cannot notice damage to a sole holder.
+    let topic = change.image.topics.get(&place.0);
+    let needed =
+        topic.map(|topic| in_sync_needed(change.image, topic, known.record.replicas.len()));
+    let is_allowed =
+        change.rules.tracks_integrity && (!change.uses_recovery_rule() || needed <= Some(1));
+    let ([successor], true) = (wanted, is_allowed && !is_unclean) else {
         return InSyncRefusal::WithoutLeader;
     };
     if !may_join(change.image, &known, *successor) {
         return InSyncRefusal::Ineligible(successor.id);
     }
     known.record.in_sync = vec![successor.id];
-    let elected = election::settled(change, place.0, known, &[]);
+    // The leader's epoch has superseded the successor's records, so the successor starts the chain again.
+    known.recovery.chain = Default::default();
+    let elected = election::settled(change, place, known, Unclean::Never);
     change.push_partition(place, elected);
     InSyncRefusal::FencedLeaderEpoch
 }
@@ -93,6 +108,6 @@ fn may_join(image: &MetadataImage, partition: &Partition, member: RegisteredBrok
     let known = image.brokers.get(&member.id);
     partition.record.replicas.contains(&member.id)
         && known.is_some_and(|broker| broker.epoch == member.epoch)
-        && election::may_lead(image, partition, member.id)
+        && availability::may_lead(image, partition, member.id)
         && !partition.integrity.condition(member.id).stalled
 }

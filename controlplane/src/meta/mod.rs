@@ -4,6 +4,7 @@
 //! the events it answers with turn any copy of the image into the same image. Raft calls [`MetaState::apply`]; so may a
 //! simulator.
 
+mod availability;
 mod brokers;
 mod configs;
 mod coordinators;
@@ -11,8 +12,10 @@ mod election;
 mod elections;
 mod in_sync;
 mod integrity;
+mod legacy_election;
 mod placement;
 mod reassignment;
+mod recovery;
 mod replica_state;
 mod replicas;
 mod reports;
@@ -34,6 +37,7 @@ use control_api::image::{MetadataEvent, MetadataImage, PartitionRecord};
 use control_api::level::Level;
 use control_api::message::{ControlError, Response};
 use control_api::partitions::OngoingReassignment;
+use control_api::recovery::PartitionRecovery;
 use control_api::replica_health::PartitionHealth;
 use control_api::storage_health::{StorageHealth, StrayTotals};
 use integrity::Integrity;
@@ -117,6 +121,11 @@ impl MetaState {
             .map(describe)
             .filter(has_problem)
             .collect()
+    }
+
+    /// The replicated partitions that wait for a leader, and those with an unacknowledged loss.
+    pub fn recoveries(&self) -> Vec<PartitionRecovery> {
+        recovery::describe(&self.image, &self.unpublished, &self.integrity)
     }
 
     pub fn storage_health(&self) -> StorageHealth {
@@ -260,6 +269,9 @@ impl MetaState {
                 or_error(reports::disk_generation(&mut change, *broker, *generation))
             }
             MetaCommand::ReportReplicas(all) => or_error(reports::apply(&mut change, all)),
+            MetaCommand::BeginEpochs { broker, epochs } => {
+                or_error(recovery::begin_epochs(&mut change, *broker, epochs))
+            }
             MetaCommand::ChangeStorage(wanted) => done(storage_health::apply(&mut change, *wanted)),
             MetaCommand::CreateAcls(acls) => {
                 Response::Done(security::create_acls(&mut change, acls))
@@ -323,16 +335,17 @@ impl Change<'_> {
     }
 
     fn partition(&self, place: (TopicId, u32)) -> Option<Partition> {
-        let record = partition(self.image, place)?.clone();
-        let reserve = self.unpublished.reserves.get(&place).cloned();
-        let reserve = reserve.unwrap_or_default();
-        let integrity = self.integrity.partitions.get(&place).cloned();
-        let integrity = integrity.unwrap_or_default();
-        Some(Partition {
+        let record = partition(self.image, place)?;
+        Some(Partition::of(
             record,
-            reserve,
-            integrity,
-        })
+            place,
+            self.unpublished,
+            self.integrity,
+        ))
+    }
+
+    fn uses_recovery_rule(&self) -> bool {
+        self.image.feature_level >= Level::RECOVERY
     }
 
     /// Whoever was a replica may hear late that it is none any more, and deletes its files only then. What it has must not count when it is one
@@ -342,6 +355,7 @@ impl Change<'_> {
             mut record,
             reserve,
             integrity,
+            recovery,
         } = changed;
         let taken_out = partition(self.image, place).is_some_and(|known| {
             let stay = |id| record.replicas.contains(id);
@@ -352,6 +366,7 @@ impl Change<'_> {
         }
         self.unpublished.keep(place, reserve);
         self.integrity.store(place, integrity);
+        self.integrity.store_recovery(place, recovery);
         let (topic, partition) = place;
         self.push(MetadataEvent::PartitionChanged {
             topic,
@@ -416,6 +431,9 @@ fn raise(change: &mut Change, level: Level) -> Result<(), ControlError> {
         reports::begin(change);
     }
     replica_state::publish_all(change);
+    if current < Level::RECOVERY && change.uses_recovery_rule() {
+        election::settle_leaderless(change);
+    }
     Ok(())
 }
 

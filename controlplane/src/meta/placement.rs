@@ -1,6 +1,6 @@
 //! Where the replicas of new partitions go.
 
-use super::{Change, election};
+use super::{Change, availability};
 use control_api::cordon;
 use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch};
 use control_api::image::{MetadataImage, PartitionRecord};
@@ -58,7 +58,7 @@ impl Brokers<'_> {
             .filter(|one| change.rules.places_on_stopped_brokers || !one.shutting_down)
             .map(|broker| broker.id)
             .filter(|id| !is_cordoned(change, *id))
-            .partition(|id| !election::is_available(image, *id));
+            .partition(|id| !availability::is_available(image, *id));
         Brokers {
             image,
             ring,
@@ -169,7 +169,7 @@ pub(super) fn assigned(
         }
         check_replication_factor(change, i16::try_from(factor).unwrap_or(i16::MAX))?;
     }
-    let is_available = |id: &BrokerId| election::is_available(change.image, *id);
+    let is_available = |id: &BrokerId| availability::is_available(change.image, *id);
     let leaderless = assignment
         .iter()
         .position(|replicas| !replicas.iter().any(is_available));
@@ -209,7 +209,7 @@ fn check_replication_factor(change: &Change, factor: i16) -> Result<(), ControlE
 fn partition_of(image: &MetadataImage, replicas: Vec<BrokerId>) -> PartitionRecord {
     let ids = replicas.iter().copied();
     let available: Vec<_> = ids
-        .filter(|id| election::is_available(image, *id))
+        .filter(|id| availability::is_available(image, *id))
         .collect();
     PartitionRecord {
         leader: available.first().copied(),

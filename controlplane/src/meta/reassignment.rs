@@ -7,6 +7,7 @@
 //! So nothing is given up before what takes its place is there. Another wish in between begins anew from what there is, and taking it
 //! back is to want what there was.
 
+use super::recovery::{self, Unclean};
 use super::unpublished::Partition;
 use super::{Change, election, partition, placement};
 use control_api::ids::{BrokerId, TopicId};
@@ -61,7 +62,7 @@ pub(super) fn begin(change: &mut Change, wanted: &Reassignment) -> Result<(), Re
     change.unpublished.moves.insert(place, begun);
     known.record.replicas = replicas;
     let moved = ended(change, place, known);
-    let moved = election::settled(change, place.0, moved, &[]);
+    let moved = election::settled(change, place, moved, Unclean::Never);
     change.push_partition(place, moved);
     Ok(())
 }
@@ -78,6 +79,11 @@ pub(super) fn ended(change: &mut Change, place: (TopicId, u32), mut known: Parti
     let shrinks = change.rules.shrinking_waits && under_way.adding.len() < under_way.removing.len();
     let awaited = if shrinks { &target } else { &under_way.adding };
     if left.is_empty() || !awaited.iter().all(there) {
+        return known;
+    }
+    if change.uses_recovery_rule()
+        && !recovery::may_remove(change.image, place.0, &known, &under_way.removing)
+    {
         return known;
     }
     known.record.replicas = target;

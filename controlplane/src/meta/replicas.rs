@@ -68,7 +68,8 @@ pub(super) fn failed(
             && !known.reserve.failed.contains(&id)
         {
             known.reserve.failed.push(id);
-            let left = match has_another(&known, id) {
+            // The recovery rule keeps it as a holder, which is distrusted after its restart.
+            let left = match has_another(&known, id) && !change.uses_recovery_rule() {
                 true => known.without(id),
                 false => known,
             };

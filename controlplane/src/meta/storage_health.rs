@@ -52,15 +52,3 @@ pub(super) fn record_sole_replicas(change: &mut Change, broker: BrokerId, cause:
         }
     }
 }
-
-/// Records a loss if `leader` is one of the replicas that had lost records before the election.
-pub(super) fn record_election(
-    change: &mut Change,
-    place: (TopicId, u32),
-    leader: Option<BrokerId>,
-    damaged: &[BrokerId],
-) {
-    if let Some(leader) = leader.filter(|id| damaged.contains(id)) {
-        record_loss(change, place, leader, LossCause::DamagedLeader);
-    }
-}

@@ -26,6 +26,7 @@ const REPORT_SEQUENCES: SectionId = SectionId::new(105, 1);
 const PARTITION_INTEGRITY: SectionId = SectionId::new(106, 1);
 const LOSSES: SectionId = SectionId::new(107, 1);
 const STRAYS: SectionId = SectionId::new(108, 1);
+const RECOVERIES: SectionId = SectionId::new(109, 1);
 
 control_api::sectioned! {
     MetaState: 225 was [1 below 3: StateV1, 2 below 4: StateV2, 3 below 6: StateV3, 4 below 8: StateV4, 5 below 9: StateV5]
@@ -43,6 +44,7 @@ impl Sectioned for MetaState {
         sections.put(PARTITION_INTEGRITY, &self.integrity.partitions);
         sections.put(LOSSES, &self.integrity.losses);
         sections.put(STRAYS, &self.integrity.strays);
+        sections.put(RECOVERIES, &self.integrity.recoveries);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
@@ -59,6 +61,7 @@ impl Sectioned for MetaState {
             partitions: sections.take(PARTITION_INTEGRITY)?,
             losses: sections.take(LOSSES)?,
             strays: sections.take(STRAYS)?,
+            recoveries: sections.take(RECOVERIES)?,
         };
         Ok(state)
     }

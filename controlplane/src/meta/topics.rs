@@ -53,6 +53,7 @@ pub(super) fn create(change: &mut Change, new: &NewTopic) -> Result<TopicRecord,
         configs: new.configs.clone(),
     };
     change.push(MetadataEvent::TopicCreated(record.clone()));
+    super::recovery::note_creation(change, record.id, 0, &record.partitions);
     Ok(record)
 }
 
@@ -108,8 +109,9 @@ pub(super) fn extend(
     change.push(MetadataEvent::PartitionsAdded {
         topic: new.topic,
         first,
-        records,
+        records: records.clone(),
     });
+    super::recovery::note_creation(change, new.topic, first, &records);
     let extended = change.image.topics.get(&new.topic).cloned();
     extended.ok_or(ControlError::UnknownTopic)
 }

@@ -1,11 +1,12 @@
 //! The controllers' state outside the metadata image. `replica_state.rs` publishes a part of it.
 
-use super::integrity::PartitionIntegrity;
+use super::integrity::{Integrity, PartitionIntegrity};
 use super::reassignment::Moves;
 use control_api::ids::{BrokerId, DiskId, LeaderEpoch, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord};
 use control_api::map::Map;
 use control_api::partitions::in_sync_needed;
+use control_api::recovery::RecoveryState;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -38,6 +39,7 @@ pub(super) struct Partition {
     pub(super) record: PartitionRecord,
     pub(super) reserve: Reserve,
     pub(super) integrity: PartitionIntegrity,
+    pub(super) recovery: RecoveryState,
 }
 
 impl Unpublished {
@@ -128,6 +130,32 @@ pub(super) fn has_enough(image: &MetadataImage, topic: TopicId, record: &Partiti
 }
 
 impl Partition {
+    pub(super) fn of(
+        record: &PartitionRecord,
+        place: (TopicId, u32),
+        unpublished: &Unpublished,
+        integrity: &Integrity,
+    ) -> Partition {
+        Partition {
+            record: record.clone(),
+            reserve: unpublished
+                .reserves
+                .get(&place)
+                .cloned()
+                .unwrap_or_default(),
+            integrity: integrity
+                .partitions
+                .get(&place)
+                .cloned()
+                .unwrap_or_default(),
+            recovery: integrity
+                .recoveries
+                .get(&place)
+                .cloned()
+                .unwrap_or_default(),
+        }
+    }
+
     /// Who leaves the in-sync set has everything at that moment.
     pub(super) fn with_in_sync(mut self, in_sync: Vec<BrokerId>) -> Partition {
         let before = std::mem::replace(&mut self.record.in_sync, in_sync);

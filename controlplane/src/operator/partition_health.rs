@@ -2,6 +2,7 @@
 
 use super::health::some;
 use super::moves::{self, UnderWay};
+use super::recovery;
 use control_api::calls::DescribeReplicaHealth;
 use control_api::client::ControlClient;
 use control_api::ids::{BrokerId, TopicId};
@@ -96,7 +97,16 @@ pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findi
     }
     let request = DescribeReplicaHealth(None);
     match client.call(request, DESCRIBE_TIME_MAX).await {
-        Ok(reported) => findings(image, &reported),
+        Ok(reported) => {
+            let mut findings = findings(image, &reported);
+            let mut records = image.topics.values().flat_map(|topic| &topic.partitions);
+            if records.any(|record| record.leader.is_none())
+                && let Some(recoveries) = recovery::describe(client, image).await
+            {
+                (findings.problems).extend(recovery::waiting(image, &recoveries));
+            }
+            findings
+        }
         Err(_) => {
             let mut findings = findings(image, &[]);
             let text = "unknown: the active controller did not report which replicas are stalled or corrupt";
@@ -119,6 +129,10 @@ fn findings(image: &MetadataImage, ongoing: &UnderWay, reported: &[PartitionHeal
             let adding = ongoing.get(&(topic.id, number));
             let adding = adding.map_or(0, |it| it.adding.len());
             for (finding, broker) in of_partition(record, adding, wanted, health) {
+                // `recovery.rs` names the brokers that such a partition waits for.
+                if finding == Finding::NoCompleteReplica && image.feature_level >= Level::RECOVERY {
+                    continue;
+                }
                 let on = broker.map_or_else(String::new, |id| format!(" (broker {id})"));
                 let name = format!("{}-{number}{on}", topic.name);
                 names.entry(finding).or_default().push(name);

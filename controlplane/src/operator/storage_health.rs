@@ -3,6 +3,7 @@
 use super::answers::{Answer, Form, TIME_MAX, print};
 use super::health::some;
 use super::partition_health::Findings;
+use super::recovery::{self, Recoveries};
 use super::table::Table;
 use anyhow::{Context, bail};
 use control_api::calls::{ChangeStorage, DescribeStorage, Status};
@@ -40,18 +41,27 @@ pub async fn losses(
     let topic = topic.map(id_of).transpose()?;
     let mut losses = describe(client, COMMAND_TIME_MAX).await?.losses;
     losses.retain(|(id, ..)| topic.is_none_or(|topic| topic == *id));
+    let recoveries = recovery::describe(client, &image).await.unwrap_or_default();
     if acknowledge && let Some(index_max) = losses.iter().map(|(.., loss)| loss.index).max() {
         let request = ChangeStorage(StorageChange::AcknowledgeLosses { topic, index_max });
         let response = client.call(request, COMMAND_TIME_MAX).await;
         response.context("cannot acknowledge the losses")?;
     }
-    let mut table = Table::new(&["topic", "partition", "broker", "cause", "acknowledged"]);
+    let mut table = Table::new(&[
+        "topic",
+        "partition",
+        "broker",
+        "cause",
+        "acknowledged",
+        "from_offset",
+    ]);
     for (topic, partition, loss) in losses {
         let cause = match loss.cause {
             LossCause::DamagedFiles => "damaged-files",
             LossCause::OlderCopy => "older-copy",
             LossCause::OtherDisk => "other-disk",
             LossCause::DamagedLeader => "damaged-leader",
+            LossCause::UncleanElection => "unclean-election",
         };
         table.row([
             json!(topic_name(&image, topic)),
@@ -59,6 +69,7 @@ pub async fn losses(
             json!(loss.broker.0),
             json!(cause),
             json!(acknowledge),
+            json!(lost_from(&recoveries, topic, partition)),
         ]);
     }
     Ok(print(&table, form))
@@ -75,9 +86,15 @@ pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findi
         findings.warnings.push(text.to_owned());
         return findings;
     };
+    let recoveries = match health.losses.is_empty() {
+        true => Recoveries::new(),
+        false => recovery::describe(client, image).await.unwrap_or_default(),
+    };
     let names = Vec::from_iter(health.losses.iter().map(|(topic, partition, loss)| {
+        let from = lost_from(&recoveries, *topic, *partition);
+        let from = from.map_or_else(String::new, |offset| format!(", from offset {offset} on"));
         format!(
-            "{}-{partition} (broker {})",
+            "{}-{partition} (broker {}{from})",
             topic_name(image, *topic),
             loss.broker
         )
@@ -105,6 +122,10 @@ pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findi
 
 async fn describe(client: &ControlClient, time: Duration) -> anyhow::Result<StorageHealth> {
     Ok(client.call(DescribeStorage, time).await?)
+}
+
+fn lost_from(recoveries: &Recoveries, topic: TopicId, partition: u32) -> Option<i64> {
+    recoveries.get(&(topic, partition))?.lost_from
 }
 
 fn topic_name(image: &MetadataImage, id: TopicId) -> String {

@@ -57,6 +57,7 @@ pub(super) struct Parts<I: Io> {
     pub(super) abort_page: PageCache,
     pub(super) loss: Cell<Option<Loss>>,
     opened_clean: bool,
+    checkpoint_epoch: Option<LeaderEpoch>,
 }
 
 impl<I: Io> Parts<I> {
@@ -128,6 +129,7 @@ impl<I: Io> Log<I> {
             abort_page: PageCache::default(),
             loss: Cell::new(found.loss),
             opened_clean: found.clean,
+            checkpoint_epoch: found.checkpoint_epoch,
         });
         let observer: Weak<Parts<I>> = Rc::downgrade(&parts);
         parts.writer.observe_write_backs(observer);
@@ -348,6 +350,11 @@ impl<I: Io> Log<I> {
 
     pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
         self.0.state.epochs.borrow().latest()
+    }
+
+    /// The newest epoch in the checkpoint from which the log was opened. It outlasts the deletion of all records.
+    pub(crate) fn checkpoint_epoch(&self) -> Option<LeaderEpoch> {
+        self.0.checkpoint_epoch
     }
 
     /// Every leader epoch that it knows, oldest first.

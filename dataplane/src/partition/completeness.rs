@@ -1,14 +1,27 @@
 //! Whether a replica still has all the committed records that it once had, and what it tells the controllers about its log.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
+use control_api::ids::LeaderEpoch;
 use control_api::replica_health::{LogPosition, LogSummary, SUMMARY_EPOCHS_MAX};
 
 use super::leadership::Leadership;
+use super::worklist::Task;
 use crate::io::Io;
 use crate::log::{Bound, EpochStart, Log, Loss, Offset};
 
+/// It stays empty below feature level 10.
+#[derive(Default)]
+pub(super) struct CompletenessState {
+    /// The last leader epoch in which the log is known to have been valid. An empty log has nothing else to show its history.
+    valid_in: Cell<Option<LeaderEpoch>>,
+    /// The last leader epoch of this replica that the controllers have added to the epoch chain.
+    begun: Cell<Option<LeaderEpoch>>,
+}
+
 pub struct Completeness<'a, I: Io> {
+    pub(super) state: &'a CompletenessState,
     pub(super) log: &'a Log<I>,
     pub(super) leadership: &'a Rc<Leadership>,
 }
@@ -22,8 +35,27 @@ impl<I: Io> Completeness<'_, I> {
     pub(super) fn committed_before(&self, end: Offset) -> LogPosition {
         let offset = end.min(self.log.flushed()).0;
         let epoch = self.log.epoch_at(Offset(offset - 1));
+        let epoch = epoch.or(self.state.valid_in.get().filter(|_| offset > 0));
         let epoch = epoch.unwrap_or(LogPosition::NO_EPOCH);
         LogPosition { epoch, offset }
+    }
+
+    /// The log was a prefix of the leader's in this epoch.
+    pub(crate) fn note_valid_in(&self, epoch: LeaderEpoch) {
+        let epoch = Some(epoch).filter(|it| *it != LogPosition::NO_EPOCH);
+        let known = self.state.valid_in.get().max(self.log.checkpoint_epoch());
+        self.state.valid_in.set(known.max(epoch));
+        self.leadership.worklists.join(Task::Watermarks);
+    }
+
+    /// The controllers have added this replica's leader epoch to the epoch chain.
+    pub(crate) fn note_begun(&self, epoch: LeaderEpoch) {
+        self.state.begun.set(Some(epoch));
+        self.note_valid_in(epoch);
+    }
+
+    pub(crate) fn has_begun(&self, epoch: LeaderEpoch) -> bool {
+        self.state.begun.get() == Some(epoch)
     }
 
     /// Restores the high watermark that an earlier process stored. False if the log no longer has those records.
@@ -66,6 +98,12 @@ impl<I: Io> Completeness<'_, I> {
     pub fn summary(&self) -> LogSummary {
         let mut epochs = self.log.epochs();
         epochs.retain(|it| it.start < self.log.log_end());
+        if epochs.is_empty()
+            && let Some(epoch) = self.state.valid_in.get()
+        {
+            let start = self.log.log_end();
+            epochs.push(EpochStart { epoch, start });
+        }
         let newest = &epochs[epochs.len().saturating_sub(SUMMARY_EPOCHS_MAX)..];
         let position = |it: &EpochStart| LogPosition {
             epoch: it.epoch,

@@ -91,15 +91,17 @@ impl<I: Io> FollowerRole<'_, I> {
             .await
     }
 
-    /// One cut follows the other, and each goes on to its end although nobody may wait for it any more. A leader's log is not cut.
+    /// One cut follows the other, and each goes on to its end although nobody may wait for it any more. None starts on a leader's log, or
+    /// in a later leader epoch, for which the log may have been reported.
     async fn cut(
         &self,
         change: impl AsyncFnOnce(&Log<I>) -> Result<Offset, LogError> + 'static,
     ) -> Result<Offset, LogError> {
         let (log, leadership) = (self.log.clone(), Rc::clone(self.leadership));
+        let epoch = leadership.epoch();
         let cutting = async move {
             log.cut_has_ended().await;
-            if leadership.leads() {
+            if leadership.leads() || leadership.epoch() != epoch {
                 return Ok(log.log_end());
             }
             let end = change(&log).await;

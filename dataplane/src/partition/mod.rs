@@ -67,6 +67,7 @@ pub use self::verification::Verification;
 
 use self::adding_replicas::AddingState;
 use self::cleaned_offsets::CleaningState;
+use self::completeness::CompletenessState;
 use self::deferred::DeferredBatches;
 use self::deletion::DeletionState;
 use self::interruption::Interruption;
@@ -101,6 +102,7 @@ pub struct Partition<I: Io> {
     directory: PathBuf,
     deferred: DeferredBatches,
     adding_replicas: AddingState,
+    completeness: CompletenessState,
     deletion: DeletionState,
     truncation_guard: GuardState,
     compaction: CleaningState,
@@ -135,6 +137,7 @@ impl<I: Io> Partition<I> {
             interruption: Interruption::default(),
             deferred: DeferredBatches::default(),
             adding_replicas: AddingState::default(),
+            completeness: CompletenessState::default(),
             deletion: DeletionState::default(),
             verification: VerificationState::default(),
             truncation_guard: GuardState::default(),
@@ -196,6 +199,7 @@ impl<I: Io> Partition<I> {
     #[inline]
     pub fn completeness(&self) -> Completeness<'_, I> {
         Completeness {
+            state: &self.completeness,
             log: &self.log,
             leadership: &self.leadership,
         }

@@ -2,6 +2,7 @@
 //!
 //! The broker's replica checkpoint detects most losses at the start. It can be a few seconds old, so there is a second check: a leader
 //! that has just restarted, and finds a follower whose log extends its own, hands the partition over instead of truncating that follower.
+//! From feature level 10 on, that applies only with `min.insync.replicas=1`, and there is no roll call.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -180,6 +181,12 @@ impl<I: Io> Verification<'_, I> {
                     false => HandOver::Refused,
                 });
         }
+    }
+
+    /// The recovery rule has compared the logs before the election, so there is nothing to verify after it.
+    pub(crate) fn skip(&self) {
+        self.state.is_verified.set(true);
+        self.state.roll_call.set_due(false);
     }
 
     pub(super) fn note_election(&self) {

@@ -1,10 +1,11 @@
-//! Whether a follower is an eligible leader replica (KIP-966). Only the controllers know, so a leader asks when it matters.
+//! Whether a follower is an eligible leader replica (KIP-966). Below feature level 10 the metadata does not say, so a leader asks.
 
 use std::cell::Cell;
 use std::rc::Rc;
 
 use control_api::calls::FindEligibleReplicas;
 use control_api::ids::BrokerId;
+use control_api::level::Level;
 use control_api::partitions::in_sync_needed;
 
 use crate::io::Io;
@@ -31,6 +32,11 @@ impl Eligibility {
         key: PartitionKey,
         follower: BrokerId,
     ) -> Option<bool> {
+        let image = shard.image();
+        if image.feature_level >= Level::REPLICA_STATE {
+            let state = image.replica_state(key.topic, key.partition as u32);
+            return Some(state.is_some_and(|it| it.eligible.contains(&follower)));
+        }
         match self.0.get() {
             _ if !is_under_min_isr(shard, key) => return Some(false),
             State::Known(is_eligible) => return Some(is_eligible),

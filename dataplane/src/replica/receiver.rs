@@ -303,6 +303,7 @@ impl<I: Io> Receiver<I> {
             partition.follower().truncate(to).await
         };
         let end = followed.done(end)?;
+        followed.check()?;
         followed.done(partition.log().clear_loss().await)?;
         followed.stored_copy(partition.follower().forget_earlier_leaders().await)?;
         self.agree(slot, followed, end)
@@ -348,6 +349,9 @@ impl<I: Io> Receiver<I> {
         let stored = followed.partition.stored();
         following.agree(stored);
         followed.partition.follower().agreed_with_leader();
+        if self.shard.image().feature_level >= Level::RECOVERY {
+            (followed.partition.completeness()).note_valid_in(followed.partition.epoch());
+        }
         followed.following.set(following);
         self.answer(&ToLeader::Ready {
             slot,

@@ -30,7 +30,9 @@ use crate::replica::throttle::Throttles;
 use crate::replica::{caller, streams};
 use crate::shard::mesh::Receiver;
 use crate::shard::message::{ControlMessage, Message};
-use crate::shard::{Shard, ShardParts, health, reconcile, report, serve, unverified, watermarks};
+use crate::shard::{
+    Shard, ShardParts, health, new_epochs, reconcile, report, serve, unverified, watermarks,
+};
 use crate::transactions::{Coordinator as TransactionCoordinator, resolver};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -84,6 +86,9 @@ impl<I: Io> Server<I> {
         ));
         shard.io.spawn(report::run(shard.clone()));
         shard.io.spawn(health::run(shard.clone()));
+        shard
+            .io
+            .spawn(new_epochs::run(shard.clone(), reconcile::renew_slot));
         shard.io.spawn(coordinator.clone().run());
         shard.io.spawn(log_ends::report(shard.clone()));
         let runtime = CoordinatorRuntime::new(

@@ -17,7 +17,7 @@ use control_api::image::PartitionRecord;
 use control_api::level::Level;
 use control_api::partitions::in_sync_needed;
 use control_api::replica_health::{
-    REPORTS_MAX, ReplicaCondition, ReplicaEvent, ReplicaReport, ReplicaReports,
+    LogPosition, REPORTS_MAX, ReplicaCondition, ReplicaEvent, ReplicaReport, ReplicaReports,
 };
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -48,6 +48,10 @@ pub(super) async fn verify<I: Io>(shard: &Shard<I>, key: PartitionKey, partition
             .remove_batch_of_unknown_epoch()
             .await;
     let stored = shard.watermarks.stored(key);
+    if shard.image().feature_level >= Level::RECOVERY {
+        let epoch = stored.map_or(LogPosition::NO_EPOCH, |committed| committed.epoch);
+        partition.completeness().note_valid_in(epoch);
+    }
     let missing =
         stored.filter(|committed| !partition.completeness().restore_committed(*committed));
     if stored.is_none() && partition.completeness().has_lost_records() && has_left(shard, key).await

@@ -14,6 +14,7 @@ mod held;
 pub mod log_sizes;
 pub mod mesh;
 pub mod message;
+pub(crate) mod new_epochs;
 mod opening_turns;
 pub mod peers;
 pub mod placement;
@@ -139,6 +140,8 @@ pub struct Shard<I: Io> {
     pub(crate) worklists: Rc<Worklists>,
     opening: Arc<AtomicUsize>,
     openings: Openings,
+    /// Elected replicas whose leader epoch is not in the epoch chain yet.
+    new_epochs: RefCell<BTreeSet<PartitionKey>>,
     health: Health,
     watermarks: Watermarks,
     opening_turns: OpeningTurns,
@@ -194,6 +197,7 @@ impl<I: Io> Shard<I> {
             worklists: Rc::default(),
             opening: parts.opening,
             openings: Openings::default(),
+            new_epochs: RefCell::default(),
             health: Health::default(),
             watermarks: Watermarks::default(),
             opening_turns: OpeningTurns::new(logs_at_start),

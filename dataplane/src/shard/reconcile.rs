@@ -8,7 +8,7 @@ use crate::partition::{Followers, Partition, PartitionIdentity};
 use crate::shard::Shard;
 use crate::shard::held::{Fate, Held};
 use crate::shard::message::{Changed, Metadata};
-use crate::shard::{health, standing, strays};
+use crate::shard::{health, new_epochs, standing, strays};
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
 use control_api::level::Level;
@@ -45,7 +45,11 @@ pub fn take<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
     if metadata.image.feature_level >= Level::INTERIM_CHECKPOINTS {
         (shard.log_shared).allow_interim_checkpoints(UNCHECKPOINTED_BYTES_MAX);
     }
-    apply(shard, metadata);
+    apply(
+        shard,
+        metadata,
+        before.feature_level == metadata.image.feature_level,
+    );
     pace_openings(shard);
     shard.reached[shard.id.0].store(metadata.image.index, Ordering::Release);
     shard.changed.notify();
@@ -64,9 +68,10 @@ fn pace_openings<I: Io>(shard: &Shard<I>) {
     }
 }
 
-fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
+fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, same_level: bool) {
     let image = &metadata.image;
-    let same_standing = shard.registered.replace(metadata.registered) == metadata.registered;
+    let same_standing =
+        shard.registered.replace(metadata.registered) == metadata.registered && same_level;
     let configs = configs_of_broker(image, shard.broker);
     let selector = broker_value(&configs, "replica.selector.class");
     shard.selects_replicas.set(selector == RACK_AWARE_SELECTOR);
@@ -138,6 +143,10 @@ fn take_topic<I: Io>(shard: &Rc<Shard<I>>, topic: &TopicRecord, config: TopicCon
         };
         if belongs_here(shard, key, record) {
             hold(shard, key, &topic.name, log_config);
+            if record.leader.is_none() && record.replicas.len() > 1 {
+                // The election may wait for this replica's report.
+                shard.hindered.notify();
+            }
         }
     }
     let slots = (0u32..)
@@ -269,9 +278,16 @@ fn slot<I: Io>(
         if health::is_in_full_isr(shard, topic, record) {
             partition.verification().note_full_isr();
         }
+        if shard.with_image(|image| new_epochs::is_verified_by_election(image, key)) {
+            partition.verification().skip();
+        }
     }
     match (held.get(&key), leads) {
         (Some(Held::Open(partition)), true) if shard.registered.get() => {
+            if !new_epochs::may_serve(shard, key, partition, record) {
+                resign(partition, record);
+                return PartitionSlot::NotReady;
+            }
             lead(shard, key, partition, record, config);
             PartitionSlot::Open(partition.clone())
         }
@@ -396,7 +412,7 @@ async fn open<I: Io>(
         if let Some(Held::Open(partition)) = shard.held.borrow().get(&key) {
             partition.set_config(config);
         }
-        renew_slot(&shard, &route, key);
+        renew_slot(&shard, key);
     }
     shard.opening.fetch_sub(1, Ordering::Release);
     shard.changed.notify();
@@ -467,10 +483,12 @@ async fn open_log<I: Io>(
 }
 
 /// Shows clients what has become of a partition, and tells those who wait for it.
-fn renew_slot<I: Io>(shard: &Shard<I>, route: &TopicRoute<I>, key: PartitionKey) {
+pub(crate) fn renew_slot<I: Io>(shard: &Shard<I>, key: PartitionKey) {
     shard.note_routing_change();
     let number = key.partition as usize;
-    if let Some(record) = route.record.partitions.get(number) {
+    if let Some(route) = shard.partitions.topic_with_id(key.topic)
+        && let Some(record) = route.record.partitions.get(number)
+    {
         let config = &route.config;
         let slot = slot(shard, key.topic, key.partition as u32, record, config);
         route.slots.borrow_mut()[number] = slot;
@@ -553,7 +571,7 @@ async fn leave<I: Io>(
             shard.held.borrow_mut().insert(key, opening);
             let config = log_config(&route.config);
             begin_opening(&shard, key, route.name(), config, since);
-            renew_slot(&shard, &route, key);
+            renew_slot(&shard, key);
         }
         None => shard.openings.end(since, key),
     }

@@ -94,6 +94,11 @@ impl Default for ControlPlane {
 
 impl ControlPlane {
     pub fn new() -> ControlPlane {
+        ControlPlane::at(Level::NEWEST)
+    }
+
+    /// The `meta` group starts at this feature level.
+    pub fn at(feature_level: Level) -> ControlPlane {
         let mut control = ControlPlane {
             meta: MetaState::default(),
             offsets: empty_offsets(),
@@ -118,7 +123,7 @@ impl ControlPlane {
         };
         control.propose(&MetaCommand::Bootstrap {
             cluster_id: "simulated".to_owned(),
-            feature_level: Level::NEWEST,
+            feature_level,
         });
         control
     }
@@ -130,6 +135,10 @@ impl ControlPlane {
     /// See [`complete`].
     pub fn complete(&self, topic: TopicId, partition: u32) -> Vec<BrokerId> {
         complete(&self.meta, topic, partition)
+    }
+
+    pub fn meta(&self) -> &MetaState {
+        &self.meta
     }
 
     /// Whether a disk that held a complete replica is absent.

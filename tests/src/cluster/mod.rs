@@ -96,8 +96,18 @@ impl Cluster {
         shards: usize,
         journal: Option<JournalOptions>,
     ) -> Cluster {
+        Cluster::with_control(ControlPlane::new(), options, brokers, shards, journal)
+    }
+
+    pub fn with_control(
+        control: ControlPlane,
+        options: SimOptions,
+        brokers: i32,
+        shards: usize,
+        journal: Option<JournalOptions>,
+    ) -> Cluster {
         let simulation = Simulation::new(options);
-        let control = Rc::new(RefCell::new(ControlPlane::new()));
+        let control = Rc::new(RefCell::new(control));
         let controllers = simulation.boot("controllers");
         let (io, looking) = (controllers.clone(), control.clone());
         controllers.spawn(async move {

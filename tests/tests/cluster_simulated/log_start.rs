@@ -84,7 +84,7 @@ fn the_log_start_may_pass_what_a_followers_disk_has_taken() {
 #[test]
 fn deleted_records_do_not_reappear_when_a_new_leader_hands_over() {
     for_each_seed(6, |seed| {
-        let mut rig = Rig::new(seed, "2");
+        let mut rig = Rig::legacy(seed, "2");
         rig.write(5);
         rig.stop(3);
         // Broker 1 alone gets one more batch, and stays eligible.

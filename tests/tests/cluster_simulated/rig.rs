@@ -5,12 +5,14 @@ use std::path::PathBuf;
 
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::PartitionRecord;
+use control_api::level::Level;
 use control_api::message::NewTopic;
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 use dataplane::task::select::until;
 use millrace_tests::cluster::by_id::Place;
 use millrace_tests::cluster::client::Produced;
+use millrace_tests::cluster::control::ControlPlane;
 use millrace_tests::cluster::customer::Customer;
 use millrace_tests::cluster::stored::{self, StoredLog};
 use millrace_tests::cluster::{Cluster, host};
@@ -39,11 +41,20 @@ impl Rig {
     }
 
     pub(crate) fn with_configs(seed: u64, configs: &[(&str, &str)]) -> Rig {
+        Rig::at(Level::NEWEST, seed, configs)
+    }
+
+    /// At the last feature level whose elections trust a restarted replica.
+    pub(crate) fn legacy(seed: u64, in_sync_min: &str) -> Rig {
+        Rig::at(Level(9), seed, &[("min.insync.replicas", in_sync_min)])
+    }
+
+    pub(crate) fn at(level: Level, seed: u64, configs: &[(&str, &str)]) -> Rig {
         let options = SimOptions {
             keeps_memory: seed % 2 == 1,
             ..SimOptions::seeded(seed)
         };
-        let cluster = Cluster::new(options, BROKERS, 1);
+        let cluster = Cluster::with_control(ControlPlane::at(level), options, BROKERS, 1, None);
         cluster.pass(1_000);
         let place = Place {
             id: TopicId([1; 16]),

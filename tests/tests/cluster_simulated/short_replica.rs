@@ -11,9 +11,13 @@ const LEADER: BrokerId = BrokerId(1);
 
 /// Runs a test with `min.insync.replicas` 1 and 2. It gets a partition with ten batches and ends with all brokers stopped.
 fn survives(damage: impl Fn(&mut Rig)) {
-    for_each_seed(4, |seed| {
+    for_each_seed(6, |seed| {
         for in_sync_min in ["1", "2"] {
-            let mut rig = Rig::new(seed, in_sync_min);
+            let mut rig = if seed % 8 < 4 {
+                Rig::new(seed, in_sync_min)
+            } else {
+                Rig::legacy(seed, in_sync_min)
+            };
             rig.write(10);
             damage(&mut rig);
             // The damaged broker is alone for a while, or the last to return.
@@ -98,8 +102,13 @@ fn a_removed_segment_loses_nothing() {
 
 #[test]
 fn a_longer_log_that_lacks_its_first_segment_does_not_take_over() {
-    for_each_seed(4, |seed| {
-        let mut rig = Rig::new(seed, "2");
+    for_each_seed(8, |seed| {
+        let is_legacy = seed % 8 >= 4;
+        let mut rig = if is_legacy {
+            Rig::legacy(seed, "2")
+        } else {
+            Rig::new(seed, "2")
+        };
         rig.write(15);
         rig.stop(3);
         rig.cluster.crash(BrokerId(2), CrashKind::PowerLost);
@@ -110,7 +119,10 @@ fn a_longer_log_that_lacks_its_first_segment_does_not_take_over() {
         let segment = &rig.segments(1)[0];
         assert!(rig.cluster.simulation.remove_path(&host(LEADER), segment));
         [1, 2].into_iter().for_each(|broker| rig.start(broker));
-        rig.wait_for_isr(&[1, 2]);
+        // The recovery rule waits for all replicas, since one holder is known to be damaged.
+        if is_legacy {
+            rig.wait_for_isr(&[1, 2]);
+        }
         rig.start(3);
         rig.assert_recovers();
     });
@@ -119,7 +131,7 @@ fn a_longer_log_that_lacks_its_first_segment_does_not_take_over() {
 #[test]
 fn a_short_leader_hands_over_to_another_follower_if_the_first_one_dies() {
     // Without shared memory, a copy this recent is not noticed at the start.
-    let mut rig = Rig::new(0, "2");
+    let mut rig = Rig::legacy(0, "2");
     rig.write(10);
     let copy = rig.cluster.simulation.snapshot_disk(&host(LEADER));
     write_and_stop_followers(&mut rig);
@@ -146,7 +158,7 @@ fn a_short_leader_hands_over_to_another_follower_if_the_first_one_dies() {
 #[test]
 fn a_stale_replica_that_took_over_from_a_short_leader_yields_to_a_complete_one() {
     // Without shared memory, a copy this recent is not noticed at the start.
-    let mut rig = Rig::new(0, "2");
+    let mut rig = Rig::legacy(0, "2");
     let copy = rig.cluster.simulation.snapshot_disk(&host(BrokerId(2)));
     rig.write(5);
     // Broker 1 alone gets one more batch. Brokers 2 and 3 then commit others at its offset.
@@ -226,7 +238,7 @@ fn a_short_leader_waits_for_a_complete_follower_that_dies_during_each_hand_over(
 /// `meanwhile` runs while the short leader is alone.
 fn short_leader_waits(meanwhile: impl Fn(&mut Rig)) {
     // Without shared memory, a copy this recent is not noticed at the start.
-    let mut rig = Rig::new(0, "2");
+    let mut rig = Rig::legacy(0, "2");
     rig.write(5);
     let copy = rig.cluster.simulation.snapshot_disk(&host(LEADER));
     rig.kill(2);

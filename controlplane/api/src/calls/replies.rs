@@ -6,6 +6,7 @@ use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, TopicId};
 use crate::image::TopicRecord;
 use crate::message::{CommittedOffset, ControlError, NodeStatus, QuorumStatus, Response};
 use crate::partitions::{ElectionRefusal, InSyncRefusal, OngoingReassignment, ReassignmentRefusal};
+use crate::recovery::{EpochOutcome, PartitionRecovery};
 use crate::replica_health::PartitionHealth;
 use crate::security::SecuritySummary;
 use crate::security::acl::Acl;
@@ -112,6 +113,8 @@ reply! { LeadersElected(Vec<(TopicId, u32, Result<(), ElectionRefusal>)>), len }
 reply! { PartitionsReassigned(Vec<Result<(), ReassignmentRefusal>>), len }
 reply! { EligibleReplicas(Vec<Vec<BrokerId>>), len }
 reply! { ReplicaHealth(Vec<PartitionHealth>), len }
+reply! { EpochsBegun(Vec<EpochOutcome>), len }
+reply! { Recovery(Vec<PartitionRecovery>), len }
 reply! { AclsDeleted(Vec<Result<Vec<Acl>, ControlError>>), len }
 reply! { Offsets(Vec<CommittedOffset>), len }
 reply! { Reassignments(Vec<OngoingReassignment>), len }

@@ -27,6 +27,7 @@ use crate::partitions::{
     ElectionRefusal, InSyncChange, InSyncRefusal, OngoingReassignment, Reassignment,
     ReassignmentRefusal,
 };
+use crate::recovery::{EpochOutcome, NewEpoch, PartitionRecovery};
 use crate::registration::{BrokerRegistration, RegistrationWithoutDisk};
 use crate::replica_health::{DiskGeneration, PartitionHealth, ReplicaReports};
 use crate::security::acl::{Acl, AclFilter};
@@ -106,6 +107,10 @@ calls! {
     /// Linearizable. `None` selects all partitions that have a problem.
     5 DescribeReplicaHealth(partitions: Option<Vec<(TopicId, u32)>>)
         -> Vec<PartitionHealth> [partitions.as_ref()?], META, Level::REPLICA_REPORTS;
+    /// An elected leader serves a replicated partition only once this has succeeded. At most `REPORTS_MAX` partitions.
+    48 BeginEpochs { broker: RegisteredBroker, epochs: Vec<NewEpoch> } -> Vec<EpochOutcome> [epochs], META, Level::RECOVERY;
+    /// Linearizable.
+    49 DescribeRecovery -> Vec<PartitionRecovery>, META, Level::RECOVERY;
     /// Linearizable.
     13 DescribeStorage -> StorageHealth, META, Level::RESOURCE_LIMITS;
     14 ChangeStorage(change: StorageChange) -> (), META, Level::RESOURCE_LIMITS;

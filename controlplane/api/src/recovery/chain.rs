@@ -1,23 +1,23 @@
 //! The valid history of a partition, and how much of a log belongs to it.
 
-use crate::ids::LeaderEpoch;
+use rkyv::{Archive, Deserialize, Serialize};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct EpochStart {
-    pub epoch: LeaderEpoch,
-    pub offset: i64,
-}
+use crate::ids::LeaderEpoch;
+use crate::replica_health::LogPosition;
+
+/// A leader epoch and its first offset.
+pub type EpochStart = LogPosition;
 
 /// The leader epochs of one replica's log.
 #[derive(Clone, Copy, Debug)]
 pub struct LogEpochs<'a> {
-    /// In order. After a deletion they begin with the epoch of the last deleted record.
+    /// The newest ones, in order. An empty log lists, at its end, an epoch in which it agreed with the leader.
     pub starts: &'a [EpochStart],
     pub end: i64,
 }
 
 /// Where each leader epoch of the valid history starts. Epochs and offsets both increase.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct EpochChain(Vec<EpochStart>);
 
 impl EpochChain {
@@ -37,18 +37,32 @@ impl EpochChain {
         }
     }
 
-    /// The offset at which the log leaves the chain, or 0 if none of its epochs is in the chain.
+    /// Drops old epochs while there are more than `count`, but not the one that has the last record below `committed`.
+    ///
+    /// A log that ends in a dropped epoch may then be taken as valid up to the first epoch left. That is still below `committed`.
+    pub fn prune(&mut self, count: usize, committed: i64) {
+        let below = self.0.partition_point(|it| it.offset < committed);
+        let excess = self.0.len().saturating_sub(count);
+        self.0.drain(..excess.min(below.saturating_sub(1)));
+    }
+
+    /// The offset at which the log leaves the chain, or 0 if it lists no epoch.
     pub fn valid_end(&self, log: LogEpochs<'_>) -> i64 {
         let mut end = log.end;
         for own in log.starts.iter().rev() {
-            // One leader wrote the whole epoch, so logs that share it agree on everything before it too.
-            if let Ok(index) = self.0.binary_search_by_key(&own.epoch, |it| it.epoch) {
-                let next = self.0.get(index + 1);
-                return next.map_or(end, |next| end.min(next.offset));
+            // The log was valid in this epoch, so only a later one can have superseded a part of it.
+            let later = self.0.partition_point(|it| it.epoch <= own.epoch);
+            end = self.0.get(later).map_or(end, |next| end.min(next.offset));
+            let Some(entry) = self.0[..later].last() else {
+                return end;
+            };
+            // No checksum covers a batch's epoch. The chain's first offset may be a log start instead of the epoch's.
+            if entry.epoch == own.epoch && (entry.offset <= own.offset || later == 1) {
+                return end;
             }
-            end = own.offset;
+            end = end.min(own.offset);
         }
-        0
+        if log.starts.is_empty() { 0 } else { end }
     }
 }
 
@@ -87,12 +101,29 @@ mod tests {
             (&[(0, 0), (1, 8)], 30, 8),
             (&[(0, 0), (2, 10), (3, 25), (4, 27)], 30, 20),
             (&[(5, 90)], 100, 100),
-            (&[(3, 25)], 30, 0),
+            (&[(3, 25)], 30, 20),
+            (&[(2, 15)], 15, 15),
+            (&[(0, 0), (5, 8)], 9, 8),
             (&[], 0, 0),
         ] {
             let starts = &starts(epochs);
             let found = chain.valid_end(LogEpochs { starts, end });
             assert_eq!(found, valid_end, "{epochs:?} up to {end}");
+        }
+    }
+
+    #[test]
+    fn a_log_from_before_a_pruned_chain_ends_below_the_committed_offset() {
+        let whole = EpochChain::from_iter(starts(&[(0, 0), (2, 10), (5, 20), (6, 30)]));
+        let stale = LogEpochs {
+            starts: &starts(&[(0, 0)]),
+            end: 99,
+        };
+        for (committed, epochs, valid_end) in [(0, 4, 10), (20, 3, 10), (21, 2, 20), (99, 1, 30)] {
+            let mut chain = whole.clone();
+            chain.prune(1, committed);
+            assert_eq!(chain.starts().len(), epochs);
+            assert_eq!(chain.valid_end(stale), valid_end);
         }
     }
 }

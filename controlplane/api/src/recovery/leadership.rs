@@ -50,6 +50,8 @@ pub enum Event {
     Elected(BrokerId),
     /// The caller picks a live broker from [`Leadership::longest_logs`]. Committed records may be lost.
     ElectedUncleanly(BrokerId),
+    /// Another member of the ISR takes over from a leader that stays in it.
+    Transferred(BrokerId),
     EpochBegun(EpochStart),
     /// The leader adds a follower that has reached the high watermark and the start of the epoch.
     Joined {
@@ -57,6 +59,10 @@ pub enum Event {
         partition_epoch: PartitionEpoch,
     },
     MinInSyncChanged(usize),
+    /// A reassignment adds a replica.
+    Added(BrokerId),
+    /// A reassignment removes a replica, whose broker then deletes it.
+    Removed(BrokerId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -71,6 +77,8 @@ pub enum Refusal {
     StalePartitionEpoch,
     #[error("the replica may not lead")]
     NotCandidate,
+    #[error("too few holders would be left")]
+    TooFewHolders,
 }
 
 impl Leadership {
@@ -80,14 +88,44 @@ impl Leadership {
         event: Event,
         is_current: impl Fn(RegisteredBroker) -> bool,
     ) -> Result<(), Refusal> {
+        self.step_together([event], is_current)
+    }
+
+    /// Applies events as one change, so that all replicas that leave the ISR in it become eligible, or none. After a refusal the caller
+    /// must discard the state.
+    pub fn step_together(
+        &mut self,
+        events: impl IntoIterator<Item = Event>,
+        is_current: impl Fn(RegisteredBroker) -> bool,
+    ) -> Result<(), Refusal> {
+        let mut is_changed = false;
+        for event in events {
+            is_changed |= self.apply(event, &is_current)?;
+        }
+        self.partition_epoch.0 += i32::from(is_changed);
+        // An ISR of `min_in_sync` replicas commits records without the others, which then stop being holders.
+        if self.in_sync.len() >= self.min_in_sync {
+            self.eligible.clear();
+            self.restarted.clear();
+        }
+        Ok(())
+    }
+
+    /// Returns whether brokers have to learn of the change.
+    fn apply(
+        &mut self,
+        event: Event,
+        is_current: &impl Fn(RegisteredBroker) -> bool,
+    ) -> Result<bool, Refusal> {
         match event {
-            Event::Left(broker) => self.remove_from_isr(broker),
+            Event::Left(broker) => return Ok(self.remove_from_isr(broker)),
             Event::Restarted(broker) => {
-                self.remove_from_isr(broker);
+                let was_in_sync = self.remove_from_isr(broker);
                 self.reports.retain(|(id, _)| *id != broker);
                 if self.eligible.contains(&broker) && !self.restarted.contains(&broker) {
                     self.restarted.push(broker);
                 }
+                return Ok(was_in_sync);
             }
             Event::Reported {
                 replica,
@@ -99,6 +137,13 @@ impl Leadership {
                 require(is_wanted, Refusal::StaleLeaderEpoch)?;
                 self.reports.retain(|(id, _)| *id != replica.id);
                 self.reports.push((replica.id, report));
+                return Ok(false);
+            }
+            Event::EpochBegun(start) => {
+                let is_leader = self.leader.is_some() && start.epoch == self.leader_epoch;
+                require(is_leader, Refusal::StaleLeaderEpoch)?;
+                self.chain.begin(start);
+                return Ok(false);
             }
             Event::Elected(leader) => {
                 require(self.candidates().contains(&leader), Refusal::NotCandidate)?;
@@ -109,13 +154,9 @@ impl Leadership {
                 self.elect(leader);
                 self.unclean_epoch = Some(self.leader_epoch);
             }
-            Event::EpochBegun(start) => {
-                let is_leader = self.leader.is_some() && start.epoch == self.leader_epoch;
-                require(is_leader, Refusal::StaleLeaderEpoch)?;
-                if self.chain.last_epoch() != Some(start.epoch) {
-                    self.chain.begin(start);
-                    self.partition_epoch.0 += 1;
-                }
+            Event::Transferred(leader) => {
+                require(self.in_sync.contains(&leader), Refusal::NotCandidate)?;
+                self.elect(leader);
             }
             Event::Joined {
                 replica,
@@ -125,14 +166,50 @@ impl Leadership {
                 let is_unchanged = partition_epoch == self.partition_epoch;
                 require(is_unchanged, Refusal::StalePartitionEpoch)?;
                 self.add_to_isr(replica.id);
-                self.finish_change();
             }
-            Event::MinInSyncChanged(count) => {
-                self.min_in_sync = count;
-                self.finish_change();
+            Event::MinInSyncChanged(count) => self.min_in_sync = count,
+            Event::Added(broker) if self.replicas.contains(&broker) => return Ok(false),
+            Event::Added(broker) => self.replicas.push(broker),
+            Event::Removed(broker) => {
+                require(self.replicas.contains(&broker), Refusal::NotReplica)?;
+                require(self.may_remove(&[broker]), Refusal::TooFewHolders)?;
+                self.replicas.retain(|id| *id != broker);
+                self.in_sync.retain(|id| *id != broker);
+                self.eligible.retain(|id| *id != broker);
+                self.restarted.retain(|id| *id != broker);
+                self.min_in_sync = self.min_in_sync.min(self.replicas.len());
+                // The new leader epoch voids what the replica has acknowledged or reported.
+                self.set_leader(self.leader.filter(|id| *id != broker));
             }
         }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Whether a reassignment may remove these replicas. It removes a holder only if enough others are left.
+    pub fn may_remove(&self, removed: &[BrokerId]) -> bool {
+        let stays = |id: &&BrokerId| !removed.contains(id);
+        let holders = self.in_sync.iter().chain(&self.eligible);
+        let replicas = self.replicas.iter().filter(stays).count();
+        holders.clone().all(|id| stays(&id))
+            || holders.filter(stays).count() >= self.min_in_sync.min(replicas).max(1)
+    }
+
+    /// While there is no leader: the replicas whose return or report a clean election waits for. Empty if none can bring one about.
+    pub fn awaited(&self) -> Vec<BrokerId> {
+        let mut awaited = self.candidates();
+        if !self.has_enough_reports() || self.has_known_loss() {
+            let needs_all = self.eligible.len() < self.min_in_sync || self.has_known_loss();
+            let needed = if needs_all {
+                &self.replicas
+            } else {
+                &self.eligible
+            };
+            let is_missing = |id: &&BrokerId| self.reports.iter().all(|(from, _)| from != *id);
+            awaited.extend(needed.iter().filter(is_missing));
+        }
+        awaited.sort_unstable();
+        awaited.dedup();
+        awaited
     }
 
     /// The replicas that may lead now without losing a committed record. Empty while there is a leader.
@@ -171,7 +248,7 @@ impl Leadership {
     }
 
     /// Whether a replica knows of committed records that no reported log has.
-    fn has_known_loss(&self) -> bool {
+    pub fn has_known_loss(&self) -> bool {
         let mut reports = self.reports.iter();
         reports.any(|(_, report)| report.lost_end > self.highest_end())
     }
@@ -192,7 +269,6 @@ impl Leadership {
     fn elect(&mut self, leader: BrokerId) {
         self.set_leader(Some(leader));
         self.add_to_isr(leader);
-        self.finish_change();
     }
 
     fn set_leader(&mut self, leader: Option<BrokerId>) {
@@ -209,25 +285,17 @@ impl Leadership {
         }
     }
 
-    fn remove_from_isr(&mut self, replica: BrokerId) {
+    /// Returns whether it was a member.
+    fn remove_from_isr(&mut self, replica: BrokerId) -> bool {
         if !self.in_sync.contains(&replica) {
-            return;
+            return false;
         }
         self.in_sync.retain(|id| *id != replica);
         self.eligible.push(replica);
         if self.leader == Some(replica) {
             self.set_leader(None);
         }
-        self.finish_change();
-    }
-
-    /// An ISR of `min_in_sync` replicas commits records without the others, which then stop being holders.
-    fn finish_change(&mut self) {
-        self.partition_epoch.0 += 1;
-        if self.in_sync.len() >= self.min_in_sync {
-            self.eligible.clear();
-            self.restarted.clear();
-        }
+        true
     }
 }
 
@@ -284,6 +352,7 @@ mod tests {
         report(&mut partition, 1, 5, None);
         report(&mut partition, 2, 5, None);
         assert_eq!(partition.candidates(), []);
+        assert_eq!(partition.awaited(), [BrokerId(3)]);
         report(&mut partition, 3, 6, None);
         assert_eq!(partition.candidates(), [BrokerId(3)]);
     }
@@ -294,6 +363,7 @@ mod tests {
         report(&mut partition, 1, 5, None);
         report(&mut partition, 2, 3, Some(6));
         report(&mut partition, 3, 4, Some(0));
+        assert_eq!(partition.awaited(), []);
         let mut step = |event| partition.step(event, |_| true);
         assert_eq!(
             step(Event::Elected(BrokerId(1))),

@@ -4,12 +4,14 @@
 
 #![allow(clippy::unwrap_used, reason = "a test's helpers fail with the test")]
 
+mod duty;
 mod state;
 mod world;
 
-use control_api::recovery::{Duty, Leadership};
+use control_api::recovery::Leadership;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
+use self::duty::Duty;
 use self::state::{Id, MESSAGES_MAX, Message, RECORDS_MAX, REPLICAS, State};
 use self::world::Action;
 
@@ -33,6 +35,10 @@ struct Bounds {
     elects_uncleanly: bool,
     /// Between 1 and 2. All damage is noticed then.
     changes_min_in_sync: bool,
+    /// Each transfer of leadership and each removal of a replica counts as an election.
+    transfers: bool,
+    /// Between two and three replicas.
+    reassigns: bool,
     without: Option<Rule>,
 }
 
@@ -53,6 +59,7 @@ enum Rule {
     JoinNamesProcess,
     JoinAfterEpochStart,
     CommitWaitsForProposed,
+    RemovalKeepsHolders,
 }
 
 const SMALL: Bounds = Bounds {
@@ -65,6 +72,8 @@ const SMALL: Bounds = Bounds {
     deletes: false,
     elects_uncleanly: false,
     changes_min_in_sync: false,
+    transfers: false,
+    reassigns: false,
     without: None,
 };
 
@@ -161,7 +170,8 @@ fn recovers(bounds: &Bounds, mut state: State) -> Option<()> {
         state = bounds.apply(state, Action::Deliver(slot)).unwrap_or(state);
     }
     if state.controller.view.leader.is_none() {
-        for id in REPLICAS {
+        let assigned = state.controller.replicas;
+        for id in REPLICAS.into_iter().filter(|id| assigned[usize::from(*id)]) {
             state = prepare(state, id)?;
             matches!(bounds.duty(&state, id), Duty::Report(_)).then_some(())?;
             state = send(state, id, bounds.report(&state, id, state.controller.view))?;
@@ -289,6 +299,24 @@ fn an_unclean_election_loses_only_what_the_winner_lacks() {
 }
 
 #[test]
+fn leadership_may_move_within_the_isr() {
+    check(Bounds {
+        transfers: true,
+        elections: Some(2),
+        ..SMALL
+    });
+}
+
+#[test]
+fn replicas_may_be_removed_and_added() {
+    check(Bounds {
+        reassigns: true,
+        elections: Some(2),
+        ..SMALL
+    });
+}
+
+#[test]
 fn every_rule_is_needed() {
     let base = Bounds {
         elections: None,
@@ -322,6 +350,13 @@ fn every_rule_is_needed() {
         (Rule::JoinNamesProcess, base),
         (Rule::JoinAfterEpochStart, base),
         (Rule::CommitWaitsForProposed, base),
+        (
+            Rule::RemovalKeepsHolders,
+            Bounds {
+                reassigns: true,
+                ..base
+            },
+        ),
     ] {
         let without = Some(rule);
         let failures = search(Bounds { without, ..bounds }, true).discoveries();

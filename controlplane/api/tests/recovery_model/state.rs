@@ -54,6 +54,7 @@ pub(crate) struct View {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Controller {
     pub(crate) view: View,
+    pub(crate) replicas: Set,
     pub(crate) min_in_sync: u8,
     pub(crate) in_sync: Set,
     pub(crate) eligible: Set,
@@ -218,7 +219,7 @@ impl From<Controller> for Leadership {
         let reports = REPLICAS.into_iter().zip(it.reports);
         let reports = reports.filter_map(|(id, report)| Some((broker(id), report?.into())));
         Leadership {
-            replicas: brokers([true; 3]),
+            replicas: brokers(it.replicas),
             min_in_sync: it.min_in_sync.into(),
             leader: it.view.leader.map(broker),
             leader_epoch: LeaderEpoch(it.view.epoch.into()),
@@ -248,6 +249,7 @@ impl From<&Leadership> for Controller {
                 epoch: it.leader_epoch.0 as Epoch,
                 chain: Chain::from(&it.chain),
             },
+            replicas: set(&it.replicas),
             min_in_sync: it.min_in_sync as u8,
             in_sync: set(&it.in_sync),
             eligible: set(&it.eligible),
@@ -315,6 +317,7 @@ impl State {
         let rename = |id: &mut Id| *id = new[usize::from(*id)];
         let controller = &mut self.controller;
         controller.view.leader.iter_mut().for_each(rename);
+        permute(&mut controller.replicas, new);
         permute(&mut controller.in_sync, new);
         permute(&mut controller.eligible, new);
         permute(&mut controller.restarted, new);

@@ -3,8 +3,9 @@
 //! A process that is down, paused or cut off is one that takes no step, so none of these needs an action.
 
 use control_api::ids::{BrokerEpoch, LeaderEpoch, PartitionEpoch, RegisteredBroker};
-use control_api::recovery::{Duty, EpochChain, EpochStart, Event, Leadership, LogEpochs, duty};
+use control_api::recovery::{EpochChain, EpochStart, Event, Leadership, LogEpochs};
 
+use super::duty::{Duty, duty};
 use super::state::{
     CURRENT_PARTITION_EPOCH, Chain, Id, Leading, Log, Message, REPLICAS, Report, State, View,
     broker, start,
@@ -37,6 +38,9 @@ pub(crate) enum Action {
     Fence(Id),
     Elect(Id),
     ElectUncleanly(Id),
+    Transfer(Id),
+    Add(Id),
+    Remove(Id),
     SetMinInSync(u8),
     BackUp(Id),
     Restart(Id),
@@ -52,6 +56,7 @@ impl Bounds {
         let mut state = State::default();
         state.controller.view.leader = Some(0);
         state.controller.min_in_sync = self.min_in_sync;
+        state.controller.replicas = [true; 3];
         state.controller.in_sync = [true; 3];
         REPLICAS.into_iter().for_each(|id| learn(&mut state, id));
         state
@@ -69,7 +74,25 @@ impl Bounds {
         if self.changes_min_in_sync {
             actions.push(Action::SetMinInSync(3 - state.controller.min_in_sync));
         }
-        if state.controller.view.leader.is_some() || self.elections == Some(state.elections) {
+        actions.extend(
+            REPLICAS
+                .map(Action::Add)
+                .into_iter()
+                .filter(|_| self.reassigns),
+        );
+        if self.elections == Some(state.elections) {
+            return;
+        }
+        if self.reassigns && state.controller.replicas == [true; 3] {
+            actions.extend(REPLICAS.map(Action::Remove));
+        }
+        if state.controller.view.leader.is_some() {
+            actions.extend(
+                REPLICAS
+                    .map(Action::Transfer)
+                    .into_iter()
+                    .filter(|_| self.transfers),
+            );
             return;
         }
         let leadership = Leadership::from(state.controller);
@@ -115,7 +138,10 @@ impl Bounds {
             }
             Duty::Follow(leader) => {
                 let (leader, follower) = (leader.0 as Id, id);
-                if duties[usize::from(leader)] == Duty::Lead
+                let is_assigned = state.controller.replicas[usize::from(id)]
+                    || replica.view.epoch < state.controller.view.epoch;
+                if is_assigned
+                    && duties[usize::from(leader)] == Duty::Lead
                     && state.replicas[usize::from(leader)].view.epoch == replica.view.epoch
                 {
                     actions.push(Action::Replicate { leader, follower });
@@ -248,6 +274,14 @@ impl Bounds {
                     state.committed = state.committed.truncated(log.common_end(&state.committed));
                 }
                 self.elect(state, Event::ElectedUncleanly(broker(id)))?;
+            }
+            Action::Transfer(id) => self.elect(state, Event::Transferred(broker(id)))?,
+            Action::Add(id) => step(state, Event::Added(broker(id)))?,
+            Action::Remove(id) => {
+                if self.lacks(Rule::RemovalKeepsHolders) {
+                    state.controller.eligible[usize::from(id)] = false;
+                }
+                self.elect(state, Event::Removed(broker(id)))?;
             }
             Action::SetMinInSync(count) => step(state, Event::MinInSyncChanged(count.into()))?,
             Action::BackUp(id) => state.backup = Some((id, state.replicas[usize::from(id)].log)),
@@ -446,6 +480,9 @@ fn learn(state: &mut State, id: Id) {
             proposed: [false; 3],
             ..replica.leading
         };
+    }
+    if !controller.replicas[usize::from(id)] {
+        (replica.log, replica.lost) = (Log::default(), None);
     }
     replica.view = controller.view;
     replica

@@ -11,7 +11,14 @@ use std::collections::BTreeSet;
 
 /// Brokers from 1 on, one for each rack named, that replicate.
 fn cluster(racks: &[&str]) -> Cluster {
-    let mut cluster = Cluster::at(Level::TRIAL);
+    cluster_at(Level::TRIAL, racks)
+}
+
+/// The last feature level that elects by `legacy_election.rs`.
+const LEGACY: Level = Level(9);
+
+fn cluster_at(level: Level, racks: &[&str]) -> Cluster {
+    let mut cluster = Cluster::at(level);
     for (id, rack) in (1..).zip(racks) {
         let broker = cluster.start(id, 1, rack);
         cluster.run(MetaCommand::UnfenceBroker(broker));
@@ -181,7 +188,7 @@ fn one_replica_is_all_there_is_at_the_first_levels() {
 
 #[test]
 fn who_is_fenced_is_in_sync_no_more_unless_it_is_the_last() {
-    let mut cluster = cluster(&["", "", ""]);
+    let mut cluster = cluster_at(LEGACY, &["", "", ""]);
     cluster.create_replicated(1, 3);
     let [one, two, three] = [1, 2, 3].map(|id| cluster.broker(id));
     cluster.run(MetaCommand::FenceBroker(two));
@@ -295,7 +302,7 @@ fn changes_of_an_earlier_process_are_refused_together() {
 
 #[test]
 fn another_leads_only_where_the_topic_allows_it_and_then_alone() {
-    let mut cluster = cluster(&["", ""]);
+    let mut cluster = cluster_at(LEGACY, &["", ""]);
     let unclean = (
         "unclean.leader.election.enable".to_owned(),
         "true".to_owned(),
@@ -316,7 +323,7 @@ fn another_leads_only_where_the_topic_allows_it_and_then_alone() {
 #[test]
 fn a_brokers_own_setting_decides_whether_it_is_elected_uncleanly() {
     for (of_all, own, leader) in [("true", "false", None), ("false", "true", Some(2))] {
-        let mut cluster = cluster(&["", ""]);
+        let mut cluster = cluster_at(LEGACY, &["", ""]);
         cluster.create_replicated(1, 2);
         let change = |(broker, value): (Option<BrokerId>, &str)| ConfigChange {
             resource: ConfigResource::Broker(broker),
@@ -424,7 +431,7 @@ fn what_moves_goes_with_its_topic_and_stays_in_a_snapshot() {
 
 #[test]
 fn the_first_replica_leads_again_when_that_is_asked_for() {
-    let mut cluster = cluster(&["", ""]);
+    let mut cluster = cluster_at(LEGACY, &["", ""]);
     cluster.create_replicated(2, 2);
     let topic = cluster.state.image().topic("t").unwrap().id;
     let elect = |cluster: &mut Cluster, partition: Option<u32>, unclean| {

@@ -603,6 +603,7 @@ impl<'a, I: Io> Recovery<'a, I> {
             segments: self.segments,
             active: Rc::new(ActiveSegment::of(active, file_bytes)),
             epochs: self.epochs,
+            checkpoint_epoch: self.checkpoint.and_then(|known| known.epochs.latest()),
             producers: self.producers,
             cleaner: CleanerState::default(),
             partial: self.partial,

@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use control_api::ids::LeaderEpoch;
+
 use crate::io::Io;
 use crate::log::epochs::Epochs;
 use crate::log::format::checkpoint::RecoveryPoint;
@@ -25,6 +27,8 @@ pub(crate) struct Recovered<I: Io> {
     /// The last of them.
     pub(crate) active: Rc<ActiveSegment<I>>,
     pub(crate) epochs: Epochs,
+    /// The newest epoch in the checkpoint, which may have no records left.
+    pub(crate) checkpoint_epoch: Option<LeaderEpoch>,
     pub(crate) producers: Producers,
     pub(crate) cleaner: CleanerState,
     /// The bytes of the block that the log ends in.

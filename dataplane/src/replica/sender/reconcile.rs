@@ -8,6 +8,7 @@ use crate::log::EpochStart;
 use crate::metrics::health::ReplicaEvent;
 use crate::replica::divergence::{self, History};
 use crate::replica::protocol::{Refusal, ToFollower};
+use crate::shard::new_epochs::is_verified_by_election;
 
 impl<I: Io> Sender<I> {
     /// Tells the follower where to truncate, unless the partition is to be handed to it.
@@ -20,7 +21,8 @@ impl<I: Io> Sender<I> {
             epochs: &epochs,
         };
         let epoch = fed.epoch;
-        let may_hand_over = self.shard.image().feature_level >= Level::REPLICA_REPORTS;
+        let has_reports = self.shard.image().feature_level >= Level::REPLICA_REPORTS;
+        let may_hand_over = has_reports && !is_verified_by_election(&self.shard.image(), fed.key);
         let elected = partition
             .leader()
             .led_since()
@@ -75,7 +77,7 @@ impl<I: Io> Sender<I> {
         let in_sync = partition.leader().counts_on(self.follower) && !fed.is_extended.get();
         // An eligible replica that retention has emptied keeps its end. If it copied from our start and were elected meanwhile, it
         // would reuse offsets.
-        let would_regress = may_hand_over
+        let would_regress = has_reports
             && !lacks_prefix
             && theirs.log_start > ours.log_start
             && divergence::resume_point(ours, theirs, in_sync).is_none()

@@ -100,7 +100,7 @@ impl Cluster {
 
 #[test]
 fn who_leaves_a_set_that_is_too_small_may_lead_and_the_others_may_not() {
-    let mut cluster = with_topic(&[("min.insync.replicas", "2")]);
+    let mut cluster = with_topic_at(LEGACY, &[("min.insync.replicas", "2")]);
     cluster.fence(3);
     assert_eq!(cluster.standing(), (vec![1, 2], vec![], Some(1)));
     cluster.fence(2);
@@ -141,7 +141,7 @@ fn nobody_is_eligible_any_more_once_fewer_are_enough() {
 
 #[test]
 fn a_replica_whose_disk_was_exchanged_begins_anew() {
-    let mut cluster = with_topic(&[("min.insync.replicas", "2")]);
+    let mut cluster = with_topic_at(LEGACY, &[("min.insync.replicas", "2")]);
     (1..=3).rev().for_each(|id| cluster.fence(id));
     assert_eq!(cluster.standing(), (vec![1], vec![2], None));
     cluster.return_with(1, 2, disk(9));
@@ -160,7 +160,7 @@ fn a_replica_whose_disk_was_exchanged_begins_anew() {
 /// Somebody has to say that what it had is given up; then another leads that may have the most of it.
 #[test]
 fn with_the_last_complete_disk_gone_nobody_leads_before_that_is_wanted() {
-    let mut cluster = with_topic(&[]);
+    let mut cluster = with_topic_at(LEGACY, &[]);
     (1..=3).rev().for_each(|id| cluster.fence(id));
     cluster.return_with(1, 2, disk(9));
     cluster.unfence(2);
@@ -249,7 +249,7 @@ fn a_broker_that_lost_power_may_lack_records_of_every_topic_if_any_broker_caches
     for (own, is_cached) in [(None, true), (Some("false"), false)] {
         let own = own.map(|own| ("write.caching", own));
         let configs = [("min.insync.replicas", "2")].into_iter().chain(own);
-        let mut cluster = with_topic(&configs.collect::<Vec<_>>());
+        let mut cluster = with_topic_at(LEGACY, &configs.collect::<Vec<_>>());
         let of_another = ConfigResource::Broker(Some(BrokerId(2)));
         let default = WRITE_CACHING_DEFAULT.to_owned();
         cluster.run(set(of_another, default, "true"));

@@ -1,5 +1,7 @@
 //! What comes of brokers' reports about their disks and replicas.
 
+mod recovery;
+
 use super::*;
 use control_api::ids::{BrokerEpoch, LeaderEpoch};
 use control_api::replica_health::{
@@ -105,7 +107,7 @@ impl Cluster {
 #[test]
 fn an_older_copy_of_a_disk_does_not_lead_and_the_current_one_does() {
     for (sequence, leader) in [(4, 2), (5, 1)] {
-        let mut cluster = with_topic(&[("min.insync.replicas", "2")]);
+        let mut cluster = with_topic_at(LEGACY, &[("min.insync.replicas", "2")]);
         let epoch = cluster.broker(1).epoch;
         cluster.report_generation(1, epoch, 5);
         cluster.stop_all();
@@ -153,7 +155,7 @@ fn only_an_unclean_election_gives_up_records() {
 
 #[test]
 fn a_complete_disk_leads_again_after_a_start_without_it() {
-    let mut cluster = with_topic(&[]);
+    let mut cluster = with_topic_at(LEGACY, &[]);
     cluster.stop_all();
     cluster.return_with(1, 2, disk(9));
     (2..=3).for_each(|id| cluster.return_with(id, 2, disk(id)));
@@ -168,7 +170,7 @@ fn a_complete_disk_leads_again_after_a_start_without_it() {
 
 #[test]
 fn an_absent_disk_is_incomplete_once_others_have_committed_without_it() {
-    let mut cluster = with_topic(&[]);
+    let mut cluster = with_topic_at(LEGACY, &[]);
     cluster.stop_all();
     cluster.return_with(1, 2, disk(9));
     cluster.return_with(2, 2, disk(2));
@@ -209,7 +211,7 @@ fn a_corrupt_replica_stays_in_the_isr_and_leads_only_if_no_other_can() {
 
 #[test]
 fn a_leader_hands_over_unless_its_election_was_unclean() {
-    let mut cluster = with_topic(&[]);
+    let mut cluster = with_topic_at(LEGACY, &[]);
     cluster.stop_all();
     (1..=3).for_each(|id| cluster.return_with(id, 2, disk(id)));
     let _ = cluster.alter(1, cluster.wanted(&[3]));

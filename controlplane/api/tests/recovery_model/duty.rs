@@ -1,10 +1,10 @@
-//! What a replica must do next, given its copy of the metadata and its log.
+//! What a replica of the model must do next. A broker has no copy of the chain: it asks the controllers, or compares with its leader.
 
-use super::chain::{EpochChain, LogEpochs};
-use crate::ids::{BrokerId, LeaderEpoch};
+use control_api::ids::{BrokerId, LeaderEpoch};
+use control_api::recovery::{EpochChain, LogEpochs};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Duty {
+pub(crate) enum Duty {
     /// The metadata has to advance first.
     Wait,
     /// The records from this offset on are superseded.
@@ -19,7 +19,7 @@ pub enum Duty {
 }
 
 /// `leader`, `leader_epoch` and `chain` come from one metadata image, which includes the registration of the replica's process.
-pub fn duty(
+pub(crate) fn duty(
     replica: BrokerId,
     leader: Option<BrokerId>,
     leader_epoch: LeaderEpoch,
@@ -41,32 +41,5 @@ pub fn duty(
         (Some(_), false) => Duty::Wait,
         (Some(leader), true) if leader == replica => Duty::Lead,
         (Some(leader), true) => Duty::Follow(leader),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::recovery::EpochStart;
-
-    #[test]
-    fn stale_metadata_truncates_nothing() {
-        let start = |epoch, offset| EpochStart {
-            epoch: LeaderEpoch(epoch),
-            offset,
-        };
-        let (starts, end) = (&[start(0, 0), start(1, 5)], 9);
-        let duty_at = |last: EpochStart| {
-            let (chain, log) = ([start(0, 0), last], LogEpochs { starts, end });
-            duty(
-                BrokerId(1),
-                None,
-                last.epoch,
-                &chain.into_iter().collect(),
-                log,
-            )
-        };
-        assert_eq!(duty_at(start(0, 0)), Duty::Wait);
-        assert_eq!(duty_at(start(2, 5)), Duty::Truncate(5));
     }
 }

@@ -1,0 +1,54 @@
+//! Adds the epochs of new leaders to their partitions' chains.
+
+use super::state::{leadership, valid_end};
+use crate::meta::{Change, brokers};
+use control_api::ids::{BrokerId, RegisteredBroker};
+use control_api::message::{ControlError, Response};
+use control_api::recovery::{EpochOutcome, EpochStart, Event, NewEpoch};
+use control_api::replica_health::SUMMARY_EPOCHS_MAX;
+
+pub(in crate::meta) fn begin_epochs(
+    change: &mut Change,
+    broker: RegisteredBroker,
+    epochs: &[NewEpoch],
+) -> Result<Response, ControlError> {
+    brokers::current(change, broker)?;
+    let outcomes = epochs
+        .iter()
+        .map(|new| begin(change, broker.id, new).unwrap_or(EpochOutcome::Stale));
+    Ok(Response::EpochsBegun(outcomes.collect()))
+}
+
+/// A repeated or late request changes nothing. `None` if the broker does not lead in that epoch.
+fn begin(change: &mut Change, broker: BrokerId, new: &NewEpoch) -> Option<EpochOutcome> {
+    let (place, epoch, log) = ((new.topic, new.partition), new.leader_epoch, &new.log);
+    let partition = change.partition(place)?;
+    let mut state = leadership(change.image, new.topic, &partition);
+    (state.leader == Some(broker) && state.leader_epoch == epoch).then_some(())?;
+    if state.chain.last_epoch() == Some(epoch) || state.replicas.len() == 1 {
+        return Some(EpochOutcome::Begun);
+    }
+    let valid_end = valid_end(&state.chain, state.unclean_epoch, log);
+    let kept = valid_end.max(new.high_watermark);
+    if kept < log.log_end {
+        return Some(EpochOutcome::Truncate(kept));
+    }
+    let follows_unclean_election = state.chain.last_epoch() < state.unclean_epoch;
+    // The leader's own history replaces a chain that does not reach back to its records, or that it contradicts.
+    let first = state.chain.starts().first();
+    if valid_end < log.log_end || first.is_none_or(|first| first.offset >= valid_end) {
+        state.chain = log.epochs_with_records().iter().copied().collect();
+    }
+    let offset = log.log_end;
+    let begun = Event::EpochBegun(EpochStart { epoch, offset });
+    state.step(begun, |_| true).ok()?;
+    state.chain.prune(SUMMARY_EPOCHS_MAX, new.high_watermark);
+
+    let mut recovery = partition.recovery;
+    recovery.chain = state.chain;
+    if follows_unclean_election {
+        recovery.lost_from = Some(recovery.lost_from.map_or(valid_end, |it| it.min(valid_end)));
+    }
+    change.integrity.store_recovery(place, recovery);
+    Some(EpochOutcome::Begun)
+}

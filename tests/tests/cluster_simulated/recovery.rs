@@ -1,0 +1,193 @@
+//! Who leads after the holders of a partition have restarted, by the rule of `docs/internals/recovery.md`.
+
+use control_api::ids::BrokerId;
+use control_api::level::Level;
+use control_api::recovery::PartitionRecovery;
+use controlplane::command::MetaCommand;
+use millrace_tests::cluster::{host, stored};
+use millrace_tests::sim::DiskSnapshot;
+use millrace_tests::sweep::for_each_seed;
+
+use super::rig::Rig;
+
+/// Far longer than any timer of the older rules.
+const ABSENCE_MS: u64 = 120_000;
+
+fn copy_disk(rig: &Rig, broker: i32) -> DiskSnapshot {
+    rig.cluster
+        .simulation
+        .snapshot_disk(&host(BrokerId(broker)))
+}
+
+fn restore_disk(rig: &Rig, broker: i32, copy: &DiskSnapshot) {
+    rig.cluster
+        .simulation
+        .restore_disk(&host(BrokerId(broker)), copy);
+}
+
+fn recovery(rig: &Rig) -> PartitionRecovery {
+    rig.cluster.control.borrow().meta().recoveries().remove(0)
+}
+
+fn log_end(rig: &Rig, broker: i32) -> i64 {
+    stored::replica(&rig.cluster, BrokerId(broker), &rig.place)
+        .unwrap()
+        .log_end()
+        .0
+}
+
+/// Brokers 1 and 3 are the holders. Broker 1 has lost offsets 50 to 99 unnoticed, and broker 2 never had them. Broker 3 is down.
+fn with_short_holder(mut rig: Rig) -> Rig {
+    rig.write(5);
+    let copy = copy_disk(&rig, 1);
+    rig.kill(2);
+    rig.write(5);
+    rig.kill(3);
+    rig.kill(1);
+    restore_disk(&rig, 1, &copy);
+    rig
+}
+
+#[test]
+fn a_partition_waits_for_its_intact_holder_however_long_that_takes() {
+    let mut rig = with_short_holder(Rig::new(0, "2"));
+    rig.start(1);
+    rig.start(2);
+    rig.cluster.pass(ABSENCE_MS);
+    // A clean restart changes nothing.
+    rig.stop(1);
+    rig.start(1);
+    rig.cluster.pass(2_000);
+    assert_eq!(rig.record().leader, None);
+    assert_eq!(recovery(&rig).awaited, Some(vec![BrokerId(3)]));
+    rig.start(3);
+    rig.assert_recovers();
+    assert_eq!(rig.cluster.control.borrow().meta().loss_count(), 0);
+}
+
+#[test]
+fn raising_the_level_protects_a_partition_that_has_no_chain_yet() {
+    let mut rig = with_short_holder(Rig::legacy(0, "2"));
+    (rig.cluster.control.borrow_mut()).propose(&MetaCommand::RaiseFeatureLevel(Level::RECOVERY));
+    rig.start(1);
+    rig.start(2);
+    rig.cluster.pass(ABSENCE_MS);
+    assert_eq!(rig.record().leader, None);
+    rig.start(3);
+    rig.assert_recovers();
+}
+
+#[test]
+fn an_unclean_election_ends_the_wait_and_names_the_first_lost_offset() {
+    let mut rig = with_short_holder(Rig::new(0, "2"));
+    rig.start(1);
+    rig.start(2);
+    rig.cluster.pass(2_000);
+    rig.elect(1, true);
+    rig.acknowledged.retain(|(offset, _)| *offset < 50);
+    rig.write(1);
+    assert_eq!(recovery(&rig).lost_from, Some(50));
+    rig.start(3);
+    rig.assert_recovers();
+}
+
+#[test]
+fn an_empty_disk_in_place_of_the_absent_holder_ends_the_wait() {
+    let mut rig = Rig::new(0, "2");
+    rig.write(5);
+    [2, 3, 1].into_iter().for_each(|broker| rig.kill(broker));
+    rig.start(1);
+    rig.start(2);
+    rig.cluster.pass(2_000);
+    assert_eq!(rig.record().leader, None);
+    rig.cluster.lose_disk(BrokerId(3));
+    rig.start(3);
+    rig.assert_recovers();
+}
+
+#[test]
+fn a_longer_log_of_a_superseded_history_does_not_win() {
+    for_each_seed(2, |seed| {
+        let mut rig = Rig::new(seed, "2");
+        rig.write(5);
+        rig.set_cut(1, &[2, 3], true);
+        (0..30).for_each(|_| rig.write_once(1));
+        assert!(log_end(&rig, 1) > 60);
+        rig.kill(1);
+        rig.set_cut(1, &[2, 3], false);
+        rig.write(1);
+        rig.kill(3);
+        rig.kill(2);
+        [1, 2, 3].into_iter().for_each(|broker| rig.start(broker));
+        rig.assert_recovers();
+    });
+}
+
+#[test]
+fn a_holder_truncates_superseded_records_before_it_leads() {
+    for_each_seed(2, |seed| {
+        let mut rig = Rig::new(seed, "2");
+        rig.write(5);
+        rig.stop(3);
+        // Broker 1 alone gets one more batch, and stays a holder.
+        rig.set_cut(1, &[2], true);
+        rig.write_unacknowledged();
+        rig.kill(1);
+        rig.wait_until("broker 2 leads", |rig| {
+            rig.record().leader == Some(BrokerId(2))
+        });
+        rig.cluster.pass(1_000);
+        rig.kill(2);
+        rig.set_cut(1, &[2], false);
+        rig.cluster.lose_disk(BrokerId(2));
+        [1, 2, 3].into_iter().for_each(|broker| rig.start(broker));
+        rig.wait_for_isr(&[1, 2, 3]);
+        assert_eq!(
+            (rig.record().leader, log_end(&rig, 1)),
+            (Some(BrokerId(1)), 50)
+        );
+        rig.assert_recovers();
+    });
+}
+
+#[test]
+fn emptied_holders_keep_their_offsets_after_an_earlier_unclean_election() {
+    for_each_seed(2, |seed| {
+        let mut rig = Rig::new(seed, "2");
+        rig.write(1);
+        [1, 2, 3].into_iter().for_each(|broker| rig.stop(broker));
+        rig.start(1);
+        rig.elect(1, true);
+        [2, 3].into_iter().for_each(|broker| rig.start(broker));
+        rig.write(1);
+        rig.wait_for_isr(&[1, 2, 3]);
+        rig.kill(3);
+        rig.write(3);
+        rig.delete_records(50);
+        [2, 1].into_iter().for_each(|broker| rig.kill(broker));
+        [3, 2, 1].into_iter().for_each(|broker| rig.start(broker));
+        rig.write(1);
+        assert_eq!(rig.acknowledged[0].0, 50);
+        rig.assert_recovers();
+    });
+}
+
+#[test]
+fn raising_the_level_does_not_interrupt_a_leader() {
+    let mut rig = Rig::legacy(0, "2");
+    rig.write(2);
+    rig.stop(1);
+    rig.write(2);
+    let before = rig.record();
+    (rig.cluster.control.borrow_mut()).propose(&MetaCommand::RaiseFeatureLevel(Level::RECOVERY));
+    let leader = stored::replica(&rig.cluster, BrokerId(2), &rig.place).unwrap();
+    for _ in 0..1_000 {
+        rig.cluster.pass(1);
+        assert!(leader.leads());
+    }
+    assert_eq!(rig.record(), before);
+    rig.write(1);
+    [3, 2].into_iter().for_each(|broker| rig.kill(broker));
+    [1, 2, 3].into_iter().for_each(|broker| rig.start(broker));
+    rig.assert_recovers();
+}
