@@ -37,6 +37,8 @@ pub(super) struct Checkpointer<I: Io> {
     stored: Cell<Checkpointed>,
     /// The length of the last interim checkpoint.
     interim_length: Cell<u64>,
+    /// Recovery has skipped a corrupt range, so the producer state is incomplete and must not be stored (`recovery/skipped.rs`).
+    pub(super) is_held: Cell<bool>,
 }
 
 impl<I: Io> Checkpointer<I> {
@@ -49,6 +51,7 @@ impl<I: Io> Checkpointer<I> {
             writer,
             stored: Cell::new(Checkpointed::NONE),
             interim_length: Cell::new(0),
+            is_held: Cell::new(false),
         }
     }
 
@@ -96,7 +99,7 @@ impl<I: Io> Checkpointer<I> {
     fn interim_span(&self) -> Option<u64> {
         self.state.shared.uncheckpointed_bytes_max.get()?;
         let (base, active) = (self.stored.get().base?, self.state.segments.active());
-        (base.segment == active.segment.base && self.is_start_stored())
+        (base.segment == active.segment.base && self.is_start_stored() && !self.is_held.get())
             .then(|| active.bytes() - base.position)
     }
 
@@ -212,12 +215,20 @@ impl<I: Io> Checkpointer<I> {
         if state.is_deleted() {
             return Ok(());
         }
+        if self.is_held.get() && self.is_start_stored() {
+            return self.writer.sync_until(state.progress.log_end()).await;
+        }
         let active = Rc::clone(&state.segments.active().segment);
         let covered_bytes = self.uncovered_bytes();
         // State and index are taken together, before the flush that makes them true on disk.
-        let checkpoint = self.snapshot(&active, producers.borrow().clone(), clean);
-        let index = self.index_to_store(&active, clean);
-        self.writer.sync_until(checkpoint.recovery.offset).await?;
+        let (checkpoint, index) = match self.is_held.get() {
+            true => (self.of_start(&producers.borrow()), None),
+            false => (
+                self.snapshot(&active, producers.borrow().clone(), clean),
+                self.index_to_store(&active, clean),
+            ),
+        };
+        self.writer.sync_until(state.progress.log_end()).await?;
         if let Some((bytes, covered)) = index {
             io.replace_file(&active.index_path(), bytes).await?;
             active.index_stored_bytes.set(covered);
@@ -238,6 +249,22 @@ impl<I: Io> Checkpointer<I> {
         };
         self.reset(stored, self.uncovered_bytes() - covered_bytes);
         Ok(())
+    }
+
+    /// A checkpoint that says only where the log starts, and what was known of transactions before its first segment.
+    pub(super) fn of_start(&self, producers: &Producers) -> Checkpoint {
+        let log_start = self.state.progress.log_start();
+        let segments = self.state.segments.snapshot();
+        let first = segments
+            .iter()
+            .map(|it| it.base)
+            .filter(|base| *base <= log_start)
+            .max();
+        let first = first.unwrap_or(log_start);
+        Checkpoint {
+            producers: producers.transactional_before(first),
+            ..Checkpoint::of_start(log_start, first)
+        }
     }
 
     /// Only replaces the file. The caller holds the file lock.

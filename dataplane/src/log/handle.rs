@@ -114,6 +114,7 @@ impl<I: Io> Log<I> {
         let writer = Writer::new(Rc::clone(&state), Rc::clone(&allocator), found.partial);
         let checkpointer = Checkpointer::new(Rc::clone(&state), Rc::clone(&writer));
         checkpointer.reset(found.checkpointed, found.bytes_since_checkpoint);
+        checkpointer.is_held.set(!found.skipped.is_empty());
         state.tell_owner();
         let producers = Rc::new(RefCell::new(found.producers));
         let parts = Rc::new(Parts {
@@ -131,6 +132,7 @@ impl<I: Io> Log<I> {
             opened_clean: found.clean,
             checkpoint_epoch: found.checkpoint_epoch,
         });
+        parts.reader.record_skipped(found.skipped);
         let observer: Weak<Parts<I>> = Rc::downgrade(&parts);
         parts.writer.observe_write_backs(observer);
         Ok(Log(parts))
@@ -147,7 +149,12 @@ impl<I: Io> Log<I> {
 
     /// What is already on its way is finished under the old settings.
     pub fn set_config(&self, config: LogConfig) {
-        self.0.state.config.set(config);
+        // A truncation recovers the log again, and must keep what its opening has kept.
+        let skips_corruption = self.config().skips_corruption;
+        self.0.state.config.set(LogConfig {
+            skips_corruption,
+            ..config
+        });
         self.0.writer.settle_durability();
     }
 
@@ -272,7 +279,9 @@ impl<I: Io> Log<I> {
     }
 
     pub(super) async fn store_checkpoint(&self, clean: bool) -> Result<(), LogError> {
-        if let Err(error) = Box::pin(self.store_abort_pages()).await {
+        if !self.needs_rescan()
+            && let Err(error) = Box::pin(self.store_abort_pages()).await
+        {
             if self.0.producers.borrow().transactions.aborts.len() > CHECKPOINT_ABORTS_MAX {
                 return Err(error.into());
             }

@@ -67,6 +67,23 @@ impl<I: Io> Log<I> {
         .await
     }
 
+    /// Whether recovery has skipped a corrupt range, so that the producer state lacks its batches.
+    pub fn needs_rescan(&self) -> bool {
+        self.0.checkpointer.is_held.get()
+    }
+
+    /// Recovers the log again from its checkpoint, once the skipped ranges are repaired. Nothing is appended meanwhile.
+    pub async fn rescan(&self) -> Result<Offset, LogError> {
+        self.alone(async {
+            let _guard = self.exclude_writers().await?;
+            self.0.state.segments.active().file.replace(None);
+            let reopen = async || self.open_again(self.log_end()).await;
+            self.0.state.despite_shortage(reopen).await?;
+            Ok(self.log_end())
+        })
+        .await
+    }
+
     /// Whether [`Log::truncate`] at this batch boundary removes every batch.
     pub fn is_emptied_by_truncation(&self, to: Offset) -> bool {
         to <= self.log_start() || to < self.0.cleaner.planned_end()
@@ -137,7 +154,7 @@ impl<I: Io> Log<I> {
         self.0.state.despite_shortage(store).await?;
         self.0
             .state
-            .despite_shortage(async || self.open_again().await)
+            .despite_shortage(async || self.open_again(Offset(0)).await)
             .await?;
         Ok(self.log_end())
     }
@@ -186,7 +203,7 @@ impl<I: Io> Log<I> {
         }
         self.0
             .state
-            .despite_shortage(async || self.open_again().await)
+            .despite_shortage(async || self.open_again(point.offset).await)
             .await?;
         Ok(self.log_end())
     }
@@ -215,11 +232,13 @@ impl<I: Io> Log<I> {
             return self.forget_all_but_the_start().await;
         }
         let must_go = self.0.checkpointer.stored_end() > point.offset;
-        if !must_go && !self.wants_checkpoint() {
+        if !must_go && (!self.wants_checkpoint() || self.needs_rescan()) {
             return Ok(());
         }
         // After a recovery without a checkpoint, no aborted transaction is in a file yet.
-        if self.0.producers.borrow().transactions.aborts.len() > CHECKPOINT_ABORTS_MAX {
+        if self.needs_rescan()
+            || self.0.producers.borrow().transactions.aborts.len() > CHECKPOINT_ABORTS_MAX
+        {
             return match must_go {
                 true => self.forget_all_but_the_start().await,
                 false => Ok(()),
@@ -232,18 +251,8 @@ impl<I: Io> Log<I> {
         }
     }
 
-    /// Stores a checkpoint that says only where the log starts, and what was known of transactions before its first segment.
     async fn forget_all_but_the_start(&self) -> io::Result<()> {
-        let log_start = self.log_start();
-        let bases: Vec<Offset> = (self.0.state.segments.snapshot().iter())
-            .map(|it| it.base)
-            .collect();
-        let first = bases.into_iter().rfind(|base| *base <= log_start);
-        let first = first.unwrap_or(log_start);
-        let start = Checkpoint {
-            producers: self.0.producers.borrow().transactional_before(first),
-            ..Checkpoint::of_start(log_start, first)
-        };
+        let start = self.0.checkpointer.of_start(&self.0.producers.borrow());
         self.0.checkpointer.replace(&start).await
     }
 
@@ -275,11 +284,16 @@ impl<I: Io> Log<I> {
         io.sync(&file).await.map_err(never_passes)
     }
 
-    async fn open_again(&self) -> io::Result<()> {
+    /// The batches before `flushed` are on disk, so recovery takes an invalid one there for corrupt and not for torn.
+    async fn open_again(&self, flushed: Offset) -> io::Result<()> {
         let (parts, state) = (&*self.0, &*self.0.state);
         parts.allocator.forget_recycled().await;
         let mut config = self.config();
-        config.flushed_before = Offset(0);
+        config.flushed_before = if config.skips_corruption {
+            flushed
+        } else {
+            Offset(0)
+        };
         let found = recover(&state.io, &state.directory, config, None).await?;
         found.active.segment.start_clock(&state.io, &self.config());
         state.segments.reset(found.segments, found.active);
@@ -288,6 +302,8 @@ impl<I: Io> Log<I> {
         parts.writer.reset(found.partial);
         parts.reader.forget_positions();
         (parts.checkpointer).reset(found.checkpointed, found.bytes_since_checkpoint);
+        parts.checkpointer.is_held.set(!found.skipped.is_empty());
+        parts.reader.record_skipped(found.skipped);
         parts.producers.replace(found.producers);
         parts.abort_page.take();
         parts.cleaner.state.replace(found.cleaner);

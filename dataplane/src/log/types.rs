@@ -50,6 +50,8 @@ pub struct LogConfig {
     pub existed_before: bool,
     /// For opening only: no other replica can supply lost records, so the log continues after a gap.
     pub is_sole_replica: bool,
+    /// Recovery may leave a corrupt range in place, for another replica to repair.
+    pub skips_corruption: bool,
 }
 
 impl LogConfig {
@@ -80,6 +82,7 @@ impl Default for LogConfig {
             flushed_before: Offset(0),
             existed_before: false,
             is_sole_replica: false,
+            skips_corruption: false,
         }
     }
 }

@@ -66,14 +66,24 @@ impl<I: Io> FollowerRole<'_, I> {
         }
     }
 
-    /// Has the stream from the leader look at this partition, and so ask again for what needs repair.
+    /// Has the streams look at this partition, and so ask again for what needs repair.
     pub fn request_repair(&self) {
+        (self.leadership.needs_repair).set(!self.log.corrupt_ranges().is_empty());
         self.leadership.tell_streams();
     }
 
     /// Removes what ends behind `to`, which the leader's log does not have; returns where the log ends then.
     pub async fn truncate(&self, to: Offset) -> Result<Offset, LogError> {
         self.cut(async move |log| log.truncate(to).await).await
+    }
+
+    /// See [`Log::rescan`].
+    pub(crate) async fn rescan(&self) -> Result<Offset, LogError> {
+        self.cut(async move |log| match log.needs_rescan() {
+            true => log.rescan().await,
+            false => Ok(log.log_end()),
+        })
+        .await
     }
 
     /// Removes everything and begins at `at`, since the leader has nothing of what is missing before it.

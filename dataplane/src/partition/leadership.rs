@@ -41,6 +41,8 @@ pub struct Leadership {
     is_closing: Cell<bool>,
     /// The only replica is this one.
     is_alone: Cell<bool>,
+    /// The log had a corrupt range at the shard's last review. Streams read this instead of the log's cold state.
+    pub(super) needs_repair: Cell<bool>,
     epoch: Cell<LeaderEpoch>,
     pub(super) worklists: Membership,
     answers: RefCell<Vec<(Offset, Level, Waker)>>,
@@ -130,6 +132,7 @@ impl Default for Leadership {
             watches: Watches::default(),
             worklists: Membership::default(),
             is_alone: Cell::new(true),
+            needs_repair: Cell::new(false),
             among: RefCell::new(Among::Unknown),
             streams: RefCell::default(),
             told_stored: Cell::new(None),

@@ -486,6 +486,12 @@ impl<I: Io> Partition<I> {
         self.log.log_end()
     }
 
+    /// It may be true for a while after the repair.
+    #[inline]
+    pub(crate) fn needs_repair(&self) -> bool {
+        self.leadership.needs_repair.get()
+    }
+
     pub fn is_poisoned(&self) -> bool {
         self.log.is_poisoned()
     }

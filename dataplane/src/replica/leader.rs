@@ -120,6 +120,11 @@ impl Feed {
         asked
     }
 
+    /// Whether the follower's log is known to be a prefix of the leader's.
+    pub fn is_reconciled(&self) -> bool {
+        matches!(self.state, State::Sending { .. })
+    }
+
     /// Whether batches from `from` on are next.
     pub fn is_sending(&self, from: Offset) -> bool {
         self.state == State::Sending { next: from }

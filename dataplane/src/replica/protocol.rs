@@ -14,6 +14,7 @@
 //!    |<-------------------------------------- Deleted -|
 //!    |<------------- Resend: a corrupt batch's offset -|      from feature level 8 on
 //!    | Repair: the batches from there on ------------->|
+//!    | Resend, and Repair in return: for the leader -->|      from feature level 10 on
 //!    |<------------ Redirect: open it on that shard ---|      from feature level 9 on, in place of Opened
 //!    | Cleaning: tombstone floor, cleaned offset ----->|      from feature level 9 on, once a log was compacted
 //!    |<------------------- Cleaned: its cleaned offset |
@@ -77,6 +78,8 @@ pub enum ToFollower<'a> {
     Delete { slot: Slot, before: Offset },
     /// Whole batches that the follower asked for, to replace its corrupt ones.
     Repair { slot: Slot, records: Records<'a> },
+    /// The leader's batches from this offset on are corrupt.
+    Resend { slot: Slot, from: Offset },
     /// How far compaction has come. It precedes the batches that were read after it.
     Cleaning {
         slot: Slot,
@@ -112,6 +115,11 @@ pub enum ToLeader {
     Resend {
         slot: Slot,
         from: Offset,
+    },
+    /// Whole batches that the leader asked for, to replace its corrupt ones.
+    Repair {
+        slot: Slot,
+        batches: Vec<u8>,
     },
     /// The follower has durably compacted its log up to this offset.
     Cleaned {
@@ -164,6 +172,7 @@ const CLEANING: u8 = 9;
 const BEGIN_WITH_PRODUCERS: u8 = 10;
 const BUNDLE: u8 = 11;
 const ROUND_BUNDLE: u8 = 12;
+const RESEND_TO_LEADER: u8 = 13;
 const OPENED: u8 = 65;
 const READY: u8 = 66;
 const STORED: u8 = 67;
@@ -173,6 +182,7 @@ const RESEND: u8 = 70;
 const OPENED_WITHOUT_PREFIX: u8 = 71;
 const REDIRECT: u8 = 72;
 const CLEANED: u8 = 73;
+const REPAIR_LEADER: u8 = 74;
 
 /// Writes one frame behind what is there; `spliced` bytes of it follow from elsewhere.
 struct FrameWriter<'b> {
@@ -340,6 +350,10 @@ impl ToFollower<'_> {
                     .u32(slot.0)
                     .end();
             }
+            ToFollower::Resend { slot, from } => {
+                let frame = FrameWriter::new(bytes, RESEND_TO_LEADER, 0);
+                frame.u32(slot.0).offset(*from).end();
+            }
             ToFollower::Cleaning { slot, progress } => {
                 let frame = FrameWriter::new(bytes, CLEANING, 0).u32(slot.0);
                 frame.offset(progress.floor).offset(progress.cleaned).end();
@@ -359,6 +373,7 @@ impl<'a> ToFollower<'a> {
             | ToFollower::Progress { slot, .. }
             | ToFollower::Delete { slot, .. }
             | ToFollower::Repair { slot, .. }
+            | ToFollower::Resend { slot, .. }
             | ToFollower::Cleaning { slot, .. }
             | ToFollower::Close { slot } => *slot,
         }
@@ -409,6 +424,10 @@ impl<'a> ToFollower<'a> {
             REPAIR => ToFollower::Repair {
                 slot,
                 records: reader.read_records(rest(reader))?,
+            },
+            RESEND_TO_LEADER => ToFollower::Resend {
+                slot,
+                from: offset(reader)?,
             },
             CLEANING => ToFollower::Cleaning {
                 slot,
@@ -470,6 +489,11 @@ impl ToLeader {
                 let frame = FrameWriter::new(bytes, RESEND, 0);
                 frame.u32(slot.0).offset(*from).end();
             }
+            ToLeader::Repair { slot, batches } => {
+                let frame = FrameWriter::new(bytes, REPAIR_LEADER, 0).u32(slot.0);
+                frame.bytes.extend_from_slice(batches);
+                frame.end();
+            }
             ToLeader::Cleaned { slot, cleaned } => {
                 let frame = FrameWriter::new(bytes, CLEANED, 0);
                 frame.u32(slot.0).offset(*cleaned).end();
@@ -526,6 +550,13 @@ impl ToLeader {
             RESEND => ToLeader::Resend {
                 slot: slot(reader)?,
                 from: offset(reader)?,
+            },
+            REPAIR_LEADER => ToLeader::Repair {
+                slot: slot(reader)?,
+                batches: {
+                    let records = reader.read_records(reader.remaining())?;
+                    records.pieces().collect::<Vec<_>>().concat()
+                },
             },
             CLEANED => ToLeader::Cleaned {
                 slot: slot(reader)?,

@@ -18,6 +18,7 @@ use super::followed::{Followed, standing};
 use super::follower::Following;
 use super::link::Link;
 use super::protocol::{Frames, ProtocolError, Refusal, STORED_MAX, Slot, ToFollower, ToLeader};
+use super::repair::read_for_repair;
 use crate::connection::frame::FrameError;
 use crate::io::{Gather, GatherPart, Io};
 use crate::log::{Acknowledgement, Offset};
@@ -201,6 +202,19 @@ impl<I: Io> Receiver<I> {
                     if let Some(suppressed) = self.repair_lines.allow(self.shard.io.now()) {
                         tracing::warn!(partition = %partition.identity(), %error, suppressed, "cannot repair corrupt batches; retrying");
                     }
+                }
+                Ok(())
+            }
+            ToFollower::Resend { from, .. } => {
+                // A replica that lacks the batches, or whose own are corrupt, does not answer.
+                if followed.check_append().is_ok()
+                    && let Ok(read) = Box::pin(read_for_repair(&followed.partition, from)).await
+                    && read.bytes > 0
+                    && followed.check_append().is_ok()
+                {
+                    let batches =
+                        Vec::from_iter(read.slices.iter().map(|slice| &slice[..])).concat();
+                    self.answer(&ToLeader::Repair { slot, batches });
                 }
                 Ok(())
             }

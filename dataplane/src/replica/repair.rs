@@ -1,16 +1,17 @@
-//! A follower's side of repair: it asks its leader for the batches that are corrupt here, and writes them in place.
+//! Asks the peer of a replication stream for the batches that are corrupt here, and writes them in place.
 //!
-//! A corrupt leader is replaced by an intact member of the ISR (`shard/health.rs`), so every replica is repaired as a follower.
+//! A follower asks its leader. From feature level 10 on, a leader asks all its followers, so one intact copy anywhere is enough.
 
 use std::cell::Cell;
 
 use wire::Records;
 
 use crate::io::{Instant, Io};
-use crate::log::{Offset, RepairError};
+use crate::limits::REPLICA_BYTES_PER_TURN_MAX;
+use crate::log::{Bound, Offset, Read, ReadError, RepairError};
 use crate::partition::Partition;
 
-/// The leader does not answer if its own copy is corrupt. The next range is asked for after this long.
+/// The peer does not answer if its own copy is corrupt. The next range is asked for after this long.
 const RETRY_MS: u64 = 1_000;
 
 #[derive(Default)]
@@ -21,7 +22,7 @@ pub(super) struct Repair {
 }
 
 impl Repair {
-    /// The offset to ask the leader for now, if any.
+    /// The offset to ask the peer for now, if any.
     pub(super) fn request<I: Io>(&self, partition: &Partition<I>, io: &I) -> Option<Offset> {
         if let Some(from) = partition.log().take_repair_request() {
             return Some(from);
@@ -35,7 +36,7 @@ impl Repair {
         Some(ranges[turn % ranges.len()].start.max(partition.log_start()))
     }
 
-    /// Takes the leader's response.
+    /// Takes the peer's response.
     pub(super) async fn apply<I: Io>(
         &self,
         partition: &Partition<I>,
@@ -47,4 +48,15 @@ impl Repair {
         }
         Ok(())
     }
+}
+
+/// The batches with which the peer's request is answered.
+pub(super) async fn read_for_repair<I: Io>(
+    partition: &Partition<I>,
+    from: Offset,
+) -> Result<Read, ReadError> {
+    let from = from.max(partition.log_start());
+    partition
+        .read(from, REPLICA_BYTES_PER_TURN_MAX, true, Bound::LogEnd)
+        .await
 }

@@ -4,6 +4,7 @@
 //! does not take stays in its socket, so a slow one keeps nobody waiting but itself.
 
 mod reconcile;
+mod repair;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,9 +24,10 @@ use super::link::Link;
 use super::outbound::Outbound;
 use super::protocol::{ProtocolError, Refusal, Slot, ToFollower, ToLeader};
 use super::receiver::StreamError;
+use super::repair::Repair;
 use super::throttle::{Rates, Throttle};
 use crate::io::{Gather, Instant, Io};
-use crate::limits::{REPLICA_BYTES_PER_TURN_MAX, SEND_BYTES_MAX};
+use crate::limits::SEND_BYTES_MAX;
 use crate::log::{Bound, Offset, ReadError};
 use crate::metrics::health::ReplicaEvent;
 use crate::partition::news::{News, Subscription};
@@ -85,6 +87,8 @@ pub struct Fed<I: Io> {
     is_extended: Cell<bool>,
     has_logged_wait: Cell<bool>,
     eligibility: Eligibility,
+    repair: Repair,
+    is_repairing: Cell<bool>,
 }
 
 impl<I: Io> Fed<I> {
@@ -152,6 +156,8 @@ impl<I: Io> Sender<I> {
             is_extended: Cell::new(false),
             has_logged_wait: Cell::new(false),
             eligibility: Eligibility::default(),
+            repair: Repair::default(),
+            is_repairing: Cell::new(false),
         };
         fed.insert(number, Rc::new(new));
         self.numbers.borrow_mut().insert(key, number);
@@ -351,6 +357,9 @@ impl<I: Io> Sender<I> {
         if let Some(from) = fed.resend_from.take() {
             return Box::pin(self.resend(fed, from, message)).await;
         }
+        if partition.needs_repair() {
+            self.request_repair(fed, message);
+        }
         let high_watermark = partition.high_watermark();
         let log_start = partition.log_start();
         if fed.feed.get().lacks_start(log_start)
@@ -442,26 +451,6 @@ impl<I: Io> Sender<I> {
             }
             Step::Wait => {}
             Step::Pause { until } => self.pause(until, fed),
-        }
-        0
-    }
-
-    /// Adds the batches that a follower needs for a repair; returns how many bytes that is.
-    async fn resend(&self, fed: &Fed<I>, from: Offset, message: &mut Outbound) -> usize {
-        let (partition, slot) = (&fed.partition, fed.slot.get());
-        let from = from.max(partition.log_start());
-        let read = partition.read(from, REPLICA_BYTES_PER_TURN_MAX, true, Bound::LogEnd);
-        let read = read.await;
-        fed.subscription.tell();
-        match read {
-            Ok(read) if fed.is_current(self.follower) => {
-                let records = Records::external(read.bytes);
-                let repair = ToFollower::Repair { slot, records };
-                message.add_with_records(&repair, read.slices, read.bytes);
-                return read.bytes;
-            }
-            Ok(_) => {}
-            Err(error) => self.note_failure(fed, error),
         }
         0
     }
@@ -598,6 +587,11 @@ impl<I: Io> Sender<I> {
                 if let Some(fed) = self.with_slot(slot) {
                     fed.resend_from.set(Some(from));
                     fed.subscription.tell();
+                }
+            }
+            ToLeader::Repair { slot, batches } => {
+                if let Some(fed) = self.with_slot(slot) {
+                    self.apply_repair(fed, batches);
                 }
             }
             ToLeader::Redirect { slot, shard } => {

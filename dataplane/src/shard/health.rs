@@ -201,8 +201,8 @@ impl Reporter {
                 condition.stalled && (partition.is_stalled() || is_replicated(shard, key));
             stuck_logs += usize::from(is_stuck);
             condition.stalled |= shared.refuses_appends();
-            if condition.corrupt && !partition.leads() {
-                partition.follower().request_repair();
+            if condition.corrupt {
+                repair(shard, &partition);
             }
             if condition != ReplicaCondition::default()
                 || partition.log().awaits_io()
@@ -351,6 +351,19 @@ fn epoch_without_leader<I: Io>(shard: &Shard<I>, key: PartitionKey) -> Option<Le
     })
 }
 
+/// Has the streams ask for the corrupt batches. Once there are none left, a follower scans what recovery had skipped.
+fn repair<I: Io>(shard: &Shard<I>, partition: &Rc<Partition<I>>) {
+    if !partition.log().corrupt_ranges().is_empty() {
+        partition.follower().request_repair();
+    } else if !partition.leads() && !partition.is_being_cut() {
+        let partition = partition.clone();
+        // The log reports its own failure.
+        shard
+            .io
+            .spawn(async move { drop(partition.follower().rescan().await) });
+    }
+}
+
 fn is_replicated<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
     let image = shard.image();
     let topic = image.topics.get(&key.topic);
@@ -362,7 +375,7 @@ fn condition_of<I: Io>(partition: &Partition<I>, now: Instant) -> ReplicaConditi
     ReplicaCondition {
         stalled: partition.log().is_io_hung(now) || partition.is_stalled(),
         disk_full: false,
-        corrupt: !partition.log().corrupt_ranges().is_empty(),
+        corrupt: !partition.log().corrupt_ranges().is_empty() || partition.log().needs_rescan(),
         diverged: partition.truncation_guard().is_diverged(),
         uncleanable: partition.compaction().is_uncleanable(),
     }
@@ -383,7 +396,7 @@ fn log_change<I: Io>(
         (
             now.corrupt && !before.corrupt,
             Counted::Corrupt,
-            "the replica has corrupt batches; it is repaired from an in-sync replica if there is one",
+            "the replica has corrupt batches; it is repaired from another replica that has them",
         ),
         (
             now.diverged && !before.diverged,

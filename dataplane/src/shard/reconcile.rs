@@ -242,6 +242,7 @@ fn begin_opening<I: Io>(
     let config = LogConfig {
         existed_before: is_first && is_replicated && !shard.complete.get(),
         is_sole_replica: record.is_some_and(|record| record.replicas.len() == 1),
+        skips_corruption: is_replicated && image.feature_level >= Level::RECOVERY,
         ..config
     };
     let opening = open(shard.clone(), key, name.to_owned(), config, wanted_at);

@@ -11,6 +11,9 @@ const POSITIONS: [u64; 7] = [7, 10, 15, 16, 18, 60, 500];
 /// Every log has written a checkpoint by then.
 const CHECKPOINT_MS: u64 = 61_000;
 
+/// Every broker has stored its high watermarks by then.
+const WATERMARKS_MS: u64 = 7_000;
+
 fn with_corrupt_leader(test: impl Fn(&mut Rig)) {
     for_each_seed(1, |seed| {
         for at in POSITIONS {
@@ -52,4 +55,42 @@ fn the_scrub_finds_and_repairs_what_nobody_reads() {
             rig.assert_recovers();
         }
     });
+}
+
+/// Kills all brokers, and flips a bit in the header of each listed batch. Recovery reads them, since there is no checkpoint yet.
+fn recovers_with_bad_headers(damaged: [&[i64]; 3]) {
+    for_each_seed(2, |seed| {
+        // The offset, the length and the magic byte.
+        for at in [7, 10, 16] {
+            let mut rig = Rig::new(seed, "2");
+            rig.write(20);
+            rig.cluster.pass(WATERMARKS_MS);
+            [1, 2, 3].into_iter().for_each(|broker| rig.kill(broker));
+            for (broker, offsets) in (1..).zip(damaged) {
+                // From the end, because the helper walks the headers.
+                (offsets.iter().rev()).for_each(|offset| rig.flip_bit(broker, *offset, at));
+            }
+            [1, 2, 3].into_iter().for_each(|broker| rig.start(broker));
+            rig.assert_recovers();
+            rig.wait_until("no replica is corrupt", |rig| {
+                rig.cluster
+                    .control
+                    .borrow()
+                    .meta()
+                    .replica_health(None)
+                    .is_empty()
+            });
+            assert_eq!(rig.cluster.control.borrow().meta().loss_count(), 0);
+        }
+    });
+}
+
+#[test]
+fn another_bad_header_on_each_replica_loses_nothing() {
+    recovers_with_bad_headers([&[10], &[70], &[120]]);
+}
+
+#[test]
+fn one_intact_copy_of_each_batch_is_enough() {
+    recovers_with_bad_headers([&[10, 70], &[70, 120], &[10, 120]]);
 }

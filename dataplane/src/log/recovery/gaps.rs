@@ -5,7 +5,7 @@
 //! after    0.log   | 0..40 |           40.log   | empty batch 40..42 | 42..90 |
 //! ```
 //! Consumers skip the empty batch as they do in a compacted topic. The new segment appears with one rename, and the loader then starts
-//! again. A replica that has peers is truncated instead, and copies the records from them.
+//! again. A replica that has peers gets the records from them instead (`skipped.rs`).
 //!
 //! A torn write can leave a gap too. Nothing after that one was acknowledged, so a gap is bridged only with evidence that it was written.
 
@@ -58,10 +58,10 @@ pub(super) struct Gaps<'a, I: Io> {
 
 /// Where intact records resume.
 #[derive(Clone, Copy)]
-struct Resumption {
+pub(super) struct Resumption {
     offset: Offset,
     /// In the damaged segment. `None` at the start of a later one.
-    position: Option<u64>,
+    pub(super) position: Option<u64>,
 }
 
 impl<I: Io> Gaps<'_, I> {
@@ -374,7 +374,7 @@ async fn find_batch<I: Io>(
 }
 
 /// The first intact batch from position `start` on that begins in `offsets`.
-async fn search<I: Io>(
+pub(super) async fn search<I: Io>(
     scanner: &mut Scanner<I>,
     start: u64,
     offsets: RangeInclusive<Offset>,

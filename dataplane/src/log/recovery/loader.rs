@@ -8,7 +8,8 @@
 //! from the first segment on, so no good batch is lost.
 //!
 //! A log that ends below its checkpoint, lacks a segment, or has a valid batch behind an invalid one has lost records. That is marked
-//! before any file is changed (`loss.rs`), and the bytes that are cut off are saved. A sole replica continues after the gap (`gaps.rs`).
+//! before any file is changed (`loss.rs`), and the bytes that are cut off are saved. A sole replica continues after the gap (`gaps.rs`),
+//! and another one steps over a corrupt range where it can (`skipped.rs`).
 //!
 //! The checkpoint also says where the log starts. Files of what ends below may still be there, any of them, because a disk forgets
 //! names in whatever order it likes: they are removed before anything is concluded from a gap.
@@ -29,18 +30,19 @@ use crate::log::format::cleaner_state::CleanerState;
 use crate::log::format::index::Index;
 use crate::log::format::interim::InterimCheckpoint;
 use crate::log::format::start_marker;
-use crate::log::limits::{KEPT_ZEROS_MAX, TERMINATOR_BYTES};
+use crate::log::limits::{CORRUPT_RANGES_MAX, KEPT_ZEROS_MAX, TERMINATOR_BYTES};
 use crate::log::producers::{Noted, Producers};
 use crate::log::recovery::cleaned;
 use crate::log::recovery::directory::SegmentFiles;
 use crate::log::recovery::gaps::Gaps;
 use crate::log::recovery::loss::{self, Loss};
 use crate::log::recovery::recovered::{Checkpointed, Recovered};
+use crate::log::recovery::skipped::{SkippedRange, next_intact_batch};
 use crate::log::segments::active::ActiveSegment;
 use crate::log::segments::cleaned::CleanedName;
 use crate::log::segments::scan::Scanner;
 use crate::log::segments::segment::{Segment, segment_path};
-use crate::log::types::{LogConfig, Offset, block_floor, is_shortage};
+use crate::log::types::{Boundary, LogConfig, Offset, block_floor, is_shortage};
 
 static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
@@ -108,6 +110,7 @@ struct Recovery<'a, I: Io> {
     files: &'a SegmentFiles,
     /// A valid batch lies behind the point where the log ends.
     has_stranded_batch: bool,
+    skipped: Vec<SkippedRange>,
     checkpoint: Option<&'a Checkpoint>,
     /// If the checkpoint comes from there.
     interim: Option<&'a InterimCheckpoint>,
@@ -155,6 +158,7 @@ impl<'a, I: Io> Recovery<'a, I> {
             names: &[],
             files,
             has_stranded_batch: false,
+            skipped: Vec::new(),
             checkpoint,
             interim: None,
             synced: None,
@@ -370,6 +374,9 @@ impl<'a, I: Io> Recovery<'a, I> {
             }
             let due = index.next_offset()..=index.next_offset();
             let Some(header) = scanner.header(position, due).await? else {
+                if position >= checked_from && self.skip(&mut scanner, &mut index).await? {
+                    continue;
+                }
                 break;
             };
             if position >= checked_from {
@@ -380,6 +387,9 @@ impl<'a, I: Io> Recovery<'a, I> {
                         .has_corrupt_epoch(&mut scanner, position, &header)
                         .await?
                 {
+                    if self.skip(&mut scanner, &mut index).await? {
+                        continue;
+                    }
                     break;
                 }
                 self.note(&header, scanner.marker(position, &header).await?);
@@ -424,6 +434,54 @@ impl<'a, I: Io> Recovery<'a, I> {
             has_stale_index: indexed_bytes > end,
         });
         self.segments.push_back(segment);
+        Ok(true)
+    }
+
+    /// Steps over the corrupt bytes at the end of `index`, if that is safe. Returns whether it did.
+    async fn skip(&mut self, scanner: &mut Scanner<I>, index: &mut Index) -> io::Result<bool> {
+        let (position, offset) = (index.covered_bytes(), index.next_offset());
+        let flushed = self.flushed.max(self.config.flushed_before);
+        // The range may hold the abort marker of an open transaction. A compacted segment cannot be repaired in place.
+        if offset >= flushed
+            || !self.config.skips_corruption
+            || self.config.compaction.is_some()
+            || !self.producers.transactions.open().is_empty()
+            || self.skipped.len() == CORRUPT_RANGES_MAX
+        {
+            return Ok(false);
+        }
+        let (start, epoch) = (
+            Boundary { position, offset },
+            self.epochs.latest().unwrap_or_default(),
+        );
+        let Some((position, next)) =
+            Box::pin(next_intact_batch(scanner, start, epoch, flushed)).await?
+        else {
+            return Ok(false);
+        };
+        let end = Boundary {
+            position,
+            offset: Offset(next.base_offset),
+        };
+        let (bytes, interval) = (
+            end.position - start.position,
+            self.config.index_interval_bytes,
+        );
+        index.append(
+            offset,
+            end.offset,
+            bytes as usize,
+            next.max_timestamp,
+            interval,
+        );
+        self.epochs.begin(epoch, offset);
+        // What lies below the log start needs no repair.
+        let range = SkippedRange {
+            segment: index.base(),
+            span: start..end,
+        };
+        self.skipped
+            .extend((end.offset > self.log_start).then_some(range));
         Ok(true)
     }
 
@@ -594,6 +652,7 @@ impl<'a, I: Io> Recovery<'a, I> {
         Ok(Recovered {
             clean: clean && as_left,
             loss: self.loss,
+            skipped: self.skipped,
             log_start,
             log_end,
             high_watermark: self

@@ -11,6 +11,7 @@ use crate::log::format::checkpoint::RecoveryPoint;
 use crate::log::format::cleaner_state::CleanerState;
 use crate::log::producers::Producers;
 use crate::log::recovery::loss::Loss;
+use crate::log::recovery::skipped::SkippedRange;
 use crate::log::segments::active::ActiveSegment;
 use crate::log::segments::segment::Segment;
 use crate::log::types::Offset;
@@ -19,6 +20,7 @@ pub(crate) struct Recovered<I: Io> {
     pub(crate) clean: bool,
     /// Found now, or by an earlier recovery.
     pub(crate) loss: Option<Loss>,
+    pub(crate) skipped: Vec<SkippedRange>,
     pub(crate) log_start: Offset,
     pub(crate) log_end: Offset,
     /// What consumers could see at least.

@@ -8,6 +8,7 @@ use crate::io::Io;
 use crate::log::read::corruption::ranges::{Cause, CorruptRange, Entry};
 use crate::log::read::corruption::verifier::Verifier;
 use crate::log::read::reader::Reader;
+use crate::log::recovery::skipped::SkippedRange;
 use crate::log::segments::segment::Segment;
 use crate::log::types::{Boundary, Offset, ReadError};
 
@@ -139,6 +140,23 @@ impl<I: Io> Reader<I> {
             span.end.offset.0 - 1,
         );
         self.state.owner.hindered();
+    }
+
+    /// Records the ranges that recovery has stepped over.
+    pub(crate) fn record_skipped(&self, skipped: Vec<SkippedRange>) {
+        for SkippedRange { segment, span } in skipped {
+            let (first, last) = (span.start.offset, span.end.offset.0 - 1);
+            let cause = Cause::Header;
+            if self.corruption.insert(CorruptRange {
+                segment,
+                span,
+                cause,
+            }) {
+                self.corruption.found.set(self.corruption.found.get() + 1);
+                let directory = self.state.directory.display();
+                tracing::error!(%directory, %segment, "corrupt records at offsets {first} to {last}: recovery found no valid batch there");
+            }
+        }
     }
 
     /// The batches of `valid` are intact on disk. Whatever their range had before them lies below the log start.
