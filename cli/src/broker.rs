@@ -3,17 +3,17 @@
 use crate::server_args::{MonitoringArgs, Server};
 use anyhow::{Context, ensure};
 use clap::{CommandFactory, Parser, Subcommand};
-use control_api::parse::{self, Addresses};
 use dataplane::broker::config::Settings;
 use dataplane::broker::{check, smoke};
 use dataplane::control::stray_files;
+use process_support::parse::{self, Addresses};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 #[derive(Parser)]
 #[command(
     name = "millrace-broker",
-    version = control_api::process::BUILD,
+    version = process_support::process::BUILD,
     about = "Run a Millrace broker, which stores partitions and serves Kafka clients",
     after_help = "Without a command, runs the broker until SIGTERM or SIGINT. --id, --controllers and --data are required."
 )]
@@ -61,9 +61,9 @@ pub fn main() -> ExitCode {
         Err(status) => return status,
     };
     let monitoring = command_line.monitoring;
-    control_api::logging::init("info", monitoring.log_format);
+    process_support::logging::init("info", monitoring.log_format);
     warnings.log();
-    control_api::scrapers::set_partition_metrics(monitoring.partition_metrics);
+    process_support::scrapers::set_partition_metrics(monitoring.partition_metrics);
     abort_on_panic();
     let result = match command_line.command {
         Some(Command::Check) => check::run(&command_line.settings),

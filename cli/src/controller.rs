@@ -9,7 +9,7 @@ use self::args::{Command, CommandLine};
 use crate::server_args::Server;
 use anyhow::Context;
 use clap::CommandFactory;
-use control_api::logging::LogFormat;
+use process_support::logging::LogFormat;
 use rustix::fs::Mode;
 use std::process::ExitCode;
 
@@ -29,7 +29,7 @@ pub fn main() -> ExitCode {
         Command::Serve(args) => args.monitoring.log_format,
         _ => LogFormat::Text,
     };
-    control_api::logging::init(LOG_FILTER_DEFAULT, log_format);
+    process_support::logging::init(LOG_FILTER_DEFAULT, log_format);
     warnings.log();
     // The Raft log and the snapshots hold SCRAM keys.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);

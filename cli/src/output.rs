@@ -1,8 +1,8 @@
 //! Writes results to stdout and diagnostics to stderr. Unlike `println!`, nothing here panics when the reader has gone.
 
 use anyhow::{Context, Result, ensure};
-use control_api::printable::{Printable, printable_lines};
 use controlplane::operator::Table;
+use process_support::printable::{Printable, printable_lines};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::Value;
 use std::fmt::{self, Display};

@@ -1,7 +1,7 @@
 //! Reads a new user's name and password. The password comes from a file, stdin or a prompt: in an argument, other users could see it.
 
 use anyhow::{Context, Result, ensure};
-use control_api::parse::without_bom;
+use process_support::parse::without_bom;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use std::fs::File;
 use std::io::{IsTerminal, Read, Write, stderr, stdin};

@@ -4,12 +4,12 @@ use crate::output::{self, StdoutClosed};
 use crate::{acl, cluster, dev, generate, group, topic, user};
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
-use control_api::printable::printable_lines;
+use process_support::printable::printable_lines;
 use std::process::ExitCode;
 
 /// Run a local Millrace cluster, and manage the topics, consumer groups, users and ACLs of any cluster
 #[derive(Parser)]
-#[command(name = "millrace", version = control_api::process::BUILD)]
+#[command(name = "millrace", version = process_support::process::BUILD)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -51,7 +51,7 @@ struct Create {
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     user: String,
     /// A file that holds the password on one line
-    #[arg(long, value_name = "FILE", value_parser = control_api::parse::path())]
+    #[arg(long, value_name = "FILE", value_parser = process_support::parse::path())]
     password_file: Option<PathBuf>,
     /// Store a credential only for SCRAM-SHA-256 or SCRAM-SHA-512, and delete the other. PLAIN works with either [default: both]
     #[arg(long, value_parser = parse_mechanism)]

@@ -3,10 +3,10 @@
 //! A table stands between `<!-- generated: NAME -->` and `<!-- end -->`. With `MILLRACE_WRITE_DOCS=1` the tests rewrite them.
 
 use clap::Command;
-use control_api::config_key::ConfigKey;
-use control_api::group_config::group_keys;
-use control_api::kafka_settings::{Change, kafka_settings};
-use control_api::topic_config::{BROKER_KEYS, PROCESS_KEYS, TOPIC_KEYS};
+use config_tables::config_key::ConfigKey;
+use config_tables::group_config::group_keys;
+use config_tables::kafka_settings::{Change, kafka_settings};
+use config_tables::topic_config::{BROKER_KEYS, PROCESS_KEYS, TOPIC_KEYS};
 use dataplane::handlers::served;
 use millrace::server_args::kafka_keys::EQUIVALENTS;
 use std::fs;

@@ -1,8 +1,8 @@
 //! What one controller is told at its start.
 
 use crate::member::NODE_MAX;
-use control_api::parse;
 use control_api::secured::Credentials;
+use process_support::parse;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::str::FromStr;

@@ -9,7 +9,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use control_api::scrapers::{self, OffsetSource, Scrape};
+use process_support::scrapers::{self, OffsetSource, Scrape};
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::task::spawn_blocking;

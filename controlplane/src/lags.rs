@@ -8,7 +8,7 @@ use crate::operator::lag_of;
 use control_api::groups::LogEnd;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
-use control_api::scrapers::{Family, escape_label, partition_metrics};
+use process_support::scrapers::{Family, escape_label, partition_metrics};
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::{Mutex, Once, PoisonError};

@@ -17,8 +17,8 @@ use crate::raft::group_name;
 use crate::raft::machine::Machine;
 use crate::rules::Rules;
 use control_api::image::{MetadataImage, PartitionRecord};
-use control_api::process::ProcessCollector;
 use openraft::ServerState;
+use process_support::process::ProcessCollector;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
 use std::time::Duration;
 

@@ -11,16 +11,17 @@ mod connection_limits;
 use self::config_size::ConfigBudget;
 use crate::meta::{check_topic_name, config_items as items, find_configs};
 use crate::rules::Rules;
-use control_api::config_key::{ConfigKey, ConfigType};
+use config_tables::config_key::{ConfigKey, ConfigType};
+use config_tables::group_config::{check_group_config, group_key};
+use config_tables::topic_config::{
+    WRITE_CACHING_DEFAULT, broker_configs, broker_key, broker_value, check_broker_config,
+    check_compaction_lags, check_topic_config, topic_key,
+};
 use control_api::cordon::{ALL_LOG_DIRS, CORDONED_LOG_DIRS, log_dirs};
-use control_api::group_config::{check_group_config, group_key};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError, NewTopic};
-use control_api::topic_config::{
-    WRITE_CACHING_DEFAULT, broker_configs, broker_key, broker_value, check_broker_config,
-    check_compaction_lags, check_not_reserved, check_topic_config, topic_key,
-};
+use control_api::topic_config::check_not_reserved;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 

@@ -10,9 +10,11 @@
 //! groups      the consumer groups that this broker coordinates
 //! replica     streams of batches between brokers
 //! shard       what the tasks of a thread share, and what threads ask each other
+//! messages    requests to the group and transaction coordinators
 //! partition   who leads, what is appended and read
 //! connection  a socket's frames
 //! security    listeners, TLS, logins, ACLs and quotas
+//! settings    the flags that shards read
 //! log         a partition's files
 //! metrics, task, limits, io
 //! ```
@@ -28,12 +30,14 @@ pub mod handlers;
 pub mod io;
 pub mod limits;
 pub mod log;
+pub mod messages;
 pub mod metrics;
 pub mod partition;
 pub mod replica;
 pub mod request;
 pub mod security;
 pub mod server;
+pub mod settings;
 pub mod shard;
 pub mod task;
 pub mod transactions;

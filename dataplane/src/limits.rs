@@ -302,7 +302,7 @@ pub const DECOMPRESSED_BYTES_FREE: u64 = 64 * 1024 * 1024;
 pub const DECOMPRESSED_BYTES_PER_BYTE: u64 = 32;
 
 /// What one Snappy block may come to, because it comes out as a whole: as long as the largest batch.
-pub const SNAPPY_BLOCK_BYTES_MAX: usize = control_api::topic_config::BATCH_BYTES_MAX;
+pub const SNAPPY_BLOCK_BYTES_MAX: usize = config_tables::topic_config::BATCH_BYTES_MAX;
 
 /// Decompressed bytes of a batch that are looked at before other tasks get their turn.
 pub const INSPECTED_BYTES_AT_ONCE: u64 = 256 * 1024;
@@ -338,10 +338,10 @@ const _: () = assert!(
     "a response's length is an i32"
 );
 const _: () = assert!(PLAIN_REQUEST_BYTES_MAX <= MOVED_FRAME_BYTES_MAX / 2);
-const _: () = assert!(control_api::topic_config::BATCH_BYTES_MAX <= MOVED_FRAME_BYTES_MAX);
+const _: () = assert!(config_tables::topic_config::BATCH_BYTES_MAX <= MOVED_FRAME_BYTES_MAX);
 const _: () = assert!(FETCH_SESSION_PARTITIONS_MAX <= FETCH_SESSIONS_PARTITIONS_MAX);
 const _: () = assert!(
-    control_api::topic_config::BATCH_BYTES_MAX <= COPIED_BYTES_MAX,
+    config_tables::topic_config::BATCH_BYTES_MAX <= COPIED_BYTES_MAX,
     "a batch of any size can be answered"
 );
 const _: () = assert!(

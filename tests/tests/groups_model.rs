@@ -22,7 +22,7 @@ use controlplane::offsets::OffsetsState;
 use dataplane::groups::classic::{ClassicGroup, Effect, GroupConfig};
 use dataplane::groups::stored;
 use dataplane::io::Instant;
-use dataplane::shard::group_question::{
+use dataplane::messages::group::{
     Join, JoinAnswer, Joined, Leaving, Name, Opaque, Protocol, Sender, Sync, SyncAnswer, Ticket,
 };
 use millrace_tests::sweep::for_each_seed;
@@ -306,7 +306,7 @@ impl World {
             Some(Waits::Member(ticket, joined)) => {
                 let answer = result.map(|()| joined);
                 let refused =
-                    |error| dataplane::shard::group_question::JoinRefusal::nameless(code(error));
+                    |error| dataplane::messages::group::JoinRefusal::nameless(code(error));
                 self.joined.insert(ticket, answer.map_err(refused));
             }
             Some(Waits::Commit(offsets)) if result.is_ok() => {

@@ -50,7 +50,7 @@ const IMPORT_RULES: [ImportRule; 7] = [
     },
     ImportRule {
         krate: "control_api",
-        among: &["dataplane/ring", "dataplane/wire", "bench"],
+        among: &["common", "dataplane/ring", "dataplane/wire", "bench"],
         allowed: &[],
     },
     // Shards see the world through the Io trait; the ring is behind it, and at the process's start.

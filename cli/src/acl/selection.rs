@@ -3,11 +3,11 @@
 use crate::output;
 use anyhow::{Result, anyhow, bail, ensure};
 use clap::{Args, ValueEnum};
-use control_api::printable::Printable;
 use control_api::security::acl::{
     Acl, AclEntry, AclFilter, CLUSTER_NAME, Operation, PatternFilter, PatternType, Permission,
     ResourcePattern, ResourceType, WILDCARD, WILDCARD_PRINCIPAL,
 };
+use process_support::printable::Printable;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 

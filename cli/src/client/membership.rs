@@ -7,7 +7,7 @@ use super::offsets::Offsets;
 use crate::output;
 use anyhow::{Context, Result};
 use bench::clock::now;
-use control_api::printable::Printable;
+use process_support::printable::Printable;
 use std::time::{Duration, Instant};
 use wire::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatRequestTopicPartitions,

@@ -5,7 +5,7 @@ use super::settings::{PROTOCOLS, Settings};
 use crate::output::Format;
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
-use control_api::parse::{self, Addresses, items};
+use process_support::parse::{self, Addresses, items};
 use std::path::PathBuf;
 
 const PORT_DEFAULT: u16 = 9092;

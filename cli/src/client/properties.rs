@@ -1,7 +1,7 @@
 //! Parses a client's properties file, and the JAAS entry inside it. Errors name a line or a key and never quote a value.
 
 use anyhow::{Context, Result, bail, ensure};
-use control_api::parse::without_bom;
+use process_support::parse::without_bom;
 use std::collections::HashMap;
 
 /// Only librdkafka has these keys, and its files have no escapes: a backslash is part of the value.

@@ -3,8 +3,8 @@
 use super::properties::Properties;
 use super::settings::read;
 use anyhow::{Context, Result, bail, ensure};
-use control_api::parse::items;
 use control_api::tls::{ServerVerifier, Store, Truststore, explain_rejection};
+use process_support::parse::items;
 use rustls::crypto::ring::default_provider;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};

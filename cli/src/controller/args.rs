@@ -3,16 +3,16 @@
 use super::credentials::CredentialArgs;
 use super::serve::ServeArgs;
 use clap::{Args, Parser, Subcommand};
-use control_api::parse::{self, Addresses, SECONDS};
 use control_api::security::scram::{ITERATIONS_MAX, ITERATIONS_MIN, ScramMechanism};
 use controlplane::config::parse_node;
 use controlplane::operator::TargetArgs;
+use process_support::parse::{self, Addresses, SECONDS};
 use std::path::PathBuf;
 
 #[derive(Parser)]
 #[command(
     name = "millrace-controller",
-    version = control_api::process::BUILD,
+    version = process_support::process::BUILD,
     about = "Run a Millrace controller, or administer a cluster through its controllers"
 )]
 pub(super) struct CommandLine {

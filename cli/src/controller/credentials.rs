@@ -1,9 +1,9 @@
 //! The flags that name the cluster secret and the TLS files, for `serve` and for the administrative commands.
 
 use clap::Args;
-use control_api::parse;
 use control_api::secured::Credentials;
 use control_api::tls::TlsFiles;
+use process_support::parse;
 use std::path::PathBuf;
 
 #[derive(Args)]

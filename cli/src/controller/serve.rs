@@ -4,11 +4,11 @@ use super::credentials::CredentialArgs;
 use crate::server_args::MonitoringArgs;
 use anyhow::Context;
 use clap::Args;
-use control_api::host_memory::MemoryLimit;
-use control_api::parse::{self, Addresses, BYTES, MILLISECONDS, MINUTES, SECONDS};
 use controlplane::config::{NodeConfig, Peers, Times};
 use controlplane::member::NODE_MAX;
 use controlplane::running::RunningNode;
+use process_support::host_memory::MemoryLimit;
+use process_support::parse::{self, Addresses, BYTES, MILLISECONDS, MINUTES, SECONDS};
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
@@ -115,7 +115,7 @@ pub(super) struct ServeArgs {
 pub(super) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("cannot handle SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot handle SIGINT")?;
-    control_api::scrapers::set_partition_metrics(args.monitoring.partition_metrics);
+    process_support::scrapers::set_partition_metrics(args.monitoring.partition_metrics);
     let node = RunningNode::start(args.resolve()?).await?;
     tokio::select! {
         _ = terminate.recv() => {}

@@ -2,8 +2,8 @@
 
 use super::layout::{Cluster, Kind};
 use anyhow::{Result, anyhow, ensure};
-use control_api::host_memory::MemoryLimit;
-use control_api::parse;
+use process_support::host_memory::MemoryLimit;
+use process_support::parse;
 
 /// Not the flag, which the programs of an earlier release would refuse.
 const VARIABLE: &str = "MILLRACE_MEMORY";

@@ -58,7 +58,7 @@ enum Command {
 #[derive(Args)]
 struct Directory {
     /// The directory for the cluster's data, logs and pid files
-    #[arg(long, value_name = "DIR", default_value = ".millrace", value_parser = control_api::parse::path())]
+    #[arg(long, value_name = "DIR", default_value = ".millrace", value_parser = process_support::parse::path())]
     data: PathBuf,
 }
 

@@ -45,7 +45,7 @@ pub(super) struct Options {
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=1024))]
     shards: Option<u16>,
     /// The directory that contains millrace-broker and millrace-controller [default: the directory of this program]
-    #[arg(long, value_name = "DIR", value_parser = control_api::parse::path())]
+    #[arg(long, value_name = "DIR", value_parser = process_support::parse::path())]
     bin_dir: Option<PathBuf>,
 }
 

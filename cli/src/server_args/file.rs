@@ -2,8 +2,8 @@
 
 use super::{LISTENER_CONFIG, Server, kafka_keys};
 use clap::{Arg, Command};
-use control_api::parse;
 use dataplane::security::overrides::flag_name;
+use process_support::parse;
 use std::path::Path;
 use toml::{Table, Value};
 

@@ -1,8 +1,8 @@
 //! What to do instead of writing a key of Kafka's server.properties in a TOML file.
 
 use super::Server;
-use control_api::kafka_settings::{Change, kafka_settings};
-use control_api::topic_config::{BROKER_KEYS, topic_key};
+use config_tables::kafka_settings::{Change, kafka_settings};
+use config_tables::topic_config::{BROKER_KEYS, topic_key};
 
 /// Kafka's key, and the key that replaces it in a broker's file and in a controller's file. An empty string means none.
 pub const EQUIVALENTS: &[(&str, &str, &str)] = &[

@@ -2,8 +2,8 @@
 
 use super::file::most_similar;
 use clap::Command;
-use control_api::printable::Printable;
 use dataplane::security::overrides::VARIABLE_PREFIX;
+use process_support::printable::Printable;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 

@@ -3,7 +3,7 @@
 use crate::output::{self, Format};
 use anyhow::Result;
 use base64::prelude::{BASE64_STANDARD, Engine};
-use control_api::printable::Printable;
+use process_support::printable::Printable;
 use serde_json::{Value, json};
 use std::io::IsTerminal;
 use wire::{BatchHeader, Record, TimestampType};

@@ -5,8 +5,7 @@
 use crate::ids::BrokerId;
 use crate::image::MetadataImage;
 
-/// The per-broker config key.
-pub const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
+pub use config_tables::topic_config::CORDONED_LOG_DIRS;
 
 /// The value that stands for all log directories.
 pub const ALL_LOG_DIRS: &str = "*";

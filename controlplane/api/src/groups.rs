@@ -6,7 +6,9 @@
 
 mod as_list;
 pub mod parts;
-pub mod pattern;
+
+/// Releases had it here.
+pub use topic_pattern as pattern;
 
 use self::as_list::AsList;
 use self::parts::{ConsumersUpdate, GenerationAmendment};

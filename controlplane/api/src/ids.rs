@@ -10,6 +10,12 @@ use std::fmt;
 #[rkyv(derive(PartialEq, Eq, PartialOrd, Ord, Hash))]
 pub struct BrokerId(pub i32);
 
+impl From<BrokerId> for i32 {
+    fn from(id: BrokerId) -> i32 {
+        id.0
+    }
+}
+
 /// The log index at which a broker's current registration was committed. A later registration has a higher epoch.
 #[derive(
     Archive,

@@ -2,9 +2,9 @@
 //!
 //! One file, the same on every machine of the cluster.
 
-use crate::parse::BOM;
 use hmac::digest::CtOutput;
 use hmac::{Hmac, Mac};
+use process_support::parse::BOM;
 use sha2::Sha256;
 use std::fmt;
 use std::fs::File;

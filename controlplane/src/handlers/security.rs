@@ -9,12 +9,12 @@ use control_api::calls::{
 };
 use control_api::level::Level;
 use control_api::message::ControlError;
-use control_api::printable::Printable;
 use control_api::security::acl::Acl;
 use control_api::security::check_endpoints;
 use control_api::security::quota::QuotaChange;
 use control_api::security::scram::UserChange;
 use control_api::security::size::{acl_bytes, entity_bytes, user_bytes};
+use process_support::printable::Printable;
 use std::fmt::Display;
 use tracing::info;
 

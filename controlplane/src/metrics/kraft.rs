@@ -5,8 +5,8 @@ use crate::member::node_of;
 use crate::meta::MetaState;
 use crate::raft::network::{KIND_ANSWER, KIND_INTRODUCE, KIND_SNAPSHOT, KIND_TRANSFER};
 use control_api::frame::traffic::{RECEIVED, SENT};
-use control_api::scrapers::Family;
 use openraft::ServerState;
+use process_support::scrapers::Family;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 

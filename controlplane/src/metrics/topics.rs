@@ -4,7 +4,7 @@
 
 use crate::lags::{KnownEnds, exports_partitions};
 use control_api::image::{MetadataImage, PartitionRecord};
-use control_api::scrapers::{Family, OffsetSource, escape_label};
+use process_support::scrapers::{Family, OffsetSource, escape_label};
 use std::sync::Once;
 
 const BROKERS: Family = Family::gauge("kafka_brokers", "Brokers that are not fenced.");

@@ -5,11 +5,11 @@
 
 use super::{Committed, ConsumerGroup, OffsetsState};
 use crate::command::{Expiry, UnsubscribedOffsets};
-use control_api::groups::pattern::TopicPattern;
 use control_api::groups::{StoredConsumers, StoredGeneration, StoredMembers};
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use std::collections::{BTreeMap, BTreeSet};
+use topic_pattern::TopicPattern;
 
 const PARTITIONS_PER_COMMAND_MAX: usize = 5_000;
 

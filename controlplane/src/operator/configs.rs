@@ -4,11 +4,11 @@ use super::answers::{Answer, Form, print};
 use super::moves;
 use super::table::Table;
 use anyhow::Context;
+use config_tables::topic_config::BROKER_KEYS;
 use control_api::calls::AlterConfigs;
 use control_api::client::ControlClient;
 use control_api::cordon::CORDONED_LOG_DIRS;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
-use control_api::topic_config::BROKER_KEYS;
 use serde_json::json;
 use std::time::Duration;
 

@@ -13,7 +13,7 @@ use control_api::groups::{GroupSummaries, GroupSummary, StoredConsumers, StoredM
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, coordinator_shard};
 use control_api::message::OffsetSelection;
-use control_api::printable::Printable;
+use process_support::printable::Printable;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::ops::Range;

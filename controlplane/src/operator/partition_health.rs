@@ -3,13 +3,13 @@
 use super::health::some;
 use super::moves::{self, UnderWay};
 use super::recovery;
+use config_tables::topic_config::{TopicConfig, broker_configs};
 use control_api::calls::DescribeReplicaHealth;
 use control_api::client::ControlClient;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
 use control_api::level::Level;
 use control_api::replica_health::PartitionHealth;
-use control_api::topic_config::{TopicConfig, broker_configs};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;

@@ -1,6 +1,6 @@
 //! What an operator reads: rows of cells, each column as wide as its widest; or the same as JSON.
 
-use control_api::printable::Printable;
+use process_support::printable::Printable;
 use serde_json::{Map, Value};
 use std::fmt::Write;
 

@@ -7,7 +7,7 @@ use anyhow::Context;
 use control_api::client::ControlClient;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
-use control_api::printable::Printable;
+use process_support::printable::Printable;
 use serde_json::json;
 
 /// A row for each partition.

@@ -6,9 +6,9 @@ use anyhow::{Context, bail};
 use control_api::calls::{AlterUsers, DescribeSecurity, Status};
 use control_api::client::ControlClient;
 use control_api::level::Level;
-use control_api::printable::Printable;
 use control_api::security::UserSummary;
 use control_api::security::scram::{ScramCredential, ScramMechanism, UserChange};
+use process_support::printable::Printable;
 use serde_json::json;
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Checks on compaction settings that need the feature level or a resource's other configs.
 
+use config_tables::topic_config::{check_compaction_lags, enables_compaction};
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ControlError};
-use control_api::topic_config::{check_compaction_lags, enables_compaction};
 use std::collections::BTreeMap;
 
 /// A broker of an earlier release would read `compact` as `delete`, and apply retention to the topic.

@@ -1,13 +1,13 @@
 //! Checks on connection limits that need the feature level or a broker's other configs.
 
-use control_api::connection_limits::{
+use config_tables::connection_limits::{
     MAX_CONNECTION_CREATION_RATE, MAX_CONNECTIONS_PER_IP, MAX_CONNECTIONS_PER_IP_OVERRIDES,
     parse_overrides, split_listener_key,
 };
+use config_tables::topic_config::{broker_configs, broker_value};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError};
-use control_api::topic_config::{broker_configs, broker_value};
 use std::collections::BTreeMap;
 
 /// For one broker, or for the default of all. The names are the client's choice, so their number needs a limit.

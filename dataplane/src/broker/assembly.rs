@@ -17,6 +17,7 @@ use crate::replica::failures::FailureHistory;
 use crate::replica::throttle::Throttles;
 use crate::security::{DEFAULT_LISTENER, Security};
 use crate::server::{Server, ServerParts, write_caching};
+use crate::settings::ShardSettings;
 use crate::shard::mesh::{Receiver, Sender, inbox};
 use crate::shard::message::{ControlMessage, Message};
 use crate::shard::placement::Placement;
@@ -42,15 +43,12 @@ pub struct Shape {
     /// Pooled buffers of each shard, for recent and for old bytes.
     pub buffers: usize,
     pub budgets: Budgets,
-    /// Segment files that are kept prepared, over all shards, and how much of each is.
-    pub spare_segments: usize,
+    pub settings: ShardSettings,
+    /// The size of each preallocated segment. The simulator's are smaller than the setting allows.
     pub spare_segment_bytes: u64,
     /// The journal of shard 0. Those of the others differ only in the shard.
     pub journal: Option<JournalConfig>,
     pub connections_max: usize,
-    pub connections_idle_ms_max: Option<u64>,
-    /// What is to become this broker's own default of `write.caching`; `None` leaves it as it is.
-    pub write_caching: Option<bool>,
     /// Authenticates replication streams.
     pub secret: SecretSource,
     pub security: Arc<Security>,
@@ -188,8 +186,8 @@ impl<I: Io> ShardSeat<I> {
         io.count_thread_shortages(common.thread_shortages);
         let chunks = chunk_buffers(shape.buffers);
         let spares = shape.data.join("spare");
-        let own = shape.spare_segments / shape.shards
-            + usize::from(id.0 < shape.spare_segments % shape.shards);
+        let own = shape.settings.spare_segments / shape.shards
+            + usize::from(id.0 < shape.settings.spare_segments % shape.shards);
         let keeps = io
             .take_buffer()
             .is_some_and(|buffer| !buffer.notes().is_empty());
@@ -241,6 +239,7 @@ impl<I: Io> ShardSeat<I> {
             opening: common.opening,
             log_shared,
             budgets: shape.budgets,
+            settings: shape.settings.clone(),
             tail_buffers: shape.buffers - chunks,
             secret: shape.secret.clone(),
             security: shape.security.clone(),
@@ -251,13 +250,12 @@ impl<I: Io> ShardSeat<I> {
             loads: common.loads,
             replication_failures: common.replication_failures,
             throttles: common.throttles,
-            connections_idle_ms_max: shape.connections_idle_ms_max,
         });
         if !sockets.is_empty() {
             server.accept(sockets, shape.connections_max);
         }
         let shard = server.shard.clone();
-        if let Some(wanted) = shape.write_caching.filter(|_| id.0 == 0) {
+        if let Some(wanted) = shape.settings.write_caching.filter(|_| id.0 == 0) {
             io.spawn(write_caching::set(shard.clone(), wanted));
         }
         (shard, async move { server.run(inbox).await })

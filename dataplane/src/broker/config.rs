@@ -3,15 +3,14 @@
 use super::listeners::{self, ListenerSettings, address};
 use super::secure::SecuritySettings;
 use super::sizing::{Sizing, TAIL_MIB_PER_SHARD_MIN};
-use crate::log::limits::SPARE_BYTES_MAX;
 use crate::security::Security;
+use crate::settings::ShardSettings;
 use anyhow::{Context, bail};
-use clap::builder::BoolishValueParser;
 use clap::{Args, ValueEnum};
-use control_api::host_memory::MemoryLimit;
-use control_api::parse::{self, Addresses, MIB, MILLISECONDS};
 use control_api::secured::Credentials;
 use control_api::tls::TlsFiles;
+use process_support::host_memory::MemoryLimit;
+use process_support::parse::{self, Addresses, MIB};
 use ring::Backend;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -105,39 +104,8 @@ pub struct Settings {
     /// [default: `journal` in the data directory]
     #[arg(long, global = true, env = "MILLRACE_JOURNAL_DIR", value_name = "DIR", value_parser = parse::path())]
     pub journal_dir: Option<PathBuf>,
-    /// Number of preallocated segment files to keep ready, over all shards
-    #[arg(long, global = true, env = "MILLRACE_SPARE_SEGMENTS", value_name = "N")]
-    #[arg(value_parser = parse::number(0..=usize::MAX), default_value = "0")]
-    pub spare_segments: usize,
-    /// Size of each preallocated segment, in MiB or with a unit. Topics with a smaller segment.bytes do not use them
-    #[arg(
-        long,
-        global = true,
-        env = "MILLRACE_SPARE_SEGMENT_MIB",
-        value_name = "SIZE"
-    )]
-    #[arg(value_parser = parse::size(MIB, 1..=SPARE_SEGMENT_MIB_MAX), default_value = "1GiB")]
-    pub spare_segment_mib: u64,
-    /// Close a connection that is idle for this long, in milliseconds or with a unit. A negative number turns this off
-    #[arg(
-        long,
-        global = true,
-        env = "MILLRACE_CONNECTIONS_MAX_IDLE_MS",
-        value_name = "DURATION"
-    )]
-    #[arg(value_parser = parse::duration(MILLISECONDS, i64::MIN..=i64::MAX))]
-    #[arg(allow_negative_numbers = true, default_value = "10m")]
-    pub connections_max_idle_ms: i64,
-    /// Set write.caching.default for this broker: acknowledge acks=all before the flush. The cluster stores the value [default: unchanged]
-    #[arg(
-        long,
-        global = true,
-        env = "MILLRACE_WRITE_CACHING",
-        value_name = "BOOL"
-    )]
-    #[arg(value_parser = BoolishValueParser::new())]
-    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub write_caching: Option<bool>,
+    #[command(flatten)]
+    pub shard: ShardSettings,
     /// Rack or availability zone of this broker, like Kafka's broker.rack
     #[arg(long, global = true, env = "MILLRACE_RACK")]
     pub rack: Option<String>,
@@ -184,12 +152,7 @@ pub struct BrokerConfig {
     pub tail_dir: Option<PathBuf>,
     /// `None`: there is no journal.
     pub journal_dir: Option<PathBuf>,
-    pub spare_segments: usize,
-    pub spare_segment_bytes: u64,
-    /// `None`: they may be idle for ever.
-    pub connections_idle_ms_max: Option<u64>,
-    /// `None`: as it was.
-    pub write_caching: Option<bool>,
+    pub shard: ShardSettings,
     pub rack: Option<String>,
 }
 
@@ -211,7 +174,6 @@ impl BrokerConfig {
 const NO_DIRECTORY: &str = "none";
 const TAIL_MIB_MAX: usize = 1 << 20;
 const SHARDS_MAX: usize = 256;
-const SPARE_SEGMENT_MIB_MAX: u64 = SPARE_BYTES_MAX >> 20;
 
 impl Settings {
     /// The configuration to start with.
@@ -270,10 +232,7 @@ impl Settings {
             },
             tail_dir: (self.tail_dir.as_os_str() != NO_DIRECTORY).then(|| self.tail_dir.clone()),
             journal_dir: self.journal_dir()?,
-            spare_segments: self.spare_segments,
-            spare_segment_bytes: self.spare_segment_mib << 20,
-            connections_idle_ms_max: u64::try_from(self.connections_max_idle_ms).ok(),
-            write_caching: self.write_caching,
+            shard: self.shard.clone(),
             rack: self.rack.clone(),
         })
     }
@@ -301,8 +260,9 @@ impl Settings {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::log::limits::SPARE_BYTES_MAX;
     use clap::Parser;
-    use control_api::topic_config::CONNECTIONS_MAX_IDLE_MS;
+    use config_tables::topic_config::CONNECTIONS_MAX_IDLE_MS;
 
     #[derive(Parser)]
     struct CommandLine {
@@ -319,7 +279,7 @@ mod tests {
 
     #[test]
     fn connections_may_be_idle_for_ten_minutes_or_for_ever() {
-        let idle = |flags: &[&str]| resolve(flags).unwrap().connections_idle_ms_max;
+        let idle = |flags: &[&str]| resolve(flags).unwrap().shard.connections_idle_ms_max();
         assert_eq!(idle(&[]), Some(600_000));
         assert_eq!(CONNECTIONS_MAX_IDLE_MS.default, "600000");
         assert_eq!(idle(&["--connections-max-idle-ms", "5"]), Some(5));
@@ -328,7 +288,10 @@ mod tests {
 
     #[test]
     fn a_preallocated_segment_has_the_largest_size_by_default() {
-        assert_eq!(resolve(&[]).unwrap().spare_segment_bytes, SPARE_BYTES_MAX);
+        assert_eq!(
+            resolve(&[]).unwrap().shard.spare_segment_bytes(),
+            SPARE_BYTES_MAX
+        );
     }
 
     #[test]

@@ -11,7 +11,7 @@ use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use control_api::scrapers::{self, Scrape};
+use process_support::scrapers::{self, Scrape};
 use prometheus::Registry;
 use std::io;
 use std::net::SocketAddr;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use control_api::parse;
+use process_support::parse;
 
 use crate::security::DEFAULT_LISTENER;
 

@@ -42,7 +42,7 @@ use control_api::ids::{BrokerId, DiskId, Incarnation};
 use control_api::image::MetadataImage;
 use control_api::level::Levels;
 use control_api::message::{BrokerDisk, BrokerRegistration};
-use control_api::process::BUILD;
+use process_support::process::BUILD;
 use prometheus::IntCounter;
 use ring::directory::{probe_directory, volume_bytes};
 use ring::signals::Termination;
@@ -243,8 +243,8 @@ fn shape(
         shards: config.sizing.shards,
         buffers: buffers_of_shard(config),
         budgets: config.sizing.budgets,
-        spare_segments: config.spare_segments,
-        spare_segment_bytes: config.spare_segment_bytes,
+        settings: config.shard.clone(),
+        spare_segment_bytes: config.shard.spare_segment_bytes(),
         journal: config.journal_dir.clone().map(|directory| JournalConfig {
             data: config.data.clone(),
             directory,
@@ -255,8 +255,6 @@ fn shape(
             staged_ms_max: STAGED_MS_MAX,
         }),
         connections_max,
-        connections_idle_ms_max: config.connections_idle_ms_max,
-        write_caching: config.write_caching,
         secret: config.credentials.secret().clone(),
         security: config.security.clone(),
         is_unclean_restart,

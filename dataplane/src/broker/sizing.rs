@@ -5,7 +5,7 @@
 //! ```
 
 use anyhow::ensure;
-use control_api::host_memory::MemoryLimit;
+use process_support::host_memory::MemoryLimit;
 
 use crate::limits::Budgets;
 

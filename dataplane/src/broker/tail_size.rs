@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use control_api::host_memory::HostMemory;
+use process_support::host_memory::HostMemory;
 use prometheus::IntGauge;
 use ring::Ring;
 use ring::directory::volume_bytes;

@@ -23,7 +23,7 @@ use crate::connection::tls::memory::TlsMemory;
 use crate::io::{BLOCK_BYTES, Buffer, Charge, Io, MemoryBudget, Pool, Slice};
 use crate::limits::*;
 use crate::task::line::Line;
-use control_api::topic_config::BATCH_BYTES_MAX;
+use config_tables::topic_config::BATCH_BYTES_MAX;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -478,7 +478,7 @@ mod tests {
         let _hops: Vec<_> = std::iter::from_fn(|| memory.hop(bytes)).collect();
         assert!(
             memory
-                .recompressed(control_api::topic_config::BATCH_BYTES_MAX)
+                .recompressed(config_tables::topic_config::BATCH_BYTES_MAX)
                 .is_some()
         );
     }

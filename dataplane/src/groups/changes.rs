@@ -4,7 +4,7 @@
 //! the control plane as much as one. They arrive in the order in which they were decided.
 
 use crate::io::Io;
-use crate::shard::group_question::{Change, Commit};
+use crate::messages::group::{Change, Commit};
 use crate::shard::peers::Peers;
 use control_api::calls::{ChangeGroups, CommitOffsets, DeleteGroups, DeleteOffsets};
 use control_api::groups::{GroupAction, GroupChange, PartitionOffset};

@@ -15,7 +15,7 @@ mod rebalance;
 
 use super::members::{Member, Members};
 use crate::io::Instant;
-use crate::shard::group_question::{
+use crate::messages::group::{
     Description, Generation, Join, JoinAnswer, JoinRefusal, Joined, Leaving, Name, Opaque, Sender,
     Sync, SyncAnswer, Synced, Ticket,
 };

@@ -17,22 +17,22 @@ use super::stored;
 use crate::coordination::ownership;
 use crate::io::{Instant, Io};
 use crate::limits::GROUPS_HELD_UP_MS;
-use crate::partition::routes::ShardId;
-use crate::shard::Shard;
-use crate::shard::calls::CallId;
-use crate::shard::consumer_question::BeatAnswer;
-use crate::shard::group_question::{
+use crate::messages::consumer_group::BeatAnswer;
+use crate::messages::group::{
     Description, Descriptions, GroupQuestion, JoinAnswer, JoinRefusal, ListedGroup, ListedGroups,
     SyncAnswer, Ticket,
 };
+use crate::partition::routes::ShardId;
+use crate::shard::Shard;
 use crate::shard::reconcile::configs_of_broker;
+use crate::task::calls::CallId;
 use crate::task::event::Event;
 use crate::task::log_limit::LogLimit;
 use crate::task::select;
-use control_api::group_config::{HEARTBEAT_INTERVAL_MS, SESSION_TIMEOUT_MS, group_value};
+use config_tables::group_config::{HEARTBEAT_INTERVAL_MS, SESSION_TIMEOUT_MS, group_value};
+use config_tables::topic_config::broker_value;
 use control_api::groups::StoredMembers;
 use control_api::image::coordinator_shard;
-use control_api::topic_config::broker_value;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

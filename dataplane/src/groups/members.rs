@@ -1,7 +1,7 @@
 //! The members of a group, and what they have in common: who leads them, which protocols all of them know, and how many have joined.
 
 use crate::io::Instant;
-use crate::shard::group_question::{
+use crate::messages::group::{
     DescribedMember, GenerationMember, Join, JoinedMember, Name, Opaque, Protocol, Ticket,
 };
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! A group's generation as the control plane keeps it, and back.
 
-use crate::shard::group_question::{Generation, GenerationMember, Name};
+use crate::messages::group::{Generation, GenerationMember, Name};
 use control_api::groups::parts::{GenerationAmendment, PART_BYTES_MAX};
 use control_api::groups::{GroupAction, StoredGeneration, StoredMember};
 use std::collections::VecDeque;
@@ -99,7 +99,7 @@ pub fn from_store(stored: StoredGeneration) -> Generation {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shard::group_question::Opaque;
+    use crate::messages::group::Opaque;
 
     #[test]
     fn a_generation_comes_back_as_it_was() {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use control_api::image::MetadataImage;
 use wire::{DecodeError, Reader};
 
-use crate::shard::consumer_question::Partitions;
+use crate::messages::consumer_group::Partitions;
 
 /// The type of groups whose members say so.
 pub(crate) const CONSUMER: &str = "consumer";

@@ -9,13 +9,13 @@ use crate::io::Io;
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::access::Access;
 use crate::shard::Shard;
+use config_tables::config_key::ConfigType;
+use config_tables::topic_config::{MIN_ISR, check_broker_config, check_topic_config, topic_key};
 use control_api::calls::AlterConfigs;
-use control_api::config_key::ConfigType;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
 use control_api::security::acl::Operation;
-use control_api::topic_config::{MIN_ISR, check_broker_config, check_topic_config, topic_key};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use wire::ErrorCode;
 

@@ -1,15 +1,15 @@
 //! What a configuration comes to, key by key: its value, where that comes from, and what it goes before. DescribeConfigs and
 //! CreateTopics show it, so both say the same.
 
-use control_api::config_key::{ConfigKey, ConfigType};
-use control_api::group_config::{behind, group_keys};
-use control_api::ids::BrokerId;
-use control_api::image::MetadataImage;
-use control_api::kafka_settings::{Change, kafka_settings};
-use control_api::topic_config::{
+use config_tables::config_key::{ConfigKey, ConfigType};
+use config_tables::group_config::{behind, group_keys};
+use config_tables::kafka_settings::{Change, kafka_settings};
+use config_tables::topic_config::{
     BROKER_KEYS, LOG_SCRUB_BYTES_PER_SECOND, PROCESS_KEYS, REPLICA_LINGER_MS, TOPIC_KEYS,
     broker_key, counts_for_one_broker, listener_key,
 };
+use control_api::ids::BrokerId;
+use control_api::image::MetadataImage;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 

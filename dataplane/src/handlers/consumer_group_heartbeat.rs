@@ -4,19 +4,19 @@ use super::groups::{self, ask_about_members};
 use super::staleness::Staleness;
 use crate::groups::consumer::assignors::Assignor;
 use crate::io::{Gather, Io};
+use crate::messages::consumer_group::{Beat, BeatAnswer, Departure, Partitions};
+use crate::messages::group::{GroupQuestion, Name};
 use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::{respond, respond_in_turns};
 use crate::shard::Shard;
-use crate::shard::consumer_question::{Beat, BeatAnswer, Departure, Partitions};
-use crate::shard::group_question::{GroupQuestion, Name};
 use crate::task::pace::Pace;
-use control_api::groups::pattern::{PatternError, TopicPattern};
 use control_api::ids::TopicId;
 use control_api::level::Level;
 use control_api::security::acl::{Operation, ResourceType};
 use std::collections::BTreeMap;
+use topic_pattern::{PatternError, TopicPattern};
 use wire::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatAssignment, ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse, ConsumerGroupHeartbeatResponseTopicPartitions,

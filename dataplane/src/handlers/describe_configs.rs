@@ -12,7 +12,7 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::task::pace::Pace;
-use control_api::config_key::ConfigType;
+use config_tables::config_key::ConfigType;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::message::ConfigResource;
@@ -35,7 +35,6 @@ pub(crate) const VERSIONS: Versions = 1..=4;
 
 pub(crate) async fn handle<I: Io>(
     shard: &Shard<I>,
-    connections_idle_ms_max: Option<u64>,
     context: &RequestContext<'_>,
     request: &DescribeConfigsRequest<'_>,
     answer: &mut Gather,
@@ -53,7 +52,9 @@ pub(crate) async fn handle<I: Io>(
     let image = shard.image();
     let log_directory = std::path::absolute(&shard.data).unwrap_or_else(|_| shard.data.clone());
     let process = ProcessSettings {
-        connections_idle_ms: connections_idle_ms_max
+        connections_idle_ms: shard
+            .settings
+            .connections_idle_ms_max()
             .map_or_else(|| "-1".to_owned(), |ms| ms.to_string()),
         log_directory: log_directory.to_string_lossy().into_owned(),
         in_force,

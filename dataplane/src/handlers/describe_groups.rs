@@ -5,11 +5,11 @@ use super::groups::{self, DEAD, EMPTY, STABLE, not_found};
 use crate::coordination::ownership::check_coordinator;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
+use crate::messages::group::{Description, Name};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
-use crate::shard::group_question::{Description, Name};
 use wire::messages::describe_groups::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
 };

@@ -4,16 +4,16 @@
 use super::staleness::Staleness;
 use crate::coordination::ownership::{check_coordinator, home_of};
 use crate::io::Io;
+use crate::messages::consumer_group::{ConsumerDescription, ConsumerDescriptions};
+use crate::messages::group::{
+    Change, ChangeAnswer, ChangeRefusal, Description, Descriptions, GroupQuestion, Name, Sender,
+};
 use crate::partition::routes::ShardId;
 use crate::request::access::Access;
 use crate::request::errors::control_error_code;
 use crate::shard::Shard;
-use crate::shard::calls::CallId;
-use crate::shard::consumer_question::{ConsumerDescription, ConsumerDescriptions};
-use crate::shard::group_question::{
-    Change, ChangeAnswer, ChangeRefusal, Description, Descriptions, GroupQuestion, Name, Sender,
-};
 use crate::shard::question::Answer;
+use crate::task::calls::CallId;
 use crate::task::pace::Pace;
 use control_api::calls::{FindGroups, SummarizeGroups};
 use control_api::groups::{GroupSummaries, GroupSummary};

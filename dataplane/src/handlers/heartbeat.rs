@@ -2,11 +2,11 @@
 
 use super::groups::{ask_about_members, authorize, sender};
 use crate::io::{Gather, Io};
+use crate::messages::group::{GroupAnswer, GroupQuestion};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
 use crate::shard::Shard;
-use crate::shard::group_question::{GroupAnswer, GroupQuestion};
 use wire::ErrorCode;
 use wire::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 

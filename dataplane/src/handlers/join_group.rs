@@ -2,14 +2,14 @@
 
 use super::groups::{ask_about_members, authorize};
 use crate::io::{Gather, Io};
+use crate::messages::group::{
+    GroupQuestion, Join, JoinAnswer, JoinRefusal, Name, Opaque, Protocol,
+};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::later::{Handled, Later};
 use crate::request::respond::{AnswerTo, respond_in_turns};
 use crate::shard::Shard;
-use crate::shard::group_question::{
-    GroupQuestion, Join, JoinAnswer, JoinRefusal, Name, Opaque, Protocol,
-};
 use std::collections::HashSet;
 use std::rc::Rc;
 use wire::messages::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};

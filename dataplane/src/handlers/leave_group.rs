@@ -2,11 +2,11 @@
 
 use super::groups::{ask_about_members, authorize};
 use crate::io::{Gather, Io};
+use crate::messages::group::{GroupQuestion, LeaveAnswer, Leaving, Name};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
-use crate::shard::group_question::{GroupQuestion, LeaveAnswer, Leaving, Name};
 use wire::messages::leave_group::{
     LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse,
 };

@@ -14,9 +14,9 @@ use crate::shard::transaction_question::{
     CoordinatorRequest, CoordinatorResponse, TransactionDescription, ask_coordinator,
 };
 use crate::task::pace::Pace;
-use control_api::groups::pattern::TopicPattern;
 use control_api::security::acl::{Operation, ResourceType};
 use std::collections::BTreeSet;
+use topic_pattern::TopicPattern;
 use wire::messages::list_transactions::{
     ListTransactionsRequest, ListTransactionsResponse, TransactionState,
 };

@@ -1,9 +1,9 @@
 //! What CreateTopics and the automatic creation of topics share: ids, and the defaults for partition count and replication factor.
 
 use crate::shard::reconcile::configs_of_broker;
+use config_tables::topic_config::broker_value;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataImage;
-use control_api::topic_config::broker_value;
 
 /// Kafka's longest topic name.
 const NAME_BYTES_MAX: usize = 249;

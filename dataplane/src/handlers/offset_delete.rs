@@ -4,17 +4,17 @@ use super::groups::{self, EMPTY};
 use super::staleness::Staleness;
 use crate::groups::subscription::{self, CONSUMER};
 use crate::io::{Gather, Io};
+use crate::messages::group::{Change, Description};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
-use crate::shard::group_question::{Change, Description};
 use crate::task::pace::{Pace, give_way};
-use control_api::groups::pattern::TopicPattern;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::security::acl::{Operation, ResourceType};
 use std::collections::BTreeSet;
+use topic_pattern::TopicPattern;
 use wire::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestTopic, OffsetDeleteResponse,
     OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,

@@ -17,10 +17,10 @@ use crate::shard::Shard;
 use crate::task::log_limit::LogLimit;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use control_api::printable::Printable;
 use control_api::secret::Secret;
 use control_api::secured::SecretSource;
 use control_api::security::scram::ScramMechanism;
+use process_support::printable::Printable;
 use std::io;
 use std::sync::Arc;
 

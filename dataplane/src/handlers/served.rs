@@ -20,7 +20,6 @@ pub(crate) struct Call<'a, I: Io> {
     pub(crate) shard: &'a Rc<Shard<I>>,
     pub(crate) state: &'a HandlerState,
     pub(crate) request_memory: &'a RequestMemory,
-    pub(crate) connections_idle_ms_max: Option<u64>,
     /// For the copy of its frame.
     pub(crate) copied: Option<&'a Charge>,
     /// When its turn came.
@@ -129,7 +128,7 @@ apis! {
     DescribeAcls needs [Describe on Cluster]: describe_acls::DescribeAclsRequest { unnamed: |_| describe_acls::response_elements(call.shard), };
     CreateAcls needs [Alter on Cluster]: create_acls::CreateAclsRequest;
     DeleteAcls needs [Alter on Cluster]: delete_acls::DeleteAclsRequest { unnamed: |_| describe_acls::response_elements(call.shard), };
-    DescribeConfigs needs [DescribeConfigs on Topic]: describe_configs::DescribeConfigsRequest { with: call.connections_idle_ms_max, };
+    DescribeConfigs needs [DescribeConfigs on Topic]: describe_configs::DescribeConfigsRequest;
     AlterConfigs needs [AlterConfigs on Topic]: alter_configs::AlterConfigsRequest;
     DescribeLogDirs needs [Describe on Cluster]: describe_log_dirs::DescribeLogDirsRequest;
     SaslAuthenticate needs [nothing]: sasl_authenticate::SaslAuthenticateRequest;

@@ -2,11 +2,11 @@
 
 use super::groups::{ask_about_members, authorize, sender};
 use crate::io::{Gather, Io};
+use crate::messages::group::{GroupQuestion, Name, Opaque, Sync, SyncAnswer};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
 use crate::shard::Shard;
-use crate::shard::group_question::{GroupQuestion, Name, Opaque, Sync, SyncAnswer};
 use crate::task::pace::Pace;
 use wire::ErrorCode;
 use wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};

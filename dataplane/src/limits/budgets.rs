@@ -6,7 +6,7 @@ use super::{
     MOVED_FRAME_BYTES_MAX, PLAIN_REQUEST_BYTES_MAX, REPLICA_FRAME_BYTES_MAX, REQUEST_ELEMENT_BYTES,
     REQUEST_ELEMENTS_MAX, REQUEST_MEMORY_BYTES_MAX,
 };
-use control_api::topic_config::BATCH_BYTES_MAX;
+use config_tables::topic_config::BATCH_BYTES_MAX;
 
 const MIB: usize = 1 << 20;
 

@@ -3,7 +3,7 @@
 use crate::io::BLOCK_BYTES;
 
 /// The largest batch that a log takes, whatever `max.message.bytes` says; also the largest that recovery believes.
-pub const BATCH_BYTES_MAX: usize = control_api::topic_config::BATCH_BYTES_MAX;
+pub const BATCH_BYTES_MAX: usize = config_tables::topic_config::BATCH_BYTES_MAX;
 
 /// The smallest batch: the 61 bytes of a header.
 pub const BATCH_BYTES_MIN: usize = 61;

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::io::{self, ErrorKind};
 
+use config_tables::topic_config::CompactionConfig;
 use control_api::ids::LeaderEpoch;
-use control_api::topic_config::CompactionConfig;
 use wire::BatchHeader;
 
 use crate::io::Instant;

@@ -26,7 +26,7 @@ use self::replicas::{ReplicaFamilies, ReplicaShare};
 use self::requests::{RequestCounts, RequestFamilies};
 use self::sends::SendFamilies;
 use self::writes::WriteFamilies;
-use control_api::process::ProcessCollector;
+use process_support::process::ProcessCollector;
 use prometheus::core::{AtomicU64, GenericLocalCounter};
 use prometheus::local::LocalHistogram;
 use prometheus::{

@@ -1,8 +1,8 @@
 //! Renders a broker's `/metrics`: the registry, and the Kafka metrics that are derived from it or read from `/proc`.
 
 use super::partitions::OFFSET_FAMILIES;
-use control_api::process::disk_bytes;
-use control_api::scrapers::{Family, OffsetSource};
+use process_support::process::disk_bytes;
+use process_support::scrapers::{Family, OffsetSource};
 use prometheus::proto::MetricFamily;
 use prometheus::{Registry, TextEncoder};
 

@@ -3,7 +3,7 @@
 //! A gauge of the library's own carries its description and labels, 600 bytes each; a broker may hold very many partitions, so here
 //! each has its numbers alone. The table is locked when partitions come and go and while it is scraped, never on the path of a record.
 
-use control_api::scrapers::partition_metrics;
+use process_support::scrapers::partition_metrics;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::{Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use std::collections::{BTreeMap, HashMap};

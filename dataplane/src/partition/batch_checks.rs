@@ -4,7 +4,7 @@
 use crate::log::limits::BATCH_BYTES_MAX;
 use crate::partition::inspection::Inspector;
 use crate::partition::tickets::Ticket;
-use control_api::topic_config::{TimestampType, TopicConfig};
+use config_tables::topic_config::{TimestampType, TopicConfig};
 use wire::{Batch, ErrorCode, NO_TIMESTAMP, RecordTimes, Records};
 
 /// What the checks found, apart from the batch itself: enough for the shard that appends it.

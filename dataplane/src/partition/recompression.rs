@@ -9,7 +9,7 @@ use crate::log::compress::Compressor;
 use crate::log::decompress::Decompressor;
 use crate::log::with_payload;
 use crate::task::pace;
-use control_api::topic_config::CompressionType;
+use config_tables::topic_config::CompressionType;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;

@@ -4,9 +4,9 @@
 
 use crate::io::Io;
 use crate::partition::Partition;
+use config_tables::topic_config::TopicConfig;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{PartitionRecord, TopicRecord};
-use control_api::topic_config::TopicConfig;
 use foldhash::HashMap;
 use std::cell::RefCell;
 use std::rc::Rc;

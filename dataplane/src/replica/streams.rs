@@ -8,12 +8,12 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use config_tables::topic_config::broker_value;
 use control_api::calls::AlterPartitions;
 use control_api::ids::{BrokerId, Incarnation, LeaderEpoch, RegisteredBroker};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::partitions::{InSyncChange, InSyncRefusal};
-use control_api::topic_config::broker_value;
 
 use super::adding::AddingLookup;
 use super::connect;

@@ -12,7 +12,7 @@ use crate::server::overflow::Overflow;
 use crate::shard::message::ClientHandoff;
 use crate::shard::reconcile::configs_of_broker;
 use crate::task::pace;
-use control_api::topic_config::broker_value;
+use config_tables::topic_config::broker_value;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;

@@ -42,8 +42,6 @@ pub struct Clients<I: Io> {
     pub(super) connections: Registry<I>,
     /// Open connections of each shard.
     pub(super) loads: Arc<[AtomicUsize]>,
-    /// How long nothing may move on a connection; `None` for as long as it likes.
-    pub(super) connections_idle_ms_max: Option<u64>,
     /// Slow senders disconnected so far, and when that is next logged.
     evictions: Cell<(u64, Instant)>,
     pub(super) failed_migrations: LogLimit,
@@ -61,11 +59,7 @@ pub struct Clients<I: Io> {
 }
 
 impl<I: Io> Clients<I> {
-    pub(super) fn new(
-        shard: Rc<Shard<I>>,
-        loads: Arc<[AtomicUsize]>,
-        connections_idle_ms_max: Option<u64>,
-    ) -> Rc<Self> {
+    pub(super) fn new(shard: Rc<Shard<I>>, loads: Arc<[AtomicUsize]>) -> Rc<Self> {
         Rc::new(Clients {
             request_memory: RequestMemory::new(shard.budgets.requests),
             state: HandlerState::new(shard.io.random_u64()),
@@ -76,7 +70,6 @@ impl<I: Io> Clients<I> {
             produced_at: Cell::new(None),
             connections: Registry::default(),
             loads,
-            connections_idle_ms_max,
             evictions: Cell::default(),
             failed_migrations: LogLimit::default(),
             logins: BoundedTasks::new(LOGINS_MAX),

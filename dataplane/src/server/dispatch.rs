@@ -306,7 +306,6 @@ async fn handle<I: Io>(
         shard,
         state,
         request_memory,
-        connections_idle_ms_max,
         ..
     } = &*client.clients;
     let mut reader = Reader::new(&frame).with_elements_max(shard.budgets.request_elements());
@@ -332,7 +331,6 @@ async fn handle<I: Io>(
         shard,
         state,
         request_memory,
-        connections_idle_ms_max: *connections_idle_ms_max,
         copied,
         at: started.at,
     };

@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use control_api::level::Level;
-use control_api::printable::Printable;
+use process_support::printable::Printable;
 use wire::ApiKey;
 
 use crate::connection::frame::{Frame, FrameError, FrameReader};

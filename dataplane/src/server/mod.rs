@@ -31,7 +31,7 @@ use crate::replica::{caller, streams};
 use crate::shard::mesh::Receiver;
 use crate::shard::message::{ControlMessage, Message};
 use crate::shard::{
-    Shard, ShardParts, health, new_epochs, reconcile, report, serve, unverified, watermarks,
+    Shard, ShardParts, health, reconcile, report, serve, slots, unverified, watermarks,
 };
 use crate::transactions::{Coordinator as TransactionCoordinator, resolver};
 use std::rc::Rc;
@@ -43,8 +43,6 @@ pub struct ServerParts<I: Io> {
     pub shard: ShardParts<I>,
     /// Open connections of each shard.
     pub loads: Arc<[AtomicUsize]>,
-    /// How long nothing may move on a connection; `None` for as long as it likes.
-    pub connections_idle_ms_max: Option<u64>,
     pub replication_failures: FailureHistory,
     pub throttles: Throttles,
 }
@@ -61,7 +59,7 @@ impl<I: Io> Server<I> {
     pub fn new(parts: ServerParts<I>) -> Rc<Self> {
         let shard = Shard::new(parts.shard);
         Rc::new(Server {
-            clients: Clients::new(shard.clone(), parts.loads, parts.connections_idle_ms_max),
+            clients: Clients::new(shard.clone(), parts.loads),
             replication_failures: parts.replication_failures,
             throttles: parts.throttles,
             coordinator: Coordinator::new(shard.clone()),
@@ -86,9 +84,13 @@ impl<I: Io> Server<I> {
         ));
         shard.io.spawn(report::run(shard.clone()));
         shard.io.spawn(health::run(shard.clone()));
-        shard
-            .io
-            .spawn(new_epochs::run(shard.clone(), reconcile::renew_slot));
+        let leading = shard.clone();
+        let on_begun = move |key| {
+            if !leading.stopping.get() {
+                slots::renew_slot(&leading, key);
+            }
+        };
+        (shard.io).spawn(shard.new_epochs.clone().run(shard.peers.clone(), on_begun));
         shard.io.spawn(coordinator.clone().run());
         shard.io.spawn(log_ends::report(shard.clone()));
         let runtime = CoordinatorRuntime::new(

@@ -3,8 +3,8 @@
 use crate::io::Io;
 use crate::partition::routes::ShardId;
 use crate::shard::Shard;
-use crate::shard::calls::CallId;
 use crate::shard::transaction_question::{CoordinatorAnswer, CoordinatorRequest};
+use crate::task::calls::CallId;
 use crate::transactions::Coordinator;
 use std::rc::Rc;
 

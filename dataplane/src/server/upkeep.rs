@@ -51,7 +51,7 @@ pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
         shard.frame_memory.release_unused();
         shard.replica_frame_memory.release_unused();
         connections.end_hoarder(&shard.io);
-        if let Some(idle_ms_max) = clients.connections_idle_ms_max {
+        if let Some(idle_ms_max) = shard.settings.connections_idle_ms_max() {
             connections.end_idle(&shard.io, idle_ms_max);
         }
     }

@@ -5,9 +5,9 @@
 
 use crate::io::Io;
 use crate::shard::Shard;
+use config_tables::topic_config::WRITE_CACHING_DEFAULT;
 use control_api::calls::AlterConfigs;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
-use control_api::topic_config::WRITE_CACHING_DEFAULT;
 use std::rc::Rc;
 
 /// After a try that did not go well, until the next.

@@ -4,7 +4,7 @@
 //! holds an Admit until earlier markers are written.
 
 use crate::io::Instant;
-use crate::shard::calls::{Call, CallId, Calls, OpenCount};
+use crate::task::calls::{Call, CallId, Calls, OpenCount};
 use crate::task::event::Event;
 use crate::task::log_limit::LogLimit;
 use control_api::codec;

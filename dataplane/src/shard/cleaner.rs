@@ -4,8 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
+use config_tables::topic_config::broker_value;
 use control_api::level::Level;
-use control_api::topic_config::broker_value;
 
 use crate::io::{Instant, Io};
 use crate::log::{CleanError, CleanerLimits, CleaningNeed, PassStats};

@@ -3,11 +3,11 @@
 use crate::connection::peer::Peer;
 use crate::connection::stream::StreamHandoff;
 use crate::io::Io;
+use crate::messages::group::GroupQuestion;
+use crate::messages::transaction::{CoordinatorAnswer, CoordinatorRequest};
 use crate::partition::routes::{PartitionKey, ShardId};
-use crate::shard::calls::CallId;
-use crate::shard::group_question::GroupQuestion;
 use crate::shard::question::{ControlAnswer, Question, Reply};
-use crate::shard::transaction_messages::{CoordinatorAnswer, CoordinatorRequest};
+use crate::task::calls::CallId;
 use control_api::ids::{BrokerEpoch, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage};
 use control_api::message::Request;

@@ -4,13 +4,11 @@
 //! placement table. What runs on it is above: `server` takes its messages and serves its clients.
 
 pub(crate) mod broker_calls;
-pub mod calls;
 pub(crate) mod cleaner;
-pub mod consumer_question;
-pub mod group_question;
 pub(crate) mod health;
 mod health_state;
 mod held;
+mod lifecycle;
 pub mod log_sizes;
 pub mod mesh;
 pub mod message;
@@ -23,18 +21,26 @@ pub mod ready;
 pub mod reconcile;
 pub mod report;
 pub mod serve;
+pub(crate) mod slots;
 pub(crate) mod standing;
 pub mod strays;
-pub mod transaction_messages;
 pub mod transaction_question;
 pub mod unverified;
 pub(crate) mod watermarks;
+
+// Releases had these modules here.
+pub use crate::messages::{
+    consumer_group as consumer_question, group as group_question,
+    transaction as transaction_messages,
+};
+pub use crate::task::calls;
 
 use self::broker_calls::BrokerCalls;
 use self::health_state::{Health, Watermarks};
 use self::held::Held;
 use self::mesh::Sender;
 use self::message::{ControlMessage, Message};
+use self::new_epochs::NewEpochs;
 use self::opening_turns::OpeningTurns;
 use self::peers::Peers;
 use self::placement::Placement;
@@ -53,6 +59,7 @@ use crate::partition::partitions::Partitions;
 use crate::partition::routes::{PartitionKey, ShardId};
 use crate::partition::worklist::{Task, Worklists};
 use crate::security::Security;
+use crate::settings::ShardSettings;
 use crate::task::event::Event;
 use crate::task::pace::Pace;
 use crate::task::select;
@@ -91,6 +98,7 @@ pub struct ShardParts<I: Io> {
     /// Buffers that the tails of this shard's partitions may use.
     pub tail_buffers: usize,
     pub budgets: Budgets,
+    pub settings: ShardSettings,
     /// Authenticates replication streams.
     pub secret: SecretSource,
     pub security: Arc<Security>,
@@ -105,6 +113,7 @@ pub struct Shard<I: Io> {
     pub io: I,
     pub metrics: ShardMetrics,
     pub budgets: Budgets,
+    pub settings: ShardSettings,
     pub frame_memory: Rc<FrameMemory>,
     /// Replication has budgets of its own, because clients may hold theirs while they wait for replication.
     pub replica_frame_memory: Rc<FrameMemory>,
@@ -140,8 +149,7 @@ pub struct Shard<I: Io> {
     pub(crate) worklists: Rc<Worklists>,
     opening: Arc<AtomicUsize>,
     openings: Openings,
-    /// Elected replicas whose leader epoch is not in the epoch chain yet.
-    new_epochs: RefCell<BTreeSet<PartitionKey>>,
+    pub(crate) new_epochs: Rc<NewEpochs<I>>,
     health: Health,
     watermarks: Watermarks,
     opening_turns: OpeningTurns,
@@ -171,6 +179,7 @@ impl<I: Io> Shard<I> {
             broker: parts.broker,
             data: parts.data,
             budgets: parts.budgets,
+            settings: parts.settings,
             broker_calls: BrokerCalls::new(parts.metrics.replicas.call_failures.clone()),
             metrics: ShardMetrics::new(parts.metrics),
             replica_frame_memory: Rc::new(frame_memory.for_replication()),
@@ -197,7 +206,7 @@ impl<I: Io> Shard<I> {
             worklists: Rc::default(),
             opening: parts.opening,
             openings: Openings::default(),
-            new_epochs: RefCell::default(),
+            new_epochs: NewEpochs::new(parts.io.clone()),
             health: Health::default(),
             watermarks: Watermarks::default(),
             opening_turns: OpeningTurns::new(logs_at_start),

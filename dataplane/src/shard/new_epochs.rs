@@ -1,5 +1,7 @@
 //! Commits a new leader's epoch to the controllers' epoch chain, which it must do before it serves (`docs/internals/recovery.md`).
 
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use control_api::calls::BeginEpochs;
@@ -14,10 +16,11 @@ use crate::io::Io;
 use crate::log::Offset;
 use crate::partition::Partition;
 use crate::partition::routes::PartitionKey;
-use crate::shard::Shard;
-use crate::task::select;
+use crate::shard::peers::Peers;
+use crate::task::event::Event;
+use crate::task::log_limit::LogLimit;
 
-/// A request that failed, or that had to wait for a truncation, is tried again after this long.
+/// A request or a truncation that failed is tried again after this long.
 const RETRY_MS: u64 = 50;
 
 /// Whether the recovery rule compares this partition's logs before each election. With one holder it has nothing to compare.
@@ -29,156 +32,158 @@ pub(crate) fn is_verified_by_election(image: &MetadataImage, key: PartitionKey) 
         })
 }
 
-/// Returns whether the elected replica may serve. If its epoch is not in the chain, it is queued for [`run`].
-///
-/// The first epoch and a sole replica need no entry. A leader that already serves when it comes to need one goes on serving.
-pub(super) fn may_serve<I: Io>(
-    shard: &Shard<I>,
+/// The elected replicas of a shard whose leader epoch is not in the chain yet.
+pub(crate) struct NewEpochs<I: Io> {
+    io: I,
+    queue: RefCell<BTreeMap<PartitionKey, Elected<I>>>,
+    queued: Event,
+    process: Cell<Option<RegisteredBroker>>,
+    failure_lines: LogLimit,
+}
+
+struct Elected<I: Io> {
     key: PartitionKey,
-    partition: &Partition<I>,
-    record: &PartitionRecord,
-) -> bool {
-    let is_needed = shard.with_image(|image| image.feature_level >= Level::RECOVERY)
-        && record.replicas.len() > 1
-        && record.leader_epoch > LeaderEpoch(0);
-    if !is_needed || partition.completeness().has_begun(record.leader_epoch) {
-        return true;
-    }
-    shard.new_epochs.borrow_mut().insert(key);
-    partition.leads() && partition.epoch() == record.leader_epoch
+    partition: Rc<Partition<I>>,
+    epoch: LeaderEpoch,
 }
 
-/// Runs until the shard stops. `on_begun` lets the partition serve.
-pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>, on_begun: fn(&Shard<I>, PartitionKey)) {
-    while !shard.stopping.get() {
-        let seen = shard.changed.generation();
-        let keys = Vec::from_iter(shard.new_epochs.take());
-        for keys in keys.chunks(REPORTS_MAX) {
-            begin(&shard, keys, on_begun).await;
-        }
-        let changed = shard.changed.changed_since(seen);
-        if shard.new_epochs.borrow().is_empty() {
-            changed.await;
-        } else {
-            select::until(&shard.io, shard.io.now().after_ms(RETRY_MS), changed).await;
-        }
+impl<I: Io> NewEpochs<I> {
+    pub(super) fn new(io: I) -> Rc<Self> {
+        Rc::new(NewEpochs {
+            io,
+            queue: RefCell::default(),
+            queued: Event::default(),
+            process: Cell::new(None),
+            failure_lines: LogLimit::default(),
+        })
     }
-}
 
-async fn begin<I: Io>(
-    shard: &Rc<Shard<I>>,
-    keys: &[PartitionKey],
-    on_begun: fn(&Shard<I>, PartitionKey),
-) {
-    let retry = |key| shard.new_epochs.borrow_mut().insert(key);
-    let (mut asking, mut epochs) = (Vec::new(), Vec::new());
-    for key in keys.iter().copied() {
-        let Some(partition) = shard
-            .open_partition(key)
-            .filter(|it| is_waiting(shard, key, it))
-        else {
-            continue;
+    /// Returns whether the elected replica may serve, and queues it if its epoch is not in the chain.
+    ///
+    /// The first epoch and a sole replica need no entry. A leader that already serves when it comes to need one goes on serving.
+    pub(super) fn may_serve(
+        &self,
+        key: PartitionKey,
+        partition: &Rc<Partition<I>>,
+        record: &PartitionRecord,
+        process: Option<RegisteredBroker>,
+    ) -> bool {
+        let epoch = record.leader_epoch;
+        if record.replicas.len() == 1
+            || epoch == LeaderEpoch(0)
+            || partition.completeness().has_begun(epoch)
+        {
+            return true;
+        }
+        self.process.set(process);
+        let elected = Elected {
+            key,
+            partition: partition.clone(),
+            epoch,
         };
-        if partition.is_being_cut() {
-            retry(key);
-            continue;
+        self.queue.borrow_mut().insert(key, elected);
+        self.queued.notify();
+        partition.leads() && partition.epoch() == epoch
+    }
+
+    /// `on_begun` lets a partition serve.
+    pub(crate) async fn run(self: Rc<Self>, peers: Rc<Peers<I>>, on_begun: impl Fn(PartitionKey)) {
+        loop {
+            let seen = self.queued.generation();
+            let mut queued = self.queue.take().into_values().peekable();
+            while queued.peek().is_some() {
+                let batch = queued.by_ref().take(REPORTS_MAX).collect();
+                self.begin(&peers, batch, &on_begun).await;
+            }
+            self.queued.changed_since(seen).await;
         }
+    }
+
+    async fn begin(
+        self: &Rc<Self>,
+        peers: &Peers<I>,
+        mut batch: Vec<Elected<I>>,
+        on_begun: &impl Fn(PartitionKey),
+    ) {
+        batch.retain(Elected::is_waiting);
+        for elected in batch.extract_if(.., |it| it.partition.is_being_cut()) {
+            self.io.spawn(self.clone().truncate(elected, None));
+        }
+        let Some(broker) = self.process.get().filter(|_| !batch.is_empty()) else {
+            return;
+        };
+        let epochs = batch.iter().map(Elected::request).collect();
+        let outcomes = match peers.call_controller(BeginEpochs { broker, epochs }).await {
+            Ok(outcomes) => outcomes,
+            Err(error) => {
+                if let Some(suppressed) = self.failure_lines.allow(self.io.now()) {
+                    tracing::warn!(partitions = batch.len(), %error, suppressed, "cannot commit new leader epochs; those partitions wait");
+                }
+                self.io.sleep_until(self.io.now().after_ms(RETRY_MS)).await;
+                return batch.into_iter().for_each(|elected| self.requeue(elected));
+            }
+        };
+        for (elected, outcome) in batch.into_iter().zip(outcomes) {
+            match outcome {
+                _ if !elected.is_waiting() => {}
+                EpochOutcome::Begun => {
+                    elected.partition.completeness().note_begun(elected.epoch);
+                    on_begun(elected.key);
+                }
+                EpochOutcome::Truncate(to) => self
+                    .io
+                    .spawn(self.clone().truncate(elected, Some(Offset(to)))),
+                // Newer metadata is on its way.
+                EpochOutcome::Stale => {}
+            }
+        }
+    }
+
+    /// Waits for a truncation that is under way, removes the superseded records from `to` on, and asks again.
+    async fn truncate(self: Rc<Self>, elected: Elected<I>, to: Option<Offset>) {
+        let partition = &elected.partition;
+        partition.log().cut_has_ended().await;
+        if let Some(to) = to.filter(|_| elected.is_waiting()) {
+            tracing::info!(partition = %partition.identity(), %to, log_end = %partition.log_end(), "the new leader truncates uncommitted records of an earlier epoch");
+            // The log reports its own failure.
+            if partition.follower().truncate(to).await.is_err() {
+                self.io.sleep_until(self.io.now().after_ms(RETRY_MS)).await;
+            }
+        }
+        self.requeue(elected);
+    }
+
+    fn requeue(&self, elected: Elected<I>) {
+        self.queue
+            .borrow_mut()
+            .entry(elected.key)
+            .or_insert(elected);
+        self.queued.notify();
+    }
+}
+
+impl<I: Io> Elected<I> {
+    fn is_waiting(&self) -> bool {
+        let partition = &self.partition;
+        partition.epoch() == self.epoch
+            && !partition.is_poisoned()
+            && !partition.completeness().has_begun(self.epoch)
+    }
+
+    fn request(&self) -> NewEpoch {
+        let partition = &self.partition;
         // A leader that already serves keeps all its records.
         let kept = if partition.leads() {
             partition.log_end()
         } else {
             partition.high_watermark()
         };
-        epochs.push(NewEpoch {
-            topic: key.topic,
-            partition: key.partition as u32,
-            leader_epoch: partition.epoch(),
+        NewEpoch {
+            topic: self.key.topic,
+            partition: self.key.partition as u32,
+            leader_epoch: self.epoch,
             log: partition.completeness().summary(),
             high_watermark: kept.0,
-        });
-        asking.push((key, partition.epoch(), partition));
-    }
-    // Each partition is queued again when the process is registered.
-    let Some(epoch) = shard
-        .health
-        .registration
-        .get()
-        .filter(|_| !epochs.is_empty())
-    else {
-        return;
-    };
-    let id = shard.broker;
-    let broker = RegisteredBroker { id, epoch };
-    let outcomes = match shard
-        .peers
-        .call_controller(BeginEpochs { broker, epochs })
-        .await
-    {
-        Ok(outcomes) => outcomes,
-        Err(error) => {
-            if let Some(suppressed) = shard.health.lines.allow(shard.io.now()) {
-                tracing::warn!(partitions = asking.len(), %error, suppressed, "cannot commit new leader epochs; those partitions wait");
-            }
-            shard
-                .io
-                .sleep_until(shard.io.now().after_ms(RETRY_MS))
-                .await;
-            shard
-                .new_epochs
-                .borrow_mut()
-                .extend(asking.iter().map(|(key, ..)| *key));
-            return;
-        }
-    };
-    for ((key, epoch, partition), outcome) in asking.into_iter().zip(outcomes) {
-        match outcome {
-            _ if partition.epoch() != epoch => {}
-            EpochOutcome::Begun => {
-                partition.completeness().note_begun(epoch);
-                on_begun(shard, key);
-            }
-            EpochOutcome::Truncate(to) => {
-                shard
-                    .io
-                    .spawn(truncate(shard.clone(), key, partition, epoch, Offset(to)));
-            }
-            // Newer metadata is on its way.
-            EpochOutcome::Stale => {}
         }
     }
-}
-
-/// Whether the metadata still names this replica as the leader of an epoch that it has not begun.
-fn is_waiting<I: Io>(shard: &Shard<I>, key: PartitionKey, partition: &Partition<I>) -> bool {
-    let is_elected = shard.with_image(|image| {
-        let topic = image.topics.get(&key.topic);
-        let record = topic.and_then(|topic| topic.partitions.get(key.partition as usize));
-        record.is_some_and(|it| {
-            it.leader == Some(shard.broker) && it.leader_epoch == partition.epoch()
-        })
-    });
-    is_elected && !partition.is_poisoned() && !partition.completeness().has_begun(partition.epoch())
-}
-
-/// Removes the records that a later leader epoch has superseded, and asks again.
-async fn truncate<I: Io>(
-    shard: Rc<Shard<I>>,
-    key: PartitionKey,
-    partition: Rc<Partition<I>>,
-    epoch: LeaderEpoch,
-    to: Offset,
-) {
-    if partition.epoch() != epoch {
-        return;
-    }
-    tracing::info!(partition = %partition.identity(), %to, log_end = %partition.log_end(), "the new leader truncates uncommitted records of an earlier epoch");
-    // The log reports its own failure, and another replica then leads.
-    if partition.follower().truncate(to).await.is_err() {
-        shard
-            .io
-            .sleep_until(shard.io.now().after_ms(RETRY_MS))
-            .await;
-    }
-    shard.new_epochs.borrow_mut().insert(key);
-    shard.changed.notify();
 }

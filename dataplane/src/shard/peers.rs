@@ -4,15 +4,15 @@ use crate::io::Io;
 use crate::limits::{
     APPEND_CALLS_MAX, CALLS_MAX, INBOX_APPENDS_MAX, INBOX_FULL_PAUSE_MS, INBOX_MESSAGES_MAX,
 };
+use crate::messages::group::GroupQuestion;
+use crate::messages::transaction::{CoordinatorAnswer, CoordinatorRequest};
 use crate::partition::append::ProduceOutcome;
 use crate::partition::foreign_appends::ForeignRequest;
 use crate::partition::routes::ShardId;
-use crate::shard::calls::{Call, CallId};
-use crate::shard::group_question::GroupQuestion;
 use crate::shard::mesh::Sender;
 use crate::shard::message::{ControlMessage, Message};
 use crate::shard::question::{Answer, OpenCalls, Question, Reply};
-use crate::shard::transaction_messages::{CoordinatorAnswer, CoordinatorRequest};
+use crate::task::calls::{Call, CallId};
 use crate::task::line::Line;
 use control_api::calls::{self, Outcome};
 use control_api::message::{ControlError, Request, Response};

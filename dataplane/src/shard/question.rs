@@ -3,21 +3,19 @@
 use crate::io::Instant;
 use crate::io::budget::ReleaseSignal;
 use crate::log::Offset;
+use crate::messages::consumer_group::{BeatAnswer, ConsumerDescriptions};
+use crate::messages::group::{
+    ChangeAnswer, Descriptions, GroupAnswer, JoinAnswer, LeaveAnswer, ListedGroups, SyncAnswer,
+};
+use crate::messages::transaction::{AbortAnswer, CoordinatorAnswer, FirstOffsets, MarkerResult};
 use crate::partition::append::ProduceOutcome;
 use crate::partition::fetch_watch::Watch;
 use crate::partition::foreign_appends::ForeignRequest;
 use crate::partition::read::{PartitionRead, ReadLimit, ReadOutcome};
 use crate::partition::routes::{PartitionKey, Readable};
 use crate::partition::{ActiveProducer, EpochEnd, EpochQuery, ListedOffset, OffsetQuery};
-use crate::shard::calls::{Call, CallId, Calls, OpenCount};
-use crate::shard::consumer_question::{BeatAnswer, ConsumerDescriptions};
-use crate::shard::group_question::{
-    ChangeAnswer, Descriptions, GroupAnswer, JoinAnswer, LeaveAnswer, ListedGroups, SyncAnswer,
-};
-use crate::shard::transaction_messages::{
-    AbortAnswer, CoordinatorAnswer, FirstOffsets, MarkerResult,
-};
 use crate::task::abandon::Asked;
+use crate::task::calls::{Call, CallId, Calls, OpenCount};
 use control_api::ids::TopicId;
 use control_api::message::{ControlError, Response};
 use control_api::transactions::calls::MarkerSafety;

@@ -11,7 +11,7 @@ use crate::partition::scrub::{self, ScrubHost};
 use crate::partition::worklist::Task;
 use crate::shard::Shard;
 use crate::shard::message::{ControlMessage, Reached};
-use control_api::topic_config::{LOG_SCRUB_BYTES_PER_SECOND, broker_configs, broker_value};
+use config_tables::topic_config::{LOG_SCRUB_BYTES_PER_SECOND, broker_configs, broker_value};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;

@@ -1,13 +1,13 @@
 //! Answers what other shards ask, with the same functions that answer the clients of this one.
 
 use crate::io::Io;
+use crate::messages::transaction::AbortAnswer;
 use crate::partition::read;
 use crate::partition::routes::{Readable, ShardId};
 use crate::partition::transactions::abort_open;
-use crate::shard::calls::CallId;
 use crate::shard::question::{Answer, DataArrived, NotReady, Question};
-use crate::shard::transaction_messages::AbortAnswer;
 use crate::shard::{Shard, log_sizes, ready, transaction_question};
+use crate::task::calls::CallId;
 use crate::task::select;
 use std::rc::Rc;
 

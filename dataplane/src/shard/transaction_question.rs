@@ -5,12 +5,12 @@
 
 use crate::io::{Instant, Io};
 use crate::log::Offset;
+use crate::messages::transaction::FirstOffsets;
 use crate::partition::routes::{PartitionKey, Place, ShardId};
 use crate::partition::transactions::{abort_open, write_marker};
 use crate::shard::Shard;
 use crate::shard::broker_calls::{CallError, PendingCall};
 use crate::shard::question::Question;
-use crate::shard::transaction_messages::FirstOffsets;
 use crate::task::lasting::Started;
 use crate::task::select;
 use control_api::ids::BrokerId;
@@ -23,7 +23,7 @@ use control_api::transactions::{Marker, PartitionId, Producer};
 use std::collections::BTreeMap;
 use wire::ErrorCode;
 
-pub use crate::shard::transaction_messages::{
+pub use crate::messages::transaction::{
     CoordinatorAnswer, CoordinatorRequest, CoordinatorResponse, MarkerResult,
     TransactionDescription,
 };

@@ -2,6 +2,7 @@
 
 pub mod abandon;
 pub mod bounded;
+pub mod calls;
 pub mod event;
 pub mod lasting;
 pub mod line;

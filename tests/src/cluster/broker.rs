@@ -21,6 +21,7 @@ use dataplane::log::LogShared;
 use dataplane::log::journal::JournalConfig;
 use dataplane::metrics::Metrics;
 use dataplane::security::{Listener, Security};
+use dataplane::settings::ShardSettings;
 use dataplane::shard::Shard;
 use dataplane::shard::mesh::Sender;
 use dataplane::shard::message::{ControlMessage, Message};
@@ -212,12 +213,14 @@ async fn run(
         data,
         shards: options.shards,
         buffers: options.tail_buffers + OLD_BUFFERS,
-        spare_segments: options.spares * options.shards,
+        settings: ShardSettings {
+            spare_segments: options.spares * options.shards,
+            connections_max_idle_ms: CONNECTIONS_IDLE_MS_MAX as i64,
+            ..ShardSettings::default()
+        },
         spare_segment_bytes: SPARE_BYTES,
         journal: options.journal.map(|it| it.initial().config()),
         connections_max: CONNECTIONS_MAX,
-        connections_idle_ms_max: Some(CONNECTIONS_IDLE_MS_MAX),
-        write_caching: None,
         secret: SecretSource::None,
         security: Arc::new(Security::open(Listener::plaintext(
             address(options.port),

@@ -16,6 +16,9 @@ use crate::sim::CrashKind;
 /// How long a scenario waits for a broker to stop or to register.
 const WAIT_MS_MAX: u64 = 2_000;
 
+/// No timer may give up on a replica that has the only intact copy.
+const LONG_ABSENCE_MS: u64 = 13_000;
+
 /// Stops a broker, usually, and destroys records on its disk. Half of the time the other replicas stop first, so that the controllers
 /// take the damaged replica for the best one.
 pub(super) fn destroy_records(
@@ -39,6 +42,12 @@ pub(super) fn destroy_records(
     let mut first = Some(broker).filter(|_| cluster.draw(2) == 0);
     while let Some(id) = first.take().or_else(|| cluster.pick(stopped.clone())) {
         stopped.retain(|other| *other != id);
+        if stopped.is_empty() && id != broker && cluster.draw(3) == 0 {
+            // Clients are at work for a while before and after the others could have stopped waiting.
+            cluster.pass(300);
+            idle(cluster, work, LONG_ABSENCE_MS);
+            cluster.pass(700);
+        }
         cluster.boot(id);
         cluster.pass(cluster.draw(500));
     }

@@ -16,12 +16,13 @@ use dataplane::partition::lease::Lease;
 use dataplane::partition::routes::{PartitionKey, ShardId};
 use dataplane::security::{Listener, Security};
 use dataplane::server::{Server, ServerParts};
+use dataplane::settings::ShardSettings;
 use dataplane::shard::ShardParts;
-use dataplane::shard::calls::Call;
 use dataplane::shard::mesh::inbox;
 use dataplane::shard::message::Message;
 use dataplane::shard::placement::Placement;
 use dataplane::shard::question::{OpenCalls, Question, Reply};
+use dataplane::task::calls::Call;
 use dataplane::task::select;
 use millrace_tests::sim::SimIo;
 use wire::messages::AnyRequest;
@@ -109,6 +110,10 @@ fn replies_that_find_an_inbox_full_arrive_once_there_is_room() {
     let (asker, replies) = inbox();
     let (control, _from_shard) = inbox();
     let shard = ShardParts {
+        settings: ShardSettings {
+            connections_max_idle_ms: -1,
+            ..ShardSettings::default()
+        },
         budgets: Default::default(),
         id: ShardId(0),
         broker: BROKER,
@@ -139,7 +144,6 @@ fn replies_that_find_an_inbox_full_arrive_once_there_is_room() {
     let server = Server::new(ServerParts {
         shard,
         loads: (0..2).map(|_| AtomicUsize::new(0)).collect(),
-        connections_idle_ms_max: None,
         replication_failures: Default::default(),
         throttles: Default::default(),
     });

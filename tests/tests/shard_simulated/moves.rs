@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use config_tables::topic_config::RACK_AWARE_SELECTOR;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::PartitionRecord;
 use control_api::message::{BrokerRegistration, ConfigChange, ConfigOperation, ConfigResource};
 use control_api::partitions::Reassignment;
-use control_api::topic_config::RACK_AWARE_SELECTOR;
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 use millrace_tests::cluster::control::ControlPlane;

@@ -1,7 +1,7 @@
 //! Access control lists, and the filters by which DescribeAcls and DeleteAcls select them (KIP-140, KIP-290).
 
 use super::check_length;
-use crate::printable::Printable;
+use process_support::printable::Printable;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,7 +1,7 @@
 //! Client quotas: the entities that can have one, their keys and their values (KIP-546, KIP-612).
 
 use super::check_length;
-use crate::printable::Printable;
+use process_support::printable::Printable;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::fmt;
 use std::net::IpAddr;

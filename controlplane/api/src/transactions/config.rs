@@ -2,7 +2,7 @@
 
 use crate::ids::BrokerId;
 use crate::image::MetadataImage;
-use crate::topic_config::{broker_configs, broker_value};
+use config_tables::topic_config::{broker_configs, broker_value};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransactionConfig {

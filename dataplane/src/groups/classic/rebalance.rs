@@ -4,7 +4,7 @@ use super::{ClassicGroup, Effect, NEVER, Phase};
 use crate::groups::members::Member;
 use crate::groups::subscription::CONSUMER;
 use crate::io::Instant;
-use crate::shard::group_question::{JoinRefusal, Name, SyncAnswer};
+use crate::messages::group::{JoinRefusal, Name, SyncAnswer};
 use wire::ErrorCode;
 
 /// Between two looks at whether members with instance ids have come back, at least.

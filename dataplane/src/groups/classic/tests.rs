@@ -1,7 +1,7 @@
 //! What members of a group see of it.
 
 use super::*;
-use crate::shard::group_question::{GenerationMember, Opaque, Protocol};
+use crate::messages::group::{GenerationMember, Opaque, Protocol};
 use std::collections::BTreeMap;
 
 mod histories;

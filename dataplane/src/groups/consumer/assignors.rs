@@ -1,7 +1,7 @@
 //! How the partitions of topics are shared out among the members that read them: by the coordinator, and never by a member (KIP-848).
 
-use crate::shard::consumer_question::Partitions;
-use crate::shard::group_question::Name;
+use crate::messages::consumer_group::Partitions;
+use crate::messages::group::Name;
 use control_api::ids::TopicId;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

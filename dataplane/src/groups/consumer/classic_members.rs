@@ -16,8 +16,8 @@ use crate::groups::classic::{self, ClassicGroup};
 use crate::groups::members::Member as ClassicMember;
 use crate::groups::subscription::{self, CONSUMER, known};
 use crate::io::Instant;
-use crate::shard::consumer_question::Beat;
-use crate::shard::group_question::{
+use crate::messages::consumer_group::Beat;
+use crate::messages::group::{
     Join, JoinAnswer, JoinRefusal, Joined, Leaving, Name, Sender, Sync, SyncAnswer, Synced, Ticket,
 };
 use control_api::image::MetadataImage;

@@ -4,7 +4,7 @@ use super::storing::{Answer, Answers, PAUSE_MS, Record};
 use super::{ConsumerGroup, Effect};
 use crate::groups::classic;
 use crate::io::Instant;
-use crate::shard::group_question::{Name, Ticket};
+use crate::messages::group::{Name, Ticket};
 use control_api::groups::parts::{ConsumerUpdate, ConsumersUpdate};
 use wire::ErrorCode;
 

@@ -4,8 +4,8 @@
 //! A coordinator that takes over between two parts may find a partition in two records; the member with the higher epoch has it
 //! ([`ConsumerGroup::restored`](super::ConsumerGroup::restored)).
 
-use crate::shard::consumer_question::BeatAnswer;
-use crate::shard::group_question::{JoinAnswer, JoinRefusal, Name, Ticket};
+use crate::messages::consumer_group::BeatAnswer;
+use crate::messages::group::{JoinAnswer, JoinRefusal, Name, Ticket};
 use control_api::groups::parts::PART_BYTES_MAX;
 use std::collections::{BTreeMap, VecDeque};
 use wire::ErrorCode;

@@ -7,11 +7,11 @@
 
 use super::assignors::Topics;
 use crate::security::authorizer::TopicViewer;
-use control_api::groups::pattern::{PatternError, TopicPattern};
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use topic_pattern::{PatternError, TopicPattern};
 
 /// Pattern matching in one request stops after this many steps and continues in the next. Ordinary patterns never reach it.
 const MATCH_STEPS_MAX: usize = 200_000_000;

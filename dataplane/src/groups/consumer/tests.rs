@@ -9,8 +9,8 @@ mod rules;
 
 use self::classic_clients::ClassicClient;
 use super::*;
-use crate::shard::consumer_question::Partitions;
-use crate::shard::group_question::{JoinAnswer, SyncAnswer};
+use crate::messages::consumer_group::Partitions;
+use crate::messages::group::{JoinAnswer, SyncAnswer};
 use control_api::groups::StoredConsumer;
 use control_api::ids::{LeaderEpoch, PartitionEpoch, TopicId};
 use control_api::image::{PartitionRecord, TopicRecord};

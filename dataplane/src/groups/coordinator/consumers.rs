@@ -4,12 +4,12 @@ use super::Coordinator;
 use crate::groups::consumer::ConsumerGroup;
 use crate::groups::group::Group;
 use crate::io::Io;
-use crate::partition::routes::ShardId;
-use crate::shard::calls::CallId;
-use crate::shard::consumer_question::{
+use crate::messages::consumer_group::{
     Beat, BeatAnswer, ConsumerDescription, ConsumerDescriptions, Departure,
 };
-use crate::shard::group_question::{GroupAnswer, Sender, Ticket};
+use crate::messages::group::{GroupAnswer, Sender, Ticket};
+use crate::partition::routes::ShardId;
+use crate::task::calls::CallId;
 use std::rc::Rc;
 use wire::ErrorCode;
 

@@ -4,7 +4,7 @@
 
 use super::Coordinator;
 use crate::io::Io;
-use crate::shard::group_question::{Commit, JoinRefusal, Name, Ticket};
+use crate::messages::group::{Commit, JoinRefusal, Name, Ticket};
 use control_api::calls::SummarizeGroups;
 use control_api::groups::GroupSummaries;
 use std::rc::Rc;

@@ -4,7 +4,7 @@ use super::Coordinator;
 use crate::groups::group::Group;
 use crate::groups::stored;
 use crate::io::Io;
-use crate::shard::group_question::{Generation, JoinRefusal, Joined, Ticket};
+use crate::messages::group::{Generation, JoinRefusal, Joined, Ticket};
 use control_api::groups::GroupAction;
 use control_api::level::Level;
 use std::collections::VecDeque;

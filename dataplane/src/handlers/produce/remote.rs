@@ -6,8 +6,8 @@ use crate::io::{Instant, Io};
 use crate::partition::append::ProduceOutcome;
 use crate::partition::foreign_appends::{ForeignBatch, ForeignRequest};
 use crate::partition::routes::ShardId;
-use crate::shard::calls::Call;
 use crate::shard::peers::Peers;
+use crate::task::calls::Call;
 use std::mem;
 
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! What of a log can be cleaned now, and whether that is worth a pass.
 
-use control_api::topic_config::CompactionConfig;
+use config_tables::topic_config::CompactionConfig;
 
 use crate::io::Io;
 use crate::log::cleaner::types::CleaningNeed;

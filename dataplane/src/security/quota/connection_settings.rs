@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use control_api::printable::Printable;
 use control_api::security::quota::{EntityName, QuotaKey};
+use process_support::printable::Printable;
 
 use super::precedence::QuotaMap;
 

@@ -26,7 +26,7 @@ pub(crate) use state::{Handshake, Step};
 
 use crate::metrics::sasl::SaslMetrics;
 use anyhow::{Context, ensure};
-use control_api::parse;
+use process_support::parse;
 use std::sync::Arc;
 
 /// The longest SASL message. Before the first login the frame limit already holds this; during re-authentication it does not.

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
-use control_api::parse::{self, MILLISECONDS, SECONDS};
+use process_support::parse::{self, MILLISECONDS, SECONDS};
 use std::path::PathBuf;
 
 /// Well below the time that a client has to log in, so that it still receives the error.

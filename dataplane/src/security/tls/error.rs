@@ -1,6 +1,6 @@
 //! Why a TLS handshake or session failed, as one line for the operator and as a metric label.
 
-use control_api::printable::Printable;
+use process_support::printable::Printable;
 use rustls::{AlertDescription, CertificateError, Error};
 use std::io;
 

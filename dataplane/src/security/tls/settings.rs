@@ -3,7 +3,7 @@
 use super::mapping::MappingRules;
 use anyhow::{anyhow, bail, ensure};
 use clap::{Args, ValueEnum};
-use control_api::parse;
+use process_support::parse;
 use rustls::SupportedProtocolVersion;
 use rustls::version::{TLS12, TLS13};
 use std::fmt;

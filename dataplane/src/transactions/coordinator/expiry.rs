@@ -6,8 +6,8 @@ use crate::task::pace::Pace;
 use crate::task::select;
 use crate::transactions::slot::{Slot, millis};
 use control_api::image::COORDINATOR_SHARDS;
-use control_api::printable::Printable;
 use control_api::transactions::record::TransactionAction;
+use process_support::printable::Printable;
 use std::rc::Rc;
 
 /// Removals share a queue with producers' changes, so a backlog is removed in rounds of this size.

@@ -8,8 +8,8 @@ use crate::task::pace::Pace;
 use crate::task::select;
 use crate::transactions::rules::{self, Step};
 use crate::transactions::slot::{Duty, Slot};
-use control_api::printable::Printable;
 use control_api::transactions::record::TransactionAction;
+use process_support::printable::Printable;
 use std::rc::Rc;
 
 /// Until a timeout that needs a new producer id is tried again.

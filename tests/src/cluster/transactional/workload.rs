@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 
+use config_tables::topic_config::RACK_AWARE_SELECTOR;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::message::{ConfigResource, NewTopic};
-use control_api::topic_config::RACK_AWARE_SELECTOR;
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 use wire::{BatchBuilder, ErrorCode};

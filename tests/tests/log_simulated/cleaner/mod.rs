@@ -10,7 +10,7 @@ mod transactions;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use control_api::topic_config::CompactionConfig;
+use config_tables::topic_config::CompactionConfig;
 use dataplane::log::{CleanError, CleanerLimits, PassStats};
 use millrace_tests::batches::{self, CODECS, Record};
 use millrace_tests::cluster::stored::live_segments;

@@ -5,8 +5,8 @@ use crate::groups::classic::NEVER;
 use crate::groups::members::Member as ClassicMember;
 use crate::groups::subscription::encode_assignment;
 use crate::io::Instant;
-use crate::shard::consumer_question::Partitions;
-use crate::shard::group_question::{GenerationMember, Name, Opaque, Protocol};
+use crate::messages::consumer_group::Partitions;
+use crate::messages::group::{GenerationMember, Name, Opaque, Protocol};
 use control_api::image::MetadataImage;
 
 /// What a member of the classic protocol has said of itself.

@@ -4,8 +4,8 @@ use super::{Member, Members, Owner, Owners};
 use crate::groups::classic::NEVER;
 use crate::groups::consumer::assignors::Topics;
 use crate::io::Instant;
-use crate::shard::consumer_question::Partitions;
-use crate::shard::group_question::Name;
+use crate::messages::consumer_group::Partitions;
+use crate::messages::group::Name;
 
 /// What a member's request means for its assignment.
 pub(crate) struct Report<'a> {

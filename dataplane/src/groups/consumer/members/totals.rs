@@ -1,7 +1,7 @@
 //! Sums over all members of a group, kept up to date so that no request has to visit every member.
 
 use crate::groups::consumer::assignors::Assignor;
-use crate::shard::group_question::{Name, Protocol};
+use crate::messages::group::{Name, Protocol};
 use std::collections::BTreeMap;
 
 /// What one member adds to the totals.

@@ -4,9 +4,7 @@ use super::{CONFIG, Client, REBALANCE_MS, World};
 use crate::groups::classic;
 use crate::groups::group::{Effect, Group};
 use crate::groups::subscription::{assignment, encode_assignment, known};
-use crate::shard::group_question::{
-    Join, JoinAnswer, Leaving, Name, Protocol, Sender, Sync, Ticket,
-};
+use crate::messages::group::{Join, JoinAnswer, Leaving, Name, Protocol, Sender, Sync, Ticket};
 use wire::ErrorCode;
 
 #[derive(Clone, Debug)]

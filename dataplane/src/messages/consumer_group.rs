@@ -1,7 +1,7 @@
 //! What is asked of a group whose members speak the consumer protocol (KIP-848), and what it answers.
 
+use crate::messages::group::Name;
 use crate::security::authorizer::TopicViewer;
-use crate::shard::group_question::Name;
 use control_api::ids::TopicId;
 use std::collections::BTreeSet;
 use std::sync::Arc;

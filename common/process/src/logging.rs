@@ -13,8 +13,9 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
 /// The crates that write most log lines. A word in `MILLRACE_LOG` that is neither a level nor one of these is probably a typing error.
-const CRATES: [&str; 7] = [
+const CRATES: [&str; 8] = [
     "control_api",
+    "process_support",
     "controlplane",
     "dataplane",
     "millrace",

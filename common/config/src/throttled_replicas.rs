@@ -1,12 +1,11 @@
 //! The parsed value of `leader.replication.throttled.replicas` or `follower.replication.throttled.replicas` (KIP-73).
 
-use crate::ids::BrokerId;
 use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ThrottledReplicas {
     all: bool,
-    listed: BTreeSet<(i32, BrokerId)>,
+    listed: BTreeSet<(i32, i32)>,
 }
 
 impl ThrottledReplicas {
@@ -15,7 +14,7 @@ impl ThrottledReplicas {
         let items = value.split(',').map(str::trim);
         let replica = |item: &str| {
             let (partition, broker) = item.split_once(':')?;
-            let broker = BrokerId(broker.trim().parse().ok()?);
+            let broker = broker.trim().parse().ok()?;
             Some((partition.trim().parse().ok()?, broker))
         };
         ThrottledReplicas {
@@ -28,8 +27,8 @@ impl ThrottledReplicas {
         !self.all && self.listed.is_empty()
     }
 
-    pub fn contains(&self, partition: i32, broker: BrokerId) -> bool {
-        self.all || self.listed.contains(&(partition, broker))
+    pub fn contains(&self, partition: i32, broker: impl Into<i32>) -> bool {
+        self.all || self.listed.contains(&(partition, broker.into()))
     }
 }
 
@@ -40,10 +39,10 @@ mod tests {
     #[test]
     fn a_list_names_single_replicas_and_a_star_all() {
         let listed = ThrottledReplicas::parse("0:1, 1 : 2");
-        let contains = |(partition, broker)| listed.contains(partition, BrokerId(broker));
+        let contains = |(partition, broker): (i32, i32)| listed.contains(partition, broker);
         let found = [(0, 1), (1, 2), (0, 2), (2, 1)].map(contains);
         assert_eq!(found, [true, true, false, false]);
-        assert!(ThrottledReplicas::parse("*").contains(7, BrokerId(9)));
+        assert!(ThrottledReplicas::parse("*").contains(7, 9));
         assert!(ThrottledReplicas::parse("").is_empty());
     }
 }

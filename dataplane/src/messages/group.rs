@@ -1,7 +1,7 @@
 //! What is asked of the shard that coordinates a group, and what it answers.
 
-use crate::shard::calls::CallId;
-use crate::shard::consumer_question::{Beat, BeatAnswer, ConsumerDescriptions, Departure};
+use crate::messages::consumer_group::{Beat, BeatAnswer, ConsumerDescriptions, Departure};
+use crate::task::calls::CallId;
 use control_api::groups::PartitionOffset;
 use control_api::ids::TopicId;
 use control_api::message::ControlError;

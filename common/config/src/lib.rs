@@ -1,0 +1,8 @@
+//! The configs that Kafka clients read and change: a table of keys each for topics, brokers and groups, and their typed values.
+
+pub mod config_key;
+pub mod connection_limits;
+pub mod group_config;
+pub mod kafka_settings;
+pub mod throttled_replicas;
+pub mod topic_config;

@@ -1,0 +1,8 @@
+//! What every program needs as a process: log output, parsers for flags, its memory limit, and the metrics endpoint.
+
+pub mod host_memory;
+pub mod logging;
+pub mod parse;
+pub mod printable;
+pub mod process;
+pub mod scrapers;

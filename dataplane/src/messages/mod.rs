@@ -1,0 +1,5 @@
+//! The requests that handlers send to the group and transaction coordinators, and their responses.
+
+pub mod consumer_group;
+pub mod group;
+pub mod transaction;

@@ -1,0 +1,340 @@
+//! Opens the logs of a shard's replicas, and deletes or quarantines those that it no longer holds.
+
+use crate::io::Io;
+use crate::log::limits::SHORTAGE_RETRY_MS;
+use crate::log::{LogConfig, LogError, Offset, is_out_of_space, is_shortage};
+use crate::partition::routes::PartitionKey;
+use crate::partition::{Partition, PartitionIdentity};
+use crate::shard::held::{Fate, Held};
+use crate::shard::slots::renew_slot;
+use crate::shard::{Shard, health, strays};
+use config_tables::topic_config::{TimestampType, TopicConfig};
+use control_api::ids::TopicId;
+use control_api::image::PartitionRecord;
+use control_api::level::Level;
+use std::collections::btree_map::Entry;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+
+/// Whether this shard holds a replica of the partition.
+pub(super) fn belongs_here<I: Io>(
+    shard: &Shard<I>,
+    key: PartitionKey,
+    record: &PartitionRecord,
+) -> bool {
+    record.replicas.contains(&shard.broker) && shard.placement.get(key) == Some(shard.id)
+}
+
+/// Sees to it that a partition of this shard is open, or will be.
+pub(super) fn hold<I: Io>(shard: &Rc<Shard<I>>, key: PartitionKey, name: &str, config: LogConfig) {
+    // The image may have come as a whole: any one since the last that was taken may have wanted it first.
+    let wanted_at = shard.reached[shard.id.0].load(Ordering::Acquire) + 1;
+    match shard.held.borrow_mut().entry(key) {
+        Entry::Occupied(mut known) => match known.get_mut() {
+            Held::Open(partition) => partition.set_config(config),
+            Held::Opening(fate) => *fate = None,
+            // It is opened again once its files are where they go; the broker does not serve it before that.
+            Held::Leaving(back) => {
+                let since = *back.get_or_insert(wanted_at);
+                shard.openings.begin(since, key);
+            }
+            Held::Failed => {}
+        },
+        Entry::Vacant(new) => {
+            new.insert(Held::Opening(None));
+            begin_opening(shard, key, name, config, wanted_at);
+        }
+    }
+}
+
+fn begin_opening<I: Io>(
+    shard: &Rc<Shard<I>>,
+    key: PartitionKey,
+    name: &str,
+    config: LogConfig,
+    wanted_at: u64,
+) {
+    shard.opening.fetch_add(1, Ordering::Release);
+    shard.openings.begin(wanted_at, key);
+    // The first metadata is what the previous process stored.
+    let is_first = shard.reached[shard.id.0].load(Ordering::Acquire) == 0;
+    // A crash can also come before a directory is made. A sole replica would then record an unclean election for nothing.
+    let image = shard.image();
+    let topic = image.topics.get(&key.topic);
+    let record = topic.and_then(|topic| topic.partitions.get(key.partition as usize));
+    let is_replicated = record.is_some_and(|record| record.replicas.len() > 1);
+    let config = LogConfig {
+        existed_before: is_first && is_replicated && !shard.complete.get(),
+        is_sole_replica: record.is_some_and(|record| record.replicas.len() == 1),
+        skips_corruption: is_replicated && image.feature_level >= Level::RECOVERY,
+        ..config
+    };
+    let opening = open(shard.clone(), key, name.to_owned(), config, wanted_at);
+    shard.io.spawn(opening);
+}
+
+/// `wanted_at`: the lowest index of an image that may have wanted it open.
+async fn open<I: Io>(
+    shard: Rc<Shard<I>>,
+    key: PartitionKey,
+    name: String,
+    config: LogConfig,
+    wanted_at: u64,
+) {
+    let topic = strays::topic_directory(&shard.data, &name, key.topic);
+    let directory = topic.join(key.partition.to_string());
+    let identity = PartitionIdentity {
+        topic: name,
+        partition: key.partition,
+    };
+    let let_go = || shard.openings.end(wanted_at, key);
+    let config = LogConfig {
+        flushed_before: Offset(shard.watermarks.stored(key).map_or(0, |it| it.offset)),
+        ..config
+    };
+    let held = match open_in_time(&shard, key, &directory, &identity, config, let_go).await {
+        Ok(partition) => {
+            shard.opening_turns.last_opened.set(shard.io.now());
+            shard.check_partition_count();
+            partition.tell_when_hindered(&shard.hindered);
+            if shard.is_unclean_restart {
+                partition.verification().note_unclean_restart();
+            }
+            Box::pin(health::verify(&shard, key, &partition)).await;
+            partition.worklists().attach(&shard.worklists, key);
+            Held::Open(partition)
+        }
+        Err(error) => {
+            tracing::error!(partition = %identity, %error, "cannot open the partition's log");
+            Held::Failed
+        }
+    };
+    shard.openings.end(wanted_at, key);
+    if held.has_failed() {
+        shard.hindered.notify();
+    }
+    let before = shard.held.borrow_mut().insert(key, held);
+    // The metadata may have moved on while the log was opened.
+    if let Some(Held::Opening(Some(fate))) = before {
+        let held = shard.held.borrow_mut().insert(key, Held::Leaving(None));
+        shard.opening.fetch_sub(1, Ordering::Release);
+        shard.changed.notify();
+        Box::pin(leave(shard, key, held, directory, fate)).await;
+        return;
+    }
+    if let Some(route) = shard.partitions.topic_with_id(key.topic) {
+        let config = log_config(&route.config);
+        if let Some(Held::Open(partition)) = shard.held.borrow().get(&key) {
+            partition.set_config(config);
+        }
+        renew_slot(&shard, key);
+    }
+    shard.opening.fetch_sub(1, Ordering::Release);
+    shard.changed.notify();
+}
+
+/// Opens a log as soon as the system has what that takes: other logs or clients may let go of what is missing. Says when that is not at
+/// once.
+async fn open_in_time<I: Io>(
+    shard: &Shard<I>,
+    key: PartitionKey,
+    directory: &Path,
+    identity: &PartitionIdentity,
+    config: LogConfig,
+    refused_first: impl Fn(),
+) -> Result<Rc<Partition<I>>, LogError> {
+    let (mut refused, mut has_missed_file) = (false, false);
+    loop {
+        let turn = shard.opening_turns.take(&shard.io).await;
+        // Boxed, so that the many tasks that wait for a turn stay small.
+        let opened = Box::pin(open_log(shard, directory, identity.clone(), config)).await;
+        drop(turn);
+        let is_leaving = matches!(shard.held.borrow().get(&key), Some(Held::Opening(Some(_))));
+        match opened {
+            // Its own files may be what fills the disk.
+            Err(LogError::Io(error)) if is_leaving && is_out_of_space(&error) => {
+                return Err(LogError::Io(error));
+            }
+            Err(LogError::Io(error)) if is_shortage(&error) && !shard.stopping.get() => {
+                if !std::mem::replace(&mut refused, true) {
+                    tracing::error!(
+                        partition = %identity, %error,
+                        "cannot open the partition's log yet: out of disk space, memory or file descriptors; retrying"
+                    );
+                    refused_first();
+                    shard.changed.notify();
+                }
+            }
+            // A file was removed after the directory was listed. The next attempt treats it like any other missing one.
+            Err(LogError::Io(error))
+                if error.kind() == std::io::ErrorKind::NotFound && !has_missed_file =>
+            {
+                has_missed_file = true;
+                tracing::warn!(partition = %identity, %error, "a file disappeared while the partition's log was opened; retrying");
+            }
+            opened => return opened,
+        }
+        let again = shard.io.now().after_ms(SHORTAGE_RETRY_MS);
+        shard.io.sleep_until(again).await;
+    }
+}
+
+async fn open_log<I: Io>(
+    shard: &Shard<I>,
+    directory: &Path,
+    identity: PartitionIdentity,
+    config: LogConfig,
+) -> Result<Rc<Partition<I>>, LogError> {
+    strays::take_back(&shard.io, &shard.data, directory).await?;
+    Partition::open(
+        shard.io.clone(),
+        directory.to_owned(),
+        identity,
+        config,
+        shard.log_shared.clone(),
+        &shard.metrics.families.partitions,
+    )
+    .await
+}
+
+/// Sends the files of a partition where they go, as soon as its log is open if it is being opened. False if this shard does not have it.
+pub(super) fn let_go<I: Io>(
+    shard: &Rc<Shard<I>>,
+    key: PartitionKey,
+    topic: &Path,
+    fate: Fate,
+) -> bool {
+    shard.note_routing_change();
+    match shard.held.borrow_mut().get_mut(&key) {
+        Some(Held::Opening(known)) => *known = Some(fate),
+        Some(Held::Leaving(back)) => {
+            // Nobody waits for it any more.
+            let since = back.take();
+            since
+                .into_iter()
+                .for_each(|since| shard.openings.end(since, key));
+            return false;
+        }
+        None => return false,
+        Some(held @ (Held::Open(_) | Held::Failed)) => {
+            let directory = topic.join(key.partition.to_string());
+            let held = Some(std::mem::replace(held, Held::Leaving(None)));
+            let leaving = leave(shard.clone(), key, held, directory, fate);
+            shard.io.spawn(leaving);
+        }
+    }
+    true
+}
+
+/// Sends the files of a partition that is [`Held::Leaving`] where they go. It is opened again if it came back meanwhile.
+async fn leave<I: Io>(
+    shard: Rc<Shard<I>>,
+    key: PartitionKey,
+    held: Option<Held<I>>,
+    directory: PathBuf,
+    fate: Fate,
+) {
+    if let Some(Held::Open(partition)) = &held {
+        partition.stop_leading();
+    }
+    let left = match (held, fate) {
+        (Some(Held::Open(partition)), Fate::Delete) => delete(&shard, &partition).await,
+        (Some(Held::Open(partition)), Fate::SetAside) => {
+            partition.close_for_move().await;
+            let moved = strays::set_aside(&shard.io, &shard.data, &directory).await;
+            moved.map_err(LogError::from)
+        }
+        // Nobody looked into it, so nobody can take it apart.
+        (_, Fate::Delete | Fate::SetAside) => {
+            let moved = strays::set_aside(&shard.io, &shard.data, &directory).await;
+            moved.map_err(LogError::from)
+        }
+    };
+    if let Err(error) = left {
+        tracing::error!(directory = %directory.display(), ?fate, %error, "cannot delete the partition's files or move them to stray/");
+    }
+    let left = shard.held.borrow_mut().remove(&key);
+    forget_if_released(&shard, key.topic);
+    let Some(Held::Leaving(Some(since))) = left else {
+        return;
+    };
+    let back = shard.partitions.topic_with_id(key.topic);
+    match back.filter(|_| is_placed_here(&shard, key)) {
+        Some(route) => {
+            let opening = Held::Opening(None);
+            shard.held.borrow_mut().insert(key, opening);
+            let config = log_config(&route.config);
+            begin_opening(&shard, key, route.name(), config, since);
+            renew_slot(&shard, key);
+        }
+        None => shard.openings.end(since, key),
+    }
+}
+
+/// A deleted topic keeps its placement while this shard works on its files. Otherwise another shard would take them for strays.
+pub(super) fn forget_if_released<I: Io>(shard: &Shard<I>, topic: TopicId) {
+    let [first, last] = [0, i32::MAX].map(|partition| PartitionKey { topic, partition });
+    let is_held = shard.held.borrow().range(first..=last).next().is_some();
+    if !is_held && shard.deleted_topics.borrow_mut().remove(&topic) {
+        shard.placement.forget(topic, shard.id);
+    }
+}
+
+async fn delete<I: Io>(shard: &Shard<I>, partition: &Partition<I>) -> Result<(), LogError> {
+    partition.delete().await?;
+    if let Some(topic) = partition.directory().parent() {
+        // Fails while other partitions of the topic are still there; the last one succeeds.
+        let _ = shard.io.remove_directory(topic).await;
+    }
+    Ok(())
+}
+
+/// Sets aside what is on disk of partitions that are gone or were moved away, once it is sure that they are: what an earlier process left
+/// of them.
+pub(super) async fn set_strays_aside<I: Io>(shard: Rc<Shard<I>>) {
+    let is_stray = |key: PartitionKey| {
+        shard.placement.claim(key) == shard.id
+            && !is_placed_here(&shard, key)
+            && !shard.held.borrow().contains_key(&key)
+    };
+    for (key, directory) in strays::find(&shard.io, &shard.data, is_stray).await {
+        // The metadata may have moved on since.
+        if is_stray(key) {
+            shard.held.borrow_mut().insert(key, Held::Leaving(None));
+            leave(shard.clone(), key, None, directory, Fate::SetAside).await;
+        }
+    }
+}
+
+/// Whether the metadata gives this shard a replica of the partition.
+pub(super) fn is_placed_here<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
+    let route = shard.partitions.topic_with_id(key.topic);
+    route.is_some_and(|route| {
+        let record = route.record.partitions.get(key.partition as usize);
+        record.is_some_and(|record| belongs_here(shard, key, record))
+    })
+}
+
+/// The topic's configuration as far as its logs act on it.
+pub(super) fn log_config(config: &TopicConfig) -> LogConfig {
+    let limit =
+        |limit: Option<u64>| limit.map_or(-1, |value| i64::try_from(value).unwrap_or(i64::MAX));
+    LogConfig {
+        segment_bytes: u64::from(config.segment_bytes),
+        segment_ms: i64::try_from(config.segment_ms).unwrap_or(i64::MAX),
+        segment_jitter_ms: i64::try_from(config.segment_jitter_ms).unwrap_or(i64::MAX),
+        retention_ms: limit(config.retention_ms),
+        retention_bytes: limit(config.retention_bytes),
+        index_interval_bytes: config.index_interval_bytes,
+        // Every replica then flushes each batch before it is acknowledged.
+        write_caching: config.write_caching && config.flush_messages > 1,
+        flush_ms: config.flush_ms,
+        flush_messages: config.flush_messages,
+        max_message_bytes: config.max_message_bytes as usize,
+        log_append_time: config.message_timestamp_type == TimestampType::LogAppendTime,
+        producer_expiration_ms: i64::from(config.producer_expiration_ms),
+        compaction: config.compaction,
+        ..LogConfig::default()
+    }
+}

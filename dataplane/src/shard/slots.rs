@@ -1,0 +1,142 @@
+//! Gives each replica the role that the metadata assigns to it, and decides what clients find in its slot of the routes.
+
+use crate::io::Io;
+use crate::partition::routes::{PartitionKey, PartitionSlot, Place, in_sync_min};
+use crate::partition::{Followers, Partition};
+use crate::shard::held::Held;
+use crate::shard::{Shard, health, new_epochs};
+use config_tables::topic_config::TopicConfig;
+use control_api::ids::{RegisteredBroker, TopicId};
+use control_api::image::PartitionRecord;
+use control_api::level::Level;
+use control_api::partitions::in_sync_needed;
+use std::rc::Rc;
+
+/// What clients of a partition find on this shard; tells the partition whether it leads.
+pub(super) fn slot<I: Io>(
+    shard: &Shard<I>,
+    topic: TopicId,
+    number: u32,
+    record: &PartitionRecord,
+    config: &TopicConfig,
+) -> PartitionSlot<I> {
+    let key = PartitionKey {
+        topic,
+        partition: number as i32,
+    };
+    let Some(place) = shard.placement.get(key) else {
+        return PartitionSlot::Elsewhere;
+    };
+    let leads = record.leader == Some(shard.broker);
+    let follows = record.replicas.contains(&shard.broker);
+    if place != shard.id {
+        return match (leads, follows) {
+            (true, _) => PartitionSlot::OnShard(place),
+            (false, true) => PartitionSlot::Follower(Place::There(place)),
+            (false, false) => PartitionSlot::Elsewhere,
+        };
+    }
+    let held = shard.held.borrow();
+    if let Some(Held::Open(partition)) = held.get(&key) {
+        partition.worklists().join_all();
+        if health::is_in_full_isr(shard, topic, record) {
+            partition.verification().note_full_isr();
+        }
+        if shard.with_image(|image| new_epochs::is_verified_by_election(image, key)) {
+            partition.verification().skip();
+        }
+    }
+    match (held.get(&key), leads) {
+        (Some(Held::Open(partition)), true) if shard.registered.get() => {
+            let (id, level) = (shard.broker, shard.with_image(|image| image.feature_level));
+            let process =
+                (shard.health.registration.get()).map(|epoch| RegisteredBroker { id, epoch });
+            if level >= Level::RECOVERY
+                && !shard.new_epochs.may_serve(key, partition, record, process)
+            {
+                resign(partition, record);
+                return PartitionSlot::NotReady;
+            }
+            lead(shard, key, partition, record, config);
+            PartitionSlot::Open(partition.clone())
+        }
+        // The metadata is older than the log: nobody knows yet who else has it, and so how far consumers may see.
+        (Some(Held::Open(partition)), true) if partition.epoch() > record.leader_epoch => {
+            PartitionSlot::NotReady
+        }
+        // An earlier process of this broker led it. What was committed may be read; nothing is appended.
+        (Some(Held::Open(partition)), true) => {
+            resign(partition, record);
+            PartitionSlot::Open(partition.clone())
+        }
+        (Some(Held::Open(partition)), false) => {
+            resign(partition, record);
+            match follows {
+                true => PartitionSlot::Follower(Place::Here(partition.clone())),
+                false => PartitionSlot::Elsewhere,
+            }
+        }
+        (Some(Held::Failed), true) => PartitionSlot::Failed,
+        (Some(Held::Opening(_) | Held::Leaving(_)) | None, true) => PartitionSlot::NotReady,
+        (Some(Held::Opening(_) | Held::Failed | Held::Leaving(_)) | None, false) => {
+            PartitionSlot::Elsewhere
+        }
+    }
+}
+
+/// This broker leads the partition: alone, or with followers, to which streams are opened.
+fn lead<I: Io>(
+    shard: &Shard<I>,
+    key: PartitionKey,
+    partition: &Rc<Partition<I>>,
+    record: &PartitionRecord,
+    config: &TopicConfig,
+) {
+    let brokers = record.replicas.iter().copied();
+    let image = shard.image.borrow();
+    let topic = image.topics.get(&key.topic);
+    let needed = |topic| in_sync_needed(&image, topic, record.replicas.len());
+    let followers = Followers {
+        brokers: brokers.filter(|it| *it != shard.broker).collect(),
+        in_sync: record.in_sync.clone(),
+        partition_epoch: record.partition_epoch,
+        in_sync_min: in_sync_min(config, record),
+        in_sync_needed: topic.map_or(0, needed),
+    };
+    if followers.brokers.is_empty() {
+        partition.lead(record.leader_epoch);
+        return;
+    }
+    partition.lead_others(record.leader_epoch, &followers);
+    if image.feature_level >= Level::REPLICA_STATE
+        && let Some(epoch) = partition
+            .adding_replicas()
+            .epoch_with_unknown_adding_replicas()
+    {
+        let state = image.replica_state(key.topic, key.partition as u32);
+        let adding = state.map(|it| it.adding.clone()).unwrap_or_default();
+        (partition.adding_replicas()).set_adding_replicas(epoch, adding);
+    }
+    shard.newly_led.borrow_mut().push((key, partition.clone()));
+}
+
+pub(super) fn resign<I: Io>(partition: &Partition<I>, record: &PartitionRecord) {
+    match record.replicas.len() {
+        0 | 1 => partition.resign(record.leader_epoch),
+        _ => partition.follow(record.leader_epoch),
+    }
+}
+
+/// Shows clients what has become of a partition, and tells those who wait for it.
+pub(crate) fn renew_slot<I: Io>(shard: &Shard<I>, key: PartitionKey) {
+    shard.note_routing_change();
+    let number = key.partition as usize;
+    if let Some(route) = shard.partitions.topic_with_id(key.topic)
+        && let Some(record) = route.record.partitions.get(number)
+    {
+        let config = &route.config;
+        let slot = slot(shard, key.topic, key.partition as u32, record, config);
+        route.slots.borrow_mut()[number] = slot;
+    }
+    shard.changed.notify();
+}
