@@ -177,7 +177,7 @@ crate::formats! {
         75 StorageHealth(StorageHealth),
         76 ResolutionsWithOwners(ResolutionsWithOwners),
         77 EpochsBegun(Vec<EpochOutcome>),
-        79 Recovery(Vec<PartitionRecovery>),
+        176 Recovery(Vec<PartitionRecovery>),
     }
 }
 

@@ -97,7 +97,7 @@ fn hand_over(
     }
     known.record.in_sync = vec![successor.id];
     // The leader's epoch has superseded the successor's records, so the successor starts the chain again.
-    known.recovery.chain = Default::default();
+    (known.recovery.chain, known.recovery.continued_to) = Default::default();
     let elected = election::settled(change, place, known, Unclean::Never);
     change.push_partition(place, elected);
     InSyncRefusal::FencedLeaderEpoch

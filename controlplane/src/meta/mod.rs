@@ -355,7 +355,7 @@ impl Change<'_> {
             mut record,
             reserve,
             integrity,
-            recovery,
+            mut recovery,
         } = changed;
         let taken_out = partition(self.image, place).is_some_and(|known| {
             let stay = |id| record.replicas.contains(id);
@@ -363,6 +363,9 @@ impl Change<'_> {
         });
         if self.rules.removal_begins_epoch && taken_out {
             record.leader_epoch.0 += 1;
+        }
+        if let Some(before) = partition(self.image, place) {
+            recovery::note_continuation(before, &record, &mut recovery);
         }
         self.unpublished.keep(place, reserve);
         self.integrity.store(place, integrity);

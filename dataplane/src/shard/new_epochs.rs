@@ -60,7 +60,7 @@ impl<I: Io> NewEpochs<I> {
 
     /// Returns whether the elected replica may serve, and queues it if its epoch is not in the chain.
     ///
-    /// The first epoch and a sole replica need no entry. A leader that already serves when it comes to need one goes on serving.
+    /// The first epoch and a sole replica need no entry. A leader that serves goes on doing so, unless another may have led in between.
     pub(super) fn may_serve(
         &self,
         key: PartitionKey,
@@ -83,7 +83,7 @@ impl<I: Io> NewEpochs<I> {
         };
         self.queue.borrow_mut().insert(key, elected);
         self.queued.notify();
-        partition.leads() && partition.epoch() == epoch
+        partition.leads() && (0..=1).contains(&(epoch.0 - partition.epoch().0))
     }
 
     /// `on_begun` lets a partition serve.

@@ -91,9 +91,12 @@ fn deleted_records_do_not_reappear_when_a_new_leader_hands_over() {
         rig.set_cut(1, &[2], true);
         rig.write_unacknowledged();
         rig.kill(1);
-        rig.set_cut(1, &[2], false);
         let leads = |rig: &Rig, broker| rig.record().leader == Some(BrokerId(broker));
-        rig.wait_until("broker 2 leads", |rig| leads(rig, 2));
+        // The batch is still on its way, and broker 2 would take it until it knows of its election.
+        rig.wait_until("broker 2 leads", |rig| {
+            stored::replica(&rig.cluster, BrokerId(2), &rig.place).is_some_and(|it| it.leads())
+        });
+        rig.set_cut(1, &[2], false);
         let before = [25, 40][seed as usize % 2];
         rig.delete_records(before);
         if seed % 3 == 0 {

@@ -16,6 +16,8 @@ extensible! {
         2 uninterrupted: Vec<BrokerId>,
         /// The lowest offset from which unclean elections gave up records, since an operator last acknowledged a loss.
         3 lost_from: Option<i64>,
+        /// The leader of the chain's last epoch has led without a break up to this epoch, and may have written in it without an entry.
+        4 continued_to: Option<LeaderEpoch>,
     }
 }
 

@@ -93,8 +93,12 @@ fn shrink_isr(
     allowed: &[BrokerId],
 ) {
     let is_ready = |id: &BrokerId| may_lead(image, partition, *id);
-    let has_begun =
-        state.leader_epoch.0 == 0 || state.chain.last_epoch() == Some(state.leader_epoch);
+    let has_begun = state.leader_epoch.0 == 0
+        || state
+            .chain
+            .last_epoch()
+            .max(partition.recovery.continued_to)
+            == Some(state.leader_epoch);
     let holders = state
         .eligible
         .iter()
@@ -169,20 +173,40 @@ fn elect_uncleanly(
 ) -> Option<Election> {
     let mut ready = state.replicas.clone();
     ready.retain(|id| may_lead(image, partition, *id));
-    for id in &ready {
-        if state.reports.iter().all(|(from, _)| from != id) {
-            // A stalled replica may never report.
-            if unclean != Unclean::Requested && !partition.integrity.condition(*id).stalled {
-                return None;
-            }
-            let unknown = LogReport {
-                valid_end: 0,
-                lost_end: None,
-            };
-            state.reports.push((*id, unknown));
+    (state.reports).retain(|(id, _)| ready.contains(id));
+    let trust = |id: &BrokerId| {
+        (
+            state.eligible.contains(id),
+            !partition.reserve.emptied.contains(id),
+        )
+    };
+    let most_trusted = state.reports.iter().map(|(id, _)| trust(id)).max();
+    let mut unreported = Vec::new();
+    for id in ready
+        .iter()
+        .filter(|id| state.reports.iter().all(|(from, _)| from != *id))
+    {
+        // A stalled replica may never report.
+        let is_stalled = partition.integrity.condition(*id).stalled;
+        if unclean != Unclean::Requested && !is_stalled {
+            return None;
         }
+        // Its log may be any. It wins only as a holder against others, or as an undamaged replica against damaged ones.
+        let valid_end = if !is_stalled && Some(trust(id)) > most_trusted {
+            i64::MAX
+        } else {
+            0
+        };
+        unreported.push((
+            *id,
+            LogReport {
+                valid_end,
+                lost_end: None,
+            },
+        ));
     }
-    (state.reports).retain(|(id, _)| ready.contains(id) && allowed.contains(id));
+    state.reports.append(&mut unreported);
+    state.reports.retain(|(id, _)| allowed.contains(id));
     let leader = best(partition, state, state.longest_logs().into_iter())?;
     state.step(Event::ElectedUncleanly(leader), |_| true).ok()?;
     Some(Election::Unclean)

@@ -1,6 +1,6 @@
 //! Adds the epochs of new leaders to their partitions' chains.
 
-use super::state::{leadership, valid_end};
+use super::state::{leadership, valid_end, with_continuation};
 use crate::meta::{Change, brokers};
 use control_api::ids::{BrokerId, RegisteredBroker};
 use control_api::message::{ControlError, Response};
@@ -28,24 +28,30 @@ fn begin(change: &mut Change, broker: BrokerId, new: &NewEpoch) -> Option<EpochO
     if state.chain.last_epoch() == Some(epoch) || state.replicas.len() == 1 {
         return Some(EpochOutcome::Begun);
     }
+    let follows_unclean_election = state.chain.last_epoch() < state.unclean_epoch;
+    let continued_to = state
+        .chain
+        .last_epoch()
+        .and(partition.recovery.continued_to);
+    state.chain = with_continuation(state.chain, continued_to, log);
     let valid_end = valid_end(&state.chain, state.unclean_epoch, log);
     let kept = valid_end.max(new.high_watermark);
     if kept < log.log_end {
         return Some(EpochOutcome::Truncate(kept));
     }
-    let follows_unclean_election = state.chain.last_epoch() < state.unclean_epoch;
     // The leader's own history replaces a chain that does not reach back to its records, or that it contradicts.
     let first = state.chain.starts().first();
     if valid_end < log.log_end || first.is_none_or(|first| first.offset >= valid_end) {
         state.chain = log.epochs_with_records().iter().copied().collect();
     }
+    // This adds nothing if the leader already has records in its epoch.
     let offset = log.log_end;
     let begun = Event::EpochBegun(EpochStart { epoch, offset });
     state.step(begun, |_| true).ok()?;
     state.chain.prune(SUMMARY_EPOCHS_MAX, new.high_watermark);
 
     let mut recovery = partition.recovery;
-    recovery.chain = state.chain;
+    (recovery.chain, recovery.continued_to) = (state.chain, None);
     if follows_unclean_election {
         recovery.lost_from = Some(recovery.lost_from.map_or(valid_end, |it| it.min(valid_end)));
     }

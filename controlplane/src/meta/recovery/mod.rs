@@ -14,7 +14,7 @@ use super::unpublished::{Partition, Unpublished};
 use super::{Change, replica_state};
 use control_api::ids::{BrokerId, RegisteredBroker, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord};
-use control_api::recovery::{Event, PartitionRecovery, Refusal};
+use control_api::recovery::{Event, PartitionRecovery, RecoveryState, Refusal};
 
 /// A new process of the broker has registered. It is fenced, so it is in no ISR that has a leader.
 pub(super) fn note_restart(change: &mut Change, broker: BrokerId) {
@@ -76,6 +76,23 @@ pub(super) fn with_isr(
     let mut state = leadership(image, topic, &partition);
     state.step_together(leaving.copied().map(Event::Left).chain(joined), is_current)?;
     Ok(with_leadership(partition, state))
+}
+
+/// A leader whose epoch rises by one goes on serving, and adds the epoch to the chain afterwards.
+pub(super) fn note_continuation(
+    before: &PartitionRecord,
+    now: &PartitionRecord,
+    recovery: &mut RecoveryState,
+) {
+    let has_served =
+        recovery.chain.last_epoch().max(recovery.continued_to) == Some(before.leader_epoch);
+    if has_served
+        && now.leader.is_some()
+        && now.leader == before.leader
+        && now.leader_epoch > before.leader_epoch
+    {
+        recovery.continued_to = Some(now.leader_epoch);
+    }
 }
 
 /// Whether a reassignment may remove these replicas.

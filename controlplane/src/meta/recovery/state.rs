@@ -61,6 +61,17 @@ pub(super) fn with_leadership(mut partition: Partition, state: Leadership) -> Pa
     partition
 }
 
+/// Adds the log's epochs in which the chain's last leader went on leading.
+pub(super) fn with_continuation(
+    mut chain: EpochChain,
+    continued_to: Option<LeaderEpoch>,
+    log: &LogSummary,
+) -> EpochChain {
+    let epochs = log.epochs_with_records().iter();
+    (epochs.filter(|it| Some(it.epoch) <= continued_to)).for_each(|start| chain.begin(*start));
+    chain
+}
+
 pub(super) fn valid_end(
     chain: &EpochChain,
     unclean_epoch: Option<LeaderEpoch>,
@@ -88,7 +99,14 @@ fn reports(partition: &Partition, holders: &[BrokerId]) -> Vec<(BrokerId, LogRep
     if is_inferred && let Some((_, newest)) = trusted.max_by_key(|(_, log)| log.end()) {
         chain = newest.epochs.iter().copied().collect();
     }
-    let end_of = |log| valid_end(&chain, integrity.unclean_epoch, log);
+    let end_of = |log| {
+        let chain = with_continuation(
+            chain.clone(),
+            partition.recovery.continued_to.filter(|_| !is_inferred),
+            log,
+        );
+        valid_end(&chain, integrity.unclean_epoch, log)
+    };
     // Without a holder, nobody can say which of two histories is valid, or what a disk that is absent has.
     let has_diverged = is_inferred && logs().any(|(_, log)| end_of(log) < log.log_end);
     let lost_end = match !is_vouched && (has_diverged || !integrity.absent_disks.is_empty()) {

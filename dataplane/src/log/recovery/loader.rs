@@ -36,13 +36,13 @@ use crate::log::recovery::cleaned;
 use crate::log::recovery::directory::SegmentFiles;
 use crate::log::recovery::gaps::Gaps;
 use crate::log::recovery::loss::{self, Loss};
-use crate::log::recovery::recovered::{Checkpointed, Recovered};
-use crate::log::recovery::skipped::{SkippedRange, next_intact_batch};
+use crate::log::recovery::recovered::{Checkpointed, Recovered, SkippedRange};
+use crate::log::recovery::skipped::step_over;
 use crate::log::segments::active::ActiveSegment;
 use crate::log::segments::cleaned::CleanedName;
 use crate::log::segments::scan::Scanner;
 use crate::log::segments::segment::{Segment, segment_path};
-use crate::log::types::{Boundary, LogConfig, Offset, block_floor, is_shortage};
+use crate::log::types::{LogConfig, Offset, block_floor, is_shortage};
 
 static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
@@ -439,10 +439,9 @@ impl<'a, I: Io> Recovery<'a, I> {
 
     /// Steps over the corrupt bytes at the end of `index`, if that is safe. Returns whether it did.
     async fn skip(&mut self, scanner: &mut Scanner<I>, index: &mut Index) -> io::Result<bool> {
-        let (position, offset) = (index.covered_bytes(), index.next_offset());
         let flushed = self.flushed.max(self.config.flushed_before);
         // The range may hold the abort marker of an open transaction. A compacted segment cannot be repaired in place.
-        if offset >= flushed
+        if index.next_offset() >= flushed
             || !self.config.skips_corruption
             || self.config.compaction.is_some()
             || !self.producers.transactions.open().is_empty()
@@ -450,38 +449,17 @@ impl<'a, I: Io> Recovery<'a, I> {
         {
             return Ok(false);
         }
-        let (start, epoch) = (
-            Boundary { position, offset },
-            self.epochs.latest().unwrap_or_default(),
-        );
-        let Some((position, next)) =
-            Box::pin(next_intact_batch(scanner, start, epoch, flushed)).await?
-        else {
+        let epoch = self.epochs.latest().unwrap_or_default();
+        let interval = self.config.index_interval_bytes;
+        let stepping = step_over(scanner, index, interval, epoch, flushed);
+        let Some(range) = Box::pin(stepping).await? else {
             return Ok(false);
         };
-        let end = Boundary {
-            position,
-            offset: Offset(next.base_offset),
-        };
-        let (bytes, interval) = (
-            end.position - start.position,
-            self.config.index_interval_bytes,
-        );
-        index.append(
-            offset,
-            end.offset,
-            bytes as usize,
-            next.max_timestamp,
-            interval,
-        );
-        self.epochs.begin(epoch, offset);
+        self.epochs.begin(epoch, range.span.start.offset);
         // What lies below the log start needs no repair.
-        let range = SkippedRange {
-            segment: index.base(),
-            span: start..end,
-        };
-        self.skipped
-            .extend((end.offset > self.log_start).then_some(range));
+        if range.span.end.offset > self.log_start {
+            self.skipped.push(range);
+        }
         Ok(true)
     }
 

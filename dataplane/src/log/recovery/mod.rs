@@ -12,6 +12,6 @@ pub(crate) mod patch;
 pub(crate) mod recovered;
 pub mod replay;
 pub(crate) mod shared_memory;
-pub(crate) mod skipped;
+mod skipped;
 pub(crate) mod synced;
 pub(crate) mod witness;

@@ -1,6 +1,7 @@
 //! The result of recovery, from which an open log is built.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::rc::Rc;
 
 use control_api::ids::LeaderEpoch;
@@ -11,10 +12,9 @@ use crate::log::format::checkpoint::RecoveryPoint;
 use crate::log::format::cleaner_state::CleanerState;
 use crate::log::producers::Producers;
 use crate::log::recovery::loss::Loss;
-use crate::log::recovery::skipped::SkippedRange;
 use crate::log::segments::active::ActiveSegment;
 use crate::log::segments::segment::Segment;
-use crate::log::types::Offset;
+use crate::log::types::{Boundary, Offset};
 
 pub(crate) struct Recovered<I: Io> {
     pub(crate) clean: bool,
@@ -40,6 +40,14 @@ pub(crate) struct Recovered<I: Io> {
     pub(crate) checkpointed: Checkpointed,
     /// Bytes after the newest recovery point.
     pub(crate) bytes_since_checkpoint: u64,
+}
+
+/// Corrupt bytes that recovery has stepped over.
+#[derive(Clone, Debug)]
+pub(crate) struct SkippedRange {
+    /// The base offset of its segment.
+    pub(crate) segment: Offset,
+    pub(crate) span: Range<Boundary>,
 }
 
 /// What a log's checkpoint files hold.

@@ -4,28 +4,53 @@
 //! batches. So no checkpoint passes the range meanwhile, and the replica counts as corrupt.
 
 use std::io;
-use std::ops::Range;
 
 use control_api::ids::LeaderEpoch;
 use wire::{BATCH_HEADER_BYTES, BatchHeader};
 
 use crate::io::Io;
+use crate::log::format::index::Index;
 use crate::log::recovery::gaps::search;
+use crate::log::recovery::recovered::SkippedRange;
 use crate::log::segments::scan::Scanner;
 use crate::log::types::{Boundary, Offset};
 
-#[derive(Clone, Debug)]
-pub(crate) struct SkippedRange {
-    /// The base offset of its segment.
-    pub(crate) segment: Offset,
-    pub(crate) span: Range<Boundary>,
+/// Extends `index` over the corrupt bytes at its end, up to the next intact batch, and returns their range.
+pub(super) async fn step_over<I: Io>(
+    scanner: &mut Scanner<I>,
+    index: &mut Index,
+    interval_bytes: u32,
+    epoch: LeaderEpoch,
+    flushed: Offset,
+) -> io::Result<Option<SkippedRange>> {
+    let (position, offset) = (index.covered_bytes(), index.next_offset());
+    let start = Boundary { position, offset };
+    let Some((position, next)) = next_intact_batch(scanner, start, epoch, flushed).await? else {
+        return Ok(None);
+    };
+    let end = Boundary {
+        position,
+        offset: Offset(next.base_offset),
+    };
+    let bytes = (end.position - start.position) as usize;
+    index.append(
+        offset,
+        end.offset,
+        bytes,
+        next.max_timestamp,
+        interval_bytes,
+    );
+    Ok(Some(SkippedRange {
+        segment: index.base(),
+        span: start..end,
+    }))
 }
 
 /// The position and header of the first intact batch after the corrupt one at `at`.
 ///
 /// The log was once flushed up to `flushed`, so a range before that is no torn write. The range must lie within `epoch`, because nothing
 /// would tell where another one starts.
-pub(super) async fn next_intact_batch<I: Io>(
+async fn next_intact_batch<I: Io>(
     scanner: &mut Scanner<I>,
     at: Boundary,
     epoch: LeaderEpoch,

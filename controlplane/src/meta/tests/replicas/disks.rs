@@ -262,7 +262,7 @@ fn a_broker_that_lost_power_may_lack_records_of_every_topic_if_any_broker_caches
 
 #[test]
 fn another_leads_for_a_log_that_has_failed_until_its_broker_is_started_again() {
-    let mut cluster = with_topic(&[]);
+    let mut cluster = with_topic_at(LEGACY, &[]);
     cluster.fail(1);
     assert_eq!(cluster.standing(), (vec![2, 3], vec![], Some(2)));
     let before = cluster.first();

@@ -8,7 +8,7 @@ use crate::io::Io;
 use crate::log::read::corruption::ranges::{Cause, CorruptRange, Entry};
 use crate::log::read::corruption::verifier::Verifier;
 use crate::log::read::reader::Reader;
-use crate::log::recovery::skipped::SkippedRange;
+use crate::log::recovery::recovered::SkippedRange;
 use crate::log::segments::segment::Segment;
 use crate::log::types::{Boundary, Offset, ReadError};
 

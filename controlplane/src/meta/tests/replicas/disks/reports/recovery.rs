@@ -228,3 +228,47 @@ fn a_reassignment_keeps_enough_holders() {
         (vec![1, 2, 4], vec![1, 4])
     );
 }
+
+#[test]
+fn a_leader_with_a_failed_log_stays_until_a_follower_has_caught_up() {
+    let mut cluster = with_topic(&[]);
+    cluster.alter(1, cluster.wanted(&[1])).unwrap();
+    cluster.fail(1);
+    assert_eq!(cluster.standing(), (vec![1], vec![], Some(1)));
+    let _ = cluster.alter(1, cluster.wanted(&[1, 2]));
+    assert_eq!(cluster.standing(), (vec![2], vec![], Some(2)));
+}
+
+#[test]
+fn records_of_an_epoch_that_the_leader_only_continued_are_valid() {
+    let mut cluster = with_topic(&MIN_TWO);
+    cluster.fence(1);
+    cluster.begin_epoch(2, &[at(0, 0)], 10, 10);
+    let (topic, partition) = cluster.place();
+    let replicas = Some([2, 3].map(BrokerId).to_vec());
+    cluster.run(MetaCommand::ReassignPartitions(vec![Reassignment {
+        topic,
+        partition,
+        replicas,
+    }]));
+    assert_eq!(cluster.first(), (vec![2, 3], vec![2, 3], Some(2), 2));
+    cluster.restart_all();
+    let history = [at(0, 0), at(1, 10), at(2, 20)];
+    cluster.report_log(2, &history, 25);
+    cluster.report_log(3, &history, 30);
+    assert_eq!(cluster.standing().2, Some(3));
+    assert_eq!(cluster.begin_epoch(3, &history, 30, 0), EpochOutcome::Begun);
+    let chain = &cluster.state.integrity.recoveries[&cluster.place()].chain;
+    assert_eq!(chain.starts(), [&history[..], &[at(4, 30)]].concat());
+}
+
+#[test]
+fn an_operator_who_is_faster_than_a_report_does_not_get_the_damaged_replica() {
+    let mut cluster = with_topic(&[]);
+    cluster.stop_all();
+    cluster.return_with(2, 2, disk(9));
+    cluster.report_log(2, &[at(0, 0)], 3);
+    cluster.return_with(3, 2, disk(3));
+    cluster.elect(true);
+    assert_eq!(cluster.standing().2, Some(3));
+}
