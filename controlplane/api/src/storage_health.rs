@@ -16,6 +16,8 @@ pub enum LossCause {
     DamagedLeader,
     /// A leader was elected although no replica was known to have every committed record.
     UncleanElection,
+    /// Every holder had lost records, and the longest log of another replica was elected.
+    DamagedHolders,
 }
 
 /// The latest unacknowledged loss of a partition.

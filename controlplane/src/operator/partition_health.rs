@@ -101,8 +101,18 @@ pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findi
             let mut findings = findings(image, &reported);
             let mut records = image.topics.values().flat_map(|topic| &topic.partitions);
             if records.any(|record| record.leader.is_none())
-                && let Some(recoveries) = recovery::describe(client, image).await
+                && let Some(mut recoveries) = recovery::describe(client, image).await
             {
+                // These have a line of their own.
+                for it in reported.iter().filter(|it| !it.absent_disks.is_empty()) {
+                    let key = (it.topic, it.partition);
+                    if recoveries
+                        .get(&key)
+                        .is_some_and(|it| it.awaited.as_deref() == Some(&[]))
+                    {
+                        recoveries.remove(&key);
+                    }
+                }
                 (findings.problems).extend(recovery::waiting(image, &recoveries));
             }
             findings

@@ -62,6 +62,7 @@ pub async fn losses(
             LossCause::OtherDisk => "other-disk",
             LossCause::DamagedLeader => "damaged-leader",
             LossCause::UncleanElection => "unclean-election",
+            LossCause::DamagedHolders => "damaged-holders",
         };
         table.row([
             json!(topic_name(&image, topic)),

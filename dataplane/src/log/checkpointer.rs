@@ -30,6 +30,8 @@ const INTERIM_BUFFER_BYTES: usize = 64 * 1024;
 pub(super) struct Checkpointer<I: Io> {
     /// Bytes appended after the newest recovery point.
     uncovered_bytes: Cell<u64>,
+    /// The producer state may be wrong from this offset on, so it must not be stored (`recovery/skipped.rs`).
+    pub(super) unreliable_from: Cell<Option<Offset>>,
 
     // An append uses none of the following.
     state: Rc<LogState<I>>,
@@ -37,8 +39,6 @@ pub(super) struct Checkpointer<I: Io> {
     stored: Cell<Checkpointed>,
     /// The length of the last interim checkpoint.
     interim_length: Cell<u64>,
-    /// Recovery has skipped a corrupt range, so the producer state is incomplete and must not be stored (`recovery/skipped.rs`).
-    pub(super) is_held: Cell<bool>,
 }
 
 impl<I: Io> Checkpointer<I> {
@@ -51,7 +51,7 @@ impl<I: Io> Checkpointer<I> {
             writer,
             stored: Cell::new(Checkpointed::NONE),
             interim_length: Cell::new(0),
-            is_held: Cell::new(false),
+            unreliable_from: Cell::new(None),
         }
     }
 
@@ -59,6 +59,11 @@ impl<I: Io> Checkpointer<I> {
     pub(super) fn reset(&self, stored: Checkpointed, uncovered_bytes: u64) {
         self.stored.set(stored);
         self.uncovered_bytes.set(uncovered_bytes);
+    }
+
+    #[inline]
+    pub(super) fn is_held(&self) -> bool {
+        self.unreliable_from.get().is_some()
     }
 
     /// The log start in the durable checkpoint.
@@ -99,7 +104,7 @@ impl<I: Io> Checkpointer<I> {
     fn interim_span(&self) -> Option<u64> {
         self.state.shared.uncheckpointed_bytes_max.get()?;
         let (base, active) = (self.stored.get().base?, self.state.segments.active());
-        (base.segment == active.segment.base && self.is_start_stored() && !self.is_held.get())
+        (base.segment == active.segment.base && self.is_start_stored() && !self.is_held())
             .then(|| active.bytes() - base.position)
     }
 
@@ -215,13 +220,13 @@ impl<I: Io> Checkpointer<I> {
         if state.is_deleted() {
             return Ok(());
         }
-        if self.is_held.get() && self.is_start_stored() {
+        if self.is_held() && self.is_start_stored() {
             return self.writer.sync_until(state.progress.log_end()).await;
         }
         let active = Rc::clone(&state.segments.active().segment);
         let covered_bytes = self.uncovered_bytes();
         // State and index are taken together, before the flush that makes them true on disk.
-        let (checkpoint, index) = match self.is_held.get() {
+        let (checkpoint, index) = match self.is_held() {
             true => (self.of_start(&producers.borrow()), None),
             false => (
                 self.snapshot(&active, producers.borrow().clone(), clean),
@@ -263,6 +268,11 @@ impl<I: Io> Checkpointer<I> {
         let first = first.unwrap_or(log_start);
         Checkpoint {
             producers: producers.transactional_before(first),
+            // Recovery takes no history from these, but needs the epoch of a range that it skips.
+            epochs: match self.is_held() {
+                true => self.state.epochs.borrow().clone(),
+                false => Default::default(),
+            },
             ..Checkpoint::of_start(log_start, first)
         }
     }

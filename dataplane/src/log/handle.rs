@@ -114,7 +114,7 @@ impl<I: Io> Log<I> {
         let writer = Writer::new(Rc::clone(&state), Rc::clone(&allocator), found.partial);
         let checkpointer = Checkpointer::new(Rc::clone(&state), Rc::clone(&writer));
         checkpointer.reset(found.checkpointed, found.bytes_since_checkpoint);
-        checkpointer.is_held.set(!found.skipped.is_empty());
+        checkpointer.unreliable_from.set(found.unreliable_from);
         state.tell_owner();
         let producers = Rc::new(RefCell::new(found.producers));
         let parts = Rc::new(Parts {

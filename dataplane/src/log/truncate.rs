@@ -68,8 +68,9 @@ impl<I: Io> Log<I> {
     }
 
     /// Whether recovery has skipped a corrupt range, so that the producer state lacks its batches.
+    #[inline]
     pub fn needs_rescan(&self) -> bool {
-        self.0.checkpointer.is_held.get()
+        self.0.checkpointer.is_held()
     }
 
     /// Recovers the log again from its checkpoint, once the skipped ranges are repaired. Nothing is appended meanwhile.
@@ -77,11 +78,23 @@ impl<I: Io> Log<I> {
         self.alone(async {
             let _guard = self.exclude_writers().await?;
             self.0.state.segments.active().file.replace(None);
-            let reopen = async || self.open_again(self.log_end()).await;
+            let end = self.log_end();
+            let reopen = async || self.open_again(end).await;
             self.0.state.despite_shortage(reopen).await?;
-            Ok(self.log_end())
+            self.check_reaches(end)
         })
         .await
+    }
+
+    /// Takes the log offline if recovery has found corruption and ended it before `end`. The next start then reports the loss.
+    pub(crate) fn check_reaches(&self, end: Offset) -> Result<Offset, LogError> {
+        let found = self.log_end();
+        if found >= end {
+            return Ok(found);
+        }
+        let error = io::Error::other(format!("the records from offset {found} on are corrupt"));
+        self.0.writer.poison("recover the log", &error);
+        Err(error.into())
     }
 
     /// Whether [`Log::truncate`] at this batch boundary removes every batch.
@@ -302,7 +315,7 @@ impl<I: Io> Log<I> {
         parts.writer.reset(found.partial);
         parts.reader.forget_positions();
         (parts.checkpointer).reset(found.checkpointed, found.bytes_since_checkpoint);
-        parts.checkpointer.is_held.set(!found.skipped.is_empty());
+        (parts.checkpointer.unreliable_from).set(found.unreliable_from);
         parts.reader.record_skipped(found.skipped);
         parts.producers.replace(found.producers);
         parts.abort_page.take();

@@ -91,6 +91,12 @@ pub(crate) fn append<I: Io>(
     if partition.verification().defers_appends() {
         return Err(Refused::Code(ErrorCode::NotEnoughReplicas));
     }
+    // A corrupt range hides its batches from the check for duplicates.
+    if batch.header.producer_id >= 0 && partition.log.needs_rescan() {
+        let refusal = ErrorCode::KafkaStorageError;
+        partition.interruption.over(refusal, partitions.io.now());
+        return Err(Refused::Code(refusal));
+    }
     let is_transactional = batch.header.attributes.is_transactional();
     if is_transactional {
         if let Some(known) =

@@ -77,15 +77,6 @@ impl<I: Io> FollowerRole<'_, I> {
         self.cut(async move |log| log.truncate(to).await).await
     }
 
-    /// See [`Log::rescan`].
-    pub(crate) async fn rescan(&self) -> Result<Offset, LogError> {
-        self.cut(async move |log| match log.needs_rescan() {
-            true => log.rescan().await,
-            false => Ok(log.log_end()),
-        })
-        .await
-    }
-
     /// Removes everything and begins at `at`, since the leader has nothing of what is missing before it.
     pub async fn begin_at(&self, at: Offset) -> Result<Offset, LogError> {
         self.cut(async move |log| log.begin_at(at).await).await

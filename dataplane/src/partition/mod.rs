@@ -486,6 +486,16 @@ impl<I: Io> Partition<I> {
         self.log.log_end()
     }
 
+    /// Runs [`Log::rescan`] if it is needed. A leader serves nothing meanwhile.
+    pub(crate) async fn rescan(self: Rc<Self>) {
+        self.log.cut_has_ended().await;
+        // The log reports its own failure.
+        if self.log.needs_rescan() && self.log.rescan().await.is_ok() && self.leadership.leads() {
+            // The reloaded epochs lack one without records.
+            self.log.begin_epoch(self.epoch());
+        }
+    }
+
     /// It may be true for a while after the repair.
     #[inline]
     pub(crate) fn needs_repair(&self) -> bool {

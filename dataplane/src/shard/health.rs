@@ -351,16 +351,12 @@ fn epoch_without_leader<I: Io>(shard: &Shard<I>, key: PartitionKey) -> Option<Le
     })
 }
 
-/// Has the streams ask for the corrupt batches. Once there are none left, a follower scans what recovery had skipped.
+/// Has the streams ask for the corrupt batches. Once there are none left, the log scans what recovery had skipped.
 fn repair<I: Io>(shard: &Shard<I>, partition: &Rc<Partition<I>>) {
     if !partition.log().corrupt_ranges().is_empty() {
         partition.follower().request_repair();
-    } else if !partition.leads() && !partition.is_being_cut() {
-        let partition = partition.clone();
-        // The log reports its own failure.
-        shard
-            .io
-            .spawn(async move { drop(partition.follower().rescan().await) });
+    } else if !partition.is_being_cut() && !partition.is_poisoned() {
+        shard.io.spawn(partition.clone().rescan());
     }
 }
 

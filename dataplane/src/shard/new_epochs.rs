@@ -146,7 +146,11 @@ impl<I: Io> NewEpochs<I> {
         if let Some(to) = to.filter(|_| elected.is_waiting()) {
             tracing::info!(partition = %partition.identity(), %to, log_end = %partition.log_end(), "the new leader truncates uncommitted records of an earlier epoch");
             // The log reports its own failure.
-            if partition.follower().truncate(to).await.is_err() {
+            let log = partition.log();
+            // A high watermark at the log start may lie inside a batch.
+            let expected = if to > log.log_start() { to } else { Offset(0) };
+            let truncated = partition.follower().truncate(to).await;
+            if truncated.and_then(|_| log.check_reaches(expected)).is_err() {
                 self.io.sleep_until(self.io.now().after_ms(RETRY_MS)).await;
             }
         }

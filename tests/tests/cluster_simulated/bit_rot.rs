@@ -1,6 +1,7 @@
 //! A bit flips in a closed segment, which recovery does not read.
 
 use control_api::ids::BrokerId;
+use millrace_tests::cluster::stored;
 use millrace_tests::sweep::for_each_seed;
 
 use super::rig::Rig;
@@ -93,4 +94,39 @@ fn another_bad_header_on_each_replica_loses_nothing() {
 #[test]
 fn one_intact_copy_of_each_batch_is_enough() {
     recovers_with_bad_headers([&[10, 70], &[70, 120], &[10, 120]]);
+}
+
+/// The range is the first batch of a segment, in a later leader epoch than the first.
+#[test]
+fn deleting_up_to_a_range_that_no_replica_can_repair_keeps_the_records_after_it() {
+    for_each_seed(4, |seed| {
+        let mut rig = Rig::new(seed, "2");
+        rig.stop(1);
+        rig.start(1);
+        rig.wait_for_isr(&[1, 2, 3]);
+        rig.write(20);
+        rig.cluster.pass(WATERMARKS_MS);
+        [1, 2, 3].into_iter().for_each(|broker| rig.kill(broker));
+        [1, 2, 3]
+            .into_iter()
+            .for_each(|broker| rig.flip_bit(broker, 100, 16));
+        [1, 2, 3].into_iter().for_each(|broker| rig.start(broker));
+        rig.wait_for_isr(&[1, 2, 3]);
+        let stable = |rig: &Rig| {
+            let leader = stored::replica(&rig.cluster, rig.record().leader.unwrap(), &rig.place);
+            leader.unwrap().last_stable_offset().0
+        };
+        assert_eq!(stable(&rig), 100, "the range may hide a transaction");
+        if seed % 4 >= 2 {
+            rig.delete_records(100);
+            rig.cluster.pass(CHECKPOINT_MS);
+            [1, 2, 3].into_iter().for_each(|broker| rig.stop(broker));
+            [1, 2, 3].into_iter().for_each(|broker| rig.start(broker));
+        }
+        rig.delete_records(110);
+        rig.wait_until("the leader has scanned its log", |rig| stable(rig) == 200);
+        rig.write(1);
+        rig.assert_nothing_lost();
+        assert_eq!(rig.acknowledged.last().unwrap().0, 209);
+    });
 }

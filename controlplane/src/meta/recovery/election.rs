@@ -252,6 +252,9 @@ fn record_election(
     let cause = match (election, partition.reserve.emptied.contains(&leader)) {
         (Election::LongestLog | Election::Unclean, true) => LossCause::DamagedLeader,
         (Election::Unclean, false) => LossCause::UncleanElection,
+        (Election::LongestLog, false) if !partition.reserve.emptied.is_empty() => {
+            LossCause::DamagedHolders
+        }
         _ => return,
     };
     if change.integrity.losses.get(&place).is_none() {

@@ -6,6 +6,7 @@ use control_api::ids::{BrokerId, RegisteredBroker};
 use control_api::message::{ControlError, Response};
 use control_api::recovery::{EpochOutcome, EpochStart, Event, NewEpoch};
 use control_api::replica_health::SUMMARY_EPOCHS_MAX;
+use control_api::storage_health::LossCause;
 
 pub(in crate::meta) fn begin_epochs(
     change: &mut Change,
@@ -52,7 +53,13 @@ fn begin(change: &mut Change, broker: BrokerId, new: &NewEpoch) -> Option<EpochO
 
     let mut recovery = partition.recovery;
     (recovery.chain, recovery.continued_to) = (state.chain, None);
-    if follows_unclean_election {
+    let lacked_holder = (change.integrity.losses.get(&place)).is_some_and(|loss| {
+        matches!(
+            loss.cause,
+            LossCause::DamagedLeader | LossCause::DamagedHolders
+        )
+    });
+    if follows_unclean_election || lacked_holder {
         recovery.lost_from = Some(recovery.lost_from.map_or(valid_end, |it| it.min(valid_end)));
     }
     change.integrity.store_recovery(place, recovery);

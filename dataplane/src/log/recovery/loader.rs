@@ -30,14 +30,14 @@ use crate::log::format::cleaner_state::CleanerState;
 use crate::log::format::index::Index;
 use crate::log::format::interim::InterimCheckpoint;
 use crate::log::format::start_marker;
-use crate::log::limits::{CORRUPT_RANGES_MAX, KEPT_ZEROS_MAX, TERMINATOR_BYTES};
+use crate::log::limits::{KEPT_ZEROS_MAX, TERMINATOR_BYTES};
 use crate::log::producers::{Noted, Producers};
 use crate::log::recovery::cleaned;
 use crate::log::recovery::directory::SegmentFiles;
 use crate::log::recovery::gaps::Gaps;
 use crate::log::recovery::loss::{self, Loss};
-use crate::log::recovery::recovered::{Checkpointed, Recovered, SkippedRange};
-use crate::log::recovery::skipped::step_over;
+use crate::log::recovery::recovered::{Checkpointed, Recovered};
+use crate::log::recovery::skipped::Skipped;
 use crate::log::segments::active::ActiveSegment;
 use crate::log::segments::cleaned::CleanedName;
 use crate::log::segments::scan::Scanner;
@@ -62,12 +62,19 @@ pub(super) async fn recover_segments<I: Io>(
     let log_start = checkpoint.map(|known| known.log_start);
     let log_start = log_start.or_else(|| start_marker::offsets(names).max());
     let log_start = log_start.unwrap_or_default();
+    let flushed = checkpoint.map_or(log_start, |it| it.recovery.offset);
     let attempt = |from| Recovery {
         interim: interim.filter(|_| Option::is_some(&from)),
         synced,
         loss,
         names,
-        flushed: checkpoint.map_or(log_start, |it| it.recovery.offset),
+        flushed,
+        skipped: Skipped {
+            flushed: flushed.max(config.flushed_before),
+            log_start,
+            stored_epochs: checkpoint.map(|it| &it.epochs),
+            ..Skipped::default()
+        },
         ..Recovery::new(io, directory, &files, config, log_start, from)
     };
     if checkpoint.is_some() {
@@ -110,7 +117,7 @@ struct Recovery<'a, I: Io> {
     files: &'a SegmentFiles,
     /// A valid batch lies behind the point where the log ends.
     has_stranded_batch: bool,
-    skipped: Vec<SkippedRange>,
+    skipped: Skipped<'a>,
     checkpoint: Option<&'a Checkpoint>,
     /// If the checkpoint comes from there.
     interim: Option<&'a InterimCheckpoint>,
@@ -158,7 +165,7 @@ impl<'a, I: Io> Recovery<'a, I> {
             names: &[],
             files,
             has_stranded_batch: false,
-            skipped: Vec::new(),
+            skipped: Skipped::default(),
             checkpoint,
             interim: None,
             synced: None,
@@ -237,8 +244,8 @@ impl<'a, I: Io> Recovery<'a, I> {
     async fn note_loss(&mut self, has_stranded_segment: bool) -> io::Result<()> {
         let (first, last) = (self.segments.front(), self.segments.back());
         let log_end = last.map_or(self.log_start, |last| last.next.get());
-        let lacks_suffix =
-            has_stranded_segment || self.has_stranded_batch || log_end < self.flushed;
+        let flushed = self.flushed.max(self.config.flushed_before);
+        let lacks_suffix = has_stranded_segment || self.has_stranded_batch || log_end < flushed;
         let lacks_prefix = first.is_some_and(|it| {
             it.base > self.log_start && !self.names.contains(&start_marker::name(it.base))
         });
@@ -439,28 +446,11 @@ impl<'a, I: Io> Recovery<'a, I> {
 
     /// Steps over the corrupt bytes at the end of `index`, if that is safe. Returns whether it did.
     async fn skip(&mut self, scanner: &mut Scanner<I>, index: &mut Index) -> io::Result<bool> {
-        let flushed = self.flushed.max(self.config.flushed_before);
-        // The range may hold the abort marker of an open transaction. A compacted segment cannot be repaired in place.
-        if index.next_offset() >= flushed
-            || !self.config.skips_corruption
-            || self.config.compaction.is_some()
-            || !self.producers.transactions.open().is_empty()
-            || self.skipped.len() == CORRUPT_RANGES_MAX
-        {
-            return Ok(false);
-        }
-        let epoch = self.epochs.latest().unwrap_or_default();
-        let interval = self.config.index_interval_bytes;
-        let stepping = step_over(scanner, index, interval, epoch, flushed);
-        let Some(range) = Box::pin(stepping).await? else {
-            return Ok(false);
-        };
-        self.epochs.begin(epoch, range.span.start.offset);
-        // What lies below the log start needs no repair.
-        if range.span.end.offset > self.log_start {
-            self.skipped.push(range);
-        }
-        Ok(true)
+        let (epochs, transactions) = (&mut self.epochs, &self.producers.transactions);
+        (self
+            .skipped
+            .step_over(scanner, index, &self.config, epochs, transactions))
+        .await
     }
 
     /// The position of a segment from which on batches are checked.
@@ -630,7 +620,8 @@ impl<'a, I: Io> Recovery<'a, I> {
         Ok(Recovered {
             clean: clean && as_left,
             loss: self.loss,
-            skipped: self.skipped,
+            skipped: self.skipped.ranges,
+            unreliable_from: self.skipped.unreliable_from,
             log_start,
             log_end,
             high_watermark: self

@@ -21,6 +21,8 @@ pub(crate) struct Recovered<I: Io> {
     /// Found now, or by an earlier recovery.
     pub(crate) loss: Option<Loss>,
     pub(crate) skipped: Vec<SkippedRange>,
+    /// The first skipped offset, or the start of a transaction that was open there.
+    pub(crate) unreliable_from: Option<Offset>,
     pub(crate) log_start: Offset,
     pub(crate) log_end: Offset,
     /// What consumers could see at least.

@@ -1,7 +1,8 @@
 //! Lets recovery step over corrupt bytes in a replicated log, so that the intact batches after them stay.
 //!
 //! The range is repaired in place from another replica. Until the log is scanned again after that, its producer state lacks the range's
-//! batches. So no checkpoint passes the range meanwhile, and the replica counts as corrupt.
+//! batches and markers. Meanwhile no checkpoint passes the range, the last stable offset stays before it, a leader takes no batch with a
+//! producer id, and the replica counts as corrupt.
 
 use std::io;
 
@@ -9,47 +10,83 @@ use control_api::ids::LeaderEpoch;
 use wire::{BATCH_HEADER_BYTES, BatchHeader};
 
 use crate::io::Io;
+use crate::log::epochs::Epochs;
 use crate::log::format::index::Index;
+use crate::log::limits::CORRUPT_RANGES_MAX;
 use crate::log::recovery::gaps::search;
 use crate::log::recovery::recovered::SkippedRange;
 use crate::log::segments::scan::Scanner;
-use crate::log::types::{Boundary, Offset};
+use crate::log::transactions::state::Transactions;
+use crate::log::types::{Boundary, LogConfig, Offset};
 
-/// Extends `index` over the corrupt bytes at its end, up to the next intact batch, and returns their range.
-pub(super) async fn step_over<I: Io>(
-    scanner: &mut Scanner<I>,
-    index: &mut Index,
-    interval_bytes: u32,
-    epoch: LeaderEpoch,
-    flushed: Offset,
-) -> io::Result<Option<SkippedRange>> {
-    let (position, offset) = (index.covered_bytes(), index.next_offset());
-    let start = Boundary { position, offset };
-    let Some((position, next)) = next_intact_batch(scanner, start, epoch, flushed).await? else {
-        return Ok(None);
-    };
-    let end = Boundary {
-        position,
-        offset: Offset(next.base_offset),
-    };
-    let bytes = (end.position - start.position) as usize;
-    index.append(
-        offset,
-        end.offset,
-        bytes,
-        next.max_timestamp,
-        interval_bytes,
-    );
-    Ok(Some(SkippedRange {
-        segment: index.base(),
-        span: start..end,
-    }))
+/// What one attempt of recovery has stepped over.
+#[derive(Default)]
+pub(super) struct Skipped<'a> {
+    pub(super) ranges: Vec<SkippedRange>,
+    pub(super) unreliable_from: Option<Offset>,
+    /// The log was once flushed up to here, so a range before that is no torn write.
+    pub(super) flushed: Offset,
+    pub(super) log_start: Offset,
+    /// The history in the checkpoint, also if the attempt does not use it.
+    pub(super) stored_epochs: Option<&'a Epochs>,
 }
 
-/// The position and header of the first intact batch after the corrupt one at `at`.
-///
-/// The log was once flushed up to `flushed`, so a range before that is no torn write. The range must lie within `epoch`, because nothing
-/// would tell where another one starts.
+impl Skipped<'_> {
+    /// Extends `index` over the corrupt bytes at its end, up to the next intact batch. Returns whether it did.
+    pub(super) async fn step_over<I: Io>(
+        &mut self,
+        scanner: &mut Scanner<I>,
+        index: &mut Index,
+        config: &LogConfig,
+        epochs: &mut Epochs,
+        transactions: &Transactions,
+    ) -> io::Result<bool> {
+        let (position, offset) = (index.covered_bytes(), index.next_offset());
+        // A compacted segment cannot be repaired in place.
+        let is_allowed = config.skips_corruption && config.compaction.is_none();
+        if !is_allowed || offset >= self.flushed || self.ranges.len() == CORRUPT_RANGES_MAX {
+            return Ok(false);
+        }
+        let (start, known) = (
+            Boundary { position, offset },
+            epochs.latest().unwrap_or_default(),
+        );
+        let found = next_intact_batch(scanner, start, known, self.flushed);
+        let Some((position, next)) = Box::pin(found).await? else {
+            return Ok(false);
+        };
+        let end = Boundary {
+            position,
+            offset: Offset(next.base_offset),
+        };
+        // What lies below the log start needs no repair.
+        if end.offset > self.log_start {
+            // The range must lie within one epoch, because nothing in it would tell where another one starts.
+            let first = offset.max(self.log_start);
+            let stored = self.stored_epochs.and_then(|it| it.at(first));
+            let epoch = stored.map_or(known, |stored| stored.max(known));
+            if next.partition_leader_epoch != epoch.0 {
+                return Ok(false);
+            }
+            epochs.begin(epoch, offset);
+            self.unreliable_from
+                .get_or_insert(transactions.last_stable_offset(offset));
+            let (segment, span) = (index.base(), start..end);
+            self.ranges.push(SkippedRange { segment, span });
+        }
+        let (bytes, interval) = (end.position - start.position, config.index_interval_bytes);
+        index.append(
+            offset,
+            end.offset,
+            bytes as usize,
+            next.max_timestamp,
+            interval,
+        );
+        Ok(true)
+    }
+}
+
+/// The position and header of the first intact batch after the corrupt one at `at`, in `epoch` or a later one.
 async fn next_intact_batch<I: Io>(
     scanner: &mut Scanner<I>,
     at: Boundary,
@@ -68,8 +105,7 @@ async fn next_intact_batch<I: Io>(
     let Some(position) = found.and_then(|found| found.position) else {
         return Ok(None);
     };
-    let header = scanner.header(position, offsets).await?;
-    let Some(header) = header.filter(|it| it.partition_leader_epoch == epoch.0) else {
+    let Some(header) = scanner.header(position, offsets).await? else {
         return Ok(None);
     };
     let is_last = header.last_offset() + 1 == flushed.0

@@ -16,6 +16,8 @@ impl<I: Io> Log<I> {
     #[inline]
     pub fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
         let stable = (self.0.producers.borrow().transactions).last_stable_offset(high_watermark);
+        let unreliable_from = self.0.checkpointer.unreliable_from.get();
+        let stable = unreliable_from.map_or(stable, |offset| offset.min(stable));
         stable.max(self.log_start().min(high_watermark))
     }
 

@@ -272,3 +272,14 @@ fn an_operator_who_is_faster_than_a_report_does_not_get_the_damaged_replica() {
     cluster.elect(true);
     assert_eq!(cluster.standing().2, Some(3));
 }
+
+#[test]
+fn an_election_without_an_undamaged_holder_records_a_loss() {
+    let mut cluster = with_topic(&[]);
+    cluster.lose_last_complete_replica(at(0, 10));
+    for (id, log_end) in [(1, 5), (2, 20), (3, 10)] {
+        cluster.report_log(id, &[at(0, 0)], log_end);
+    }
+    cluster.begin_epoch(2, &[at(0, 0)], 20, 0);
+    assert_eq!(cluster.state.recoveries()[0].lost_from, Some(20));
+}
