@@ -14,6 +14,7 @@ from kafka import TopicPartition as Partition
 
 import wire
 from cluster import wait_until
+from test_cluster_operations import ask, run_operator
 from test_moves import create, metric, partitions
 from test_replicas import cluster  # noqa: F401 (the fixture)
 from test_restore import assert_stored, first_partition, init_producer, on_some_broker, stop, write
@@ -91,12 +92,20 @@ def test_a_copy_taken_just_before_a_kill_does_not_lead_alone(brokers, topic, tmp
     assert_stored(brokers, topic, [b"first", b"after the copy"])
 
 
-def test_the_last_live_replica_shows_committed_records_after_a_restart(brokers, topic):
+def test_the_last_live_replica_waits_for_an_unclean_election_and_then_shows_committed_records(brokers, topic):
     stop_in_order(brokers, [3, 2, 1])
     start(brokers, [1])
+
+    def problem(start, part):
+        return any(line.startswith(start) and part in line for line in status(brokers)[1]["problems"])
+
+    wait_until(lambda: problem("waiting:", "wait for broker 2,"), "status to name the other holder")
+    ask(brokers, "ElectLeaders", 2, election_type=1, topic_partitions=[{"topic": topic, "partitions": [0]}], timeout_ms=10_000)
     high_watermark, records = on_broker(brokers, 1, lambda connection: connection.fetch(topic))
     assert high_watermark == 1
     assert b"first" in records
+    assert problem("data loss:", f"{topic}-0 (broker 1, from offset 1 on)")
+    assert run_operator(brokers, "losses", "--acknowledge").returncode == 0
 
 
 def on_broker(brokers, number, request):

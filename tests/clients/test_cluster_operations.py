@@ -142,6 +142,8 @@ def test_a_throttle_may_name_thousands_of_replicas(cluster, topic):
 
 def test_a_replica_that_is_being_added_is_not_under_replicated(cluster, topic):
     assert create(cluster, topic, [[1, 2], [1, 3]]) == 0
+    # Otherwise the second partition would wait for broker 3 after the restart.
+    assert alter(cluster, TOPIC, topic, "min.insync.replicas", "1") == 0
     with stopped(cluster, 3):
         assert reassign(cluster, topic, [1, 2, 3]) == 0
         # The new process has not seen the reassignment begin.
@@ -244,7 +246,12 @@ def test_a_new_leader_lists_no_offset_before_its_high_watermark_is_current(clust
     with stopped(cluster, 3):
         since = time.time_ns() // 1_000_000
         assert produce(cluster, topic, batch([b"uncommitted"]), acks=1) == 0
-        cluster.restart("broker", 1)
+        # It is elected again without broker 3 only if its process keeps running.
+        os.kill(cluster.pid("broker", 1), signal.SIGSTOP)
+        try:
+            wait_until(lambda: len(ask(cluster, "Metadata", 12, broker=2, topics=[])["brokers"]) == 1, "broker 1 to be fenced")
+        finally:
+            os.kill(cluster.pid("broker", 1), signal.SIGCONT)
         wait_until(lambda: list_offset(cluster, topic, LATEST)[0] == OFFSET_NOT_AVAILABLE, "the new leader")
         for timestamp in (LATEST, since):
             errors = [list_offset(cluster, topic, timestamp, version)[0] for version in (1, 4, 5)]

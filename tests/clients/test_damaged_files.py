@@ -145,7 +145,7 @@ def test_a_destroyed_journal_entry_costs_its_record_and_fails_status_until_ackno
     assert f"millrace_controller_data_loss_partitions {len(broker.losses())}\n" in cluster.http("controller", 1, "/metrics")
     assert run_operator(cluster, "losses", "--acknowledge", "--topic", "other").returncode == 1
     loss = broker.losses("--acknowledge")[0]
-    assert loss == {"topic": TOPIC, "partition": 0, "broker": 1, "cause": "damaged-files", "acknowledged": True}
+    assert loss == {"topic": TOPIC, "partition": 0, "broker": 1, "cause": "damaged-files", "acknowledged": True, "from_offset": None}
     cluster.restart("broker")
     broker.write()
     assert status(cluster)[0] == 0

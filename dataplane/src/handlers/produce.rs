@@ -69,6 +69,8 @@ pub(crate) enum Blocked<I: Io> {
     Recompression(Box<Recompression>),
     /// Its transactional batches need tickets from other shards or from the coordinator.
     Admission,
+    /// This broker was just elected, and has not begun its leader epoch.
+    Election(PartitionKey),
 }
 
 impl<I: Io> Blocked<I> {
@@ -91,6 +93,13 @@ impl<I: Io> Blocked<I> {
             Blocked::Recompression(batch) => {
                 let recompressed = batch.run(&shard.io, &shard.frame_memory).await;
                 pending.prepared().recompressed = Some(recompressed);
+            }
+            Blocked::Election(key) => {
+                let is_decided = || {
+                    let route = shard.partitions.topic_with_id(key.topic);
+                    !route.is_some_and(|route| route.is_pending(key.partition))
+                };
+                Box::pin(shard.wait_until(shard.new_epochs.produce_deadline(), is_decided)).await;
             }
             Blocked::Admission => {
                 if let Some(admission) = &mut pending.admission {
@@ -368,6 +377,13 @@ fn begin_partition<I: Io>(
     }
     let place = match route.leader(data.index) {
         Ok(place) => place,
+        Err(_)
+            if route.is_pending(data.index)
+                && shard.io.now() < shard.new_epochs.produce_deadline() =>
+        {
+            let (topic, partition) = (route.id, data.index);
+            return Err(Blocked::Election(PartitionKey { topic, partition }));
+        }
         Err(error) => {
             let early = &shard.partitions.early;
             early.refused(route.id, data.index, shard.io.now());

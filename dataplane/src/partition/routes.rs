@@ -88,6 +88,13 @@ impl<I: Io> TopicRoute<I> {
         &self.record.name
     }
 
+    /// Whether this shard is to lead the partition, and does not serve it yet.
+    pub(crate) fn is_pending(&self, partition: i32) -> bool {
+        let slots = self.slots.borrow();
+        let slot = usize::try_from(partition).ok().and_then(|it| slots.get(it));
+        matches!(slot, Some(PartitionSlot::NotReady))
+    }
+
     /// Whether a partition has the replicas in sync that `acks=all` wants.
     pub fn has_enough_in_sync(&self, partition: i32) -> bool {
         let record = usize::try_from(partition)

@@ -12,7 +12,7 @@ use control_api::partitions::in_sync_needed;
 use control_api::recovery::{EpochOutcome, NewEpoch};
 use control_api::replica_health::REPORTS_MAX;
 
-use crate::io::Io;
+use crate::io::{Instant, Io};
 use crate::log::Offset;
 use crate::partition::Partition;
 use crate::partition::routes::PartitionKey;
@@ -22,6 +22,9 @@ use crate::task::log_limit::LogLimit;
 
 /// A request or a truncation that failed is tried again after this long.
 const RETRY_MS: u64 = 50;
+
+/// Produce requests wait this long after an election for its epoch to begin. A refusal would cost a client its retry backoff.
+const PRODUCE_WAIT_MS_MAX: u64 = 200;
 
 /// Whether the recovery rule compares this partition's logs before each election. With one holder it has nothing to compare.
 pub(crate) fn is_verified_by_election(image: &MetadataImage, key: PartitionKey) -> bool {
@@ -38,6 +41,7 @@ pub(crate) struct NewEpochs<I: Io> {
     queue: RefCell<BTreeMap<PartitionKey, Elected<I>>>,
     queued: Event,
     process: Cell<Option<RegisteredBroker>>,
+    produce_deadline: Cell<Instant>,
     failure_lines: LogLimit,
 }
 
@@ -54,6 +58,7 @@ impl<I: Io> NewEpochs<I> {
             queue: RefCell::default(),
             queued: Event::default(),
             process: Cell::new(None),
+            produce_deadline: Cell::default(),
             failure_lines: LogLimit::default(),
         })
     }
@@ -76,6 +81,7 @@ impl<I: Io> NewEpochs<I> {
             return true;
         }
         self.process.set(process);
+        (self.produce_deadline).set(self.io.now().after_ms(PRODUCE_WAIT_MS_MAX));
         let elected = Elected {
             key,
             partition: partition.clone(),
@@ -84,6 +90,11 @@ impl<I: Io> NewEpochs<I> {
         self.queue.borrow_mut().insert(key, elected);
         self.queued.notify();
         partition.leads() && (0..=1).contains(&(epoch.0 - partition.epoch().0))
+    }
+
+    /// Until when a produce request may wait for a partition that is not ready.
+    pub(crate) fn produce_deadline(&self) -> Instant {
+        self.produce_deadline.get()
     }
 
     /// `on_begun` lets a partition serve.

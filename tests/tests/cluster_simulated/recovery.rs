@@ -5,8 +5,9 @@ use control_api::level::Level;
 use control_api::recovery::PartitionRecovery;
 use controlplane::command::MetaCommand;
 use millrace_tests::cluster::{host, stored};
-use millrace_tests::sim::DiskSnapshot;
+use millrace_tests::sim::{DiskSnapshot, SimOptions};
 use millrace_tests::sweep::for_each_seed;
+use wire::{BatchBuilder, ErrorCode};
 
 use super::rig::Rig;
 
@@ -190,4 +191,25 @@ fn raising_the_level_does_not_interrupt_a_leader() {
     [3, 2].into_iter().for_each(|broker| rig.kill(broker));
     [1, 2, 3].into_iter().for_each(|broker| rig.start(broker));
     rig.assert_recovers();
+}
+
+#[test]
+fn a_produce_request_waits_for_the_new_leader_to_begin_its_epoch() {
+    let mut rig = Rig::new(0, "2");
+    rig.write(1);
+    rig.cluster.control.borrow_mut().answers_after_ms = 100;
+    rig.cluster.processes.borrow()[&BrokerId(1)].shut_down();
+    let leader = stored::replica(&rig.cluster, BrokerId(2), &rig.place).unwrap();
+    while leader.leader_epoch() == 0 {
+        rig.cluster.pass(1);
+    }
+    assert!(!leader.leads());
+    let timestamp = SimOptions::seeded(0).wall_clock_ms;
+    let mut batch = BatchBuilder::new(timestamp);
+    batch.record(timestamp, None, Some(b"early"), &[]);
+    let (batch, mut customer) = (batch.build(), rig.cluster.customer());
+    let producing = customer.ask(BrokerId(2), async |client| {
+        client.produce_to(&rig.place, &batch).await
+    });
+    assert_eq!(rig.cluster.run(producing), Some((ErrorCode::None, 10)));
 }
