@@ -40,6 +40,9 @@ pub(super) fn elect(
             record.leader_epoch.0 += 1;
             integrity.unclean_epoch = Some(record.leader_epoch);
             change.elections.unclean += 1;
+            if change.uses_recovery_rule() {
+                recovery::record_divergence(change, place, &mut known);
+            }
         }
         true => {}
         false => {

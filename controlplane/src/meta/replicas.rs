@@ -26,7 +26,8 @@ pub(super) fn told_disk(change: &mut Change, id: BrokerId, disk: BrokerDisk, in_
     if in_service {
         return;
     }
-    let tracks_integrity = change.rules.tracks_integrity;
+    let (tracks_integrity, keeps_report) =
+        (change.rules.tracks_integrity, change.uses_recovery_rule());
     if let Some(previous) = known.filter(|known| *known != disk.id) {
         storage_health::record_sole_replicas(change, id, LossCause::OtherDisk);
         leave(change, id, |_, mut partition| {
@@ -34,7 +35,7 @@ pub(super) fn told_disk(change: &mut Change, id: BrokerId, disk: BrokerDisk, in_
             if tracks_integrity && has_others && partition.complete().any(|it| it == id) {
                 partition.integrity.absent_disks.push((id, previous));
             }
-            (has_others || tracks_integrity).then(|| partition.incomplete(id))
+            (has_others || tracks_integrity).then(|| partition.incomplete(id, keeps_report))
         });
         if !tracks_integrity {
             return;

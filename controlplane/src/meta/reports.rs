@@ -34,10 +34,11 @@ pub(super) fn disk_generation(
     let is_starting = record.fenced && known.broker_epoch != broker.epoch;
     let is_older = is_starting && generation < known;
     if is_older {
+        let keeps_report = change.uses_recovery_rule();
         storage_health::record_sole_replicas(change, broker.id, LossCause::OlderCopy);
         replicas::leave(change, broker.id, |_, mut partition| {
             take_absent_disk(&mut partition, broker.id, disk);
-            Some(partition.incomplete(broker.id))
+            Some(partition.incomplete(broker.id, keeps_report))
         });
     } else if is_starting {
         replicas::leave(change, broker.id, |_, mut partition| {
@@ -79,14 +80,14 @@ fn apply_one(change: &mut Change, broker: BrokerId, report: &ReplicaReport) {
     let Some(mut known) = known.filter(|it| it.record.replicas.contains(&broker)) else {
         return;
     };
-    let integrity = &mut known.integrity;
+    let (integrity, keeps_report) = (&mut known.integrity, change.uses_recovery_rule());
     match &report.event {
         ReplicaEvent::Incomplete { committed } => {
             // An unclean election gave up what was committed before it.
             let counts = |it: &LogPosition| integrity.unclean_epoch.is_none_or(|at| at <= it.epoch);
             let all = integrity.committed.into_iter().chain([*committed]);
             integrity.committed = all.filter(counts).max_by_key(|it| it.offset);
-            known = known.incomplete(broker);
+            known = known.incomplete(broker, keeps_report);
             if known.record.replicas.len() == 1 {
                 storage_health::record_loss(change, place, broker, LossCause::DamagedFiles);
             }

@@ -172,7 +172,9 @@ impl Partition {
 
     /// A replica that has lost records. An unclean election picks it last. The only replica stays, since no other has more; its next
     /// election counts as unclean.
-    pub(super) fn incomplete(mut self, broker: BrokerId) -> Partition {
+    ///
+    /// `keeps_report`: its process may have reported this very log already, and will not do so again.
+    pub(super) fn incomplete(mut self, broker: BrokerId, keeps_report: bool) -> Partition {
         if self.record.replicas.len() == 1 {
             let next_epoch = self.record.leader_epoch.0 + i32::from(self.record.leader.is_none());
             self.integrity.unclean_epoch = Some(LeaderEpoch(next_epoch));
@@ -181,7 +183,9 @@ impl Partition {
         if !self.reserve.emptied.contains(&broker) {
             self.reserve.emptied.push(broker);
         }
-        self.integrity.logs.remove(&broker);
+        if !keeps_report {
+            self.integrity.logs.remove(&broker);
+        }
         self.without(broker)
     }
 

@@ -31,9 +31,9 @@ impl<I: Io> StateMachine for Coordinator<I> {
         let epochs: BTreeMap<u32, i32> = claims.iter().map(|one| (one.shard, one.epoch)).collect();
         // Groups that are already in memory date from before the feature level was raised, and were never stored.
         let unstored = self.names(|name| epochs.contains_key(&coordinator_shard(name)));
-        let (peers, shards) = (&self.shard.peers, Vec::from_iter(epochs.keys().copied()));
+        let (peers, shards) = (&self.peers, Vec::from_iter(epochs.keys().copied()));
         // A group's sessions start when it is installed, so all groups are read first.
-        let groups = match self.shard.image().feature_level >= Level::SECTIONS {
+        let groups = match self.metadata.image().feature_level >= Level::SECTIONS {
             true => load_pages(peers, &shards).await?,
             false => load_whole_groups(peers, &shards).await?,
         };

@@ -22,8 +22,10 @@ use crate::messages::group::{
     Description, Descriptions, GroupQuestion, JoinAnswer, JoinRefusal, ListedGroup, ListedGroups,
     SyncAnswer, Ticket,
 };
+use crate::metrics::ShardMetrics;
 use crate::partition::routes::ShardId;
-use crate::shard::Shard;
+use crate::shard::metadata_view::MetadataView;
+use crate::shard::peers::Peers;
 use crate::shard::reconcile::configs_of_broker;
 use crate::task::calls::CallId;
 use crate::task::event::Event;
@@ -32,6 +34,7 @@ use crate::task::select;
 use config_tables::group_config::{HEARTBEAT_INTERVAL_MS, SESSION_TIMEOUT_MS, group_value};
 use config_tables::topic_config::broker_value;
 use control_api::groups::StoredMembers;
+use control_api::ids::BrokerId;
 use control_api::image::coordinator_shard;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +43,13 @@ use std::str::FromStr;
 use wire::ErrorCode;
 
 pub struct Coordinator<I: Io> {
-    pub(super) shard: Rc<Shard<I>>,
+    io: I,
+    broker: BrokerId,
+    pub(super) metadata: Rc<MetadataView<I>>,
+    pub(super) peers: Rc<Peers<I>>,
+    metrics: Rc<ShardMetrics>,
+    /// In bytes, for all groups.
+    memory_budget: usize,
     /// By coordinator shard, the epoch in which its groups were loaded.
     pub(super) loaded: RefCell<BTreeMap<u32, i32>>,
     groups: RefCell<BTreeMap<Rc<str>, Held>>,
@@ -71,9 +80,21 @@ struct Held {
 }
 
 impl<I: Io> Coordinator<I> {
-    pub(crate) fn new(shard: Rc<Shard<I>>) -> Rc<Self> {
+    pub(crate) fn new(
+        io: I,
+        broker: BrokerId,
+        metadata: Rc<MetadataView<I>>,
+        peers: Rc<Peers<I>>,
+        metrics: Rc<ShardMetrics>,
+        memory_budget: usize,
+    ) -> Rc<Self> {
         Rc::new(Coordinator {
-            shard,
+            io,
+            broker,
+            metadata,
+            peers,
+            metrics,
+            memory_budget,
             loaded: RefCell::default(),
             groups: RefCell::default(),
             bytes: Cell::default(),
@@ -92,13 +113,13 @@ impl<I: Io> Coordinator<I> {
 
     /// Answers what a shard asks, at once or when other members have come.
     pub(crate) fn serve(self: &Rc<Self>, from: ShardId, question: GroupQuestion) {
-        let peers = &self.shard.peers;
+        let peers = &self.peers;
         match question {
             GroupQuestion::Join(call, name, join) => {
                 let ticket = self.ticket();
                 self.joins.borrow_mut().insert(ticket, (from, call));
                 let (id, config) = (join.member_id.clone(), self.config());
-                let (consumers, image) = (self.consumer_config(&name), self.shard.image());
+                let (consumers, image) = (self.consumer_config(&name), self.metadata.image());
                 let joined = match config.session_ms.contains(&join.session_ms) {
                     true if !id.is_empty() && !join.has_protocols() && self.is_unloaded(&name) => {
                         return self.refuse_join(&name, ticket, id);
@@ -115,7 +136,7 @@ impl<I: Io> Coordinator<I> {
             GroupQuestion::Sync(call, name, sync) => {
                 let ticket = self.ticket();
                 self.syncs.borrow_mut().insert(ticket, (from, call));
-                let image = self.shard.image();
+                let image = self.metadata.image();
                 let synced =
                     self.with_room(&name, |group, now| group.sync(now, ticket, *sync, &image));
                 if let Err(error) = synced {
@@ -123,7 +144,7 @@ impl<I: Io> Coordinator<I> {
                 }
             }
             GroupQuestion::Heartbeat(call, name, sender) => {
-                let image = self.shard.image();
+                let image = self.metadata.image();
                 let beaten = self.step(&name, |group, now| group.heartbeat(now, &sender, &image));
                 let beaten = match beaten {
                     // Its session begins anew in any case.
@@ -169,11 +190,11 @@ impl<I: Io> Coordinator<I> {
                 self.is_sooner.changed_since(seen).await;
                 continue;
             }
-            let timeout = self.shard.io.sleep_until(due);
+            let timeout = self.io.sleep_until(due);
             if select::first(self.is_sooner.changed_since(seen), timeout).await {
                 continue;
             }
-            let now = self.shard.io.now();
+            let now = self.io.now();
             if now > due.after_ms(GROUPS_HELD_UP_MS) {
                 self.forgive(now);
             }
@@ -211,7 +232,7 @@ impl<I: Io> Coordinator<I> {
         if self.groups.borrow().contains_key(name) {
             return;
         }
-        let now = self.shard.io.now();
+        let now = self.io.now();
         let group = match members {
             StoredMembers::Classic(generation) => {
                 Group::Classic(ClassicGroup::restored(now, stored::from_store(generation)))
@@ -256,7 +277,7 @@ impl<I: Io> Coordinator<I> {
 
     /// New groups cannot take the last eighth of the budget, so that existing ones can still rebalance.
     fn has_room_for(&self, name: &str) -> bool {
-        let (bytes, budget) = (self.bytes.get(), self.shard.budgets.groups);
+        let (bytes, budget) = (self.bytes.get(), self.memory_budget);
         // The table is borrowed only while an existing group takes a step.
         let exists = || {
             self.groups
@@ -298,7 +319,7 @@ impl<I: Io> Coordinator<I> {
         name: &str,
         action: impl FnOnce(&mut Group, Instant) -> T,
     ) -> Option<T> {
-        let now = self.shard.io.now();
+        let now = self.io.now();
         let (output, effects) = {
             let mut groups = self.groups.borrow_mut();
             let held = groups.get_mut(name)?;
@@ -308,7 +329,9 @@ impl<I: Io> Coordinator<I> {
                 self.consumer_config(name).migration.downgrades
                     && members <= self.config().members_max
             };
-            let effects = held.group.end_step(now, &self.shard.image(), may_downgrade);
+            let effects = held
+                .group
+                .end_step(now, &self.metadata.image(), may_downgrade);
             self.bytes
                 .set(self.bytes.get() + held.group.bytes() - before);
             (output, effects)
@@ -381,14 +404,14 @@ impl<I: Io> Coordinator<I> {
     fn answer_join(&self, ticket: Ticket, answer: JoinAnswer) {
         let waiting = self.joins.borrow_mut().remove(&ticket);
         if let Some((from, call)) = waiting {
-            self.shard.peers.reply(from, call, answer);
+            self.peers.reply(from, call, answer);
         }
     }
 
     fn answer_sync(&self, ticket: Ticket, answer: SyncAnswer) {
         let waiting = self.syncs.borrow_mut().remove(&ticket);
         if let Some((from, call)) = waiting {
-            self.shard.peers.reply(from, call, answer);
+            self.peers.reply(from, call, answer);
         }
     }
 
@@ -448,7 +471,7 @@ impl<I: Io> Coordinator<I> {
     }
 
     fn owned(&self, name: &str) -> Result<i32, ErrorCode> {
-        ownership::check_coordinator(&self.shard.image(), self.shard.broker, name)
+        ownership::check_coordinator(&self.metadata.image(), self.broker, name)
     }
 
     fn ticket(&self) -> Ticket {
@@ -456,7 +479,7 @@ impl<I: Io> Coordinator<I> {
     }
 
     fn config(&self) -> GroupConfig {
-        let configs = configs_of_broker(&self.shard.image(), self.shard.broker);
+        let configs = configs_of_broker(&self.metadata.image(), self.broker);
         let session_ms_min = number(&configs, "group.min.session.timeout.ms");
         let session_ms_max = number(&configs, "group.max.session.timeout.ms");
         GroupConfig {
@@ -468,8 +491,8 @@ impl<I: Io> Coordinator<I> {
 
     /// What is set for the group goes before what is set for all.
     fn consumer_config(&self, group: &str) -> ConsumerConfig {
-        let image = self.shard.image();
-        let configs = configs_of_broker(&image, self.shard.broker);
+        let image = self.metadata.image();
+        let configs = configs_of_broker(&image, self.broker);
         let own = image.group_configs.get(group);
         let of_group = |name| group_value(own, &configs, name).parse().unwrap_or_default();
         ConsumerConfig {

@@ -166,7 +166,10 @@ pub(super) fn merge<T, E: Into<Refusal>>(
 /// Waits until the control plane counts on this broker, or a moment if it does not.
 pub(super) async fn wait_for_service<I: Io>(shard: &Shard<I>) {
     let deadline = shard.io.now().after_ms(SERVICE_WAIT_MS);
-    shard.wait_until(deadline, || shard.is_registered()).await;
+    shard
+        .metadata
+        .wait_until(deadline, || shard.metadata.is_registered())
+        .await;
 }
 
 /// Changes `items` topics, but gives up after the request's `timeout_ms`, if that is positive. The change may still be made then.
@@ -195,7 +198,7 @@ pub(super) async fn catch_up<I: Io>(
     seen: impl Fn(&MetadataImage) -> bool,
 ) {
     let wait_ms = wait_ms.clamp(CATCH_UP_MS_MIN, CATCH_UP_MS_MAX);
-    shard.wait_for_image(wait_ms, seen).await;
+    shard.metadata.wait_for_image(wait_ms, seen).await;
 }
 
 /// Waits until every shard has seen what this one has, and serves what it is to lead of these topics: a client hears of the leader
@@ -213,7 +216,10 @@ pub(super) async fn wait_for_topics<I: Io>(shard: &Shard<I>, names: &[&str]) {
         let mut names = names.iter();
         names.all(|name| image.topic_ids.contains_key(*name))
     };
-    shard.wait_for_image(UNKNOWN_TOPIC_WAIT_MS, known).await;
+    shard
+        .metadata
+        .wait_for_image(UNKNOWN_TOPIC_WAIT_MS, known)
+        .await;
 }
 
 /// As [`wait_for_topics`], for those on which the client may do `operation`. To wait for others would reveal that they do not exist.

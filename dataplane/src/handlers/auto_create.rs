@@ -83,7 +83,7 @@ pub(super) async fn create<'a, I: Io>(
         let mut awaited = awaited.iter();
         awaited.all(|name| image.topic_ids.contains_key(*name))
     };
-    shard.wait_for_image(CREATED_WAIT_MS, known).await;
+    shard.metadata.wait_for_image(CREATED_WAIT_MS, known).await;
     errors
 }
 

@@ -80,7 +80,10 @@ async fn check_brokers_are_known<I: Io>(shard: &Shard<I>, listener: &str) -> Res
 /// after minutes.
 pub(super) async fn wait_for_a_broker<I: Io>(shard: &Shard<I>, listener: &str) -> bool {
     let is_there = |image: &MetadataImage| live_nodes(image, listener).next().is_some();
-    shard.wait_for_image(BROKER_WAIT_MS, is_there).await
+    shard
+        .metadata
+        .wait_for_image(BROKER_WAIT_MS, is_there)
+        .await
 }
 
 /// The broker that clients send what is meant for a controller to, or -1. Every broker passes such requests on to the

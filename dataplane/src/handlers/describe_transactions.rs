@@ -3,14 +3,14 @@
 use super::transactions::{self, UNEXPECTED_RESPONSE};
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
+use crate::messages::transaction::{
+    CoordinatorRequest, CoordinatorResponse, TransactionDescription,
+};
 use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
-use crate::shard::transaction_question::{
-    CoordinatorRequest, CoordinatorResponse, TransactionDescription,
-};
 use crate::task::pace::Pace;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;

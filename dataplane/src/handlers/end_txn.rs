@@ -2,13 +2,11 @@
 
 use super::transactions::{self, UNEXPECTED_RESPONSE};
 use crate::io::{Gather, Io};
+use crate::messages::transaction::{CoordinatorAnswer, CoordinatorRequest, CoordinatorResponse};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
 use crate::shard::Shard;
-use crate::shard::transaction_question::{
-    CoordinatorAnswer, CoordinatorRequest, CoordinatorResponse,
-};
 use control_api::transactions::Producer;
 use wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 

@@ -5,6 +5,7 @@
 
 use super::transactions::{self, UNEXPECTED_RESPONSE};
 use crate::io::{Gather, Io};
+use crate::messages::transaction::{CoordinatorRequest, CoordinatorResponse};
 use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -12,7 +13,6 @@ use crate::request::later::{Handled, Later};
 use crate::request::respond::AnswerTo;
 use crate::request::respond::respond;
 use crate::shard::Shard;
-use crate::shard::transaction_question::{CoordinatorRequest, CoordinatorResponse};
 use crate::transactions::producer_ids::{ProducerIds, producer_id};
 use control_api::security::acl::{Operation, ResourceType};
 use control_api::transactions::Producer;
@@ -43,7 +43,7 @@ pub(crate) async fn handle<I: Io>(
         return Ok(Handled::Answered);
     }
     let at_once = match checked {
-        Ok(()) if shard.complete.get() => ids.borrow_mut().take().map(Ok),
+        Ok(()) if shard.metadata.is_complete() => ids.borrow_mut().take().map(Ok),
         Ok(()) => None,
         Err(error) => Some(Err(error)),
     };
@@ -57,7 +57,9 @@ pub(crate) async fn handle<I: Io>(
         let mut answer = Gather::default();
         encode(
             to,
-            producer_id(&shard, &ids).await.map(idempotent),
+            producer_id(&shard.io, shard.broker, &shard.metadata, &shard.peers, &ids)
+                .await
+                .map(idempotent),
             &mut answer,
         )?;
         Ok(answer)

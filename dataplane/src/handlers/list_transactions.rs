@@ -4,15 +4,15 @@
 
 use super::transactions::{self, UNEXPECTED_RESPONSE};
 use crate::io::{Gather, Io};
+use crate::messages::transaction::{
+    CoordinatorRequest, CoordinatorResponse, TransactionDescription,
+};
 use crate::partition::routes::ShardId;
 use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
-use crate::shard::transaction_question::{
-    CoordinatorRequest, CoordinatorResponse, TransactionDescription, ask_coordinator,
-};
 use crate::task::pace::Pace;
 use control_api::security::acl::{Operation, ResourceType};
 use std::collections::BTreeSet;
@@ -118,7 +118,10 @@ async fn list<I: Io>(
                 true => CoordinatorRequest::List { after },
                 false => CoordinatorRequest::ListActive { after },
             };
-            let CoordinatorResponse::Listed(page) = ask_coordinator(shard, home, request).await?
+            let CoordinatorResponse::Listed(page) = shard
+                .transaction_router
+                .ask_coordinator(home, request)
+                .await?
             else {
                 return Err(UNEXPECTED_RESPONSE);
             };

@@ -157,6 +157,7 @@ async fn confirm_unknown_topics<I: Io>(
             return Err(ErrorCode::CoordinatorLoadInProgress);
         };
         let is_current = shard
+            .metadata
             .wait_for_image(METADATA_WAIT_MS, |it| it.index >= index)
             .await;
         return is_current

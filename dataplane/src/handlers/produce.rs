@@ -99,7 +99,12 @@ impl<I: Io> Blocked<I> {
                     let route = shard.partitions.topic_with_id(key.topic);
                     !route.is_some_and(|route| route.is_pending(key.partition))
                 };
-                Box::pin(shard.wait_until(shard.new_epochs.produce_deadline(), is_decided)).await;
+                Box::pin(
+                    shard
+                        .metadata
+                        .wait_until(shard.new_epochs.produce_deadline(), is_decided),
+                )
+                .await;
             }
             Blocked::Admission => {
                 if let Some(admission) = &mut pending.admission {

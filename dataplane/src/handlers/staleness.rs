@@ -17,9 +17,12 @@ pub(crate) async fn wait_for_current_metadata<I: Io>(shard: &Shard<I>, api: ApiK
         api,
         ApiKey::ApiVersions | ApiKey::Fetch | ApiKey::ListOffsets | ApiKey::OffsetForLeaderEpoch
     );
-    if !is_read && !shard.complete.get() {
+    if !is_read && !shard.metadata.is_complete() {
         let deadline = shard.started_at.after_ms(WAIT_MS_MAX);
-        shard.wait_until(deadline, || shard.complete.get()).await;
+        shard
+            .metadata
+            .wait_until(deadline, || shard.metadata.is_complete())
+            .await;
     }
 }
 
@@ -29,7 +32,7 @@ pub(super) struct Staleness(bool);
 
 impl Staleness {
     pub(super) fn of<I: Io>(shard: &Shard<I>) -> Staleness {
-        Staleness(!shard.complete.get())
+        Staleness(!shard.metadata.is_complete())
     }
 
     fn replace(self, error: ErrorCode, retriable: ErrorCode) -> ErrorCode {

@@ -3,11 +3,9 @@
 use super::staleness::Staleness;
 use crate::coordination::ownership::{check_coordinator, home_of};
 use crate::io::Io;
+use crate::messages::transaction::{CoordinatorAnswer, CoordinatorRequest, CoordinatorResponse};
 use crate::request::access::Access;
 use crate::shard::Shard;
-use crate::shard::transaction_question::{
-    self, CoordinatorAnswer, CoordinatorRequest, CoordinatorResponse,
-};
 use control_api::level::Level;
 use control_api::security::acl::{Operation, ResourceType};
 use control_api::transactions::calls::{AdmitRequest, Admitted};
@@ -54,7 +52,10 @@ pub(super) async fn ask<I: Io>(
     check_enabled(shard)?;
     shard.with_image(|image| check_coordinator(image, shard.broker, transactional_id))?;
     let home = home_of(transactional_id, shard.peers.count());
-    transaction_question::ask_coordinator(shard, home, request).await
+    shard
+        .transaction_router
+        .ask_coordinator(home, request)
+        .await
 }
 
 /// Adds to or verifies a transaction that this broker coordinates. `connection` is the producer's, if it sent the request itself.

@@ -13,7 +13,6 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
-use crate::shard::transaction_question;
 use crate::task::pace::Pace;
 use control_api::groups::PartitionOffset;
 use control_api::security::acl::{Operation, ResourceType};
@@ -172,7 +171,7 @@ async fn admit<I: Io>(
             _ => AdmitMode::Verify,
         },
     };
-    let admitted = transaction_question::admit(shard, admit).await;
+    let admitted = shard.transaction_router.admit(admit).await;
     Ok(Transaction {
         transactional_id: request.transactional_id.to_owned(),
         producer,

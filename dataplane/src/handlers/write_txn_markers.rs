@@ -11,7 +11,6 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
-use crate::shard::transaction_question::abort_by_operator;
 use crate::task::pace::Pace;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use control_api::transactions::Producer;
@@ -107,7 +106,10 @@ async fn abort<I: Io>(
         id: marker.producer_id,
         epoch: marker.producer_epoch,
     };
-    abort_by_operator(shard, PartitionKey { topic, partition }, producer).await?;
+    shard
+        .transaction_router
+        .abort_by_operator(PartitionKey { topic, partition }, producer)
+        .await?;
     tracing::info!(
         topic = name,
         partition,

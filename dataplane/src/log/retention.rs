@@ -106,7 +106,7 @@ impl<I: Io> Log<I> {
     /// Removes the files of what is below the log start. The disk may forget their names in any order, so that a power loss could leave
     /// a gap: a checkpoint tells recovery the log start first. Where none can be stored, on a full disk or of a poisoned log, the files
     /// go one by one from the oldest on, each for good before the next; but not the last one of all, which alone says then what offset
-    /// comes next.
+    /// comes next. Nor does a segment go that would take transaction state with it.
     async fn free_expired(&self) -> Result<(), LogError> {
         let segments = &self.0.state.segments;
         let oldest = || segments.with_expired(|expired| expired.front().cloned());
@@ -115,10 +115,13 @@ impl<I: Io> Log<I> {
                 return Ok(());
             };
             if !self.start_is_stored(&segment)
-                && self.store_checkpoint_with_reserve(false).await.is_err()
+                && let stored @ Err(_) = self.store_checkpoint_with_reserve(false).await
             {
                 if segments.with_expired(Segments::len) == 1 && self.is_empty_on_disk() {
                     return Ok(());
+                }
+                if self.holds_unstored_transactions(&segment) {
+                    return stored;
                 }
                 tracing::debug!(segment = %segment.base, "cannot write the checkpoint; deleting the segment without it");
             }
@@ -159,6 +162,13 @@ impl<I: Io> Log<I> {
             return Ok(());
         }
         Ok(self.0.allocator.free(segment, HANDLES).await?)
+    }
+
+    /// Whether recovery needs this segment to find the producers' last markers. Without one of those, a repeated commit marker would
+    /// commit the producer's next transaction.
+    fn holds_unstored_transactions(&self, segment: &Segment<I>) -> bool {
+        self.0.checkpointer.stored_end() <= segment.next.get()
+            && !self.0.producers.borrow().transactions.is_empty()
     }
 
     /// Whether nothing lies on the disk for good that comes behind the log start.

@@ -10,7 +10,7 @@ use control_api::calls::ListReassignments;
 use crate::io::Io;
 use crate::partition::Partition;
 use crate::partition::routes::PartitionKey;
-use crate::shard::Shard;
+use crate::shard::peers::Peers;
 
 /// A shard has at most one request in flight.
 #[derive(Default)]
@@ -22,7 +22,8 @@ impl AddingLookup {
     /// Starts a request if any of these partitions has changed since the last response.
     pub(super) fn refresh<'a, I: Io>(
         &self,
-        shard: &Rc<Shard<I>>,
+        io: &I,
+        peers: &Rc<Peers<I>>,
         led: impl Iterator<Item = (PartitionKey, &'a Rc<Partition<I>>)>,
     ) {
         if self.in_flight.get() {
@@ -39,8 +40,8 @@ impl AddingLookup {
             return;
         }
         self.in_flight.set(true);
-        let (peers, in_flight) = (shard.peers.clone(), self.in_flight.clone());
-        shard.io.spawn(async move {
+        let (peers, in_flight) = (peers.clone(), self.in_flight.clone());
+        io.spawn(async move {
             let response = peers.call_controller(ListReassignments).await;
             in_flight.set(false);
             // The control link reports unreachable controllers, and the next review asks again.

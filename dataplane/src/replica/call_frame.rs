@@ -83,7 +83,7 @@ mod tests {
     use super::*;
     use crate::log::Offset;
     use crate::replica::protocol::{Slot, ToFollower};
-    use crate::shard::transaction_question::MARKERS_PER_CALL_MAX;
+    use crate::shard::transaction_router::MARKERS_PER_CALL_MAX;
     use control_api::ids::TopicId;
     use control_api::level::Level;
     use control_api::transactions::calls::*;

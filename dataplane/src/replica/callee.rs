@@ -17,7 +17,7 @@ use super::receiver::StreamError;
 use crate::io::{Gather, Io};
 use crate::shard::Shard;
 use crate::shard::broker_calls::{CallError, Class};
-use crate::shard::transaction_question::{admit_here, write_markers_here};
+use crate::shard::transaction_router::TransactionRouter;
 use crate::task::event::Event;
 use crate::task::select;
 
@@ -86,7 +86,7 @@ impl<I: Io> Callee<I> {
         let running_bytes = self.running_bytes[class].get() + bytes;
         let is_overloaded = running_bytes > RUNNING_BYTES_MAX;
         if is_overloaded {
-            (shard.broker_calls).report(CallError::Overloaded, shard.io.now());
+            (shard.transaction_router.broker_calls).report(CallError::Overloaded, shard.io.now());
         }
         if is_overloaded || shard.stopping.get() {
             return responses.add(
@@ -98,7 +98,7 @@ impl<I: Io> Callee<I> {
         self.running_bytes[class].set(running_bytes);
         let (callee, responses) = (self.clone(), Rc::downgrade(responses));
         shard.io.spawn(async move {
-            let response = handle(&callee.shard, request.message).await;
+            let response = handle(&callee.shard.transaction_router, request.message).await;
             let running_bytes = &callee.running_bytes[class];
             running_bytes.set(running_bytes.get() - bytes);
             if let Some(responses) = responses.upgrade() {
@@ -113,14 +113,16 @@ impl<I: Io> Callee<I> {
     }
 }
 
-async fn handle<I: Io>(shard: &Shard<I>, request: BrokerRequest) -> BrokerResponse {
+async fn handle<I: Io>(router: &TransactionRouter<I>, request: BrokerRequest) -> BrokerResponse {
     match request {
-        BrokerRequest::Admit(request) => match admit_here(shard, request).await {
+        BrokerRequest::Admit(request) => match router.admit_here(request).await {
             Ok(admitted) => BrokerResponse::Admitted(admitted),
             Err(error) => BrokerResponse::Failed(error as i16),
         },
         BrokerRequest::WriteMarkers(request) => {
-            let results = write_markers_here(shard, request.markers, request.safety).await;
+            let results = router
+                .write_markers_here(request.markers, request.safety)
+                .await;
             let results = results.into_iter();
             BrokerResponse::MarkersWritten(results.map(|it| it.map_err(|it| it as i16)).collect())
         }

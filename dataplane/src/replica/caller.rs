@@ -34,7 +34,7 @@ struct Caller<I: Io> {
 /// Sends the shard's calls to other brokers for as long as it runs.
 pub async fn run<I: Io>(shard: Rc<Shard<I>>, history: FailureHistory) {
     loop {
-        let (peer, queue) = shard.broker_calls.next_queue().await;
+        let (peer, queue) = shard.transaction_router.broker_calls.next_queue().await;
         let counter = shard.metrics.families.replicas.connection_failures.clone();
         let caller = Caller {
             shard: shard.clone(),
@@ -89,11 +89,11 @@ impl<I: Io> Caller<I> {
     async fn peer_is_lost(&self) {
         let shard = &self.shard;
         loop {
-            let seen = shard.changed.generation();
+            let seen = shard.metadata.changed.generation();
             if shard.with_image(|image| image.brokers.get(&self.peer).is_none_or(|it| it.fenced)) {
                 return;
             }
-            shard.changed.changed_since(seen).await;
+            shard.metadata.changed.changed_since(seen).await;
         }
     }
 

@@ -73,7 +73,7 @@ pub(super) async fn replaced<I: Io>(
     // The process may be newer than what is known here of it.
     let known = registered();
     loop {
-        let seen = shard.changed.generation();
+        let seen = shard.metadata.changed.generation();
         let now = registered();
         if now != known && now != Some(served) {
             return StreamError::Replaced;
@@ -82,6 +82,6 @@ pub(super) async fn replaced<I: Io>(
         if (shard.image().endpoint(broker, listener)).is_some_and(|now| now != dialed) {
             return StreamError::Moved;
         }
-        shard.changed.changed_since(seen).await;
+        shard.metadata.changed.changed_since(seen).await;
     }
 }

@@ -5,12 +5,13 @@ use std::rc::Rc;
 
 use control_api::calls::FindEligibleReplicas;
 use control_api::ids::BrokerId;
+use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::partitions::in_sync_needed;
 
 use crate::io::Io;
 use crate::partition::routes::PartitionKey;
-use crate::shard::Shard;
+use crate::shard::peers::Peers;
 
 #[derive(Clone, Copy, Default)]
 enum State {
@@ -28,24 +29,25 @@ impl Eligibility {
     /// `None` until the controllers have answered; the caller comes back later.
     pub(super) fn get<I: Io>(
         &self,
-        shard: &Rc<Shard<I>>,
+        io: &I,
+        peers: &Rc<Peers<I>>,
+        image: &MetadataImage,
         key: PartitionKey,
         follower: BrokerId,
     ) -> Option<bool> {
-        let image = shard.image();
         if image.feature_level >= Level::REPLICA_STATE {
             let state = image.replica_state(key.topic, key.partition as u32);
             return Some(state.is_some_and(|it| it.eligible.contains(&follower)));
         }
         match self.0.get() {
-            _ if !is_under_min_isr(shard, key) => return Some(false),
+            _ if !is_under_min_isr(image, key) => return Some(false),
             State::Known(is_eligible) => return Some(is_eligible),
             State::Asking => return None,
             State::Unknown => self.0.set(State::Asking),
         }
-        let (state, peers) = (self.0.clone(), shard.peers.clone());
+        let (state, peers) = (self.0.clone(), peers.clone());
         let request = FindEligibleReplicas(vec![(key.topic, key.partition as u32)]);
-        shard.io.spawn(async move {
+        io.spawn(async move {
             state.set(match peers.call_controller(request).await {
                 Ok(all) => State::Known(all.concat().contains(&follower)),
                 Err(_) => State::Unknown,
@@ -56,10 +58,9 @@ impl Eligibility {
 }
 
 /// Otherwise the partition has no eligible replicas outside its ISR.
-fn is_under_min_isr<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
-    let image = shard.image();
+fn is_under_min_isr(image: &MetadataImage, key: PartitionKey) -> bool {
     image.topics.get(&key.topic).is_some_and(|topic| {
         let record = topic.partitions.get(key.partition as usize);
-        record.is_some_and(|it| it.in_sync.len() < in_sync_needed(&image, topic, it.replicas.len()))
+        record.is_some_and(|it| it.in_sync.len() < in_sync_needed(image, topic, it.replicas.len()))
     })
 }

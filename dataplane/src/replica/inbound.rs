@@ -119,7 +119,7 @@ impl<I: Io> Inbound<I> {
         let theirs = image.brokers.get(&hello.from);
         let is_current = theirs.is_none_or(|theirs| theirs.epoch <= hello.from_epoch);
         let is_meant = hello.to == shard.broker && hello.cluster_id == image.cluster_id;
-        (is_meant && is_current && shard.is_registered()).then_some(Welcome {
+        (is_meant && is_current && shard.metadata.is_registered()).then_some(Welcome {
             incarnation: ours.incarnation,
             shards: shard.peers.count() as u32,
         })

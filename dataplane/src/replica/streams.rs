@@ -107,12 +107,12 @@ pub async fn run<I: Io>(shard: Rc<Shard<I>>, history: FailureHistory, throttles:
     });
     shard.io.spawn(review(streams.clone()));
     loop {
-        let seen = shard.changed.generation();
+        let seen = shard.metadata.changed.generation();
         let newly_led = shard.newly_led.take();
         for (key, partition) in newly_led {
             streams.lead(key, partition);
         }
-        shard.changed.changed_since(seen).await;
+        shard.metadata.changed.changed_since(seen).await;
     }
 }
 
@@ -490,7 +490,7 @@ async fn review<I: Io>(streams: Rc<Streams<I>>) {
         streams.propose().await;
         let led = streams.led.borrow();
         let partitions = led.iter().map(|(key, led)| (*key, &led.partition));
-        adding.refresh(&streams.shard, partitions);
+        adding.refresh(&streams.shard.io, &streams.shard.peers, partitions);
     }
 }
 

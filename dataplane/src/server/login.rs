@@ -65,10 +65,10 @@ fn has_metadata<I: Io>(client: &Client<I>) -> bool {
     let is_advertised = || {
         shard.with_image(|image| {
             image.endpoint(shard.broker, &listener.name).is_some()
-                || shard.complete.get() && image.feature_level < Level::SECURITY
+                || shard.metadata.is_complete() && image.feature_level < Level::SECURITY
         })
     };
-    (shard.complete.get() || !checks_access)
+    (shard.metadata.is_complete() || !checks_access)
         && (listener.name == DEFAULT_LISTENER || is_advertised())
 }
 
@@ -79,7 +79,11 @@ pub(super) async fn run<I: Io>(
 ) -> Result<(), RequestError> {
     let (clients, peer, shard) = (&client.clients, &client.peer, &client.clients.shard);
     let deadline = shard.io.now().after_ms(LOGIN_MS_MAX);
-    if !shard.wait_until(deadline, || has_metadata(client)).await {
+    if !shard
+        .metadata
+        .wait_until(deadline, || has_metadata(client))
+        .await
+    {
         let why =
             "this broker has not received current users, ACLs and listeners from the controllers";
         return Err(refuse(clients, peer, "stale_metadata", why));

@@ -33,7 +33,7 @@ use crate::shard::message::{ControlMessage, Message};
 use crate::shard::{
     Shard, ShardParts, health, reconcile, report, serve, slots, unverified, watermarks,
 };
-use crate::transactions::{Coordinator as TransactionCoordinator, resolver};
+use crate::transactions::{Coordinator as TransactionCoordinator, CoordinatorParts, resolver};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -62,7 +62,14 @@ impl<I: Io> Server<I> {
             clients: Clients::new(shard.clone(), parts.loads),
             replication_failures: parts.replication_failures,
             throttles: parts.throttles,
-            coordinator: Coordinator::new(shard.clone()),
+            coordinator: Coordinator::new(
+                shard.io.clone(),
+                shard.broker,
+                shard.metadata.clone(),
+                shard.peers.clone(),
+                shard.metrics.clone(),
+                shard.budgets.groups,
+            ),
             shard,
         })
     }
@@ -99,7 +106,17 @@ impl<I: Io> Server<I> {
             shard.broker,
             shard.id,
         );
-        let transaction_coordinator = TransactionCoordinator::new(shard.clone(), runtime.clone());
+        let parts = CoordinatorParts {
+            io: shard.io.clone(),
+            broker: shard.broker,
+            metadata: shard.metadata.clone(),
+            peers: shard.peers.clone(),
+            router: shard.transaction_router.clone(),
+            lease: shard.partitions.lease.clone(),
+            metrics: shard.metrics.families.transaction_coordinator.clone(),
+            memory_budget: shard.budgets.transactional_ids,
+        };
+        let transaction_coordinator = TransactionCoordinator::new(parts, runtime.clone());
         shard.io.spawn(runtime.clone().claim());
         shard.io.spawn(runtime.clone().drive(coordinator.clone()));
         (shard.io).spawn(runtime.clone().drive(transaction_coordinator.clone()));
@@ -141,7 +158,7 @@ impl<I: Io> Server<I> {
             }
         }
         shard.stopping.set(true);
-        shard.broker_calls.close();
+        shard.transaction_router.broker_calls.close();
         closing::finish_deletions(shard).await;
         let clean = closing::close_partitions(shard).await;
         let clean = closing::close_journal(shard).await && clean;

@@ -1,9 +1,9 @@
 //! Hands the requests in a shard's inbox to its transaction coordinator.
 
 use crate::io::Io;
+use crate::messages::transaction::{CoordinatorAnswer, CoordinatorRequest};
 use crate::partition::routes::ShardId;
 use crate::shard::Shard;
-use crate::shard::transaction_question::{CoordinatorAnswer, CoordinatorRequest};
 use crate::task::calls::CallId;
 use crate::transactions::Coordinator;
 use std::rc::Rc;
@@ -26,13 +26,13 @@ pub(super) fn serve<I: Io>(
 #[cfg(test)]
 mod tests {
     use crate::coordination::ownership;
-    use crate::shard::transaction_question;
+    use crate::shard::transaction_router;
 
     #[test]
     fn an_admit_goes_to_the_shard_that_handlers_ask() {
         for (number, shards) in (0..200).zip((1..9).cycle()) {
             let id = format!("payments-{number}");
-            let home = transaction_question::home_of(&id, shards);
+            let home = transaction_router::home_of(&id, shards);
             assert_eq!(home, ownership::home_of(&id, shards));
         }
     }

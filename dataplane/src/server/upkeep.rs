@@ -104,7 +104,7 @@ async fn keep_files<I: Io>(shard: Rc<Shard<I>>) {
         shard.visit_work(Task::Files, visit).await;
         checkpoint(&shard, due, next).await;
         // Before the metadata is complete, `retention.ms` may have been raised since it was stored.
-        if shard.complete.get() {
+        if shard.metadata.is_complete() {
             enforce_retention(&shard, busy, tick).await;
         }
     }

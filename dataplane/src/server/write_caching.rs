@@ -17,9 +17,9 @@ const PAUSE_MS: u64 = 1_000;
 pub(crate) async fn set<I: Io>(shard: Rc<Shard<I>>, wanted: bool) {
     let value = wanted.to_string();
     loop {
-        let seen = shard.changed.generation();
-        if !shard.is_registered() {
-            shard.changed.changed_since(seen).await;
+        let seen = shard.metadata.changed.generation();
+        if !shard.metadata.is_registered() {
+            shard.metadata.changed.changed_since(seen).await;
             continue;
         }
         let image = shard.image();

@@ -89,7 +89,7 @@ impl<I: Io> Cleaner<I> {
 
     /// Before the metadata is complete, `cleanup.policy` may have changed since it was stored.
     fn may_clean(&self) -> bool {
-        self.shard.complete.get() && !self.shard.stopping.get()
+        self.shard.metadata.is_complete() && !self.shard.stopping.get()
     }
 
     /// The backoff, and this shard's share of the broker's limits.

@@ -40,8 +40,11 @@ pub(super) async fn verify<I: Io>(shard: &Shard<I>, key: PartitionKey, partition
         record.is_none_or(|record| partition.epoch() <= record.leader_epoch)
     };
     // The stored metadata can be older than the log.
-    let is_decided = || is_issued() || shard.complete.get();
-    shard.wait_until(Instant(u64::MAX), is_decided).await;
+    let is_decided = || is_issued() || shard.metadata.is_complete();
+    shard
+        .metadata
+        .wait_until(Instant(u64::MAX), is_decided)
+        .await;
     let is_shortened = !is_issued()
         && partition
             .completeness()
@@ -77,15 +80,18 @@ pub(super) async fn verify<I: Io>(shard: &Shard<I>, key: PartitionKey, partition
             !health.incomplete.borrow().contains_key(&key)
                 && shard.image().index >= health.reported_at.get()
         };
-        shard.wait_until(Instant(u64::MAX), is_known).await;
+        shard.metadata.wait_until(Instant(u64::MAX), is_known).await;
     }
     shard.watermarks.checked(key);
 }
 
 /// Whether a replica that the stored metadata lists has been deleted or reassigned since, which explains a missing directory.
 async fn has_left<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
-    let is_current = || shard.complete.get();
-    shard.wait_until(Instant(u64::MAX), is_current).await;
+    let is_current = || shard.metadata.is_complete();
+    shard
+        .metadata
+        .wait_until(Instant(u64::MAX), is_current)
+        .await;
     matches!(shard.held.borrow().get(&key), Some(Held::Opening(Some(_))))
 }
 
@@ -97,7 +103,7 @@ pub(super) fn is_in_full_isr<I: Io>(
 ) -> bool {
     let image = shard.image();
     let needed = |topic| in_sync_needed(&image, topic, record.replicas.len());
-    shard.is_registered()
+    shard.metadata.is_registered()
         && record.in_sync.contains(&shard.broker)
         && record.in_sync.len() >= image.topics.get(&topic).map_or(0, needed)
 }
@@ -166,7 +172,7 @@ impl Reporter {
                 tracing::warn!(
                     "cannot report incomplete replicas below feature level 8; raise it with `millrace-controller features --raise 8`"
                 );
-                shard.changed.notify();
+                shard.metadata.changed.notify();
             }
             return;
         }
@@ -237,7 +243,7 @@ impl Reporter {
         now: Instant,
     ) -> Vec<(PartitionKey, ReplicaCondition)> {
         let before = std::mem::take(&mut self.opening_since);
-        if !shard.is_registered() || shard.opening.load(Ordering::Acquire) == 0 {
+        if !shard.metadata.is_registered() || shard.opening.load(Ordering::Acquire) == 0 {
             return Vec::new();
         }
         let held = shard.held.borrow();
@@ -336,7 +342,7 @@ impl Reporter {
                 }
             }
         }
-        shard.changed.notify();
+        shard.metadata.changed.notify();
         true
     }
 }

@@ -65,7 +65,7 @@ fn begin_opening<I: Io>(
     let record = topic.and_then(|topic| topic.partitions.get(key.partition as usize));
     let is_replicated = record.is_some_and(|record| record.replicas.len() > 1);
     let config = LogConfig {
-        existed_before: is_first && is_replicated && !shard.complete.get(),
+        existed_before: is_first && is_replicated && !shard.metadata.is_complete(),
         is_sole_replica: record.is_some_and(|record| record.replicas.len() == 1),
         skips_corruption: is_replicated && image.feature_level >= Level::RECOVERY,
         ..config
@@ -119,7 +119,7 @@ async fn open<I: Io>(
     if let Some(Held::Opening(Some(fate))) = before {
         let held = shard.held.borrow_mut().insert(key, Held::Leaving(None));
         shard.opening.fetch_sub(1, Ordering::Release);
-        shard.changed.notify();
+        shard.metadata.changed.notify();
         Box::pin(leave(shard, key, held, directory, fate)).await;
         return;
     }
@@ -131,7 +131,7 @@ async fn open<I: Io>(
         renew_slot(&shard, key);
     }
     shard.opening.fetch_sub(1, Ordering::Release);
-    shard.changed.notify();
+    shard.metadata.changed.notify();
 }
 
 /// Opens a log as soon as the system has what that takes: other logs or clients may let go of what is missing. Says when that is not at
@@ -163,7 +163,7 @@ async fn open_in_time<I: Io>(
                         "cannot open the partition's log yet: out of disk space, memory or file descriptors; retrying"
                     );
                     refused_first();
-                    shard.changed.notify();
+                    shard.metadata.changed.notify();
                 }
             }
             // A file was removed after the directory was listed. The next attempt treats it like any other missing one.

@@ -12,6 +12,7 @@ mod lifecycle;
 pub mod log_sizes;
 pub mod mesh;
 pub mod message;
+pub(crate) mod metadata_view;
 pub(crate) mod new_epochs;
 mod opening_turns;
 pub mod peers;
@@ -24,14 +25,14 @@ pub mod serve;
 pub(crate) mod slots;
 pub(crate) mod standing;
 pub mod strays;
-pub mod transaction_question;
+pub(crate) mod transaction_router;
 pub mod unverified;
 pub(crate) mod watermarks;
 
 // Releases had these modules here.
 pub use crate::messages::{
     consumer_group as consumer_question, group as group_question,
-    transaction as transaction_messages,
+    transaction as transaction_messages, transaction as transaction_question,
 };
 pub use crate::task::calls;
 
@@ -40,11 +41,13 @@ use self::health_state::{Health, Watermarks};
 use self::held::Held;
 use self::mesh::Sender;
 use self::message::{ControlMessage, Message};
+use self::metadata_view::MetadataView;
 use self::new_epochs::NewEpochs;
 use self::opening_turns::OpeningTurns;
 use self::peers::Peers;
 use self::placement::Placement;
 use self::report::Openings;
+use self::transaction_router::TransactionRouter;
 use crate::connection::frame_memory::FrameMemory;
 use crate::io::{Instant, Io};
 use crate::limits::Budgets;
@@ -62,7 +65,6 @@ use crate::security::Security;
 use crate::settings::ShardSettings;
 use crate::task::event::Event;
 use crate::task::pace::Pace;
-use crate::task::select;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataImage;
 use control_api::secured::SecretSource;
@@ -111,7 +113,7 @@ pub struct Shard<I: Io> {
     pub broker: BrokerId,
     pub data: PathBuf,
     pub io: I,
-    pub metrics: ShardMetrics,
+    pub metrics: Rc<ShardMetrics>,
     pub budgets: Budgets,
     pub settings: ShardSettings,
     pub frame_memory: Rc<FrameMemory>,
@@ -121,20 +123,14 @@ pub struct Shard<I: Io> {
     pub partitions: Rc<Partitions<I>>,
     foreign_appends: Rc<ForeignAppends<I>>,
     pub(crate) peers: Rc<Peers<I>>,
-    pub(crate) broker_calls: BrokerCalls,
+    pub(crate) transaction_router: Rc<TransactionRouter<I>>,
     pub(crate) placement: Placement,
     /// Deleted topics of which this shard still holds partitions.
     deleted_topics: RefCell<BTreeSet<TopicId>>,
-    image: RefCell<Arc<MetadataImage>>,
-    /// Whether the metadata shows this very process in service.
-    registered: Cell<bool>,
+    pub(crate) metadata: Rc<MetadataView<I>>,
     /// Whether consumers may read from followers, and are sent to those in their rack (`replica.selector.class`).
     pub(crate) selects_replicas: Cell<bool>,
-    /// Whether the metadata has once known every topic that this broker had a part of.
-    pub(crate) complete: Cell<bool>,
     pub(crate) started_at: Instant,
-    /// The metadata, or which partitions are open.
-    pub(crate) changed: Event,
     /// Rises only when a route, an ACL or the state of a replica here changes. Most metadata changes leave it alone.
     routing_generation: Cell<u64>,
     /// The log of one of them may have failed.
@@ -174,28 +170,36 @@ impl<I: Io> Shard<I> {
         let partitions = Rc::new(partitions);
         let logs_at_start = (parts.budgets.logs_opened_at_start()).min(parts.io.files_max());
         let frame_memory = Rc::new(FrameMemory::within(parts.budgets));
+        let metadata = Rc::new(MetadataView::new(parts.io.clone()));
+        let peers = Peers::new(parts.io.clone(), parts.id, parts.peers, parts.control);
+        let transaction_router = Rc::new(TransactionRouter {
+            shard: parts.id,
+            broker: parts.broker,
+            io: parts.io.clone(),
+            metadata: metadata.clone(),
+            partitions: partitions.clone(),
+            peers: peers.clone(),
+            broker_calls: BrokerCalls::new(parts.metrics.replicas.call_failures.clone()),
+        });
         Rc::new(Shard {
+            metadata,
+            peers,
+            transaction_router,
             id: parts.id,
             broker: parts.broker,
             data: parts.data,
             budgets: parts.budgets,
             settings: parts.settings,
-            broker_calls: BrokerCalls::new(parts.metrics.replicas.call_failures.clone()),
-            metrics: ShardMetrics::new(parts.metrics),
+            metrics: Rc::new(ShardMetrics::new(parts.metrics)),
             replica_frame_memory: Rc::new(frame_memory.for_replication()),
             frame_memory,
             log_shared: parts.log_shared,
             foreign_appends: ForeignAppends::new(partitions.clone()),
             partitions,
-            peers: Peers::new(parts.io.clone(), parts.id, parts.peers, parts.control),
             placement: parts.placement,
             deleted_topics: RefCell::default(),
-            image: RefCell::default(),
-            registered: Cell::new(false),
             selects_replicas: Cell::new(false),
-            complete: Cell::new(false),
             started_at: parts.io.now(),
-            changed: Event::default(),
             routing_generation: Cell::new(0),
             hindered: Rc::default(),
             newly_led: RefCell::default(),
@@ -240,38 +244,13 @@ impl<I: Io> Shard<I> {
     }
 
     pub fn image(&self) -> Arc<MetadataImage> {
-        self.image.borrow().clone()
+        self.metadata.image()
     }
 
     /// Unlike [`Shard::image`], it does not write to the reference count that all shards share.
     #[inline]
     pub fn with_image<R>(&self, look: impl FnOnce(&MetadataImage) -> R) -> R {
-        look(&self.image.borrow())
-    }
-
-    /// Waits until this shard's metadata fulfils `condition`, at most `wait_ms_max`; false if it did not by then.
-    pub(crate) async fn wait_for_image(
-        &self,
-        wait_ms_max: u64,
-        condition: impl Fn(&MetadataImage) -> bool,
-    ) -> bool {
-        let deadline = self.io.now().after_ms(wait_ms_max);
-        self.wait_until(deadline, || condition(&self.image.borrow()))
-            .await
-    }
-
-    /// Waits until the metadata, or which partitions are open, fulfils `condition`; false if it did not by the deadline.
-    pub(crate) async fn wait_until(&self, deadline: Instant, condition: impl Fn() -> bool) -> bool {
-        loop {
-            let seen = self.changed.generation();
-            if condition() {
-                return true;
-            }
-            let timeout = self.io.sleep_until(deadline);
-            if !select::first(self.changed.changed_since(seen), timeout).await {
-                return false;
-            }
-        }
+        self.metadata.with_image(look)
     }
 
     /// Whether every shard's metadata has come to `index`, and no log is being opened.
@@ -286,11 +265,6 @@ impl<I: Io> Shard<I> {
         let partitions = self.open_partitions();
         let parked = partitions.iter();
         parked.map(|partition| partition.parked_fetches()).sum()
-    }
-
-    /// Whether the metadata shows this very process in service.
-    pub(crate) fn is_registered(&self) -> bool {
-        self.registered.get()
     }
 
     /// How many partitions are being deleted or moved to `stray/`.

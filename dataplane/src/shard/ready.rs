@@ -66,7 +66,7 @@ async fn wait_for_lease<I: Io>(shard: &Shard<I>, wait_ms_max: u64) {
     loop {
         let now = shard.io.now();
         let is_leased = !shard.partitions.lease.is_revoked();
-        if !shard.registered.get() || is_leased || now >= deadline {
+        if !shard.metadata.is_registered() || is_leased || now >= deadline {
             return;
         }
         shard.io.sleep_until(now.after_ms(LEASE_LOOK_MS)).await;
@@ -84,7 +84,7 @@ pub(crate) async fn on_this_shard<I: Io>(
     let not_ready = |topic: &&TopicId| shard.image().index < index || is_opening(shard, **topic);
     let is_ready =
         || shard.image().index >= index && !topics.iter().any(|topic| is_opening(shard, *topic));
-    if shard.wait_until(deadline, is_ready).await {
+    if shard.metadata.wait_until(deadline, is_ready).await {
         return Vec::new();
     }
     topics.iter().filter(not_ready).copied().collect()

@@ -24,9 +24,9 @@ use std::sync::atomic::Ordering;
 
 /// Brings the shard to the metadata. Costs what has changed, however many topics there are.
 pub fn take<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
-    let before = shard.image.replace(metadata.image.clone());
+    let before = shard.metadata.image.replace(metadata.image.clone());
     if !before.security.acls.ptr_eq(&metadata.image.security.acls)
-        || shard.complete.get() != metadata.complete
+        || shard.metadata.is_complete() != metadata.complete
     {
         shard.note_routing_change();
     }
@@ -50,17 +50,17 @@ pub fn take<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
     );
     pace_openings(shard);
     shard.reached[shard.id.0].store(metadata.image.index, Ordering::Release);
-    shard.changed.notify();
+    shard.metadata.changed.notify();
 }
 
 fn pace_openings<I: Io>(shard: &Shard<I>) {
-    if shard.registered.get() || shard.opening.load(Ordering::Acquire) == 0 {
+    if shard.metadata.is_registered() || shard.opening.load(Ordering::Acquire) == 0 {
         return shard.opening_turns.hurry();
     }
     let routes = shard.partitions.routes.borrow();
     let logs = shard.held.borrow().len();
     shard.opening_turns.pace(&routes, shard.broker, logs);
-    if !shard.complete.get() {
+    if !shard.metadata.is_complete() {
         let now = shard.io.now();
         (shard.opening_turns).await_metadata(&routes, shard.broker, now);
     }
@@ -69,13 +69,13 @@ fn pace_openings<I: Io>(shard: &Shard<I>) {
 fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, same_level: bool) {
     let image = &metadata.image;
     let same_standing =
-        shard.registered.replace(metadata.registered) == metadata.registered && same_level;
+        shard.metadata.registered.replace(metadata.registered) == metadata.registered && same_level;
     let configs = configs_of_broker(image, shard.broker);
     let selector = broker_value(&configs, "replica.selector.class");
     shard.selects_replicas.set(selector == RACK_AWARE_SELECTOR);
     let linger_ms = broker_value(&configs, REPLICA_LINGER_MS).parse();
     (shard.partitions.rounds).set_interval_ms(linger_ms.unwrap_or_default());
-    let was_complete = shard.complete.replace(metadata.complete);
+    let was_complete = shard.metadata.complete.replace(metadata.complete);
     let take = |topic: &TopicRecord| {
         let config = TopicConfig::resolve(&topic.configs, &configs);
         let known = shard.partitions.topic_with_id(topic.id);

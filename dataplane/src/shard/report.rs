@@ -49,10 +49,10 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
     scrub::start(&shard.io, shard.clone(), metrics);
     let mut told = Reached::default();
     while !shard.stopping.get() {
-        let seen = shard.changed.generation();
+        let seen = shard.metadata.changed.generation();
         let reached = shard.openings.reached(shard.image().index);
         if reached == told {
-            shard.changed.changed_since(seen).await;
+            shard.metadata.changed.changed_since(seen).await;
             continue;
         }
         told = reached;

@@ -6,7 +6,7 @@ use crate::partition::read;
 use crate::partition::routes::{Readable, ShardId};
 use crate::partition::transactions::abort_open;
 use crate::shard::question::{Answer, DataArrived, NotReady, Question};
-use crate::shard::{Shard, log_sizes, ready, transaction_question};
+use crate::shard::{Shard, log_sizes, ready};
 use crate::task::calls::CallId;
 use crate::task::select;
 use std::rc::Rc;
@@ -72,7 +72,9 @@ pub(crate) fn serve<I: Io>(shard: &Rc<Shard<I>>, from: ShardId, question: Questi
             safety,
             deadline,
         } => {
-            let writes = transaction_question::begin_markers(shard, markers, safety, deadline);
+            let writes = shard
+                .transaction_router
+                .begin_markers(markers, safety, deadline);
             answer(shard, from, call, async move |_| {
                 let mut results = Vec::with_capacity(writes.len());
                 for write in writes {
@@ -89,7 +91,7 @@ pub(crate) fn serve<I: Io>(shard: &Rc<Shard<I>>, from: ShardId, question: Questi
         }
         Question::OpenTransactions(call, producer, keys) => {
             answer(shard, from, call, async move |shard| {
-                transaction_question::first_offsets(shard, producer, &keys)
+                shard.transaction_router.first_offsets(producer, &keys)
             });
         }
         Question::Ready {

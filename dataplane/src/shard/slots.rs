@@ -47,7 +47,7 @@ pub(super) fn slot<I: Io>(
         }
     }
     match (held.get(&key), leads) {
-        (Some(Held::Open(partition)), true) if shard.registered.get() => {
+        (Some(Held::Open(partition)), true) if shard.metadata.is_registered() => {
             let (id, level) = (shard.broker, shard.with_image(|image| image.feature_level));
             let process =
                 (shard.health.registration.get()).map(|epoch| RegisteredBroker { id, epoch });
@@ -93,7 +93,7 @@ fn lead<I: Io>(
     config: &TopicConfig,
 ) {
     let brokers = record.replicas.iter().copied();
-    let image = shard.image.borrow();
+    let image = shard.metadata.image.borrow();
     let topic = image.topics.get(&key.topic);
     let needed = |topic| in_sync_needed(&image, topic, record.replicas.len());
     let followers = Followers {
@@ -138,5 +138,5 @@ pub(crate) fn renew_slot<I: Io>(shard: &Shard<I>, key: PartitionKey) {
         let slot = slot(shard, key.topic, key.partition as u32, record, config);
         route.slots.borrow_mut()[number] = slot;
     }
-    shard.changed.notify();
+    shard.metadata.changed.notify();
 }

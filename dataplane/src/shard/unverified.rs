@@ -35,5 +35,5 @@ fn has_unverified_replicas<I: Io>(shard: &Shard<I>) -> bool {
         Held::Leaving(_) => false,
     };
     shard.is_unclean_restart
-        && (!shard.complete.get() || shard.held.borrow().values().any(is_unverified))
+        && (!shard.metadata.is_complete() || shard.held.borrow().values().any(is_unverified))
 }

@@ -91,7 +91,7 @@ async fn send<I: Io>(shard: &Shard<I>) {
 fn collect<I: Io>(shard: &Shard<I>) -> Vec<StoredWatermark> {
     let held = shard.held.borrow();
     let mut unchecked = shard.watermarks.unchecked.borrow_mut();
-    if shard.complete.get() {
+    if shard.metadata.is_complete() {
         unchecked.retain(|key, _| held.contains_key(key));
     } else {
         unchecked.retain(|key, _| shard.placement.get(*key).is_none_or(|it| it == shard.id));

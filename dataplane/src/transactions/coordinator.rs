@@ -20,15 +20,17 @@ use super::slot::{Outcome, Slot, State};
 use crate::coordination::ownership;
 use crate::coordination::runtime::{CoordinatorRuntime, StateMachine};
 use crate::io::{Instant, Io};
+use crate::messages::transaction::{CoordinatorAnswer, CoordinatorRequest, CoordinatorResponse};
 use crate::metrics::transaction_coordinator::TransactionCoordinatorMetrics;
-use crate::shard::Shard;
-use crate::shard::transaction_question::{
-    CoordinatorAnswer, CoordinatorRequest, CoordinatorResponse,
-};
+use crate::partition::lease::Lease;
+use crate::shard::metadata_view::MetadataView;
+use crate::shard::peers::Peers;
+use crate::shard::transaction_router::TransactionRouter;
 use crate::task::event::Event;
 use crate::task::log_limit::LogLimit;
 use crate::task::select;
 use control_api::groups::CoordinatorClaim;
+use control_api::ids::BrokerId;
 use control_api::image::coordinator_shard;
 use control_api::level::Level;
 use control_api::transactions::Producer;
@@ -60,8 +62,28 @@ const UNKNOWN_OUTCOME: ErrorCode = ErrorCode::CoordinatorNotAvailable;
 /// When it is due, and for which id.
 type Timer = (Instant, Rc<str>);
 
+/// What the coordinator uses of its shard.
+pub(crate) struct CoordinatorParts<I: Io> {
+    pub(crate) io: I,
+    pub(crate) broker: BrokerId,
+    pub(crate) metadata: Rc<MetadataView<I>>,
+    pub(crate) peers: Rc<Peers<I>>,
+    pub(crate) router: Rc<TransactionRouter<I>>,
+    pub(crate) lease: Lease,
+    pub(crate) metrics: TransactionCoordinatorMetrics,
+    /// In bytes, for the idle ids.
+    pub(crate) memory_budget: usize,
+}
+
 pub(crate) struct Coordinator<I: Io> {
-    shard: Rc<Shard<I>>,
+    io: I,
+    broker: BrokerId,
+    metadata: Rc<MetadataView<I>>,
+    peers: Rc<Peers<I>>,
+    router: Rc<TransactionRouter<I>>,
+    lease: Lease,
+    metrics: TransactionCoordinatorMetrics,
+    memory_budget: usize,
     runtime: Rc<CoordinatorRuntime<I>>,
     /// By coordinator shard.
     loaded: RefCell<BTreeMap<u32, Loaded>>,
@@ -110,10 +132,17 @@ impl Drop for Held<'_> {
 }
 
 impl<I: Io> Coordinator<I> {
-    pub(crate) fn new(shard: Rc<Shard<I>>, runtime: Rc<CoordinatorRuntime<I>>) -> Rc<Self> {
-        let config = shard.with_image(|image| TransactionConfig::of(image, Some(shard.broker)));
+    pub(crate) fn new(parts: CoordinatorParts<I>, runtime: Rc<CoordinatorRuntime<I>>) -> Rc<Self> {
+        let config = TransactionConfig::of(&parts.metadata.image(), Some(parts.broker));
         Rc::new(Coordinator {
-            shard,
+            io: parts.io,
+            broker: parts.broker,
+            metadata: parts.metadata,
+            peers: parts.peers,
+            router: parts.router,
+            lease: parts.lease,
+            metrics: parts.metrics,
+            memory_budget: parts.memory_budget,
             runtime,
             loaded: RefCell::default(),
             unloaded: Event::default(),
@@ -144,7 +173,7 @@ impl<I: Io> Coordinator<I> {
     }
 
     pub(crate) async fn handle(self: &Rc<Self>, request: CoordinatorRequest) -> CoordinatorAnswer {
-        let deadline = self.shard.io.now().after_ms(HOLD_MS_MAX);
+        let deadline = self.io.now().after_ms(HOLD_MS_MAX);
         match request {
             CoordinatorRequest::Init {
                 transactional_id,
@@ -260,7 +289,7 @@ impl<I: Io> Coordinator<I> {
                 Step::Propose(TransactionAction::Add(partitions))
                     if is_settled && self.is_reserved(&slot, request, connection) =>
                 {
-                    let io = &self.shard.io;
+                    let io = &self.io;
                     joined = (slot.state.borrow_mut()).add_reserved(
                         &partitions,
                         io.now(),
@@ -292,7 +321,7 @@ impl<I: Io> Coordinator<I> {
     }
 
     fn is_reserved(&self, slot: &Slot, request: &AdmitRequest, connection: Option<u64>) -> bool {
-        let (state, now) = (slot.state.borrow(), self.shard.io.now());
+        let (state, now) = (slot.state.borrow(), self.io.now());
         (state.last_commit.as_ref()).is_some_and(|last| last.covers(request, connection, now))
             && self.has_lease()
     }
@@ -390,7 +419,14 @@ impl<I: Io> Coordinator<I> {
     }
 
     async fn fetch_unused_id(&self) -> Result<(), ErrorCode> {
-        let id = producer_ids::producer_id(&self.shard, &self.producer_ids).await?;
+        let id = producer_ids::producer_id(
+            &self.io,
+            self.broker,
+            &self.metadata,
+            &self.peers,
+            &self.producer_ids,
+        )
+        .await?;
         self.unused_id.set(Some(id));
         Ok(())
     }
@@ -410,7 +446,7 @@ impl<I: Io> Coordinator<I> {
         slots_of: fn(&Loaded) -> &BTreeMap<Rc<str>, Rc<Slot>>,
     ) -> CoordinatorAnswer {
         let owned = self.runtime.owned(Self::LEVEL);
-        if !self.shard.is_registered() || !owned.iter().all(|claim| self.is_loaded(*claim)) {
+        if !self.metadata.is_registered() || !owned.iter().all(|claim| self.is_loaded(*claim)) {
             return Err(ErrorCode::CoordinatorLoadInProgress);
         }
         let loaded = self.loaded.borrow();
@@ -431,9 +467,9 @@ impl<I: Io> Coordinator<I> {
         if id.is_empty() || id.len() > ID_BYTES_MAX {
             return Err(ErrorCode::InvalidRequest);
         }
-        let broker = self.shard.broker;
+        let broker = self.broker;
         let epoch =
-            self.shard
+            self.metadata
                 .with_image(|image| match image.feature_level >= Level::TRANSACTIONS {
                     true => ownership::check_coordinator(image, broker, id),
                     false => Err(ErrorCode::CoordinatorNotAvailable),
@@ -477,7 +513,7 @@ impl<I: Io> Coordinator<I> {
     async fn wait(&self, slot: &Slot, deadline: Instant, late: ErrorCode) -> Result<(), ErrorCode> {
         let _held = self.hold(slot)?;
         let changed = slot.changed.changed_since(slot.changed.generation());
-        let woken = select::until(&self.shard.io, deadline, changed).await;
+        let woken = select::until(&self.io, deadline, changed).await;
         woken.ok_or_else(|| {
             self.count_refusal("held_too_long");
             late
@@ -495,11 +531,11 @@ impl<I: Io> Coordinator<I> {
     }
 
     fn has_lease(&self) -> bool {
-        self.shard.partitions.lease.holds(self.shard.io.now())
+        self.lease.holds(self.io.now())
     }
 
     fn metrics(&self) -> &TransactionCoordinatorMetrics {
-        &self.shard.metrics.families.transaction_coordinator
+        &self.metrics
     }
 
     fn count_refusal(&self, cause: &str) {
@@ -509,15 +545,15 @@ impl<I: Io> Coordinator<I> {
     fn report_failure(&self, operation: &str, error: &dyn std::fmt::Display) {
         let failures = &self.metrics().controller_failures;
         failures.with_label_values(&[operation]).inc();
-        if let Some(suppressed) = self.failure_log.allow(self.shard.io.now()) {
+        if let Some(suppressed) = self.failure_log.allow(self.io.now()) {
             tracing::warn!(operation, %error, suppressed, "a transaction coordinator's request to the controllers failed");
         }
     }
 
     /// Exponential backoff from 10 ms to 640 ms.
     async fn back_off(&self, failures: u32) {
-        let end = self.shard.io.now().after_ms(10 << failures.min(6));
-        self.shard.io.sleep_until(end).await;
+        let end = self.io.now().after_ms(10 << failures.min(6));
+        self.io.sleep_until(end).await;
     }
 }
 

@@ -15,4 +15,4 @@ pub(crate) mod resolver;
 mod rules;
 mod slot;
 
-pub(crate) use self::coordinator::Coordinator;
+pub(crate) use self::coordinator::{Coordinator, CoordinatorParts};

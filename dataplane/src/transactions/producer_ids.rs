@@ -1,9 +1,11 @@
 //! A shard's supply of producer ids. The controllers allocate blocks of ids, so most producers get theirs without a round trip.
 
 use crate::io::Io;
-use crate::shard::Shard;
+use crate::shard::metadata_view::MetadataView;
+use crate::shard::peers::Peers;
 use crate::task::event::Event;
 use control_api::calls::{AllocateProducerIds, ProducerIdBlock};
+use control_api::ids::BrokerId;
 use std::cell::RefCell;
 use std::rc::Rc;
 use wire::ErrorCode;
@@ -40,21 +42,26 @@ impl ProducerIds {
 
 /// The next id of the block. The first caller that finds the block empty refills it, and the others wait.
 pub(crate) async fn producer_id<I: Io>(
-    shard: &Shard<I>,
+    io: &I,
+    broker: BrokerId,
+    metadata: &MetadataView<I>,
+    peers: &Peers<I>,
     ids: &RefCell<ProducerIds>,
 ) -> Result<i64, ErrorCode> {
     // Until the metadata is complete, the controllers may be behind this broker and allocate ids that are in use.
-    let deadline = shard.io.now().after_ms(METADATA_WAIT_MS_MAX);
-    shard.wait_until(deadline, || shard.complete.get()).await;
+    let deadline = io.now().after_ms(METADATA_WAIT_MS_MAX);
+    metadata
+        .wait_until(deadline, || metadata.is_complete())
+        .await;
     for _ in 0..ATTEMPTS_MAX {
-        if !shard.complete.get() {
+        if !metadata.is_complete() {
             break;
         }
         if let Some(id) = ids.borrow_mut().take() {
             return Ok(id);
         }
         match Allocation::begin(ids) {
-            Some(allocation) => allocation.run(shard).await?,
+            Some(allocation) => allocation.run(broker, metadata, peers).await?,
             None => {
                 let allocated = ids.borrow().allocated.clone();
                 allocated.changed_since(allocated.generation()).await;
@@ -77,18 +84,20 @@ impl<'a> Allocation<'a> {
         (!was_allocating).then_some(Allocation { block })
     }
 
-    async fn run<I: Io>(self, shard: &Shard<I>) -> Result<(), ErrorCode> {
-        let broker = shard.broker;
-        let unused_from = shard.image().next_producer_id;
-        let epoch = shard
+    async fn run<I: Io>(
+        self,
+        broker: BrokerId,
+        metadata: &MetadataView<I>,
+        peers: &Peers<I>,
+    ) -> Result<(), ErrorCode> {
+        let unused_from = metadata.image().next_producer_id;
+        let epoch = metadata
             .image()
             .brokers
             .get(&broker)
             .map(|record| record.epoch);
         let answer = match epoch {
-            Some(epoch) => shard
-                .peers
-                .call_controller(AllocateProducerIds { broker, epoch }),
+            Some(epoch) => peers.call_controller(AllocateProducerIds { broker, epoch }),
             // Not registered yet.
             None => return Err(ErrorCode::CoordinatorLoadInProgress),
         };

@@ -10,7 +10,6 @@ use crate::partition::routes::PartitionKey;
 use crate::partition::transactions::{abort_open, write_marker};
 use crate::partition::worklist::Task;
 use crate::shard::Shard;
-use crate::shard::transaction_question::admit;
 use crate::task::log_limit::LogLimit;
 use control_api::calls::ResolveTransactions;
 use control_api::level::Level;
@@ -41,7 +40,7 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
             .io
             .sleep_until(shard.io.now().after_ms(ROUND_MS))
             .await;
-        if !shard.complete.get() {
+        if !shard.metadata.is_complete() {
             continue;
         }
         let open = open_transactions(&shard).await;
@@ -138,7 +137,7 @@ async fn report<I: Io>(shard: Rc<Shard<I>>, open: Open, owner: ReservationOwner)
         partitions: vec![(open.key.topic, open.key.partition as u32)],
         mode: AdmitMode::Verify,
     };
-    if admit(&shard, request).await.is_err() {
+    if shard.transaction_router.admit(request).await.is_err() {
         let metrics = &shard.metrics.families.transaction_coordinator;
         metrics.resolutions.with_label_values(&["failed"]).inc();
     }

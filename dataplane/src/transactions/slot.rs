@@ -4,7 +4,7 @@ use super::idle_ids::IdleKey;
 use super::marker_progress::MarkerProgress;
 use super::reservation::{self, LastCommit, RESERVATION_MS};
 use crate::io::Instant;
-use crate::shard::transaction_question::TransactionDescription;
+use crate::messages::transaction::TransactionDescription;
 use crate::task::event::Event;
 use control_api::groups::CoordinatorClaim;
 use control_api::level::Level;

@@ -2,7 +2,9 @@
 
 use control_api::ids::BrokerId;
 use millrace_tests::cluster::stored;
+use millrace_tests::sim::SimOptions;
 use millrace_tests::sweep::for_each_seed;
+use wire::BatchBuilder;
 
 use super::rig::Rig;
 
@@ -129,4 +131,24 @@ fn deleting_up_to_a_range_that_no_replica_can_repair_keeps_the_records_after_it(
         rig.assert_nothing_lost();
         assert_eq!(rig.acknowledged.last().unwrap().0, 209);
     });
+}
+
+#[test]
+fn a_bad_header_among_deleted_records_costs_no_producer_state() {
+    let mut rig = Rig::new(0, "2");
+    let mut batch = BatchBuilder::new(SimOptions::seeded(0).wall_clock_ms);
+    batch.producer(7, 0, 0);
+    batch.record(
+        SimOptions::seeded(0).wall_clock_ms,
+        None,
+        Some(b"first"),
+        &[],
+    );
+    rig.produce(&batch.build());
+    rig.delete_records(1);
+    rig.kill(1);
+    rig.flip_bit(1, 0, 16);
+    rig.start(1);
+    let replica = stored::replica(&rig.cluster, BrokerId(1), &rig.place).unwrap();
+    assert!(replica.log().knows_producer(7));
 }

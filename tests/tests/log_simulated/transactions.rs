@@ -512,6 +512,40 @@ fn a_truncation_of_committed_markers_keeps_the_state_from_deleted_segments() {
     io.run(truncating).unwrap();
 }
 
+#[test]
+fn retention_that_cannot_store_a_checkpoint_loses_no_marker() {
+    for is_checkpointed in [false, true] {
+        let (simulation, mut model) = (simulation(1), Model::default());
+        let io = simulation.boot(HOST);
+        let expiring = async {
+            let replica = Replica::open(&io, tiny_segments()).await;
+            let log = &replica.log;
+            model.append(log, model.data(0), 10).await;
+            model.append(log, model.marker(0, true), 0).await;
+            for _ in 0..40 {
+                model.append(log, Event::Plain, 900).await;
+            }
+            replica.commit(log.log_end()).await;
+            if is_checkpointed {
+                log.checkpoint().await.unwrap();
+            }
+            simulation.set_disk_bytes(HOST, 0);
+            assert_eq!(log.enforce_retention(0).await.is_ok(), is_checkpointed);
+        };
+        io.run(expiring).unwrap();
+        simulation.crash(HOST, CrashKind::ProcessKilled);
+        simulation.set_disk_bytes(HOST, u64::MAX);
+        let io = simulation.boot(HOST);
+        let reopening = async {
+            let log = Replica::open(&io, tiny_segments()).await.log;
+            let marker = log.transaction_of(0).and_then(|it| it.last_marker);
+            assert_eq!(marker, model.producer(0).last_marker);
+            assert_eq!(log.log_start() > Offset(0), is_checkpointed);
+        };
+        io.run(reopening).unwrap();
+    }
+}
+
 /// Recovery keeps a corrupt batch for repair only if the earlier batches confirm its header.
 #[test]
 fn a_corrupt_header_neither_hides_nor_invents_a_transaction() {

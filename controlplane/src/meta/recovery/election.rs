@@ -146,7 +146,7 @@ fn elect_cleanly(
     };
     let knows_of_loss = state.has_known_loss();
     let leader = pick(state).or_else(|| {
-        // The longest log may be on a broker that has left again. Enough other reports make it unnecessary.
+        // The longest log may be on a broker that is shutting down. Enough other reports make it unnecessary.
         (!knows_of_loss).then_some(())?;
         state.reports.retain(|(id, _)| is_ready(id));
         pick(state)
@@ -261,4 +261,17 @@ fn record_election(
         partition.recovery.lost_from = None;
     }
     storage_health::record_loss(change, place, leader, cause);
+}
+
+/// Records the loss of what only a diverged follower holds. The logs may have parted at any epoch start in the chain.
+pub(in crate::meta) fn record_divergence(
+    change: &mut Change,
+    place: (TopicId, u32),
+    partition: &mut Partition,
+) {
+    let first = partition.recovery.chain.starts().first();
+    partition.recovery.lost_from = Some(first.map_or(0, |it| it.offset));
+    if let Some(leader) = partition.record.leader {
+        storage_health::record_loss(change, place, leader, LossCause::UncleanElection);
+    }
 }

@@ -6,7 +6,7 @@ mod election;
 mod epochs;
 mod state;
 
-pub(super) use self::election::{Unclean, settled};
+pub(super) use self::election::{Unclean, record_divergence, settled};
 pub(super) use self::epochs::begin_epochs;
 use self::state::{leadership, with_leadership};
 use super::integrity::Integrity;

@@ -1,5 +1,6 @@
 //! Converts between the controllers' stored state of a partition and the rule's [`Leadership`].
 
+use crate::meta::availability::is_live;
 use crate::meta::unpublished::Partition;
 use control_api::ids::{BrokerId, LeaderEpoch, TopicId};
 use control_api::image::MetadataImage;
@@ -31,7 +32,7 @@ pub(super) fn leadership(
         leader: record.leader.filter(|id| in_sync.contains(id)),
         leader_epoch: record.leader_epoch,
         partition_epoch: record.partition_epoch,
-        reports: reports(partition, &eligible),
+        reports: reports(image, partition, &eligible),
         in_sync,
         eligible,
         restarted,
@@ -88,9 +89,15 @@ pub(super) fn valid_end(
     })
 }
 
-fn reports(partition: &Partition, holders: &[BrokerId]) -> Vec<(BrokerId, LogReport)> {
+fn reports(
+    image: &MetadataImage,
+    partition: &Partition,
+    holders: &[BrokerId],
+) -> Vec<(BrokerId, LogReport)> {
     let integrity = &partition.integrity;
-    let logs = || (integrity.logs.iter()).filter(|(id, _)| partition.record.replicas.contains(id));
+    // A broker's disk is checked before it is unfenced, and its report may come earlier.
+    let counts = |id: &BrokerId| partition.record.replicas.contains(id) && is_live(image, *id);
+    let logs = || integrity.logs.iter().filter(|(id, _)| counts(id));
     let is_vouched = logs().any(|(id, _)| holders.contains(id));
     let mut chain = partition.recovery.chain.clone();
     // There is no chain in a partition's first epoch, and after an upgrade or a restore. The newest log then stands in for it.

@@ -21,7 +21,7 @@ impl<I: Io> Coordinator<I> {
         if beat.epoch != 0 && self.is_unloaded(name) {
             return self.refuse_beat(name, ticket);
         }
-        let (config, image) = (self.consumer_config(name), self.shard.image());
+        let (config, image) = (self.consumer_config(name), self.metadata.image());
         let beaten = self.step(name, |group, now| {
             group.beat(now, ticket, beat, &config, &image)
         });
@@ -56,7 +56,7 @@ impl<I: Io> Coordinator<I> {
     pub(super) fn answer_beat(&self, ticket: Ticket, answer: BeatAnswer) {
         let waiting = self.beats.borrow_mut().remove(&ticket);
         if let Some((from, call)) = waiting {
-            self.shard.peers.reply(from, call, answer);
+            self.peers.reply(from, call, answer);
         }
     }
 
@@ -67,7 +67,7 @@ impl<I: Io> Coordinator<I> {
         (from, call): (ShardId, CallId<GroupAnswer>),
         sender: &Sender,
     ) {
-        let peers = self.shard.peers.clone();
+        let peers = self.peers.clone();
         let reply = move |result| peers.reply(from, call, result);
         if self.is_unloaded(name) {
             return self.check_unknown_reader(name, reply);

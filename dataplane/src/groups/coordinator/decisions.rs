@@ -6,7 +6,6 @@ use crate::groups::consumer::NEVER_STORED;
 use crate::groups::group::Group;
 use crate::io::Io;
 use crate::messages::group::{Change, ChangeAnswer, ChangeRefusal};
-use crate::shard::Shard;
 use control_api::groups::parts::ConsumersUpdate;
 use control_api::groups::{Authority, GroupAction, GroupChange, StoredConsumers};
 use control_api::level::Level;
@@ -30,7 +29,7 @@ impl<I: Io> Coordinator<I> {
         let (coordinator, name) = (self.clone(), name.to_owned());
         let group = name.clone();
         let change = GroupChange { group, by, action };
-        let Shard { io, peers, .. } = &*self.shard;
+        let (io, peers) = (&self.io, &self.peers);
         self.changes.make(io, peers, change, move |result| {
             then(result.map_err(|error| coordinator.not_stored(&name, &error, never_stored)));
         });
@@ -38,8 +37,8 @@ impl<I: Io> Coordinator<I> {
 
     /// Reports a failure of [`Coordinator::store_members`], and returns the error for the members.
     fn not_stored(&self, group: &str, error: &ControlError, never_stored: ErrorCode) -> ErrorCode {
-        self.shard.metrics.count_group_store_failure();
-        if let Some(suppressed) = self.failure_log.allow(self.shard.io.now()) {
+        self.metrics.count_group_store_failure();
+        if let Some(suppressed) = self.failure_log.allow(self.io.now()) {
             tracing::warn!(?group, %error, suppressed, "cannot store the members of a consumer group");
         }
         match error {
@@ -51,8 +50,8 @@ impl<I: Io> Coordinator<I> {
 
     /// Has members kept that have changed, and tells the group.
     pub(super) fn store_consumers(self: &Rc<Self>, name: &str, mut update: ConsumersUpdate) {
-        update.timestamp_ms = self.shard.io.wall_clock_ms();
-        let older_form = match self.shard.image().feature_level >= Level::SECTIONS {
+        update.timestamp_ms = self.io.wall_clock_ms();
+        let older_form = match self.metadata.image().feature_level >= Level::SECTIONS {
             true => None,
             // At these levels the group has left out no topic names.
             false => update.resolve(&StoredConsumers::default()),
@@ -95,7 +94,7 @@ impl<I: Io> Coordinator<I> {
         // The shard that sent the offsets may have newer metadata than this one.
         if let Change::Commit(commit) = &change
             && commit.transaction.is_some()
-            && self.shard.image().feature_level < Level::TRANSACTIONS
+            && self.metadata.image().feature_level < Level::TRANSACTIONS
         {
             return then(Err(ChangeRefusal::Now(
                 ErrorCode::CoordinatorLoadInProgress,
@@ -123,7 +122,7 @@ impl<I: Io> Coordinator<I> {
             Err(ControlError::UnknownGroup) if is_in_memory => then(Ok(())),
             result => then(result.map_err(ChangeRefusal::Later)),
         };
-        let Shard { io, peers, .. } = &*self.shard;
+        let (io, peers) = (&self.io, &self.peers);
         if self.takes_changes() {
             let action = match change {
                 Change::Commit(commit) => changes::commit_action(commit),
@@ -149,11 +148,11 @@ impl<I: Io> Coordinator<I> {
             Change::Commit(commit) => commit.offsets.len(),
             Change::Delete | Change::DeleteOffsets(_) => 0,
         };
-        let (shard, begun) = (self.shard.clone(), self.shard.io.now());
+        let (coordinator, begun) = (self.clone(), self.io.now());
         move |answer: ChangeAnswer| {
             if offsets > 0 && answer.is_ok() {
-                let nanos = shard.io.now().nanos_since(begun);
-                shard.metrics.observe_commit(offsets, nanos);
+                let nanos = coordinator.io.now().nanos_since(begun);
+                coordinator.metrics.observe_commit(offsets, nanos);
             }
             then(answer);
         }
@@ -161,7 +160,7 @@ impl<I: Io> Coordinator<I> {
 
     /// Whether the control plane knows members, and takes changes of groups as one decision each.
     pub(super) fn takes_changes(&self) -> bool {
-        self.shard.image().feature_level >= Level::GROUPS
+        self.metadata.image().feature_level >= Level::GROUPS
     }
 
     /// The next decision about a group.

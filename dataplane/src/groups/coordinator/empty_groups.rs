@@ -85,8 +85,8 @@ impl<I: Io> Coordinator<I> {
     }
 
     fn look_up(&self, name: &str, then: impl FnOnce(Result<Stored, ErrorCode>) + 'static) {
-        let (peers, groups) = (self.shard.peers.clone(), vec![name.to_owned()]);
-        self.shard.io.spawn(async move {
+        let (peers, groups) = (self.peers.clone(), vec![name.to_owned()]);
+        self.io.spawn(async move {
             let response = peers.call_controller(SummarizeGroups { groups }).await;
             let Ok(GroupSummaries(found)) = response else {
                 return then(Err(ErrorCode::CoordinatorNotAvailable));

@@ -8,7 +8,6 @@ use crate::partition::routes::{PartitionKey, Place, ShardId, TopicRoute};
 use crate::partition::tickets::{Ticket, UNVERIFIED};
 use crate::request::access::Access;
 use crate::shard::Shard;
-use crate::shard::transaction_question::{admit, open_transactions};
 use config_tables::topic_config::is_reserved_topic;
 use control_api::ids::TopicId;
 use control_api::level::Level;
@@ -100,7 +99,10 @@ impl Admission {
         let mut closed = Vec::new();
         for (owner, keys) in std::mem::take(&mut self.waiting) {
             let asked = keys.iter().copied().collect();
-            let open = open_transactions(shard, owner, self.producer, asked).await;
+            let open = shard
+                .transaction_router
+                .open_transactions(owner, self.producer, asked)
+                .await;
             for (key, first_offset) in keys.into_iter().zip(open) {
                 match first_offset {
                     Some(offset) => drop(self.tickets.insert(key, Ok(Ticket::open(offset)))),
@@ -133,7 +135,7 @@ impl Admission {
 
     async fn ask_coordinator<I: Io>(&mut self, shard: &Shard<I>, keys: Vec<PartitionKey>) {
         if shard.image().feature_level < Level::TRANSACTIONS {
-            let error = match shard.complete.get() {
+            let error = match shard.metadata.is_complete() {
                 true => ErrorCode::TransactionalIdAuthorizationFailed,
                 false => UNVERIFIED,
             };
@@ -150,7 +152,7 @@ impl Admission {
             partitions: keys.iter().map(id).collect(),
             mode,
         };
-        let answer = admit(shard, request).await;
+        let answer = shard.transaction_router.admit(request).await;
         let answer = answer.map(|it| (it.number, BTreeSet::from_iter(it.missing)));
         for key in keys {
             let result = match &answer {

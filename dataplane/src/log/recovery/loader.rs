@@ -96,6 +96,13 @@ pub(super) async fn recover_segments<I: Io>(
         assert!(gaps.rewrites.get() > rewrites, "only a gap ends a rescan");
         return Ok(None);
     };
+    // The corruption lay among deleted records, whose producers only the checkpoint knows.
+    let is_all_deleted = |it: &&Checkpoint| {
+        (it.recovery.offset, log_start) == (recovered.log_end, recovered.log_end)
+    };
+    if let Some(known) = checkpoint.filter(is_all_deleted) {
+        recovered.producers = known.producers.clone();
+    }
     recovered.high_watermark = checkpoint
         .map_or(recovered.log_start, |known| known.high_watermark)
         .clamp(recovered.log_start, recovered.log_end);

@@ -57,7 +57,13 @@ impl<I: Io> Sender<I> {
             false if elected.is_some_and(is_newer) => {
                 match is_emptied && partition.leader().counts_on(self.follower) {
                     true => Some(true),
-                    false => fed.eligibility.get(&self.shard, fed.key, self.follower),
+                    false => fed.eligibility.get(
+                        &self.shard.io,
+                        &self.shard.peers,
+                        &self.shard.image(),
+                        fed.key,
+                        self.follower,
+                    ),
                 }
             }
             should_lead => Some(should_lead),
@@ -83,7 +89,13 @@ impl<I: Io> Sender<I> {
             && divergence::resume_point(ours, theirs, in_sync).is_none()
             && divergence::resume_point(ours, theirs, !fed.is_extended.get()).is_some();
         let is_complete = match would_regress {
-            true => fed.eligibility.get(&self.shard, fed.key, self.follower),
+            true => fed.eligibility.get(
+                &self.shard.io,
+                &self.shard.peers,
+                &self.shard.image(),
+                fed.key,
+                self.follower,
+            ),
             false => Some(in_sync),
         };
         let is_undecided = should_lead.is_none() || is_complete.is_none();

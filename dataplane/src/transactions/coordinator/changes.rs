@@ -38,12 +38,12 @@ impl<I: Io> Coordinator<I> {
             self.unused_id.set(None);
         }
         let outcome = Outcome::default();
-        let level = self.shard.with_image(|image| image.feature_level);
-        let action = state.for_controllers(action, level, self.shard.io.now());
+        let level = self.metadata.with_image(|image| image.feature_level);
+        let action = state.for_controllers(action, level, self.io.now());
         let change = TransactionChange {
             id: slot.id.to_string(),
             by: self.next_authority(slot),
-            now_ms: self.shard.io.wall_clock_ms(),
+            now_ms: self.io.wall_clock_ms(),
             finished_through: state.newly_finished(),
             action,
         };
@@ -72,9 +72,9 @@ impl<I: Io> Coordinator<I> {
             .confirmations
             .push(Confirmation(slot.claim, Rc::downgrade(&confirmed)))
         {
-            self.shard.io.spawn(self.clone().send_confirmations());
+            self.io.spawn(self.clone().send_confirmations());
         }
-        select::until(&self.shard.io, deadline, done).await;
+        select::until(&self.io, deadline, done).await;
         confirmed.result.get().unwrap_or(Err(UNKNOWN_OUTCOME))
     }
 
@@ -102,7 +102,7 @@ impl<I: Io> Coordinator<I> {
     }
 
     fn spawn_change_sender(self: &Rc<Self>) {
-        self.shard.io.spawn(self.clone().send_changes());
+        self.io.spawn(self.clone().send_changes());
     }
 
     async fn send_changes(self: Rc<Self>) {
@@ -134,7 +134,7 @@ impl<I: Io> Coordinator<I> {
 
     /// One result per item, or `None` if the outcome is unknown.
     async fn ask(&self, operation: &str, call: impl Call<Reply = Results>) -> Option<Results> {
-        let results = self.shard.peers.call_controller(call).await;
+        let results = self.peers.call_controller(call).await;
         results
             .inspect_err(|error| self.report_failure(operation, error))
             .ok()
@@ -198,7 +198,7 @@ impl<I: Io> Coordinator<I> {
     fn apply(self: &Rc<Self>, slot: &Rc<Slot>, change: &TransactionChange) {
         let (partitions, number) = {
             let mut state = slot.state.borrow_mut();
-            let partitions = state.apply(change, self.shard.io.now());
+            let partitions = state.apply(change, self.io.now());
             (
                 partitions,
                 state.record.as_ref().map_or(0, |record| record.number),
@@ -227,7 +227,7 @@ impl<I: Io> Coordinator<I> {
         if slot.state.borrow().record.is_none() {
             self.forget(slot);
         }
-        if self.mark_if_idle(slot, millis(self.shard.io.now())) {
+        if self.mark_if_idle(slot, millis(self.io.now())) {
             self.newly_idle.set(self.newly_idle.get() + 1);
         }
         self.schedule(slot);

@@ -34,7 +34,7 @@ impl<I: Io> Coordinator<I> {
             }
             let changed = self.idle_changed.changed_since(seen);
             match self.next_expiration().map(|(at, _)| at) {
-                Some(at) => drop(select::until(&self.shard.io, at, changed).await),
+                Some(at) => drop(select::until(&self.io, at, changed).await),
                 None => changed.await,
             }
         }
@@ -78,7 +78,7 @@ impl<I: Io> Coordinator<I> {
     }
 
     fn next_expired(&self) -> Option<Rc<Slot>> {
-        let now = self.shard.io.now();
+        let now = self.io.now();
         let (_, slot) = self.next_expiration().filter(|(at, _)| *at <= now)?;
         self.metrics().expired.inc();
         Some(slot)
@@ -88,11 +88,11 @@ impl<I: Io> Coordinator<I> {
         let idle = self.idle.borrow();
         let shards = self.owned_count.get();
         let share = self.config.get().idle_bytes_max * shards / COORDINATOR_SHARDS as usize;
-        let memory = self.shard.budgets.transactional_ids;
+        let memory = self.memory_budget;
         if idle.bytes() <= share.min(memory) {
             return None;
         }
-        let now = self.shard.io.now();
+        let now = self.io.now();
         let (since_ms, slot) = idle.victim(millis(now))?;
         self.metrics().evicted.inc();
         if let Some(suppressed) = self.eviction_log.allow(now) {

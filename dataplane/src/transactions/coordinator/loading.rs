@@ -49,8 +49,9 @@ impl<I: Io> StateMachine for Coordinator<I> {
 
 impl<I: Io> Coordinator<I> {
     fn read_config(&self) {
-        let shard = &self.shard;
-        let config = shard.with_image(|image| TransactionConfig::of(image, Some(shard.broker)));
+        let config = self
+            .metadata
+            .with_image(|image| TransactionConfig::of(image, Some(self.broker)));
         let timeout_seconds = i64::from(config.timeout_ms_max) / 1_000;
         self.metrics().timeout_seconds_max.set(timeout_seconds);
         if self.config.replace(config) != config {
@@ -67,7 +68,7 @@ impl<I: Io> Coordinator<I> {
         while !is_last {
             let shards = claims.iter().map(|claim| claim.shard).collect();
             let request = LoadTransactions { shards, after };
-            let page = self.shard.peers.call_controller(request).await?;
+            let page = self.peers.call_controller(request).await?;
             after = page.records.last().map(|last| last.id.clone());
             is_last = page.is_last || after.is_none();
             for record in page.records {
@@ -93,7 +94,7 @@ impl<I: Io> Coordinator<I> {
             active: BTreeMap::new(),
         };
         self.loaded.borrow_mut().insert(claim.shard, loaded);
-        let (now, wall_clock_ms) = (self.shard.io.now(), self.shard.io.wall_clock_ms());
+        let (now, wall_clock_ms) = (self.io.now(), self.io.wall_clock_ms());
         for record in records {
             self.decisions
                 .set(self.decisions.get().max(record.by.number));

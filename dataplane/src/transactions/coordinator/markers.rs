@@ -2,7 +2,6 @@
 
 use super::Coordinator;
 use crate::io::Io;
-use crate::shard::transaction_question::write_markers;
 use crate::transactions::batches::Batches;
 use crate::transactions::slot::Slot;
 use control_api::calls::MetadataIndex;
@@ -61,7 +60,7 @@ impl<I: Io> Coordinator<I> {
                 continue;
             }
             let leader = self
-                .shard
+                .metadata
                 .with_image(|image| record_of(image, partition)?.leader);
             let lane = Lane {
                 leader,
@@ -86,7 +85,7 @@ impl<I: Io> Coordinator<I> {
     }
 
     fn spawn_marker_sender(self: &Rc<Self>, lane: Lane, jobs: Rc<Batches<Job>>) {
-        self.shard.io.spawn(self.clone().drain_lane(lane, jobs));
+        self.io.spawn(self.clone().drain_lane(lane, jobs));
     }
 
     async fn drain_lane(self: Rc<Self>, lane: Lane, jobs: Rc<Batches<Job>>) {
@@ -115,7 +114,11 @@ impl<I: Io> Coordinator<I> {
         let numbers: Vec<i32> = markers.iter().map(|(_, marker)| marker.number).collect();
         let mut results = match lane.leader {
             _ if markers.is_empty() => Vec::new(),
-            Some(leader) => write_markers(&self.shard, leader, markers, lane.safety).await,
+            Some(leader) => {
+                self.router
+                    .write_markers(leader, markers, lane.safety)
+                    .await
+            }
             None => self.check_deleted(&markers).await,
         };
         results.resize(numbers.len(), Err(ErrorCode::RequestTimedOut));
@@ -136,7 +139,7 @@ impl<I: Io> Coordinator<I> {
 
     fn spawn_retry(self: &Rc<Self>, safety: MarkerSafety, failed: Vec<Job>) {
         let coordinator = self.clone();
-        self.shard.io.spawn(async move {
+        self.io.spawn(async move {
             let failures = failed.iter().map(|job| job.failures).min();
             coordinator.back_off(failures.unwrap_or(0)).await;
             for job in failed {
@@ -158,18 +161,20 @@ impl<I: Io> Coordinator<I> {
 
     /// A partition existed when it was added. If it is missing from metadata that is at least as new as this call, it was deleted.
     async fn check_deleted(&self, markers: &[(PartitionId, Marker)]) -> Vec<MarkerResult> {
-        let shard = &self.shard;
-        let is_missing =
-            |partition| shard.with_image(|image| record_of(image, partition).is_none());
+        let is_missing = |partition| {
+            self.metadata
+                .with_image(|image| record_of(image, partition).is_none())
+        };
         let mut is_current = false;
         if markers.iter().any(|(partition, _)| is_missing(*partition))
-            && let Ok(index) = shard.peers.call_controller(MetadataIndex).await
+            && let Ok(index) = self.peers.call_controller(MetadataIndex).await
         {
             let has_reached = |image: &MetadataImage| image.index >= index;
-            is_current = shard
+            is_current = self
+                .metadata
                 .wait_for_image(METADATA_WAIT_MS_MAX, has_reached)
                 .await
-                && shard.complete.get();
+                && self.metadata.is_complete();
         }
         let result =
             |(partition, _): &(PartitionId, Marker)| match (is_missing(*partition), is_current) {
@@ -183,9 +188,9 @@ impl<I: Io> Coordinator<I> {
     fn report_marker_failure(&self, job: &Job, lane: Lane, error: ErrorCode) {
         self.metrics().marker_retries.inc();
         if job.failures >= FAILURES_BEFORE_WARNING
-            && let Some(suppressed) = self.failure_log.allow(self.shard.io.now())
+            && let Some(suppressed) = self.failure_log.allow(self.io.now())
         {
-            let image = self.shard.image();
+            let image = self.metadata.image();
             let (topic, partition) = job.partition;
             tracing::warn!(
                 transactional_id = %Printable(&job.slot.id),

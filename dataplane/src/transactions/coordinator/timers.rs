@@ -29,8 +29,8 @@ impl<I: Io> Coordinator<I> {
                 .map(|((at, _), slot)| (*at, slot.clone()));
             match first {
                 None => earlier.await,
-                Some((at, _)) if at > self.shard.io.now() => {
-                    select::until(&self.shard.io, at, earlier).await;
+                Some((at, _)) if at > self.io.now() => {
+                    select::until(&self.io, at, earlier).await;
                 }
                 Some((_, slot)) => {
                     self.cancel_timer(&slot);
@@ -75,7 +75,7 @@ impl<I: Io> Coordinator<I> {
         let duty = slot.state.borrow().next_duty();
         match duty {
             None => {}
-            Some((at, _)) if at > self.shard.io.now() => self.set_timer(slot, at),
+            Some((at, _)) if at > self.io.now() => self.set_timer(slot, at),
             Some((_, Duty::TimeOut)) => self.time_out(slot),
             Some((_, Duty::Finish)) => drop(self.propose(slot, TransactionAction::Finish)),
         }
@@ -90,7 +90,7 @@ impl<I: Io> Coordinator<I> {
                 .map(|record| rules::time_out(record, self.unused_id.get()))
         };
         if let Some(Step::Propose(action)) = step {
-            if let Some(suppressed) = self.timeout_log.allow(self.shard.io.now()) {
+            if let Some(suppressed) = self.timeout_log.allow(self.io.now()) {
                 let transactional_id = Printable(&slot.id);
                 tracing::info!(%transactional_id, suppressed, "aborting a transaction that exceeded its transaction.timeout.ms");
             }
@@ -98,12 +98,12 @@ impl<I: Io> Coordinator<I> {
             return;
         }
         let (coordinator, slot) = (self.clone(), slot.clone());
-        self.shard.io.spawn(async move {
+        self.io.spawn(async move {
             let pause_ms = match coordinator.fetch_unused_id().await {
                 Ok(()) => 0,
                 Err(_) => PRODUCER_ID_PAUSE_MS,
             };
-            coordinator.set_timer(&slot, coordinator.shard.io.now().after_ms(pause_ms));
+            coordinator.set_timer(&slot, coordinator.io.now().after_ms(pause_ms));
         });
     }
 }

@@ -283,3 +283,35 @@ fn an_election_without_an_undamaged_holder_records_a_loss() {
     cluster.begin_epoch(2, &[at(0, 0)], 20, 0);
     assert_eq!(cluster.state.recoveries()[0].lost_from, Some(20));
 }
+
+#[test]
+fn a_report_that_precedes_the_check_of_an_older_disk_counts_after_it() {
+    let mut cluster = with_topic(&[]);
+    let epoch = cluster.broker(1).epoch;
+    cluster.report_generation(1, epoch, 5);
+    cluster.stop_all();
+    cluster.return_with(2, 2, disk(2));
+    cluster.report_log(2, &[at(0, 0)], 10);
+    cluster.register_with(1, 2, disk(1));
+    cluster.report_log(1, &[at(0, 0)], 5);
+    assert!(cluster.report_generation(1, epoch, 4));
+    cluster.unfence(1);
+    assert_eq!(cluster.awaited(), [3]);
+    cluster.unfence(3);
+    cluster.report_log(3, &[at(0, 0)], 20);
+    assert_eq!(cluster.standing().2, Some(3));
+}
+
+#[test]
+fn giving_up_the_records_of_a_diverged_follower_records_a_loss() {
+    let mut cluster = with_topic(&[]);
+    let diverged = ReplicaCondition {
+        diverged: true,
+        ..HEALTHY
+    };
+    cluster.report(3, ReplicaEvent::Condition(diverged));
+    cluster.elect(true);
+    cluster.begin_epoch(1, &[at(0, 0)], 20, 20);
+    assert_eq!(cluster.state.loss_count(), 1);
+    assert_eq!(cluster.state.recoveries()[0].lost_from, Some(0));
+}

@@ -1,0 +1,77 @@
+//! The cluster metadata as one shard has applied it. Only `reconcile.rs` changes it.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+
+use control_api::image::MetadataImage;
+
+use crate::io::{Instant, Io};
+use crate::task::event::Event;
+use crate::task::select;
+
+pub(crate) struct MetadataView<I: Io> {
+    io: I,
+    pub(super) image: RefCell<Arc<MetadataImage>>,
+    pub(super) registered: Cell<bool>,
+    pub(super) complete: Cell<bool>,
+    /// Notified when the metadata changes, and when a partition opens or closes.
+    pub(crate) changed: Event,
+}
+
+impl<I: Io> MetadataView<I> {
+    pub(super) fn new(io: I) -> Self {
+        MetadataView {
+            io,
+            image: RefCell::default(),
+            registered: Cell::new(false),
+            complete: Cell::new(false),
+            changed: Event::default(),
+        }
+    }
+
+    pub(crate) fn image(&self) -> Arc<MetadataImage> {
+        self.image.borrow().clone()
+    }
+
+    /// Unlike [`MetadataView::image`], it does not write to the reference count that all shards share.
+    #[inline]
+    pub(crate) fn with_image<R>(&self, read: impl FnOnce(&MetadataImage) -> R) -> R {
+        read(&self.image.borrow())
+    }
+
+    /// Whether the metadata shows this process as a broker in service.
+    pub(crate) fn is_registered(&self) -> bool {
+        self.registered.get()
+    }
+
+    /// Whether the metadata has once known every topic of which this broker had a replica.
+    #[inline]
+    pub(crate) fn is_complete(&self) -> bool {
+        self.complete.get()
+    }
+
+    /// Waits until the image fulfils `condition`. Returns false if it did not within `wait_ms_max`.
+    pub(crate) async fn wait_for_image(
+        &self,
+        wait_ms_max: u64,
+        condition: impl Fn(&MetadataImage) -> bool,
+    ) -> bool {
+        let deadline = self.io.now().after_ms(wait_ms_max);
+        self.wait_until(deadline, || condition(&self.image.borrow()))
+            .await
+    }
+
+    /// Checks `condition` after each change. Returns false if it did not hold by the deadline.
+    pub(crate) async fn wait_until(&self, deadline: Instant, condition: impl Fn() -> bool) -> bool {
+        loop {
+            let seen = self.changed.generation();
+            if condition() {
+                return true;
+            }
+            let timeout = self.io.sleep_until(deadline);
+            if !select::first(self.changed.changed_since(seen), timeout).await {
+                return false;
+            }
+        }
+    }
+}
