@@ -99,12 +99,9 @@ impl<I: Io> Blocked<I> {
                     let route = shard.partitions.topic_with_id(key.topic);
                     !route.is_some_and(|route| route.is_pending(key.partition))
                 };
-                Box::pin(
-                    shard
-                        .metadata
-                        .wait_until(shard.new_epochs.produce_deadline(), is_decided),
-                )
-                .await;
+                pending.has_waited_for_epoch = true;
+                let deadline = shard.new_epochs.produce_deadline().min(pending.deadline);
+                Box::pin(shard.metadata.wait_until(deadline, is_decided)).await;
             }
             Blocked::Admission => {
                 if let Some(admission) = &mut pending.admission {
@@ -247,6 +244,7 @@ fn begin_batches<I: Io>(
                             acks,
                             traffic,
                             may_wait: pending.may_wait,
+                            has_waited_for_epoch: pending.has_waited_for_epoch,
                             timestamps: &mut pending.timestamps,
                             remote: &mut pending.remote,
                             prepared: &mut prepared,
@@ -352,6 +350,7 @@ struct Begun<'a> {
     acks: i16,
     traffic: &'a Traffic,
     may_wait: bool,
+    has_waited_for_epoch: bool,
     timestamps: &'a mut Timestamps,
     remote: &'a mut RemoteAppends,
     prepared: &'a mut Prepared,
@@ -371,6 +370,7 @@ fn begin_partition<I: Io>(
         acks,
         traffic,
         may_wait,
+        has_waited_for_epoch,
         timestamps,
         remote,
         prepared,
@@ -383,7 +383,8 @@ fn begin_partition<I: Io>(
     let place = match route.leader(data.index) {
         Ok(place) => place,
         Err(_)
-            if route.is_pending(data.index)
+            if !has_waited_for_epoch
+                && route.is_pending(data.index)
                 && shard.io.now() < shard.new_epochs.produce_deadline() =>
         {
             let (topic, partition) = (route.id, data.index);

@@ -39,6 +39,8 @@ pub(super) struct Checkpointer<I: Io> {
     stored: Cell<Checkpointed>,
     /// The length of the last interim checkpoint.
     interim_length: Cell<u64>,
+    /// The log start of the last checkpoint that this process has copied into the start marker.
+    copied_start: Cell<Offset>,
 }
 
 impl<I: Io> Checkpointer<I> {
@@ -51,6 +53,7 @@ impl<I: Io> Checkpointer<I> {
             writer,
             stored: Cell::new(Checkpointed::NONE),
             interim_length: Cell::new(0),
+            copied_start: Cell::new(Offset(0)),
             unreliable_from: Cell::new(None),
         }
     }
@@ -277,10 +280,33 @@ impl<I: Io> Checkpointer<I> {
         }
     }
 
-    /// Only replaces the file. The caller holds the file lock.
+    /// Only replaces the files. The caller holds the file lock.
     pub(super) async fn replace(&self, checkpoint: &Checkpoint) -> io::Result<()> {
         let path = self.state.directory.join(CHECKPOINT_FILE);
-        self.state.io.replace_file(&path, checkpoint.encode()).await
+        self.state
+            .io
+            .replace_file(&path, checkpoint.encode())
+            .await?;
+        self.copy_into_start_marker(checkpoint).await;
+        Ok(())
+    }
+
+    /// Keeps a second copy of what deleted segments said about transactions. The next checkpoint retries a failure.
+    async fn copy_into_start_marker(&self, checkpoint: &Checkpoint) {
+        let (state, start) = (&*self.state, checkpoint.log_start);
+        // The same feature level allows interim checkpoints.
+        let is_allowed = state.shared.uncheckpointed_bytes_max.get().is_some();
+        let is_new = start > Offset(0) && start != self.copied_start.get();
+        if !is_allowed || !is_new || checkpoint.producers.transactions.is_empty() {
+            return;
+        }
+        let path = state.directory.join(start_marker::name(start));
+        match state.io.replace_file(&path, checkpoint.encode()).await {
+            Ok(()) => self.copied_start.set(start),
+            Err(error) => {
+                tracing::warn!(file = %path.display(), %error, "cannot store the second copy of the transaction state");
+            }
+        }
     }
 
     /// The encoded index and the bytes that it covers, if the stored one lacks enough.

@@ -251,7 +251,7 @@ impl Replica {
     }
 }
 
-/// State that was derived from deleted batches cannot be derived again, so no history has both.
+/// A truncation below the high watermark cannot restore state that was derived from deleted batches, so no history has both.
 #[derive(Clone, Copy, PartialEq)]
 enum History {
     /// Retention and DeleteRecords.
@@ -544,6 +544,30 @@ fn retention_that_cannot_store_a_checkpoint_loses_no_marker() {
         };
         io.run(reopening).unwrap();
     }
+}
+
+#[test]
+fn a_lost_checkpoint_does_not_lose_the_markers_of_deleted_segments() {
+    let (simulation, mut model) = (simulation(1), Model::default());
+    let io = simulation.boot(HOST);
+    let reopening = async {
+        let replica = Replica::open(&io, tiny_segments()).await;
+        let log = &replica.log;
+        for producer in 0..2 {
+            model.append(log, model.data(producer), 10).await;
+            model.append(log, model.marker(producer, true), 0).await;
+            for _ in 0..40 {
+                model.append(log, Event::Plain, 900).await;
+            }
+            replica.commit(log.log_end()).await;
+            assert!(log.enforce_retention(0).await.unwrap() > 0);
+        }
+        model.append(log, model.data(0), 10).await;
+        log.close().await.unwrap();
+        assert!(simulation.remove_path(HOST, format!("{DIRECTORY}/checkpoint")));
+        model.compare_producers(&Replica::open(&io, tiny_segments()).await.log);
+    };
+    io.run(reopening).unwrap();
 }
 
 /// Recovery keeps a corrupt batch for repair only if the earlier batches confirm its header.

@@ -9,6 +9,7 @@ use crate::meta::{Change, storage_health};
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataImage;
 use control_api::recovery::{Event, Leadership, LogReport, RecoveryState};
+use control_api::replica_health::SUMMARY_EPOCHS_MAX;
 use control_api::storage_health::LossCause;
 use std::cmp::Reverse;
 
@@ -263,14 +264,18 @@ fn record_election(
     storage_health::record_loss(change, place, leader, cause);
 }
 
-/// Records the loss of what only a diverged follower holds. The logs may have parted at any epoch start in the chain.
+/// Records the loss of what only a diverged follower holds. The logs may have parted at any epoch start, also a pruned one.
 pub(in crate::meta) fn record_divergence(
     change: &mut Change,
     place: (TopicId, u32),
     partition: &mut Partition,
 ) {
-    let first = partition.recovery.chain.starts().first();
-    partition.recovery.lost_from = Some(first.map_or(0, |it| it.offset));
+    let recovery = &mut partition.recovery;
+    let starts = recovery.chain.starts();
+    let first = starts.first().filter(|_| starts.len() < SUMMARY_EPOCHS_MAX);
+    let from = first.map_or(0, |it| it.offset);
+    let unacknowledged = change.integrity.losses.get(&place).and(recovery.lost_from);
+    recovery.lost_from = Some(unacknowledged.map_or(from, |earlier| earlier.min(from)));
     if let Some(leader) = partition.record.leader {
         storage_health::record_loss(change, place, leader, LossCause::UncleanElection);
     }

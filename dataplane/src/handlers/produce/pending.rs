@@ -40,6 +40,8 @@ pub struct PendingProduce<I: Io> {
     pub(super) deadline: Instant,
     /// Its producer lingers, so its batches may wait for a replication round.
     pub(crate) may_wait: bool,
+    /// A request waits for a new leader epoch only once, so that further elections cannot hold up its connection.
+    pub(super) has_waited_for_epoch: bool,
     pub(crate) timestamps: Timestamps,
     pub(super) topics: Vec<PendingTopic<I>>,
     partitions: Vec<PendingPartition<I>>,
@@ -155,6 +157,7 @@ impl<I: Io> PendingProduce<I> {
             to: context.to,
             deadline: context.deadline,
             may_wait: false,
+            has_waited_for_epoch: false,
             timestamps: Timestamps::default(),
             topics: Vec::new(),
             partitions: Vec::new(),

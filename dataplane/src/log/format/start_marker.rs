@@ -1,14 +1,19 @@
-//! A second copy of the log start, in the name of an empty file.
+//! A second copy of the log start, in the name of a file.
 //!
 //! The checkpoint holds the first copy. The marker stands in when the checkpoint is damaged, so that an empty log keeps its next offset,
 //! and when a full disk has no room for a checkpoint: an empty file needs no block.
+//!
+//! From feature level 10 on, the marker of a log with transactions contains a copy of a checkpoint. The segments cannot tell which
+//! transaction markers were deleted, and without a producer's last one a repeated commit marker would commit its next transaction.
 
 use std::io;
 use std::path::Path;
 
 use crate::io::{Io, OpenMode};
+use crate::log::format::checkpoint::Checkpoint;
+use crate::log::limits::CHECKPOINT_BYTES_MAX;
 use crate::log::segments::segment::ignore_missing;
-use crate::log::types::Offset;
+use crate::log::types::{Offset, is_shortage};
 
 pub(crate) fn name(start: Offset) -> String {
     format!("{:020}.start", start.0)
@@ -24,6 +29,23 @@ pub(crate) fn offsets(names: &[String]) -> impl Iterator<Item = Offset> {
 pub(crate) async fn create<I: Io>(io: &I, directory: &Path, start: Offset) -> io::Result<()> {
     let path = directory.join(name(start));
     io.open(&path, OpenMode::DirectCreate).await.map(drop)
+}
+
+/// The checkpoint in the highest marker, unless that is empty or damaged. It may be older than the marker's name.
+pub(crate) async fn read_copy<I: Io>(
+    io: &I,
+    directory: &Path,
+    names: &[String],
+) -> io::Result<Option<Checkpoint>> {
+    let Some(log_start) = offsets(names).max() else {
+        return Ok(None);
+    };
+    let path = directory.join(name(log_start));
+    let copy = match io.read_file(&path, CHECKPOINT_BYTES_MAX).await {
+        Err(error) if is_shortage(&error) => return Err(error),
+        read => read.ok().and_then(|bytes| Checkpoint::decode(&bytes).ok()),
+    };
+    Ok(copy.map(|copy| Checkpoint { log_start, ..copy }))
 }
 
 pub(crate) async fn advance<I: Io>(

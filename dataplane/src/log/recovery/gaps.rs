@@ -48,6 +48,8 @@ pub(super) struct Gaps<'a, I: Io> {
     pub(super) directory: &'a Path,
     pub(super) config: LogConfig,
     pub(super) checkpoint: Option<&'a Checkpoint>,
+    /// From the start marker, if there is no checkpoint. It only supplies the transaction state before the first segment.
+    pub(super) checkpoint_copy: Option<&'a Checkpoint>,
     pub(super) witness: Option<Witness>,
     pub(super) has_journal_gap: bool,
     /// How many gaps this recovery has bridged.

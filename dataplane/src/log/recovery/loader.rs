@@ -89,7 +89,7 @@ pub(super) async fn recover_segments<I: Io>(
         }
     }
     let mut rescan = attempt(None);
-    if let Some(known) = checkpoint {
+    if let Some(known) = checkpoint.or(gaps.checkpoint_copy) {
         rescan.producers = known.producers_before(&bases);
     }
     let Some(mut recovered) = rescan.run(&bases, gaps).await? else {

@@ -49,11 +49,16 @@ pub(crate) async fn recover<I: Io>(
         Loss::Suffix.mark(io, directory).await?;
     }
     let mut loss = Loss::marked(&names).or((is_missing || is_short).then_some(Loss::Suffix));
+    let checkpoint_copy = match checkpoint {
+        None => start_marker::read_copy(io, directory, &names).await?,
+        Some(_) => None,
+    };
     let gaps = Gaps {
         io,
         directory,
         config,
         checkpoint,
+        checkpoint_copy: checkpoint_copy.as_ref(),
         witness,
         has_journal_gap: names.iter().any(|name| name == JOURNAL_GAP_FILE),
         bridged: 0.into(),
