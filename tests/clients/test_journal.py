@@ -12,7 +12,7 @@ import test_crash
 from cluster import SCRIPTS, forget_memory, running_cluster, wait_until
 from libraries import create_topic
 from test_crash import Load, check_acknowledged_are_there, check_each_once_and_in_order, number_of
-from wire import NONE, Connection
+from wire import NONE, Connection, batch
 
 KILLS = int(os.environ.get("MILLRACE_KILLS", "4"))
 PARTITIONS = 64
@@ -110,9 +110,12 @@ def test_a_restart_needs_few_file_descriptors(topic, monkeypatch, shards, open_f
         create_topic(cluster.bootstrap, topic, partitions=partitions)
         wait_until(lambda: metric(cluster, "millrace_journal_size_bytes"), "the journal")
         producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True})
-        for partition in list(range(partitions)) * 2:
+        for partition in range(partitions):
             producer.produce(topic, b"x", partition=partition)
         assert producer.flush(120) == 0
+        # A shard uses its journal only while several logs append at once. One request for all partitions ensures that on a slow machine.
+        with Connection(cluster, wait_seconds=120) as connection:
+            assert connection.produce_to_each(topic, batch([b"x"]), range(partitions), wait_ms=120_000) == [NONE] * partitions
         cluster.kill("broker")
         subprocess.run(["prlimit", f"--nofile={open_files}", SCRIPTS / "start", "broker", "1", "--data", cluster.data], check=True)
         assert "recovered unwritten records" in broker_log(cluster)

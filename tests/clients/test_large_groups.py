@@ -13,6 +13,9 @@ MEMBERS = 1_000
 NAMES = [f"{number:x>249}" for number in range(1_000)]
 GROUP_MAX_SIZE_REACHED = 81
 
+# A debug build stores and loads 250 MB here, while four other test files share the processors.
+pytestmark = pytest.mark.timeout(900)
+
 
 @pytest.fixture
 def connect(cluster, topic):

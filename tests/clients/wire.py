@@ -99,9 +99,13 @@ def batch(values, records=None, **wrong):
 
 
 def produce_request(topic, records, partition=0, acks=-1):
-    """Produce version 3."""
-    partitions = array(i32(partition) + data(records))
-    return header(PRODUCE, 3) + string(None) + i16(acks) + i32(10_000) + array(string(topic) + partitions)
+    return produce_to_each_request(topic, records, [partition], acks)
+
+
+def produce_to_each_request(topic, records, partitions, acks=-1, wait_ms=10_000):
+    """Produce version 3, with the same records for each partition."""
+    batches = array(*(i32(partition) + data(records) for partition in partitions))
+    return header(PRODUCE, 3) + string(None) + i16(acks) + i32(wait_ms) + array(string(topic) + batches)
 
 
 def fetch_request(topic, partition=0, offset=0, wait_ms=100, bytes_max=1 << 20):
@@ -243,6 +247,13 @@ class Connection:
         answer = self.exchange(produce_request(topic, records, partition))
         assert (answer.take("i"), answer.string(), answer.take("i"), answer.take("i")) == (1, topic, 1, partition)
         return answer.take("h"), answer.take("q")
+
+    def produce_to_each(self, topic, records, partitions, wait_ms):
+        """The error codes of one produce request for several partitions."""
+        answer = self.exchange(produce_to_each_request(topic, records, partitions, wait_ms=wait_ms))
+        assert (answer.take("i"), answer.string()) == (1, topic)
+        results = [[answer.take(form) for form in "ihqq"] for _ in range(answer.take("i"))]
+        return [error for _, error, _, _ in results]
 
     def fetch(self, topic, partition=0, offset=0):
         """The error code, high watermark and records of a fetch request for one partition."""
