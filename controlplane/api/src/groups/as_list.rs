@@ -2,9 +2,10 @@
 
 use rkyv::rancor::Fallible;
 use rkyv::ser::{Allocator, Writer};
+use rkyv::string::ArchivedString;
 use rkyv::vec::{ArchivedVec, VecResolver};
 use rkyv::with::{ArchiveWith, DeserializeWith, SerializeWith};
-use rkyv::{Archive, Deserialize, Place, Serialize};
+use rkyv::{Archive, Place, Serialize};
 use std::sync::Arc;
 
 pub struct AsList;
@@ -28,17 +29,20 @@ where
     }
 }
 
-impl<T, D> DeserializeWith<ArchivedVec<T::Archived>, Arc<[T]>, D> for AsList
-where
-    T: Archive,
-    ArchivedVec<T::Archived>: Deserialize<Vec<T>, D>,
-    D: Fallible + ?Sized,
+/// One copy of the whole slice. rkyv's own implementation copies byte by byte into a `Vec` first.
+impl<D: Fallible + ?Sized> DeserializeWith<ArchivedVec<u8>, Arc<[u8]>, D> for AsList {
+    fn deserialize_with(field: &ArchivedVec<u8>, _: &mut D) -> Result<Arc<[u8]>, D::Error> {
+        Ok(field.as_slice().into())
+    }
+}
+
+impl<D: Fallible + ?Sized> DeserializeWith<ArchivedVec<ArchivedString>, Arc<[String]>, D>
+    for AsList
 {
     fn deserialize_with(
-        field: &ArchivedVec<T::Archived>,
-        deserializer: &mut D,
-    ) -> Result<Arc<[T]>, D::Error> {
-        let list: Vec<T> = field.deserialize(deserializer)?;
-        Ok(list.into())
+        field: &ArchivedVec<ArchivedString>,
+        _: &mut D,
+    ) -> Result<Arc<[String]>, D::Error> {
+        Ok(field.iter().map(|text| text.as_str().to_owned()).collect())
     }
 }
