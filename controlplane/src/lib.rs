@@ -5,6 +5,7 @@
 
 mod admission;
 mod backend;
+mod balance;
 mod clock;
 pub mod command;
 pub mod config;

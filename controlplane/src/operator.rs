@@ -11,7 +11,6 @@ mod health;
 mod kafka;
 mod moves;
 mod partition_health;
-mod placement;
 mod quorum;
 mod recovery;
 mod reset_target;

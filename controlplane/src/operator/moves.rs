@@ -2,14 +2,14 @@
 
 use super::cordon::set_cordoned;
 use super::health::some;
-use super::placement::Placement;
+use crate::balance::{Access, Broker, Plan, is_reordering};
 use crate::rules::Rules;
 use anyhow::{Context, bail, ensure};
 use control_api::calls::{ListReassignments, MetadataIndex, ReassignPartitions, Status};
 use control_api::client::ControlClient;
 use control_api::cordon::is_cordoned;
 use control_api::ids::{BrokerId, TopicId};
-use control_api::image::{MetadataImage, PartitionRecord};
+use control_api::image::{BrokerRecord, MetadataImage, PartitionRecord};
 use control_api::level::Level;
 use control_api::partitions::{OngoingReassignment, Reassignment, ReassignmentRefusal};
 use std::collections::{BTreeMap, BTreeSet};
@@ -195,23 +195,23 @@ impl Move {
                     image.brokers.contains_key(broker),
                     "broker {broker} is not registered"
                 );
-                let staying = image.live_brokers().filter(|one| !one.shutting_down);
                 // The controllers reject a target that includes any cordoned broker.
-                let is_usable = |id: BrokerId| id != *broker && !is_cordoned(image, id);
-                let others = staying.map(|one| one.id).filter(|id| is_usable(*id));
-                let mut placement = Placement::new(image, others);
-                for (id, record) in partitions(image) {
-                    let now = target(id, record);
+                let others = (image.brokers.values())
+                    .filter(|one| one.id != *broker && !is_cordoned(image, one.id))
+                    .map(|one| candidate(one, Access::Closed, 0));
+                let (ids, now): (Vec<_>, Vec<_>) = partitions(image)
+                    .map(|(id, record)| (id, target(id, record)))
+                    .unzip();
+                let mut plan = Plan::new(others.collect(), &now);
+                for (index, (id, now)) in ids.into_iter().zip(&now).enumerate() {
                     if now.contains(broker) {
-                        let placed = placement.place(&now, now.len(), is_usable);
-                        let placed = placed.with_context(|| {
-                            let name = image.topics.get(&id.0).map_or("", |topic| &topic.name);
-                            format!(
-                                "topic {name} has {} replicas, and there are too few other brokers: add or uncordon one, or lower the replication factor",
-                                now.len()
-                            )
-                        });
-                        add(id, placed?);
+                        ensure!(
+                            plan.place(index, now.len()).is_ok(),
+                            "topic {} has {} replicas, and there are too few other brokers: add or uncordon one, or lower the replication factor",
+                            image.topics.get(&id.0).map_or("", |topic| &topic.name),
+                            now.len()
+                        );
+                        add(id, plan.target(index));
                     }
                 }
             }
@@ -225,21 +225,28 @@ impl Move {
                 if let Some(other) = brokers.iter().find(|id| !image.brokers.contains_key(id)) {
                     bail!("broker {other} is not registered");
                 }
-                let mut placement = Placement::new(image, brokers.iter().copied());
-                for (number, record) in (0..).zip(&topic.partitions) {
-                    let id = (topic.id, number);
-                    let now = target(id, record);
+                let numbered = (0..).zip(&topic.partitions);
+                let now: Vec<_> = numbered
+                    .map(|(number, record)| target((topic.id, number), record))
+                    .collect();
+                let mut plan = Plan::new(topic_candidates(image, topic.id, brokers), &now);
+                for (index, now) in now.iter().enumerate() {
                     let count = replicas.unwrap_or(now.len());
-                    let placed = placement.place(&now, count, |id| brokers.contains(&id));
-                    let placed = placed.with_context(|| {
-                        format!(
-                            "replication factor {count} needs at least {count} brokers, but the list has {}",
-                            brokers.len()
-                        )
-                    })?;
-                    if placed != now {
-                        add(id, placed);
-                    }
+                    ensure!(
+                        plan.place(index, count).is_ok(),
+                        "replication factor {count} needs at least {count} brokers, but the list has {}",
+                        BTreeSet::from_iter(brokers).len()
+                    );
+                }
+                plan.balance();
+                let mut changes: Vec<_> = (0..)
+                    .zip(&now)
+                    .map(|(number, now)| (number, now, plan.target(number as usize)))
+                    .filter(|(_, now, placed)| *now != placed)
+                    .collect();
+                changes.sort_by_key(|(_, now, placed)| is_reordering(now, placed));
+                for (number, _, placed) in changes {
+                    add((topic.id, number), placed);
                 }
             }
         }
@@ -254,6 +261,41 @@ impl Move {
                 image.topic(name).is_some_and(|topic| topic.id == one.topic)
             }
         }
+    }
+}
+
+/// The listed brokers. A cordoned one is open only if it is empty, because the command then uncordons it.
+fn topic_candidates<'a>(
+    image: &'a MetadataImage,
+    topic: TopicId,
+    listed: &[BrokerId],
+) -> Vec<Broker<'a>> {
+    let (mut used, mut other_replicas) = (BTreeSet::new(), BTreeMap::new());
+    for ((id, _), record) in partitions(image) {
+        for broker in &record.replicas {
+            used.insert(*broker);
+            *other_replicas.entry(*broker).or_insert(0) += usize::from(id != topic);
+        }
+    }
+    let records = image.brokers.values().filter(|it| listed.contains(&it.id));
+    let candidates = records.map(|record| {
+        let others = other_replicas.get(&record.id).copied().unwrap_or(0);
+        let mut broker = candidate(record, Access::LastResort, others);
+        if is_cordoned(image, record.id) && used.contains(&record.id) {
+            broker.access = Access::LastResort;
+        }
+        broker
+    });
+    candidates.collect()
+}
+
+fn candidate(record: &BrokerRecord, if_down: Access, other_replicas: usize) -> Broker<'_> {
+    let is_down = record.fenced || record.shutting_down;
+    Broker {
+        id: record.id,
+        rack: record.rack.as_deref(),
+        access: if is_down { if_down } else { Access::Open },
+        other_replicas,
     }
 }
 
