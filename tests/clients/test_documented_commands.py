@@ -1,4 +1,4 @@
-"""Runs the commands of the README and of the getting-started and security pages as written, each page in its own network and pid namespace.
+"""Runs the commands of the README and of the getting-started and security pages as written, in a network and pid namespace of their own.
 
 Every `sh` block runs, unless the line before it is `<!-- not run: REASON -->`. A `text` block that directly follows is its expected
 output: each line must appear, where any run of spaces matches any other and `...` matches anything."""
@@ -24,9 +24,10 @@ def pattern_of(line):
 
 
 @pytest.mark.skipif(hosts.missing() is not None, reason=str(hosts.missing()))
-@pytest.mark.parametrize("page", ["README.md", "docs/getting-started.md", "docs/security.md"])
-def test_the_commands_of_a_page_work(page, tmp_path):
-    blocks = [(commands, expected) for left_out, commands, expected in BLOCK.findall((ROOT / page).read_text()) if not left_out]
+@pytest.mark.parametrize("pages", ["README.md docs/getting-started.md", "docs/security.md"])
+def test_the_commands_of_pages_work_in_one_directory(pages, tmp_path):
+    text = "\n".join((ROOT / page).read_text() for page in pages.split())
+    blocks = [(commands, expected) for left_out, commands, expected in BLOCK.findall(text) if not left_out]
     assert any("millrace dev" in commands for commands, _ in blocks)
     script = "ip link set lo up\n" + "".join(f"{commands}echo '{END_OF_BLOCK}'\n" for commands, _ in blocks)
     environment = {"PATH": f"{program().parent}:{os.environ['PATH']}", "HOME": str(tmp_path), "MILLRACE_SHARDS": "1"}
@@ -42,7 +43,7 @@ def test_the_commands_of_a_page_work(page, tmp_path):
             timeout=SECONDS_MAX,
         )
     finally:
-        for directory in tmp_path.iterdir():
+        for directory in [*tmp_path.glob("*"), *tmp_path.glob("*/.millrace")]:
             forget_memory(directory)
     assert done.returncode == 0, done.stdout
     for (commands, expected), printed in zip(blocks, done.stdout.split(END_OF_BLOCK)[:-1], strict=True):
