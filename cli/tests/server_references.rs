@@ -7,7 +7,7 @@ use config_tables::config_key::ConfigKey;
 use config_tables::group_config::group_keys;
 use config_tables::kafka_settings::{Change, kafka_settings};
 use config_tables::topic_config::{BROKER_KEYS, PROCESS_KEYS, TOPIC_KEYS};
-use dataplane::handlers::served;
+use dataplane::handlers::{served, settings_in_force};
 use millrace::server_args::kafka_keys::EQUIVALENTS;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -38,7 +38,7 @@ fn the_configuration_reference_is_current() {
         ("broker rates", names(rates)),
         ("broker process", names(PROCESS_KEYS.iter().collect())),
         ("broker controller", names(of_kafka(Change::Controller))),
-        ("broker constant", defaults(of_kafka(Change::Constant))),
+        ("broker constant", built_in()),
         ("broker ignored", names(ignored)),
         ("broker rejected", names(of_kafka(Change::Refused))),
         ("broker fixed", names(of_kafka(Change::Fixed))),
@@ -165,6 +165,15 @@ fn described(keys: Vec<&ConfigKey>) -> String {
 fn defaults(keys: Vec<&ConfigKey>) -> String {
     let row = |key: &ConfigKey| vec![code(key.name), code(key.default)];
     table("Key | Value", keys.into_iter().map(row))
+}
+
+fn built_in() -> String {
+    let in_force = settings_in_force::built_in(dataplane::limits::FRAME_BYTES_MAX);
+    let rows = of_kafka(Change::Constant).into_iter().map(|key| {
+        let value = in_force.get(key.name).map_or(key.default, String::as_str);
+        vec![code(key.name), code(value)]
+    });
+    table("Key | Value", rows)
 }
 
 fn names(keys: Vec<&ConfigKey>) -> String {

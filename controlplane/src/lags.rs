@@ -30,11 +30,11 @@ const OFFSET_SUM: Family = Family::gauge(
 );
 const LAG: Family = Family::gauge(
     "kafka_consumergroup_lag",
-    "Records between the group's committed offset and the partition's high watermark.",
+    "Records between the group's committed offset and the partition's high watermark. Absent while the partition is offline.",
 );
 const LAG_SUM: Family = Family::gauge(
     "kafka_consumergroup_lag_sum",
-    "Sum of the group's lag over the partitions of the topic. Absent until their leaders have reported their offsets.",
+    "Sum of the group's lag over the partitions of the topic. Absent while the lag of one of them is unknown.",
 );
 
 /// From log start offset to high watermark, by topic and partition.
@@ -48,7 +48,7 @@ pub struct LogEnds(Mutex<KnownEnds>);
 struct Sum {
     offset: i64,
     lag: i64,
-    /// A partition has a leader that has not reported yet, so `lag` is too low.
+    /// A partition is offline or its leader has not reported yet, so `lag` is too low.
     is_partial: bool,
 }
 
@@ -117,13 +117,15 @@ pub(crate) fn render(
             if offset < 0 {
                 continue;
             }
-            let log = ends.get(&(topic, partition));
+            let metadata = record.partitions.get(partition as usize);
+            // The last report of an offline partition may predate its last records.
+            let is_offline = metadata.is_some_and(|it| it.leader.is_none());
+            let log = ends.get(&(topic, partition)).filter(|_| !is_offline);
             let lag = log.map(|log| lag_of(offset, log.clone()));
             let sum = sums.entry(name).or_default();
             sum.offset = sum.offset.saturating_add(offset);
             sum.lag = sum.lag.saturating_add(lag.unwrap_or(0));
-            let metadata = record.partitions.get(partition as usize);
-            sum.is_partial |= lag.is_none() && metadata.is_some_and(|it| it.leader.is_some());
+            sum.is_partial |= lag.is_none() && metadata.is_some();
             if shows_each {
                 // Names of topics need no escapes.
                 let labels = format!("{group},partition=\"{partition}\",topic=\"{name}\"");

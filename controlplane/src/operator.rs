@@ -102,6 +102,7 @@ pub async fn ask(
             );
             findings.problems.extend(storage.problems);
             findings.warnings.extend(storage.warnings);
+            (findings.warnings).extend(configs::batch_limit_warning(&newest.image));
             findings.warnings.extend(match &transactions {
                 Ok(transactions) => transactions::warnings(transactions, &newest.image),
                 Err(error) => vec![format!("cannot fetch the transactions: {error}")],
@@ -322,7 +323,8 @@ fn status_table(answers: &Answers) -> Table {
                 json!(group.name),
                 json!(group.role),
                 json!(group.leader),
-                json!(group.has_majority),
+                // Only a leader knows whether a majority responds.
+                json!((group.role == "leader").then_some(group.has_majority)),
                 json!(group.term),
                 json!(group.last_log_index),
                 json!(group.applied_index),

@@ -14,8 +14,8 @@ use crate::rules::Rules;
 use config_tables::config_key::{ConfigKey, ConfigType};
 use config_tables::group_config::{check_group_config, group_key};
 use config_tables::topic_config::{
-    WRITE_CACHING_DEFAULT, broker_configs, broker_key, broker_value, check_broker_config,
-    check_compaction_lags, check_topic_config, topic_key,
+    DELETE_TOPIC_ENABLE, WRITE_CACHING_DEFAULT, broker_configs, broker_key, broker_value,
+    check_broker_config, check_compaction_lags, check_topic_config, topic_key,
 };
 use control_api::cordon::{ALL_LOG_DIRS, CORDONED_LOG_DIRS, log_dirs};
 use control_api::image::MetadataImage;
@@ -69,6 +69,12 @@ fn check_level(level: Level, operation: &ConfigOperation) -> Result<(), ControlE
         {
             let needed = Level::GROUP_CONFIGS;
             let text = format!("{name} needs feature level {needed}");
+            Err(ControlError::InvalidConfig(text))
+        }
+        ConfigOperation::Set(name, _)
+            if name == DELETE_TOPIC_ENABLE && level < Level::DELETION_SWITCH =>
+        {
+            let text = format!("{name} needs feature level {}", Level::DELETION_SWITCH);
             Err(ControlError::InvalidConfig(text))
         }
         ConfigOperation::Set(name, value) | ConfigOperation::Append(name, value) => {

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+import millrace_command
 from cluster import running_cluster, wait_until
 from test_moves import metric, operate
 from wire import batch
@@ -192,6 +193,17 @@ def test_reassign_counts_a_partition_that_is_already_moving_once(cluster, topic)
     assert done.returncode == 0 and done.stderr.startswith(b"0 of 1 partitions moved"), done
 
 
+def test_reassign_gives_an_added_broker_its_share(cluster, topic):
+    assert create(cluster, topic, [[1, 2]] * 6) == 0
+    operate(cluster, "topics", "reassign", topic, "--brokers", "1,2,3")
+
+    def counts():
+        placed = [one["replica_nodes"] for one in describe(cluster, topic)["partitions"]]
+        return [(sum(broker in one for one in placed), sum(one[0] == broker for one in placed)) for broker in (1, 2, 3)]
+
+    wait_until(lambda: counts() == [(4, 2)] * 3, "four replicas and two preferred leaders on each broker")
+
+
 def test_a_cordoned_broker_gets_no_new_replicas(cluster, topic):
     def log_directory():
         return ask(cluster, "DescribeLogDirs", 5, 3, topics=[])["results"][0]
@@ -312,6 +324,22 @@ def test_lag_counts_neither_deleted_records_nor_negative_offsets(cluster, topic)
     assert [(row["committed"], row["lag"]) for row in rows] == [(2, 3), (None, None)]
     line = f'kafka_consumergroup_lag_sum{{consumergroup="{topic}",topic="{topic}"}} 3\n'
     wait_until(lambda: line in cluster.http("controller", 1, "/metrics"), "the lag metric", seconds=20)
+
+
+def test_the_lag_of_an_offline_partition_is_unknown(cluster, topic):
+    assert create(cluster, topic, [[1], [3]]) == 0
+    commit(cluster, topic, topic, [0, 0])
+    labels = f'consumergroup="{topic}",'
+
+    def exported():
+        lines = cluster.http("controller", 1, "/metrics").splitlines()
+        return [line.split("{")[0] for line in lines if line.startswith("kafka_consumergroup_lag") and labels in line]
+
+    wait_until(lambda: len(exported()) == 3, "the lag of both partitions and its sum")
+    with stopped(cluster, 3):
+        assert exported() == ["kafka_consumergroup_lag"]
+        described = millrace_command.result("group", "describe", topic, "--bootstrap", cluster.bootstrap)
+        assert (described["total_lag"], [row["lag"] for row in described["partitions"]]) == (None, [0, None])
 
 
 def test_text_from_clients_is_escaped_in_commands_and_logs(cluster, topic):

@@ -6,6 +6,7 @@ use super::args::{
 };
 use super::serve;
 use crate::password;
+use config_tables::advice::broker_warning;
 use control_api::client::ControlClient;
 use control_api::handshake::{Party, Role};
 use control_api::ids::BrokerId;
@@ -179,6 +180,10 @@ async fn configs(command: Option<ConfigsCommand>, ask: AskArgs) -> anyhow::Resul
         }
         Some(ConfigsCommand::Set { settings, ask }) => {
             operator::set_configs(&client(ask)?, &settings).await?;
+            let set = settings.iter().filter(|(_, value)| !value.is_empty());
+            for warning in set.filter_map(|(name, value)| broker_warning(name, value)) {
+                eprintln!("warning: {warning}");
+            }
             Ok(ExitCode::SUCCESS)
         }
     }

@@ -67,11 +67,14 @@ pub(super) async fn describe(client: &mut Client, name: &str, format: Format) ->
     let ranges = client.log_ranges(&keys).await?;
 
     let mut partitions = Table::new(&["topic", "partition", "committed", "end", "lag", "member"]);
-    let mut total_lag = 0_i64;
+    // Unknown if the group has a position in a partition without a leader.
+    let mut total_lag = Some(0_i64);
     for (key, owner) in &owners {
         let (offset, log) = (committed.get(key), ranges.get(key));
         let lag = offset.zip(log).map(|(at, log)| lag_of(*at, log.clone()));
-        total_lag = total_lag.saturating_add(lag.unwrap_or(0));
+        if offset.is_some() {
+            total_lag = total_lag.zip(lag).map(|(sum, lag)| sum.saturating_add(lag));
+        }
         partitions.row([
             json!(key.0),
             json!(key.1),

@@ -2,13 +2,12 @@
 
 use super::{LISTENER_CONFIG, Server, kafka_keys};
 use clap::{Arg, Command};
+use config_tables::advice::most_similar;
 use dataplane::security::overrides::flag_name;
 use process_support::parse;
 use std::path::Path;
 use toml::{Table, Value};
 
-/// How similar an unknown key must be to a setting for that setting to be suggested.
-const SIMILARITY_MIN: f64 = 0.85;
 const LISTENER_PREFIX: &str = "listener.name.";
 
 /// Each setting of the file: its flag, its key as written, and its value as the flag takes it.
@@ -131,19 +130,10 @@ fn unknown(dotted: &str, server: Server, command: &Command) -> String {
     }
     let keys = settings(command).filter_map(|arg| Some(arg.get_long()?.replace('-', "_")));
     let keys: Vec<String> = keys.collect();
-    let hint = match most_similar(typed, &keys) {
+    let hint = match most_similar(typed, keys.iter().map(String::as_str)) {
         Some(key) => format!("did you mean `{key}`?"),
         None if dotted.contains('.') => "the file has no sections".to_owned(),
         None => format!("the settings are {}", keys.join(", ")),
     };
     format!("unknown setting `{dotted}`: {hint}")
-}
-
-pub(super) fn most_similar<'a>(typed: &str, names: &'a [String]) -> Option<&'a String> {
-    names
-        .iter()
-        .map(|name| (strsim::jaro_winkler(typed, name), name))
-        .filter(|(similarity, _)| *similarity >= SIMILARITY_MIN)
-        .max_by(|a, b| a.0.total_cmp(&b.0))
-        .map(|(_, name)| name)
 }

@@ -1,6 +1,7 @@
 //! What to do instead of writing a key of Kafka's server.properties in a TOML file.
 
 use super::Server;
+use config_tables::advice::in_milliseconds;
 use config_tables::kafka_settings::{Change, kafka_settings};
 use config_tables::topic_config::{BROKER_KEYS, topic_key};
 
@@ -57,12 +58,8 @@ fn equivalent(name: &str, server: Server) -> Option<String> {
 /// Settings that the controllers store for the whole cluster.
 fn dynamic(name: &str) -> Option<String> {
     let topic_default = topic_key(name).filter(|key| key.acts);
-    let name = match name {
-        "log.retention.hours" | "log.retention.minutes" => "log.retention.ms",
-        "log.roll.hours" => "log.roll.ms",
-        "log.roll.jitter.hours" => "log.roll.jitter.ms",
-        _ => topic_default.and_then(|key| key.broker_key).unwrap_or(name),
-    };
+    let replacement = in_milliseconds(name).or(topic_default.and_then(|key| key.broker_key));
+    let name = replacement.unwrap_or(name);
     let is_dynamic = BROKER_KEYS.iter().any(|key| key.name == name)
         || name.ends_with(".replication.throttled.rate");
     is_dynamic.then(|| {

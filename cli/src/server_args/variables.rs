@@ -1,7 +1,7 @@
 //! The environment variables that clap does not read: those for one listener, and those that have no effect and need a warning.
 
-use super::file::most_similar;
 use clap::Command;
+use config_tables::advice::most_similar;
 use dataplane::security::overrides::VARIABLE_PREFIX;
 use process_support::printable::Printable;
 use std::collections::BTreeMap;
@@ -48,7 +48,8 @@ pub(super) fn unknown() -> Vec<String> {
         }
         let shown = Printable(name);
         if let Some(rest) = name.trim().to_uppercase().strip_prefix(PREFIX) {
-            let hint = most_similar(rest, &known).map(|it| format!(": did you mean {PREFIX}{it}?"));
+            let similar = most_similar(rest, known.iter().map(String::as_str));
+            let hint = similar.map(|it| format!(": did you mean {PREFIX}{it}?"));
             let hint = hint.unwrap_or_default();
             warnings.push(format!(
                 "the variable {shown} is unknown and has no effect{hint}"

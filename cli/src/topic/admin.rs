@@ -3,9 +3,10 @@
 use super::parse_pair;
 use crate::client::error::{check, code_of};
 use crate::client::{Client, REQUEST_TIMEOUT_MS};
-use crate::output::Format;
+use crate::output::{self, Format};
 use anyhow::{Context, Result};
 use clap::{ArgGroup, Args, value_parser};
+use config_tables::advice::topic_warning;
 use controlplane::operator::Table;
 use serde_json::json;
 use wire::messages::create_partitions::{
@@ -67,7 +68,18 @@ pub(super) async fn create(client: &mut Client, options: &Create, format: Format
             Err(error) => failures.push(error.context(format!("cannot create topic {name}"))),
         }
     }
+    if failures.len() < options.topics.len() {
+        warn_about(&options.config);
+    }
     format.outcomes(&table, &failures)
+}
+
+fn warn_about(configs: &[(String, String)]) {
+    for (name, value) in configs {
+        if let Some(warning) = topic_warning(name, value) {
+            output::warn(format!("millrace: warning: {warning}"));
+        }
+    }
 }
 
 async fn create_one(client: &mut Client, name: &str, options: &Create) -> Result<()> {
@@ -111,6 +123,7 @@ pub(super) async fn alter(client: &mut Client, options: &Alter, format: Format) 
     if !changes.is_empty() {
         let altered = client.alter_topic_configs(name, &changes).await;
         altered.with_context(|| format!("cannot change the configs of topic {name}"))?;
+        warn_about(&options.set);
     }
     if let Some(count) = options.partitions {
         let added = add_partitions(client, name, count).await;

@@ -180,7 +180,7 @@ async fn who_does_not_know_the_secret_or_is_of_another_cluster_is_refused() {
     let mut stream = TcpStream::connect(&cluster.addresses[&1]).await.unwrap();
     let party = Party::client(Secret::none(), String::new());
     let offered = handshake::offer(&mut stream, &party, Role::Broker, 0).await;
-    assert!(matches!(offered, Err(HandshakeError::Secret)));
+    assert!(matches!(offered, Err(HandshakeError::NoSecret)));
     let _ = stream.write_all(&[7; 32]).await;
     assert!(is_closed(stream).await);
     eventually("the refusal to be logged", async || {

@@ -40,6 +40,9 @@ pub const REPLICA_LINGER_MS: &str = "replica.linger.ms";
 /// Leaders and controllers must agree on this key, so it cannot be set for a single broker (KIP-966).
 pub const MIN_ISR: &str = "min.insync.replicas";
 
+/// The broker's key that allows DeleteTopics.
+pub const DELETE_TOPIC_ENABLE: &str = "delete.topic.enable";
+
 const PRODUCER_EXPIRATION_MS: &str = "producer.id.expiration.ms";
 const WEEK_MS: &str = "604800000";
 const FOREVER: &str = "9223372036854775807";
@@ -161,6 +164,8 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("Per-broker only. Set it to * or to the broker's log directory to place no new replicas on that broker."),
     int("default.replication.factor", "1", 1, None)
         .documented("The replication factor of topics that are created without one."),
+    boolean(DELETE_TOPIC_ENABLE, "true", None)
+        .documented("Whether clients may delete topics. The test topics of `smoke`, whose names start with millrace-smoke-, are exempt."),
     int("group.consumer.heartbeat.interval.ms", "5000", 100, None)
         .documented("Heartbeat interval for members that use the consumer protocol."),
     int("group.consumer.max.size", "2147483647", 1, None)

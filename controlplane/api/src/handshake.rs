@@ -15,6 +15,7 @@
 //! travels. Without TLS underneath ([`crate::secured`]), what follows is neither encrypted nor signed: whoever can change packets under
 //! way can change these too.
 
+use crate::secret::Secret;
 use crate::secured::Credentials;
 use crate::tls;
 use std::io;
@@ -112,6 +113,14 @@ pub enum HandshakeError {
     )]
     Secret,
     #[error(
+        "authentication failed: the peer requires the cluster secret, but this process has none; set --secret-file"
+    )]
+    NoSecret,
+    #[error(
+        "authentication failed: the peer runs without a cluster secret; set --secret-file on every node or on none"
+    )]
+    PeerHasNoSecret,
+    #[error(
         "the peer belongs to cluster {0}; check the controller addresses and the data directory"
     )]
     OtherCluster(String),
@@ -162,8 +171,13 @@ where
     let _nonce: [u8; NONCE_BYTES] = fields.take();
     let cluster_id = fields.text()?;
     let secret = &party.credentials.secret;
-    if !secret.accepts(&[SERVER, &hello, &answer], proof) {
-        return Err(HandshakeError::Secret);
+    let signed = [SERVER, &hello, &answer];
+    if !secret.accepts(&signed, proof) {
+        return Err(match secret.is_some() {
+            false => HandshakeError::NoSecret,
+            true if Secret::none().accepts(&signed, proof) => HandshakeError::PeerHasNoSecret,
+            true => HandshakeError::Secret,
+        });
     }
     match verdict {
         VERDICT_WELCOME => {}
@@ -326,7 +340,6 @@ impl<'a> Fields<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::secret::Secret;
     use std::future::Future;
     use tokio::io::DuplexStream;
 
@@ -368,6 +381,15 @@ mod tests {
             };
             assert_eq!(client.unwrap(), expected);
         }
+    }
+
+    #[tokio::test]
+    async fn a_missing_secret_is_not_reported_as_a_different_one() {
+        let without = || Party::client(Secret::none(), String::new());
+        let (offered, _) = both(without(), 0, party(b"k", 2, "c")).await;
+        assert!(matches!(offered, Err(HandshakeError::NoSecret)));
+        let (offered, _) = both(party(b"k", 1, "c"), 0, without()).await;
+        assert!(matches!(offered, Err(HandshakeError::PeerHasNoSecret)));
     }
 
     #[tokio::test]

@@ -1,14 +1,17 @@
 //! The settings of all brokers, and changes of them.
 
 use super::answers::{Answer, Form, print};
+use super::health::some;
 use super::moves;
 use super::table::Table;
-use anyhow::Context;
-use config_tables::topic_config::BROKER_KEYS;
+use anyhow::{Context, ensure};
+use config_tables::advice;
+use config_tables::topic_config::{BATCH_BYTES_MAX, BROKER_KEYS};
 use control_api::calls::AlterConfigs;
 use control_api::client::ControlClient;
 use control_api::cordon::CORDONED_LOG_DIRS;
-use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
+use control_api::image::MetadataImage;
+use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError};
 use serde_json::json;
 use std::time::Duration;
 
@@ -52,6 +55,31 @@ pub async fn set_configs(
         validate_only: false,
     };
     let results = client.call(request, SET_TIME_MAX).await;
-    results.context("cannot change the configs")?.remove(0)?;
-    Ok(())
+    let result = results.context("cannot change the configs")?.remove(0);
+    // The controllers decide, because they may know keys that this program does not.
+    if let Err(ControlError::InvalidConfig(_)) = result {
+        let names = settings.iter().map(|(name, _)| name.as_str());
+        let reasons: Vec<_> = names.filter_map(advice::why_not_dynamic).collect();
+        ensure!(reasons.is_empty(), "{}", reasons.join("; "));
+    }
+    Ok(result?)
+}
+
+/// A line for `status` if brokers or topics allow larger batches than a log takes.
+pub(super) fn batch_limit_warning(image: &MetadataImage) -> Option<String> {
+    let brokers = image.broker_configs.iter().filter_map(|(id, configs)| {
+        advice::broker_warning("message.max.bytes", configs.get("message.max.bytes")?)?;
+        Some(id.map_or("all brokers".to_owned(), |id| format!("broker {id}")))
+    });
+    let topics = image.topics.values().filter_map(|topic| {
+        advice::topic_warning("max.message.bytes", topic.configs.get("max.message.bytes")?)?;
+        Some(format!("topic {}", topic.name))
+    });
+    let names: Vec<String> = brokers.chain(topics).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "batch limit: batches over {BATCH_BYTES_MAX} bytes are rejected, although these are configured for more: {}",
+            some(&names)
+        )
+    })
 }

@@ -6,8 +6,8 @@ use super::answers::{Answer, Form, TIME_MAX, print};
 use super::kafka::{Body, Broker, Reader, check};
 use super::moves;
 use super::table::Table;
-use anyhow::{Context, bail};
-use control_api::calls::{FetchOffsets, ListGroups, LoadGroups};
+use anyhow::{Context, ensure};
+use control_api::calls::{FetchOffsets, ListGroups, LoadGroups, SummarizeGroups};
 use control_api::client::ControlClient;
 use control_api::groups::{GroupSummaries, GroupSummary, StoredConsumers, StoredMembers};
 use control_api::ids::{BrokerId, TopicId};
@@ -20,6 +20,8 @@ use std::ops::Range;
 
 /// By topic and number.
 type Partition = (String, i32);
+
+const CONSUMER_PROTOCOL: &str = "of the consumer protocol";
 
 /// As ListOffsets has them.
 const LATEST: i64 = -1;
@@ -93,7 +95,10 @@ pub async fn describe_group(
     let image = moves::metadata(client).await?;
     let live = match consumers(client, &image, name).await? {
         Some(live) => live,
-        None => live(&image, name).await?,
+        None => match live(&image, name).await? {
+            Some(live) => live,
+            None => without_members(client, name).await?,
+        },
     };
     let committed = committed(client, &image, name).await?;
     let mut readers: BTreeMap<Partition, Option<&Member>> =
@@ -298,13 +303,27 @@ fn read_by(image: &MetadataImage, consumers: StoredConsumers) -> Live {
     });
     Live {
         state: format!("at epoch {}", consumers.epoch),
-        protocol: "of the consumer protocol".to_owned(),
+        protocol: CONSUMER_PROTOCOL.to_owned(),
         members: members.collect(),
     }
 }
 
-/// What the group's coordinator says of it.
-async fn live(image: &MetadataImage, name: &str) -> anyhow::Result<Live> {
+/// DescribeGroups does not know an empty group of the consumer protocol, but the controllers do.
+async fn without_members(client: &ControlClient, name: &str) -> anyhow::Result<Live> {
+    let groups = vec![name.to_owned()];
+    let found = client.call(SummarizeGroups { groups }, 3 * TIME_MAX).await;
+    let GroupSummaries(found) = found.context("cannot look up the group")?;
+    let is_consumer = found.first().is_some_and(|group| group.is_consumer);
+    ensure!(is_consumer, "group {name} does not exist");
+    Ok(Live {
+        state: "Empty".to_owned(),
+        protocol: CONSUMER_PROTOCOL.to_owned(),
+        members: Vec::new(),
+    })
+}
+
+/// What the group's coordinator says of it, if it is a classic group.
+async fn live(image: &MetadataImage, name: &str) -> anyhow::Result<Option<Live>> {
     const DESCRIBE_GROUPS: i16 = 15;
     let mut broker = coordinator(image, name).await?;
     let body = Body::default().array([name].into_iter(), Body::text);
@@ -339,10 +358,7 @@ async fn live(image: &MetadataImage, name: &str) -> anyhow::Result<Live> {
         .into_iter()
         .next()
         .context("the DescribeGroups response is empty")?;
-    if live.state == "Dead" {
-        bail!("group {name} does not exist");
-    }
-    Ok(live)
+    Ok((live.state != "Dead").then_some(live))
 }
 
 /// What a consumer was assigned (`ConsumerProtocolAssignment`), which begins in the same way in every version.

@@ -3,6 +3,7 @@
 //!
 //! It is a client, on a socket that blocks, of the versions that this build serves. Nothing of the broker is used.
 
+use crate::handlers::delete_topics::SMOKE_TOPIC_PREFIX;
 use anyhow::{Context, Result, bail, ensure};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::{Read, Write};
@@ -41,7 +42,7 @@ const DELETE_VERSION: i16 = 5;
 pub fn run(bootstrap: &str) -> Result<()> {
     // Two checks at the same time must not share a topic.
     let token = RandomState::new().build_hasher().finish();
-    let topic = format!("millrace-smoke-{token:016x}");
+    let topic = format!("{SMOKE_TOPIC_PREFIX}{token:016x}");
     create(&mut Client::open(bootstrap)?, &topic)?;
     let worked = exchange(bootstrap, &topic);
     let deleted = Client::open(bootstrap).and_then(|mut client| delete(&mut client, &topic));

@@ -10,7 +10,9 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
 use crate::shard::Shard;
+use crate::shard::reconcile::configs_of_broker;
 use crate::task::pace::Pace;
+use config_tables::topic_config::{DELETE_TOPIC_ENABLE, broker_value};
 use control_api::calls::DeleteTopics;
 use control_api::ids::TopicId;
 use control_api::image::{MetadataImage, TopicRecord};
@@ -23,6 +25,8 @@ use wire::{Array, ErrorCode, Uuid};
 
 /// The versions that are served.
 pub(crate) const VERSIONS: Versions = 1..=6;
+
+pub(crate) const SMOKE_TOPIC_PREFIX: &str = "millrace-smoke-";
 
 pub(crate) async fn handle<I: Io>(
     shard: &Shard<I>,
@@ -55,7 +59,15 @@ pub(crate) async fn handle<I: Io>(
         false => split_by_permission(&image, access, topics).await,
     };
     let twice = named_twice(&image, &topics);
-    let planned = plan(&image, &topics).into_iter();
+    let mut planned = plan(&image, &topics);
+    if broker_value(
+        &configs_of_broker(&image, shard.broker),
+        DELETE_TOPIC_ENABLE,
+    ) == "false"
+    {
+        refuse_deletions(&topics, &mut planned, context.to.version);
+    }
+    let planned = planned.into_iter();
     let mut planned: Vec<_> = planned.map(|it| stale.check_admin().and(it)).collect();
     let mutations = |id: &TopicId| {
         image
@@ -94,6 +106,25 @@ pub(crate) async fn handle<I: Io>(
     respond(answer, context.to, |writer, version| {
         response.encode(writer, version)
     })
+}
+
+/// `smoke` may still delete its test topics, or each run would leave one behind.
+fn refuse_deletions(
+    topics: &[DeleteTopicState<'_>],
+    planned: &mut [Result<TopicId, Refusal>],
+    version: i16,
+) {
+    // Clients before version 3 do not know the specific code.
+    let code = match version >= 3 {
+        true => ErrorCode::TopicDeletionDisabled,
+        false => ErrorCode::InvalidRequest,
+    };
+    let is_exempt = |name: &str| name.starts_with(SMOKE_TOPIC_PREFIX);
+    for (topic, verdict) in topics.iter().zip(planned) {
+        if !topic.name.is_some_and(is_exempt) {
+            *verdict = Err(Refusal::new(code, "Topic deletion is disabled."));
+        }
+    }
 }
 
 /// The topics that no missing permission is in the way of, and the responses for the others.

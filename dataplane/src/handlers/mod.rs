@@ -51,7 +51,7 @@ pub mod produce;
 pub(crate) mod remove_raft_voter;
 pub(crate) mod sasl_authenticate;
 pub(crate) mod sasl_handshake;
-mod settings_in_force;
+pub mod settings_in_force;
 pub(crate) mod staleness;
 pub(crate) mod sync_group;
 pub(crate) mod txn_offset_commit;

@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 
 const CONTROLLER_WAIT_MS: u64 = 2_000;
 
-/// The controllers' settings are missing below feature level 9 and while no controller answers.
-pub(super) async fn collect<I: Io>(shard: &Shard<I>) -> BTreeMap<String, String> {
+/// The built-in values that are not Kafka's defaults, or need not be. `request_bytes_max` depends on the broker's memory.
+pub fn built_in(request_bytes_max: usize) -> BTreeMap<String, String> {
     let built_in = [
         (
             "broker.heartbeat.interval.ms",
@@ -43,9 +43,14 @@ pub(super) async fn collect<I: Io>(shard: &Shard<I>) -> BTreeMap<String, String>
             "replica.socket.timeout.ms",
             (REPLICA_HEARTBEAT_MS * REPLICA_SILENT_TICKS_MAX).to_string(),
         ),
-        ("socket.request.max.bytes", shard.budgets.frame.to_string()),
+        ("socket.request.max.bytes", request_bytes_max.to_string()),
     ];
-    let mut values = BTreeMap::from(built_in.map(|(name, value)| (name.to_owned(), value)));
+    BTreeMap::from(built_in.map(|(name, value)| (name.to_owned(), value)))
+}
+
+/// The controllers' settings are missing below feature level 9 and while no controller answers.
+pub(super) async fn collect<I: Io>(shard: &Shard<I>) -> BTreeMap<String, String> {
+    let mut values = built_in(shard.budgets.frame);
     values.extend(shard.security.described.clone());
     if shard.image().feature_level >= Level::SECTIONS {
         let deadline = shard.io.now().after_ms(CONTROLLER_WAIT_MS);

@@ -100,6 +100,7 @@ pub struct Metrics {
     pub transactions: transactions::TransactionMetrics,
     pub transaction_coordinator: transaction_coordinator::TransactionCoordinatorMetrics,
     pub unauthenticated_closes: IntCounterVec,
+    pub unsupported_requests: IntCounter,
     pub connections: IntGaugeVec,
     pub shard_busy: GaugeVec,
     pub ring_enters: IntCounterVec,
@@ -244,6 +245,12 @@ impl Metrics {
                 &registry,
             )?,
             unauthenticated_closes,
+            unsupported_requests: counters(
+                "millrace_unsupported_requests_total",
+                "Connections closed because the client sent an API or a version that is not served.",
+                &[],
+            )?
+            .with_label_values::<&str>(&[]),
             connections: gauges(
                 "millrace_connections_open",
                 "Open client connections.",

@@ -49,6 +49,7 @@ pub struct Clients<I: Io> {
     pub(super) logins: BoundedTasks,
     pub(super) failed_logins: LogLimit,
     pub(super) large_requests: LogLimit,
+    pub(super) unsupported_requests: LogLimit,
     pub(super) quota_disconnects: LogLimit,
     /// For requests that wait for a quota.
     pub(super) throttled_frames: MemoryBudget,
@@ -65,6 +66,7 @@ impl<I: Io> Clients<I> {
             state: HandlerState::new(shard.io.random_u64()),
             answered_produces: produce::Answered::default(),
             large_requests: LogLimit::default(),
+            unsupported_requests: LogLimit::default(),
             quota_disconnects: LogLimit::default(),
             throttled_frames: MemoryBudget::new(shard.budgets.large_frames / 4),
             produced_at: Cell::new(None),

@@ -144,6 +144,12 @@ async fn read<I: Io>(client: Rc<Client<I>>) {
                 tracing::warn!(client = %client.peer, length, max, suppressed, "closed a connection whose request is too large for the memory; raise --memory or lower --shards");
             }
         }
+        Err(error @ (RequestError::UnsupportedVersion { .. } | RequestError::UnknownApi(_))) => {
+            shard.metrics.families.unsupported_requests.inc();
+            if let Some(suppressed) = client.clients.unsupported_requests.allow(shard.io.now()) {
+                tracing::warn!(client = %client.peer, %error, suppressed, "closed a connection after an unsupported request; the client may be too old");
+            }
+        }
         // A client's mistake or a lost connection: nothing for an operator to act on.
         Err(error) => tracing::debug!(client = %client.peer, %error, "connection closed"),
     }
