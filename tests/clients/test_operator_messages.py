@@ -28,7 +28,7 @@ def test_an_empty_group_of_the_consumer_protocol_is_described(cluster, topic):
 @pytest.mark.parametrize(
     ("setting", "reason"),
     [
-        ("log.retension.ms=1", "did you mean `log.retention.ms`?"),
+        ("log.retention.msec=1", "did you mean `log.retention.ms`?"),
         ("retention.ms=1", "is a topic config"),
         ("broker.rack=a", "is a static setting"),
         ("log.retention.ms=soon", "Not a number"),

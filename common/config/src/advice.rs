@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn each_kind_of_mistake_has_its_own_explanation() {
         for (name, expected) in [
-            ("log.retension.ms", "did you mean `log.retention.ms`?"),
+            ("log.retention.msec", "did you mean `log.retention.ms`?"),
             ("zzz", "`millrace-controller configs` lists"),
             ("retention.ms", "or set `log.retention.ms` as the default"),
             ("log.retention.hours", "set `log.retention.ms` instead"),
