@@ -31,6 +31,14 @@ def wait_healthy(cluster):
     wait_until(lambda: cluster.run("controller", "status").returncode == 0, "a healthy status", every=0.2)
 
 
+def forbid_unclean_elections(cluster, topic):
+    """The archive allows them. After a kill of both brokers, the wrong one may return first and win, which `status` reports as a loss."""
+    key = "unclean.leader.election.enable"
+    with Connection(cluster) as connection:
+        assert connection.set_config(topic, key, "false") == NONE
+    wait_until(lambda: contents(cluster)[topic][key] == "false", "the config to be in force")
+
+
 def check_the_reserved_topic_can_only_be_deleted(cluster):
     with Connection(cluster) as connection:
         assert connection.produce(RESERVED, batch([b"value"]))[0] == INVALID_TOPIC
@@ -49,6 +57,8 @@ def test_the_data_of_a_release_opens_and_survives_raising_the_level(release, tmp
             error, producer_id = connection.init_producer_id()
         assert error == 0 and producer_id >= 2000, "the archive's brokers have used the first blocks"
 
+        if "replicated" in expected:
+            forbid_unclean_elections(cluster, "replicated")
         produce(cluster.bootstrap, "segments", 2, 1)
         grown = contents(cluster)
         first, last = expected["segments/0"]["offsets"]
