@@ -204,6 +204,17 @@ def test_reassign_gives_an_added_broker_its_share(cluster, topic):
     wait_until(lambda: counts() == [(4, 2)] * 3, "four replicas and two preferred leaders on each broker")
 
 
+def test_reassign_keeps_the_cordon_of_a_broker_that_it_empties(cluster, topic):
+    assert create(cluster, topic, [[1, 2, 3]] * 6) == 0
+    operate(cluster, "brokers", "cordon", 3)
+    try:
+        done = run_operator(cluster, "topics", "reassign", topic, "--brokers", "1,2,3", "--replicas", "2", "--json")
+        assert done.returncode == 0 and b"broker 3 is cordoned" in done.stderr, done
+        assert create(cluster, f"{topic}-manual", [[3]]) == INVALID_REPLICA_ASSIGNMENT
+    finally:
+        operate(cluster, "brokers", "uncordon", 3)
+
+
 def test_a_cordoned_broker_gets_no_new_replicas(cluster, topic):
     def log_directory():
         return ask(cluster, "DescribeLogDirs", 5, 3, topics=[])["results"][0]

@@ -132,7 +132,7 @@ pub(super) enum TopicsCommand {
         #[command(flatten)]
         ask: AskArgs,
     },
-    /// Reassign a topic to the given brokers, moving as few replicas as possible, and wait until all are in sync
+    /// Reassign a topic to the given brokers, evening out its replicas and preferred leaders, and wait until all are in sync
     Reassign {
         /// Name of the topic
         name: String,

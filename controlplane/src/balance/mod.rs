@@ -8,7 +8,10 @@
 
 use control_api::ids::BrokerId;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// How many replicas the search for chains may visit for one goal. It leaves a very large plan slightly uneven instead of slow.
+const CHAIN_VISITS_MAX: usize = 1_000_000;
 
 /// What the planner may do with a broker, from the most to the least suitable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,11 +41,18 @@ pub(crate) struct TooFewBrokers;
 type BrokerIndex = usize;
 type PartitionIndex = usize;
 
+/// Moves a replica or the preferred leadership of a partition from one broker to another. False if that is not allowed.
+type Step<'a> = fn(&mut Plan<'a>, PartitionIndex, BrokerIndex, BrokerIndex) -> bool;
+/// The brokers to which a step from this broker would copy nothing.
+type FreeSteps<'a> = fn(&Plan<'a>, PartitionIndex, BrokerIndex) -> Vec<BrokerIndex>;
+
 /// The target replicas of some partitions.
 pub(crate) struct Plan<'a> {
     brokers: Vec<Broker<'a>>,
     /// The first replica is the preferred leader.
     partitions: Vec<Vec<BrokerIndex>>,
+    /// The same before planning.
+    current: Vec<Vec<BrokerIndex>>,
     /// By broker.
     replicas: Vec<BTreeSet<PartitionIndex>>,
 }
@@ -73,6 +83,7 @@ impl<'a> Plan<'a> {
         }
         Plan {
             brokers,
+            current: partitions.clone(),
             partitions,
             replicas,
         }
@@ -111,13 +122,15 @@ impl<'a> Plan<'a> {
         for partition in all {
             while self.is_movable(partition) && self.improve_racks(partition) {}
         }
-        let counts = self.replicas.iter().map(BTreeSet::len).collect();
-        self.even_out(counts, Self::move_replica);
+        let mut counts: Vec<_> = self.replicas.iter().map(BTreeSet::len).collect();
+        self.even_out_by_chains(&mut counts, Self::dropped_holders, Self::move_replica);
+        self.even_out(&mut counts, Self::move_replica);
         let mut counts = vec![0; self.brokers.len()];
         for &leader in self.partitions.iter().filter_map(|it| it.first()) {
             counts[leader] += 1;
         }
-        self.even_out(counts, Self::move_leader);
+        self.even_out(&mut counts, Self::move_leader);
+        self.even_out_by_chains(&mut counts, Self::followers, Self::move_leader);
     }
 
     /// The position of the replica to drop when the replication factor falls.
@@ -191,11 +204,7 @@ impl<'a> Plan<'a> {
     /// Applies `step` from the broker with the highest count to the one with the lowest, until no step narrows a gap.
     ///
     /// Each step lowers the sum of the squared counts, so it ends.
-    fn even_out(
-        &mut self,
-        mut counts: Vec<usize>,
-        step: fn(&mut Self, PartitionIndex, BrokerIndex, BrokerIndex) -> bool,
-    ) {
+    fn even_out(&mut self, counts: &mut [usize], step: Step<'a>) {
         let size = self.brokers.len();
         let mut open: Vec<_> = (0..size).filter(|&broker| self.is_open(broker)).collect();
         let mut has_moved = true;
@@ -229,22 +238,99 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// Narrows gaps by steps that copy nothing, through other brokers where two share no partition. Their counts stay the same.
+    fn even_out_by_chains(&mut self, counts: &mut [usize], free: FreeSteps<'a>, step: Step<'a>) {
+        let (mut has_moved, mut visits_left) = (true, CHAIN_VISITS_MAX);
+        while std::mem::take(&mut has_moved) {
+            for source in 0..counts.len() {
+                while let Some(chain) = self.shortest_chain(counts, source, free, &mut visits_left)
+                {
+                    for (partition, from, to) in chain {
+                        let is_allowed = step(self, partition, from, to);
+                        assert!(is_allowed, "a chain has only allowed steps");
+                        counts[from] -= 1;
+                        counts[to] += 1;
+                    }
+                    has_moved = true;
+                }
+            }
+        }
+    }
+
+    /// Steps from `source` to a broker whose count is at least two lower, each of another partition.
+    fn shortest_chain(
+        &self,
+        counts: &[usize],
+        source: BrokerIndex,
+        free: FreeSteps<'a>,
+        visits_left: &mut usize,
+    ) -> Option<Vec<(PartitionIndex, BrokerIndex, BrokerIndex)>> {
+        let is_lower = |to: BrokerIndex| self.is_open(to) && counts[to] + 2 <= counts[source];
+        (0..counts.len()).find(|&to| is_lower(to))?;
+        let mut chains = BTreeMap::from([(source, Vec::new())]);
+        let mut queue = VecDeque::from([source]);
+        while let Some(from) = queue.pop_front() {
+            for &partition in &self.replicas[from] {
+                *visits_left = visits_left.checked_sub(1)?;
+                let is_used = chains[&from].iter().any(|&(it, _, _)| it == partition);
+                if is_used || !self.is_movable(partition) {
+                    continue;
+                }
+                for to in free(self, partition, from) {
+                    if chains.contains_key(&to) {
+                        continue;
+                    }
+                    let chain = [&chains[&from][..], &[(partition, from, to)]].concat();
+                    if is_lower(to) {
+                        return Some(chain);
+                    }
+                    chains.insert(to, chain);
+                    queue.push_back(to);
+                }
+            }
+        }
+        None
+    }
+
+    /// The brokers that have the partition now and would lose it, if they can replace `from`.
+    fn dropped_holders(&self, partition: PartitionIndex, from: BrokerIndex) -> Vec<BrokerIndex> {
+        let holders = self.current[partition].iter().copied();
+        let usable = holders.filter(|&to| self.replaced_position(partition, from, to).is_some());
+        usable.collect()
+    }
+
+    fn followers(&self, partition: PartitionIndex, leader: BrokerIndex) -> Vec<BrokerIndex> {
+        match self.partitions[partition].split_first() {
+            Some((&first, followers)) if first == leader => followers.to_vec(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// The position of `from`, if `to` can take it without harming an earlier goal.
+    fn replaced_position(
+        &self,
+        partition: PartitionIndex,
+        from: BrokerIndex,
+        to: BrokerIndex,
+    ) -> Option<usize> {
+        let position = self.position(partition, from)?;
+        let is_free = self.is_open(to) && self.position(partition, to).is_none();
+        let keeps_racks =
+            self.rack_mates(partition, position, to) <= self.rack_mates(partition, position, from);
+        (is_free && keeps_racks).then_some(position)
+    }
+
     fn move_replica(
         &mut self,
         partition: PartitionIndex,
         from: BrokerIndex,
         to: BrokerIndex,
     ) -> bool {
-        let (Some(position), None) = (self.position(partition, from), self.position(partition, to))
-        else {
-            return false;
-        };
-        let keeps_racks =
-            self.rack_mates(partition, position, to) <= self.rack_mates(partition, position, from);
-        if keeps_racks {
+        let position = self.replaced_position(partition, from, to);
+        position.is_some_and(|position| {
             self.assign(partition, position, to);
-        }
-        keeps_racks
+            true
+        })
     }
 
     fn move_leader(

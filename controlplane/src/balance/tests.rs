@@ -1,3 +1,5 @@
+//! Examples of each goal, and the invariants on random clusters.
+
 use super::*;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -114,10 +116,37 @@ fn added_brokers_get_their_share_and_nothing_else_is_copied() {
         let (brokers, now) = (in_one_rack(1..=all), round_robin(partitions, 3, old));
         let target = planned(&brokers, &now);
         assert_eq!(gap(&brokers, target.iter().flatten()), 0);
-        assert!(gap(&brokers, target.iter().map(|it| &it[0])) <= (partitions / all / 10) as usize);
+        assert_eq!(gap(&brokers, target.iter().map(|it| &it[0])), 0);
         let share = partitions * 3 / all * (all - old);
         assert_eq!(copied(&now, &target), share as usize);
     }
+}
+
+fn with_factor_two(brokers: &[Broker<'_>], now: &[Vec<BrokerId>]) -> Vec<Vec<BrokerId>> {
+    let mut plan = Plan::new(brokers.to_vec(), now);
+    (0..now.len()).for_each(|it| plan.place(it, 2).unwrap());
+    plan.balance();
+    (0..now.len()).map(|it| plan.target(it)).collect()
+}
+
+#[test]
+fn a_lower_factor_copies_nothing_if_dropping_replicas_can_balance() {
+    let brokers = in_one_rack(1..=5);
+    let uneven = [[3, 4, 5], [4, 5, 1], [5, 1, 2], [1, 3, 4], [2, 4, 5]].map(|it| ids(&it));
+    for now in [uneven.to_vec(), round_robin(40, 3, 5)] {
+        let target = with_factor_two(&brokers, &now);
+        assert_eq!(gap(&brokers, target.iter().flatten()), 0);
+        assert_eq!(copied(&now, &target), 0);
+    }
+}
+
+#[test]
+fn leadership_passes_through_brokers_that_share_a_partition_with_both_ends() {
+    let brokers = in_one_rack(1..=4);
+    let now = [[1, 2], [1, 3], [2, 4], [3, 4]].map(|it| ids(&it));
+    let target = planned(&brokers, &now);
+    assert_eq!(gap(&brokers, target.iter().map(|it| &it[0])), 0);
+    assert_eq!(copied(&now, &target), 0);
 }
 
 #[test]
@@ -175,6 +204,10 @@ fn plans_for_random_clusters_hold_the_invariants() {
             assert!(target.iter().all(|it| racks_of(it) == spread), "{seed}");
             let replica_gap = gap(&brokers, target.iter().flatten());
             assert!(all_racks > 1 || replica_gap <= 1, "{seed}");
+            let resized = (factor > 1).then(|| with_factor_two(&brokers, &target));
+            for replicas in resized.iter().flatten() {
+                assert_eq!(racks_of(replicas), all_racks.min(2), "{seed}");
+            }
         }
     }
 }

@@ -52,7 +52,7 @@ pub async fn move_replicas(
         // In this order: what has ended in between is not begun again.
         let under_way = under_way(client).await?;
         let image = metadata(client).await?;
-        let next = wanted.next(&image, &under_way)?;
+        let next = wanted.next(&image, &under_way, &BTreeSet::new())?;
         let moving = under_way
             .values()
             .filter(|one| wanted.concerns(&image, one));
@@ -91,7 +91,11 @@ async fn update_cordons(
 ) -> anyhow::Result<()> {
     let under_way = under_way(client).await?;
     let image = metadata(client).await?;
-    let next = wanted.next(&image, &under_way)?;
+    let mut drained = BTreeSet::from_iter(image.brokers.keys().copied());
+    for (_, record) in partitions(&image) {
+        drained.retain(|id| !record.replicas.contains(id));
+    }
+    let next = wanted.next(&image, &under_way, &drained)?;
     match wanted {
         Move::Drain(broker) if !Rules::of(image.feature_level).cordons => progress(&format!(
             "warning: broker {broker} can still be assigned new partitions; cordoning needs feature level {}",
@@ -103,13 +107,18 @@ async fn update_cordons(
                 "broker {broker} is cordoned; `brokers uncordon {broker}` undoes that"
             ));
         }
-        Move::Topic { .. } => {
+        Move::Topic { brokers, .. } => {
             let targets = next.iter().flat_map(|it| it.replicas.iter().flatten());
             let cordoned: BTreeSet<_> = targets.filter(|id| is_cordoned(&image, **id)).collect();
-            let has_replicas =
-                |id: &BrokerId| partitions(&image).any(|(_, record)| record.replicas.contains(id));
-            if let Some(id) = cordoned.iter().find(|id| has_replicas(id)) {
+            if let Some(id) = cordoned.iter().find(|id| !drained.contains(id)) {
                 bail!("broker {id} is cordoned: leave it out, or run `brokers uncordon {id}`");
+            }
+            let stays_cordoned =
+                |id: &&BrokerId| is_cordoned(&image, **id) && !drained.contains(id);
+            for id in brokers.iter().filter(stays_cordoned) {
+                progress(&format!(
+                    "warning: broker {id} is cordoned, so its partitions are not evened out"
+                ));
             }
             for id in cordoned {
                 set_cordoned(client, *id, false).await?;
@@ -170,11 +179,12 @@ fn how_far(done: usize, total: usize, took: Duration) -> String {
 }
 
 impl Move {
-    /// The partitions that are not on their way yet.
+    /// The partitions that are not on their way yet. The cordons of the `reopened` brokers do not count for a topic.
     fn next(
         &self,
         image: &MetadataImage,
         under_way: &UnderWay,
+        reopened: &BTreeSet<BrokerId>,
     ) -> anyhow::Result<Vec<Reassignment>> {
         let target = |id: (TopicId, u32), record: &PartitionRecord| -> Vec<BrokerId> {
             let going = under_way.get(&id).map_or(&[][..], |one| &one.removing);
@@ -229,7 +239,8 @@ impl Move {
                 let now: Vec<_> = numbered
                     .map(|(number, record)| target((topic.id, number), record))
                     .collect();
-                let mut plan = Plan::new(topic_candidates(image, topic.id, brokers), &now);
+                let candidates = topic_candidates(image, topic.id, brokers, reopened);
+                let mut plan = Plan::new(candidates, &now);
                 for (index, now) in now.iter().enumerate() {
                     let count = replicas.unwrap_or(now.len());
                     ensure!(
@@ -264,24 +275,23 @@ impl Move {
     }
 }
 
-/// The listed brokers. A cordoned one is open only if it is empty, because the command then uncordons it.
 fn topic_candidates<'a>(
     image: &'a MetadataImage,
     topic: TopicId,
     listed: &[BrokerId],
+    reopened: &BTreeSet<BrokerId>,
 ) -> Vec<Broker<'a>> {
-    let (mut used, mut other_replicas) = (BTreeSet::new(), BTreeMap::new());
-    for ((id, _), record) in partitions(image) {
+    let mut other_replicas = BTreeMap::new();
+    for (_, record) in partitions(image).filter(|((id, _), _)| *id != topic) {
         for broker in &record.replicas {
-            used.insert(*broker);
-            *other_replicas.entry(*broker).or_insert(0) += usize::from(id != topic);
+            *other_replicas.entry(*broker).or_insert(0) += 1;
         }
     }
     let records = image.brokers.values().filter(|it| listed.contains(&it.id));
     let candidates = records.map(|record| {
         let others = other_replicas.get(&record.id).copied().unwrap_or(0);
         let mut broker = candidate(record, Access::LastResort, others);
-        if is_cordoned(image, record.id) && used.contains(&record.id) {
+        if is_cordoned(image, record.id) && !reopened.contains(&record.id) {
             broker.access = Access::LastResort;
         }
         broker

@@ -66,6 +66,7 @@ const FLOORS: [Floors; 2] = [
             "group",
             "data",
             "operator",
+            "balance",
             "raft",
             "legacy",
             "proposal",
