@@ -48,6 +48,21 @@ needs_cargo_tool() {
   cargo install --locked --quiet --root "$TOOLS/$1" "$1@$2"
 }
 
+# needs_helm VERSION: installs it into .tools/helm, even if there is a helm on PATH: the checked-in manifests are this version's output.
+# conda-forge's build takes seconds, and compiling it minutes.
+needs_helm() {
+  local prefix=$TOOLS/helm
+  [[ -x $prefix/bin/helm && -f $prefix/pin && $(<"$prefix/pin") == "$1" ]] && return
+  rm -rf "$prefix"
+  if ! command -v micromamba >/dev/null ||
+    ! micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "kubernetes-helm=$1"; then
+    needs go golang-go
+    echo "compiling helm $1: this takes several minutes"
+    CGO_ENABLED=0 GOBIN=$prefix/bin go install "helm.sh/helm/v${1%%.*}/cmd/helm@v$1" || fail "could not install helm $1"
+  fi
+  echo "$1" >"$prefix/pin"
+}
+
 # build PROFILE PACKAGE...: builds their programs and sets bin, the directory that they are in. MILLRACE_PROFILE names another profile of
 # Cargo.toml, MILLRACE_BIN a directory with programs that are built already.
 build() {
