@@ -1,39 +1,45 @@
-# The brokers. Clients inside the Kubernetes cluster bootstrap from millrace:9092.
-apiVersion: v1
-kind: Service
-metadata:
-  name: millrace
-spec:
-  selector: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: broker}
-  ports:
-    - {name: kafka, port: 9092}
----
-apiVersion: v1
-kind: Service
-metadata:
-  name: millrace-broker
-spec:
-  clusterIP: None
-  # The pods must reach each other before they are ready.
-  publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: broker}
-  ports:
-    - {name: kafka, port: 9092}
-    - {name: metrics, port: 10092}
+# Generated from deploy/helm/millrace. To update it, run: MILLRACE_WRITE_DOCS=1 scripts/test test_chart
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: millrace-broker
+  labels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: broker}
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: broker}
+    matchLabels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: broker}
+---
+# Clients inside Kubernetes bootstrap from this Service.
+apiVersion: v1
+kind: Service
+metadata:
+  name: "millrace"
+  labels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: bootstrap}
+spec:
+  selector: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: broker}
+  ports:
+    - {name: kafka, port: 9092}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: millrace-broker
+  labels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: broker}
+spec:
+  clusterIP: None
+  # The pods must reach each other before they are ready.
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: broker}
+  ports:
+    - {name: kafka, port: 9092}
+    - {name: metrics, port: 10092}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: millrace-broker
+  labels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: broker}
 spec:
   serviceName: millrace-broker
   replicas: 3
@@ -43,31 +49,38 @@ spec:
   # Time for clients to reconnect. The readiness probe is what waits for catch-up.
   minReadySeconds: 10
   selector:
-    matchLabels: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: broker}
+    matchLabels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: broker}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: broker}
+      labels:
+        app.kubernetes.io/component: broker
+        app.kubernetes.io/name: millrace
     spec:
       terminationGracePeriodSeconds: 120
       automountServiceAccountToken: false
       # Service links would add MILLRACE_* variables that are not settings.
       enableServiceLinks: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65534
-        runAsGroup: 65534
         fsGroup: 65534
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 65534
+        runAsNonRoot: true
+        runAsUser: 65534
+        seccompProfile:
+          type: RuntimeDefault
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: broker}
+            matchLabels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: broker}
       containers:
         - name: broker
-          image: millrace
+          image: "millrace:local"
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           command:
             - millrace-broker
             - --id=$(ORDINAL)
@@ -97,8 +110,12 @@ spec:
             - {name: kafka, containerPort: 9092}
             - {name: metrics, containerPort: 10092}
           resources:
-            requests: {cpu: "2", memory: 2048Mi}
-            limits: {cpu: "2", memory: 2048Mi}
+            limits:
+              cpu: "2"
+              memory: 2048Mi
+            requests:
+              cpu: "2"
+              memory: 2048Mi
           startupProbe:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 5
@@ -111,17 +128,13 @@ spec:
             httpGet: {path: /readyz/in-sync, port: metrics}
             periodSeconds: 5
             timeoutSeconds: 5
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: secret, mountPath: /var/lib/millrace-secret, readOnly: true}
             - {name: data, mountPath: /var/lib/millrace}
             - {name: tail, mountPath: /run/millrace}
       volumes:
         - name: secret
-          secret: {secretName: millrace, defaultMode: 288} # 0440
+          secret: {secretName: "millrace", defaultMode: 288} # 0440
         # Survives a restart of the container. What it holds counts against the memory limit.
         - name: tail
           emptyDir: {medium: Memory, sizeLimit: 512Mi}

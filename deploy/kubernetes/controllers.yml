@@ -1,30 +1,34 @@
-# The controllers. Changing `replicas` does not change the quorum: see docs/cluster-operations.md.
-apiVersion: v1
-kind: Service
-metadata:
-  name: millrace-controller
-spec:
-  clusterIP: None
-  # The pods must reach each other before they are ready.
-  publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: controller}
-  ports:
-    - {name: control, port: 12092}
-    - {name: metrics, port: 11092}
+# Generated from deploy/helm/millrace. To update it, run: MILLRACE_WRITE_DOCS=1 scripts/test test_chart
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: millrace-controller
+  labels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: controller}
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: controller}
+    matchLabels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: controller}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: millrace-controller
+  labels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: controller}
+spec:
+  clusterIP: None
+  # The pods must reach each other before they are ready.
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: controller}
+  ports:
+    - {name: control, port: 12092}
+    - {name: metrics, port: 11092}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: millrace-controller
+  labels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: controller}
 spec:
   serviceName: millrace-controller
   replicas: 3
@@ -34,31 +38,38 @@ spec:
   # Time for clients to reconnect. The readiness probe is what waits for catch-up.
   minReadySeconds: 10
   selector:
-    matchLabels: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: controller}
+    matchLabels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: controller}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: controller}
+      labels:
+        app.kubernetes.io/component: controller
+        app.kubernetes.io/name: millrace
     spec:
       terminationGracePeriodSeconds: 30
       automountServiceAccountToken: false
       # Service links would add MILLRACE_* variables that are not settings.
       enableServiceLinks: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65534
-        runAsGroup: 65534
         fsGroup: 65534
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 65534
+        runAsNonRoot: true
+        runAsUser: 65534
+        seccompProfile:
+          type: RuntimeDefault
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: {app.kubernetes.io/name: millrace, app.kubernetes.io/component: controller}
+            matchLabels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: controller}
       containers:
         - name: controller
-          image: millrace
+          image: "millrace:local"
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           command:
             - millrace-controller
             - serve
@@ -80,8 +91,11 @@ spec:
             - {name: control, containerPort: 12092}
             - {name: metrics, containerPort: 11092}
           resources:
-            requests: {cpu: 500m, memory: 1024Mi}
-            limits: {memory: 1024Mi}
+            limits:
+              memory: 1024Mi
+            requests:
+              cpu: 500m
+              memory: 1024Mi
           startupProbe:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 5
@@ -94,16 +108,12 @@ spec:
             httpGet: {path: /readyz/in-sync, port: metrics}
             periodSeconds: 5
             timeoutSeconds: 5
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: secret, mountPath: /var/lib/millrace-secret, readOnly: true}
             - {name: data, mountPath: /var/lib/millrace}
       volumes:
         - name: secret
-          secret: {secretName: millrace, defaultMode: 288} # 0440
+          secret: {secretName: "millrace", defaultMode: 288} # 0440
   volumeClaimTemplates:
     - metadata:
         name: data

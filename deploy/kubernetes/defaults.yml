@@ -1,29 +1,44 @@
-# Gives new topics three replicas. It is retried until the controllers have formed the cluster.
+# Generated from deploy/helm/millrace. To update it, run: MILLRACE_WRITE_DOCS=1 scripts/test test_chart
+---
+# Sets the cluster-wide configs. It is retried until the controllers have formed the cluster.
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: millrace-defaults
+  labels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: defaults}
 spec:
   backoffLimit: 20
   # A Job's image cannot be changed, so it must be gone before an upgrade. A later `apply` runs it again.
   ttlSecondsAfterFinished: 600
   template:
+    metadata:
+      labels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: defaults}
     spec:
       restartPolicy: OnFailure
       automountServiceAccountToken: false
       # Service links would add MILLRACE_* variables that are not settings.
       enableServiceLinks: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65534
-        runAsGroup: 65534
         fsGroup: 65534
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 65534
+        runAsNonRoot: true
+        runAsUser: 65534
+        seccompProfile:
+          type: RuntimeDefault
       containers:
         - name: defaults
-          image: millrace
-          command: [millrace-controller, configs, set, default.replication.factor=3, min.insync.replicas=2]
+          image: "millrace:local"
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          command:
+            - millrace-controller
+            - configs
+            - set
+            - default.replication.factor=3
+            - min.insync.replicas=2
           env:
             - name: MILLRACE_SECRET_FILE
               value: /var/lib/millrace-secret/secret
@@ -32,12 +47,8 @@ spec:
           resources:
             requests: {cpu: 100m, memory: 128Mi}
             limits: {memory: 128Mi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: secret, mountPath: /var/lib/millrace-secret, readOnly: true}
       volumes:
         - name: secret
-          secret: {secretName: millrace, defaultMode: 288} # 0440
+          secret: {secretName: "millrace", defaultMode: 288} # 0440

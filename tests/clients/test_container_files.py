@@ -1,8 +1,9 @@
-"""Runs the commands, variables and probes of deploy/container and deploy/kubernetes as written, without a container engine.
+"""Runs the commands, variables and probes of deploy/container, deploy/kubernetes and the Helm chart, without a container engine.
 
 Each service or pod gets a network namespace, its volumes and its memory limit, and runs as the image's user with io_uring refused."""
 
 import contextlib
+import copy
 import dataclasses
 import json
 import os
@@ -11,16 +12,18 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import chart
 import hosts
 import pytest
 import yaml
 from cluster import ROOT, wait_until
 from container import USER, WITHOUT_IO_URING, container
+from secure_keys import Authority
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
-FILES, MANIFESTS = ROOT / "deploy/container", ROOT / "deploy/kubernetes"
-NAMESPACE = "streams"
+FILES = ROOT / "deploy/container"
+CLUSTER_SECRET = {"secret": "a cluster secret that is only for this test"}
 RECORDS = [str(number) for number in range(1, 101)]
 
 
@@ -30,7 +33,7 @@ class Engine:
     def __init__(self, stack, directory):
         self.stack, self.directory = stack, directory
         self.network = stack.enter_context(hosts.Network(f"host{number}" for number in range(8)))
-        self.free_hosts = iter(self.network.hosts)
+        self.free_hosts, self.host_by_name = iter(self.network.hosts), {}
         self.hosts_file = directory / "hosts"
         self.hosts_file.write_text("127.0.0.1 localhost\n")
         self.hosts_file.chmod(0o644)
@@ -41,10 +44,14 @@ class Engine:
         os.chown(self.directory / name, USER, USER)
         return ["--bind", self.directory / name]
 
-    def create(self, names, variables, mounts, **limits):
-        host, box = next(self.free_hosts), self.stack.enter_context(container(**limits))
+    def add_names(self, host, names):
+        self.host_by_name |= dict.fromkeys(names, host)
         with self.hosts_file.open("a") as file:
             print(self.network.address(host), *names, file=file)
+
+    def create(self, names, variables, mounts, **limits):
+        host, box = next(self.free_hosts), self.stack.enter_context(container(**limits))
+        self.add_names(host, names)
         as_root = box.prefix[box.prefix.index("nsenter") : box.prefix.index("prlimit")]
         hosts.do(*as_root, "mount", "--bind", self.hosts_file, "/etc/hosts")
         # This keeps the mount points off the machine's own file system.
@@ -90,15 +97,19 @@ def consume(box):
     return sorted(box.output("millrace", "topic", "consume", "orders", f"--count={len(RECORDS)}").split(), key=int)
 
 
-def metadata(box, bootstrap):
-    return json.loads(box.output("kcat", "-LJ", "-m", 60, "-b", bootstrap))
+def metadata(box, bootstrap, *flags):
+    return json.loads(box.output("kcat", "-LJ", "-m", 60, "-b", bootstrap, *flags))
 
 
-def assert_replicated(box, bootstrap):
+def assert_replicated(box, bootstrap, *flags, replicas=3):
     def isr_sizes():
-        return [len(partition["isrs"]) for topic in metadata(box, bootstrap)["topics"] for partition in topic["partitions"]]
+        return [len(partition["isrs"]) for topic in metadata(box, bootstrap, *flags)["topics"] for partition in topic["partitions"]]
 
-    wait_until(lambda: isr_sizes() == [3, 3, 3], "three replicas in sync", every=0.2)
+    wait_until(lambda: isr_sizes() == [replicas] * 3, f"{replicas} replicas in sync", every=0.2)
+
+
+def with_variables(box, **variables):
+    return dataclasses.replace(box, prefix=[*box.prefix, *(f"{name}={value}" for name, value in variables.items())])
 
 
 def stop(process):
@@ -167,49 +178,61 @@ def test_the_compose_file_with_one_broker_under_the_seccomp_profile(engine, tmp_
 
 
 class Pod:
-    def __init__(self, engine, workload, ordinal):
-        self.engine = engine
-        name, spec = f"{workload['metadata']['name']}-{ordinal}", workload["spec"]["template"]["spec"]
-        (self.spec,) = spec["containers"]
-        assert spec["securityContext"]["runAsUser"] == USER
-        fields = {"metadata.name": name, "metadata.namespace": NAMESPACE, "metadata.labels['apps.kubernetes.io/pod-index']": str(ordinal)}
-        variables = {entry["name"]: entry.get("value") or fields[entry["valueFrom"]["fieldRef"]["fieldPath"]] for entry in self.spec["env"]}
-        self.command = [re.sub(r"\$\((\w+)\)", lambda match: variables[match[1]], word) for word in self.spec["command"]]
-        volumes = {claim["metadata"]["name"]: engine.volume(name) for claim in workload["spec"].get("volumeClaimTemplates", [])}
-        volumes |= {volume["name"]: self.volume(name, volume, spec["securityContext"]["fsGroup"]) for volume in spec["volumes"]}
-        mounts = {mount["mountPath"]: volumes[mount["name"]] for mount in self.spec["volumeMounts"]}
-        service, limits = workload["spec"].get("serviceName"), self.spec["resources"]["limits"]
-        names = [f"{name}.{service}", f"{name}.{service}.{NAMESPACE}.svc"] if service else [name]
-        self.box = engine.create(names, variables, mounts, memory_mib=mib(limits["memory"]), cpus=int(limits.get("cpu", 1)))
+    """Each pod is on a node of its own, which has the pod's address. `sources` has the files of each Secret and ConfigMap, by name."""
 
-    def volume(self, pod, volume, group):
+    def __init__(self, engine, workload, ordinal, sources):
+        self.engine, self.sources = engine, sources
+        self.name, self.ordinal = f"{workload['metadata']['name']}-{ordinal}", ordinal
+        spec = workload["spec"]["template"]["spec"]
+        assert spec["securityContext"]["runAsUser"] == USER
+        volumes = {claim["metadata"]["name"]: engine.volume(self.name) for claim in workload["spec"].get("volumeClaimTemplates", [])}
+        volumes |= {volume["name"]: self.volume(volume, spec["securityContext"]["fsGroup"]) for volume in spec["volumes"]}
+        (only,) = spec["containers"]
+        mounts = {mount["mountPath"]: volumes[mount["name"]] for mount in only["volumeMounts"]}
+        service, limits = workload["spec"].get("serviceName"), only["resources"]["limits"]
+        names = [self.name, f"{self.name}.{service}", f"{self.name}.{service}.{chart.NAMESPACE}.svc"] if service else [self.name]
+        self.sandbox = engine.create(names, {}, mounts, memory_mib=mib(limits["memory"]), cpus=int(limits.get("cpu", 1)))
+        self.host = engine.host_by_name[self.name]
+        self.address = engine.network.address(self.host)
+        self.update(workload)
+
+    def update(self, workload):
+        """Takes the command, variables and ports for the next start. The volumes stay."""
+        (self.spec,) = workload["spec"]["template"]["spec"]["containers"]
+        self.labels = workload["spec"]["template"]["metadata"]["labels"] | {"statefulset.kubernetes.io/pod-name": self.name}
+        self.ports = {port["name"]: port["containerPort"] for port in self.spec.get("ports", [])}
+        self.command, variables = chart.expand(self.spec, self.name, self.ordinal, self.address)
+        self.box = with_variables(self.sandbox, **variables)
+
+    def volume(self, volume, group):
         if "emptyDir" in volume:
             assert volume["emptyDir"]["medium"] == "Memory"
             return ["-t", "tmpfs", "-o", f"size={mib(volume['emptyDir']['sizeLimit'])}m", "tmpfs"]
         # Each pod gets its own copy, as from the kubelet. Rewriting a shared file would race with the pods that are starting.
-        name = f"{pod}-{volume['secret']['secretName']}"
-        source, file = self.engine.volume(name), self.engine.directory / name / "secret"
-        file.write_text("a cluster secret that is only for this test")
-        file.chmod(volume["secret"]["defaultMode"])
-        os.chown(file, 0, group)
-        return source
+        name, source = f"{self.name}-{volume['name']}", volume.get("secret") or volume["configMap"]
+        mount = self.engine.volume(name)
+        for key, text in self.sources[source.get("secretName") or source["name"]].items():
+            file = self.engine.directory / name / key
+            file.write_text(text)
+            file.chmod(source.get("defaultMode", 0o644))
+            os.chown(file, 0, group)
+        return mount
 
     def start(self):
         self.process = self.engine.start(self.box, self.command)
 
     def wait_for_probes(self):
         assert self.spec["readinessProbe"]["httpGet"]["path"] == "/readyz/in-sync"
-        ports = {port["name"]: port["containerPort"] for port in self.spec["ports"]}
         for probe in ("startupProbe", "readinessProbe", "livenessProbe"):
             request = self.spec[probe]["httpGet"]
-            wait_for(self.box, self.process, ["curl", "-f", f"http://127.0.0.1:{ports[request['port']]}{request['path']}"])
+            wait_for(self.box, self.process, ["curl", "-f", f"http://127.0.0.1:{self.ports[request['port']]}{request['path']}"])
 
 
-def test_the_kubernetes_manifests(engine, capfd):
-    files = yaml.safe_load((MANIFESTS / "kustomization.yml").read_text())["resources"]
-    objects = {(it["kind"], it["metadata"]["name"]): it for file in files for it in yaml.safe_load_all((MANIFESTS / file).read_text())}
+def install(engine, objects, secrets, release="millrace"):
+    """Starts the StatefulSets, runs the job, and returns the brokers."""
+    sources = secrets | {name: it["data"] for (kind, name), it in objects.items() if kind == "ConfigMap"}
     pods = []
-    for name in ("millrace-broker", "millrace-controller"):
+    for name in (f"{release}-broker", f"{release}-controller"):
         workload = objects["StatefulSet", name]
         spec = workload["spec"]
         labels = spec["template"]["metadata"]["labels"]
@@ -217,13 +240,36 @@ def test_the_kubernetes_manifests(engine, capfd):
         assert objects["PodDisruptionBudget", name]["spec"]["selector"]["matchLabels"] == labels
         # The brokers start before the controllers' names resolve, as they may in Kubernetes.
         for index in range(spec["replicas"]):
-            pods.append(Pod(engine, workload, spec["ordinals"]["start"] + index))
+            pods.append(Pod(engine, workload, spec["ordinals"]["start"] + index, sources))
             pods[-1].start()
     for pod in pods:
         pod.wait_for_probes()
-    job = Pod(engine, objects["Job", "millrace-defaults"], 0)
-    wait_until(lambda: job.box.run(*job.command).returncode == 0, "the job to succeed")
+    job = objects["Job", f"{release}-defaults"]
+    for index, only in enumerate(job["spec"]["template"]["spec"]["containers"]):
+        single = copy.deepcopy(job)
+        single["spec"]["template"]["spec"]["containers"] = [only]
+        pod = Pod(engine, single, index, sources)
+        wait_until(lambda pod=pod: pod.box.run(*pod.command).returncode == 0, f"the job's container {only['name']} to succeed")
+    return [pod for pod in pods if pod.spec["name"] == "broker"]
 
+
+def route(service, pods):
+    """Stands in for kube-proxy and a load balancer: forwards the Service's outer port on each pod that it selects, and returns those."""
+    (port,) = service["spec"]["ports"]
+    selected = [pod for pod in pods if service["spec"]["selector"].items() <= pod.labels.items()]
+    for pod in selected:
+        rule = f"tcp dport {port.get('nodePort', port['port'])} dnat to {pod.address}:{pod.ports[port['targetPort']]}"
+        table = f"table ip services {{ chain incoming {{ type nat hook prerouting priority -100; {rule}; }}; }}"
+        hosts.do(*pod.engine.network.on(pod.host), "nft", table)
+    return selected
+
+
+def advertised(box, bootstrap, *flags):
+    return {broker["id"]: broker["name"] for broker in metadata(box, bootstrap, *flags)["brokers"]}
+
+
+def test_the_kubernetes_manifests(engine, capfd):
+    pods = install(engine, chart.manifests(), {"millrace": CLUSTER_SECRET})
     broker = pods[0]
     produce(broker.box)
     broker.process.kill()
@@ -235,3 +281,90 @@ def test_the_kubernetes_manifests(engine, capfd):
     assert consume(broker.box) == RECORDS
     stop(broker.process)
     assert "cannot recover a shared-memory file" not in capfd.readouterr().err
+
+
+def tls_secret(authority, names):
+    certificate = authority.issue("server", names=",".join(f"DNS:{name}" for name in names))
+    return {"tls.crt": certificate.cert.read_text(), "tls.key": certificate.key.read_text(), "ca.crt": authority.cert.read_text()}
+
+
+def test_the_chart_with_tls_sasl_acls_and_load_balancers(engine, tmp_path):
+    values = """
+        clusterSecretName: cluster
+        clusterConfig: {log.retention.ms: 86400000}
+        brokers: {replicas: 2, config: {shards: 1, connections.max.idle.ms: 6000000}}
+        controllers: {replicas: 1, tlsSecretName: control, config: {snapshot_log_bytes: 33554432}}
+        zones: {asRacks: true}
+        listeners:
+          internal: {protocol: SSL, tlsSecretName: internal, clientAuth: required}
+          external:
+            enabled: true
+            tlsSecretName: public
+            host: broker-{id}.kafka.test
+            port: 443
+            overrides: {"2": {host: second.kafka.test}}
+        sasl: {mechanisms: [SCRAM-SHA-512], admin: {username: operator, passwordSecretName: password}}
+        acls: {enabled: true}
+    """
+    objects = chart.render(values, release="events")
+    control, internal, public = (Authority(tmp_path / "keys", name) for name in ("control", "internal", "public"))
+    # The certificates have the names that docs/containers.md lists.
+    secrets = {
+        "cluster": CLUSTER_SECRET,
+        "password": {"password": "a long password"},
+        "control": tls_secret(control, ["events-controller-1.events-controller"]),
+        "internal": tls_secret(internal, [f"*.events-broker.{chart.NAMESPACE}.svc"]),
+        "public": tls_secret(public, ["*.kafka.test"]),
+    }
+    # The Secret of a public CA's certificate has no such key.
+    del secrets["public"]["ca.crt"]
+    brokers = install(engine, objects, secrets, release="events")
+    for service, name in {"broker-1-external": "broker-1", "broker-2-external": "second"}.items():
+        (pod,) = route(objects["Service", f"events-{service}"], brokers)
+        engine.add_names(pod.host, [f"{name}.kafka.test"])
+
+    client, bootstrap = engine.create(["client"], {}, {}), "broker-1.kafka.test:443"
+    settings = client.home / "client.properties"
+    settings.write_text(
+        "security.protocol=SASL_SSL\nsasl.mechanism=SCRAM-SHA-512\nsasl.username=operator\nsasl.password=a long password\n"
+        f"ssl.endpoint.identification.algorithm=https\nssl.ca.location={shutil.copy(public.cert, client.home)}\n"
+    )
+    client = with_variables(client, MILLRACE_BOOTSTRAP=bootstrap, MILLRACE_COMMAND_CONFIG=settings)
+    assert advertised(client, bootstrap, "-F", settings) == {1: "broker-1.kafka.test:443", 2: "second.kafka.test:443"}
+    produce(client)
+    assert consume(client) == RECORDS
+    assert_replicated(client, bootstrap, "-F", settings, replicas=2)
+    assert re.findall(r"zone-\d", client.output("millrace", "cluster", "status")) == ["zone-1", "zone-2"]
+    assert re.search(r"log.retention.ms\s+86400000", brokers[0].box.output("millrace-controller", "configs"))
+
+    # The internal listener refuses a client without a certificate, and the ACLs refuse one that is no super user.
+    tls, inside = "/var/lib/millrace-internal-tls", f"events-broker-1.events-broker.{chart.NAMESPACE}.svc:9092"
+    file, anonymous = brokers[0].box.home / "client.properties", f"security.protocol=SSL\nssl.ca.location={tls}/ca.crt\n"
+    certificate = f"ssl.certificate.location={tls}/tls.crt\nssl.key.location={tls}/tls.key\n"
+    for text, error in ((anonymous, "certificate"), (anonymous + certificate, "authoriz")):
+        file.write_text(text)
+        done = brokers[0].box.run("millrace", "topic", "create", "other", f"--bootstrap={inside}", f"--command-config={file}")
+        assert done.returncode != 0 and error in done.stderr.lower(), done.stderr
+
+
+def test_a_rolling_update_of_the_chart_adds_node_ports(engine):
+    values = "brokers: {replicas: 2, config: {shards: 1}}\ncontrollers: {replicas: 1}\n"
+    brokers = install(engine, chart.render(values), {"millrace": CLUSTER_SECRET})
+    produce(brokers[0].box)
+    objects = chart.render(values + "listeners: {external: {enabled: true, type: NodePort, protocol: PLAINTEXT}}")
+    for pod in reversed(brokers):
+        stop(pod.process)
+        pod.update(objects["StatefulSet", "millrace-broker"])
+        pod.start()
+        pod.wait_for_probes()
+        assert_replicated(pod.box, "127.0.0.1:9092", replicas=2)
+        assert route(objects["Service", f"{pod.name}-external"], brokers) == [pod]
+    assert route(objects["Service", "millrace-external"], brokers) == brokers
+
+    bootstrap = f"{brokers[0].address}:30092"
+    client = engine.create(["client"], {"MILLRACE_BOOTSTRAP": bootstrap}, {})
+    expected = {1: f"{brokers[0].address}:30093", 2: f"{brokers[1].address}:30094"}
+    wait_until(lambda: advertised(client, bootstrap) == expected, f"the addresses {expected}", every=0.2)
+    assert consume(client) == RECORDS
+    # The shell has made way for the broker, which gets the signal.
+    stop(brokers[0].process)

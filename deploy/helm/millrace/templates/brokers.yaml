@@ -1,0 +1,22 @@
+{{- $labels := include "millrace.labels" (list . "broker") -}}
+# Clients inside Kubernetes bootstrap from this Service.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name | quote }}
+  labels: {{ include "millrace.labels" (list . "bootstrap") }}
+spec:
+  selector: {{ $labels }}
+  ports:
+    - {name: kafka, port: 9092}
+{{- $servicePorts := list (dict "name" "kafka" "port" 9092) (dict "name" "metrics" "port" 10092) }}
+{{- $ports := $servicePorts }}
+{{- if .Values.listeners.external.enabled }}
+{{- $ports = append $ports (dict "name" "external" "port" 9094) }}
+{{- end }}
+{{- include "millrace.servers" (dict
+  "root" . "component" "broker" "values" .Values.brokers "servicePorts" $servicePorts "ports" $ports "graceSeconds" 120
+  "command" (include "millrace.brokerCommand" . | fromYamlArray)
+  "env" (include "millrace.brokerEnv" .)
+  "mounts" (include "millrace.brokerMounts" .)
+  "volumes" (include "millrace.brokerVolumes" .)) }}

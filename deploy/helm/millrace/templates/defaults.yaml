@@ -1,0 +1,62 @@
+{{- $labels := include "millrace.labels" (list . "defaults") }}
+{{- $admin := .Values.sasl.admin }}
+{{- $factor := get .Values.clusterConfig "default.replication.factor" | default (min 3 .Values.brokers.replicas) | int }}
+{{- $configs := dict "default.replication.factor" $factor "min.insync.replicas" (min 2 (div (add1 $factor) 2)) }}
+{{- range $key, $value := .Values.clusterConfig }}
+{{- $_ := set $configs $key $value }}
+{{- end }}
+{{- $commands := dict "defaults" (list "millrace-controller" "configs" "set") }}
+{{- range $key, $value := $configs }}
+{{- /* Helm reads numbers as floats. Only toJson prints large ones without an exponent. */}}
+{{- $text := ternary $value (toJson $value) (kindIs "string" $value) }}
+{{- $_ := set $commands "defaults" (append $commands.defaults (printf "%s=%s" $key $text)) }}
+{{- end }}
+{{- if $admin.passwordSecretName }}
+{{- $_ := set $commands "admin" (list "millrace-controller" "user" "create" $admin.username "--password-file=/var/lib/millrace-admin/password") }}
+{{- end -}}
+# Sets the cluster-wide configs. It is retried until the controllers have formed the cluster.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ .Release.Name }}-defaults
+  labels: {{ $labels }}
+  {{- if .Values.job.helmHook }}
+  annotations:
+    helm.sh/hook: post-install,post-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation
+  {{- end }}
+spec:
+  backoffLimit: 20
+  # A Job's image cannot be changed, so it must be gone before an upgrade. A later `apply` runs it again.
+  ttlSecondsAfterFinished: 600
+  template:
+    metadata:
+      labels: {{ $labels }}
+      {{- with .Values.job.podAnnotations }}
+      annotations:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+    spec:
+      restartPolicy: OnFailure
+      {{- include "millrace.podSettings" . | nindent 6 }}
+      {{- with include "millrace.optionalFields" (list .Values.controllers "nodeSelector" "tolerations") }}
+      {{- trim . | nindent 6 }}
+      {{- end }}
+      containers:
+        {{- range $name, $command := $commands }}
+        - name: {{ $name }}
+          {{- include "millrace.containerSettings" $ | nindent 10 }}
+          command:
+            {{- toYaml $command | nindent 12 }}
+          env:
+            {{- include "millrace.controlEnv" $ | nindent 12 }}
+          resources:
+            requests: {cpu: 100m, memory: 128Mi}
+            limits: {memory: 128Mi}
+          volumeMounts:
+            {{- include "millrace.controlMounts" $ | nindent 12 }}
+            {{- if eq $name "admin" }}{{ include "millrace.mount" "admin" | nindent 12 }}{{ end }}
+        {{- end }}
+      volumes:
+        {{- include "millrace.controlVolumes" . | nindent 8 }}
+        {{- with $admin.passwordSecretName }}{{ include "millrace.secretVolume" (list "admin" .) | nindent 8 }}{{ end }}

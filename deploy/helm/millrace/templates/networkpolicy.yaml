@@ -1,0 +1,35 @@
+{{- $policy := .Values.networkPolicy }}
+{{- if $policy.enabled }}
+{{- $own := list }}
+{{- range list "broker" "controller" "defaults" }}
+{{- $own = append $own (dict "podSelector" (dict "matchLabels" (include "millrace.labels" (list $ .) | fromYaml))) }}
+{{- end }}
+{{- $brokers := dict "9092" (concat $own $policy.clients) "10092" $policy.monitoring }}
+{{- if .Values.listeners.external.enabled }}
+{{- $_ := set $brokers "9094" $policy.externalClients }}
+{{- end }}
+{{- $controllers := dict "12092" (concat $own $policy.operators) "11092" $policy.monitoring }}
+{{- range $component, $peersByPort := dict "broker" $brokers "controller" $controllers }}
+{{- $labels := include "millrace.labels" (list $ $component) }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $.Release.Name }}-{{ $component }}
+  labels: {{ $labels }}
+spec:
+  podSelector:
+    matchLabels: {{ $labels }}
+  policyTypes: [Ingress]
+  ingress:
+    {{- range $port, $peers := $peersByPort }}
+    {{- /* A rule without peers would admit everyone. */}}
+    {{- if $peers }}
+    - ports:
+        - {protocol: TCP, port: {{ $port }}}
+      from:
+        {{- toYaml $peers | nindent 8 }}
+    {{- end }}
+    {{- end }}
+{{- end }}
+{{- end }}

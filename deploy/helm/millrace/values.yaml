@@ -1,0 +1,158 @@
+# Resources are named after the release. See docs/containers.md for examples.
+
+image:
+  # There is no published image: build deploy/container/Containerfile and push it to your registry.
+  repository: millrace
+  tag: local
+  # Empty for the default of Kubernetes.
+  pullPolicy: ""
+  # Names of Secrets.
+  pullSecrets: []
+
+# An existing Secret with the cluster secret in its key `secret`. Empty for the name of the release.
+clusterSecretName: ""
+
+# Cluster-wide Kafka configs, which a job sets after each install and upgrade. Removing one here does not reset it: set it to "".
+# Unless given here, default.replication.factor is the number of brokers up to 3, and min.insync.replicas is 2 if that is 3 or more.
+clusterConfig: {}
+
+brokers:
+  # Drain and remove the brokers with the highest ids before you lower this.
+  replicas: 3
+  # Kubernetes does not allow changing these after the install. An empty class is the default storage class.
+  storage: {size: 100Gi, className: ""}
+  # A broker sizes its shards and buffers for the limits.
+  resources:
+    requests: {cpu: "2", memory: 2048Mi}
+    limits: {cpu: "2", memory: 2048Mi}
+  # The size of the memory volume for the tail. It needs at least 40Mi per shard.
+  tailSize: 512Mi
+  # Settings of broker.toml, such as `log_format: json`. A change restarts the brokers one at a time.
+  config: {}
+  podDisruptionBudget: {enabled: true, maxUnavailable: 1}
+  # These have the formats of Kubernetes.
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  podLabels: {}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ""
+
+controllers:
+  # 1, 3 or 5. Choose it before the install: a later change does not change the quorum.
+  replicas: 3
+  # A Secret with tls.crt, tls.key and ca.crt turns on mutual TLS for all connections to the controllers. Choose it before the install.
+  tlsSecretName: ""
+  storage: {size: 10Gi, className: ""}
+  resources:
+    requests: {cpu: 500m, memory: 1024Mi}
+    limits: {memory: 1024Mi}
+  # Settings of controller.toml.
+  config: {}
+  podDisruptionBudget: {enabled: true, maxUnavailable: 1}
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  podLabels: {}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ""
+
+# The job that sets clusterConfig and creates the administrator. It has the controllers' nodeSelector and tolerations.
+job:
+  # As a hook, the job is replaced at each upgrade, and Helm waits for it. Turn this off to apply the output of `helm template`.
+  helmHook: true
+  podAnnotations: {}
+
+# Of all pods.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65534
+  runAsGroup: 65534
+  fsGroup: 65534
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+
+zones:
+  # Require an even spread of the brokers, and of the controllers, over the nodes' topology.kubernetes.io/zone.
+  spread: false
+  # Use each broker's zone as its rack. Needs Kubernetes 1.35, which copies that label from a node to its pods.
+  asRacks: false
+
+listeners:
+  # Port 9092, for replication and for clients inside Kubernetes.
+  internal:
+    # PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL. Choose it before the install.
+    protocol: PLAINTEXT
+    # For SSL and SASL_SSL: a Secret with tls.crt, tls.key and ca.crt.
+    tlsSecretName: ""
+    # Whether clients need a certificate that ca.crt trusts: none, requested or required.
+    clientAuth: none
+
+  # Port 9094, with one Service for each broker and one to bootstrap from.
+  external:
+    enabled: false
+    protocol: SASL_SSL
+    # This Secret needs ca.crt only with clientAuth.
+    tlsSecretName: ""
+    clientAuth: none
+    # LoadBalancer or NodePort.
+    type: LoadBalancer
+    # The host that a broker advertises. {id} stands for its id, as in "broker-{id}.example.com".
+    # With NodePort, an empty host is the IP address of the broker's node.
+    host: ""
+    # The port of the Services, which the brokers advertise with LoadBalancer.
+    port: 9094
+    # With NodePort, the bootstrap Service has this node port, and a broker has this port plus its id.
+    nodePortBase: 30092
+    # Local preserves the clients' addresses, which host ACLs, connection limits and networkPolicy.externalClients use.
+    externalTrafficPolicy: Cluster
+    loadBalancerClass: ""
+    loadBalancerSourceRanges: []
+    # Of each broker's Service. {id} in a value stands for the broker's id.
+    annotations: {}
+    bootstrapAnnotations: {}
+    # By broker id, another advertised host or port, or more annotations: {"2": {host: 203.0.113.7, port: 443, annotations: {}}}
+    overrides: {}
+
+sasl:
+  # Also PLAIN, and OAUTHBEARER with its settings in brokers.config.
+  mechanisms: [SCRAM-SHA-256, SCRAM-SHA-512]
+  admin:
+    username: admin
+    # An existing Secret with the key `password`. If set, the job creates this user or resets its password, and it is a super user.
+    passwordSecretName: ""
+
+acls:
+  enabled: false
+  # Principals, such as "User:CN=backup".
+  superUsers: []
+
+# Restricts incoming connections. The release's own pods can always reach the internal listener and the controllers.
+# Each list holds NetworkPolicy peers, and an empty list admits no one else.
+networkPolicy:
+  enabled: false
+  # The internal listener. By default, all pods of the namespace.
+  clients:
+    - podSelector: {}
+  # The external listener.
+  externalClients:
+    - ipBlock: {cidr: 0.0.0.0/0}
+  # The metrics ports, such as Prometheus.
+  monitoring: []
+  # The controllers' port, for pods that run millrace-controller commands.
+  operators: []
+
+# Needs the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  # The labels by which your Prometheus selects ServiceMonitors.
+  labels: {}
+  interval: 15s
+  # The `cluster` label of all series. Empty for the name of the release.
+  clusterLabel: ""
