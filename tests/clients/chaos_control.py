@@ -20,6 +20,7 @@ import chaos_check
 import chaos_load
 import wire
 from cluster import SCRIPTS, Cluster, wait_until
+from launcher import as_peers
 
 NUMBERS = (1, 2, 3, 4, 5)
 FIRST = (1, 2, 3)
@@ -48,7 +49,6 @@ class Controllers:
     def __init__(self, cluster):
         self.cluster = cluster
         self.members = set(FIRST)
-        self.processes = {}
         self.joined = set()
         # By number: how often it was moved to another address.
         self.moves = {}
@@ -69,7 +69,7 @@ class Controllers:
 
     def pid(self, number):
         # Of a process of our own we know ourselves whether it runs; those of the start are known by their files.
-        process = self.processes.get(number)
+        process = self.cluster.processes.get(("controller", number))
         if process is None:
             return running(self.cluster, "controller", number)
         return process.pid if process.poll() is None else None
@@ -88,21 +88,12 @@ class Controllers:
         if self.pid(number):
             return
         others = [self.address(one) for one in sorted(self.members - {number})]
-        known = ["--join", ",".join(others)]
-        if number not in self.joined:
-            known = ["--peers", ",".join(f"{one}={self.address(one)}" for one in FIRST)]
-        command = [
-            self.cluster.binary("millrace-controller"), "serve", "--id", number, "--listen", self.address(number), *known,
-            "--metrics", f"127.0.0.1:{self.cluster.metrics_port('controller', number)}", "--data", self.data(number),
-            "--secret-file", self.cluster.data / "secret",
-        ]
+        flags = {"join": ",".join(others), "peers": None} if number in self.joined else {"peers": as_peers(map(self.address, FIRST))}
         if number in self.moves:
-            command += ["--advertise", self.address(number)]
+            flags["advertise"] = self.address(number)
         if number in SNAPSHOT_LOG_BYTES:
-            command += ["--snapshot-log-bytes", SNAPSHOT_LOG_BYTES[number], "--log-entries-kept", LOG_ENTRIES_KEPT]
-        with (self.cluster.data / "logs" / f"controller-{number}.log").open("a") as log:
-            process = subprocess.Popen(list(map(str, command)), stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
-        self.processes[number] = process
+            flags |= {"snapshot_log_bytes": SNAPSHOT_LOG_BYTES[number], "log_entries_kept": LOG_ENTRIES_KEPT}
+        process = self.cluster.spawn("controller", number, new_session=True, listen=self.address(number), **flags)
         (self.cluster.data / "pids" / f"controller-{number}").write_text(str(process.pid))
 
     def wipe(self, number):

@@ -8,8 +8,8 @@ import subprocess
 import time
 from pathlib import Path
 
-from cluster import wait_until
 from hosts import do
+from launcher import Launcher, wait_until
 from recording import waits
 
 NUMBERS = (1, 2, 3)
@@ -28,21 +28,44 @@ END_SECONDS_MAX = 30
 SOURCE_OF_CLOCK = Path(__file__).with_name("clock.c")
 
 
+def member(node):
+    """The launcher's name for a node: its kind and number."""
+    kind, number = node.split("-")
+    return kind, int(number)
+
+
+class HostedCluster(Launcher):
+    """Each process has a host of its own, so all use the same ports."""
+
+    def __init__(self, network, folder, programs):
+        super().__init__(folder, CLIENT_PORT, len(CONTROLLERS), len(BROKERS))
+        self.network, self.programs = network, programs
+        self.secret_file = folder / "secret"
+        self.secret_file.write_bytes(base64.b64encode(os.urandom(32)))
+        self.secret_file.chmod(0o600)
+
+    def host(self, kind, number):
+        return self.network.address(f"{kind}-{number}")
+
+    def listen_address(self, kind, number=1):
+        return f"{self.host(kind, number)}:{CLIENT_PORT if kind == 'broker' else CONTROL_PORT}"
+
+    def metrics_port(self, kind, number=1):
+        return METRICS_PORT
+
+
 class Nodes:
     """The processes. One that ended by itself is a fault only if it panicked or crashed: it may have good reasons, and says them there."""
 
     def __init__(self, network, folder, programs):
-        self.network, self.folder, self.programs = network, folder, programs
-        self.processes = {}
+        self.network, self.folder = network, folder
+        self.cluster = HostedCluster(network, folder, programs)
         # Every process that was started, and by broker process the segments that it had recycled when it was last asked.
         self.started, self.recycled = [], {}
-        self.secret = folder / "secret"
-        self.secret.write_bytes(base64.b64encode(os.urandom(32)))
-        self.secret.chmod(0o600)
         for node in NODES:
             self.data(node).mkdir()
             self.set_clock(node, 0)
-        (folder / "logs").mkdir()
+        self.cluster.logs.mkdir()
         self.clock = folder / "clock.so"
         do("cc", "-O2", "-shared", "-fPIC", "-o", self.clock, SOURCE_OF_CLOCK)
         self.can_fill = self.mount()
@@ -50,19 +73,9 @@ class Nodes:
     def data(self, node):
         return self.folder / node
 
-    def log(self, node):
-        return self.folder / "logs" / f"{node}.log"
-
-    def address(self, node):
-        return f"{self.network.address(node)}:{CLIENT_PORT if node in BROKERS else CONTROL_PORT}"
-
     @property
     def bootstrap(self):
-        return ",".join(map(self.address, BROKERS))
-
-    @property
-    def controllers(self):
-        return ",".join(map(self.address, CONTROLLERS))
+        return ",".join(self.cluster.listen_address(*member(node)) for node in BROKERS)
 
     # --- Processes ----------------------------------------------------------------------------------------------------------
 
@@ -70,29 +83,20 @@ class Nodes:
         """Does nothing where it runs."""
         if self.runs(node):
             return
-        kind, number = node.split("-")
-        command = [
-            self.programs / f"millrace-{kind}", *(["serve"] if kind == "controller" else []), "--id", number, "--listen", self.address(node),
-            "--metrics", f"{self.network.address(node)}:{METRICS_PORT}", "--data", self.data(node), "--secret-file", self.secret,
-        ]
-        if kind == "broker":
-            command += ["--controllers", self.controllers, "--shards", shards, "--tail-mib", TAIL_MIB_PER_SHARD * shards]
-        else:
-            command += ["--peers", ",".join(f"{one[-1]}={self.address(one)}" for one in CONTROLLERS)]
-        environment = {**os.environ, "LD_PRELOAD": str(self.clock), "CLOCK_OFF_FILE": str(self.clock_file(node))}
-        with self.log(node).open("a") as log:
-            self.processes[node] = subprocess.Popen(
-                [*self.network.on(node), *map(str, command)],
-                stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True, env=environment,
-            )
-        self.started.append((node, self.processes[node]))
+        flags = {"shards": shards, "tail_mib": TAIL_MIB_PER_SHARD * shards} if node in BROKERS else {}
+        environment = {"LD_PRELOAD": str(self.clock), "CLOCK_OFF_FILE": str(self.clock_file(node))}
+        server = self.cluster.spawn(*member(node), prefix=self.network.on(node), environment=environment, new_session=True, **flags)
+        self.started.append((node, server))
+
+    def process(self, node):
+        return self.cluster.processes[member(node)]
 
     def runs(self, node):
-        return node in self.processes and self.processes[node].poll() is None
+        return self.cluster.is_running(*member(node))
 
     def signal(self, node, which):
         if self.runs(node):
-            self.processes[node].send_signal(which)
+            self.process(node).send_signal(which)
 
     def end(self, nodes, which):
         """Sends a signal that ends them, and waits until it has."""
@@ -100,17 +104,12 @@ class Nodes:
             self.signal(node, signal.SIGCONT)
             self.signal(node, which)
         deadline = time.monotonic() + END_SECONDS_MAX
-        for node in nodes:
-            if node in self.processes:
-                try:
-                    self.processes[node].wait(max(0.1, deadline - time.monotonic()))
-                except subprocess.TimeoutExpired:
-                    self.processes[node].kill()
-                    raise AssertionError(f"{node} did not end within {END_SECONDS_MAX} s of {which.name}") from None
+        for node in filter(self.runs, nodes):
+            self.process(node).wait_for_exit(which, max(0.1, deadline - time.monotonic()))
 
     def panics(self):
-        for node in NODES:
-            for line in self.log(node).read_text(errors="replace").splitlines() if self.log(node).exists() else ():
+        for node in dict(self.started):
+            for line in self.cluster.log(*member(node)).splitlines():
                 if "panicked at" in line:
                     yield f"{node}: {line}"
         for node, process in self.started:
@@ -118,8 +117,8 @@ class Nodes:
                 yield f"{node} crashed with status {process.returncode}"
 
     def metrics(self, node):
-        """Empty if the node does not respond."""
-        page = f"http://{self.network.address(node)}:{METRICS_PORT}/metrics"
+        """Empty if the node does not respond. The request comes from its own host, because the network may be partitioned."""
+        page = f"http://{self.cluster.metrics_address(*member(node))}/metrics"
         command = [*self.network.on(node), "curl", "-s", "--noproxy", "*", "--max-time", "2", page]
         return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
@@ -127,7 +126,7 @@ class Nodes:
         for node in filter(self.runs, BROKERS):
             lines = [line for line in self.metrics(node).splitlines() if line.startswith("millrace_segments_recycled_total")]
             if lines:
-                self.recycled[self.processes[node]] = sum(int(line.rsplit(" ", 1)[1]) for line in lines)
+                self.recycled[self.process(node)] = sum(int(line.rsplit(" ", 1)[1]) for line in lines)
 
     # --- Disks and clocks ---------------------------------------------------------------------------------------------------
 
@@ -174,9 +173,8 @@ class Nodes:
 
     def operate(self, *command, seconds=60):
         """Whether a command of an operator's succeeded, and what it printed."""
-        asked = [self.programs / "millrace-controller", *command, "--controllers", self.controllers, "--secret-file", self.secret]
         try:
-            done = subprocess.run(list(map(str, asked)), capture_output=True, text=True, timeout=seconds, check=False)
+            done = self.cluster.execute("controller", *command, seconds=seconds)
         except subprocess.TimeoutExpired:
             return False, "it took too long"
         return done.returncode == 0, done.stdout or done.stderr
@@ -202,4 +200,4 @@ class Nodes:
         """What the processes say of themselves, and what each of their threads waits for in the kernel: of a cluster that does not get well."""
         (self.folder / "logs" / "partitions.json").write_text(json.dumps(self.partitions()))
         for node in filter(self.runs, NODES):
-            (self.folder / "logs" / f"{node}.state").write_text("\n".join([*waits(self.processes[node].pid), self.metrics(node)]))
+            (self.folder / "logs" / f"{node}.state").write_text("\n".join([*waits(self.process(node).pid), self.metrics(node)]))

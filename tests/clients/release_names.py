@@ -123,7 +123,7 @@ def controller_json(cluster: ReleaseCluster) -> Iterator[str]:
         ("topics reassign", [TOPIC, "--brokers", "1"]),
         ("brokers drain", [2, "--wait-seconds", 1]),
         ("quorum transfer", [1]),
-        ("quorum add", [f"1={cluster.controllers[0]}"]),
+        ("quorum add", [f"1={cluster.listen_address('controller', 1)}"]),
         ("quorum remove", [9]),
         ("dump", [stopped]),
     ]

@@ -38,13 +38,13 @@ To write files before the start, make the cluster first and enter it later. `clu
 import functools
 import os
 import random
-import re
 import signal
-import subprocess
+import tempfile
 from pathlib import Path
 from typing import Any, Self
 
-from cluster import Cluster, is_free, wait_until
+from cluster import free_port, is_free
+from launcher import Launcher, wait_until
 from release_cluster import current_programs
 from secure_client import SCRAM, Client, Closed, LoginFailed, Message, acl, acl_filter, protocol, records, scram_upsertion, tls_context
 from secure_keys import AUDIENCE, ISSUER, Authority, Certificate, TokenSigner, write_private
@@ -74,31 +74,28 @@ __all__ = [
 ADMIN = "admin"
 PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 MECHANISMS = ("PLAIN", *SCRAM, "OAUTHBEARER")
-SECONDS_MAX = 60
 
 
 def password_of(user: str) -> str:
     return f"{user}-s3cret-password"
 
 
-class SecureCluster(Cluster):
-    """It starts its processes itself, because each broker has its own flags. Leaving the `with` block kills them and removes the data."""
+class SecureCluster(Launcher):
+    """Each broker has its own flags. Leaving the `with` block kills the processes and removes the data."""
 
     def __init__(
         self, listeners: dict[str, str], brokers: int = 1, controllers: int = 1, authorizer: bool = False, **settings: Any
     ) -> None:
         """`listeners` maps names to protocols. With none, the brokers get `--listen`, and their listener is named PLAINTEXT."""
-        super().__init__(controllers, brokers)
+        super().__init__(Path(tempfile.mkdtemp(prefix="millrace-")), free_port(controllers, brokers), controllers, brokers)
         if authorizer:
             settings = {"authorizer_class_name": "standard", "super_users": f"User:{ADMIN};User:CN={ADMIN}", **settings}
         self.listeners = {number: dict(listeners) for number in range(1, brokers + 1)}
         self.settings = {number: dict(settings) for number in range(1, brokers + 1)}
         self.programs = current_programs().absolute()
-        self.processes: dict[tuple[str, int], subprocess.Popen[bytes]] = {}
         # The first listener has the usual ports, so that `bootstrap` is its address.
         self.ports = {(next(iter(listeners), "PLAINTEXT"), number): self.port + number - 1 for number in self.listeners}
         self.secret_file = write_private(self.data / "secret", os.urandom(24).hex().encode())
-        (self.data / "logs").mkdir()
 
     def __enter__(self) -> Self:
         try:
@@ -148,17 +145,11 @@ class SecureCluster(Cluster):
     def address(self, listener: str, broker: int = 1) -> str:
         return f"127.0.0.1:{self.listener_port(listener, broker)}"
 
-    def controller_addresses(self) -> list[str]:
-        return [f"127.0.0.1:{self.port + 3000 + index}" for index in range(self.controllers)]
-
-    def binary(self, name: str) -> Path:
-        return self.programs / name
-
     def default_settings(self, broker: int) -> dict[str, Any]:
         listeners = self.listeners[broker]
-        settings: dict[str, Any] = {"controllers": ",".join(self.controller_addresses()), "shards": 1}
         if not listeners:
-            return settings | {"listen": self.address("PLAINTEXT", broker)}
+            return {"listen": self.address("PLAINTEXT", broker)}
+        settings: dict[str, Any] = {"listen": None}
         settings["listeners"] = ",".join(f"{name}://{self.address(name, broker)}" for name in listeners)
         settings["listener_security_protocol_map"] = ",".join(f"{name}:{kind}" for name, kind in listeners.items())
         settings["inter_broker_listener_name"] = next(iter(listeners))
@@ -171,20 +162,9 @@ class SecureCluster(Cluster):
                 settings |= {"sasl_oauthbearer_expected_issuer": ISSUER, "sasl_oauthbearer_expected_audience": AUDIENCE}
         return settings
 
-    def command(self, kind: str, number: int = 1, **overrides: Any) -> list[str]:
-        words = [str(self.binary(f"millrace-{kind}"))]
-        settings = {"id": number, "data": self.data / f"{kind}-{number}", "secret_file": self.secret_file}
-        settings["metrics"] = f"127.0.0.1:{self.metrics_port(kind, number)}"
-        if kind == "broker":
-            settings |= self.default_settings(number) | self.settings[number]
-        else:
-            words.append("serve")
-            addresses = self.controller_addresses()
-            settings |= {"listen": addresses[number - 1], "peers": ",".join(f"{i}={it}" for i, it in enumerate(addresses, 1))}
-        for name, given in (settings | overrides).items():
-            for value in given if isinstance(given, list) else [] if given is None else [given]:
-                words.append(f"--{name.replace('_', '-')}={str(value).lower() if isinstance(value, bool) else value}")
-        return words
+    def flags(self, kind: str, number: int) -> dict[str, Any]:
+        flags = super().flags(kind, number)
+        return flags | self.default_settings(number) | self.settings[number] if kind == "broker" else flags
 
     # --- Processes
 
@@ -204,20 +184,16 @@ class SecureCluster(Cluster):
             self.add_user_through_controller(ADMIN)
 
     def stop(self) -> None:
-        for kind, number in list(self.processes):
-            self.kill(kind, number)
+        self.kill_all()
 
     def start(self, kind: str, number: int = 1, wait: bool = True) -> None:
-        with (self.data / "logs" / f"{kind}-{number}.log").open("ab") as log:
-            self.processes[kind, number] = subprocess.Popen(self.command(kind, number), stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.spawn(kind, number)
         if wait:
             self.wait_ready(kind, number)
 
-    def kill(self, kind: str, number: int = 1, how: signal.Signals = signal.SIGKILL) -> None:
-        self.processes[kind, number].send_signal(how)
-        status = self.processes[kind, number].wait(SECONDS_MAX)
-        del self.processes[kind, number]
-        assert status == 0 or how == signal.SIGKILL, f"{kind} {number} exited with {status}"
+    def restart(self, kind: str, number: int = 1) -> None:
+        self.kill(kind, number)
+        self.start(kind, number)
 
     def restart_broker(self, number: int = 1, listeners: dict[str, str] | None = None, **settings: Any) -> None:
         """A controlled shutdown, and a start with these changes."""
@@ -227,33 +203,9 @@ class SecureCluster(Cluster):
         self.settings[number] |= settings
         self.start("broker", number)
 
-    def pid(self, kind: str = "broker", number: int = 1) -> int:
-        return self.processes[kind, number].pid
-
-    def is_running(self, kind: str = "broker", number: int = 1) -> bool:
-        return (kind, number) in self.processes and self.processes[kind, number].poll() is None
-
-    def wait_ready(self, kind: str = "broker", number: int = 1) -> None:
-        def is_ready() -> bool:
-            assert self.is_running(kind, number), f"{kind} {number} has exited:\n{self.log(kind, number)[-2000:]}"
-            return self.http(kind, number, "/readyz") is not None
-
-        wait_until(is_ready, f"{kind} {number} to be ready")
-
-    def log(self, kind: str = "broker", number: int = 1) -> str:
-        return (self.data / "logs" / f"{kind}-{number}.log").read_text(errors="replace")
-
-    def metric(self, name: str, broker: int = 1, **labels: str) -> float:
-        """The sum of a broker's samples that have these labels."""
-        samples = re.findall(rf"^{name}(\{{.*\}})? (\S+)$", self.http("broker", broker, "/metrics", SECONDS_MAX), re.MULTILINE)
-        return sum(float(value) for found, value in samples if all(f'{key}="{it}"' in found for key, it in labels.items()))
-
     def operate(self, *arguments: object, stdin: str = "") -> str:
         """The output of a `millrace-controller` command that must succeed."""
-        command = [self.binary("millrace-controller"), *arguments]
-        environment = os.environ | {"MILLRACE_CONTROLLERS": ",".join(self.controller_addresses())}
-        command += ["--secret-file", self.secret_file]
-        done = subprocess.run(list(map(str, command)), input=stdin, capture_output=True, text=True, timeout=SECONDS_MAX, env=environment)
+        done = self.execute("controller", *arguments, stdin=stdin)
         assert done.returncode == 0, done
         return done.stdout
 

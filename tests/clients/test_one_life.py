@@ -14,6 +14,7 @@ import pytest
 
 import wire
 from cluster import wait_until
+from launcher import Server
 from test_process import broker_command, spare_port, unmounted
 from wire import Connection, batch
 
@@ -105,12 +106,11 @@ def twin(cluster, topic, tmp_path):
     def start():
         shutil.copytree(cluster.data / "broker-1", tmp_path / "copy")
         command = broker_command(cluster, tmp_path / "copy", listen=f"127.0.0.1:{place.port}", number=1)
-        place.process = subprocess.Popen(list(map(str, command)), stderr=place.log.open("w"))
+        place.process = Server(command, place.log)
 
     place.start = start
     yield place
-    place.process.kill()
-    place.process.wait()
+    place.process.end()
 
 
 def produced(place, topic, value):
@@ -169,8 +169,7 @@ def test_a_process_that_was_stopped_while_another_took_over_appends_no_more(clus
     finally:
         if cluster.is_running():
             os.kill(own, signal.SIGCONT)
-        twin.process.kill()
-        twin.process.wait()
+        twin.process.end()
         if not cluster.is_running():
             cluster.start("broker")
         cluster.wait_ready()
@@ -202,7 +201,7 @@ def test_the_root_of_a_volume_is_a_data_directory(cluster, tmp_path):
     try:
         assert (directory / "lost+found").is_dir()
         for life in range(2):
-            process = subprocess.Popen(list(map(str, command)), stderr=subprocess.DEVNULL)
+            process = Server(command, tmp_path / "broker.log")
             try:
                 if life == 0:
                     # Once the new broker is in service, one of two partitions is placed on it.
@@ -211,8 +210,7 @@ def test_the_root_of_a_volume_is_a_data_directory(cluster, tmp_path):
                     wait_until(lambda: led_here(place, name), "a partition of the volume to be served")
             finally:
                 # The first life is killed, the last one says goodbye.
-                process.send_signal(signal.SIGTERM if life == 1 else signal.SIGKILL)
-                process.wait()
+                process.end(signal.SIGTERM if life == 1 else signal.SIGKILL)
         assert (directory / "lost+found").is_dir()
         assert not (directory / "stray").exists()
     finally:

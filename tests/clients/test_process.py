@@ -21,25 +21,14 @@ LOG_LINE = re.compile(r"^(\x1b\[\w+)*\d{4}-\d\d-\d\dT")
 
 
 def broker_command(cluster, data, listen=None, number=77, **flags):
-    controllers = ",".join(f"127.0.0.1:{cluster.port + 3000 + i}" for i in range(cluster.controllers))
-    settings = {
-        "id": number, "listen": listen or f"127.0.0.1:{spare_port(cluster)}", "controllers": controllers,
-        "data": data, "shards": 1, "secret-file": cluster.data / "secret", **flags,
-    }
-    return [cluster.binary("millrace-broker"), *as_flags(settings)]
+    listen = listen or f"127.0.0.1:{spare_port(cluster)}"
+    return cluster.command("broker", number, **{"data": data, "listen": listen, "metrics": None, **flags})
 
 
 def controller_command(cluster, data, listen=None, **flags):
     listen = listen or f"127.0.0.1:{spare_port(cluster)}"
-    settings = {
-        "id": 1, "listen": listen, "peers": f"1={listen}", "metrics": f"127.0.0.1:{spare_port(cluster, 60)}",
-        "data": data, "secret-file": cluster.data / "secret", **flags,
-    }
-    return [cluster.binary("millrace-controller"), "serve", *as_flags(settings)]
-
-
-def as_flags(settings):
-    return [part for name, value in settings.items() for part in (f"--{name}", str(value))]
+    settings = {"data": data, "listen": listen, "peers": f"1={listen}", "metrics": f"127.0.0.1:{spare_port(cluster, 60)}"}
+    return cluster.command("controller", 1, **settings | flags)
 
 
 def spare_port(cluster, first=50):
@@ -154,13 +143,7 @@ def test_damage_in_a_controllers_files_is_noticed(cluster):
     directory = cluster.data / f"controller-{number}"
     files = [path for path in sorted(directory.glob("**/*")) if path.is_file() and path.stat().st_size > 0]
     assert files
-    flags = {
-        "id": number, "listen": f"127.0.0.1:{cluster.port + 3000 + number - 1}",
-        "peers": ",".join(f"{i}=127.0.0.1:{cluster.port + 3000 + i - 1}" for i in (1, 2, 3)),
-        "metrics": f"127.0.0.1:{cluster.metrics_port('controller', number)}", "data": directory,
-        "secret-file": cluster.data / "secret",
-    }
-    command = [str(cluster.binary("millrace-controller")), "serve", *as_flags(flags)]
+    command = cluster.command("controller", number)
     try:
         for path in files:
             good = path.read_bytes()

@@ -1,8 +1,8 @@
 """The controllers as Kafka's clients see and change them through a broker, and brokers that find controllers by themselves."""
 
+import contextlib
 import json
 import subprocess
-import urllib.request
 
 import kafka
 import kafka.admin
@@ -10,7 +10,8 @@ import pytest
 
 import wire
 from cluster import wait_until
-from test_process import as_flags, broker_command, spare_port
+from launcher import Server, http_get
+from test_process import broker_command, spare_port
 
 DESCRIBE_QUORUM, UNREGISTER_BROKER, ADD_RAFT_VOTER, REMOVE_RAFT_VOTER = 55, 64, 80, 81
 CONTROLLERS = 3
@@ -22,17 +23,8 @@ INVALID_REQUEST, INCONSISTENT_CLUSTER_ID, DUPLICATE_VOTER, VOTER_NOT_FOUND = 42,
 @pytest.fixture
 def started():
     """Starts programs that do not outlive the test."""
-    processes = []
-
-    def start(command, log):
-        process = subprocess.Popen(list(map(str, command)), stderr=log.open("a"), stdin=subprocess.DEVNULL)
-        processes.append(process)
-        return process
-
-    yield start
-    for process in processes:
-        process.kill()
-        process.wait()
+    with contextlib.ExitStack() as servers:
+        yield lambda command, log: servers.enter_context(Server(command, log))
 
 
 def controller_address(cluster, number):
@@ -135,12 +127,10 @@ def test_the_quorum_is_described_and_changed_through_a_broker(cluster, tmp_path,
         assert voter["log_end_offset"] > 0 and voter["last_fetch_timestamp"] > 1_600_000_000_000
 
     port = spare_port(cluster)
-    flags = {
-        "id": 4, "listen": f"127.0.0.1:{port}", "join": controller_address(cluster, 1), "data": tmp_path / "4",
-        "metrics": f"127.0.0.1:{spare_port(cluster, 600)}", "secret-file": cluster.data / "secret",
-    }
+    flags = {"listen": f"127.0.0.1:{port}", "peers": None, "join": controller_address(cluster, 1), "data": tmp_path / "4"}
+    command = cluster.command("controller", 4, metrics=f"127.0.0.1:{spare_port(cluster, 600)}", **flags)
     log = tmp_path / "4.log"
-    joining = started([cluster.binary("millrace-controller"), "serve", *as_flags(flags)], log)
+    joining = started(command, log)
     wait_until(lambda: "controller started" in log.read_text(), "the new controller")
     own = directory_id((tmp_path / "4" / "identity").read_text().splitlines()[2].removeprefix("disk "))
     other = directory_id(disk(cluster, 1))
@@ -236,8 +226,4 @@ def live_brokers(admin):
 
 
 def is_ready(metrics_port):
-    try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{metrics_port}/readyz", timeout=5):
-            return True
-    except OSError:
-        return False
+    return http_get(f"127.0.0.1:{metrics_port}", "/readyz") is not None

@@ -10,6 +10,7 @@ import subprocess
 import pytest
 
 from cluster import wait_until
+from launcher import as_peers
 from release_cluster import BROKERS, CONTROLLERS, RECORDINGS, RELEASES, ReleaseCluster, current_programs
 from release_data import RESERVED, contents, produce
 from wire import NONE, Connection, batch
@@ -108,10 +109,12 @@ def migration(tmp_path):
     unpack(MIGRATED, tmp_path)
     cluster = ReleaseCluster(current_programs(), tmp_path)
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        cluster.controllers[1] = f"127.0.0.1:{taken.getsockname()[1]}"
+        addresses = cluster.controller_addresses()
+        addresses[1] = f"127.0.0.1:{taken.getsockname()[1]}"
+        command = cluster.command("controller", 2, listen=addresses[1], peers=as_peers(addresses))
 
         def run(*wrapper):
-            return subprocess.run([*wrapper, *cluster.command("controller", 2)], capture_output=True, text=True, timeout=60)
+            return subprocess.run([*wrapper, *command], capture_output=True, text=True, timeout=60)
 
         yield run, tmp_path / "controller-2"
 

@@ -6,13 +6,13 @@ import os
 import socket
 import struct
 import subprocess
-import urllib.request
 from pathlib import Path
 
 import pytest
 
 import hosts
 from cluster import ROOT, free_port, wait_until
+from launcher import Launcher
 from wire import CREATE_TOPICS, NONE, Connection, array, batch, frame, header, i8, i16, i32, string
 
 PROGRAMS = Path(os.environ.get("MILLRACE_BIN", ROOT / "target" / "quick"))
@@ -20,65 +20,43 @@ TOPIC = "t"
 NEW_KEY = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
 
 
-class Site:
+class Site(Launcher):
     """A controller and two brokers that are started one by one, each on its own host if there is a network."""
 
     def __init__(self, directory, network=None):
-        self.directory, self.network = directory, network
-        self.port = free_port(1, 2)
-        self.processes = {}
+        super().__init__(directory, free_port(1, 2), controllers=1, brokers=2)
+        self.programs, self.network = PROGRAMS.resolve(), network
 
     def address(self, name):
         return self.network.address(name) if self.network else "127.0.0.1"
 
-    @property
-    def controller(self):
-        return f"{self.address('c')}:{self.port + 3000}"
+    def host(self, kind, number):
+        return self.address(f"b{number}" if kind == "broker" else "c")
+
+    def on(self, name):
+        return self.network.on(name) if self.network else []
 
     def openssl(self, words):
-        subprocess.run(["openssl", *words.split()], cwd=self.directory, check=True, capture_output=True)
+        subprocess.run(["openssl", *words.split()], cwd=self.data, check=True, capture_output=True)
 
     def certify(self, name, extension="extendedKeyUsage=clientAuth", ca="ca"):
         """The flags for a new certificate. By default it is the least that a broker needs: no name, and for TLS clients only."""
-        if not (self.directory / f"{ca}.pem").exists():
+        if not (self.data / f"{ca}.pem").exists():
             self.openssl(f"req -x509 {NEW_KEY} -days 2 -subj /CN={ca} -keyout {ca}.key -out {ca}.pem")
         self.openssl(f"req -new {NEW_KEY} -subj /CN={name} -addext {extension} -keyout {name}.key -out {name}.csr")
         self.openssl(f"x509 -req -in {name}.csr -CA {ca}.pem -CAkey {ca}.key -copy_extensions copy -days 2 -out {name}.pem")
         self.trust(name, "ca", ca)
-        return ["--tls-cert", f"{name}.pem", "--tls-key", f"{name}.key", "--tls-ca", f"{name}.trusted"]
+        return [f"--tls-{flag}={self.data / name}.{suffix}" for flag, suffix in (("cert", "pem"), ("key", "key"), ("ca", "trusted"))]
 
     def trust(self, name, *authorities):
-        (self.directory / f"{name}.trusted").write_text("".join((self.directory / f"{ca}.pem").read_text() for ca in set(authorities)))
-
-    def start(self, name, program, *arguments, prefix=()):
-        command = [*prefix, *(self.network.on(name) if self.network else []), PROGRAMS.resolve() / program, *arguments, "--data", name]
-        with (self.directory / f"{name}.log").open("a") as log:
-            self.processes[name] = subprocess.Popen(list(map(str, command)), cwd=self.directory, stdout=log, stderr=log)
+        (self.data / f"{name}.trusted").write_text("".join((self.data / f"{ca}.pem").read_text() for ca in set(authorities)))
 
     def start_controller(self, *flags):
-        addresses = ["--listen", self.controller, "--peers", f"1={self.controller}", "--metrics", f"127.0.0.1:{self.port + 2000}"]
-        self.start("c", "millrace-controller", "serve", "--id", 1, *addresses, *flags)
+        self.spawn("controller", 1, *flags, prefix=self.on("c"))
 
     def start_broker(self, number, *flags, prefix=()):
-        host = self.address(f"b{number}")
-        addresses = ["--listen", f"{host}:{self.port + number - 1}", "--metrics", f"{host}:{self.port + 999 + number}"]
-        settings = ["--id", number, "--controllers", self.controller, "--shards", 2, "--tail-dir", "none"]
-        self.start(f"b{number}", "millrace-broker", *addresses, *settings, *flags, prefix=prefix)
-        wait_until(lambda: self.page(number, "readyz") is not None, f"broker {number} to be ready")
-
-    def stop(self, name):
-        process = self.processes.pop(name)
-        process.kill()
-        process.wait()
-
-    def page(self, number, path):
-        url = f"http://{self.address(f'b{number}')}:{self.port + 999 + number}/{path}"
-        with contextlib.suppress(OSError), urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=5) as page:
-            return page.read().decode()
-        return None
-
-    def log(self, name):
-        return (self.directory / f"{name}.log").read_text()
+        self.spawn("broker", number, *flags, prefix=[*prefix, *self.on(f"b{number}")], shards=2, tail_dir="none")
+        self.wait_ready("broker", number)
 
     def connect(self, number):
         connection = Connection.__new__(Connection)
@@ -105,9 +83,8 @@ class Site:
 def site(tmp_path):
     site = Site(tmp_path)
     yield site
-    for name in list(site.processes):
-        site.stop(name)
-        print(name, site.log(name))
+    site.kill_all()
+    print(*site.log_tails(), sep="\n")
 
 
 def start_with_certificates(site):
@@ -136,7 +113,7 @@ def test_a_local_client_without_a_certificate_opens_no_stream(site):
                 assert response[0] == 21, "nothing but a TLS alert"
             assert connection.is_closed()
     counted = 'millrace_replication_connection_failures_total{cause="authentication",peer="unknown",role="follower"} 2'
-    wait_until(lambda: counted in site.page(2, "metrics"), "both attempts to be counted")
+    wait_until(lambda: counted in site.http("broker", 2, "/metrics"), "both attempts to be counted")
 
 
 @pytest.mark.parametrize("foreign", [1, 2])
@@ -148,23 +125,22 @@ def test_a_broker_of_an_unknown_ca_is_refused_and_logged_until_the_ca_file_is_re
         site.start_broker(number, *flags[number])
     site.create_topic()
 
-    def warnings(name):
-        return [line for line in site.log(name).splitlines() if "WARN" in line and "authentication" in line]
+    def warnings(number):
+        return [line for line in site.log("broker", number).splitlines() if "WARN" in line and "authentication" in line]
 
-    wait_until(lambda: warnings("b1") and warnings("b2"), "both brokers to log the cause")
-    assert "not signed by this cluster's CA" in warnings(f"b{3 - foreign}")[0]
-    assert "does not trust the CA" in warnings(f"b{foreign}")[0]
+    wait_until(lambda: warnings(1) and warnings(2), "both brokers to log the cause")
+    assert "not signed by this cluster's CA" in warnings(3 - foreign)[0]
+    assert "does not trust the CA" in warnings(foreign)[0]
     site.trust(f"b{3 - foreign}", "ca", "other")
     site.assert_replicates()
-    wait_until(lambda: all("has recovered" in site.log(name) for name in ("b1", "b2")), "both brokers to log the recovery")
+    wait_until(lambda: all("has recovered" in site.log("broker", number) for number in (1, 2)), "both brokers to log the recovery")
 
 
 def test_clients_at_the_connection_limit_lock_out_other_clients_and_no_leader(site):
     site.start_controller()
     for number in (1, 2):
         site.start_broker(number)
-    command = [PROGRAMS / "millrace-controller", "configs", "set", "max.connections=5", "--controllers", site.controller]
-    subprocess.run(command, check=True, capture_output=True, timeout=60)
+    site.execute("controller", "configs", "set", "max.connections=5").check_returncode()
     with contextlib.ExitStack() as connections:
 
         def is_refused():
@@ -185,7 +161,7 @@ def test_clients_at_the_connection_limit_lock_out_other_clients_and_no_leader(si
 def test_a_leader_tries_every_address_of_a_name(site):
     if reason := hosts.missing():
         pytest.skip(reason)
-    names = site.directory / "hosts"
+    names = site.data / "hosts"
     names.write_text("::1 follower\n127.0.0.1 follower\n")
     site.start_controller()
     site.start_broker(1, prefix=["unshare", "--mount", "sh", "-c", f'mount --bind {names} /etc/hosts && exec "$@"', "sh"])

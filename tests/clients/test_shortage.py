@@ -2,12 +2,12 @@
 
 import resource
 import socket
-import subprocess
 import time
 
 import confluent_kafka
 
 from cluster import wait_until
+from launcher import Server, http_get
 from libraries import LIBRARIES, create_topic
 from test_process import broker_command, controller_command, spare_port
 
@@ -67,15 +67,6 @@ def test_a_broker_without_descriptors_goes_on_when_it_has_some(cluster, topic):
     producing.finish(cluster.bootstrap)
 
 
-def ready(port):
-    try:
-        with socket.create_connection(("127.0.0.1", port), timeout=5) as connection:
-            connection.sendall(b"GET /readyz HTTP/1.0\r\n\r\n")
-            return b" 200 " in connection.recv(100)
-    except OSError:
-        return False
-
-
 def test_a_flood_of_connections_leaves_descriptors_to_logs(cluster, topic, tmp_path):
     quorum, metrics = spare_port(cluster, 100), spare_port(cluster, 110)
     port, own_metrics = spare_port(cluster, 120), spare_port(cluster, 130)
@@ -91,8 +82,8 @@ def test_a_flood_of_connections_leaves_descriptors_to_logs(cluster, topic, tmp_p
     processes, flood = [], []
     try:
         for command in commands:
-            processes.append(subprocess.Popen(list(map(str, command)), stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
-        wait_until(lambda: ready(own_metrics), "the broker to be ready")
+            processes.append(Server(command, tmp_path / "servers.log"))
+        wait_until(lambda: http_get(f"127.0.0.1:{own_metrics}", "/readyz") is not None, "the broker to be ready")
         create_topic(bootstrap, topic, segment_bytes=SEGMENT_BYTES)
         producing = Producing(bootstrap, topic)
         producing.send(1)
@@ -110,5 +101,4 @@ def test_a_flood_of_connections_leaves_descriptors_to_logs(cluster, topic, tmp_p
         for connection in flood:
             connection.close()
         for process in processes:
-            process.kill()
-            process.wait()
+            process.end()

@@ -1,10 +1,12 @@
 """A controller name that resolves slowly, or never, delays no start, stop or status."""
 
 import os
+import signal
 import subprocess
 from pathlib import Path
 
-from cluster import running_cluster, wait_until
+from cluster import running_cluster
+from launcher import Server
 
 
 def test_a_lookup_that_never_returns_blocks_nothing(tmp_path):
@@ -20,12 +22,8 @@ def test_a_lookup_that_never_returns_blocks_nothing(tmp_path):
         subprocess.run([program, "check", f"--controllers=silent.invalid:{port}"], env=environment, timeout=60, check=True)
 
         cluster.kill("broker")
-        flags = ["--id=2", f"--listen={cluster.bootstrap}", f"--metrics=127.0.0.1:{cluster.metrics_port('broker')}", "--tail-dir=none"]
-        flags += [secret, f"--data={tmp_path / 'data'}", f"--controllers=silent.invalid:{port},slow.invalid:{port}"]
-        with subprocess.Popen([program, *flags], env=environment) as broker:
-            try:
-                wait_until(lambda: cluster.http("broker", 1, "/readyz"), "the broker to register")
-                broker.terminate()
-                assert broker.wait(60) == 0
-            finally:
-                broker.kill()
+        controllers = f"silent.invalid:{port},slow.invalid:{port}"
+        command = cluster.command("broker", 1, id=2, data=tmp_path / "data", controllers=controllers, shards=None, tail_dir="none")
+        with Server(command, tmp_path / "broker.log", env=environment) as broker:
+            cluster.wait_ready("broker", 1)
+            assert broker.end(signal.SIGTERM) == 0

@@ -7,8 +7,9 @@ import subprocess
 import pytest
 
 from cluster import ROOT, Cluster, wait_until
+from launcher import Server
 from libraries import LIBRARIES, Record, create_topic
-from test_process import as_flags, broker_command
+from test_process import broker_command
 
 NAMES = ("MILLRACE_TLS_CERT", "MILLRACE_TLS_KEY", "MILLRACE_TLS_CA")
 
@@ -84,17 +85,11 @@ def test_who_has_no_certificate_is_kept_out_and_both_sides_say_why(secured, tmp_
     assert done.returncode == 1 and len(done.stderr.splitlines()) == 1, done.stderr
     assert "the peer uses TLS, but this process has no certificate; set --tls-cert" in done.stderr
     log = tmp_path / "broker.log"
-    command = list(map(str, broker_command(secured, tmp_path / "plain")))
-    with log.open("w") as stderr:
-        broker = subprocess.Popen(command, stderr=stderr, stdin=subprocess.DEVNULL, env=without_tls())
-    try:
+    with Server(broker_command(secured, tmp_path / "plain"), log, env=without_tls()) as broker:
         wait_until(lambda: "the peer uses TLS, but this process" in log.read_text(), "the broker to say why it is refused")
         heard = secured.data / "logs" / "controller-1.log"
         wait_until(lambda: "it does not speak TLS" in heard.read_text(), "the controller to say whom it refused")
         assert broker.poll() is None
-    finally:
-        broker.kill()
-        broker.wait()
     assert "77" not in [line.split()[0] for line in operate(secured, "brokers").stdout.splitlines()[1:]]
 
 
@@ -102,7 +97,7 @@ def test_a_broker_says_which_file_is_wrong(secured, tmp_path):
     for name, flag, word in zip(NAMES, ("tls-cert", "tls-key", "tls-ca"), ("certificate", "private key", "certificate")):
         empty = tmp_path / flag
         empty.touch(mode=0o600)
-        command = [*broker_command(secured, tmp_path / "data"), *as_flags({flag: empty})]
+        command = broker_command(secured, tmp_path / "data", **{flag: empty})
         done = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=60)
         assert done.returncode == 1, name
         assert f"{empty} holds no {word} in PEM" in done.stderr.splitlines()[-1], done.stderr

@@ -41,19 +41,12 @@ def site(tmp_path):
             site.assert_replicates()
             yield site
         finally:
-            for name in list(site.processes):
-                site.stop(name)
-                print(name, site.log(name))
-
-
-def metric(site, name, label=""):
-    """The sum over the shards of broker 1."""
-    lines = site.page(1, "metrics").splitlines()
-    return sum(float(line.split()[-1]) for line in lines if line.startswith(name + "{") and label in line)
+            site.kill_all()
+            print(*site.log_tails(), sep="\n")
 
 
 def fallbacks(site, reason):
-    return metric(site, "millrace_zero_copy_fallbacks_total", f'reason="{reason}"')
+    return site.metric("millrace_zero_copy_fallbacks_total", reason=reason)
 
 
 def produce(site, value):
@@ -72,7 +65,7 @@ def stalled_fetch(site, offset):
     connection.socket.connect((site.address("b1"), site.port))
     connection.send(frame(fetch_request(TOPIC, offset=offset)))
     connection.socket.recv(1, socket.MSG_PEEK)
-    wait_until(lambda: metric(site, PINNED) >= RECORD_BYTES * 0.8, "the response to be pinned")
+    wait_until(lambda: site.metric(PINNED) >= RECORD_BYTES * 0.8, "the response to be pinned")
     return connection
 
 
@@ -84,26 +77,26 @@ def test_a_pinned_response_survives_the_recycling_of_the_tail(site):
         # More than the shard's half of the tail.
         for _ in range((TAIL_MIB << 20) * 3 // 4 // RECORD_BYTES):
             produce(site, bytes(RECORD_BYTES))
-        assert metric(site, PINNED) >= RECORD_BYTES * 0.8
+        assert site.metric(PINNED) >= RECORD_BYTES * 0.8
         assert value in consumer.answer().content
-        wait_until(lambda: metric(site, PINNED) == 0, "the notification")
+        wait_until(lambda: site.metric(PINNED) == 0, "the notification")
         wait_until(lambda: fallbacks(site, "kernel_copied") >= 2, "the consumer's connection to fall back")
-        copied = metric(site, "millrace_sent_bytes_total", 'method="copied"')
+        copied = site.metric("millrace_sent_bytes_total", method="copied")
         assert value in consumer.fetch(TOPIC, offset=offset)[2]
-        wait_until(lambda: metric(site, "millrace_sent_bytes_total", 'method="copied"') >= copied + RECORD_BYTES, "the copy to be counted")
-    assert metric(site, "millrace_sent_bytes_total", 'method="zero_copy"') == 0
+        wait_until(lambda: site.metric("millrace_sent_bytes_total", method="copied") >= copied + RECORD_BYTES, "the copy to be counted")
+    assert site.metric("millrace_sent_bytes_total", method="zero_copy") == 0
 
 
 def test_a_killed_broker_restarts_although_a_consumer_had_pinned_a_response(site):
     with stalled_fetch(site, produce(site, os.urandom(RECORD_BYTES))) as consumer:
-        site.stop("b1")
+        site.kill("broker", 1)
         site.start_broker(1, *site.leader_flags)
         with pytest.raises(ConnectionResetError):
             consumer.answer()
 
 
 def test_sends_are_copied_when_memlock_runs_out(site):
-    resource.prlimit(site.processes["b1"].pid, resource.RLIMIT_MEMLOCK, (0, 0))
+    resource.prlimit(site.pid("broker", 1), resource.RLIMIT_MEMLOCK, (0, 0))
     value = os.urandom(RECORD_BYTES)
     offset = produce(site, value)
     with site.connect(1) as consumer:
@@ -112,4 +105,4 @@ def test_sends_are_copied_when_memlock_runs_out(site):
     # Older kernels do not count SENDMSG_ZC against the limit.
     if tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 15):
         assert fallbacks(site, "memlock") == 2
-        wait_until(lambda: "cannot lock memory for zero-copy sends" in site.log("b1"), "the warning")
+        wait_until(lambda: "cannot lock memory for zero-copy sends" in site.log("broker", 1), "the warning")
