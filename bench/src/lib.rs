@@ -1,4 +1,4 @@
-//! Load generator and host ceilings. `millrace-bench` is its command line. The `millrace` command reuses its version negotiation, codecs and clock.
+//! Load generator and host ceilings. `millrace-bench` is its command line. It connects through `kafka_client`. The `millrace` command reuses its codecs.
 //!
 //! A command that loads a server runs on one thread and one monoio runtime. In a closed loop every connection keeps a window of requests in
 //! flight, which finds the peak; in an open loop records are sent at a fixed rate, which finds the latency.
@@ -11,9 +11,8 @@
 //!    fetch  follow  verify                   reading: requests, the end of a topic, the check of what came back
 //!    stamp  filler  codec  keys  idempotence what records and batches are made of
 //!    meter  run  report  process             what is counted, shown and written
-//!    window  connection  versions            which requests are in flight; frames; which versions both sides speak
-//!    client_id                               the name that brokers see
-//!    one_record                              a single record, for smoke and failover
+//!    window                                  which requests are in flight
+//!    one_record                              a single record, for failover
 //! offsets  groups                            commits of many groups, and what is asked of their coordinators
 //! failover                                   the time that a killed process is missed
 //! compare                                    this program itself as a child, against two targets in turns
@@ -25,11 +24,8 @@
 
 pub mod answers;
 pub mod bounds;
-pub mod client_id;
-pub mod clock;
 pub mod codec;
 pub mod compare;
-pub mod connection;
 pub mod consume;
 pub mod e2e;
 pub mod failover;
@@ -60,16 +56,27 @@ pub mod timer;
 pub mod topic;
 pub mod units;
 pub mod verify;
-pub mod versions;
 pub mod window;
 pub mod workload;
+
+// Releases had these modules here.
+pub use kafka_client::{client_id, clock, versions};
+
+/// The connections of the client crate.
+pub mod connection {
+    pub use kafka_client::connection::{Connection, Frames, Sender, connect, within};
+    pub use kafka_client::request::encode_request;
+}
 
 use std::future::Future;
 
 use anyhow::Context;
 
+pub const CLIENT_ID: &str = "millrace-bench";
+
 /// Runs a command on this thread's runtime.
 fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    client_id::set(CLIENT_ID);
     monoio::RuntimeBuilder::<monoio::FusionDriver>::new()
         .enable_timer()
         .build()

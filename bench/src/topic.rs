@@ -1,7 +1,6 @@
 //! What commands ask of a cluster around a run: create and delete a topic, find its id and its leaders.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -13,7 +12,9 @@ use wire::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataRe
 use wire::{ApiKey, Array, ErrorCode, Uuid};
 
 use crate::connection::Connection;
+
 use crate::versions::{TOPIC_NAME_VERSION_MAX, Versions};
+pub use kafka_client::error::Refusal;
 
 /// The first version of CreateTopics in which a replication factor of -1 leaves the choice to the broker (KIP-464).
 const BROKER_DEFAULT_VERSION: i16 = 4;
@@ -48,36 +49,6 @@ impl Topic {
 pub struct Leader {
     pub partition: i32,
     pub address: String,
-}
-
-/// What a broker answered instead of doing what it was asked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Refusal(pub i16);
-
-impl fmt::Display for Refusal {
-    /// The name, which is what one searches for.
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match ErrorCode::from_i16(self.0) {
-            Some(known) => formatter.write_str(known.name()),
-            None => write!(formatter, "error code {}", self.0),
-        }
-    }
-}
-
-impl std::error::Error for Refusal {}
-
-impl Refusal {
-    /// Whether it is how a partition answers whose leader is just being found.
-    pub fn is_passing(self) -> bool {
-        matches!(
-            ErrorCode::from_i16(self.0),
-            Some(
-                ErrorCode::NotLeaderOrFollower
-                    | ErrorCode::LeaderNotAvailable
-                    | ErrorCode::UnknownTopicOrPartition
-            )
-        )
-    }
 }
 
 pub fn check(code: i16) -> Result<()> {

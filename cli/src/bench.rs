@@ -1,12 +1,14 @@
 //! `millrace-bench`: the command line. Every command lives in a file of its own in the library; a failure is one line on stderr and exit
 //! status 1.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use bench::{
     compare, consume, e2e, failover, limits, offsets, page, produce, ramp, sink, smoke, suite,
 };
 use clap::{CommandFactory, Parser, Subcommand};
+use kafka_client::settings::Settings;
 
 /// Load generator and benchmark suite for Millrace and other Kafka brokers.
 #[derive(Parser)]
@@ -14,6 +16,9 @@ use clap::{CommandFactory, Parser, Subcommand};
 struct Arguments {
     #[command(subcommand)]
     command: Command,
+    /// A properties file with the TLS and SASL settings, as for `millrace`
+    #[arg(long, global = true, value_name = "FILE", value_parser = process_support::parse::path())]
+    command_config: Option<PathBuf>,
 }
 
 #[derive(Subcommand)]
@@ -57,6 +62,9 @@ pub fn main() -> ExitCode {
         Err(error) if error.use_stderr() => return fail(&one_line(&error)),
         Err(help) => help.exit(),
     };
+    if let Err(error) = Settings::install(arguments.command_config.as_deref(), bench::CLIENT_ID) {
+        return fail(&format!("{error:#}"));
+    }
     let result = match arguments.command {
         Command::Smoke(arguments) => smoke::run(arguments),
         Command::Produce(arguments) => produce::run(arguments),

@@ -38,6 +38,9 @@ enum Command {
         /// Address of any broker. With several addresses, the test runs once for each
         #[arg(long, value_name = "HOST:PORT,...", value_parser = parse::addresses)]
         bootstrap: Addresses,
+        /// A properties file with the TLS and SASL settings, as for `millrace`
+        #[arg(long, value_name = "FILE", value_parser = parse::path())]
+        command_config: Option<PathBuf>,
     },
     /// List or delete the unassigned partitions in stray/ of the data directory. The broker may be running
     Strays {
@@ -67,7 +70,13 @@ pub fn main() -> ExitCode {
     abort_on_panic();
     let result = match command_line.command {
         Some(Command::Check) => check::run(&command_line.settings),
-        Some(Command::Smoke { bootstrap }) => bootstrap.0.iter().try_for_each(|it| smoke::run(it)),
+        Some(Command::Smoke {
+            bootstrap,
+            command_config,
+        }) => {
+            kafka_client::settings::Settings::install(command_config.as_deref(), "millrace-smoke")
+                .and_then(|_| bootstrap.0.iter().try_for_each(|it| smoke::run(it)))
+        }
         Some(Command::Strays { topic, delete }) => strays(
             command_line.settings.data.as_deref(),
             topic.as_deref(),

@@ -3,14 +3,14 @@
 mod admin;
 mod args;
 mod credentials;
+pub(crate) mod embedded;
 mod serve;
 
 use self::args::{Command, CommandLine};
+pub(crate) use self::credentials::CredentialArgs;
 use crate::server_args::Server;
-use anyhow::Context;
 use clap::CommandFactory;
 use process_support::logging::LogFormat;
-use rustix::fs::Mode;
 use std::process::ExitCode;
 
 const LOG_FILTER_DEFAULT: &str = "warn,controlplane=info,control_api::tls=info,openraft=error";
@@ -31,13 +31,6 @@ pub fn main() -> ExitCode {
     };
     process_support::logging::init(LOG_FILTER_DEFAULT, log_format);
     warnings.log();
-    // The Raft log and the snapshots hold SCRAM keys.
-    rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build();
-    let ended = runtime
-        .context("cannot start the async runtime")
-        .and_then(|runtime| runtime.block_on(admin::run(command)));
+    let ended = admin::block_on(command);
     ended.unwrap_or_else(|error| Server::Controller.fail(&format!("{error:#}"), log_format))
 }

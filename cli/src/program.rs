@@ -1,18 +1,28 @@
 //! `millrace`: parses the command line, runs a subcommand and turns its result into an exit status.
 
+use crate::controller::embedded::{self, Embedded};
 use crate::output::{self, StdoutClosed};
-use crate::{acl, cluster, dev, generate, group, topic, user};
-use clap::{CommandFactory, Parser, Subcommand};
+use crate::profile::{self, Profile};
+use crate::{acl, cluster, dev, generate, group, partition, quota, top, topic, transaction, user};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use process_support::printable::printable_lines;
 use std::process::ExitCode;
 
-/// Run a local Millrace cluster, and manage the topics, consumer groups, users and ACLs of any cluster
+/// Run a local Millrace cluster, and operate any cluster
 #[derive(Parser)]
 #[command(name = "millrace", version = process_support::process::BUILD)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
+    /// Take the cluster's addresses and credentials from this profile, or from this file if it has a `/`. Flags and variables override it
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_CLIENT_PROFILE",
+        value_name = "NAME"
+    )]
+    profile: Option<String>,
 }
 
 #[derive(Subcommand)]
@@ -23,12 +33,26 @@ enum Command {
     Topic(topic::Arguments),
     /// Inspect and manage consumer groups
     Group(group::Arguments),
-    /// Inspect the cluster
+    /// Elect leaders, and move single partitions
+    Partition(partition::Arguments),
+    /// List and abort transactions
+    #[command(alias = "transaction")]
+    Txn(transaction::Arguments),
+    /// Inspect the cluster and change its configs, through its brokers
     Cluster(cluster::Arguments),
+    /// Show brokers, shards, topic rates, group lag and moves, live
+    Top(top::Arguments),
+    #[command(flatten)]
+    Embedded(Box<Embedded>),
+    /// Manage client quotas
+    Quota(quota::Arguments),
     /// Manage the users that log in with SCRAM or PLAIN
     User(user::Arguments),
     /// Manage access control lists
     Acl(Box<acl::Arguments>),
+    /// Manage connection profiles
+    #[command(subcommand)]
+    Profile(profile::Command),
     /// Print a shell completion script
     Completions {
         /// The shell to write the script for
@@ -40,7 +64,18 @@ enum Command {
 }
 
 pub fn main() -> ExitCode {
-    let cli = match Cli::try_parse() {
+    // The profile supplies required flags, so the first pass must accept a command line that lacks them.
+    let lenient = Cli::command().ignore_errors(true).try_get_matches();
+    let profile = match lenient.map_or_else(|_| Ok(Profile::default()), |it| Profile::selected(&it))
+    {
+        Ok(profile) => profile,
+        Err(error) => {
+            output::report(&error);
+            return ExitCode::FAILURE;
+        }
+    };
+    let matches = profile.apply(Cli::command()).try_get_matches();
+    let cli = match matches.and_then(|it| Cli::from_arg_matches(&it)) {
         Ok(cli) => cli,
         Err(help) if !help.use_stderr() => help.exit(),
         // Every Millrace program exits with 1 on a usage error. clap would exit with 2.
@@ -50,7 +85,7 @@ pub fn main() -> ExitCode {
         }
     };
     match run(cli.command) {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(status) => status,
         Err(error) if error.is::<StdoutClosed>() => ExitCode::SUCCESS,
         Err(error) => {
             output::report(&error);
@@ -59,8 +94,14 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run(command: Command) -> anyhow::Result<()> {
-    match command {
+fn run(command: Command) -> anyhow::Result<ExitCode> {
+    let result = match command {
+        Command::Embedded(command) => return embedded::run(*command),
+        Command::Partition(arguments) => partition::run(arguments),
+        Command::Txn(arguments) => transaction::run(arguments),
+        Command::Top(arguments) => top::run(arguments),
+        Command::Quota(arguments) => quota::run(arguments),
+        Command::Profile(command) => profile::run(command),
         Command::Dev(arguments) => dev::run(arguments),
         Command::Topic(arguments) => topic::run(arguments),
         Command::Group(arguments) => group::run(arguments),
@@ -81,5 +122,6 @@ fn run(command: Command) -> anyhow::Result<()> {
             ];
             generate::run(command, programs)
         }
-    }
+    };
+    result.map(|()| ExitCode::SUCCESS)
 }

@@ -1,8 +1,6 @@
 //! `millrace user`: the SCRAM credentials with which clients log in (KIP-554). The password is salted here and never sent.
 
-use crate::client::Client;
-use crate::client::error::{check, code_of};
-use crate::client::options::ClientOptions;
+use crate::client_options::ClientOptions;
 use crate::output::Format;
 use crate::password;
 use anyhow::{Context, Result, ensure};
@@ -10,17 +8,16 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, value_parser};
 use control_api::security::scram::{ITERATIONS_MAX, ITERATIONS_MIN, ScramMechanism};
 use controlplane::operator::Table;
+use kafka_client::Client;
+use kafka_client::error::{check, code_of};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use wire::messages::alter_user_scram_credentials::{
-    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, ScramCredentialDeletion,
-    ScramCredentialUpsertion,
+    AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
-use wire::messages::describe_user_scram_credentials::{
-    DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
-};
-use wire::{ApiKey, Array, ErrorCode};
+use wire::messages::describe_user_scram_credentials::DescribeUserScramCredentialsRequest;
+use wire::{Array, ErrorCode};
 
 #[derive(Args)]
 pub(crate) struct Arguments {
@@ -123,23 +120,18 @@ async fn create(
 async fn list(client: &mut Client, format: Format) -> Result<()> {
     let request = DescribeUserScramCredentialsRequest { users: None };
     let mut users: BTreeMap<String, BTreeMap<&str, i32>> = BTreeMap::new();
-    let response = client.call_any(
-        (ApiKey::DescribeUserScramCredentials, 0),
-        |out, version| request.encode(out, version),
-        |reader, version| {
-            let response = DescribeUserScramCredentialsResponse::decode(reader, version)?;
-            check(response.error_code, response.error_message)?;
-            for result in response.results.iter() {
-                check(result.error_code, result.error_message)?;
-                let credentials = result.credential_infos.iter().map(|info| {
-                    let mechanism = ScramMechanism::from_code(info.mechanism);
-                    (mechanism.map_or("UNKNOWN", |it| it.name()), info.iterations)
-                });
-                users.insert(result.user.to_owned(), credentials.collect());
-            }
-            Ok(())
-        },
-    );
+    let response = client.call_any(&request, |response| {
+        check(response.error_code, response.error_message)?;
+        for result in response.results.iter() {
+            check(result.error_code, result.error_message)?;
+            let credentials = result.credential_infos.iter().map(|info| {
+                let mechanism = ScramMechanism::from_code(info.mechanism);
+                (mechanism.map_or("UNKNOWN", |it| it.name()), info.iterations)
+            });
+            users.insert(result.user.to_owned(), credentials.collect());
+        }
+        Ok(())
+    });
     response.await.context("cannot list the users")?;
     let mut table = Table::new(&["user", "mechanisms", "iterations"]);
     for (name, credentials) in users {
@@ -189,14 +181,9 @@ async fn delete_credential(
 }
 
 async fn alter(client: &mut Client, request: &AlterUserScramCredentialsRequest<'_>) -> Result<()> {
-    let response = client.call_any(
-        (ApiKey::AlterUserScramCredentials, 0),
-        |out, version| request.encode(out, version),
-        |reader, version| {
-            let response = AlterUserScramCredentialsResponse::decode(reader, version)?;
-            let mut results = response.results.iter();
-            results.try_for_each(|result| check(result.error_code, result.error_message))
-        },
-    );
+    let response = client.call_any(request, |response| {
+        let mut results = response.results.iter();
+        results.try_for_each(|result| check(result.error_code, result.error_message))
+    });
     response.await
 }

@@ -3,6 +3,7 @@
 //! A leader change leaves some proposals of unknown fate, so every command may be proposed again: the second time changes
 //! nothing more. A new command comes with a higher feature level and is proposed only once the cluster is at that level.
 
+use control_api::balancing::AutomaticMove;
 use control_api::codec::{self, Format};
 use control_api::formats;
 use control_api::frame::REQUEST_BYTES_MAX;
@@ -122,6 +123,11 @@ pub enum MetaCommand {
         broker: RegisteredBroker,
         epochs: Vec<NewEpoch>,
     },
+    MoveReplicas(Vec<AutomaticMove>),
+    SetManualTopic {
+        topic: TopicId,
+        is_manual: bool,
+    },
 }
 
 formats! {
@@ -151,6 +157,8 @@ formats! {
         150 SetEndpoints { broker: RegisteredBroker, endpoints: Vec<Endpoint> },
         151 ChangeStorage(StorageChange),
         152 BeginEpochs { broker: RegisteredBroker, epochs: Vec<NewEpoch> },
+        153 MoveReplicas(Vec<AutomaticMove>),
+        154 SetManualTopic { topic: TopicId, is_manual: bool },
     }
 }
 
@@ -188,6 +196,7 @@ impl Command for MetaCommand {
             | MetaCommand::SetEndpoints { .. } => Level::SECURITY,
             MetaCommand::ChangeStorage(_) => Level::RESOURCE_LIMITS,
             MetaCommand::BeginEpochs { .. } => Level::RECOVERY,
+            MetaCommand::MoveReplicas(_) | MetaCommand::SetManualTopic { .. } => Level::BALANCING,
         }
     }
 

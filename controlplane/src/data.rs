@@ -82,6 +82,15 @@ impl DataDirectory {
         })
     }
 
+    /// Keeps a controller from starting while the lock lives. Unlike opening the directory, it migrates nothing.
+    pub(crate) fn lock_for_backup(path: &Path) -> anyhow::Result<File> {
+        let shown = path.display();
+        if !path.join(IDENTITY_FILE).exists() {
+            bail!("{shown} is not a controller's data directory");
+        }
+        lock(path).context("a backup needs a stopped controller")
+    }
+
     /// No controller starts on the directory until [`Self::finish_restore`] has run.
     pub(crate) fn begin_restore(&self) -> anyhow::Result<()> {
         make_private(&self.group("meta"));

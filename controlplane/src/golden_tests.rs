@@ -25,6 +25,7 @@ use values::{
     offsets_commands, offsets_image, quorum_changes, requests, responses, updates,
 };
 
+mod balancing;
 mod recovery;
 mod replica_health;
 mod replica_state;
@@ -98,6 +99,7 @@ fn every_version_of_everything_is_still_read() {
             transactions::requests(),
             storage_health::requests(),
             recovery::requests(),
+            balancing::requests(),
         ]
         .concat(),
         &mut known,
@@ -110,7 +112,7 @@ fn every_version_of_everything_is_still_read() {
             vec![settings],
             security::responses(),
             transactions::responses(),
-            vec![storage_health::response()],
+            vec![storage_health::response(), balancing::response()],
             recovery::responses(),
         ]
         .concat(),
@@ -136,6 +138,7 @@ fn every_version_of_everything_is_still_read() {
             replica_health::commands(),
             security::commands(),
             vec![storage_health::acknowledge(90), recovery::command()],
+            balancing::commands(),
         ]
         .concat(),
         &mut known,
@@ -164,6 +167,7 @@ fn every_version_of_everything_is_still_read() {
             RESERVATIONS,
             replica_state::IMAGE,
             recovery::STATE,
+            balancing::STATE,
         ]
         .map(str::to_owned),
     );
@@ -187,6 +191,15 @@ fn the_replica_state_section_and_its_digest_never_change() {
     assert_eq!(golden(replica_state::IMAGE, || bytes.clone()), bytes);
     assert_eq!(codec::decode(&bytes), Ok(image));
     assert_eq!(digest, 9_198_675_662_650_149_498);
+}
+
+#[test]
+fn the_balancing_sections_are_still_read() {
+    let state = balancing::state();
+    let bytes = codec::encode_at(Level::BALANCING, &state);
+    let stored = golden(balancing::STATE, || bytes.clone());
+    assert_eq!(stored, bytes);
+    assert_eq!(codec::decode(&stored), Ok(state));
 }
 
 /// They are of one kind, so one file of that kind does not show them all.

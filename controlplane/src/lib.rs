@@ -5,6 +5,7 @@
 
 mod admission;
 mod backend;
+pub mod backup;
 mod balance;
 mod clock;
 pub mod command;

@@ -1,14 +1,15 @@
 //! What an operator asks a running control plane, printed as tables or as JSON.
 
 mod answers;
+mod balancer;
 mod brokers;
 mod configs;
 mod cordon;
+mod decommission;
 mod dump;
 mod features;
 mod groups;
 mod health;
-mod kafka;
 mod moves;
 mod partition_health;
 mod quorum;
@@ -20,13 +21,16 @@ mod table;
 mod topics;
 mod transactions;
 mod users;
+mod waiting;
 
 pub use answers::{Answer, Form};
+pub use balancer::{balancer_status, set_balancer_mode, set_maintenance, set_manual_topics};
 pub use brokers::remove_broker;
 pub use configs::{configs, set_configs};
 pub use cordon::set_cordoned;
 pub use dump::dump;
-pub use groups::{Target, assignment, delete_groups, describe_group, lag_of, reset_group};
+pub use groups::{Target, delete_groups, describe_group, lag_of, reset_group};
+pub use kafka_client::groups::assignment;
 pub use moves::{Move, move_replicas};
 pub use quorum::{change_quorum, quorum};
 pub use reset_target::TargetArgs;
@@ -94,12 +98,14 @@ pub async fn ask(
     };
     Ok(match question {
         Question::Status => {
-            let (mut findings, storage, summary, transactions) = tokio::join!(
+            let (mut findings, storage, summary, transactions, balancer) = tokio::join!(
                 partition_health::find(client, &newest.image),
                 storage_health::find(client, &newest.image),
                 security::summary(client, &answers, newest),
-                transactions::summary(client, &answers)
+                transactions::summary(client, &answers),
+                balancer::summary(client, &newest.image)
             );
+            findings.warnings.extend(balancer.warning.clone());
             findings.problems.extend(storage.problems);
             findings.warnings.extend(storage.warnings);
             (findings.warnings).extend(configs::batch_limit_warning(&newest.image));
@@ -118,6 +124,7 @@ pub async fn ask(
                 findings,
                 summary.ok().as_ref(),
                 transactions.ok().as_ref(),
+                &balancer,
                 form,
             )
         }
@@ -207,6 +214,7 @@ fn status(
     findings: Findings,
     summary: Option<&SecuritySummary>,
     transactions: Option<&TransactionSummary>,
+    balancer: &balancer::Summary,
     form: Form,
 ) -> Answer {
     let problems = [health::problems(answers), findings.problems].concat();
@@ -241,6 +249,7 @@ fn status(
                 "groups": newest.offset_groups,
                 "committed_offsets": newest.committed_offsets,
                 "transactions": transactions.map(transactions::to_json),
+                "balancer": balancer.json,
                 "listeners": listeners,
                 "users": summary.map(|it| it.users.len()),
                 "acls": summary.map(|it| it.acl_count),
@@ -264,6 +273,7 @@ fn status(
                 newest.committed_offsets,
             ));
             text.extend(transactions.map(transactions::to_text));
+            text.push_str(&balancer.text);
             text.extend(summary.map(|it| {
                 let (users, acls, entities) = (it.users.len(), it.acl_count, it.quota_entity_count);
                 format!("{users} users, {acls} ACLs, {entities} entities with quotas\n")

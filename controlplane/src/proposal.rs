@@ -17,6 +17,7 @@ use config_tables::topic_config::{
     DELETE_TOPIC_ENABLE, WRITE_CACHING_DEFAULT, broker_configs, broker_key, broker_value,
     check_broker_config, check_compaction_lags, check_topic_config, topic_key,
 };
+use control_api::balancing::{BROKER_STATE, KEY_PREFIX};
 use control_api::cordon::{ALL_LOG_DIRS, CORDONED_LOG_DIRS, log_dirs};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
@@ -50,6 +51,7 @@ pub fn config_changes(
         for operation in &change.operations {
             check_level(image.feature_level, operation)?;
             check_cordon(image.feature_level, &change.resource, operation)?;
+            check_balancer(image.feature_level, &change.resource, operation)?;
             budget.admit_operation(&current, operation)?;
             table.check_operation(operation, &mut list_defaults)?;
         }
@@ -107,6 +109,26 @@ fn check_cordon(
         format!("When {name} is set to {ALL_LOG_DIRS}, it must not contain other values")
     } else {
         return Ok(());
+    };
+    Err(ControlError::InvalidConfig(text))
+}
+
+/// A broker's state is set for that broker, and the balancer's other keys for the cluster.
+fn check_balancer(
+    level: Level,
+    resource: &ConfigResource,
+    operation: &ConfigOperation,
+) -> Result<(), ControlError> {
+    let (ConfigOperation::Set(name, _), ConfigResource::Broker(broker)) = (operation, resource)
+    else {
+        return Ok(());
+    };
+    let text = match (name == BROKER_STATE, broker) {
+        _ if !name.starts_with(KEY_PREFIX) => return Ok(()),
+        _ if level < Level::BALANCING => format!("{name} needs feature level {}", Level::BALANCING),
+        (true, None) => format!("{name} cannot be a cluster-wide default: name a broker"),
+        (false, Some(_)) => format!("{name} cannot be set for a single broker"),
+        (true, Some(_)) | (false, None) => return Ok(()),
     };
     Err(ControlError::InvalidConfig(text))
 }

@@ -4,6 +4,7 @@ use crate::admission;
 use crate::clock::wall_clock_ms;
 use crate::command::{Expiry, MetaCommand, OffsetsCommand, RegisteredBroker};
 use crate::group::Group;
+use crate::handlers::Handlers;
 use crate::levels;
 use crate::limits::{ELECTIONS_PER_COMMAND, LOG_ENTRIES_MAX, MEMORY_BYTES_PER_LOG_ENTRY};
 use crate::member::node_of;
@@ -25,6 +26,8 @@ use tracing::{info, warn};
 
 /// How often an elected leader checks whether it has applied the log and has a majority.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const BALANCE_PAUSE_MIN: Duration = Duration::from_millis(250);
+const BALANCE_PAUSE_MAX: Duration = Duration::from_secs(10);
 const SNAPSHOT_LOOK: Duration = Duration::from_millis(200);
 const CLEAR_UP_LOOK: Duration = Duration::from_secs(2);
 /// Offsets go at most so much later than they expire: a tenth of what they are kept for, but not more often looked for than is cheap.
@@ -119,6 +122,18 @@ pub(crate) async fn balance_leaders(node: Arc<Node>) {
             );
             sleep(FAILURE_PAUSE).await;
         }
+    }
+}
+
+/// While this node leads `meta`: moves replicas. Planning takes at most a tenth of a core, however large the cluster is.
+pub(crate) async fn balance_replicas(node: Arc<Node>) {
+    let handlers = Handlers(Arc::clone(&node));
+    loop {
+        let begun = node.now();
+        // It fails only if this node does not lead or has no majority, which other tasks report.
+        let _ = handlers.balance().await;
+        let pause = node.now().saturating_sub(begun) * 9;
+        sleep(pause.clamp(BALANCE_PAUSE_MIN, BALANCE_PAUSE_MAX)).await;
     }
 }
 

@@ -229,3 +229,12 @@ groups:
         annotations:
           summary: "A transaction on {{ $labels.instance }} is open beyond any timeout and blocks read_committed consumers."
           runbook: docs/troubleshooting.md#millracetransactionopentoolong
+  - name: millrace-balancer
+    rules:
+      - alert: MillraceBalancerBlocked
+        expr: max by (cluster) (millrace_balancer_blocked_replicas) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} replicas cannot leave a dead or decommissioned broker."
+          runbook: docs/troubleshooting.md#millracebalancerblocked

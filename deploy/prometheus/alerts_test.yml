@@ -337,3 +337,15 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceTransactionOpenTooLong",cluster="bad"}', value: 1}]
+  - name: MillraceBalancerBlocked
+    interval: 1m
+    input_series:
+      - {series: 'millrace_balancer_blocked_replicas{cluster="bad",instance="1"}', values: 3x30}
+      - {series: 'millrace_balancer_blocked_replicas{cluster="bad",instance="2"}', values: 0x30}
+      - {series: 'millrace_balancer_blocked_replicas{cluster="good",instance="3"}', values: 0x30}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: MillraceBalancerBlocked, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceBalancerBlocked",cluster="bad"}', value: 1}]

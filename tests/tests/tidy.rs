@@ -162,7 +162,9 @@ fn nothing_names_the_machine_it_was_written_on() {
         concat!("/wo", "rk/"),
     ];
     let mut faults = Vec::new();
-    for file in files_ending(&["rs", "py", "toml", "md", "sh", "yml", "ini", "txt", ""]) {
+    for file in files_ending(&[
+        "rs", "py", "toml", "md", "sh", "yml", "yaml", "tpl", "ini", "txt", "",
+    ]) {
         faults.extend(file.any_lines_where(|line| homes.iter().any(|home| line.contains(home))));
     }
     report("paths of one machine", faults);

@@ -2,13 +2,13 @@
 
 mod selection;
 
-use crate::client::Client;
-use crate::client::options::ClientOptions;
+use crate::client_options::ClientOptions;
 use crate::output::Format;
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Args, Subcommand};
 use control_api::security::acl::Acl;
 use controlplane::operator::Table;
+use kafka_client::Client;
 use selection::Selection;
 use serde_json::json;
 

@@ -1,26 +1,41 @@
 //! Runs a subcommand of `millrace-controller` and prints its result.
 
 use super::args::{
-    AskArgs, BrokersArgs, BrokersCommand, Command, ConfigsArgs, ConfigsCommand, GroupsArgs,
-    GroupsCommand, MoveArgs, QuorumCommand, TopicsArgs, TopicsCommand, UserCommand,
+    AskArgs, BalancerArgs, BalancerCommand, BrokersArgs, BrokersCommand, Command, ConfigsArgs,
+    ConfigsCommand, GroupsArgs, GroupsCommand, LossesArgs, MoveArgs, QuorumCommand, ReassignArgs,
+    RestoreArgs, TopicsArgs, TopicsCommand, UserCommand,
 };
 use super::serve;
+use crate::output::{self, StdoutClosed};
 use crate::password;
+use anyhow::Context;
 use config_tables::advice::broker_warning;
 use control_api::client::ControlClient;
-use control_api::handshake::{Party, Role};
 use control_api::ids::BrokerId;
 use control_api::level::Level;
 use control_api::message::QuorumChange;
 use control_api::security::scram::ScramMechanism;
 use controlplane::operator::{self, Answer, Form, Move, Question};
+use kafka_client::settings::Settings;
 use process_support::parse::Addresses;
 use process_support::printable::printable_lines;
+use rustix::fs::Mode;
 use serde_json::json;
 use std::process::ExitCode;
 use std::time::Duration;
 
-pub(super) async fn run(command: Command) -> anyhow::Result<ExitCode> {
+pub(super) fn block_on(command: Command) -> anyhow::Result<ExitCode> {
+    // The Raft log and the snapshots hold SCRAM keys.
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build();
+    runtime
+        .context("cannot start the async runtime")?
+        .block_on(run(command))
+}
+
+async fn run(command: Command) -> anyhow::Result<ExitCode> {
     let (question, args) = match command {
         Command::Serve(args) => return serve::run(*args).await.map(|()| ExitCode::SUCCESS),
         Command::Dump(args) => {
@@ -28,11 +43,17 @@ pub(super) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             operator::dump(&args.path, form, &mut std::io::stdout().lock())?;
             return Ok(ExitCode::SUCCESS);
         }
-        Command::Restore {
+        Command::Backup(args) => {
+            println!("{}", controlplane::backup::backup(&args.data, &args.to)?);
+            return Ok(ExitCode::SUCCESS);
+        }
+        Command::Balancer(args) => return balancer(args).await,
+        Command::Reassign(args) => return reassign(args).await,
+        Command::Restore(RestoreArgs {
             data,
             metadata,
             offsets_from,
-        } => {
+        }) => {
             println!(
                 "{}",
                 controlplane::restore::restore(&data, &metadata, offsets_from.as_deref()).await?
@@ -40,11 +61,11 @@ pub(super) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::SUCCESS);
         }
         Command::Status(args) => (Question::Status, args),
-        Command::Losses {
+        Command::Losses(LossesArgs {
             topic,
             acknowledge,
             ask,
-        } => {
+        }) => {
             let (form, client) = (form(ask.json), client(ask)?);
             return operator::losses(&client, topic.as_deref(), acknowledge, form)
                 .await
@@ -59,6 +80,10 @@ pub(super) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             }
             Some(BrokersCommand::Cordon { id, ask }) => return cordon(id, true, ask).await,
             Some(BrokersCommand::Uncordon { id, ask }) => return cordon(id, false, ask).await,
+            Some(BrokersCommand::Maintenance { id, off, ask }) => {
+                operator::set_maintenance(&client(ask)?, BrokerId(id), !off).await?;
+                return Ok(ExitCode::SUCCESS);
+            }
             Some(BrokersCommand::Drain { id, wait, ask }) => {
                 let wanted = Move::Drain(BrokerId(id));
                 let json = ask.json;
@@ -77,9 +102,16 @@ pub(super) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             Some(command) => return topics(command).await,
         },
         Command::Configs(ConfigsArgs { command, ask }) => return configs(command, ask).await,
-        Command::Groups(GroupsArgs { command, ask }) => match command {
+        Command::Groups(GroupsArgs {
+            command,
+            command_config,
+            ask,
+        }) => match command {
             None => (Question::Groups, ask),
-            Some(command) => return groups(command).await,
+            Some(command) => {
+                Settings::install(command_config.as_deref(), "millrace-controller")?;
+                return groups(command).await;
+            }
         },
         Command::User(command) => return user(command).await,
         Command::Quorum(command) => return quorum(command).await,
@@ -97,7 +129,12 @@ pub(super) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 /// Its exit status says whether all is well.
 fn show(answer: Answer) -> ExitCode {
-    print!("{}", printable_lines(&answer.text));
+    if let Err(error) = output::write(printable_lines(&answer.text).as_bytes())
+        && !error.is::<StdoutClosed>()
+    {
+        output::report(&error);
+        return ExitCode::FAILURE;
+    }
     match answer.healthy {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
@@ -112,29 +149,43 @@ async fn cordon(id: i32, cordoned: bool, ask: AskArgs) -> anyhow::Result<ExitCod
 async fn topics(command: TopicsCommand) -> anyhow::Result<ExitCode> {
     let (name, ask) = match command {
         TopicsCommand::Describe { name, ask } => (name, ask),
-        TopicsCommand::Reassign {
-            name,
-            brokers,
-            replicas,
-            wait,
-            ask,
-        } => {
-            let wanted = Move::Topic {
-                name: name.clone(),
-                brokers: brokers.into_iter().map(BrokerId).collect(),
-                replicas: replicas.map(usize::from),
-            };
-            let form = form(ask.json);
-            let client = client(ask)?;
-            move_replicas(&client, &wanted, &wait).await?;
-            show(operator::describe_topic(&client, &name, form).await?);
-            return Ok(ExitCode::SUCCESS);
-        }
+        TopicsCommand::Reassign(args) => return reassign(args).await,
     };
     let form = form(ask.json);
     Ok(show(
         operator::describe_topic(&client(ask)?, &name, form).await?,
     ))
+}
+
+async fn reassign(args: ReassignArgs) -> anyhow::Result<ExitCode> {
+    let wanted = Move::Topic {
+        name: args.name.clone(),
+        brokers: args.brokers.into_iter().map(BrokerId).collect(),
+        replicas: args.replicas.map(usize::from),
+    };
+    let (form, client) = (form(args.ask.json), client(args.ask)?);
+    move_replicas(&client, &wanted, &args.wait).await?;
+    show(operator::describe_topic(&client, &args.name, form).await?);
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn balancer(args: BalancerArgs) -> anyhow::Result<ExitCode> {
+    match args.command.unwrap_or(BalancerCommand::Status(args.ask)) {
+        BalancerCommand::Status(ask) => {
+            let form = form(ask.json);
+            return Ok(show(operator::balancer_status(&client(ask)?, form).await?));
+        }
+        BalancerCommand::Mode { mode, ask } => {
+            operator::set_balancer_mode(&client(ask)?, mode).await?
+        }
+        BalancerCommand::Include(it) => {
+            operator::set_manual_topics(&client(it.ask)?, &it.topics, false).await?
+        }
+        BalancerCommand::Exclude(it) => {
+            operator::set_manual_topics(&client(it.ask)?, &it.topics, true).await?
+        }
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// With its progress on stderr.
@@ -249,13 +300,7 @@ async fn quorum(command: QuorumCommand) -> anyhow::Result<ExitCode> {
 }
 
 fn client(args: AskArgs) -> anyhow::Result<ControlClient> {
-    let credentials = args.credentials.load()?;
-    let controllers = Addresses::concat(&args.controllers);
-    let addresses = controllers.iter().map(String::as_str);
-    let checked = credentials.check_addresses(addresses);
-    checked.map_err(anyhow::Error::msg)?;
-    let party = Party::client(credentials, String::new());
-    Ok(ControlClient::new(controllers, party, Role::Operator))
+    args.credentials.client(&args.controllers)
 }
 
 fn form(json: bool) -> Form {

@@ -2,7 +2,9 @@
 
 use super::credentials::CredentialArgs;
 use super::serve::ServeArgs;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
+use config_tables::balancer::Mode;
 use control_api::security::scram::{ITERATIONS_MAX, ITERATIONS_MIN, ScramMechanism};
 use controlplane::config::parse_node;
 use controlplane::operator::TargetArgs;
@@ -27,22 +29,19 @@ pub(super) enum Command {
     /// Show the health of each controller and its Raft groups. Exits with 0 only if all are healthy
     Status(AskArgs),
     /// List the partitions that may have lost acknowledged records. `status` fails until they are acknowledged
-    Losses {
-        /// Only the partitions of this topic
-        #[arg(long, value_name = "TOPIC")]
-        topic: Option<String>,
-        /// Acknowledge the listed losses
-        #[arg(long)]
-        acknowledge: bool,
-        #[command(flatten)]
-        ask: AskArgs,
-    },
-    /// List the registered brokers, or cordon, drain or remove one
+    Losses(LossesArgs),
+    /// List the registered brokers, or cordon, drain, remove or maintain one
     #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
     Brokers(BrokersArgs),
+    /// Show what the balancer moves and why, or change its mode
+    #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+    Balancer(BalancerArgs),
     /// List the topics, describe one, or reassign its replicas
     #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
     Topics(TopicsArgs),
+    /// `topics reassign`, as `millrace` has it.
+    #[command(skip)]
+    Reassign(ReassignArgs),
     /// Show or change the cluster-wide broker configs
     #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
     Configs(ConfigsArgs),
@@ -59,22 +58,56 @@ pub(super) enum Command {
     Features(FeaturesArgs),
     /// Print the snapshots and Raft logs of a stopped controller, one line for each entry
     Dump(DumpArgs),
+    /// Copy and verify the data directory of a stopped controller
+    Backup(BackupArgs),
     /// Update a stopped controller that was restored from a backup with the brokers' newer metadata
-    Restore {
-        /// Data directory of the controller
-        #[arg(long, value_name = "DIR", value_parser = parse::path())]
-        data: PathBuf,
-        /// The metadata.image file of every broker. Give each controller the same files
-        #[arg(long, value_name = "FILE", num_args = 1.., required = true, value_parser = parse::path())]
-        metadata: Vec<PathBuf>,
-        /// A copy of one controller's directory, whose committed offsets every controller gets. Required for several voters
-        #[arg(long, value_name = "DIR", value_parser = parse::path())]
-        offsets_from: Option<PathBuf>,
-    },
+    Restore(RestoreArgs),
 }
 
 #[derive(Args)]
-pub(super) struct BrokersArgs {
+pub(crate) struct LossesArgs {
+    /// Only the partitions of this topic
+    #[arg(long, value_name = "TOPIC")]
+    pub(super) topic: Option<String>,
+    /// Acknowledge the listed losses
+    #[arg(long)]
+    pub(super) acknowledge: bool,
+    #[command(flatten)]
+    pub(super) ask: AskArgs,
+}
+
+#[derive(Args)]
+pub(crate) struct RestoreArgs {
+    /// Data directory of the controller
+    #[arg(long, value_name = "DIR", value_parser = parse::path())]
+    pub(super) data: PathBuf,
+    /// The metadata.image file of every broker. Give each controller the same files
+    #[arg(long, value_name = "FILE", num_args = 1.., required = true, value_parser = parse::path())]
+    pub(super) metadata: Vec<PathBuf>,
+    /// A copy of one controller's directory, whose committed offsets every controller gets. Required for several voters
+    #[arg(long, value_name = "DIR", value_parser = parse::path())]
+    pub(super) offsets_from: Option<PathBuf>,
+}
+
+#[derive(Args)]
+pub(crate) struct ReassignArgs {
+    /// Name of the topic
+    pub(super) name: String,
+    /// Ids of the brokers that may hold the replicas
+    #[arg(long, value_name = "ID,...", value_delimiter = ',', required = true)]
+    #[arg(value_parser = parse::number(0..=i32::MAX))]
+    pub(super) brokers: Vec<i32>,
+    /// New replication factor [default: unchanged]
+    #[arg(long, value_name = "N", value_parser = parse::number(1..=u16::MAX))]
+    pub(super) replicas: Option<u16>,
+    #[command(flatten)]
+    pub(super) wait: MoveArgs,
+    #[command(flatten)]
+    pub(super) ask: AskArgs,
+}
+
+#[derive(Args)]
+pub(crate) struct BrokersArgs {
     #[command(subcommand)]
     pub(super) command: Option<BrokersCommand>,
     #[command(flatten)]
@@ -83,7 +116,7 @@ pub(super) struct BrokersArgs {
 
 #[derive(Subcommand)]
 pub(super) enum BrokersCommand {
-    /// Unregister a stopped broker. Partitions that have no other replica stay offline unless it returns
+    /// Unregister a stopped broker. The balancer replaces its replicas; partitions that have no other stay offline unless it returns
     Remove {
         /// Id of the broker
         id: i32,
@@ -97,14 +130,26 @@ pub(super) enum BrokersCommand {
         #[command(flatten)]
         ask: AskArgs,
     },
-    /// Allow new replicas on a cordoned or drained broker again
+    /// Allow new replicas on a cordoned or drained broker again. This cancels a drain
+    #[command(alias = "recommission")]
     Uncordon {
         /// Id of the broker
         id: i32,
         #[command(flatten)]
         ask: AskArgs,
     },
-    /// Cordon a broker, move all its replicas to other brokers and wait until it can be removed
+    /// Keep the balancer from replacing a broker's replicas while it is down, and from giving it more
+    Maintenance {
+        /// Id of the broker
+        id: i32,
+        /// End the maintenance
+        #[arg(long)]
+        off: bool,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+    /// Cordon a broker, have the controllers move its replicas away, and watch until it can be removed
+    #[command(alias = "decommission")]
     Drain {
         /// Id of the broker
         id: i32,
@@ -113,6 +158,51 @@ pub(super) enum BrokersCommand {
         #[command(flatten)]
         ask: AskArgs,
     },
+}
+
+#[derive(Args)]
+pub(crate) struct BalancerArgs {
+    #[command(subcommand)]
+    pub(super) command: Option<BalancerCommand>,
+    #[command(flatten)]
+    pub(super) ask: AskArgs,
+}
+
+#[derive(Subcommand)]
+pub(super) enum BalancerCommand {
+    /// Show the load of each broker, and the running, proposed and blocked moves. Exits with 1 if a move is blocked
+    Status(AskArgs),
+    /// Switch the balancer on or off, or have it only show its plan. Moves in progress finish
+    Mode {
+        /// In every mode, it empties drained and removed brokers
+        #[arg(value_parser = mode_parser())]
+        mode: Mode,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+    /// Let the balancer move the replicas of topics that were assigned manually
+    Include(TopicNames),
+    /// Keep the replicas of topics where they are, unless their broker leaves
+    Exclude(TopicNames),
+}
+
+#[derive(Args)]
+pub(super) struct TopicNames {
+    /// Names of the topics
+    #[arg(required = true, value_name = "TOPIC")]
+    pub(super) topics: Vec<String>,
+    #[command(flatten)]
+    pub(super) ask: AskArgs,
+}
+
+#[derive(Args)]
+pub(crate) struct BackupArgs {
+    /// Data directory of the controller
+    #[arg(long, value_name = "DIR", value_parser = parse::path())]
+    pub(super) data: PathBuf,
+    /// The directory to create. It can replace the data directory as it is
+    #[arg(long, value_name = "DIR", value_parser = parse::path())]
+    pub(super) to: PathBuf,
 }
 
 #[derive(Args)]
@@ -133,27 +223,16 @@ pub(super) enum TopicsCommand {
         ask: AskArgs,
     },
     /// Reassign a topic to the given brokers, evening out its replicas and preferred leaders, and wait until all are in sync
-    Reassign {
-        /// Name of the topic
-        name: String,
-        /// Ids of the brokers that may hold the replicas
-        #[arg(long, value_name = "ID,...", value_delimiter = ',', required = true)]
-        #[arg(value_parser = parse::number(0..=i32::MAX))]
-        brokers: Vec<i32>,
-        /// New replication factor [default: unchanged]
-        #[arg(long, value_name = "N", value_parser = parse::number(1..=u16::MAX))]
-        replicas: Option<u16>,
-        #[command(flatten)]
-        wait: MoveArgs,
-        #[command(flatten)]
-        ask: AskArgs,
-    },
+    Reassign(ReassignArgs),
 }
 
 #[derive(Args)]
 pub(super) struct GroupsArgs {
     #[command(subcommand)]
     pub(super) command: Option<GroupsCommand>,
+    /// A properties file with the TLS and SASL settings for the brokers, and optionally their `bootstrap.servers`
+    #[arg(long, global = true, env = "MILLRACE_COMMAND_CONFIG", value_name = "FILE", value_parser = parse::path())]
+    pub(super) command_config: Option<PathBuf>,
     #[command(flatten)]
     pub(super) ask: AskArgs,
 }
@@ -300,7 +379,7 @@ pub(super) struct DumpArgs {
 }
 
 #[derive(Args)]
-pub(super) struct FeaturesArgs {
+pub(crate) struct FeaturesArgs {
     /// Raise the cluster's feature level. This cannot be undone
     #[arg(long, value_name = "LEVEL")]
     pub(super) raise: Option<u16>,
@@ -309,7 +388,7 @@ pub(super) struct FeaturesArgs {
 }
 
 #[derive(Args)]
-pub(super) struct AskArgs {
+pub(crate) struct AskArgs {
     /// Addresses of the controllers
     #[arg(long, env = "MILLRACE_CONTROLLERS", value_name = "HOST:PORT,...")]
     #[arg(required = true, value_parser = parse::addresses)]
@@ -319,6 +398,12 @@ pub(super) struct AskArgs {
     pub(super) json: bool,
     #[command(flatten)]
     pub(super) credentials: CredentialArgs,
+}
+
+fn mode_parser() -> impl TypedValueParser<Value = Mode> {
+    let find = |name: String| Mode::ALL.into_iter().find(|it| it.name() == name);
+    PossibleValuesParser::new(Mode::ALL.map(Mode::name))
+        .try_map(move |it| find(it).ok_or("unknown mode"))
 }
 
 fn parse_mechanism(text: &str) -> Result<ScramMechanism, &'static str> {

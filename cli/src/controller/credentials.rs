@@ -1,13 +1,15 @@
 //! The flags that name the cluster secret and the TLS files, for `serve` and for the administrative commands.
 
 use clap::Args;
+use control_api::client::ControlClient;
+use control_api::handshake::{Party, Role};
 use control_api::secured::Credentials;
 use control_api::tls::TlsFiles;
-use process_support::parse;
+use process_support::parse::{self, Addresses};
 use std::path::PathBuf;
 
 #[derive(Args)]
-pub(super) struct CredentialArgs {
+pub(crate) struct CredentialArgs {
     /// File with the cluster secret, the same on every server. Without a secret or TLS, only loopback addresses are allowed
     #[arg(long, env = "MILLRACE_SECRET_FILE", value_name = "FILE", value_parser = parse::path())]
     secret_file: Option<PathBuf>,
@@ -23,6 +25,17 @@ pub(super) struct CredentialArgs {
 }
 
 impl CredentialArgs {
+    /// For an administrative command.
+    pub(crate) fn client(self, controllers: &[Addresses]) -> anyhow::Result<ControlClient> {
+        let credentials = self.load()?;
+        let controllers = Addresses::concat(controllers);
+        let addresses = controllers.iter().map(String::as_str);
+        let checked = credentials.check_addresses(addresses);
+        checked.map_err(anyhow::Error::msg)?;
+        let party = Party::client(credentials, String::new());
+        Ok(ControlClient::new(controllers, party, Role::Operator))
+    }
+
     pub(super) fn load(self) -> anyhow::Result<Credentials> {
         let files = TlsFiles::of(self.tls_cert, self.tls_key, self.tls_ca);
         let loaded = files.and_then(|files| Credentials::load(self.secret_file.as_deref(), files));

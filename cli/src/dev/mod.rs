@@ -3,7 +3,7 @@
 //! ```text
 //! DIR/cluster.env    the cluster's parameters      DIR/broker-I, DIR/controller-I    each process's data
 //! DIR/secret         the shared secret             DIR/pids/, DIR/logs/              one file for each process
-//! DIR/security/      the files of --secure
+//! DIR/security/      the files of --secure         DIR/profile.toml                  for `millrace --profile`
 //! ```
 
 mod http;
@@ -12,12 +12,13 @@ mod memory;
 mod process;
 mod security;
 mod startup;
+mod status;
 mod status_line;
 
-use crate::output;
+use crate::output::{self, Format};
 use anyhow::{Context, Result, bail, ensure};
-use bench::clock::now;
 use clap::{Args, Subcommand};
+use kafka_client::clock::now;
 use layout::{Cluster, Kind, Member};
 use rustix::process::Signal;
 use std::path::PathBuf;
@@ -41,6 +42,14 @@ pub(crate) struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Show the processes of the cluster. Exit with status 1 unless all are ready
+    Status {
+        #[command(flatten)]
+        directory: Directory,
+        /// Print JSON instead of text
+        #[arg(long)]
+        json: bool,
+    },
     /// Stop the cluster cleanly: brokers first, then controllers. The data stays
     Stop(Directory),
     /// Start one stopped or killed process on its existing data, and wait until it is ready
@@ -89,6 +98,10 @@ impl Target {
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
     match arguments.command {
         None => startup::run(&arguments.directory.data, &arguments.options),
+        Some(Command::Status { directory, json }) => {
+            let format = if json { Format::Json } else { Format::Text };
+            status::run(&Cluster::load(&directory.data)?, format)
+        }
         Some(Command::Stop(directory)) => stop(&Cluster::load(&directory.data)?),
         Some(Command::Start { target, no_wait }) => start(&target, !no_wait),
         Some(Command::Kill(target)) => kill(&target),

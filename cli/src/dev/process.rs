@@ -5,7 +5,7 @@ use super::security;
 use crate::output;
 use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use bench::clock::now;
+use kafka_client::clock::now;
 use rustix::io::Errno;
 use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit};
 use std::fs::{self, File};

@@ -1,13 +1,14 @@
 //! Starts a whole local cluster, waits until it accepts and returns a record, and stops it on Ctrl-C.
 
-use super::layout::{BROKERS_MAX, Cluster, Kind, Member, PORT_MAX};
+use super::layout::{BROKERS_MAX, Cluster, Kind, Member, PORT_MAX, replace_file};
 use super::process::{self, Process};
 use super::{http, security, status_line};
 use crate::output;
+use crate::profile::Profile;
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use bench::clock::now;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, value_parser};
+use kafka_client::clock::now;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use std::fs::{self, File, TryLockError};
 use std::io::Write;
@@ -61,6 +62,7 @@ pub(super) fn run(data: &Path, options: &Options) -> Result<()> {
         security::prepare(&cluster)?;
     }
     cluster.save()?;
+    write_profile(&cluster)?;
 
     let interrupted = watch_signals()?;
     let mut startup = Startup {
@@ -145,6 +147,28 @@ impl Options {
         }
         Ok(())
     }
+}
+
+/// Its paths are relative, so the directory can be moved.
+fn write_profile(cluster: &Cluster) -> Result<()> {
+    let mut profile = Profile::default();
+    profile.set("bootstrap", cluster.address(Member::FIRST_BROKER));
+    profile.set("controllers", cluster.controller_addresses());
+    let relative = |path: PathBuf| {
+        Ok::<_, anyhow::Error>(path.strip_prefix(&cluster.data)?.display().to_string())
+    };
+    profile.set("secret_file", relative(cluster.secret_file())?);
+    if cluster.secure {
+        profile.set(
+            "command_config",
+            relative(security::path(cluster, security::JAVA_FILE))?,
+        );
+    }
+    replace_file(
+        &cluster.data.join("profile.toml"),
+        &profile.to_toml(),
+        0o666,
+    )
 }
 
 /// The lock is held during startup, so that a second command on the same directory fails at any stage of the first.
@@ -274,7 +298,7 @@ fn check_health(cluster: &Cluster) -> Result<(), Failure> {
     run_helper(command, b"").map_err(|error| (broker, error))
 }
 
-/// `millrace-broker smoke` cannot log in, so this program does the same steps, with the settings that it prints.
+/// The `millrace-broker smoke` of a release in --bin-dir cannot log in, so this program does the same steps, with the settings that it prints.
 fn smoke_test_as_administrator(cluster: &Cluster) -> Result<()> {
     let name = format!("millrace-smoke-{:016x}", rand::random::<u64>());
     let topic = |arguments: &[&str], input: &[u8]| {

@@ -4,7 +4,7 @@ use super::http;
 use super::layout::{Cluster, Kind};
 use super::process::{self, Process};
 use crate::output;
-use bench::clock::now;
+use kafka_client::clock::now;
 use std::io::IsTerminal;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;

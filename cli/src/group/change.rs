@@ -1,15 +1,12 @@
 //! `millrace group delete` and `reset-offsets`.
 
-use crate::client::Client;
-use crate::client::error::check;
-use crate::client::offsets::{Offsets, TopicPartition};
 use crate::output::{self, Format};
 use anyhow::{Context, Result, ensure};
-use clap::Args;
+use clap::{Args, value_parser};
 use controlplane::operator::{Table, Target, TargetArgs};
+use kafka_client::Client;
+use kafka_client::offsets::Offsets;
 use serde_json::json;
-use wire::messages::delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
-use wire::{ApiKey, Array};
 
 #[derive(Args)]
 pub(super) struct Reset {
@@ -18,6 +15,9 @@ pub(super) struct Reset {
     /// Reset all partitions of this topic; repeatable [default: the partitions with a committed offset]
     #[arg(long)]
     topic: Vec<String>,
+    /// Reset only these partitions of each --topic, separated by commas
+    #[arg(short, long, requires = "topic", value_delimiter = ',', value_parser = value_parser!(i32).range(0..))]
+    partition: Vec<i32>,
     #[command(flatten)]
     target: TargetArgs,
     /// Commit the new offsets
@@ -29,7 +29,7 @@ pub(super) async fn delete(client: &mut Client, groups: &[String], format: Forma
     let mut table = Table::new(&["group", "status"]);
     let mut failures = Vec::new();
     for group in groups {
-        match delete_one(client, group).await {
+        match client.delete_group(group).await {
             Ok(()) => table.row([json!(group), json!("deleted")]),
             Err(error) => failures.push(error.context(format!("cannot delete group {group}"))),
         }
@@ -37,31 +37,14 @@ pub(super) async fn delete(client: &mut Client, groups: &[String], format: Forma
     format.outcomes(&table, &failures)
 }
 
-async fn delete_one(client: &mut Client, group: &str) -> Result<()> {
-    let names = [group];
-    let request = DeleteGroupsRequest {
-        groups_names: Array::from(&names),
-    };
-    let response = client.call_coordinator(
-        group,
-        (ApiKey::DeleteGroups, 2),
-        |out, version| request.encode(out, version),
-        |reader, version| {
-            let response = DeleteGroupsResponse::decode(reader, version)?;
-            let mut results = response.results.iter();
-            results.try_for_each(|result| check(result.error_code, None))
-        },
-    );
-    response.await
-}
-
 pub(super) async fn reset(client: &mut Client, options: &Reset, format: Format) -> Result<()> {
     let (group, target) = (&options.group, options.target.target());
     client.require_no_members(group).await?;
     let committed = client.committed(group).await?;
-    let partitions = match options.topic.is_empty() {
+    let topics: Vec<&str> = options.topic.iter().map(String::as_str).collect();
+    let partitions = match topics.is_empty() {
         true => committed.keys().cloned().collect(),
-        false => partitions_of(client, &options.topic).await?,
+        false => client.partitions(&topics, &options.partition).await?,
     };
     ensure!(
         !partitions.is_empty(),
@@ -91,17 +74,4 @@ pub(super) async fn reset(client: &mut Client, options: &Reset, format: Format) 
         output::warn("dry run: add --execute to commit these offsets");
     }
     Ok(())
-}
-
-async fn partitions_of(client: &mut Client, topics: &[String]) -> Result<Vec<TopicPartition>> {
-    let mut names: Vec<&str> = topics.iter().map(String::as_str).collect();
-    names.sort_unstable();
-    names.dedup();
-    let metadata = client.metadata(Some(names.as_slice())).await?;
-    let mut partitions = Vec::new();
-    for name in names {
-        let indexes = metadata.topic(name)?.keys();
-        partitions.extend(indexes.map(|index| (name.to_owned(), *index)));
-    }
-    Ok(partitions)
 }

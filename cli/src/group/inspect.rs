@@ -1,48 +1,26 @@
 //! `millrace group list` and `describe`.
 
-use crate::client::error::check;
-use crate::client::groups::Member;
-use crate::client::offsets::TopicPartition;
-use crate::client::{Client, retry};
 use crate::output::Format;
 use anyhow::{Context, Result};
 use controlplane::operator::{Table, lag_of};
-use serde_json::{Value, json};
+use kafka_client::groups::Member;
+use kafka_client::offsets::TopicPartition;
+use kafka_client::{Client, retry};
+use serde_json::json;
 use std::collections::BTreeMap;
-use wire::ApiKey;
-use wire::messages::list_groups::{ListGroupsRequest, ListGroupsResponse};
 
 pub(super) async fn list(client: &mut Client, format: Format) -> Result<()> {
-    let rows = retry(async || list_rows(client).await).await;
+    let groups = retry(async || client.list_groups().await).await;
     let mut table = Table::new(&["group", "state", "type", "coordinator"]);
-    for row in rows.context("cannot list the groups")?.into_values() {
-        table.row(row);
+    for (name, it) in groups.context("cannot list the groups")? {
+        table.row([
+            json!(name),
+            json!(it.state),
+            json!(it.kind),
+            json!(it.coordinator),
+        ]);
     }
     format.table(&table)
-}
-
-/// Each broker lists the groups that it coordinates.
-async fn list_rows(client: &mut Client) -> Result<BTreeMap<String, [Value; 4]>> {
-    let mut rows = BTreeMap::new();
-    let request = ListGroupsRequest::default();
-    for (id, address) in client.metadata(Some(&[])).await?.brokers {
-        let response = client.call(
-            &address,
-            (ApiKey::ListGroups, 5),
-            |out, version| request.encode(out, version),
-            |reader, version| {
-                let response = ListGroupsResponse::decode(reader, version)?;
-                for group in response.groups.iter() {
-                    let (name, state, kind) = (group.group_id, group.group_state, group.group_type);
-                    let row = [json!(name), json!(state), json!(kind), json!(id)];
-                    rows.insert(name.to_owned(), row);
-                }
-                check(response.error_code, None)
-            },
-        );
-        response.await?;
-    }
-    Ok(rows)
 }
 
 pub(super) async fn describe(client: &mut Client, name: &str, format: Format) -> Result<()> {

@@ -3,8 +3,10 @@
 mod change;
 mod inspect;
 
-use crate::client::options::ClientOptions;
+use crate::client_options::ClientOptions;
+use crate::configs::{self, ConfigOptions};
 use clap::{Args, Subcommand};
+use kafka_client::configs::Resource;
 
 #[derive(Args)]
 pub(crate) struct Arguments {
@@ -32,6 +34,13 @@ enum Command {
     },
     /// Reset the committed offsets of a group that has no members. Without --execute, only show the new offsets
     ResetOffsets(change::Reset),
+    /// Show or change a group's configs
+    Config {
+        /// The group, which need not exist yet
+        group: String,
+        #[command(flatten)]
+        options: ConfigOptions,
+    },
 }
 
 pub(crate) fn run(arguments: Arguments) -> anyhow::Result<()> {
@@ -40,6 +49,9 @@ pub(crate) fn run(arguments: Arguments) -> anyhow::Result<()> {
         Command::List => inspect::list(client, format).await,
         Command::Describe { group } => inspect::describe(client, group, format).await,
         Command::Delete { groups } => change::delete(client, groups, format).await,
+        Command::Config { group, options } => {
+            configs::run(client, Resource::Group(group), options, format).await
+        }
         Command::ResetOffsets(options) => change::reset(client, options, format).await,
     })
 }

@@ -10,9 +10,10 @@ use std::ffi::OsString;
 const PREFIX: &str = "MILLRACE_";
 
 /// Variables that are no server flag: those of the log, of the client commands, and of the scripts that start servers.
-const OTHER_NAMES: [&str; 11] = [
+const OTHER_NAMES: [&str; 12] = [
     "BIN",
     "BOOTSTRAP",
+    "CLIENT_PROFILE",
     "COMMAND_CONFIG",
     "KEEP",
     "KILLS",

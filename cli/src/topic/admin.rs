@@ -1,22 +1,18 @@
 //! `millrace topic create`, `alter` and `delete`. These requests are not idempotent, so they are never retried.
 
-use super::parse_pair;
-use crate::client::error::{check, code_of};
-use crate::client::{Client, REQUEST_TIMEOUT_MS};
 use crate::output::{self, Format};
+use crate::values::parse_pair;
 use anyhow::{Context, Result};
 use clap::{ArgGroup, Args, value_parser};
 use config_tables::advice::topic_warning;
 use controlplane::operator::Table;
+use kafka_client::configs::Resource;
+use kafka_client::error::{check, code_of};
+use kafka_client::{Client, REQUEST_TIMEOUT_MS};
 use serde_json::json;
-use wire::messages::create_partitions::{
-    CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic,
-};
-use wire::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse,
-};
-use wire::messages::delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
-use wire::{ApiKey, Array, ErrorCode};
+use wire::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use wire::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use wire::{Array, ErrorCode};
 
 #[derive(Args)]
 pub(super) struct Create {
@@ -102,14 +98,10 @@ async fn create_one(client: &mut Client, name: &str, options: &Create) -> Result
         timeout_ms: REQUEST_TIMEOUT_MS,
         validate_only: false,
     };
-    let response = client.call_any(
-        (ApiKey::CreateTopics, 5),
-        |out, version| request.encode(out, version),
-        |reader, version| {
-            let mut results = CreateTopicsResponse::decode(reader, version)?.topics.iter();
-            results.try_for_each(|result| check(result.error_code, result.error_message))
-        },
-    );
+    let response = client.call_any(&request, |response| {
+        let mut results = response.topics.iter();
+        results.try_for_each(|result| check(result.error_code, result.error_message))
+    });
     response.await
 }
 
@@ -121,7 +113,7 @@ pub(super) async fn alter(client: &mut Client, options: &Alter, format: Format) 
     let changes: Vec<_> = set.chain(unset).collect();
     // Configs first: they can be changed back, and added partitions cannot be removed.
     if !changes.is_empty() {
-        let altered = client.alter_topic_configs(name, &changes).await;
+        let altered = client.alter_configs(Resource::Topic(name), &changes).await;
         altered.with_context(|| format!("cannot change the configs of topic {name}"))?;
         warn_about(&options.set);
     }
@@ -148,15 +140,10 @@ async fn add_partitions(client: &mut Client, name: &str, count: i32) -> Result<(
         timeout_ms: REQUEST_TIMEOUT_MS,
         validate_only: false,
     };
-    let response = client.call_any(
-        (ApiKey::CreatePartitions, 3),
-        |out, version| request.encode(out, version),
-        |reader, version| {
-            let response = CreatePartitionsResponse::decode(reader, version)?;
-            let mut results = response.results.iter();
-            results.try_for_each(|added| check(added.error_code, added.error_message))
-        },
-    );
+    let response = client.call_any(&request, |response| {
+        let mut results = response.results.iter();
+        results.try_for_each(|added| check(added.error_code, added.error_message))
+    });
     response.await
 }
 
@@ -164,22 +151,7 @@ pub(super) async fn delete(client: &mut Client, topics: &[String], format: Forma
     let mut table = Table::new(&["topic", "status"]);
     let mut failures = Vec::new();
     for name in topics {
-        let names = [name.as_str()];
-        let request = DeleteTopicsRequest {
-            topic_names: Array::from(&names),
-            timeout_ms: REQUEST_TIMEOUT_MS,
-            ..Default::default()
-        };
-        let response = client.call_any(
-            (ApiKey::DeleteTopics, 5),
-            |out, version| request.encode(out, version),
-            |reader, version| {
-                let response = DeleteTopicsResponse::decode(reader, version)?;
-                let mut results = response.responses.iter();
-                results.try_for_each(|topic| check(topic.error_code, topic.error_message))
-            },
-        );
-        match response.await {
+        match client.delete_topic(name).await {
             Ok(()) => table.row([json!(name), json!("deleted")]),
             Err(error) => failures.push(error.context(format!("cannot delete topic {name}"))),
         }

@@ -1,21 +1,25 @@
 //! `millrace topic consume`: fetches from each leader in turn and prints the records.
 
+use super::aborted::AbortedFilter;
 use super::parse_separator;
 use super::printer::Printer;
 use super::progress::{GroupProgress, NEW_PARTITION, Positions};
-use crate::client::error::check;
-use crate::client::metadata::Metadata;
-use crate::client::offsets::Offsets;
-use crate::client::{Client, retry};
 use crate::output::{self, Format};
+use crate::values::parse_time;
 use anyhow::{Context, Result, ensure};
-use bench::clock::now;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, value_parser};
+use kafka_client::clock::now;
+use kafka_client::error::check;
+use kafka_client::metadata::Metadata;
+use kafka_client::offsets::Offsets;
+use kafka_client::{Client, retry};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
-use wire::{ApiKey, Array, BatchError, ErrorCode, Reader, RecordIter, Records};
+use wire::messages::fetch::{
+    FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData,
+};
+use wire::{Array, BatchError, ErrorCode, RecordIter, marker};
 
 const PARTITION_BYTES_MAX: i32 = 1 << 20;
 const FETCH_BYTES_MAX: i32 = 16 << 20;
@@ -31,6 +35,12 @@ pub(super) struct Consume {
     /// Where to begin in each partition: `start`, `end`, an offset, or -N for the last N offsets. A group's committed offset takes precedence
     #[arg(short, long, default_value = "start", allow_negative_numbers = true, value_parser = parse_start)]
     offset: Start,
+    /// Begin at the first record at or after this time: 2030-01-31T12:00:00Z, an age such as 15m, or Unix milliseconds
+    #[arg(long, conflicts_with = "offset", value_name = "TIME", value_parser = parse_time)]
+    start_time: Option<i64>,
+    /// Skip aborted transactions, and wait for open ones. With --until-end, stop before the first open one
+    #[arg(long)]
+    read_committed: bool,
     /// Read only these partitions, separated by commas [default: all]
     #[arg(short, long, value_delimiter = ',', value_parser = value_parser!(i32).range(0..))]
     partition: Vec<i32>,
@@ -73,6 +83,7 @@ struct Consumer<'a> {
     /// Whether partitions that are added later are read too.
     reads_new_partitions: bool,
     group: Option<GroupProgress<'a>>,
+    read_committed: bool,
     records_left: u64,
     /// `None` after a failure, until it is fetched again.
     metadata: Option<Metadata>,
@@ -90,6 +101,7 @@ pub(super) async fn run(client: &mut Client, options: &Consume, format: Format) 
         positions,
         reads_new_partitions: all_partitions && !options.until_end,
         group: group.transpose()?,
+        read_committed: options.read_committed,
         records_left: options.count.unwrap_or(u64::MAX),
         metadata: None,
     };
@@ -126,15 +138,30 @@ async fn starting_positions(client: &mut Client, options: &Consume) -> Result<Po
     });
     let partitions = partitions.await?;
     let ranges = client.log_ranges(&partitions).await?;
+    let stable = match options.read_committed {
+        true => client.last_stable_offsets(&partitions).await?,
+        false => Offsets::new(),
+    };
+    let at_time = match options.start_time {
+        Some(ms) => Some(client.offsets_at(&partitions, ms).await?),
+        None => None,
+    };
     let mut positions = BTreeMap::new();
     for partition in &partitions {
         let (index, range) = (partition.1, ranges.get(partition));
         let log = range.with_context(|| format!("partition {topic}-{index} has no leader"))?;
-        let next = match (committed.get(partition).copied(), options.offset) {
+        let end = stable.get(partition).map_or(log.end, |it| log.end.min(*it));
+        let by_time = at_time
+            .as_ref()
+            .map(|it| it.get(partition).copied().unwrap_or(log.end));
+        let next = match (
+            committed.get(partition).copied().or(by_time),
+            options.offset,
+        ) {
             (Some(offset), _) | (None, Start::At(offset)) => offset,
-            (None, Start::BeforeEnd(records)) => log.end.saturating_sub(records),
+            (None, Start::BeforeEnd(records)) => end.saturating_sub(records),
         };
-        let stop = if options.until_end { log.end } else { i64::MAX };
+        let stop = if options.until_end { end } else { i64::MAX };
         positions.insert(index, (next.max(log.start).min(log.end), stop));
     }
     Ok(positions)
@@ -213,17 +240,13 @@ impl Consumer<'_> {
             let wait_ms = IDLE_ROUND_MS.div_ceil(by_leader.len()) as i32;
             let request = FetchRequest {
                 max_wait_ms: if idle { wait_ms } else { 0 },
+                isolation_level: i8::from(self.read_committed),
                 min_bytes: 1,
                 max_bytes: FETCH_BYTES_MAX,
                 topics: Array::from(&topics),
                 ..Default::default()
             };
-            let response = client.call(
-                leader,
-                (ApiKey::Fetch, 12),
-                |out, version| request.encode(out, version),
-                |reader, version| self.print_response(reader, version),
-            );
+            let response = client.call(leader, &request, |response| self.print_response(response));
             for index in response.await? {
                 self.skip_deleted(client, index).await?;
             }
@@ -233,8 +256,7 @@ impl Consumer<'_> {
     }
 
     /// Returns the partitions whose position is out of range.
-    fn print_response(&mut self, reader: &mut Reader<'_>, version: i16) -> Result<Vec<i32>> {
-        let response = FetchResponse::decode(reader, version)?;
+    fn print_response(&mut self, response: FetchResponse<'_>) -> Result<Vec<i32>> {
         check(response.error_code, None)?;
         let mut out_of_range = Vec::new();
         let topics = response.responses.iter();
@@ -245,13 +267,15 @@ impl Consumer<'_> {
                 continue;
             }
             check(data.error_code, None)
-                .and_then(|()| self.print_records(index, data.records.unwrap_or_default()))
+                .and_then(|()| self.print_records(&data))
                 .with_context(|| format!("partition {index}"))?;
         }
         Ok(out_of_range)
     }
 
-    fn print_records(&mut self, index: i32, records: Records<'_>) -> Result<()> {
+    fn print_records(&mut self, data: &PartitionData<'_>) -> Result<()> {
+        let (index, records) = (data.partition_index, data.records.unwrap_or_default());
+        let mut aborted = AbortedFilter::new(data);
         let position = self.positions.get_mut(&index);
         let (next, stop) = position.context("the partition was not requested")?;
         for batch in records.batches() {
@@ -262,8 +286,13 @@ impl Consumer<'_> {
             };
             batch.check_crc()?;
             let header = &batch.header;
-            if !header.attributes.is_control() {
-                for record in RecordIter::new(&bench::codec::records(&batch)?) {
+            let payload = bench::codec::records(&batch)?;
+            let marker = header
+                .attributes
+                .is_control()
+                .then(|| marker::decode(&payload));
+            if !aborted.skips(header, marker.flatten().is_some_and(|it| !it.commit)) {
+                for record in RecordIter::new(&payload) {
                     let record = record?;
                     let offset = header
                         .base_offset

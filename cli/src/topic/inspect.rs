@@ -1,10 +1,11 @@
 //! `millrace topic list` and `describe`.
 
-use crate::client::Client;
 use crate::output::Format;
 use anyhow::Result;
 use clap::Args;
 use controlplane::operator::Table;
+use kafka_client::Client;
+use kafka_client::configs::Resource;
 use serde_json::json;
 
 #[derive(Args)]
@@ -55,7 +56,7 @@ pub(super) async fn describe(
         ]);
     }
     let mut configs = Table::new(&["config", "value", "source"]);
-    for config in client.topic_configs(name).await? {
+    for config in client.configs(Resource::Topic(name)).await? {
         if options.all_configs || config.source != "default" {
             configs.row([
                 json!(config.name),

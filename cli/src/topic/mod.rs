@@ -1,15 +1,18 @@
 //! `millrace topic`: its subcommands and their dispatch.
 
+mod aborted;
 mod admin;
 mod consume;
 mod inspect;
+mod membership;
 mod partitioner;
 mod printer;
 mod produce;
 mod producer;
 mod progress;
+mod trim;
 
-use crate::client::options::ClientOptions;
+use crate::client_options::ClientOptions;
 use clap::{Args, Subcommand};
 
 #[derive(Args)]
@@ -38,6 +41,9 @@ enum Command {
         #[arg(required = true, value_name = "TOPIC")]
         topics: Vec<String>,
     },
+    /// Delete the oldest records of a topic
+    #[command(aliases = ["delete-records", "trim-prefix"])]
+    Trim(trim::Trim),
     /// Produce each line of stdin as a record, with acks=all and idempotence. Only the newline is removed, so a CR before it stays
     Produce(produce::Produce),
     /// Print a topic's records, one on each line, and wait for more
@@ -52,16 +58,10 @@ pub(crate) fn run(arguments: Arguments) -> anyhow::Result<()> {
         Command::Describe(options) => inspect::describe(client, options, format).await,
         Command::Alter(options) => admin::alter(client, options, format).await,
         Command::Delete { topics } => admin::delete(client, topics, format).await,
+        Command::Trim(options) => trim::run(client, options, format).await,
         Command::Produce(options) => produce::run(client, options, format).await,
         Command::Consume(options) => consume::run(client, options, format).await,
     })
-}
-
-fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("expected KEY=VALUE"),
-    }
 }
 
 /// A tab is hard to type in a shell, so `\t` stands for one, as in kcat.

@@ -1,12 +1,13 @@
 //! `millrace topic produce`: turns the lines of stdin into records.
 
+use super::parse_separator;
 use super::producer::Producer;
-use super::{parse_pair, parse_separator};
-use crate::client::Client;
 use crate::output::Format;
+use crate::values::parse_pair;
 use anyhow::{Context, Result, ensure};
 use bench::codec::Codec;
 use clap::{Args, value_parser};
+use kafka_client::Client;
 use serde_json::json;
 use std::io::{BufRead, BufReader, Read};
 

@@ -1,18 +1,17 @@
 //! An idempotent producer for one topic. It has at most one batch in flight for each partition, so a retry cannot reorder records.
 
 use super::partitioner::partition_of;
-use crate::client::error::{check, is_denied, name_permission};
-use crate::client::metadata::Metadata;
-use crate::client::{Client, REQUEST_TIMEOUT_MS, retry};
 use anyhow::{Context, Result, ensure};
-use bench::clock::wall_clock_ms;
 use bench::idempotence::{ProducerId, sequence_after};
+use kafka_client::clock::wall_clock_ms;
+use kafka_client::configs::Resource;
+use kafka_client::error::{check, is_denied, name_permission};
+use kafka_client::metadata::Metadata;
+use kafka_client::{Client, REQUEST_TIMEOUT_MS, retry};
 use rand::seq::IteratorRandom;
 use std::collections::BTreeMap;
-use wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-use wire::messages::produce::{
-    PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData,
-};
+use wire::messages::init_producer_id::InitProducerIdRequest;
+use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use wire::{ApiKey, Array, BATCH_HEADER_BYTES, BatchBuilder, Compression, ErrorCode, Records};
 
 const PENDING_BYTES_MAX: usize = 256 << 10;
@@ -57,7 +56,7 @@ impl<'a> Producer<'a> {
             highest < partitions,
             "topic {topic} has no partition {highest}"
         );
-        let configs = match client.topic_configs(topic).await {
+        let configs = match client.configs(Resource::Topic(topic)).await {
             // A producer's ACLs need not include DescribeConfigs.
             Err(error) if is_denied(&error) => Vec::new(),
             configs => configs?,
@@ -186,20 +185,15 @@ impl<'a> Producer<'a> {
             timeout_ms: REQUEST_TIMEOUT_MS,
             topic_data: Array::from(&topics),
         };
-        let response = self.client.call(
-            leader,
-            (ApiKey::Produce, 9),
-            |out, version| request.encode(out, version),
-            |reader, version| {
-                let topics = ProduceResponse::decode(reader, version)?.responses.iter();
-                let results = topics.flat_map(|topic| topic.partition_responses.iter());
-                let results = results.map(|it| match ErrorCode::from_i16(it.error_code) {
-                    Some(ErrorCode::DuplicateSequenceNumber) => (it.index, Ok(())),
-                    _ => (it.index, check(it.error_code, it.error_message)),
-                });
-                Ok(results.collect::<Vec<_>>())
-            },
-        );
+        let response = self.client.call(leader, &request, |response| {
+            let topics = response.responses.iter();
+            let results = topics.flat_map(|topic| topic.partition_responses.iter());
+            let results = results.map(|it| match ErrorCode::from_i16(it.error_code) {
+                Some(ErrorCode::DuplicateSequenceNumber) => (it.index, Ok(())),
+                _ => (it.index, check(it.error_code, it.error_message)),
+            });
+            Ok(results.collect::<Vec<_>>())
+        });
         response.await
     }
 
@@ -220,17 +214,12 @@ async fn init_producer_id(client: &mut Client) -> Result<ProducerId> {
         transactional_id: None,
         ..Default::default()
     };
-    let response = client.call_any(
-        (ApiKey::InitProducerId, 4),
-        |out, version| request.encode(out, version),
-        |reader, version| {
-            let response = InitProducerIdResponse::decode(reader, version)?;
-            check(response.error_code, None)?;
-            Ok(ProducerId {
-                id: response.producer_id,
-                epoch: response.producer_epoch,
-            })
-        },
-    );
+    let response = client.call_any(&request, |response| {
+        check(response.error_code, None)?;
+        Ok(ProducerId {
+            id: response.producer_id,
+            epoch: response.producer_epoch,
+        })
+    });
     response.await
 }

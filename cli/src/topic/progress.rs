@@ -1,11 +1,11 @@
 //! The position of `millrace topic consume` in each partition, and how `--group` shares the partitions and stores the positions.
 
-use crate::client::Client;
-use crate::client::error::code_of;
-use crate::client::membership::Membership;
-use crate::client::offsets::Offsets;
+use super::membership::Membership;
 use crate::output;
 use anyhow::{Context, Result};
+use kafka_client::Client;
+use kafka_client::error::code_of;
+use kafka_client::offsets::Offsets;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 use std::collections::BTreeMap;

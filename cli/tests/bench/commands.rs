@@ -53,7 +53,7 @@ fn smoke_leaves_no_topic_behind() {
 
 #[test]
 fn smoke_fails_on_a_refused_record_and_still_leaves_no_topic() {
-    let broker = FakeBroker::start(Fault::Refuse(1));
+    let broker = FakeBroker::start(Fault::KeepRefusing(1));
     let output = bench(&["smoke", "--bootstrap", &broker.address]);
     assert!(complaint(&output).contains("NOT_LEADER_OR_FOLLOWER"));
     assert!(broker.topics().is_empty());

@@ -9,6 +9,7 @@ mod compaction;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+use crate::balancer;
 use crate::config_key::{
     ConfigKey, address_counts, boolean, double, int, level, list, long, never, replicas, string,
 };
@@ -158,6 +159,22 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
 pub const BROKER_KEYS: &[ConfigKey] = &[
     boolean("auto.create.topics.enable", "true", None)
         .documented("Whether a Metadata request for an unknown topic creates the topic."),
+    string(balancer::BROKER_STATE, "active", &["active", "maintenance", "decommission"], None)
+        .documented("Per-broker only. In maintenance, the balancer gives the broker no replicas and never replaces its own. With decommission, it cordons and empties the broker."),
+    long(balancer::BYTES_PER_SECOND, "52428800", 1, None)
+        .documented("Rate at which a broker sends, and at which it receives, the replicas that the balancer moves. Newly produced records do not count."),
+    long(balancer::DELAY_MS, "60000", 0, None)
+        .documented("Time that the balancer waits before it improves the balance, after a broker has come or gone and after a topic was created."),
+    int(balancer::DISK_MAX_PERCENT, "80", 10, None)
+        .at_most(100)
+        .documented("Disk use above which the balancer moves replicas off a broker."),
+    string(balancer::MODE, "on", &["off", "plan", "on"], None)
+        .documented("Whether the balancer moves replicas by itself, or only shows its plan. It empties decommissioned and removed brokers in every mode."),
+    int(balancer::MOVES_PER_BROKER, "4", 1, None)
+        .at_most(64)
+        .documented("Number of replicas that the balancer copies to one broker at a time."),
+    long(balancer::REPLACE_AFTER_MS, "900000", 0, None)
+        .documented("Time that a broker must be down before the balancer replaces its replicas."),
     string("compression.type", "producer", CODECS, None)
         .documented("Default for the topic config of the same name."),
     list(CORDONED_LOG_DIRS)

@@ -3,6 +3,7 @@
 //! The data plane depends on this crate, never on the controller. Everything here is archived with rkyv and read with
 //! checked access.
 
+pub mod balancing;
 pub mod calls;
 pub mod client;
 pub mod codec;

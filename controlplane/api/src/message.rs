@@ -6,6 +6,7 @@
 mod error;
 
 pub use self::error::ControlError;
+use crate::balancing::BalancerStatus;
 pub use crate::calls::Request;
 use crate::codec::{self, CodecError, Format, Kind, Tag};
 use crate::frame::{META_GROUP, OFFSETS_GROUP};
@@ -89,6 +90,7 @@ pub enum Response {
     ResolutionsWithOwners(ResolutionsWithOwners),
     EpochsBegun(Vec<EpochOutcome>),
     Recovery(Vec<PartitionRecovery>),
+    Balancer(BalancerStatus),
 }
 
 /// One member of a Raft group: a disk of a node, and where the node is.
@@ -178,6 +180,7 @@ crate::formats! {
         76 ResolutionsWithOwners(ResolutionsWithOwners),
         77 EpochsBegun(Vec<EpochOutcome>),
         176 Recovery(Vec<PartitionRecovery>),
+        177 Balancer(BalancerStatus),
     }
 }
 

@@ -16,6 +16,8 @@ extensible! {
         3 eligible: Vec<BrokerId>,
         /// The replicas whose log has failed in the broker's current process.
         4 failed: Vec<BrokerId>,
+        /// Whether the balancer started the reassignment. Leaders then throttle the adding replicas.
+        5 is_automatic: bool,
     }
 }
 
@@ -31,7 +33,7 @@ mod tests {
     extensible! {
         struct NextRelease {
             3 eligible: Vec<BrokerId>,
-            5 remote_start: Option<i64>,
+            6 remote_start: Option<i64>,
         }
     }
 
@@ -55,7 +57,7 @@ mod tests {
         let mut next = NextRelease::from_sections(eligible(2).to_sections()).unwrap();
         assert_eq!(next.to_sections(), eligible(2).to_sections());
         next.remote_start = Some(7);
-        let (number, version) = (5, 1);
+        let (number, version) = (6, 1);
         let refused = ReplicaState::from_sections(next.to_sections());
         assert_eq!(refused, Err(CodecError::UnknownSection { number, version }));
     }

@@ -1,21 +1,18 @@
 //! Examples of each goal, and the invariants on random clusters.
 
+use super::plan::TooFewBrokers;
 use super::*;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
+use std::collections::{BTreeMap, BTreeSet};
 
 fn ids(ids: &[i32]) -> Vec<BrokerId> {
     ids.iter().copied().map(BrokerId).collect()
 }
 
 fn open(id: i32, rack: &'static str) -> Broker<'static> {
-    Broker {
-        id: BrokerId(id),
-        rack: Some(rack),
-        access: Access::Open,
-        other_replicas: 0,
-    }
+    Broker::new(BrokerId(id), Some(rack), Access::Open)
 }
 
 fn in_one_rack(ids: impl IntoIterator<Item = i32>) -> Vec<Broker<'static>> {
@@ -37,7 +34,7 @@ fn planned(brokers: &[Broker<'_>], now: &[Vec<BrokerId>]) -> Vec<Vec<BrokerId>> 
     for (partition, replicas) in now.iter().enumerate() {
         plan.place(partition, replicas.len()).unwrap();
     }
-    plan.balance();
+    balance_fully(&mut plan);
     (0..now.len()).map(|it| plan.target(it)).collect()
 }
 
@@ -125,7 +122,7 @@ fn added_brokers_get_their_share_and_nothing_else_is_copied() {
 fn with_factor_two(brokers: &[Broker<'_>], now: &[Vec<BrokerId>]) -> Vec<Vec<BrokerId>> {
     let mut plan = Plan::new(brokers.to_vec(), now);
     (0..now.len()).for_each(|it| plan.place(it, 2).unwrap());
-    plan.balance();
+    balance_fully(&mut plan);
     (0..now.len()).map(|it| plan.target(it)).collect()
 }
 

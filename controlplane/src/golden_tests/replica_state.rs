@@ -16,6 +16,7 @@ pub(super) fn event() -> MetadataEvent {
             removing: vec![BrokerId(3)],
             eligible: vec![BrokerId(2)],
             failed: vec![BrokerId(1)],
+            is_automatic: false,
         },
     }
 }

@@ -1,8 +1,9 @@
 //! The counters that the handlers increment.
 
 use super::RaftGroup;
+use control_api::balancing::{BalancerStatus, MoveReason};
 use control_api::message::ControlError;
-use prometheus::{IntCounter, IntCounterVec, Opts, Registry};
+use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 
 #[derive(Clone)]
 pub struct HandlerMetrics {
@@ -13,6 +14,11 @@ pub struct HandlerMetrics {
     transaction_changes: IntCounterVec,
     /// By reason.
     pub fences: IntCounterVec,
+    /// By reason.
+    pub(super) balancer_moves: IntCounterVec,
+    pub(super) balancer_refusals: IntCounter,
+    moving_partitions: IntGauge,
+    blocked_replicas: IntGauge,
 }
 
 impl HandlerMetrics {
@@ -53,6 +59,24 @@ impl HandlerMetrics {
                 "reason",
                 &["silent", "left"],
             )?,
+            balancer_moves: counters(
+                "millrace_balancer_moves_total",
+                "Moves that this controller's balancer started, by reason: dead_broker, decommission, racks, disk, replicas or leaders.",
+                "reason",
+                &MoveReason::ALL.map(MoveReason::name),
+            )?,
+            balancer_refusals: IntCounter::new(
+                "millrace_balancer_refused_moves_total",
+                "Planned moves that were refused, usually because the partition changed meanwhile. The balancer plans them again.",
+            )?,
+            moving_partitions: IntGauge::new(
+                "millrace_balancer_moving_partitions",
+                "Partitions that the balancer or an operator is moving; 0 except on the active controller.",
+            )?,
+            blocked_replicas: IntGauge::new(
+                "millrace_balancer_blocked_replicas",
+                "Replicas that cannot leave a dead or decommissioned broker; 0 except on the active controller.",
+            )?,
         })
     }
 
@@ -61,7 +85,16 @@ impl HandlerMetrics {
         registry.register(Box::new(self.offset_commits.clone()))?;
         registry.register(Box::new(self.refused_commits.clone()))?;
         registry.register(Box::new(self.transaction_changes.clone()))?;
+        registry.register(Box::new(self.balancer_moves.clone()))?;
+        registry.register(Box::new(self.balancer_refusals.clone()))?;
+        registry.register(Box::new(self.moving_partitions.clone()))?;
+        registry.register(Box::new(self.blocked_replicas.clone()))?;
         registry.register(Box::new(self.fences.clone()))
+    }
+
+    pub(super) fn show_balancer(&self, status: Option<&BalancerStatus>) {
+        (self.moving_partitions).set(status.map_or(0, |it| it.moving.len() as i64));
+        (self.blocked_replicas).set(status.map_or(0, |it| it.blocked_count as i64));
     }
 
     pub(super) fn count_proposal(&self, group: RaftGroup) {

@@ -2,6 +2,7 @@
 //!
 //! They reach Raft, the clock and threads only through a [`Backend`], so a controller and the simulator run the same handlers.
 
+mod balancing;
 mod brokers;
 mod cluster;
 mod groups;
@@ -13,6 +14,7 @@ mod topics;
 mod transactions;
 
 use self::metrics::HandlerMetrics;
+use crate::balance::Monitor;
 use crate::command::{MetaCommand, OffsetsCommand};
 use crate::lags::LogEnds;
 use crate::limits::{GROUP_PAGE_BYTES, GROUPS_PER_ANSWER_MAX, TRANSACTION_PAGE_BYTES};
@@ -124,6 +126,7 @@ impl Default for PageLimits {
 pub struct HandlerState {
     config: HandlerConfig,
     sessions: Mutex<Sessions>,
+    monitor: Mutex<Monitor>,
     pub(crate) log_ends: Arc<LogEnds>,
     pub(crate) metrics: HandlerMetrics,
 }
@@ -133,6 +136,7 @@ impl HandlerState {
         Ok(HandlerState {
             config,
             sessions: Mutex::new(Sessions::new(config.session_timeout)),
+            monitor: Mutex::default(),
             log_ends: Arc::default(),
             metrics: HandlerMetrics::new()?,
         })

@@ -1,6 +1,6 @@
 //! Registration, fencing and shutdown of brokers, and the producer ids they hand out.
 
-use super::{Change, coordinators, election, replicas, security};
+use super::{Change, balancing, coordinators, election, replicas, security};
 use crate::command::RegisteredBroker;
 use control_api::cordon::CORDONED_LOG_DIRS;
 use control_api::ids::{BrokerEpoch, BrokerId};
@@ -38,6 +38,7 @@ pub(super) fn register(
         change.push(MetadataEvent::BrokerChanged(record));
     }
     if is_other_process {
+        balancing::note_registration(change, new.id);
         // The new process may have other listeners, and publishes them before it is unfenced.
         security::replace_endpoints(change, new.id, &[]);
         for key in change.unpublished.forget_failures(new.id) {
@@ -101,8 +102,8 @@ pub(super) fn shut_down(change: &mut Change, broker: RegisteredBroker) -> Result
     Ok(())
 }
 
-/// Forgets a broker. Its partitions keep it among their replicas, as in Kafka: what only it has is offline, and led again if it comes
-/// back with its data.
+/// Forgets a broker. Its partitions keep it among their replicas until the balancer has replaced it. What only it has is offline, and
+/// led again if it comes back with its data.
 pub(super) fn unregister(
     change: &mut Change,
     broker: RegisteredBroker,
@@ -119,6 +120,7 @@ pub(super) fn unregister(
     if change.rules.cordons {
         uncordon(change, broker.id);
     }
+    balancing::note_removal(change, broker.id);
     change.unpublished.forget_disks(change.image);
     change.integrity.forget_process(broker.id);
     change.integrity.strays.remove(&broker.id);

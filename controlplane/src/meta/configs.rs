@@ -2,7 +2,7 @@
 //!
 //! Which keys there are, and what they may hold, was settled before a change was proposed: versions of the program differ in it.
 
-use super::{Change, election};
+use super::{Change, balancing, election};
 use crate::rules::Rules;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage, TopicRecord};
@@ -21,12 +21,13 @@ pub(super) fn alter(
 ) -> Result<(), ControlError> {
     let current = find(change.image, &wanted.resource)?;
     let mut configs = match wanted.replace_all {
-        true => BTreeMap::new(),
+        true => balancing::kept_configs(&current),
         false => current.clone(),
     };
     for operation in &wanted.operations {
         run(change.rules, &mut configs, operation, list_defaults)?;
     }
+    balancing::link_cordon(&current, &mut configs);
     if configs == current {
         return Ok(());
     }

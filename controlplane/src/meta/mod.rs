@@ -5,6 +5,7 @@
 //! simulator.
 
 mod availability;
+mod balancing;
 mod brokers;
 mod configs;
 mod coordinators;
@@ -32,6 +33,7 @@ pub use topics::check_name as check_topic_name;
 
 use crate::command::MetaCommand;
 use crate::rules::Rules;
+use control_api::balancing::MoveReason;
 use control_api::ids::{BrokerId, DiskId, Position, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage, PartitionRecord};
 use control_api::level::Level;
@@ -85,6 +87,17 @@ impl MetaState {
 
     pub fn reassignments(&self) -> Vec<OngoingReassignment> {
         reassignment::ongoing(&self.image, &self.unpublished.moves)
+    }
+
+    /// Why the balancer is moving a partition. `None` if it is not.
+    pub fn move_reason(&self, topic: TopicId, partition: u32) -> Option<MoveReason> {
+        let moves = &self.unpublished.automatic_moves;
+        moves.get(&(topic, partition)).copied()
+    }
+
+    /// The topics whose replicas an operator has placed.
+    pub fn manual_topics(&self) -> &BTreeSet<TopicId> {
+        &self.unpublished.manual_topics
     }
 
     /// Replicas of a partition that may lead although they are not in sync: they have everything that was acknowledged.
@@ -259,9 +272,18 @@ impl MetaState {
             MetaCommand::ReassignPartitions(wanted) => Response::PartitionsReassigned(
                 wanted
                     .iter()
-                    .map(|one| reassignment::begin(&mut change, one))
+                    .map(|one| balancing::reassign(&mut change, one))
                     .collect(),
             ),
+            MetaCommand::MoveReplicas(moves) => Response::Done(
+                moves
+                    .iter()
+                    .map(|one| balancing::start(&mut change, one))
+                    .collect(),
+            ),
+            MetaCommand::SetManualTopic { topic, is_manual } => {
+                done(balancing::set_manual(&mut change, *topic, *is_manual))
+            }
             MetaCommand::PartitionsFailed { broker, partitions } => {
                 done(replicas::failed(&mut change, *broker, partitions))
             }
@@ -434,6 +456,9 @@ fn raise(change: &mut Change, level: Level) -> Result<(), ControlError> {
         reports::begin(change);
     }
     replica_state::publish_all(change);
+    if current < Level::BALANCING && level >= Level::BALANCING {
+        balancing::note_upgrade(change);
+    }
     if current < Level::RECOVERY && change.uses_recovery_rule() {
         election::settle_leaderless(change);
     }

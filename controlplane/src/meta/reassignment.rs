@@ -10,6 +10,7 @@
 use super::recovery::{self, Unclean};
 use super::unpublished::Partition;
 use super::{Change, election, partition, placement};
+use control_api::balancing::MoveReason;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataImage;
 use control_api::partitions::{OngoingReassignment, Reassignment, ReassignmentRefusal};
@@ -26,9 +27,29 @@ pub struct Move {
     pub(super) removing: Vec<BrokerId>,
 }
 
-/// Where it was asked for already, nothing changes.
+/// An operator's request. Where it was asked for already, nothing changes.
 pub(super) fn begin(change: &mut Change, wanted: &Reassignment) -> Result<(), ReassignmentRefusal> {
     let place = (wanted.topic, wanted.partition);
+    set_target(change, place, wanted.replicas.as_deref(), None)
+}
+
+/// The balancer's request. Its target may keep replicas on cordoned and unregistered brokers.
+pub(super) fn retarget(
+    change: &mut Change,
+    place: (TopicId, u32),
+    replicas: &[BrokerId],
+    reason: MoveReason,
+) -> Result<(), ReassignmentRefusal> {
+    set_target(change, place, Some(replicas), Some(reason))
+}
+
+/// Without `wanted`, cancels the reassignment in progress.
+fn set_target(
+    change: &mut Change,
+    place: (TopicId, u32),
+    wanted: Option<&[BrokerId]>,
+    automatic: Option<MoveReason>,
+) -> Result<(), ReassignmentRefusal> {
     let known = change.partition(place);
     let mut known = known.ok_or(ReassignmentRefusal::UnknownPartition)?;
     let record = &known.record;
@@ -37,29 +58,42 @@ pub(super) fn begin(change: &mut Change, wanted: &Reassignment) -> Result<(), Re
         Some(under_way) => without(&record.replicas, &under_way.adding),
         None => record.replicas.clone(),
     };
-    let target = match &wanted.replicas {
-        Some(replicas) => replicas.clone(),
+    let target = match wanted {
+        Some(replicas) => replicas.to_vec(),
         None if under_way.is_none() => return Err(ReassignmentRefusal::NotUnderWay),
         None => before.clone(),
     };
-    let begun = Move {
+    let mut begun = Move {
         adding: without(&target, &before),
         removing: without(&record.replicas, &target),
     };
+    if automatic.is_some() && record.leader.is_some() {
+        // An abandoned destination stops copying at once, unless it is a holder already.
+        let is_kept = |id: &BrokerId| before.contains(id) || known.complete().any(|it| it == *id);
+        begun.removing.retain(is_kept);
+    }
     let replicas = [&target[..], &begun.removing].concat();
     // Until it is over there are more replicas than before.
     let most = usize::try_from(change.rules.replicas_max).unwrap_or(0);
-    if wanted.replicas.is_some() && (replicas.len() > most || !may_hold(change.image, &target)) {
+    if wanted.is_some() && (replicas.len() > most || !is_replica_list(&target)) {
+        return Err(ReassignmentRefusal::InvalidReplicas);
+    }
+    let named_by_operator = wanted.filter(|_| automatic.is_none()).unwrap_or_default();
+    let is_registered = |id: &BrokerId| change.image.brokers.contains_key(id);
+    if !named_by_operator.iter().all(is_registered) {
         return Err(ReassignmentRefusal::InvalidReplicas);
     }
     if replicas == record.replicas && begun == under_way.unwrap_or_default() {
         return Ok(());
     }
     let is_cordoned = |id: &BrokerId| placement::is_cordoned(change, *id);
-    if wanted.replicas.is_some() && target.iter().any(is_cordoned) {
+    if named_by_operator.iter().any(is_cordoned) {
         return Err(ReassignmentRefusal::InvalidReplicas);
     }
     change.unpublished.moves.insert(place, begun);
+    if let Some(reason) = automatic {
+        change.unpublished.automatic_moves.insert(place, reason);
+    }
     known.record.replicas = replicas;
     let moved = ended(change, place, known);
     let moved = election::settled(change, place, moved, Unclean::Never);
@@ -89,6 +123,7 @@ pub(super) fn ended(change: &mut Change, place: (TopicId, u32), mut known: Parti
     known.record.replicas = target;
     known.record.in_sync = left;
     change.unpublished.moves.remove(&place);
+    change.unpublished.automatic_moves.remove(&place);
     known
 }
 
@@ -107,10 +142,9 @@ pub(super) fn ongoing(image: &MetadataImage, moves: &Moves) -> Vec<OngoingReassi
     found.collect()
 }
 
-fn may_hold(image: &MetadataImage, replicas: &[BrokerId]) -> bool {
+fn is_replica_list(replicas: &[BrokerId]) -> bool {
     let distinct: BTreeSet<_> = replicas.iter().collect();
-    let registered = |id: &BrokerId| image.brokers.contains_key(id);
-    !replicas.is_empty() && distinct.len() == replicas.len() && replicas.iter().all(registered)
+    !replicas.is_empty() && distinct.len() == replicas.len()
 }
 
 fn without(brokers: &[BrokerId], others: &[BrokerId]) -> Vec<BrokerId> {

@@ -16,6 +16,7 @@ pub(super) fn publish(change: &mut Change, key: (TopicId, u32)) {
     if let Some(reassignment) = change.unpublished.moves.get(&key) {
         state.adding.clone_from(&reassignment.adding);
         state.removing.clone_from(&reassignment.removing);
+        state.is_automatic = change.unpublished.automatic_moves.contains_key(&key);
     }
     if let Some(reserve) = change.unpublished.reserves.get(&key) {
         state.eligible.clone_from(&reserve.eligible);

@@ -27,6 +27,8 @@ const PARTITION_INTEGRITY: SectionId = SectionId::new(106, 1);
 const LOSSES: SectionId = SectionId::new(107, 1);
 const STRAYS: SectionId = SectionId::new(108, 1);
 const RECOVERIES: SectionId = SectionId::new(109, 1);
+const AUTOMATIC_MOVES: SectionId = SectionId::new(110, 1);
+const MANUAL_TOPICS: SectionId = SectionId::new(111, 1);
 
 control_api::sectioned! {
     MetaState: 225 was [1 below 3: StateV1, 2 below 4: StateV2, 3 below 6: StateV3, 4 below 8: StateV4, 5 below 9: StateV5]
@@ -45,12 +47,16 @@ impl Sectioned for MetaState {
         sections.put(LOSSES, &self.integrity.losses);
         sections.put(STRAYS, &self.integrity.strays);
         sections.put(RECOVERIES, &self.integrity.recoveries);
+        sections.put(AUTOMATIC_MOVES, &self.unpublished.automatic_moves);
+        sections.put(MANUAL_TOPICS, &self.unpublished.manual_topics);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
         let mut state = MetaState::of(MetadataImage::take_sections(sections)?);
         state.unpublished = Unpublished {
             moves: sections.take(MOVES)?,
+            automatic_moves: sections.take(AUTOMATIC_MOVES)?,
+            manual_topics: sections.take(MANUAL_TOPICS)?,
             reserves: sections.take(RESERVES)?,
             disks: sections.take(DISKS)?,
             deleted: sections.take(DELETED_TOPICS)?,

@@ -1,6 +1,6 @@
 //! Creating, deleting and extending topics.
 
-use super::{Change, placement};
+use super::{Change, balancing, placement};
 use control_api::ids::TopicId;
 use control_api::image::{MetadataEvent, MetadataImage, PartitionRecord, TopicRecord};
 use control_api::message::{ControlError, NewPartitions, NewTopic};
@@ -54,6 +54,9 @@ pub(super) fn create(change: &mut Change, new: &NewTopic) -> Result<TopicRecord,
     };
     change.push(MetadataEvent::TopicCreated(record.clone()));
     super::recovery::note_creation(change, record.id, 0, &record.partitions);
+    if !new.assignment.is_empty() {
+        balancing::mark_manual(change, new.id);
+    }
     Ok(record)
 }
 
@@ -112,6 +115,9 @@ pub(super) fn extend(
         records: records.clone(),
     });
     super::recovery::note_creation(change, new.topic, first, &records);
+    if !new.assignment.is_empty() {
+        balancing::mark_manual(change, new.topic);
+    }
     let extended = change.image.topics.get(&new.topic).cloned();
     extended.ok_or(ControlError::UnknownTopic)
 }

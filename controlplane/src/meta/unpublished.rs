@@ -2,18 +2,23 @@
 
 use super::integrity::{Integrity, PartitionIntegrity};
 use super::reassignment::Moves;
+use control_api::balancing::MoveReason;
 use control_api::ids::{BrokerId, DiskId, LeaderEpoch, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord};
 use control_api::map::Map;
 use control_api::partitions::in_sync_needed;
 use control_api::recovery::RecoveryState;
 use rkyv::{Archive, Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Unpublished {
     /// The replicas that are on their way.
     pub(super) moves: Moves,
+    /// Those of the `moves` that the balancer started.
+    pub(super) automatic_moves: BTreeMap<(TopicId, u32), MoveReason>,
+    /// Topics that were created with an assignment, or reassigned by an operator.
+    pub(super) manual_topics: BTreeSet<TopicId>,
     /// Of partitions where there is anything to say.
     pub(super) reserves: Map<(TopicId, u32), Reserve>,
     /// On which disk each broker had its replicas last, be it registered or not.
@@ -54,6 +59,8 @@ impl Unpublished {
     /// The topic is gone. Of those that are remembered there are at most so many.
     pub(super) fn forget_topic(&mut self, topic: TopicId, deleted_max: usize) {
         self.moves.retain(|(of, _), _| *of != topic);
+        self.automatic_moves.retain(|(of, _), _| *of != topic);
+        self.manual_topics.remove(&topic);
         let reserves = self.reserves.keys();
         let gone: Vec<_> = reserves.filter(|(of, _)| *of == topic).copied().collect();
         gone.iter().for_each(|place| {

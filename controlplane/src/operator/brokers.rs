@@ -8,6 +8,7 @@ use control_api::client::ControlClient;
 use control_api::cordon::is_cordoned;
 use control_api::ids::BrokerId;
 use control_api::image::{BrokerRecord, MetadataImage, PartitionRecord};
+use control_api::level::Level;
 use control_api::security::SecuritySummary;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -78,11 +79,20 @@ pub async fn remove_broker(client: &ControlClient, id: BrokerId) -> anyhow::Resu
     let status = client.call(Status, ASK_TIME_MAX).await;
     let status =
         status.context("the broker was removed, but the check for offline partitions failed")?;
-    let alone = |one: &&PartitionRecord| one.replicas == [id] && one.leader.is_none();
-    Ok(match partitions(&status.image).filter(alone).count() {
-        0 => format!("removed broker {id}\n"),
-        count => format!(
-            "removed broker {id}; {count} partitions have no other replica and stay offline until it returns with its data\n"
-        ),
-    })
+    let held = || partitions(&status.image).filter(|it| it.replicas.contains(&id));
+    let alone = held().filter(|it| it.replicas == [id] && it.leader.is_none());
+    let (alone, mut text) = (alone.count(), format!("removed broker {id}"));
+    if alone > 0 {
+        text += &format!(
+            "; {alone} partitions have no other replica and stay offline until it returns with its data"
+        );
+    }
+    let others = held().count() - alone;
+    if others > 0 {
+        text += &match status.feature_level >= Level::BALANCING {
+            true => format!("; the balancer replaces {others} of its replicas: see `balancer`"),
+            false => format!("; {others} partitions stay under-replicated: see `topics reassign`"),
+        };
+    }
+    Ok(text + "\n")
 }

@@ -2,8 +2,8 @@
 
 use super::answers::{Answer, Form, print};
 use super::health::some;
-use super::moves;
 use super::table::Table;
+use super::waiting;
 use anyhow::{Context, ensure};
 use config_tables::advice;
 use config_tables::topic_config::{BATCH_BYTES_MAX, BROKER_KEYS};
@@ -20,7 +20,7 @@ const SET_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A row for each key: what counts for brokers that have no value of their own.
 pub async fn configs(client: &ControlClient, form: Form) -> anyhow::Result<Answer> {
-    let image = moves::metadata(client).await?;
+    let image = waiting::metadata(client).await?;
     let set = image.broker_configs.get(&None);
     let mut table = Table::new(&["name", "value", "set", "documentation"]);
     for key in BROKER_KEYS.iter().filter(|it| it.name != CORDONED_LOG_DIRS) {

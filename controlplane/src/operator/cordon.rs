@@ -24,6 +24,15 @@ pub async fn set_cordoned(
         ),
         false => ("uncordon", ConfigOperation::Delete(name)),
     };
+    let changed = change_broker(client, broker, operation).await;
+    changed.with_context(|| format!("cannot {verb} broker {broker}"))
+}
+
+pub(super) async fn change_broker(
+    client: &ControlClient,
+    broker: BrokerId,
+    operation: ConfigOperation,
+) -> anyhow::Result<()> {
     let change = ConfigChange {
         resource: ConfigResource::Broker(Some(broker)),
         operations: vec![operation],
@@ -33,7 +42,5 @@ pub async fn set_cordoned(
         changes: vec![change],
         validate_only: false,
     };
-    let failed = || format!("cannot {verb} broker {broker}");
-    let mut results = client.call(request, TIME_MAX).await.with_context(failed)?;
-    results.remove(0).with_context(failed)
+    Ok(client.call(request, TIME_MAX).await?.remove(0)?)
 }

@@ -3,16 +3,17 @@
 //! What a group has committed is the control plane's to say; who is in it, and where the logs end, brokers are asked.
 
 use super::answers::{Answer, Form, TIME_MAX, print};
-use super::kafka::{Body, Broker, Reader, check};
-use super::moves;
 use super::table::Table;
-use anyhow::{Context, ensure};
-use control_api::calls::{FetchOffsets, ListGroups, LoadGroups, SummarizeGroups};
+use super::waiting::metadata;
+use anyhow::Context;
+use control_api::calls::{FetchOffsets, ListGroups, LoadGroups};
 use control_api::client::ControlClient;
 use control_api::groups::{GroupSummaries, GroupSummary, StoredConsumers, StoredMembers};
-use control_api::ids::{BrokerId, TopicId};
+use control_api::ids::TopicId;
 use control_api::image::{MetadataImage, coordinator_shard};
 use control_api::message::OffsetSelection;
+use kafka_client::settings::Settings;
+use kafka_client::{Client, address_of};
 use process_support::printable::Printable;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -22,10 +23,6 @@ use std::ops::Range;
 type Partition = (String, i32);
 
 const CONSUMER_PROTOCOL: &str = "of the consumer protocol";
-
-/// As ListOffsets has them.
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
 
 /// How many records a group has yet to read. Records below the log start are deleted and do not count.
 pub fn lag_of(committed: i64, log: Range<i64>) -> i64 {
@@ -92,13 +89,10 @@ pub async fn describe_group(
     name: &str,
     form: Form,
 ) -> anyhow::Result<Answer> {
-    let image = moves::metadata(client).await?;
+    let image = metadata(client).await?;
     let live = match consumers(client, &image, name).await? {
         Some(live) => live,
-        None => match live(&image, name).await? {
-            Some(live) => live,
-            None => without_members(client, name).await?,
-        },
+        None => live(&image, name).await?,
     };
     let committed = committed(client, &image, name).await?;
     let mut readers: BTreeMap<Partition, Option<&Member>> =
@@ -107,8 +101,8 @@ pub async fn describe_group(
         let own = member.assignment.iter().cloned();
         readers.extend(own.map(|partition| (partition, Some(member))));
     }
-    let starts = offsets_at(&image, readers.keys(), EARLIEST).await?;
-    let ends = offsets_at(&image, readers.keys(), LATEST).await?;
+    let keys: Vec<Partition> = readers.keys().cloned().collect();
+    let logs = with_brokers(&image, async move |it| it.log_ranges(&keys).await).await?;
     let mut table = Table::new(&[
         "topic",
         "partition",
@@ -120,14 +114,13 @@ pub async fn describe_group(
     ]);
     for (partition, reader) in &readers {
         let committed = committed.get(partition).copied().flatten();
-        let (start, end) = (starts.get(partition), ends.get(partition));
-        let lag = start.zip(end).zip(committed);
-        let lag = lag.map(|((start, end), committed)| lag_of(committed, *start..*end));
+        let log = logs.get(partition);
+        let lag = log.zip(committed).map(|(log, at)| lag_of(at, log.clone()));
         table.row([
             json!(partition.0),
             json!(partition.1),
             json!(committed),
-            json!(end),
+            json!(log.map(|it| it.end)),
             json!(lag),
             json!(reader.map(|member| &member.id)),
             json!(reader.map(|member| &member.host)),
@@ -166,7 +159,7 @@ pub async fn reset_group(
     execute: bool,
     form: Form,
 ) -> anyhow::Result<Answer> {
-    let image = moves::metadata(client).await?;
+    let image = metadata(client).await?;
     let committed = committed(client, &image, name).await?;
     let mut partitions: Vec<Partition> = committed.keys().cloned().collect();
     if !topics.is_empty() {
@@ -178,34 +171,41 @@ pub async fn reset_group(
         let numbers = (0..).zip(&record.partitions);
         partitions.extend(numbers.map(|(number, _)| (topic.clone(), number)));
     }
-    let first = offsets_at(&image, partitions.iter(), EARLIEST).await?;
-    let end = offsets_at(&image, partitions.iter(), LATEST).await?;
-    let timed = match target {
-        Target::Time(ms) => offsets_at(&image, partitions.iter(), ms).await?,
-        _ => BTreeMap::new(),
-    };
+    let keys = partitions.clone();
+    let (logs, timed) = with_brokers(&image, async move |it| {
+        let timed = match target {
+            // ListOffsets gives negative timestamps other meanings.
+            Target::Time(ms) => it.offsets_at(&keys, ms.max(0)).await?,
+            _ => BTreeMap::new(),
+        };
+        Ok((it.log_ranges(&keys).await?, timed))
+    })
+    .await?;
     let mut table = Table::new(&["topic", "partition", "committed", "new"]);
-    let mut changes = Vec::new();
+    let mut changes = BTreeMap::new();
     for partition in partitions {
-        let known = first.get(&partition).zip(end.get(&partition));
-        let (first, end) = known.with_context(|| {
+        let log = logs.get(&partition).with_context(|| {
             format!(
                 "partition {} of topic {} has no leader",
                 partition.1, partition.0
             )
         })?;
         let now = committed.get(&partition).copied().flatten();
-        let new = target.offset(*first..*end, now, timed.get(&partition).copied());
+        let new = target.offset(log.clone(), now, timed.get(&partition).copied());
         table.row([
             json!(partition.0),
             json!(partition.1),
             json!(now),
             json!(new),
         ]);
-        changes.push((partition, new));
+        changes.insert(partition, new);
     }
     if execute {
-        commit(&image, name, &changes).await?;
+        let name = name.to_owned();
+        with_brokers(&image, async move |it| {
+            it.commit(&name, None, &changes).await
+        })
+        .await?;
     }
     let mut answer = print(&table, form);
     if !execute && form == Form::Table {
@@ -218,19 +218,15 @@ pub async fn reset_group(
 
 /// Removes groups without members, and all that they have committed.
 pub async fn delete_groups(client: &ControlClient, names: &[String]) -> anyhow::Result<()> {
-    const DELETE_GROUPS: i16 = 42;
-    let image = moves::metadata(client).await?;
-    for name in names {
-        let mut broker = coordinator(&image, name).await?;
-        let body = Body::default().array([name].into_iter(), |body, name| body.text(name));
-        let answer = broker.ask(DELETE_GROUPS, 0, body).await?;
-        let mut reader = Reader::new(&answer);
-        reader.i32()?;
-        for code in reader.array(|reader| reader.text().and_then(|_| reader.i16()))? {
-            check(code).with_context(|| format!("cannot delete group {name}"))?;
+    let (image, names) = (metadata(client).await?, names.to_vec());
+    with_brokers(&image, async move |it| {
+        for name in names {
+            let deleted = it.delete_group(&name).await;
+            deleted.with_context(|| format!("cannot delete group {name}"))?;
         }
-    }
-    Ok(())
+        Ok(())
+    })
+    .await
 }
 
 struct Live {
@@ -245,14 +241,28 @@ struct Member {
     assignment: Vec<Partition>,
 }
 
-async fn coordinator(image: &MetadataImage, group: &str) -> anyhow::Result<Broker> {
-    let record = image.coordinators.get(coordinator_shard(group) as usize);
-    let owner = record.and_then(|record| record.owner);
-    Broker::connect(
-        image,
-        owner.context("the group has no coordinator; check that a broker is live")?,
-    )
-    .await
+/// Runs a Kafka client with the settings of this process, on a thread of its own. Without `bootstrap.servers` in them, it connects to
+/// the addresses that the brokers have registered.
+async fn with_brokers<T: Send + 'static>(
+    image: &MetadataImage,
+    work: impl AsyncFnOnce(&mut Client) -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    let settings = Settings::of_process();
+    let mut bootstrap = settings.bootstrap_addresses(Vec::new())?;
+    if bootstrap.is_empty() {
+        bootstrap.extend(
+            image
+                .live_brokers()
+                .map(|it| address_of(&it.host, it.port.into())),
+        );
+    }
+    anyhow::ensure!(!bootstrap.is_empty(), "no broker is live");
+    let run = move || {
+        kafka_client::block_on(async {
+            work(&mut Client::connect(bootstrap, settings).await?).await
+        })
+    };
+    tokio::task::spawn_blocking(run).await?
 }
 
 /// A group whose members speak the consumer protocol: of these the control plane knows what they read.
@@ -308,69 +318,24 @@ fn read_by(image: &MetadataImage, consumers: StoredConsumers) -> Live {
     }
 }
 
-/// DescribeGroups does not know an empty group of the consumer protocol, but the controllers do.
-async fn without_members(client: &ControlClient, name: &str) -> anyhow::Result<Live> {
-    let groups = vec![name.to_owned()];
-    let found = client.call(SummarizeGroups { groups }, 3 * TIME_MAX).await;
-    let GroupSummaries(found) = found.context("cannot look up the group")?;
-    let is_consumer = found.first().is_some_and(|group| group.is_consumer);
-    ensure!(is_consumer, "group {name} does not exist");
-    Ok(Live {
-        state: "Empty".to_owned(),
-        protocol: CONSUMER_PROTOCOL.to_owned(),
-        members: Vec::new(),
-    })
-}
-
-/// What the group's coordinator says of it, if it is a classic group.
-async fn live(image: &MetadataImage, name: &str) -> anyhow::Result<Option<Live>> {
-    const DESCRIBE_GROUPS: i16 = 15;
-    let mut broker = coordinator(image, name).await?;
-    let body = Body::default().array([name].into_iter(), Body::text);
-    let answer = broker.ask(DESCRIBE_GROUPS, 0, body).await?;
-    let groups = Reader::new(&answer).array(|reader| {
-        check(reader.i16()?)?;
-        reader.text()?;
-        let (state, kind) = (reader.text()?, reader.text()?);
-        let protocol = reader.text()?;
-        let members = reader.array(|reader| {
-            let (id, _client, host) = (reader.text()?, reader.text()?, reader.text()?);
-            reader.bytes()?;
-            let said = reader.bytes()?;
-            let assignment = match kind.as_str() {
-                "consumer" => assignment(said).unwrap_or_default(),
-                // What others are assigned, only they know.
-                _ => Vec::new(),
-            };
-            Ok(Member {
-                id,
-                host,
-                assignment,
-            })
-        })?;
-        Ok(Live {
-            state,
-            protocol,
-            members,
-        })
-    })?;
-    let live = groups
-        .into_iter()
-        .next()
-        .context("the DescribeGroups response is empty")?;
-    Ok((live.state != "Dead").then_some(live))
-}
-
-/// What a consumer was assigned (`ConsumerProtocolAssignment`), which begins in the same way in every version.
-pub fn assignment(bytes: &[u8]) -> anyhow::Result<Vec<Partition>> {
-    let mut reader = Reader::new(bytes);
-    reader.i16()?;
-    let topics = reader.array(|reader| Ok((reader.text()?, reader.array(Reader::i32)?)))?;
-    let partitions = topics.into_iter().flat_map(|(topic, numbers)| {
-        let numbers = numbers.into_iter();
-        numbers.map(move |number| (topic.clone(), number))
+/// What the group's coordinator says of it.
+async fn live(image: &MetadataImage, name: &str) -> anyhow::Result<Live> {
+    let owned = name.to_owned();
+    let group = with_brokers(image, async move |it| it.describe_group(&owned).await).await?;
+    let group = group.with_context(|| format!("group {name} does not exist"))?;
+    let members = group.members.into_iter().map(|member| Member {
+        id: member.id,
+        host: member.host,
+        assignment: member.assignment,
     });
-    Ok(partitions.collect())
+    Ok(Live {
+        state: group.state,
+        protocol: match group.kind {
+            "consumer" => CONSUMER_PROTOCOL.to_owned(),
+            _ => group.assignor,
+        },
+        members: members.collect(),
+    })
 }
 
 /// `None` where the group committed a negative offset, which means that it has no position.
@@ -391,91 +356,4 @@ async fn committed(
         Some(((name_of(&one.topic)?, number), offset))
     });
     Ok(committed.collect())
-}
-
-/// Where partitions begin, end, or are at a time; without those that nobody leads.
-async fn offsets_at<'a>(
-    image: &MetadataImage,
-    partitions: impl Iterator<Item = &'a Partition>,
-    timestamp: i64,
-) -> anyhow::Result<BTreeMap<Partition, i64>> {
-    const LIST_OFFSETS: i16 = 2;
-    const CONSUMER: i32 = -1;
-    let mut led: BTreeMap<BrokerId, Vec<&Partition>> = BTreeMap::new();
-    for partition in partitions {
-        let record = image.topic(&partition.0);
-        let record = record.and_then(|topic| topic.partitions.get(partition.1 as usize));
-        if let Some(leader) = record.and_then(|record| record.leader) {
-            led.entry(leader).or_default().push(partition);
-        }
-    }
-    let mut found = BTreeMap::new();
-    for (leader, partitions) in led {
-        let body = Body::default().i32(CONSUMER);
-        let body = body.array(partitions.into_iter(), |body, (topic, number)| {
-            let numbers = [number].into_iter();
-            body.text(topic)
-                .array(numbers, |body, number| body.i32(*number).i64(timestamp))
-        });
-        let answer = Broker::connect(image, leader)
-            .await?
-            .ask(LIST_OFFSETS, 1, body)
-            .await?;
-        let topics = Reader::new(&answer).array(|reader| {
-            let topic = reader.text()?;
-            let partitions = reader.array(|reader| {
-                let (number, code) = (reader.i32()?, reader.i16()?);
-                check(code)?;
-                reader.i64()?;
-                Ok((number, reader.i64()?))
-            })?;
-            Ok((topic, partitions))
-        })?;
-        for (topic, partitions) in topics {
-            let partitions = partitions.into_iter();
-            found.extend(partitions.map(|(number, offset)| ((topic.clone(), number), offset)));
-        }
-    }
-    Ok(found)
-}
-
-/// As a client that is in no generation.
-async fn commit(
-    image: &MetadataImage,
-    name: &str,
-    changes: &[(Partition, i64)],
-) -> anyhow::Result<()> {
-    const OFFSET_COMMIT: i16 = 8;
-    const AS_LONG_AS_OTHERS: i64 = -1;
-    let body = Body::default().text(name).i32(-1).text("");
-    let body = body.i64(AS_LONG_AS_OTHERS);
-    let body = body.array(changes.iter(), |body, ((topic, number), offset)| {
-        let one = [(number, offset)].into_iter();
-        body.text(topic).array(one, |body, (number, offset)| {
-            body.i32(*number).i64(*offset).text("")
-        })
-    });
-    let answer = coordinator(image, name)
-        .await?
-        .ask(OFFSET_COMMIT, 2, body)
-        .await?;
-    let topics = Reader::new(&answer).array(|reader| {
-        reader.text()?;
-        reader.array(|reader| reader.i32().and_then(|_| reader.i16()))
-    })?;
-    let mut codes = topics.into_iter().flatten();
-    codes.try_for_each(|code| check(code).context("cannot reset the offsets"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_assignment_is_read_whatever_follows_it() {
-        let said = b"\x00\x01\x00\x00\x00\x01\x00\x01t\x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x05\xff\xff\xff\xff";
-        let expected = vec![("t".to_owned(), 0), ("t".to_owned(), 5)];
-        assert_eq!(assignment(said).unwrap(), expected);
-        assert!(assignment(&said[..12]).is_err());
-    }
 }

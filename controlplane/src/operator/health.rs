@@ -1,6 +1,8 @@
 //! Whether all is well with a control plane, by what its nodes say, and if not, what is wrong.
 
 use super::answers::{Answers, newest};
+use control_api::ids::TopicId;
+use control_api::image::MetadataImage;
 use control_api::message::{NodeStatus, RaftGroupStatus};
 use std::collections::BTreeMap;
 
@@ -170,6 +172,11 @@ fn offline_partitions(newest: &NodeStatus) -> Option<String> {
     })
 }
 
+pub(super) fn topic_name(image: &MetadataImage, id: TopicId) -> String {
+    let topic = image.topics.get(&id);
+    topic.map_or_else(|| id.to_string(), |topic| topic.name.clone())
+}
+
 pub(super) fn some(names: &[String]) -> String {
     let shown = names[..names.len().min(NAMED_MAX)].join(", ");
     match names.len() > NAMED_MAX {
@@ -181,7 +188,6 @@ pub(super) fn some(names: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use control_api::image::MetadataImage;
     use control_api::level::{Level, Levels};
 
     fn group(name: &str, leads: bool) -> RaftGroupStatus {

@@ -1,11 +1,13 @@
 //! Moves replicas to other brokers, some partitions at a time, and says how far that has come.
 
 use super::cordon::set_cordoned;
+use super::decommission;
 use super::health::some;
-use crate::balance::{Access, Broker, Plan, is_reordering};
+use super::waiting::{ASK_TIME_MAX, LOOK_PAUSE, how_far, metadata};
+use crate::balance::{Access, Broker, Plan, balance_fully, is_reordering};
 use crate::rules::Rules;
 use anyhow::{Context, bail, ensure};
-use control_api::calls::{ListReassignments, MetadataIndex, ReassignPartitions, Status};
+use control_api::calls::{ListReassignments, ReassignPartitions};
 use control_api::client::ControlClient;
 use control_api::cordon::is_cordoned;
 use control_api::ids::{BrokerId, TopicId};
@@ -16,10 +18,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// A leader is there by then if there is to be one.
-const ASK_TIME_MAX: Duration = Duration::from_secs(5);
-/// Between two looks at how far it has come.
-const LOOK_PAUSE: Duration = Duration::from_millis(250);
 /// Partitions that are on their way at a time: what they copy competes with clients for disks and network.
 const PARTITIONS_AT_ONCE: usize = 64;
 
@@ -47,7 +45,12 @@ pub async fn move_replicas(
 ) -> anyhow::Result<usize> {
     let begun = Instant::now();
     let (mut total, mut told) = (0, usize::MAX);
-    update_cordons(client, wanted, &progress).await?;
+    let level = update_cordons(client, wanted, &progress).await?;
+    if let Move::Drain(broker) = wanted
+        && level >= Level::BALANCING
+    {
+        return decommission::run(client, *broker, time, progress).await;
+    }
     loop {
         // In this order: what has ended in between is not begun again.
         let under_way = under_way(client).await?;
@@ -84,11 +87,12 @@ pub async fn move_replicas(
 }
 
 /// Cordons a broker that is to be drained, and uncordons a drained one that is named as a target. Changes nothing if the move is impossible.
+/// Returns the cluster's feature level.
 async fn update_cordons(
     client: &ControlClient,
     wanted: &Move,
     progress: &impl Fn(&str),
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Level> {
     let under_way = under_way(client).await?;
     let image = metadata(client).await?;
     let mut drained = BTreeSet::from_iter(image.brokers.keys().copied());
@@ -126,7 +130,7 @@ async fn update_cordons(
             }
         }
     }
-    Ok(())
+    Ok(image.feature_level)
 }
 
 /// Waits until every partition of the topic has a leader and all its replicas in the ISR.
@@ -167,15 +171,6 @@ async fn wait_for_isr(
         }
         sleep(LOOK_PAUSE).await;
     }
-}
-
-fn how_far(done: usize, total: usize, took: Duration) -> String {
-    let mut text = format!("{done} of {total} partitions moved");
-    if done > 0 {
-        let left = took.as_secs_f64() * (total - done) as f64 / done as f64;
-        text.push_str(&format!(", about {left:.0} s left"));
-    }
-    text
 }
 
 impl Move {
@@ -249,7 +244,7 @@ impl Move {
                         BTreeSet::from_iter(brokers).len()
                     );
                 }
-                plan.balance();
+                balance_fully(&mut plan);
                 let mut changes: Vec<_> = (0..)
                     .zip(&now)
                     .map(|(number, now)| (number, now, plan.target(number as usize)))
@@ -301,12 +296,10 @@ fn topic_candidates<'a>(
 
 fn candidate(record: &BrokerRecord, if_down: Access, other_replicas: usize) -> Broker<'_> {
     let is_down = record.fenced || record.shutting_down;
-    Broker {
-        id: record.id,
-        rack: record.rack.as_deref(),
-        access: if is_down { if_down } else { Access::Open },
-        other_replicas,
-    }
+    let access = if is_down { if_down } else { Access::Open };
+    let mut broker = Broker::new(record.id, record.rack.as_deref(), access);
+    broker.other_replicas = other_replicas;
+    broker
 }
 
 fn partitions(image: &MetadataImage) -> impl Iterator<Item = ((TopicId, u32), &PartitionRecord)> {
@@ -325,25 +318,6 @@ pub(super) async fn under_way(client: &ControlClient) -> anyhow::Result<UnderWay
     Ok(all.map(|one| ((one.topic, one.partition), one)).collect())
 }
 
-/// All that was committed until now. Any controller says what it knows, which may be less.
-pub(super) async fn metadata(client: &ControlClient) -> anyhow::Result<MetadataImage> {
-    const UNKNOWN: &str = "cannot fetch the cluster metadata";
-    let index = client
-        .call(MetadataIndex, ASK_TIME_MAX)
-        .await
-        .context(UNKNOWN)?;
-    let deadline = Instant::now() + ASK_TIME_MAX;
-    while Instant::now() < deadline {
-        let status = client.call(Status, ASK_TIME_MAX).await.context(UNKNOWN)?;
-        let meta = status.groups.iter().find(|group| group.name == "meta");
-        if meta.is_some_and(|meta| meta.applied_index >= index) {
-            return Ok(status.image);
-        }
-        sleep(LOOK_PAUSE).await;
-    }
-    bail!("the controller that responded has stale metadata: try again");
-}
-
 async fn begin(client: &ControlClient, partitions: Vec<Reassignment>) -> anyhow::Result<()> {
     if partitions.is_empty() {
         return Ok(());
@@ -356,19 +330,4 @@ async fn begin(client: &ControlClient, partitions: Vec<Reassignment>) -> anyhow:
     // A topic may have been deleted meanwhile.
     let refused = refused.find(|why| *why != ReassignmentRefusal::UnknownPartition);
     refused.map_or(Ok(()), |why| Err(why.into()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_time_that_is_left_follows_from_what_was_done() {
-        let minute = Duration::from_secs(60);
-        assert_eq!(how_far(0, 9, minute), "0 of 9 partitions moved");
-        assert_eq!(
-            how_far(3, 9, minute),
-            "3 of 9 partitions moved, about 120 s left"
-        );
-    }
 }

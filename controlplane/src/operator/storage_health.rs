@@ -1,7 +1,7 @@
 //! Shows lost data and stray partitions, and acknowledges losses.
 
 use super::answers::{Answer, Form, TIME_MAX, print};
-use super::health::some;
+use super::health::{some, topic_name};
 use super::partition_health::Findings;
 use super::recovery::{self, Recoveries};
 use super::table::Table;
@@ -127,9 +127,4 @@ async fn describe(client: &ControlClient, time: Duration) -> anyhow::Result<Stor
 
 fn lost_from(recoveries: &Recoveries, topic: TopicId, partition: u32) -> Option<i64> {
     recoveries.get(&(topic, partition))?.lost_from
-}
-
-fn topic_name(image: &MetadataImage, id: TopicId) -> String {
-    let topic = image.topics.get(&id);
-    topic.map_or_else(|| id.to_string(), |topic| topic.name.clone())
 }

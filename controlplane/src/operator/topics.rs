@@ -1,8 +1,8 @@
 //! The topics as a table, and one of them with all that there is to say of it.
 
 use super::answers::{Answer, Form, print};
-use super::moves;
 use super::table::Table;
+use super::{moves, waiting};
 use anyhow::Context;
 use control_api::client::ControlClient;
 use control_api::ids::BrokerId;
@@ -48,7 +48,7 @@ pub async fn describe_topic(
     form: Form,
 ) -> anyhow::Result<Answer> {
     let under_way = moves::under_way(client).await?;
-    let image = moves::metadata(client).await?;
+    let image = waiting::metadata(client).await?;
     let topic = image.topic(name);
     let topic = topic.with_context(|| format!("topic {name} does not exist"))?;
     let mut table = Table::new(&[

@@ -5,6 +5,7 @@
 
 use crate::limits::{INDEX_MAX, TERM_STEP_MAX};
 use anyhow::{Context, bail, ensure};
+use config_tables::balancer::{BalancerConfig, MODE, Mode};
 use control_api::ids::Position;
 use control_api::image::{MetadataImage, PartitionRecord};
 use control_api::level::Level;
@@ -90,6 +91,12 @@ fn raise(mut image: MetadataImage) -> Option<MetadataImage> {
     image.security.endpoints.clear();
     // The restored controllers know of no reassignment, and of no eligible or failed replica.
     image.replica_states = Default::default();
+    // Nor do they know which topics were assigned manually.
+    let mode = BalancerConfig::resolve(image.broker_configs.get(&None)).mode;
+    if image.feature_level >= Level::BALANCING && mode == Mode::On {
+        let configs = image.broker_configs.entry(None).or_default();
+        configs.insert(MODE.to_owned(), Mode::Plan.name().to_owned());
+    }
     for coordinator in &mut image.coordinators {
         coordinator.owner = None;
         coordinator.epoch = coordinator.epoch.checked_add(EPOCH_MARGIN)?;

@@ -61,6 +61,8 @@ pub struct VolumeBytes {
     pub total: u64,
     /// What this process may still take.
     pub usable: u64,
+    /// Less than `total - usable` if the file system reserves blocks.
+    pub used: u64,
 }
 
 /// Of the one that `path` is on.
@@ -77,6 +79,7 @@ pub fn volume_bytes(path: &Path) -> io::Result<VolumeBytes> {
     Ok(VolumeBytes {
         total: found.f_blocks * found.f_frsize,
         usable: found.f_bavail * found.f_frsize,
+        used: found.f_blocks.saturating_sub(found.f_bfree) * found.f_frsize,
     })
 }
 

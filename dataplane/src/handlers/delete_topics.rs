@@ -26,7 +26,7 @@ use wire::{Array, ErrorCode, Uuid};
 /// The versions that are served.
 pub(crate) const VERSIONS: Versions = 1..=6;
 
-pub(crate) const SMOKE_TOPIC_PREFIX: &str = "millrace-smoke-";
+pub(crate) const SMOKE_TOPIC_PREFIX: &str = kafka_client::smoke::TOPIC_PREFIX;
 
 pub(crate) async fn handle<I: Io>(
     shard: &Shard<I>,

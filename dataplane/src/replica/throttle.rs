@@ -1,4 +1,4 @@
-//! Replication throttles (KIP-73), as `kafka-reassign-partitions --throttle` sets them.
+//! Replication throttles: Kafka's (KIP-73), as `kafka-reassign-partitions --throttle` sets them, and that of the balancer's moves.
 //!
 //! ```text
 //! broker   leader.replication.throttled.rate       bytes per second that the broker sends to throttled replicas, in total
@@ -9,14 +9,19 @@
 //! Leaders push, so they enforce both rates. All shards of a leader draw from the same token buckets. A follower's rate is divided equally
 //! among the brokers that lead its throttled replicas outside the ISR, which each of them reads from the metadata. Replicas in the ISR are
 //! never throttled.
+//!
+//! A replica that the balancer adds, and that no such throttle names, gets `balancer.bytes.per.second` on both sides from separate
+//! buckets. Records that are produced meanwhile do not count, so the move ends at any produce rate.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use config_tables::balancer::BalancerConfig;
 use control_api::ids::{BrokerId, Position};
 use control_api::image::MetadataImage;
+use control_api::replica_state::ReplicaState;
 
 use crate::io::{Instant, Io};
 use crate::limits::REPLICA_BYTES_PER_TURN_MAX;
@@ -29,12 +34,22 @@ const BURST_NANOS: u64 = 100_000_000;
 /// At a low rate, one read takes only this fraction of a second's bytes.
 const READS_PER_SECOND_MIN: u64 = 8;
 
+/// What limits a replica. It is an index into [`Buckets`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Limiter {
+    #[default]
+    Operator,
+    Balancer,
+}
+
+type Buckets = Arc<[Bucket; 2]>;
+
 /// The token buckets of one broker. Clones share them.
 #[derive(Clone, Default)]
 pub struct Throttles {
-    leader: Arc<Bucket>,
+    leader: Buckets,
     /// Locked once for each pair of shard and follower, when the shard first replicates to that broker.
-    followers: Arc<Mutex<BTreeMap<BrokerId, Arc<Bucket>>>>,
+    followers: Arc<Mutex<BTreeMap<BrokerId, Buckets>>>,
 }
 
 impl Throttles {
@@ -46,13 +61,37 @@ impl Throttles {
             follower,
             buckets: [self.leader.clone(), of_follower.clone()],
             rates: RefCell::default(),
+            balancer_rates: Cell::default(),
         }
+    }
+}
+
+/// The lag in offsets that a moving replica would have by its throttled reads alone. Any further lag comes from new records.
+#[derive(Default)]
+pub(super) struct Backlog(Cell<Option<i64>>);
+
+impl Backlog {
+    /// Whether the next read only makes up for new records, and so is not throttled.
+    pub(super) fn is_exceeded(&self, rates: Rates, lag: i64) -> bool {
+        let backlog = self.0.get().unwrap_or(lag);
+        let is_moving = rates.1 == Limiter::Balancer;
+        self.0.set(is_moving.then_some(backlog));
+        is_moving && lag > backlog
+    }
+
+    pub(super) fn reduce(&self, offsets: i64) {
+        self.0.set(self.0.get().map(|backlog| backlog - offsets));
+    }
+
+    /// The follower starts again, perhaps at another offset.
+    pub(super) fn reset(&self) {
+        self.0.set(None);
     }
 }
 
 /// Bytes per second on the leader's side and on the follower's side.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Rates([Option<u64>; 2]);
+pub(super) struct Rates([Option<u64>; 2], Limiter);
 
 impl Rates {
     /// How much to read from the log at a time.
@@ -66,14 +105,51 @@ impl Rates {
 /// Throttles what one shard sends to one follower.
 pub struct Throttle {
     follower: BrokerId,
-    buckets: [Arc<Bucket>; 2],
+    buckets: [Buckets; 2],
     /// Cached for one version of the metadata.
     rates: RefCell<Option<(Position, Rates)>>,
+    balancer_rates: Cell<Option<(Position, Rates)>>,
 }
 
 impl Throttle {
     /// The rates that apply to the follower's replica of a partition while it is outside the ISR.
     pub(super) fn rates<I: Io>(&self, shard: &Shard<I>, key: PartitionKey) -> Rates {
+        let rates = self.operator_rates(shard, key);
+        let image = shard.image();
+        let state = image.replica_state(key.topic, key.partition as u32);
+        match rates == Rates::default() && state.is_some_and(|it| self.is_moved_here(it)) {
+            true => self.balancer_rates(&image),
+            false => rates,
+        }
+    }
+
+    fn is_moved_here(&self, state: &ReplicaState) -> bool {
+        state.is_automatic && state.adding.contains(&self.follower)
+    }
+
+    fn balancer_rates(&self, image: &MetadataImage) -> Rates {
+        if let Some((position, rates)) = self.balancer_rates.get()
+            && position == image.position()
+        {
+            return rates;
+        }
+        let moves = image.replica_states.iter();
+        let moves = moves.filter(|(_, state)| self.is_moved_here(state));
+        let leaders = moves.filter_map(|((topic, number), _)| {
+            let partitions = &image.topics.get(topic)?.partitions;
+            partitions.get(*number as usize)?.leader
+        });
+        let leaders = leaders.collect::<BTreeSet<_>>().len().max(1) as u64;
+        let rate = BalancerConfig::resolve(image.broker_configs.get(&None)).bytes_per_second;
+        let rates = Rates(
+            [Some(rate), Some(rate.div_ceil(leaders))],
+            Limiter::Balancer,
+        );
+        self.balancer_rates.set(Some((image.position(), rates)));
+        rates
+    }
+
+    fn operator_rates<I: Io>(&self, shard: &Shard<I>, key: PartitionKey) -> Rates {
         let Some(topic) = shard.partitions.topic_with_id(key.topic) else {
             return Rates::default();
         };
@@ -83,11 +159,12 @@ impl Throttle {
         if !by_leader && !by_follower {
             return Rates::default();
         }
-        let Rates([leader, follower]) = self.broker_rates(shard);
-        Rates([
+        let Rates([leader, follower], limiter) = self.broker_rates(shard);
+        let sides = [
             leader.filter(|_| by_leader),
             follower.filter(|_| by_follower),
-        ])
+        ];
+        Rates(sides, limiter)
     }
 
     /// When the next bytes may be sent.
@@ -103,9 +180,9 @@ impl Throttle {
         }
     }
 
-    fn limited(&self, rates: Rates) -> impl Iterator<Item = (&Arc<Bucket>, u64)> {
+    fn limited(&self, rates: Rates) -> impl Iterator<Item = (&Bucket, u64)> {
         let sides = self.buckets.iter().zip(rates.0);
-        sides.filter_map(|(bucket, rate)| Some((bucket, rate?)))
+        sides.filter_map(move |(buckets, rate)| Some((&buckets[rates.1 as usize], rate?)))
     }
 
     fn broker_rates<I: Io>(&self, shard: &Shard<I>) -> Rates {
@@ -118,7 +195,7 @@ impl Throttle {
         let leader = configured_rate(&image, shard.broker, "leader.replication.throttled.rate");
         let total = configured_rate(&image, self.follower, "follower.replication.throttled.rate");
         let share = total.map(|total| total.div_ceil(self.leader_count(shard)));
-        let rates = Rates([leader, share]);
+        let rates = Rates([leader, share], Limiter::Operator);
         self.rates.replace(Some((image.position(), rates)));
         rates
     }

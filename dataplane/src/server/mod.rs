@@ -31,7 +31,7 @@ use crate::replica::{caller, streams};
 use crate::shard::mesh::Receiver;
 use crate::shard::message::{ControlMessage, Message};
 use crate::shard::{
-    Shard, ShardParts, health, reconcile, report, serve, slots, unverified, watermarks,
+    Shard, ShardParts, health, load_report, reconcile, report, serve, slots, unverified, watermarks,
 };
 use crate::transactions::{Coordinator as TransactionCoordinator, CoordinatorParts, resolver};
 use std::rc::Rc;
@@ -100,6 +100,7 @@ impl<I: Io> Server<I> {
         (shard.io).spawn(shard.new_epochs.clone().run(shard.peers.clone(), on_begun));
         shard.io.spawn(coordinator.clone().run());
         shard.io.spawn(log_ends::report(shard.clone()));
+        shard.io.spawn(load_report::run(shard.clone()));
         let runtime = CoordinatorRuntime::new(
             shard.io.clone(),
             shard.peers.clone(),

@@ -9,6 +9,7 @@ pub(crate) mod health;
 mod health_state;
 mod held;
 mod lifecycle;
+pub(crate) mod load_report;
 pub mod log_sizes;
 pub mod mesh;
 pub mod message;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use control_api::balancing::DiskUse;
 use control_api::calls::Reply;
 use control_api::ids::{BrokerId, Incarnation, Position, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage};
@@ -24,6 +25,12 @@ use dataplane::task::event::Event;
 mod backend;
 
 pub const SESSION_MS: u64 = 1_000;
+
+/// A simulated disk without a limit has no size to report.
+const UNLIMITED_DISK: DiskUse = DiskUse {
+    capacity: 1 << 50,
+    used: 0,
+};
 
 const HANDLER_CONFIG: HandlerConfig = HandlerConfig {
     node: 1,
@@ -84,6 +91,8 @@ pub struct ControlPlane {
     /// Every registration, in order.
     pub registrations: Vec<Incarnation>,
     pub witness: Option<Witness>,
+    /// Whether the balancer runs. Most tests place replicas themselves.
+    pub balances: bool,
 }
 
 impl Default for ControlPlane {
@@ -120,6 +129,7 @@ impl ControlPlane {
             creations: Vec::new(),
             registrations: Vec::new(),
             witness: None,
+            balances: false,
         };
         control.propose(&MetaCommand::Bootstrap {
             cluster_id: "simulated".to_owned(),
@@ -262,6 +272,9 @@ impl ControlPlane {
         for broker in dead {
             self.propose(&MetaCommand::FenceBroker(broker));
         }
+        if self.balances {
+            backend::balance(self, moment(now));
+        }
     }
 
     /// A process has died whose machine lives on, and refuses connections to it.
@@ -280,7 +293,10 @@ impl ControlPlane {
     }
 
     /// Runs the controller's handler for the request.
-    pub fn answer(&mut self, request: Request, now: Instant) -> Result<Response, ControlError> {
+    pub fn answer(&mut self, mut request: Request, now: Instant) -> Result<Response, ControlError> {
+        if let Request::ReportLoad(report) = &mut request {
+            report.disk.get_or_insert(UNLIMITED_DISK);
+        }
         if let Request::CreateTopics { topics, .. } = &request {
             self.creations.push(topics.len());
         }

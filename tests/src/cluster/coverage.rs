@@ -74,6 +74,13 @@ pub enum Effect {
     CommittedReadFromFollower,
     AbortedRecordSkipped,
     AbortedRecordCompacted,
+    /// The balancer started a move for this reason.
+    DeadReplicaReplaced,
+    ReplicaDecommissioned,
+    DiskRelieved,
+    LoadEvenedOut,
+    /// It gave one of its moves another target.
+    MoveRedirected,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

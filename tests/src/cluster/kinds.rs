@@ -28,9 +28,11 @@ pub enum Kind {
     Compaction,
     /// Transactional producers and `read_committed` consumers take the place of some other clients.
     Transactions,
+    /// The balancer runs, and brokers are decommissioned or stay down.
+    Balancing,
 }
 
-const NAMES: [(Kind, &str); 13] = [
+const NAMES: [(Kind, &str); 14] = [
     (Kind::Retention, "retention"),
     (Kind::Recycling, "recycling"),
     (Kind::DeleteRecords, "delete-records"),
@@ -44,6 +46,7 @@ const NAMES: [(Kind, &str); 13] = [
     (Kind::Journal, "journal"),
     (Kind::Compaction, "compaction"),
     (Kind::Transactions, "transactions"),
+    (Kind::Balancing, "balancing"),
 ];
 
 /// Recycling takes megabytes of records, so fewer seeds draw it.
@@ -51,6 +54,7 @@ const RECYCLING_ONE_IN: u64 = 12;
 /// Compaction replaces most topics, so most seeds do without it.
 const COMPACTION_ONE_IN: u64 = 4;
 const TRANSACTIONS_ONE_IN: u64 = 3;
+const BALANCING_ONE_IN: u64 = 3;
 
 /// A set of kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,6 +113,7 @@ impl Kinds {
             Kind::Recycling => random.below(RECYCLING_ONE_IN) == 0,
             Kind::Compaction => random.below(COMPACTION_ONE_IN) == 0,
             Kind::Transactions => random.below(TRANSACTIONS_ONE_IN) == 0,
+            Kind::Balancing => random.below(BALANCING_ONE_IN) == 0,
             _ => random.coin(),
         };
         Kinds::of(&self.iter().filter(is_drawn).collect::<Vec<_>>())

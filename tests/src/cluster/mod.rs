@@ -7,6 +7,7 @@
 //!     ├── transactional/  transactional producers, zombies and `read_committed` consumers
 //!     ├── troubles.rs  crashes, lost power and disks, cuts, stops, clocks
 //!     │     └── scenarios.rs, damage.rs  unclean elections, restored disks, flipped bits, missing files (kinds.rs says which)
+//!     ├── balancing.rs  decommissions and dead brokers, and what must hold of the balancer
 //!     ├── checks/      what must hold, one file each
 //!     └── Cluster     N hosts, each with the broker that `Assembly` makes (broker.rs)
 //!           └── door.rs ──> control.rs    what the broker's link says to controllers, late, lost or twice
@@ -15,6 +16,7 @@
 
 #![allow(clippy::unwrap_used, reason = "what is unexpected here fails the test")]
 
+mod balancing;
 pub mod broker;
 pub mod by_id;
 pub mod checks;

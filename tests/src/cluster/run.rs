@@ -8,6 +8,7 @@ use control_api::message::ConfigResource;
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 
+use super::balancing::{self, MoveChecks};
 use super::broker::{JournalOptions, OLD_BUFFERS, TAIL_BUFFERS};
 use super::by_id::Place;
 use super::checks::deleted::Deleted;
@@ -105,6 +106,9 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     }
     if kinds.has(Kind::Compaction) {
         keyed::configure_cleaners(&cluster);
+    }
+    if kinds.has(Kind::Balancing) {
+        balancing::enable(&cluster);
     }
     let (producers, consumers) = match kinds.has(Kind::Transactions) {
         true => (1, 1),
@@ -226,7 +230,11 @@ fn witness(cluster: &Cluster, work: &Rc<Work>) {
     let mut service = Service::new(cluster.processes.clone());
     let mut deleted = Deleted::default();
     let mut elections = Elections::new(work.clone());
+    let (mut moves, work) = (MoveChecks::default(), work.clone());
     let saw = move |command: &_, response: &_, state: &_| {
+        if work.habits.kinds.has(Kind::Balancing) {
+            moves.saw(command, response, state, &work.records.coverage);
+        }
         service.saw(command, response, state);
         deleted.saw(command, response, state);
         elections.saw(command, state);
@@ -256,6 +264,10 @@ fn start_some(cluster: &mut Cluster, one_in: u64) {
 fn recover(cluster: &mut Cluster, work: &Rc<Work>, troubles: &mut Troubles) {
     cluster.control.borrow_mut().loses_one_in = 0;
     cluster.simulation.set_faults(FaultPlan::default());
+    let balances = work.habits.kinds.has(Kind::Balancing);
+    if balances {
+        (cluster.brokers()).for_each(|id| balancing::reactivate(cluster, id));
+    }
     // What was to fail has failed by then.
     cluster.pass(100);
     let deadline = cluster.clients.now().after_ms(RECOVERY_MS_MAX);
@@ -277,6 +289,9 @@ fn recover(cluster: &mut Cluster, work: &Rc<Work>, troubles: &mut Troubles) {
         let late = cluster.clients.now() >= deadline;
         assert!(!late, "not repaired: {}", troubles.damage.describe());
         cluster.pass(500);
+    }
+    if balances {
+        balancing::check_settles(cluster);
     }
     wait_for_replicas(cluster);
     do_without_one(cluster);

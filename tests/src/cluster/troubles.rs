@@ -11,7 +11,7 @@ use super::damage::{self, Damage};
 use super::kinds::Kind;
 use super::losses::{Loss, Losses};
 use super::workload::Work;
-use super::{CLIENTS, Cluster, full_disk, host, keyed, scenarios};
+use super::{CLIENTS, Cluster, balancing, full_disk, host, keyed, scenarios};
 use crate::sim::{CrashKind, FileFault, SimIo};
 
 /// Brokers refuse records of more than an hour ahead.
@@ -165,6 +165,7 @@ impl Troubles {
             Kind::HungDisk | Kind::FullDisk => self.block_disk(cluster, work, kind, broker),
             Kind::Compaction if cluster.draw(2) == 0 => keyed::change_policy(cluster, work, &place),
             Kind::Compaction => scenarios::miss_tombstones(cluster, work, broker),
+            Kind::Balancing => balancing::disturb(cluster, work, broker),
             Kind::SilentConnection => silence(cluster, broker),
             Kind::Journal => {
                 let damage = may_lose.then_some(&mut self.damage);

@@ -524,7 +524,12 @@ impl Disk {
         let files = self.files.iter().filter(there);
         let used: u64 = files.map(|(_, file)| file.data.blocks_used()).sum();
         let usable = total.saturating_sub(used * BLOCK_BYTES as u64 + self.filler_bytes);
-        Some(VolumeBytes { total, usable })
+        let used = total - usable;
+        Some(VolumeBytes {
+            total,
+            usable,
+            used,
+        })
     }
 
     /// Forgets files that no name, no change of names and no handle leads to.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use control_api::balancing::{AutomaticMove, MoveReason};
 use control_api::ids::{BrokerId, TopicId};
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, NewTopic};
 use control_api::partitions::Reassignment;
@@ -91,4 +92,52 @@ fn the_shards_and_followers_of_a_leader_share_its_rate() {
 #[test]
 fn the_leaders_of_a_follower_share_its_rate() {
     assert_total_rate("follower", 3, &[(1, 3), (1, 3), (2, 3)]);
+}
+
+/// Records arrive five times as fast as the rate. Only the backlog is throttled, so the move takes as long as without them.
+#[test]
+fn a_move_of_the_balancer_keeps_to_its_rate_and_ends_at_any_produce_rate() {
+    for batches_per_step in [0, 5] {
+        let cluster = Cluster::new(SimOptions::seeded(1), BROKERS, 1);
+        cluster.pass(1_000);
+        let propose = |command| cluster.control.borrow_mut().propose(&command);
+        let id = TopicId([1; 16]);
+        propose(MetaCommand::CreateTopics(vec![NewTopic {
+            name: TOPIC.into(),
+            id,
+            partitions: -1,
+            replication_factor: -1,
+            assignment: vec![vec![BrokerId(1)]],
+            configs: BTreeMap::new(),
+        }]));
+        let rate = [("balancer.bytes.per.second", &*RATE.to_string())];
+        cluster.set_configs(ConfigResource::Broker(None), &rate);
+        let (place, mut customer) = (&cluster.places()[0], cluster.customer());
+        let now = SimOptions::seeded(1).wall_clock_ms;
+        let mut batch = BatchBuilder::new(now);
+        batch.record(now, None, Some(&[0; BATCH_BYTES]), &[]);
+        let batch = batch.build();
+        let mut produce = |count| {
+            (0..count).for_each(|_| cluster.run(produce_batch(&mut customer, place, &batch)));
+        };
+        produce(BATCHES);
+        propose(MetaCommand::MoveReplicas(vec![AutomaticMove {
+            topic: id,
+            partition: 0,
+            partition_epoch: cluster.partition(place).unwrap().partition_epoch,
+            replicas: vec![BrokerId(2)],
+            reason: MoveReason::Decommission,
+        }]));
+        let begun = cluster.simulation.now_nanos();
+        let seconds = || (cluster.simulation.now_nanos() - begun) as f64 / 1e9;
+        while cluster.partition(place).unwrap().replicas.len() > 1 && seconds() < 20.0 {
+            produce(batches_per_step);
+            cluster.pass(100);
+        }
+        assert!(
+            (8.0..12.0).contains(&seconds()),
+            "{} simulated seconds",
+            seconds()
+        );
+    }
 }

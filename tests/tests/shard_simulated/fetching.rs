@@ -500,7 +500,8 @@ fn an_incremental_fetch_parked_on_a_topic_that_is_deleted_is_answered_at_once() 
                 let mut answer = fetch(&io, &mut client, next).await;
                 let mut after_ms = answer.after_ms;
                 // The partitions' shard may learn of the deletion before the connection's. The next response then has the rest.
-                if shards > 1 && answer.errors == [error; PARTITIONS as usize / 2] {
+                if shards > 1 && (1..PARTITIONS as usize).contains(&answer.errors.len()) {
+                    assert!(answer.errors.iter().all(|it| *it == error));
                     let session = (session, 2);
                     answer = fetch(&io, &mut client, Ask { session, ..next }).await;
                     after_ms += answer.after_ms;

@@ -47,6 +47,7 @@ const FLOORS: [Floors; 2] = [
             "golden_tests",
             "crash_tests",
             "running",
+            "backup",
             "restore",
             "server",
             "http",

@@ -44,6 +44,8 @@ pub(crate) enum Fault {
     RepeatBatch(u64),
     /// It is refused.
     Refuse(u64),
+    /// It and all later ones are refused.
+    KeepRefusing(u64),
     /// It takes half a second.
     Stall(u64),
     /// It and all later ones take two milliseconds.
@@ -194,6 +196,9 @@ impl FakeBroker {
             Fault::FallSilent(at) if number >= at => return Some(false),
             Fault::LoseBatch(at) if number == at => copies = 0,
             Fault::RepeatBatch(at) if number == at => copies = 2,
+            Fault::KeepRefusing(at) if number >= at => {
+                (copies, error) = (0, ErrorCode::NotLeaderOrFollower)
+            }
             Fault::Refuse(at) if number == at => {
                 (copies, error) = (0, ErrorCode::NotLeaderOrFollower)
             }

@@ -1,5 +1,6 @@
 //! The types that calls return, and the [`Response`] that carries each.
 
+use crate::balancing::BalancerStatus;
 use crate::groups::parts::GroupPage;
 use crate::groups::{GroupSummaries, StoredGroup};
 use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, TopicId};
@@ -130,6 +131,7 @@ reply! { Transactions(TransactionPage) }
 reply! { StableOffsets(StableOffsets) }
 reply! { TransactionSummary(TransactionSummary) }
 reply! { StorageHealth(StorageHealth) }
+reply! { Balancer(BalancerStatus) }
 
 impl Reply for () {
     fn into_response(self) -> Response {

@@ -14,6 +14,7 @@ use super::{
     Call, DiskCheck, Handler, HeartbeatResponse, ProducerIdBlock, QuorumProgress, Registration,
     Reply, Results, TopicResults,
 };
+use crate::balancing::{BalancerStatus, ShardReport};
 use crate::frame::{META_GROUP as META, OFFSETS_GROUP as OFFSETS};
 use crate::groups::parts::{GroupPage, PageStart};
 use crate::groups::{CoordinatorClaim, GroupChange, GroupSummaries, LogEnd, StoredGroup};
@@ -114,6 +115,15 @@ calls! {
     /// Linearizable.
     13 DescribeStorage -> StorageHealth, META, Level::RESOURCE_LIMITS;
     14 ChangeStorage(change: StorageChange) -> (), META, Level::RESOURCE_LIMITS;
+
+    // The balancer.
+
+    /// It is not stored.
+    50 ReportLoad(report: ShardReport) -> (), META, Level::BALANCING;
+    /// The leader's view as of its latest plan.
+    51 DescribeBalancer -> BalancerStatus, META, Level::BALANCING;
+    /// The replicas of a manual topic move only when their broker leaves.
+    52 SetManualTopic { topic: TopicId, is_manual: bool } -> (), META, Level::BALANCING;
 
     // Security.
 

@@ -25,14 +25,24 @@ const NODE: u64 = HANDLER_CONFIG.node;
 const ADDRESS: &str = "controller:9093";
 
 pub(super) fn dispatch(control: &mut ControlPlane, request: Request, now: Duration) -> Response {
-    let handlers = Handlers(SimBackend {
+    complete(request.dispatch(&handlers(control, now)))
+}
+
+pub(super) fn balance(control: &mut ControlPlane, now: Duration) {
+    complete(handlers(control, now).balance()).expect("this controller leads");
+}
+
+fn handlers(control: &mut ControlPlane, now: Duration) -> Handlers<SimBackend<'_>> {
+    Handlers(SimBackend {
         state: Rc::clone(&control.handlers),
         control: RefCell::new(control),
         now,
-    });
-    let response = pin!(request.dispatch(&handlers));
-    match response.poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(response) => response,
+    })
+}
+
+fn complete<T>(handler: impl Future<Output = T>) -> T {
+    match pin!(handler).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => result,
         Poll::Pending => panic!("a handler waits for something other than its backend"),
     }
 }

@@ -1,0 +1,69 @@
+//! The options that all commands share that connect to brokers.
+
+use crate::output::Format;
+use anyhow::{Result, anyhow};
+use clap::Args;
+use kafka_client::Client;
+use kafka_client::error::Unreachable;
+use kafka_client::settings::{Settings, parse_addresses};
+use process_support::parse::{self, Addresses};
+use std::path::PathBuf;
+
+const BOOTSTRAP_DEFAULT: &str = "127.0.0.1:9092";
+
+#[derive(Args, Clone)]
+pub(crate) struct BrokerOptions {
+    /// One or more brokers of the cluster, separated by commas [default: bootstrap.servers of --command-config, or 127.0.0.1:9092]
+    #[arg(
+        short,
+        long,
+        global = true,
+        aliases = ["bootstrap-server", "brokers"],
+        env = "MILLRACE_BOOTSTRAP",
+        value_name = "HOST:PORT",
+        value_parser = parse_addresses
+    )]
+    bootstrap: Vec<Addresses>,
+    /// A properties file with the TLS and SASL settings, in the keys of Kafka's Java client or of librdkafka
+    #[arg(long, global = true, env = "MILLRACE_COMMAND_CONFIG", value_name = "FILE", value_parser = parse::path())]
+    command_config: Option<PathBuf>,
+}
+
+#[derive(Args)]
+pub(crate) struct ClientOptions {
+    #[command(flatten)]
+    brokers: BrokerOptions,
+    /// Print JSON instead of text
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+impl BrokerOptions {
+    pub(crate) async fn connect(&self) -> Result<Client> {
+        let settings = Settings::install(self.command_config.as_deref(), "millrace")?;
+        let mut bootstrap = settings.bootstrap_addresses(Addresses::concat(&self.bootstrap))?;
+        if bootstrap.is_empty() {
+            bootstrap.push(BOOTSTRAP_DEFAULT.to_owned());
+        }
+        match Client::connect(bootstrap, settings).await {
+            Err(error) if error.is::<Unreachable>() => Err(anyhow!(
+                "{error:#}; check --bootstrap, or start a local cluster with `millrace dev`"
+            )),
+            connected => connected,
+        }
+    }
+}
+
+impl ClientOptions {
+    /// Connects and runs a command.
+    pub(crate) fn run(
+        self,
+        command: impl AsyncFnOnce(&mut Client, Format) -> Result<()>,
+    ) -> Result<()> {
+        let format = match self.json {
+            true => Format::Json,
+            false => Format::Text,
+        };
+        kafka_client::block_on(async { command(&mut self.brokers.connect().await?, format).await })
+    }
+}

@@ -1,0 +1,62 @@
+//! `millrace cluster log-dirs`: the sizes of disks and replicas.
+
+use crate::output::Format;
+use anyhow::Result;
+use clap::Args;
+use controlplane::operator::Table;
+use kafka_client::Client;
+use serde_json::json;
+
+#[derive(Args)]
+pub(super) struct Options {
+    /// List each replica of this topic instead; repeatable
+    #[arg(long)]
+    topic: Vec<String>,
+    /// List each replica of every topic instead
+    #[arg(long, conflicts_with = "topic")]
+    replicas: bool,
+}
+
+/// A broker that does not respond fails the command, after the others were shown.
+pub(super) async fn run(client: &mut Client, options: &Options, format: Format) -> Result<()> {
+    let names: Vec<&str> = options.topic.iter().map(String::as_str).collect();
+    let metadata = client.metadata(Some(&names)).await?;
+    names
+        .iter()
+        .try_for_each(|it| metadata.topic(it).map(drop))?;
+    let mut dirs = Table::new(&[
+        "broker",
+        "directory",
+        "replicas",
+        "log_bytes",
+        "usable_bytes",
+        "total_bytes",
+    ]);
+    let mut replicas = Table::new(&["broker", "topic", "partition", "bytes"]);
+    let mut failures = Vec::new();
+    for (id, address) in &metadata.brokers {
+        let described = client.log_dirs(address).await.unwrap_or_else(|error| {
+            failures.push(error.context(format!("cannot describe the disk of broker {id}")));
+            Vec::new()
+        });
+        for dir in described {
+            dirs.row([
+                json!(id),
+                json!(dir.path),
+                json!(dir.sizes.len()),
+                json!(dir.sizes.values().copied().fold(0, i64::saturating_add)),
+                json!(dir.usable_bytes),
+                json!(dir.total_bytes),
+            ]);
+            for ((topic, partition), bytes) in dir.sizes {
+                if options.replicas || options.topic.contains(&topic) {
+                    replicas.row([json!(id), json!(topic), json!(partition), json!(bytes)]);
+                }
+            }
+        }
+    }
+    match options.replicas || !names.is_empty() {
+        true => format.outcomes(&replicas, &failures),
+        false => format.outcomes(&dirs, &failures),
+    }
+}

@@ -1,0 +1,39 @@
+//! `millrace dev status`: which processes of a local cluster run, and where.
+
+use super::layout::Cluster;
+use super::{http, process};
+use crate::output::Format;
+use anyhow::{Result, ensure};
+use controlplane::operator::Table;
+use serde_json::json;
+
+/// Fails unless every process is ready.
+pub(super) fn run(cluster: &Cluster, format: Format) -> Result<()> {
+    let mut table = Table::new(&["process", "state", "pid", "address", "metrics", "log"]);
+    let mut unready = Vec::new();
+    for member in cluster.members() {
+        let (pid, port) = (
+            process::running_pid(cluster, member),
+            cluster.metrics_port(member),
+        );
+        let state = match pid {
+            None => "stopped",
+            Some(_) if http::get(port, "/readyz").is_some() => "ready",
+            Some(_) => "not ready",
+        };
+        if state != "ready" {
+            unready.push(format!("{member} is {state}"));
+        }
+        table.row([
+            json!(member.to_string()),
+            json!(state),
+            json!(pid.map(|it| it.as_raw_nonzero().get())),
+            json!(cluster.address(member)),
+            json!(format!("127.0.0.1:{port}")),
+            json!(cluster.log_file(member).to_string_lossy()),
+        ]);
+    }
+    let printed = format.table(&table);
+    ensure!(unready.is_empty(), "{}", unready.join("; "));
+    printed
+}

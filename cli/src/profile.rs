@@ -1,0 +1,321 @@
+//! Connection profiles: named files with the values of the flags that choose a cluster. They hold paths to secrets, never secrets.
+
+use crate::output::{self, Format};
+use anyhow::{Context, Result, bail, ensure};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, Subcommand};
+use controlplane::operator::Table;
+use process_support::parse::{self, without_bom};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+/// Each is the id of a flag. The first two are lists of addresses, and the others are paths.
+const KEYS: [&str; 7] = [
+    "bootstrap",
+    "controllers",
+    "command_config",
+    "secret_file",
+    "tls_cert",
+    "tls_key",
+    "tls_ca",
+];
+/// With any of these flags, the current profile could belong to another cluster.
+const CLUSTER_KEYS: usize = 3;
+const CURRENT_FILE: &str = "current-profile";
+
+#[derive(Default)]
+pub(crate) struct Profile(BTreeMap<&'static str, String>);
+
+impl Profile {
+    /// The one that `--profile` names, or else the current one unless the command line or a variable names a cluster.
+    pub(crate) fn selected(matches: &ArgMatches) -> Result<Profile> {
+        let levels = std::iter::successors(Some(matches), |it| Some(it.subcommand()?.1));
+        if matches!(
+            matches.subcommand_name(),
+            None | Some("profile" | "dev" | "generate" | "completions")
+        ) {
+            return Ok(Profile::default());
+        }
+        let named = levels
+            .clone()
+            .filter_map(|it| it.try_get_one::<String>("profile").ok()?)
+            .last();
+        let names_cluster = |level: &ArgMatches| {
+            let mut given = level.ids().map(|id| id.as_str());
+            given.any(|id| {
+                KEYS[..CLUSTER_KEYS].contains(&id)
+                    && level.value_source(id) != Some(ValueSource::DefaultValue)
+            })
+        };
+        match named {
+            Some(name) if name.contains('/') => Profile::load(Path::new(name)),
+            Some(name) => Profile::load(&existing(name)?),
+            None if levels.clone().any(names_cluster) => Ok(Profile::default()),
+            None => current()?.map_or_else(
+                || Ok(Profile::default()),
+                |it| Profile::load(&existing(&it)?),
+            ),
+        }
+    }
+
+    /// Makes its values the defaults of the flags of a command and its subcommands.
+    pub(crate) fn apply(&self, command: clap::Command) -> clap::Command {
+        let command = command.mut_args(|arg| match self.0.get(arg.get_id().as_str()) {
+            Some(value) => arg.required(false).default_value(&*value.clone().leak()),
+            None => arg,
+        });
+        command.mut_subcommands(|it| self.apply(it))
+    }
+
+    fn load(path: &Path) -> Result<Profile> {
+        let parsed = fs::read(path)
+            .map_err(Into::into)
+            .and_then(|it| Profile::parse(&it, path));
+        parsed.with_context(|| format!("cannot read the profile {}", path.display()))
+    }
+
+    /// A relative path is relative to the file.
+    fn parse(bytes: &[u8], path: &Path) -> Result<Profile> {
+        let table: toml::Table = String::from_utf8(without_bom(bytes))?.parse()?;
+        let mut profile = Profile::default();
+        for (name, value) in table {
+            let Some(position) = KEYS.iter().position(|it| *it == name.replace('-', "_")) else {
+                bail!("`{name}` is not one of {}", KEYS.join(", "));
+            };
+            let items = match &value {
+                toml::Value::Array(items) if position < 2 => items.iter().collect(),
+                value => vec![value],
+            };
+            let items: Option<Vec<&str>> = items.into_iter().map(toml::Value::as_str).collect();
+            let mut text = items
+                .with_context(|| format!("`{name}` must be a string"))?
+                .join(",");
+            if position >= 2 && !text.starts_with('~') {
+                text = path.with_file_name("").join(text).display().to_string();
+            }
+            profile.0.insert(KEYS[position], text);
+        }
+        Ok(profile)
+    }
+
+    pub(crate) fn set(&mut self, key: &'static str, value: impl ToString) {
+        self.0.insert(key, value.to_string());
+    }
+
+    pub(crate) fn to_toml(&self) -> String {
+        let line = |(key, value): (&&str, &String)| {
+            format!("{key} = {}\n", toml::Value::from(value.as_str()))
+        };
+        self.0.iter().map(line).collect()
+    }
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Command {
+    /// Store how to reach a cluster under a name
+    Create(Create),
+    /// List the profiles
+    #[command(alias = "ls")]
+    List {
+        /// Print JSON instead of text
+        #[arg(long)]
+        json: bool,
+    },
+    /// Make a profile the current one. It applies to commands that get no --profile, --bootstrap, --controllers or --command-config
+    Use {
+        /// The profile [default: none, so that commands reach a local cluster]
+        name: Option<String>,
+    },
+    /// Delete a profile. The files that it names stay
+    Delete {
+        /// The profile
+        name: String,
+    },
+}
+
+/// The ids differ from [`KEYS`], so that no profile supplies their defaults.
+#[derive(Args)]
+pub(crate) struct Create {
+    /// The profile's name
+    name: String,
+    /// One or more brokers, separated by commas
+    #[arg(short = 'b', long = "bootstrap", value_name = "HOST:PORT")]
+    brokers: Option<String>,
+    /// The controllers, for the commands that go to them
+    #[arg(long = "controllers", value_name = "HOST:PORT,...")]
+    voters: Option<String>,
+    /// A properties file with the TLS and SASL settings for the brokers
+    #[arg(long = "command-config", value_name = "FILE", value_parser = parse::path())]
+    properties: Option<PathBuf>,
+    /// The file with the cluster secret
+    #[arg(long = "secret-file", value_name = "FILE", value_parser = parse::path())]
+    secret: Option<PathBuf>,
+    /// The certificate chain for the controllers' mutual TLS
+    #[arg(long = "tls-cert", value_name = "FILE", value_parser = parse::path())]
+    certificate: Option<PathBuf>,
+    /// The private key of --tls-cert
+    #[arg(long = "tls-key", value_name = "FILE", value_parser = parse::path())]
+    key: Option<PathBuf>,
+    /// The CA of the controllers' certificates
+    #[arg(long = "tls-ca", value_name = "FILE", value_parser = parse::path())]
+    ca: Option<PathBuf>,
+    /// Replace a profile of this name
+    #[arg(long)]
+    replace: bool,
+}
+
+pub(crate) fn run(command: Command) -> Result<()> {
+    match command {
+        Command::Create(options) => create(&options),
+        Command::List { json } => list(if json { Format::Json } else { Format::Text }),
+        Command::Use { name } => {
+            name.as_deref().map(existing).transpose()?;
+            write(&directory()?.join(CURRENT_FILE), &name.unwrap_or_default())
+        }
+        Command::Delete { name } => {
+            let path = existing(&name)?;
+            if current()?.as_ref() == Some(&name) {
+                write(&directory()?.join(CURRENT_FILE), "")?;
+            }
+            fs::remove_file(&path).with_context(|| format!("cannot delete {}", path.display()))
+        }
+    }
+}
+
+fn create(options: &Create) -> Result<()> {
+    let (name, mut profile) = (&options.name, Profile::default());
+    let path = path_of(name)?;
+    ensure!(
+        options.replace || !path.exists(),
+        "profile {name} exists; add --replace to overwrite it"
+    );
+    if let Some(text) = &options.brokers {
+        let checked = kafka_client::settings::parse_addresses(text);
+        checked.map_err(anyhow::Error::msg).context("--bootstrap")?;
+        profile.set("bootstrap", text);
+    }
+    if let Some(text) = &options.voters {
+        parse::addresses(text)
+            .map_err(anyhow::Error::msg)
+            .context("--controllers")?;
+        profile.set("controllers", text);
+    }
+    let files = [
+        &options.properties,
+        &options.secret,
+        &options.certificate,
+        &options.key,
+        &options.ca,
+    ];
+    for (key, file) in KEYS[2..].iter().zip(files) {
+        if let Some(file) = file {
+            ensure!(file.exists(), "{} does not exist", file.display());
+            let file = std::path::absolute(file)?;
+            profile.set(key, file.to_str().context("the path is not valid UTF-8")?);
+        }
+    }
+    ensure!(
+        KEYS[..CLUSTER_KEYS]
+            .iter()
+            .any(|key| profile.0.contains_key(key)),
+        "name a cluster with --bootstrap, --controllers or --command-config"
+    );
+    write(&path, &profile.to_toml())?;
+    output::write(
+        format!(
+            "wrote {}; select it with `millrace profile use {name}`\n",
+            path.display()
+        )
+        .as_bytes(),
+    )
+}
+
+fn list(format: Format) -> Result<()> {
+    let mut names = match fs::read_dir(directory()?.join("profiles")) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        entries => entries?
+            .map(|it| Ok(it?.file_name()))
+            .collect::<Result<_>>()?,
+    };
+    names.sort_unstable();
+    let (current, mut failures) = (current()?, Vec::new());
+    let mut table = Table::new(&[
+        "profile",
+        "current",
+        "bootstrap",
+        "controllers",
+        "command_config",
+    ]);
+    for name in names
+        .iter()
+        .filter_map(|it| it.to_str()?.strip_suffix(".toml"))
+    {
+        match path_of(name).and_then(|path| Profile::load(&path)) {
+            Ok(Profile(values)) => {
+                let [a, b, c] = [0, 1, 2].map(|it| json!(values.get(KEYS[it])));
+                table.row([
+                    json!(name),
+                    json!(current.as_deref() == Some(name)),
+                    a,
+                    b,
+                    c,
+                ]);
+            }
+            Err(error) => failures.push(error),
+        }
+    }
+    format.outcomes(&table, &failures)
+}
+
+fn directory() -> Result<PathBuf> {
+    let variable = |name| {
+        std::env::var_os(name)
+            .filter(|it| !it.is_empty())
+            .map(PathBuf::from)
+    };
+    let base = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
+    Ok(base
+        .context("profiles need HOME or XDG_CONFIG_HOME")?
+        .join("millrace"))
+}
+
+/// A service account may have no home directory, or no access to it.
+fn current() -> Result<Option<String>> {
+    let Some(path) = directory()
+        .ok()
+        .map(|it| it.join(CURRENT_FILE))
+        .filter(|it| it.exists())
+    else {
+        return Ok(None);
+    };
+    let text =
+        fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    Ok(Some(text.trim().to_owned()).filter(|it| !it.is_empty()))
+}
+
+fn path_of(name: &str) -> Result<PathBuf> {
+    let is_allowed = |it: char| it.is_ascii_alphanumeric() || "-_.".contains(it);
+    ensure!(
+        name.starts_with(|it: char| it.is_ascii_alphanumeric()) && name.chars().all(is_allowed),
+        "a profile's name starts with a letter or digit, and may also have `-`, `_` and `.`"
+    );
+    Ok(directory()?.join("profiles").join(format!("{name}.toml")))
+}
+
+fn existing(name: &str) -> Result<PathBuf> {
+    let path = path_of(name)?;
+    ensure!(
+        path.exists(),
+        "profile {name} does not exist; `millrace profile list` shows the profiles"
+    );
+    Ok(path)
+}
+
+fn write(path: &Path, text: &str) -> Result<()> {
+    let created = path.parent().map_or(Ok(()), fs::create_dir_all);
+    let written = created.and_then(|()| fs::write(path, text));
+    written.with_context(|| format!("cannot write {}", path.display()))
+}

@@ -1,0 +1,100 @@
+//! `millrace top`: a live view of a cluster. Threads of their own take the samples, so a silent server never freezes the keyboard.
+
+mod sample;
+mod view;
+
+use crate::client_options::BrokerOptions;
+use crate::controller::CredentialArgs;
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use process_support::parse::{self, Addresses, MILLISECONDS};
+use ratatui::DefaultTerminal;
+use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
+use sample::Update;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use std::io::{IsTerminal, stdin, stdout};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::thread;
+use std::time::Duration;
+use view::View;
+
+const INPUT_WAIT: Duration = Duration::from_millis(100);
+
+#[derive(Args)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    brokers: BrokerOptions,
+    /// Addresses of the controllers. With them, the view also has the shards, and the progress and reason of each move
+    #[arg(long, env = "MILLRACE_CONTROLLERS", value_name = "HOST:PORT,...", value_parser = parse::addresses)]
+    controllers: Vec<Addresses>,
+    #[command(flatten)]
+    credentials: CredentialArgs,
+    /// The time between two samples, in milliseconds or with a unit
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse::duration(MILLISECONDS, 100..=3_600_000_u64))]
+    interval: u64,
+}
+
+pub(crate) fn run(arguments: Arguments) -> Result<()> {
+    ensure!(
+        stdin().is_terminal() && stdout().is_terminal(),
+        "top needs a terminal; scripts can use `millrace cluster status --json`"
+    );
+    let interval = Duration::from_millis(arguments.interval);
+    // A wrong address or password is an ordinary error, before the screen is taken over.
+    kafka_client::block_on(async { arguments.brokers.connect().await.map(drop) })?;
+    let (sender, updates) = sync_channel(2);
+    let has_controllers = !arguments.controllers.is_empty();
+    if has_controllers {
+        let client = arguments.credentials.client(&arguments.controllers)?;
+        let sender = sender.clone();
+        thread::Builder::new()
+            .spawn(move || sample::watch_controllers(&client, interval, &sender))?;
+    }
+    let brokers = arguments.brokers;
+    thread::Builder::new().spawn(move || sample::watch_brokers(&brokers, interval, &sender))?;
+
+    let stop = Arc::new(AtomicBool::new(false));
+    for signal in [SIGHUP, SIGINT, SIGTERM] {
+        signal_hook::flag::register(signal, Arc::clone(&stop)).context("cannot handle signals")?;
+    }
+    let mut terminal = ratatui::try_init().context("cannot set up the terminal")?;
+    let result = show(&mut terminal, View::new(has_controllers), &updates, &stop);
+    // After a hangup there is no terminal to restore, and dropping it would try to report that.
+    match terminal.show_cursor().and(ratatui::try_restore()) {
+        Ok(()) => drop(terminal),
+        Err(_) => std::mem::forget(terminal),
+    }
+    result
+}
+
+fn show(
+    terminal: &mut DefaultTerminal,
+    mut view: View,
+    updates: &Receiver<Update>,
+    stop: &AtomicBool,
+) -> Result<()> {
+    let mut is_outdated = true;
+    while !stop.load(Ordering::Relaxed) {
+        for update in updates.try_iter() {
+            view.update(update);
+            is_outdated = true;
+        }
+        if std::mem::take(&mut is_outdated) {
+            terminal.draw(|frame| view.draw(frame))?;
+        }
+        if !event::poll(INPUT_WAIT)? {
+            continue;
+        }
+        is_outdated = true;
+        if let Event::Key(key) = event::read()? {
+            match key.code {
+                KeyCode::Char('q') | KeyCode::Esc => break,
+                KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => break,
+                code => view.press(code),
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,158 @@
+//! Takes the samples that `top` shows: topics, groups and moves from the brokers, and shards from the controllers.
+
+use crate::client_options::BrokerOptions;
+use anyhow::Result;
+use control_api::balancing::BalancerStatus;
+use control_api::calls::DescribeBalancer;
+use control_api::client::ControlClient;
+use controlplane::operator::lag_of;
+use kafka_client::Client;
+use kafka_client::clock::now;
+use kafka_client::metadata::{Metadata, Reassignment};
+use kafka_client::offsets::TopicPartition;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::mpsc::SyncSender;
+use std::time::{Duration, Instant};
+
+/// Each group costs two requests for each sample.
+const GROUPS_MAX: usize = 200;
+const CONTROLLER_TIME_MAX: Duration = Duration::from_secs(3);
+
+pub(super) enum Update {
+    Brokers(Result<Sample>),
+    Controllers(Result<BalancerStatus>),
+}
+
+pub(super) struct Sample {
+    pub(super) metadata: Metadata,
+    /// Records per second, for the partitions that had a leader in the last two samples.
+    pub(super) rates: BTreeMap<TopicPartition, f64>,
+    /// By broker.
+    pub(super) sizes: BTreeMap<i32, BTreeMap<TopicPartition, i64>>,
+    pub(super) groups: Vec<Group>,
+    pub(super) moves: Vec<Reassignment>,
+    /// What is missing from the sample.
+    pub(super) gaps: Vec<String>,
+}
+
+pub(super) struct Group {
+    pub(super) name: String,
+    pub(super) state: String,
+    /// `None` if one of its partitions has no leader.
+    pub(super) lag: Option<i64>,
+}
+
+type Logs = BTreeMap<TopicPartition, Range<i64>>;
+
+/// Runs until the receiver is dropped.
+pub(super) fn watch_brokers(
+    options: &BrokerOptions,
+    interval: Duration,
+    updates: &SyncSender<Update>,
+) {
+    let send = |sample| updates.send(Update::Brokers(sample)).is_ok();
+    loop {
+        let watched = kafka_client::block_on(async {
+            let (mut client, mut previous) = (options.connect().await?, None);
+            while send(take(&mut client, &mut previous).await) {
+                monoio::time::sleep(interval).await;
+            }
+            Ok(())
+        });
+        if watched.is_ok() || watched.is_err_and(|error| !send(Err(error))) {
+            return;
+        }
+        std::thread::sleep(interval);
+    }
+}
+
+/// Runs until the receiver is dropped.
+pub(super) fn watch_controllers(
+    client: &ControlClient,
+    interval: Duration,
+    updates: &SyncSender<Update>,
+) {
+    let send = |status| updates.send(Update::Controllers(status)).is_ok();
+    match tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+    {
+        Err(error) => drop(send(Err(error.into()))),
+        Ok(runtime) => runtime.block_on(async {
+            while send(
+                client
+                    .call(DescribeBalancer, CONTROLLER_TIME_MAX)
+                    .await
+                    .map_err(Into::into),
+            ) {
+                tokio::time::sleep(interval).await;
+            }
+        }),
+    }
+}
+
+/// A part that fails, such as one that the user may not see, leaves the others intact.
+async fn take(client: &mut Client, previous: &mut Option<(Instant, Logs)>) -> Result<Sample> {
+    let (metadata, mut gaps) = (client.metadata(None).await?, Vec::new());
+    let keys = metadata.topics.iter();
+    let keys = keys.flat_map(|(name, it)| it.keys().map(|index| (name.clone(), *index)));
+    let logs = client.log_ranges(&keys.collect::<Vec<_>>()).await;
+    let (time, logs) = (now(), or_gap(logs, "offsets", &mut gaps));
+    let rates = previous.iter().flat_map(|(then, before)| {
+        let seconds = (time - *then).as_secs_f64();
+        logs.iter().filter_map(move |(key, log)| {
+            let records = log.end.saturating_sub(before.get(key)?.end).max(0);
+            Some((key.clone(), records as f64 / seconds))
+        })
+    });
+    let rates = rates.collect();
+    let mut sizes = BTreeMap::new();
+    for (id, address) in &metadata.brokers {
+        let dirs = client.log_dirs(address).await.map(Some);
+        if let Some(dirs) = or_gap(dirs, &format!("sizes on broker {id}"), &mut gaps) {
+            sizes.insert(*id, dirs.into_iter().flat_map(|it| it.sizes).collect());
+        }
+    }
+    let groups = groups(client, &logs, &mut gaps).await;
+    let sample = Sample {
+        metadata,
+        rates,
+        sizes,
+        groups: or_gap(groups, "groups", &mut gaps),
+        moves: or_gap(client.reassignments().await, "moves", &mut gaps),
+        gaps,
+    };
+    *previous = Some((time, logs));
+    Ok(sample)
+}
+
+async fn groups(client: &mut Client, logs: &Logs, gaps: &mut Vec<String>) -> Result<Vec<Group>> {
+    let mut listed = Vec::from_iter(client.list_groups().await?);
+    if listed.len() > GROUPS_MAX {
+        gaps.push(format!(
+            "only {GROUPS_MAX} of {} groups are sampled, those with members first",
+            listed.len()
+        ));
+        listed.sort_by_key(|(_, it)| it.state == "Empty");
+        listed.truncate(GROUPS_MAX);
+    }
+    let mut groups = Vec::new();
+    for (name, it) in listed {
+        let committed = client.committed(&name).await?;
+        let mut lags = committed
+            .iter()
+            .map(|(key, at)| Some(lag_of(*at, logs.get(key)?.clone())));
+        let lag = lags.try_fold(0_i64, |sum, lag| Some(sum.saturating_add(lag?)));
+        let state = it.state;
+        groups.push(Group { name, state, lag });
+    }
+    Ok(groups)
+}
+
+fn or_gap<T: Default>(result: Result<T>, part: &str, gaps: &mut Vec<String>) -> T {
+    result.unwrap_or_else(|error| {
+        gaps.push(format!("no {part}: {error:#}"));
+        T::default()
+    })
+}

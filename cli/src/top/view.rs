@@ -1,0 +1,359 @@
+//! Draws the latest samples of `top` as five tables, or as one that fills the screen.
+
+use super::sample::{Sample, Update};
+use control_api::balancing::{BalancerStatus, MoveStatus};
+use kafka_client::metadata::Reassignment;
+use process_support::printable::Printable;
+use ratatui::Frame;
+use ratatui::crossterm::event::KeyCode;
+use ratatui::layout::{Constraint, Layout, Rect};
+use ratatui::style::Stylize;
+use ratatui::text::Line;
+use ratatui::widgets::{Block, Paragraph, Row, Table};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+const HELP: &str = "q quit   1-5 one table   0 all tables   arrows scroll";
+const NOTICES_MAX: usize = 3;
+const PAGE_ROWS: usize = 10;
+const UNKNOWN: &str = "-";
+
+pub(super) struct View {
+    has_controllers: bool,
+    sample: Option<Sample>,
+    status: Option<BalancerStatus>,
+    /// Why the latest sample of the brokers, and that of the controllers, failed.
+    errors: [Option<String>; 2],
+    zoomed: Option<usize>,
+    scrolled: usize,
+}
+
+struct Pane {
+    title: &'static str,
+    header: &'static [&'static str],
+    rows: Vec<Vec<String>>,
+}
+
+impl View {
+    pub(super) fn new(has_controllers: bool) -> Self {
+        View {
+            has_controllers,
+            sample: None,
+            status: None,
+            errors: [None, None],
+            zoomed: None,
+            scrolled: 0,
+        }
+    }
+
+    /// After a failure the earlier sample stays on the screen, marked as outdated.
+    pub(super) fn update(&mut self, update: Update) {
+        let outdated = |of, error: anyhow::Error| {
+            Some(format!("outdated: no sample from the {of}: {error:#}"))
+        };
+        match update {
+            Update::Brokers(Ok(it)) => (self.sample, self.errors[0]) = (Some(it), None),
+            Update::Brokers(Err(error)) => self.errors[0] = outdated("brokers", error),
+            Update::Controllers(Ok(it)) => (self.status, self.errors[1]) = (Some(it), None),
+            Update::Controllers(Err(error)) => self.errors[1] = outdated("controllers", error),
+        }
+    }
+
+    pub(super) fn press(&mut self, key: KeyCode) {
+        match key {
+            KeyCode::Char(digit @ '0'..='5') => {
+                self.zoomed = (digit as usize).checked_sub('1' as usize);
+                self.scrolled = 0;
+            }
+            KeyCode::Down => self.scrolled += 1,
+            KeyCode::PageDown => self.scrolled += PAGE_ROWS,
+            KeyCode::Up => self.scrolled = self.scrolled.saturating_sub(1),
+            KeyCode::PageUp => self.scrolled = self.scrolled.saturating_sub(PAGE_ROWS),
+            _ => {}
+        }
+    }
+
+    pub(super) fn draw(&mut self, frame: &mut Frame<'_>) {
+        let gaps = self.sample.iter().flat_map(|it| &it.gaps);
+        let notes = self.status.iter().flat_map(|it| &it.notes);
+        let notices = self
+            .errors
+            .iter()
+            .flatten()
+            .chain(gaps)
+            .chain(notes)
+            .take(NOTICES_MAX);
+        let mut lines = vec![Line::from(self.headline()).bold()];
+        lines.extend(notices.map(|it| Line::from(Printable(it).to_string()).yellow()));
+        let heights = [
+            Constraint::Length(lines.len() as u16),
+            Constraint::Fill(1),
+            Constraint::Length(1),
+        ];
+        let [head, body, foot] = Layout::vertical(heights).areas(frame.area());
+        frame.render_widget(Paragraph::new(lines), head);
+        frame.render_widget(Line::from(HELP).dim(), foot);
+        let Some(sample) = &self.sample else {
+            return;
+        };
+        let panes = [
+            brokers(sample),
+            self.shards(),
+            topics(sample),
+            groups(sample),
+            self.moves(sample),
+        ];
+        let shown = panes.iter().enumerate();
+        let shown = shown.filter(|(index, _)| self.zoomed.is_none_or(|it| it == *index));
+        let longest = shown
+            .clone()
+            .map(|(_, it)| it.rows.len())
+            .max()
+            .unwrap_or(0);
+        self.scrolled = self.scrolled.min(longest.saturating_sub(1));
+        let areas = self.zoomed.map_or_else(|| grid(body), |_| [body; 5]);
+        for (index, pane) in shown {
+            pane.draw(frame, areas[index], index + 1, self.scrolled);
+        }
+    }
+
+    fn headline(&self) -> String {
+        let Some(Sample { metadata, .. }) = &self.sample else {
+            return "millrace top: waiting for the first sample".to_owned();
+        };
+        let partitions = || metadata.topics.values().flat_map(|it| it.values());
+        format!(
+            "millrace top: {} brokers, {} topics, {} partitions, {} offline, {} under-replicated",
+            metadata.brokers.len(),
+            metadata.topics.len(),
+            partitions().count(),
+            partitions().filter(|it| it.leader.is_none()).count(),
+            self.sample.as_ref().map_or(0, under_replicated),
+        )
+    }
+
+    fn shards(&self) -> Pane {
+        let mut shards = Vec::new();
+        for broker in self.status.iter().flat_map(|it| &it.brokers) {
+            let numbered = broker.shards.iter().enumerate();
+            shards.extend(
+                numbered.map(|(number, it)| (Reverse(it.busy_percent), broker.id, number, it.logs)),
+            );
+        }
+        shards.sort_unstable();
+        let rows = shards
+            .into_iter()
+            .map(|(Reverse(busy), broker, shard, logs)| {
+                vec![
+                    broker.to_string(),
+                    shard.to_string(),
+                    format!("{busy}%"),
+                    logs.to_string(),
+                ]
+            });
+        Pane {
+            title: match self.has_controllers {
+                true => "Shards",
+                false => "Shards need --controllers",
+            },
+            header: &["BROKER", "SHARD", "BUSY", "LOGS"],
+            rows: rows.collect(),
+        }
+    }
+
+    fn moves(&self, sample: &Sample) -> Pane {
+        let rows = sample.moves.iter().map(|it| {
+            let reason = self
+                .status_of(sample, it)
+                .map(|it| it.reason.map_or("operator", |it| it.name()));
+            let size_on = |id: &i32| sample.sizes.get(id)?.get(&it.partition).copied();
+            let total = it.replicas.iter().filter_map(size_on).max().unwrap_or(0);
+            let copied = it.adding.iter().map(|id| size_on(id).unwrap_or(0)).min();
+            vec![
+                format!("{}-{}", it.partition.0, it.partition.1),
+                ids(&it.removing),
+                ids(&it.adding),
+                format!("{} of {}", bytes(copied.unwrap_or(total)), bytes(total)),
+                reason.unwrap_or(UNKNOWN).to_owned(),
+            ]
+        });
+        Pane {
+            title: "Moves",
+            header: &["PARTITION", "FROM", "TO", "COPIED", "REASON"],
+            rows: rows.collect(),
+        }
+    }
+
+    fn status_of(&self, sample: &Sample, moving: &Reassignment) -> Option<&MoveStatus> {
+        let topic = sample.metadata.topic_ids.get(&moving.partition.0)?;
+        let mut known = self.status.as_ref()?.moving.iter();
+        known.find(|it| {
+            it.topic.0 == topic.0 && i64::from(it.partition) == i64::from(moving.partition.1)
+        })
+    }
+}
+
+impl Pane {
+    fn draw(&self, frame: &mut Frame<'_>, area: Rect, key: usize, scrolled: usize) {
+        let visible = usize::from(area.height.saturating_sub(3));
+        let first = scrolled.min(self.rows.len().saturating_sub(visible));
+        let rows = self.rows.iter().skip(first).take(visible);
+        let escaped = |row: &Vec<String>| row.iter().map(|it| Printable(it).to_string()).collect();
+        let rows: Vec<Vec<String>> = rows.map(escaped).collect();
+        let widths = self.header.iter().enumerate().map(|(column, name)| {
+            let widest = rows.iter().map(|row| row[column].chars().count()).max();
+            let width = u16::try_from(widest.unwrap_or(0).max(name.len())).unwrap_or(u16::MAX);
+            // A long name gives way to the numbers.
+            if column == 0 {
+                Constraint::Max(width)
+            } else {
+                Constraint::Min(width)
+            }
+        });
+        let widths: Vec<_> = widths.collect();
+        let title = format!(" {key} {} ({}) ", self.title, self.rows.len());
+        let table = Table::new(rows.into_iter().map(Row::new), widths)
+            .header(Row::new(self.header.iter().copied()).bold())
+            .block(Block::bordered().title(title));
+        frame.render_widget(table, area);
+    }
+}
+
+/// The areas of brokers, shards, topics, groups and moves.
+fn grid(area: Rect) -> [Rect; 5] {
+    let [upper, middle, moves] = Layout::vertical([3, 4, 2].map(Constraint::Fill)).areas(area);
+    let split = |row| Layout::horizontal([5, 3].map(Constraint::Fill)).areas(row);
+    let ([brokers, shards], [topics, groups]) = (split(upper), split(middle));
+    [brokers, shards, topics, groups, moves]
+}
+
+/// A replica that is being added does not count (KIP-352).
+fn under_replicated(sample: &Sample) -> usize {
+    let adding = sample
+        .moves
+        .iter()
+        .map(|it| ((it.partition.0.as_str(), it.partition.1), it.adding.len()));
+    let adding: BTreeMap<_, _> = adding.collect();
+    let short = sample
+        .metadata
+        .topics
+        .iter()
+        .flat_map(|(name, partitions)| {
+            partitions.iter().filter(|(index, it)| {
+                it.isr.len() + adding.get(&(name.as_str(), **index)).unwrap_or(&0)
+                    < it.replicas.len()
+            })
+        });
+    short.count()
+}
+
+fn brokers(sample: &Sample) -> Pane {
+    // The leaders, the replicas, and the records per second.
+    let mut loads: BTreeMap<i32, (usize, usize, f64)> = BTreeMap::new();
+    loads.extend(sample.metadata.brokers.keys().map(|id| (*id, (0, 0, 0.0))));
+    for (name, partitions) in &sample.metadata.topics {
+        for (index, partition) in partitions {
+            for id in &partition.replicas {
+                loads.entry(*id).or_default().1 += 1;
+            }
+            if let Some(load) = partition.leader.and_then(|id| loads.get_mut(&id)) {
+                load.0 += 1;
+                load.2 += sample.rates.get(&(name.clone(), *index)).unwrap_or(&0.0);
+            }
+        }
+    }
+    let rows = loads.into_iter().map(|(id, (leaders, replicas, rate))| {
+        let size = sample
+            .sizes
+            .get(&id)
+            .map(|it| it.values().copied().fold(0, i64::saturating_add));
+        let is_up = sample.metadata.brokers.contains_key(&id);
+        vec![
+            id.to_string(),
+            if is_up { "up" } else { "DOWN" }.to_owned(),
+            leaders.to_string(),
+            replicas.to_string(),
+            format!("{rate:.0}"),
+            size.map_or(UNKNOWN.to_owned(), bytes),
+        ]
+    });
+    Pane {
+        title: "Brokers",
+        header: &["ID", "STATE", "LEADS", "REPLICAS", "RECORDS/S", "SIZE"],
+        rows: rows.collect(),
+    }
+}
+
+/// The busiest first. A topic's size is that of its leaders.
+fn topics(sample: &Sample) -> Pane {
+    let topics = sample.metadata.topics.iter().map(|(name, partitions)| {
+        let (mut rate, mut size) = (None, 0_i64);
+        for (index, partition) in partitions {
+            let key = (name.clone(), *index);
+            rate = sample
+                .rates
+                .get(&key)
+                .map(|it| rate.unwrap_or(0.0) + it)
+                .or(rate);
+            let on_leader = partition
+                .leader
+                .and_then(|id| sample.sizes.get(&id)?.get(&key));
+            size = size.saturating_add(*on_leader.unwrap_or(&0));
+        }
+        (
+            Reverse(rate.map(|it: f64| it.round() as u64)),
+            name,
+            partitions.len(),
+            size,
+        )
+    });
+    let mut topics: Vec<_> = topics.collect();
+    topics.sort_unstable();
+    let rows = topics
+        .into_iter()
+        .map(|(Reverse(rate), name, partitions, size)| {
+            vec![
+                name.clone(),
+                partitions.to_string(),
+                known(rate),
+                bytes(size),
+            ]
+        });
+    Pane {
+        title: "Topics",
+        header: &["TOPIC", "PARTITIONS", "RECORDS/S", "SIZE"],
+        rows: rows.collect(),
+    }
+}
+
+/// Unknown lags first, and then the largest.
+fn groups(sample: &Sample) -> Pane {
+    let mut groups: Vec<_> = sample.groups.iter().collect();
+    groups.sort_by_key(|it| Reverse(it.lag.unwrap_or(i64::MAX)));
+    let rows = groups
+        .iter()
+        .map(|it| vec![it.name.clone(), it.state.clone(), known(it.lag)]);
+    Pane {
+        title: "Groups",
+        header: &["GROUP", "STATE", "LAG"],
+        rows: rows.collect(),
+    }
+}
+
+fn known(value: Option<impl ToString>) -> String {
+    value.map_or(UNKNOWN.to_owned(), |it| it.to_string())
+}
+
+fn ids(brokers: &[i32]) -> String {
+    Vec::from_iter(brokers.iter().map(i32::to_string)).join(",")
+}
+
+fn bytes(count: i64) -> String {
+    match count.max(1).ilog2() / 10 {
+        0 => format!("{count}B"),
+        power => {
+            let unit = ['K', 'M', 'G', 'T', 'P', 'E'][power as usize - 1];
+            format!("{:.1}{unit}", count as f64 / 1024_f64.powi(power as i32))
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! A client of a whole cluster. It needs only a bootstrap address, keeps one connection for each broker, and sends one request at a time.
+
+use crate::clock::now;
+use crate::connection::Connection;
+use crate::error::{
+    Refusal, Rejected, Unreachable, check, connection_failure, is_retriable, name_permission,
+};
+use crate::handshake::offered_mechanisms;
+use crate::request::Request;
+use crate::settings::{Settings, protocol};
+use anyhow::{Context, Result, anyhow};
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::sync::Arc;
+use std::time::Duration;
+use wire::messages::{FindCoordinatorRequest, SaslHandshakeRequest};
+use wire::{ApiKey, EncodeError, ErrorCode};
+
+/// The time that a broker may take for a request. The connection waits longer than this.
+pub const REQUEST_TIMEOUT_MS: i32 = 15_000;
+/// Long enough for a leader election.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(15);
+/// A request to a silent host can use up the whole time, and the next one goes to the new leader.
+const ATTEMPTS_MIN: u32 = 2;
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+pub struct Client {
+    /// The bootstrap addresses, then the brokers that metadata has named.
+    pub(crate) addresses: Vec<String>,
+    settings: Arc<Settings>,
+    /// Each with whether the broker has served a request that needs a login on a SASL listener.
+    connections: HashMap<String, (Connection, bool)>,
+}
+
+/// Whose coordinator a request is for.
+#[derive(Clone, Copy)]
+pub enum Coordinator<'a> {
+    Group(&'a str),
+    Transaction(&'a str),
+}
+
+impl Client {
+    /// Fails at once if no bootstrap broker is reachable.
+    pub async fn connect(bootstrap: Vec<String>, settings: Arc<Settings>) -> Result<Self> {
+        let mut client = Client {
+            addresses: bootstrap,
+            settings,
+            connections: HashMap::new(),
+        };
+        client.any_broker().await?;
+        Ok(client)
+    }
+
+    /// The address of a reachable broker. The error names every address that was tried.
+    async fn any_broker(&mut self) -> Result<String> {
+        let mut addresses = self.addresses.clone();
+        addresses.sort_by_key(|address| !self.connections.contains_key(address));
+        let mut failure: Option<anyhow::Error> = None;
+        for address in addresses {
+            match self.connection(&address).await {
+                Ok(_) => return Ok(address),
+                // Other brokers would reject the same settings, and count more failed logins.
+                Err(error) if !error.is::<Unreachable>() => return Err(error),
+                Err(error) => {
+                    failure = Some(match failure {
+                        Some(earlier) => error.context(format!("{earlier:#}")),
+                        None => error,
+                    });
+                }
+            }
+        }
+        Err(failure.unwrap_or_else(|| anyhow!("no broker address is known")))
+    }
+
+    async fn connection(&mut self, address: &str) -> Result<&mut (Connection, bool)> {
+        self.connections.retain(|_, (it, _)| !it.is_expiring());
+        match self.connections.entry(address.to_owned()) {
+            Entry::Occupied(entry) => Ok(entry.into_mut()),
+            Entry::Vacant(entry) => {
+                let opened = Connection::open_with(address, &self.settings).await;
+                let connection = opened.map_err(|error| connection_failure(address, error))?;
+                Ok(entry.insert((connection, self.settings.login.is_some())))
+            }
+        }
+    }
+
+    /// Sends one request in the highest version that both sides support, and returns what `read` makes of the response.
+    pub async fn call<R: Request, T>(
+        &mut self,
+        address: &str,
+        request: &R,
+        read: impl FnOnce(R::Response<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let (connection, is_admitted) = self.connection(address).await?;
+        let version = connection.versions.agreed_at_most(R::API, R::VERSION_MAX);
+        let unsupported = Refusal(ErrorCode::UnsupportedVersion.code());
+        let version =
+            version.map_err(|why| anyhow::Error::new(unsupported).context(why.to_string()))?;
+        let mut error = match exchange(connection, request, version, read).await {
+            Ok(result) => {
+                *is_admitted = true;
+                return result.map_err(|error| name_permission(R::API, error));
+            }
+            Err(error) => error,
+        };
+        let was_admitted = *is_admitted;
+        self.connections.remove(address);
+        if error.is::<EncodeError>() {
+            return Err(error);
+        }
+        if !was_admitted && let Some(rejected) = missing_login(address, &self.settings).await {
+            error = rejected.into();
+        }
+        Err(connection_failure(address, error))
+    }
+
+    /// Like `call`, for a request that any broker serves.
+    pub async fn call_any<R: Request, T>(
+        &mut self,
+        request: &R,
+        read: impl FnOnce(R::Response<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let address = self.any_broker().await?;
+        self.call(&address, request, read).await
+    }
+
+    /// Like `call`, sent to a coordinator and retried while that changes.
+    pub async fn call_coordinator<R: Request, T>(
+        &mut self,
+        coordinator: Coordinator<'_>,
+        request: &R,
+        read: impl Fn(R::Response<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let (key, key_type) = match coordinator {
+            Coordinator::Group(key) => (key, 0),
+            Coordinator::Transaction(key) => (key, 1),
+        };
+        let lookup = FindCoordinatorRequest {
+            key,
+            key_type,
+            ..Default::default()
+        };
+        retry(async || {
+            let found = self.call_any(&lookup, |response| {
+                check(response.error_code, response.error_message)?;
+                Ok(address_of(response.host, response.port))
+            });
+            let address = found.await?;
+            self.call(&address, request, &read).await
+        })
+        .await
+    }
+}
+
+/// The outer error is the connection's, and the inner one the response's.
+async fn exchange<R: Request, T>(
+    connection: &mut Connection,
+    request: &R,
+    version: i16,
+    read: impl FnOnce(R::Response<'_>) -> Result<T>,
+) -> Result<Result<T>> {
+    let response = connection.call(
+        R::API,
+        version,
+        |writer| request.write(writer, version),
+        |reader| Ok((R::read_response(reader, version).map_err(Into::into)).and_then(read)),
+    );
+    response.await
+}
+
+/// A SASL listener closes the connection of a client that does not log in, and gives no reason. This asks whether it is one.
+async fn missing_login(address: &str, settings: &Settings) -> Option<Rejected> {
+    let mut connection = Connection::open_with(address, settings).await.ok()?;
+    connection.version(ApiKey::SaslAuthenticate).ok()?;
+    let (request, version) = (
+        SaslHandshakeRequest { mechanism: "" },
+        SaslHandshakeRequest::VERSION_MAX,
+    );
+    let offered = exchange(&mut connection, &request, version, |it| {
+        Ok(offered_mechanisms(&it))
+    });
+    let offered = offered.await.ok()?.ok()??;
+    Some(Rejected(format!(
+        "the listener requires a login with one of {offered}; set security.protocol={} and sasl.mechanism in --command-config",
+        protocol(settings.tls.is_some(), true)
+    )))
+}
+
+/// Repeats an attempt while it fails for a transient reason. Each attempt must look up its leader or coordinator again.
+pub async fn retry<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    let deadline = now() + RETRY_TIME_MAX;
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        match attempt().await {
+            Err(error) if is_retriable(&error) && (now() < deadline || attempts < ATTEMPTS_MIN) => {
+            }
+            result => return result,
+        }
+        monoio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Runs client code on this thread. The epoll driver also works where io_uring is not permitted.
+pub fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    let builder = monoio::RuntimeBuilder::<monoio::LegacyDriver>::new();
+    let runtime = builder.enable_timer().build();
+    runtime.context("cannot start the runtime")?.block_on(work)
+}
+
+pub fn address_of(host: &str, port: i32) -> String {
+    match host.contains(':') && !host.starts_with('[') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
+    }
+}

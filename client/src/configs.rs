@@ -1,0 +1,125 @@
+//! Reads and changes the configs of topics, brokers and groups.
+
+use crate::Client;
+use crate::error::check;
+use crate::request::Request;
+use anyhow::{Context, Result};
+use wire::Array;
+use wire::messages::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
+};
+use wire::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+
+const OPERATION_SET: i8 = 0;
+const OPERATION_DELETE: i8 = 1;
+
+#[derive(Clone, Copy)]
+pub enum Resource<'a> {
+    Topic(&'a str),
+    /// Without an id, the defaults of all brokers.
+    Broker(Option<i32>),
+    Group(&'a str),
+}
+
+impl Resource<'_> {
+    fn type_and_name(self) -> (i8, String) {
+        match self {
+            Resource::Topic(name) => (2, name.to_owned()),
+            Resource::Broker(id) => (4, id.map(|id| id.to_string()).unwrap_or_default()),
+            Resource::Group(name) => (32, name.to_owned()),
+        }
+    }
+}
+
+pub struct Config {
+    pub name: String,
+    pub value: Option<String>,
+    /// `topic`, `group`, `broker` or `default`. For a broker's own configs, `broker` is divided into `broker`, `cluster` and `static`.
+    pub source: &'static str,
+}
+
+impl Client {
+    /// Every config that applies to the resource, sorted by name.
+    pub async fn configs(&mut self, resource: Resource<'_>) -> Result<Vec<Config>> {
+        let (resource_type, name) = resource.type_and_name();
+        let resources = [DescribeConfigsResource {
+            resource_type,
+            resource_name: &name,
+            configuration_keys: None,
+        }];
+        let request = DescribeConfigsRequest {
+            resources: Array::from(&resources),
+            ..Default::default()
+        };
+        let is_broker = matches!(resource, Resource::Broker(_));
+        self.call_about(resource, &request, |it| decode(it, is_broker))
+            .await
+    }
+
+    /// Applies all changes or none. A change without a value restores the default.
+    pub async fn alter_configs(
+        &mut self,
+        resource: Resource<'_>,
+        changes: &[(&str, Option<&str>)],
+    ) -> Result<()> {
+        let (resource_type, name) = resource.type_and_name();
+        let configs = changes.iter().map(|&(name, value)| AlterableConfig {
+            name,
+            config_operation: value.map_or(OPERATION_DELETE, |_| OPERATION_SET),
+            value,
+        });
+        let configs: Vec<_> = configs.collect();
+        let resources = [AlterConfigsResource {
+            resource_type,
+            resource_name: &name,
+            configs: Array::from(&configs),
+        }];
+        let request = IncrementalAlterConfigsRequest {
+            resources: Array::from(&resources),
+            validate_only: false,
+        };
+        self.call_about(resource, &request, |response| {
+            let mut results = response.responses.iter();
+            results.try_for_each(|result| check(result.error_code, result.error_message))
+        })
+        .await
+    }
+
+    /// Only a broker itself serves requests about its configs.
+    async fn call_about<R: Request, T>(
+        &mut self,
+        resource: Resource<'_>,
+        request: &R,
+        read: impl FnOnce(R::Response<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let Resource::Broker(Some(id)) = resource else {
+            return self.call_any(request, read).await;
+        };
+        let address = self.metadata(Some(&[])).await?.brokers.remove(&id);
+        let address = address.with_context(|| format!("broker {id} is down or does not exist"))?;
+        self.call(&address, request, read).await
+    }
+}
+
+fn decode(response: DescribeConfigsResponse<'_>, is_broker: bool) -> Result<Vec<Config>> {
+    let mut configs = Vec::new();
+    for result in response.results.iter() {
+        check(result.error_code, result.error_message)?;
+        configs.extend(result.configs.iter().map(|config| Config {
+            name: config.name.to_owned(),
+            value: config.value.map(str::to_owned),
+            source: match config.config_source {
+                1 => "topic",
+                3 if is_broker => "cluster",
+                4 if is_broker => "static",
+                2..=4 => "broker",
+                8 => "group",
+                _ => "default",
+            },
+        }));
+    }
+    configs.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(configs)
+}

@@ -1,0 +1,256 @@
+//! Requests to a group's coordinator: its members and its committed offsets.
+
+use crate::error::{check, code_of};
+use crate::offsets::{Offsets, TopicPartition};
+use crate::{Client, Coordinator};
+use anyhow::{Context, Result, ensure};
+use std::collections::BTreeMap;
+use wire::messages::consumer_group_describe::{
+    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse,
+};
+use wire::messages::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
+use wire::messages::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
+use wire::messages::{DeleteGroupsRequest, ListGroupsRequest};
+use wire::{Array, ErrorCode, Reader};
+
+pub struct Group {
+    pub state: String,
+    /// The rebalance protocol: `classic` or `consumer`.
+    pub kind: &'static str,
+    pub assignor: String,
+    pub members: Vec<Member>,
+}
+
+pub struct ListedGroup {
+    pub state: String,
+    pub kind: String,
+    pub coordinator: i32,
+}
+
+pub struct Member {
+    pub id: String,
+    pub client_id: String,
+    pub host: String,
+    pub assignment: Vec<TopicPartition>,
+}
+
+impl Client {
+    /// `None` if the group does not exist. Each rebalance protocol has its own request, which knows only its own groups.
+    pub async fn describe_group(&mut self, group: &str) -> Result<Option<Group>> {
+        let names = [group];
+        let request = ConsumerGroupDescribeRequest {
+            group_ids: Array::from(&names),
+            ..Default::default()
+        };
+        let described =
+            self.call_coordinator(Coordinator::Group(group), &request, decode_consumer_group);
+        let is_classic = |error: &anyhow::Error| {
+            matches!(
+                code_of(error),
+                Some(ErrorCode::GroupIdNotFound | ErrorCode::UnsupportedVersion)
+            )
+        };
+        match described.await {
+            Err(error) if is_classic(&error) => {}
+            described => return described.map(Some),
+        }
+        let request = DescribeGroupsRequest {
+            groups: Array::from(&names),
+            ..Default::default()
+        };
+        let described =
+            self.call_coordinator(Coordinator::Group(group), &request, decode_classic_group);
+        Ok(Some(described.await?).filter(|group| group.state != "Dead"))
+    }
+
+    pub async fn delete_group(&mut self, group: &str) -> Result<()> {
+        let names = [group];
+        let request = DeleteGroupsRequest {
+            groups_names: Array::from(&names),
+        };
+        let response = self.call_coordinator(Coordinator::Group(group), &request, |response| {
+            let mut results = response.results.iter();
+            results.try_for_each(|result| check(result.error_code, None))
+        });
+        response.await
+    }
+
+    /// Each broker lists the groups that it coordinates.
+    pub async fn list_groups(&mut self) -> Result<BTreeMap<String, ListedGroup>> {
+        let mut groups = BTreeMap::new();
+        for (coordinator, address) in self.metadata(Some(&[])).await?.brokers {
+            let request = ListGroupsRequest::default();
+            let response = self.call(&address, &request, |response| {
+                for group in response.groups.iter() {
+                    let listed = ListedGroup {
+                        state: group.group_state.to_owned(),
+                        kind: group.group_type.to_owned(),
+                        coordinator,
+                    };
+                    groups.insert(group.group_id.to_owned(), listed);
+                }
+                check(response.error_code, None)
+            });
+            response.await?;
+        }
+        Ok(groups)
+    }
+
+    /// Only a group without members accepts commits from outside.
+    pub async fn require_no_members(&mut self, group: &str) -> Result<()> {
+        let described = match self.describe_group(group).await {
+            // A broker without DescribeGroups stores offsets, but has no members.
+            Err(error) if code_of(&error) == Some(ErrorCode::UnsupportedVersion) => None,
+            described => described?,
+        };
+        ensure!(
+            described.is_none_or(|group| group.members.is_empty()),
+            "group {group} has active members; stop them first"
+        );
+        Ok(())
+    }
+
+    pub async fn committed(&mut self, group: &str) -> Result<Offsets> {
+        let request = OffsetFetchRequest {
+            group_id: group,
+            topics: None,
+            ..Default::default()
+        };
+        let fetched = self.call_coordinator(Coordinator::Group(group), &request, decode_committed);
+        let fetched = fetched.await;
+        fetched.with_context(|| format!("cannot read the offsets of group {group}"))
+    }
+
+    /// `member` is the id and the epoch of a member, or `None` for a commit from outside the group.
+    pub async fn commit(
+        &mut self,
+        group: &str,
+        member: Option<(&str, i32)>,
+        offsets: &Offsets,
+    ) -> Result<()> {
+        let (member_id, epoch) = member.unwrap_or(("", -1));
+        let mut by_topic: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        for ((topic, index), offset) in offsets {
+            let partition = OffsetCommitRequestPartition {
+                partition_index: *index,
+                committed_offset: *offset,
+                ..Default::default()
+            };
+            by_topic.entry(topic).or_default().push(partition);
+        }
+        let topics: Vec<_> = by_topic
+            .iter()
+            .map(|(name, partitions)| OffsetCommitRequestTopic {
+                name,
+                partitions: Array::from(partitions),
+                ..Default::default()
+            })
+            .collect();
+        let request = OffsetCommitRequest {
+            group_id: group,
+            member_id,
+            generation_id_or_member_epoch: epoch,
+            topics: Array::from(&topics),
+            ..Default::default()
+        };
+        let committed = self.call_coordinator(Coordinator::Group(group), &request, |response| {
+            let topics = response.topics.iter();
+            let mut partitions = topics.flat_map(|topic| topic.partitions.iter());
+            partitions.try_for_each(|partition| check(partition.error_code, None))
+        });
+        let committed = committed.await;
+        committed.with_context(|| format!("cannot commit the offsets of group {group}"))
+    }
+}
+
+fn decode_consumer_group(response: ConsumerGroupDescribeResponse<'_>) -> Result<Group> {
+    let group = response.groups.iter().next();
+    let group = group.context("the response has no group")?;
+    check(group.error_code, group.error_message)?;
+    let members = group.members.iter().map(|member| {
+        let topics = member.assignment.topic_partitions.iter();
+        let assignment = topics.flat_map(|topic| {
+            let indexes = topic.partitions.iter();
+            indexes.map(move |index| (topic.topic_name.to_owned(), index))
+        });
+        Member {
+            id: member.member_id.to_owned(),
+            client_id: member.client_id.to_owned(),
+            host: member.client_host.to_owned(),
+            assignment: assignment.collect(),
+        }
+    });
+    Ok(Group {
+        state: group.group_state.to_owned(),
+        kind: "consumer",
+        assignor: group.assignor_name.to_owned(),
+        members: members.collect(),
+    })
+}
+
+fn decode_classic_group(response: DescribeGroupsResponse<'_>) -> Result<Group> {
+    let group = response.groups.iter().next();
+    let group = group.context("the response has no group")?;
+    check(group.error_code, group.error_message)?;
+    let members = group.members.iter().map(|member| Member {
+        id: member.member_id.to_owned(),
+        client_id: member.client_id.to_owned(),
+        host: member.client_host.to_owned(),
+        // The bytes are empty during a rebalance, and opaque for other protocol types.
+        assignment: match group.protocol_type {
+            "consumer" => assignment(member.member_assignment).unwrap_or_default(),
+            _ => Vec::new(),
+        },
+    });
+    Ok(Group {
+        state: group.group_state.to_owned(),
+        kind: "classic",
+        assignor: group.protocol_data.to_owned(),
+        members: members.collect(),
+    })
+}
+
+fn decode_committed(response: OffsetFetchResponse<'_>) -> Result<Offsets> {
+    check(response.error_code, None)?;
+    let mut offsets = Offsets::new();
+    for topic in response.topics.iter() {
+        for partition in topic.partitions.iter() {
+            check(partition.error_code, None)?;
+            if partition.committed_offset >= 0 {
+                let key = (topic.name.to_owned(), partition.partition_index);
+                offsets.insert(key, partition.committed_offset);
+            }
+        }
+    }
+    Ok(offsets)
+}
+
+/// Decodes a `ConsumerProtocolAssignment`, which begins in the same way in every version.
+pub fn assignment(bytes: &[u8]) -> Result<Vec<TopicPartition>> {
+    let (mut reader, mut partitions) = (Reader::new(bytes), Vec::new());
+    reader.read_i16()?;
+    for _ in 0..reader.read_i32()? {
+        let length = usize::try_from(reader.read_i16()?).unwrap_or(0);
+        let topic = String::from_utf8_lossy(reader.read_bytes(length)?);
+        for _ in 0..reader.read_i32()? {
+            partitions.push((topic.to_string(), reader.read_i32()?));
+        }
+    }
+    Ok(partitions)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_assignment_is_read_whatever_follows_it() {
+        let said = b"\x00\x01\x00\x00\x00\x01\x00\x01t\x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x05\xff\xff\xff\xff";
+        let expected = vec![("t".to_owned(), 0), ("t".to_owned(), 5)];
+        assert_eq!(assignment(said).unwrap(), expected);
+        assert!(assignment(&said[..12]).is_err());
+    }
+}

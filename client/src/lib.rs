@@ -1,0 +1,30 @@
+//! The Kafka client of `millrace`, `millrace-bench`, `millrace-broker smoke` and the operator commands.
+//!
+//! | Layer | Modules | I/O |
+//! |---|---|---|
+//! | Protocol | `request`, `versions`, `handshake`, `sasl`, `error` | None, so any event loop can drive it |
+//! | Settings | `settings`, `properties`, `tls` | Reads files |
+//! | Transport | `connection` | One socket on monoio |
+//! | Cluster | `client`, and its requests in the other modules | One connection for each broker |
+
+mod acls;
+mod client;
+pub mod client_id;
+pub mod clock;
+pub mod configs;
+pub mod connection;
+pub mod error;
+pub mod groups;
+pub mod handshake;
+pub mod metadata;
+pub mod offsets;
+mod properties;
+pub mod request;
+mod sasl;
+pub mod settings;
+pub mod smoke;
+mod tls;
+pub mod versions;
+
+pub use client::{Client, Coordinator, REQUEST_TIMEOUT_MS, address_of, block_on, retry};
+pub use wire::ErrorCode;
