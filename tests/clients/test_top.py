@@ -1,0 +1,82 @@
+"""`millrace top` in tmux, through the profile that `millrace dev` writes, and `millrace dev status`."""
+
+import re
+import shlex
+import subprocess
+
+import pytest
+
+from cluster import running_cluster, wait_until
+from millrace_command import error, output, program, result
+from test_crash import Load
+
+
+class Terminal:
+    def __init__(self, socket):
+        self.socket = socket
+
+    def tmux(self, *arguments):
+        command = ["tmux", "-u", "-f", "/dev/null", "-S", self.socket, *arguments]
+        return subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=60, check=True).stdout
+
+    def press(self, *keys):
+        self.tmux("send-keys", *keys)
+
+    def screen(self):
+        return self.tmux("capture-pane", "-p")
+
+    def wait_for(self, pattern):
+        try:
+            wait_until(lambda: re.search(pattern, self.screen()), pattern, every=0.2)
+        finally:
+            print(self.screen())
+
+
+@pytest.fixture
+def terminal(tmp_path):
+    started = Terminal(tmp_path / "tmux")
+    started.tmux("new-session", "-d", "-x", 100, "-y", 30, "sh")
+    yield started
+    started.tmux("kill-server")
+
+
+def test_top_follows_the_cluster_and_restores_the_terminal(terminal):
+    with running_cluster(controllers=1, brokers=2) as cluster:
+        profile = ["--profile", cluster.data / "profile.toml"]
+        assert "needs a terminal" in error("top", *profile)
+        output("topic", "create", "busy", "-p", 4, *profile)
+        output("topic", "create", "calm", "-p", 1, "-r", 1, "-c", "follower.replication.throttled.replicas=*", *profile)
+        output("topic", "produce", "calm", *profile, stdin=(b"x" * 100_000 + b"\n") * 20)
+        output("topic", "consume", "calm", "-p", 0, "-n", 3, "--group", "slow\x1b[2J", *profile)
+        terminal.press(shlex.join(map(str, [program(), "top", "--interval", "300ms", *profile])) + "; echo status $?", "Enter")
+        terminal.wait_for(r"2 brokers, 2 topics, 5 partitions")
+        terminal.wait_for(r"slow\\.*2J +Empty +17")
+        terminal.wait_for(r"│2 +0 +\d+% +\d")
+
+        load = Load(cluster, "busy", idempotent=True, pause=0.01)
+        terminal.wait_for(r"busy +4 +[1-9]\d* ")
+        load.stop()
+
+        (partition,) = result("topic", "describe", "calm", *profile)["partitions"]
+        source, destination = partition["leader"], 3 - partition["leader"]
+        output("cluster", "config", "--set", "follower.replication.throttled.rate=1", *profile)
+        output("partition", "move", "calm", "-p", 0, "--replicas", destination, "--no-wait", *profile)
+        terminal.wait_for(rf"calm-0 +{source} +{destination} +\S+ of 1\.9M +operator")
+
+        terminal.press("3")
+        wait_until(lambda: "Brokers" not in terminal.screen(), "one table")
+        terminal.tmux("resize-window", "-x", 10, "-y", 3)
+        terminal.press("Down", "NPage", "0")
+        terminal.tmux("resize-window", "-x", 100, "-y", 30)
+        assert [it["state"] for it in result("dev", "status", "--data", cluster.data)] == ["ready"] * 3
+        cluster.kill("broker", 2)
+        terminal.wait_for(r"│2 +DOWN")
+        assert "broker 2 is stopped" in error("dev", "status", "--data", cluster.data)
+        cluster.kill("broker", 1)
+        terminal.wait_for("outdated: no sample from the brokers")
+
+        terminal.press("q")
+        terminal.wait_for("status 0")
+        terminal.press("echo typed", "Enter")
+        terminal.wait_for(r"echo typed\ntyped")
+        assert "Topics" not in terminal.screen()
