@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use config_tables::advice::{broker_warning, why_not_dynamic};
 use controlplane::operator::Table;
-use kafka_client::configs::Resource;
+use kafka_client::configs::{Config, Resource};
 use kafka_client::error::code_of;
 use kafka_client::{Client, ErrorCode};
 use serde_json::json;
@@ -44,6 +44,10 @@ pub(crate) async fn run(
         }
         return format.table(&table);
     }
+    let mut before = Vec::new();
+    if !options.unset.is_empty() {
+        before = (client.configs(resource).await).context("cannot describe the configs")?;
+    }
     let of_brokers = changes
         .iter()
         .filter(|_| matches!(resource, Resource::Broker(_)));
@@ -64,7 +68,13 @@ pub(crate) async fn run(
     }
     let mut table = Table::new(&["config", "status"]);
     for (key, value) in changes {
-        table.row([json!(key), json!(value.map_or("unset", |_| "set"))]);
+        let was_set = |it: &Config| it.name == key && !["default", "static"].contains(&it.source);
+        let status = match value {
+            Some(_) => "set",
+            None if before.iter().any(was_set) => "unset",
+            None => "was not set",
+        };
+        table.row([json!(key), json!(status)]);
     }
     format.table(&table)
 }

@@ -1,7 +1,7 @@
 //! Connection profiles: named files with the values of the flags that choose a cluster. They hold paths to secrets, never secrets.
 
 use crate::output::{self, Format};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Subcommand};
 use controlplane::operator::Table;
@@ -27,7 +27,11 @@ const CLUSTER_KEYS: usize = 3;
 const CURRENT_FILE: &str = "current-profile";
 
 #[derive(Default)]
-pub(crate) struct Profile(BTreeMap<&'static str, String>);
+pub(crate) struct Profile {
+    values: BTreeMap<&'static str, String>,
+    /// The user has named it, so variables that may be meant for another cluster do not apply.
+    is_named: bool,
+}
 
 impl Profile {
     /// The one that `--profile` names, or else the current one unless the command line or a variable names a cluster.
@@ -35,14 +39,15 @@ impl Profile {
         let levels = std::iter::successors(Some(matches), |it| Some(it.subcommand()?.1));
         if matches!(
             matches.subcommand_name(),
-            None | Some("profile" | "dev" | "generate" | "completions")
+            None | Some("profile" | "dev" | "backup" | "restore" | "generate" | "completions")
         ) {
             return Ok(Profile::default());
         }
         let named = levels
             .clone()
             .filter_map(|it| it.try_get_one::<String>("profile").ok()?)
-            .last();
+            .last()
+            .filter(|it| !it.is_empty());
         let names_cluster = |level: &ArgMatches| {
             let mut given = level.ids().map(|id| id.as_str());
             given.any(|id| {
@@ -50,22 +55,31 @@ impl Profile {
                     && level.value_source(id) != Some(ValueSource::DefaultValue)
             })
         };
-        match named {
-            Some(name) if name.contains('/') => Profile::load(Path::new(name)),
-            Some(name) => Profile::load(&existing(name)?),
-            None if levels.clone().any(names_cluster) => Ok(Profile::default()),
-            None => current()?.map_or_else(
-                || Ok(Profile::default()),
-                |it| Profile::load(&existing(&it)?),
-            ),
-        }
+        let path = match named {
+            Some(name) if name.contains('/') => PathBuf::from(name),
+            Some(name) => existing(name)?,
+            None if levels.clone().any(names_cluster) => return Ok(Profile::default()),
+            None => match current()? {
+                Some(name) => existing(&name)?,
+                None => return Ok(Profile::default()),
+            },
+        };
+        Ok(Profile {
+            is_named: named.is_some(),
+            ..Profile::load(&path)?
+        })
     }
 
     /// Makes its values the defaults of the flags of a command and its subcommands.
     pub(crate) fn apply(&self, command: clap::Command) -> clap::Command {
-        let command = command.mut_args(|arg| match self.0.get(arg.get_id().as_str()) {
-            Some(value) => arg.required(false).default_value(&*value.clone().leak()),
-            None => arg,
+        let command = command.mut_args(|mut arg| {
+            if self.is_named && KEYS.contains(&arg.get_id().as_str()) {
+                arg = arg.env(None);
+            }
+            match self.values.get(arg.get_id().as_str()) {
+                Some(value) => arg.required(false).default_value(&*value.clone().leak()),
+                None => arg,
+            }
         });
         command.mut_subcommands(|it| self.apply(it))
     }
@@ -79,7 +93,13 @@ impl Profile {
 
     /// A relative path is relative to the file.
     fn parse(bytes: &[u8], path: &Path) -> Result<Profile> {
-        let table: toml::Table = String::from_utf8(without_bom(bytes))?.parse()?;
+        let source = String::from_utf8(without_bom(bytes))?;
+        // The parser's message quotes the line, which has a password if this is a properties file.
+        let table: toml::Table = source.parse().map_err(|error: toml::de::Error| {
+            let before = source.bytes().take(error.span().map_or(0, |it| it.start));
+            let line = before.filter(|it| *it == b'\n').count() + 1;
+            anyhow!("line {line} is not valid TOML; write each key once, as KEY = \"VALUE\"")
+        })?;
         let mut profile = Profile::default();
         for (name, value) in table {
             let Some(position) = KEYS.iter().position(|it| *it == name.replace('-', "_")) else {
@@ -96,20 +116,29 @@ impl Profile {
             if position >= 2 && !text.starts_with('~') {
                 text = path.with_file_name("").join(text).display().to_string();
             }
-            profile.0.insert(KEYS[position], text);
+            profile.values.insert(KEYS[position], text);
         }
+        ensure!(
+            profile.names_cluster(),
+            "it has none of bootstrap, controllers and command_config"
+        );
         Ok(profile)
     }
 
+    fn names_cluster(&self) -> bool {
+        let mut keys = KEYS[..CLUSTER_KEYS].iter();
+        keys.any(|key| self.values.contains_key(key))
+    }
+
     pub(crate) fn set(&mut self, key: &'static str, value: impl ToString) {
-        self.0.insert(key, value.to_string());
+        self.values.insert(key, value.to_string());
     }
 
     pub(crate) fn to_toml(&self) -> String {
         let line = |(key, value): (&&str, &String)| {
             format!("{key} = {}\n", toml::Value::from(value.as_str()))
         };
-        self.0.iter().map(line).collect()
+        self.values.iter().map(line).collect()
     }
 }
 
@@ -172,7 +201,9 @@ pub(crate) fn run(command: Command) -> Result<()> {
         Command::Create(options) => create(&options),
         Command::List { json } => list(if json { Format::Json } else { Format::Text }),
         Command::Use { name } => {
-            name.as_deref().map(existing).transpose()?;
+            if let Some(name) = &name {
+                Profile::load(&existing(name)?)?;
+            }
             write(&directory()?.join(CURRENT_FILE), &name.unwrap_or_default())
         }
         Command::Delete { name } => {
@@ -218,9 +249,7 @@ fn create(options: &Create) -> Result<()> {
         }
     }
     ensure!(
-        KEYS[..CLUSTER_KEYS]
-            .iter()
-            .any(|key| profile.0.contains_key(key)),
+        profile.names_cluster(),
         "name a cluster with --bootstrap, --controllers or --command-config"
     );
     write(&path, &profile.to_toml())?;
@@ -254,7 +283,7 @@ fn list(format: Format) -> Result<()> {
         .filter_map(|it| it.to_str()?.strip_suffix(".toml"))
     {
         match path_of(name).and_then(|path| Profile::load(&path)) {
-            Ok(Profile(values)) => {
+            Ok(Profile { values, .. }) => {
                 let [a, b, c] = [0, 1, 2].map(|it| json!(values.get(KEYS[it])));
                 table.row([
                     json!(name),
@@ -314,8 +343,11 @@ fn existing(name: &str) -> Result<PathBuf> {
     Ok(path)
 }
 
+/// A failure leaves the file as it was.
 fn write(path: &Path, text: &str) -> Result<()> {
     let created = path.parent().map_or(Ok(()), fs::create_dir_all);
-    let written = created.and_then(|()| fs::write(path, text));
+    let temporary = path.with_added_extension("new");
+    let written = created.and_then(|()| fs::write(&temporary, text));
+    let written = written.and_then(|()| fs::rename(&temporary, path));
     written.with_context(|| format!("cannot write {}", path.display()))
 }

@@ -15,7 +15,7 @@ use std::process::ExitCode;
 struct Cli {
     #[command(subcommand)]
     command: Command,
-    /// Take the cluster's addresses and credentials from this profile, or from this file if it has a `/`. Flags and variables override it
+    /// Take the cluster's addresses and credentials from this profile, or from this file if it has a `/`. Flags override it, and their variables are ignored
     #[arg(
         long,
         global = true,

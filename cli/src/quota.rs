@@ -16,6 +16,14 @@ use wire::messages::alter_client_quotas::{
     AlterClientQuotasRequest, EntityData, EntryData, OpData,
 };
 
+/// Brokers accept the removal of any name, so only the command can catch a typo.
+const QUOTAS: [&str; 5] = [
+    "producer_byte_rate",
+    "consumer_byte_rate",
+    "request_percentage",
+    "controller_mutation_rate",
+    "connection_creation_rate",
+];
 const ENTITY_TYPES: [&str; 3] = ["user", "client-id", "ip"];
 
 #[derive(Args)]
@@ -43,8 +51,8 @@ enum Command {
     Unset {
         #[command(flatten)]
         entity: Entity,
-        /// The quotas to remove, such as producer_byte_rate
-        #[arg(required = true, value_name = "QUOTA")]
+        /// The quotas to remove
+        #[arg(required = true, value_name = "QUOTA", value_parser = QUOTAS)]
         quotas: Vec<String>,
     },
 }

@@ -96,7 +96,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
             }
             Command::Describe { id } => return show(id, &describe(client, id).await?, format),
             Command::Abort { id, confirmation } => abort(client, id, *confirmation).await?,
-            Command::Open { topic } => list_open(client, topic).await?,
+            Command::Open { topic } => return list_open(client, topic, format).await,
             Command::AbortPartition(options) => abort_partition(client, options).await?,
         };
         format.table(&table)
@@ -209,7 +209,7 @@ async fn abort(client: &mut Client, id: &str, confirmation: Confirmation) -> Res
     Ok(table)
 }
 
-async fn list_open(client: &mut Client, topic: &str) -> Result<Table> {
+async fn list_open(client: &mut Client, topic: &str, format: Format) -> Result<()> {
     let metadata = client.metadata(Some(&[topic])).await?;
     let mut table = Table::new(&[
         "partition",
@@ -218,9 +218,16 @@ async fn list_open(client: &mut Client, topic: &str) -> Result<Table> {
         "start_offset",
         "idle_ms",
     ]);
+    let mut failures = Vec::new();
     for &index in metadata.topic(topic)?.keys() {
-        let leader = metadata.leader(topic, index)?;
-        for it in open_transactions(client, leader, topic, index).await? {
+        let open = match metadata.leader(topic, index) {
+            Ok(leader) => open_transactions(client, leader, topic, index).await,
+            Err(error) => Err(error),
+        };
+        for it in open
+            .map_err(|error| failures.push(error))
+            .unwrap_or_default()
+        {
             table.row([
                 json!(index),
                 json!(it.producer_id),
@@ -230,7 +237,7 @@ async fn list_open(client: &mut Client, topic: &str) -> Result<Table> {
             ]);
         }
     }
-    Ok(table)
+    format.outcomes(&table, &failures)
 }
 
 async fn open_transactions(

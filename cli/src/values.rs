@@ -19,7 +19,8 @@ pub(crate) fn parse_time(text: &str) -> Result<i64, &'static str> {
 fn time_at(text: &str, now_ms: i64) -> Option<i64> {
     let text = text.trim();
     if let Ok(ms) = text.parse::<i64>() {
-        return (ms >= 0).then_some(ms);
+        let looks_like_seconds = (1_000_000_000..10_000_000_000).contains(&ms);
+        return (ms >= 0 && !looks_like_seconds).then_some(ms);
     }
     if let Ok(time) = chrono::DateTime::parse_from_rfc3339(text) {
         return Some(time.timestamp_millis().max(0));
@@ -41,6 +42,7 @@ mod tests {
             ("1m", Some(40_000)),
             ("2d", Some(0)),
             ("-1", None),
+            ("1798726000", None),
             ("2030-01-31T12:00:00", None),
         ] {
             assert_eq!(time_at(text, 100_000), expected, "{text}");

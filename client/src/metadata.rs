@@ -14,6 +14,7 @@ use wire::messages::{
 use wire::{Array, ErrorCode, Uuid};
 
 pub struct Metadata {
+    pub cluster_id: Option<String>,
     /// The addresses of the unfenced brokers.
     pub brokers: BTreeMap<i32, String>,
     pub topics: BTreeMap<String, Partitions>,
@@ -193,6 +194,7 @@ fn decode(response: MetadataResponse<'_>) -> Result<Metadata> {
     let brokers = brokers.map(|broker| (broker.node_id, address_of(broker.host, broker.port)));
     let brokers = brokers.collect();
     Ok(Metadata {
+        cluster_id: response.cluster_id.map(str::to_owned),
         brokers,
         topics,
         topic_ids,

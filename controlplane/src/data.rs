@@ -88,6 +88,9 @@ impl DataDirectory {
         if !path.join(IDENTITY_FILE).exists() {
             bail!("{shown} is not a controller's data directory");
         }
+        if path.join(RESTORING_FILE).exists() {
+            bail!("the restore of data directory {shown} was interrupted");
+        }
         lock(path).context("a backup needs a stopped controller")
     }
 

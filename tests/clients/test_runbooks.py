@@ -5,6 +5,7 @@ import os
 import pty
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import textwrap
@@ -132,6 +133,20 @@ def test_a_profile_never_reaches_a_cluster_that_a_flag_names(book):
     assert "does not exist" in book.error("--profile", "staging", "topic", "list")
 
 
+def test_a_named_profile_ignores_variables_and_a_bad_one_is_not_quoted(book, monkeypatch):
+    monkeypatch.setitem(book.environment, "MILLRACE_BOOTSTRAP", book.cluster.listen_address("controller", 1))
+    assert book.result("topic", "list", "--profile", "production")
+    for text, reason in [("# A comment\nsasl.password=hunter2\n", "line 2 is not valid TOML"), ("", "it has none of")]:
+        (book.cluster.data / "bad.toml").write_text(text)
+        error = book.error("topic", "list", "--profile", "./bad.toml")
+        assert reason in error and "hunter2" not in error
+
+
+def test_a_misspelled_key_is_not_reported_as_unset(book):
+    assert "possible values" in book.error("quota", "unset", "--user", "shop", "producer_rate")
+    assert book.result("group", "config", "any", "--unset", "typo") == [{"config": "typo", "status": "was not set"}]
+
+
 def test_quotas(book):
     book.follow("Client quotas")
     assert book.result("quota", "list") == [{"user": "shop", "client_id": None, "ip": None, "quota": "producer_byte_rate", "limit": 10485760}]
@@ -142,6 +157,12 @@ def test_groups(book):
     book.output("topic", "consume", "orders", "--group", "workers", "--partition", "0,1", "--until-end")
     described = book.cluster.execute("controller", "groups", "describe", "workers", "--json", "--command-config", book.properties)
     assert [it["committed"] for it in json.loads(described.stdout)["partitions"]] == [2000, 2000], described
+
+    with SecureCluster({"CLIENT": "PLAINTEXT"}, brokers=1, controllers=1) as other:
+        (other.data / "other.properties").write_text(f"bootstrap.servers={other.bootstrap}\n")
+        other.admin(1).close()
+        refused = book.cluster.execute("controller", "groups", "delete", "workers", "--command-config", other.data / "other.properties")
+        assert "another cluster" in refused.stderr
 
     def check_offsets():
         assert [it["committed"] for it in book.result("group", "describe", "workers")["partitions"]] == [0, 42]
@@ -268,6 +289,12 @@ def test_controllers_and_backups(book):
     data = cluster.data / "controller-2"
     assert "needs a stopped controller" in book.error("backup", "--data", data, "--to", "backup")
     cluster.kill("controller", 2, signal.SIGTERM)
+    damaged = shutil.copytree(data, cluster.data / "damaged")
+    with min(damaged.glob("meta/log/*.wal")).open("r+b") as log:
+        log.seek(2000)
+        log.write(b"damaged!")
+    assert "cannot start on this data" in book.error("backup", "--data", damaged, "--to", "backup")
+    assert not list(cluster.data.glob("backup*"))
     book.output("backup", "--data", data, "--to", "backup")
     data.rename(cluster.data / "original")
     (cluster.data / "backup").rename(data)

@@ -1,8 +1,11 @@
 """`millrace top` in tmux, through the profile that `millrace dev` writes, and `millrace dev status`."""
 
+import os
 import re
 import shlex
+import signal
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -80,3 +83,25 @@ def test_top_follows_the_cluster_and_restores_the_terminal(terminal):
         terminal.press("echo typed", "Enter")
         terminal.wait_for(r"echo typed\ntyped")
         assert "Topics" not in terminal.screen()
+
+
+def test_top_notices_a_silent_broker_and_ends_with_its_terminal(terminal, tmp_path):
+    with running_cluster(controllers=1, brokers=1) as cluster:
+        command = shlex.join(map(str, [program(), "top", "--profile", cluster.data / "profile.toml"]))
+        terminal.tmux("new-window", f"echo $$ > {tmp_path}/pid; exec {command}")
+        terminal.wait_for("1 brokers")
+        os.kill(cluster.pid("broker", 1), signal.SIGSTOP)
+        try:
+            terminal.wait_for(r"outdated: the last sample is \d+ s old")
+        finally:
+            os.kill(cluster.pid("broker", 1), signal.SIGCONT)
+        status = Path(f"/proc/{int((tmp_path / 'pid').read_text())}/status")
+        terminal.tmux("kill-window")
+
+        def has_ended():
+            try:
+                return "zombie" in status.read_text()
+            except OSError:
+                return True
+
+        wait_until(has_ended, "top to end")

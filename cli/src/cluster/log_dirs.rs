@@ -1,11 +1,12 @@
 //! `millrace cluster log-dirs`: the sizes of disks and replicas.
 
 use crate::output::Format;
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use clap::Args;
 use controlplane::operator::Table;
 use kafka_client::Client;
 use serde_json::json;
+use std::collections::BTreeSet;
 
 #[derive(Args)]
 pub(super) struct Options {
@@ -20,7 +21,9 @@ pub(super) struct Options {
 /// A broker that does not respond fails the command, after the others were shown.
 pub(super) async fn run(client: &mut Client, options: &Options, format: Format) -> Result<()> {
     let names: Vec<&str> = options.topic.iter().map(String::as_str).collect();
-    let metadata = client.metadata(Some(&names)).await?;
+    let metadata = client
+        .metadata((!names.is_empty()).then_some(&names))
+        .await?;
     names
         .iter()
         .try_for_each(|it| metadata.topic(it).map(drop))?;
@@ -33,7 +36,10 @@ pub(super) async fn run(client: &mut Client, options: &Options, format: Format) 
         "total_bytes",
     ]);
     let mut replicas = Table::new(&["broker", "topic", "partition", "bytes"]);
-    let mut failures = Vec::new();
+    let partitions = metadata.topics.values().flat_map(|it| it.values());
+    let holders: BTreeSet<_> = partitions.flat_map(|it| &it.replicas).collect();
+    let down = (holders.into_iter()).filter(|id| !metadata.brokers.contains_key(id));
+    let mut failures = Vec::from_iter(down.map(|id| anyhow!("broker {id} is down")));
     for (id, address) in &metadata.brokers {
         let described = client.log_dirs(address).await.unwrap_or_else(|error| {
             failures.push(error.context(format!("cannot describe the disk of broker {id}")));

@@ -44,7 +44,8 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::SUCCESS);
         }
         Command::Backup(args) => {
-            println!("{}", controlplane::backup::backup(&args.data, &args.to)?);
+            let done = controlplane::backup::backup(&args.data, &args.to).await?;
+            println!("{done}");
             return Ok(ExitCode::SUCCESS);
         }
         Command::Balancer(args) => return balancer(args).await,

@@ -231,7 +231,7 @@ pub(super) struct GroupsArgs {
     #[command(subcommand)]
     pub(super) command: Option<GroupsCommand>,
     /// A properties file with the TLS and SASL settings for the brokers, and optionally their `bootstrap.servers`
-    #[arg(long, global = true, env = "MILLRACE_COMMAND_CONFIG", value_name = "FILE", value_parser = parse::path())]
+    #[arg(long, global = true, value_name = "FILE", value_parser = parse::path())]
     pub(super) command_config: Option<PathBuf>,
     #[command(flatten)]
     pub(super) ask: AskArgs,

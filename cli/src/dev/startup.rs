@@ -152,7 +152,9 @@ impl Options {
 /// Its paths are relative, so the directory can be moved.
 fn write_profile(cluster: &Cluster) -> Result<()> {
     let mut profile = Profile::default();
-    profile.set("bootstrap", cluster.address(Member::FIRST_BROKER));
+    let brokers = cluster.members_of(Kind::Broker).into_iter();
+    let brokers: Vec<_> = brokers.map(|it| cluster.address(it)).collect();
+    profile.set("bootstrap", brokers.join(","));
     profile.set("controllers", cluster.controller_addresses());
     let relative = |path: PathBuf| {
         Ok::<_, anyhow::Error>(path.strip_prefix(&cluster.data)?.display().to_string())

@@ -1,4 +1,5 @@
-//! `millrace top`: a live view of a cluster. Threads of their own take the samples, so a silent server never freezes the keyboard.
+//! `millrace top`: a live view of a cluster. Other threads take the samples and read the keys, so neither a silent server nor a closed
+//! terminal blocks it.
 
 mod sample;
 mod view;
@@ -9,18 +10,18 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use process_support::parse::{self, Addresses, MILLISECONDS};
 use ratatui::DefaultTerminal;
-use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
+use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
 use sample::Update;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use std::io::{IsTerminal, stdin, stdout};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, sync_channel};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 use view::View;
 
-const INPUT_WAIT: Duration = Duration::from_millis(100);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 pub(crate) struct Arguments {
@@ -52,7 +53,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         thread::Builder::new()
             .spawn(move || sample::watch_controllers(&client, interval, &sender))?;
     }
-    let brokers = arguments.brokers;
+    let (brokers, inputs) = (arguments.brokers, sender.clone());
     thread::Builder::new().spawn(move || sample::watch_brokers(&brokers, interval, &sender))?;
 
     let stop = Arc::new(AtomicBool::new(false));
@@ -60,7 +61,10 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         signal_hook::flag::register(signal, Arc::clone(&stop)).context("cannot handle signals")?;
     }
     let mut terminal = ratatui::try_init().context("cannot set up the terminal")?;
-    let result = show(&mut terminal, View::new(has_controllers), &updates, &stop);
+    let view = View::new(has_controllers, interval);
+    let reader = thread::Builder::new().spawn(move || read_inputs(&inputs));
+    let result =
+        (reader.map_err(Into::into)).and_then(|_| show(&mut terminal, view, &updates, &stop));
     // After a hangup there is no terminal to restore, and dropping it would try to report that.
     match terminal.show_cursor().and(ratatui::try_restore()) {
         Ok(()) => drop(terminal),
@@ -75,26 +79,28 @@ fn show(
     updates: &Receiver<Update>,
     stop: &AtomicBool,
 ) -> Result<()> {
-    let mut is_outdated = true;
     while !stop.load(Ordering::Relaxed) {
-        for update in updates.try_iter() {
-            view.update(update);
-            is_outdated = true;
-        }
-        if std::mem::take(&mut is_outdated) {
-            terminal.draw(|frame| view.draw(frame))?;
-        }
-        if !event::poll(INPUT_WAIT)? {
-            continue;
-        }
-        is_outdated = true;
-        if let Event::Key(key) = event::read()? {
-            match key.code {
-                KeyCode::Char('q') | KeyCode::Esc => break,
-                KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => break,
-                code => view.press(code),
-            }
+        terminal.draw(|frame| view.draw(frame))?;
+        match updates.recv_timeout(REDRAW_INTERVAL) {
+            Ok(Update::Input(input)) => match input.context("cannot read the terminal")? {
+                Event::Key(key) if is_quit(key) => break,
+                Event::Key(key) => view.press(key.code),
+                _ => {}
+            },
+            Ok(Update::Brokers(sample)) => view.set_sample(sample),
+            Ok(Update::Controllers(status)) => view.set_status(status),
+            Err(_) => {}
         }
     }
     Ok(())
+}
+
+fn is_quit(key: KeyEvent) -> bool {
+    matches!(key.code, KeyCode::Char('q') | KeyCode::Esc)
+        || (key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL))
+}
+
+/// `event::read` never returns once the terminal is closed.
+fn read_inputs(updates: &SyncSender<Update>) {
+    while updates.send(Update::Input(event::read())).is_ok() {}
 }

@@ -10,7 +10,9 @@ use kafka_client::Client;
 use kafka_client::clock::now;
 use kafka_client::metadata::{Metadata, Reassignment};
 use kafka_client::offsets::TopicPartition;
+use ratatui::crossterm::event::Event;
 use std::collections::BTreeMap;
+use std::io;
 use std::ops::Range;
 use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
@@ -22,9 +24,11 @@ const CONTROLLER_TIME_MAX: Duration = Duration::from_secs(3);
 pub(super) enum Update {
     Brokers(Result<Sample>),
     Controllers(Result<BalancerStatus>),
+    Input(io::Result<Event>),
 }
 
 pub(super) struct Sample {
+    pub(super) completed_at: Instant,
     pub(super) metadata: Metadata,
     /// Records per second, for the partitions that had a leader in the last two samples.
     pub(super) rates: BTreeMap<TopicPartition, f64>,
@@ -36,7 +40,9 @@ pub(super) struct Sample {
     pub(super) gaps: Vec<String>,
 }
 
+#[derive(Clone)]
 pub(super) struct Group {
+    sampled_at: Instant,
     pub(super) name: String,
     pub(super) state: String,
     /// `None` if one of its partitions has no leader.
@@ -55,7 +61,8 @@ pub(super) fn watch_brokers(
     loop {
         let watched = kafka_client::block_on(async {
             let (mut client, mut previous) = (options.connect().await?, None);
-            while send(take(&mut client, &mut previous).await) {
+            let mut groups = BTreeMap::new();
+            while send(take(&mut client, &mut previous, &mut groups).await) {
                 monoio::time::sleep(interval).await;
             }
             Ok(())
@@ -93,7 +100,11 @@ pub(super) fn watch_controllers(
 }
 
 /// A part that fails, such as one that the user may not see, leaves the others intact.
-async fn take(client: &mut Client, previous: &mut Option<(Instant, Logs)>) -> Result<Sample> {
+async fn take(
+    client: &mut Client,
+    previous: &mut Option<(Instant, Logs)>,
+    groups: &mut BTreeMap<String, Group>,
+) -> Result<Sample> {
     let (metadata, mut gaps) = (client.metadata(None).await?, Vec::new());
     let keys = metadata.topics.iter();
     let keys = keys.flat_map(|(name, it)| it.keys().map(|index| (name.clone(), *index)));
@@ -114,40 +125,59 @@ async fn take(client: &mut Client, previous: &mut Option<(Instant, Logs)>) -> Re
             sizes.insert(*id, dirs.into_iter().flat_map(|it| it.sizes).collect());
         }
     }
-    let groups = groups(client, &logs, &mut gaps).await;
+    let refreshed = refresh_groups(client, &logs, groups, &mut gaps).await;
+    or_gap(refreshed, "groups", &mut gaps);
     let sample = Sample {
         metadata,
         rates,
         sizes,
-        groups: or_gap(groups, "groups", &mut gaps),
+        groups: groups.values().cloned().collect(),
         moves: or_gap(client.reassignments().await, "moves", &mut gaps),
         gaps,
+        completed_at: now(),
     };
     *previous = Some((time, logs));
     Ok(sample)
 }
 
-async fn groups(client: &mut Client, logs: &Logs, gaps: &mut Vec<String>) -> Result<Vec<Group>> {
-    let mut listed = Vec::from_iter(client.list_groups().await?);
+/// Samples the groups that have waited longest.
+async fn refresh_groups(
+    client: &mut Client,
+    logs: &Logs,
+    groups: &mut BTreeMap<String, Group>,
+    gaps: &mut Vec<String>,
+) -> Result<()> {
+    let listed = client.list_groups().await?;
+    groups.retain(|name, _| listed.contains_key(name));
+    let mut listed = Vec::from_iter(listed);
     if listed.len() > GROUPS_MAX {
         gaps.push(format!(
-            "only {GROUPS_MAX} of {} groups are sampled, those with members first",
+            "the {} groups are sampled in turn, {GROUPS_MAX} at a time",
             listed.len()
         ));
-        listed.sort_by_key(|(_, it)| it.state == "Empty");
+        listed.sort_by_key(|(name, it)| {
+            (
+                groups.get(name).map(|it| it.sampled_at),
+                it.state == "Empty",
+            )
+        });
         listed.truncate(GROUPS_MAX);
     }
-    let mut groups = Vec::new();
     for (name, it) in listed {
         let committed = client.committed(&name).await?;
         let mut lags = committed
             .iter()
             .map(|(key, at)| Some(lag_of(*at, logs.get(key)?.clone())));
         let lag = lags.try_fold(0_i64, |sum, lag| Some(sum.saturating_add(lag?)));
-        let state = it.state;
-        groups.push(Group { name, state, lag });
+        let group = Group {
+            sampled_at: now(),
+            name: name.clone(),
+            state: it.state,
+            lag,
+        };
+        groups.insert(name, group);
     }
-    Ok(groups)
+    Ok(())
 }
 
 fn or_gap<T: Default>(result: Result<T>, part: &str, gaps: &mut Vec<String>) -> T {

@@ -1,7 +1,9 @@
 //! Draws the latest samples of `top` as five tables, or as one that fills the screen.
 
-use super::sample::{Sample, Update};
+use super::sample::Sample;
+use anyhow::Result;
 use control_api::balancing::{BalancerStatus, MoveStatus};
+use kafka_client::clock::now;
 use kafka_client::metadata::Reassignment;
 use process_support::printable::Printable;
 use ratatui::Frame;
@@ -12,14 +14,19 @@ use ratatui::text::Line;
 use ratatui::widgets::{Block, Paragraph, Row, Table};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 const HELP: &str = "q quit   1-5 one table   0 all tables   arrows scroll";
+/// A sample that is this much later than its interval is overdue.
+const SAMPLING_TIME_MAX: Duration = Duration::from_secs(3);
+const NAME_WIDTH_MIN: u16 = 16;
 const NOTICES_MAX: usize = 3;
 const PAGE_ROWS: usize = 10;
 const UNKNOWN: &str = "-";
 
 pub(super) struct View {
     has_controllers: bool,
+    interval: Duration,
     sample: Option<Sample>,
     status: Option<BalancerStatus>,
     /// Why the latest sample of the brokers, and that of the controllers, failed.
@@ -35,9 +42,10 @@ struct Pane {
 }
 
 impl View {
-    pub(super) fn new(has_controllers: bool) -> Self {
+    pub(super) fn new(has_controllers: bool, interval: Duration) -> Self {
         View {
             has_controllers,
+            interval,
             sample: None,
             status: None,
             errors: [None, None],
@@ -47,16 +55,25 @@ impl View {
     }
 
     /// After a failure the earlier sample stays on the screen, marked as outdated.
-    pub(super) fn update(&mut self, update: Update) {
-        let outdated = |of, error: anyhow::Error| {
-            Some(format!("outdated: no sample from the {of}: {error:#}"))
-        };
-        match update {
-            Update::Brokers(Ok(it)) => (self.sample, self.errors[0]) = (Some(it), None),
-            Update::Brokers(Err(error)) => self.errors[0] = outdated("brokers", error),
-            Update::Controllers(Ok(it)) => (self.status, self.errors[1]) = (Some(it), None),
-            Update::Controllers(Err(error)) => self.errors[1] = outdated("controllers", error),
+    pub(super) fn set_sample(&mut self, sample: Result<Sample>) {
+        match sample {
+            Ok(it) => (self.sample, self.errors[0]) = (Some(it), None),
+            Err(error) => self.errors[0] = Some(outdated("brokers", &error)),
         }
+    }
+
+    pub(super) fn set_status(&mut self, status: Result<BalancerStatus>) {
+        match status {
+            Ok(it) => (self.status, self.errors[1]) = (Some(it), None),
+            Err(error) => self.errors[1] = Some(outdated("controllers", &error)),
+        }
+    }
+
+    /// A silent broker delays a sample until its requests time out.
+    fn overdue(&self) -> Option<String> {
+        let age = now() - self.sample.as_ref()?.completed_at;
+        let seconds = (age > self.interval + SAMPLING_TIME_MAX).then_some(age.as_secs())?;
+        Some(format!("outdated: the last sample is {seconds} s old"))
     }
 
     pub(super) fn press(&mut self, key: KeyCode) {
@@ -76,10 +93,9 @@ impl View {
     pub(super) fn draw(&mut self, frame: &mut Frame<'_>) {
         let gaps = self.sample.iter().flat_map(|it| &it.gaps);
         let notes = self.status.iter().flat_map(|it| &it.notes);
-        let notices = self
-            .errors
-            .iter()
-            .flatten()
+        let overdue = self.overdue();
+        let notices = (overdue.iter())
+            .chain(self.errors.iter().flatten())
             .chain(gaps)
             .chain(notes)
             .take(NOTICES_MAX);
@@ -202,21 +218,41 @@ impl Pane {
         let rows: Vec<Vec<String>> = rows.map(escaped).collect();
         let widths = self.header.iter().enumerate().map(|(column, name)| {
             let widest = rows.iter().map(|row| row[column].chars().count()).max();
-            let width = u16::try_from(widest.unwrap_or(0).max(name.len())).unwrap_or(u16::MAX);
-            // A long name gives way to the numbers.
-            if column == 0 {
-                Constraint::Max(width)
-            } else {
-                Constraint::Min(width)
-            }
+            u16::try_from(widest.unwrap_or(0).max(name.len())).unwrap_or(u16::MAX)
         });
-        let widths: Vec<_> = widths.collect();
+        let mut widths: Vec<u16> = widths.collect();
+        // A long name gives way to the other columns, down to a minimum. After that, the last columns are cut off.
+        let mut free = area.width.saturating_sub(2);
+        let others = widths[1..]
+            .iter()
+            .fold(free, |left, it| left.saturating_sub(it.saturating_add(1)));
+        widths[0] = widths[0].min(others.max(NAME_WIDTH_MIN));
+        let widths = widths.into_iter().map_while(|wanted| {
+            let width = wanted.min(free);
+            free = free.saturating_sub(width.saturating_add(1));
+            (width > 0).then_some(usize::from(width))
+        });
+        let widths: Vec<usize> = widths.collect();
+        let fitted = |row: Vec<String>| {
+            Row::new(
+                row.into_iter()
+                    .zip(&widths)
+                    .map(|(text, width)| shorten(text, *width)),
+            )
+        };
         let title = format!(" {key} {} ({}) ", self.title, self.rows.len());
-        let table = Table::new(rows.into_iter().map(Row::new), widths)
-            .header(Row::new(self.header.iter().copied()).bold())
-            .block(Block::bordered().title(title));
+        let table = Table::new(
+            rows.into_iter().map(fitted),
+            widths.iter().map(|it| *it as u16),
+        )
+        .header(Row::new(self.header.iter().copied().take(widths.len())).bold())
+        .block(Block::bordered().title(title));
         frame.render_widget(table, area);
     }
+}
+
+fn outdated(servers: &str, error: &anyhow::Error) -> String {
+    format!("outdated: no sample from the {servers}: {error:#}")
 }
 
 /// The areas of brokers, shards, topics, groups and moves.
@@ -337,6 +373,13 @@ fn groups(sample: &Sample) -> Pane {
         title: "Groups",
         header: &["GROUP", "STATE", "LAG"],
         rows: rows.collect(),
+    }
+}
+
+fn shorten(text: String, width: usize) -> String {
+    match text.chars().count() > width {
+        true => text.chars().take(width - 1).chain(['…']).collect(),
+        false => text,
     }
 }
 

@@ -161,7 +161,7 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("Whether a Metadata request for an unknown topic creates the topic."),
     string(balancer::BROKER_STATE, "active", &["active", "maintenance", "decommission"], None)
         .documented("Per-broker only. In maintenance, the balancer gives the broker no replicas and never replaces its own. With decommission, it cordons and empties the broker."),
-    long(balancer::BYTES_PER_SECOND, "52428800", 1, None)
+    long(balancer::BYTES_PER_SECOND, "10485760", 1, None)
         .documented("Rate at which a broker sends, and at which it receives, the replicas that the balancer moves. Newly produced records do not count."),
     long(balancer::DELAY_MS, "60000", 0, None)
         .documented("Time that the balancer waits before it improves the balance, after a broker has come or gone and after a topic was created."),

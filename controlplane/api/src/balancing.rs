@@ -143,6 +143,10 @@ pub enum Obstacle {
     NoBroker,
     #[error("no other broker has reported enough free disk space")]
     NoRoom,
+    #[error("it waits for a broker that is down and would keep the replicas spread over the racks")]
+    BrokerDown,
+    #[error("a move to each broker that could take it has failed; see their logs")]
+    DestinationFailed,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]

@@ -150,7 +150,7 @@ impl<'p, 'a> Evener<'p, 'a> {
                 if !self.is_wanted(band, from, to) || exhausted.contains(&(from, to)) {
                     continue;
                 }
-                if self.load == Load::Replicas && self.plan.brokers[to].slots == 0 {
+                if self.is_busy(to) {
                     let middle = (self.per_weight(scope, from) + self.per_weight(scope, to)) / 2.0;
                     (ceiling, self.has_work) = (ceiling.min(middle), true);
                 } else if self.step(scope, from, to) {
@@ -169,6 +169,9 @@ impl<'p, 'a> Evener<'p, 'a> {
             return false;
         };
         if scope.is_some() && self.gain(None, from, to) < 0 {
+            if self.is_busy(from) {
+                return false;
+            }
             let back = self.best_partition(None, to, from, 0);
             let is_useful = |&(gain_back, other): &(i64, PartitionIndex)| {
                 gain + gain_back > 0 && Some(self.plan.partitions[other].topic) != scope
@@ -298,6 +301,10 @@ impl<'p, 'a> Evener<'p, 'a> {
         self.by_topic[row + to] += 1;
         self.steps_left = self.steps_left.saturating_sub(1);
         self.has_work = true;
+    }
+
+    fn is_busy(&self, destination: BrokerIndex) -> bool {
+        self.load == Load::Replicas && self.plan.brokers[destination].slots == 0
     }
 
     fn is_wanted(&self, band: Band, from: BrokerIndex, to: BrokerIndex) -> bool {

@@ -11,6 +11,7 @@
 //! The balancer runs them for the cluster a few moves at a time: `monitor.rs` keeps its reports and timers, and `round.rs` turns these
 //! and the metadata into the next moves.
 
+mod destinations;
 mod even;
 mod monitor;
 mod plan;

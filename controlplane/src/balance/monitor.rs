@@ -2,6 +2,7 @@
 //!
 //! None of it is stored. A new leader waits for reports and restarts every timer, so it never takes all brokers for dead.
 
+use super::destinations::Destinations;
 use control_api::balancing::{BalancerStatus, BrokerState, REPORT_INTERVAL_MS, ShardReport};
 use control_api::ids::{BrokerEpoch, BrokerId, TopicId};
 use control_api::image::MetadataImage;
@@ -37,16 +38,18 @@ enum Presence {
 }
 
 /// What one round passes to the next.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Progress {
     /// Once evening out has begun, it goes on to a narrower tolerance.
     pub(super) evens_replicas: bool,
     pub(super) evens_leaders: bool,
     pub(super) is_busy: bool,
+    pub(super) destinations: Destinations,
 }
 
 /// What a round knows beyond the metadata.
 pub(crate) struct Observations {
+    pub(super) now: Duration,
     /// The registered brokers, and others that have replicas.
     pub(super) brokers: BTreeMap<BrokerId, BrokerView>,
     pub(super) unchanged_for: Duration,
@@ -136,10 +139,11 @@ impl Monitor {
             (id, view)
         };
         Observations {
+            now,
             brokers: self.brokers.iter().map(view).collect(),
             unchanged_for: now.saturating_sub(self.changed_at),
             topic_ages: self.topics_seen_at.iter().map(age).collect(),
-            progress: self.progress,
+            progress: self.progress.clone(),
         }
     }
 

@@ -56,6 +56,8 @@ pub(crate) struct Broker<'a> {
     pub(super) slots: usize,
     /// `None` if it is unknown, and then the broker has no room.
     pub(super) disk: Option<Disk>,
+    /// A move to it has failed recently, so it gets no new copy.
+    pub(super) is_avoided: bool,
 }
 
 impl<'a> Broker<'a> {
@@ -74,6 +76,7 @@ impl<'a> Broker<'a> {
             weight: 1,
             slots: usize::MAX,
             disk: Some(disk),
+            is_avoided: false,
         }
     }
 }
@@ -231,10 +234,17 @@ impl<'a> Plan<'a> {
         is_urgent: bool,
     ) -> Replacement {
         let percent = self.disk_max_percent.max(DISK_CRITICAL_PERCENT);
-        let fits = |it: BrokerIndex| self.is_open(it) && self.has_room(partition, it, percent);
+        let has_room = |it: BrokerIndex| self.is_open(it) && self.has_room(partition, it, percent);
+        let fits = |it: BrokerIndex| has_room(it) && !self.is_avoided(partition, it);
         let Some(best) = self.best_destination(partition, position, fits) else {
             let open = self.best_destination(partition, position, |it| self.is_open(it));
-            return Replacement::Blocked(open.map_or(Obstacle::NoBroker, |_| Obstacle::NoRoom));
+            return Replacement::Blocked(
+                match self.best_destination(partition, position, has_room) {
+                    Some(_) => Obstacle::DestinationFailed,
+                    None if open.is_some() => Obstacle::NoRoom,
+                    None => Obstacle::NoBroker,
+                },
+            );
         };
         let mates = |it: BrokerIndex| self.rack_mates(partition, position, it);
         let will_be_better = |it: BrokerIndex| {
@@ -248,7 +258,7 @@ impl<'a> Plan<'a> {
         } else if !is_urgent
             && (self.best_destination(partition, position, will_be_better)).is_some()
         {
-            None
+            return Replacement::Blocked(Obstacle::BrokerDown);
         } else {
             Some(best).filter(|&it| has_slot(it))
         };
@@ -259,9 +269,24 @@ impl<'a> Plan<'a> {
         Replacement::Planned
     }
 
-    /// Whether the replicas that are on their way to a broker would nearly fill its disk.
-    pub(super) fn is_overfilled(&self, broker: BrokerIndex) -> bool {
-        let percent = self.disk_max_percent.max(DISK_CRITICAL_PERCENT);
+    /// Cancels the move of one replica: it stays on one of `sources`, which have it.
+    pub(super) fn revert(
+        &mut self,
+        partition: PartitionIndex,
+        position: usize,
+        sources: &[BrokerId],
+        reason: MoveReason,
+    ) {
+        let is_source = |it: BrokerIndex| sources.contains(&self.brokers[it].id);
+        if let Some(source) = self.best_destination(partition, position, is_source) {
+            self.assign(partition, position, source, reason);
+        }
+    }
+
+    /// Whether the replicas that are on their way to a broker would fill its disk further than a move for this reason may.
+    pub(super) fn is_overfilled(&self, broker: BrokerIndex, reason: MoveReason) -> bool {
+        let critical = DISK_CRITICAL_PERCENT * u64::from(reason.is_required());
+        let percent = self.disk_max_percent.max(critical);
         let disk = self.brokers[broker].disk;
         disk.is_some_and(|disk| !disk.is_within(disk.peak, percent))
     }
@@ -415,6 +440,10 @@ impl<'a> Plan<'a> {
         self.brokers[broker].slots > 0 || self.partitions[partition].holders.contains(&broker)
     }
 
+    fn is_avoided(&self, partition: PartitionIndex, broker: BrokerIndex) -> bool {
+        self.brokers[broker].is_avoided && !self.partitions[partition].holders.contains(&broker)
+    }
+
     fn has_room(&self, partition: PartitionIndex, broker: BrokerIndex, percent: u64) -> bool {
         let Partition { holders, bytes, .. } = &self.partitions[partition];
         let fits = |disk: Disk| disk.is_within(disk.peak.saturating_add(*bytes), percent);
@@ -426,6 +455,7 @@ impl<'a> Plan<'a> {
         let percent = self.disk_max_percent.saturating_sub(DISK_MARGIN_PERCENT);
         self.is_open(broker)
             && self.has_slot(partition, broker)
+            && !self.is_avoided(partition, broker)
             && self.has_room(partition, broker, percent)
     }
 

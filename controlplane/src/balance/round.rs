@@ -1,8 +1,9 @@
 //! One round of the balancer: from the metadata, the reports and the moves in progress to a few further moves.
 
+use super::destinations::{Destinations, Received};
 use super::even::{Budget, Evener, Load, Tolerance};
 use super::monitor::{Observations, Progress, REPORT_AGE_MAX};
-use super::plan::{Access, Broker, Disk, Movable, Plan, Replacement};
+use super::plan::{Access, Broker, BrokerIndex, Disk, Movable, Plan, Replacement};
 use super::sizes::{self, Key, PartitionView};
 use super::standing::{self, Standing};
 use crate::meta::MetaState;
@@ -26,7 +27,7 @@ const WITHIN_TOPIC: Tolerance = Tolerance {
 /// The brokers' slots limit the steps.
 const REPLICAS_BUDGET: Budget = Budget {
     steps: usize::MAX,
-    visits: 3_000_000,
+    visits: 2_000_000,
 };
 /// Leaders change a few at a time, so that no client finds all of them gone at once.
 const LEADERS_BUDGET: Budget = Budget {
@@ -106,6 +107,7 @@ struct Cluster<'a> {
     standings: BTreeMap<BrokerId, Standing>,
     /// Only of the partitions that have a problem.
     health: BTreeMap<Key, PartitionHealth>,
+    destinations: Destinations,
 }
 
 impl<'a> Cluster<'a> {
@@ -120,7 +122,7 @@ impl<'a> Cluster<'a> {
         let standings =
             standings.map(|(&id, view)| (id, Standing::of(image, id, view, config.replace_after)));
         let health = state.replica_health(None).into_iter();
-        Cluster {
+        let mut cluster = Cluster {
             state,
             image,
             seen,
@@ -130,7 +132,28 @@ impl<'a> Cluster<'a> {
             disks,
             standings: standings.collect(),
             health: health.map(|it| ((it.topic, it.partition), it)).collect(),
+            destinations: Destinations::default(),
+        };
+        let (received, avoid_for) = (cluster.received(), cluster.config.replace_after);
+        cluster.destinations = (seen.progress.destinations).updated(received, seen, avoid_for);
+        cluster
+    }
+
+    /// Only moves that nothing else holds up count.
+    fn received(&self) -> BTreeMap<BrokerId, Received> {
+        let mut received: BTreeMap<BrokerId, Received> = BTreeMap::new();
+        let moving = self.partitions.iter().filter(|it| it.is_moving());
+        for view in moving.filter(|it| self.obstacle(it).is_none()) {
+            for id in view
+                .adding
+                .iter()
+                .filter(|id| !view.record.in_sync.contains(id))
+            {
+                let sums = received.entry(*id).or_default();
+                *sums = (sums.0 + 1, sums.1.saturating_add(view.copied_bytes));
+            }
         }
+        received
     }
 
     /// Without `is_automatic`, it plans only what an operator has asked for.
@@ -138,6 +161,7 @@ impl<'a> Cluster<'a> {
         let mut pass = Pass {
             progress: Progress {
                 is_busy: false,
+                destinations: self.destinations.clone(),
                 ..self.seen.progress
             },
             ..Pass::default()
@@ -165,10 +189,19 @@ impl<'a> Cluster<'a> {
             return pass;
         }
         let mut plan = self.model(is_automatic);
+        self.redirect_moves(&mut plan, &mut pass);
         let is_replacing = self.replace_replicas(&mut plan, &mut pass);
         pass.progress.is_busy |= is_replacing;
-        if is_automatic && !is_replacing {
-            self.improve(&mut plan, silent.is_empty(), &mut pass);
+        let avoided = pass.progress.destinations.avoided();
+        if !avoided.is_empty() {
+            let brokers = list(&avoided);
+            let note = format!(
+                "brokers {brokers} get no replicas for now, because a move to them has failed"
+            );
+            pass.notes.push(note);
+        }
+        if is_automatic {
+            self.improve(&mut plan, silent.is_empty() && !is_replacing, &mut pass);
         }
         pass.moves = self.changes(&plan);
         pass
@@ -179,6 +212,7 @@ impl<'a> Cluster<'a> {
         for id in self.partitions.iter().flat_map(|it| it.adding) {
             *incoming.entry(*id).or_default() += 1;
         }
+        let avoided = self.destinations.avoided();
         let brokers = self.seen.brokers.iter().map(|(id, view)| {
             let access = match self.standings[id] {
                 Standing::Open => Access::Open,
@@ -193,6 +227,7 @@ impl<'a> Cluster<'a> {
                 weight: view.reports.len().max(1),
                 slots: self.config.moves_per_broker.saturating_sub(busy),
                 disk: self.disks.get(id).copied(),
+                is_avoided: avoided.contains(id),
                 ..Broker::new(*id, rack, access)
             }
         });
@@ -254,29 +289,62 @@ impl<'a> Cluster<'a> {
         is_damaged.then_some(Obstacle::Damaged)
     }
 
-    /// Takes replicas off leaving brokers, those that are down first, and redirects moves whose destination has failed.
-    /// Returns whether any such move is planned or can be planned soon.
+    /// Redirects or cancels the balancer's moves whose destination has failed.
+    fn redirect_moves(&self, plan: &mut Plan<'_>, pass: &mut Pass) {
+        for (index, view) in self.partitions.iter().enumerate() {
+            let reason = (view.is_moving().then_some(view.key))
+                .and_then(|(topic, number)| self.state.move_reason(topic, number));
+            let Some(reason) = reason.filter(|_| self.obstacle(view).is_none()) else {
+                continue;
+            };
+            for position in 0..plan.partitions[index].replicas.len() {
+                let broker = plan.partitions[index].replicas[position];
+                if !self.has_failed(plan, view, broker, reason) {
+                    continue;
+                }
+                plan.brokers[broker].is_avoided = true;
+                (pass.progress.destinations).note_failure(plan.brokers[broker].id, self.seen.now);
+                if !reason.is_required()
+                    || plan.replace(index, position, reason, true) != Replacement::Planned
+                {
+                    plan.revert(index, position, view.removing, reason);
+                }
+            }
+        }
+    }
+
+    fn has_failed(
+        &self,
+        plan: &Plan<'_>,
+        view: &PartitionView<'_>,
+        broker: BrokerIndex,
+        reason: MoveReason,
+    ) -> bool {
+        let Broker { id, access, .. } = plan.brokers[broker];
+        if !view.adding.contains(&id) || view.record.in_sync.contains(&id) {
+            return false;
+        }
+        let (seen, rate) = (&self.seen.brokers[&id], self.config.bytes_per_second);
+        access == Access::Leaving
+            || (!seen.is_up && seen.duration >= self.config.replace_after)
+            || plan.is_overfilled(broker, reason)
+            || self.destinations.is_stuck(id, self.seen.now, rate)
+            || (self.health.get(&view.key)).is_some_and(|it| it.failed.contains(&id))
+    }
+
+    /// Takes replicas off leaving brokers, those that are down first. Returns whether any such move is planned or can be planned soon.
     fn replace_replicas(&self, plan: &mut Plan<'_>, pass: &mut Pass) -> bool {
         let mut wanted = Vec::new();
-        for (index, view) in self.partitions.iter().enumerate() {
-            for (position, &broker) in plan.partitions[index].replicas.iter().enumerate() {
+        for (index, partition) in plan.partitions.iter().enumerate() {
+            for (position, &broker) in partition.replicas.iter().enumerate() {
                 let Broker { id, access, .. } = plan.brokers[broker];
-                let reason = if access == Access::Leaving {
-                    Some(match BrokerState::of(self.image, id) {
+                if access == Access::Leaving {
+                    let reason = match BrokerState::of(self.image, id) {
                         BrokerState::Decommission => MoveReason::Decommission,
                         _ => MoveReason::DeadBroker,
-                    })
-                } else if view.adding.contains(&id) && !view.record.in_sync.contains(&id) {
-                    let health = self.health.get(&view.key);
-                    let has_failed = self.standings[&id] == Standing::Dead
-                        || plan.is_overfilled(broker)
-                        || health.is_some_and(|it| it.failed.contains(&id));
-                    (self.state.move_reason(view.key.0, view.key.1)).filter(|_| has_failed)
-                } else {
-                    None
-                };
-                let is_up = || self.seen.brokers[&id].is_up;
-                wanted.extend(reason.map(|reason| (is_up(), index, position, id, reason)));
+                    };
+                    wanted.push((self.seen.brokers[&id].is_up, index, position, id, reason));
+                }
             }
         }
         wanted.sort_unstable();
@@ -302,11 +370,11 @@ impl<'a> Cluster<'a> {
         is_replacing
     }
 
-    /// The goals after the first. Only a full disk cannot wait until the cluster is calm.
-    fn improve(&self, plan: &mut Plan<'_>, has_all_reports: bool, pass: &mut Pass) {
+    /// The goals after the first. Only a full disk cannot wait until the cluster is calm, has reported and has met the first goal.
+    fn improve(&self, plan: &mut Plan<'_>, is_ready: bool, pass: &mut Pass) {
         let down = self.brokers_where(|id, it| it == Standing::Down && self.holders.contains(&id));
         let delay_left = self.config.delay.saturating_sub(self.seen.unchanged_for);
-        let is_calm = down.is_empty() && delay_left.is_zero() && has_all_reports;
+        let is_calm = down.is_empty() && delay_left.is_zero() && is_ready;
         if is_calm {
             plan.spread_over_racks();
         }

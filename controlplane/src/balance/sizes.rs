@@ -6,7 +6,7 @@ use super::monitor::Observations;
 use super::plan::Disk;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 pub(super) type Key = (TopicId, u32);
 
@@ -48,7 +48,7 @@ pub(super) fn measure<'a>(
     image: &'a MetadataImage,
     seen: &Observations,
 ) -> (Vec<PartitionView<'a>>, BTreeMap<BrokerId, Disk>) {
-    let (mut partitions, mut ranges) = (Vec::new(), BTreeMap::new());
+    let (mut partitions, mut ranges) = (Vec::new(), HashMap::new());
     for topic in image.topics.values() {
         ranges.insert(topic.id, (partitions.len(), topic.partitions.len()));
         for (number, record) in (0..).zip(&topic.partitions) {

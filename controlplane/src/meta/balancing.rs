@@ -8,7 +8,7 @@ use control_api::image::MetadataEvent;
 use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::partitions::{Reassignment, ReassignmentRefusal};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 type Configs = BTreeMap<String, String>;
 
@@ -105,9 +105,20 @@ pub(super) fn link_cordon(current: &Configs, changed: &mut Configs) {
 /// Earlier releases did not record which topics were assigned manually, so an upgraded cluster moves nothing until its operator agrees.
 pub(super) fn note_upgrade(change: &mut Change) {
     set_config(change, None, MODE, Some("plan"));
+    let records = change.image.topics.values().flat_map(|it| &it.partitions);
+    let holders = records.flat_map(|it| it.replicas.iter().copied());
+    let removed = holders.filter(|id| !change.image.brokers.contains_key(id));
+    for broker in removed.collect::<BTreeSet<_>>() {
+        set_config(
+            change,
+            Some(broker),
+            BROKER_STATE,
+            Some(BrokerState::Removed.name()),
+        );
+    }
 }
 
-/// The replicas of a removed broker are replaced without a delay.
+/// The replicas of a removed broker are replaced without a delay. That it is unregistered is not enough: after a restore, all are.
 pub(super) fn note_removal(change: &mut Change, broker: BrokerId) {
     if change.image.feature_level < Level::BALANCING {
         return;

@@ -90,6 +90,18 @@ fn set_target(
     if named_by_operator.iter().any(is_cordoned) {
         return Err(ReassignmentRefusal::InvalidReplicas);
     }
+    // Brokers take a single change that both adds and removes replicas for evidence of restored controllers.
+    let abandoned = without(&known.record.replicas, &replicas);
+    if !abandoned.is_empty() {
+        if let Some(under_way) = change.unpublished.moves.get_mut(&place) {
+            under_way.adding = without(&under_way.adding, &abandoned);
+            under_way.removing = without(&under_way.removing, &abandoned);
+        }
+        known.record.replicas = without(&known.record.replicas, &abandoned);
+        let reduced = election::settled(change, place, known, Unclean::Never);
+        change.push_partition(place, reduced);
+        known = (change.partition(place)).ok_or(ReassignmentRefusal::UnknownPartition)?;
+    }
     change.unpublished.moves.insert(place, begun);
     if let Some(reason) = automatic {
         change.unpublished.automatic_moves.insert(place, reason);

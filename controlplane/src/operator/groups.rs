@@ -257,9 +257,15 @@ async fn with_brokers<T: Send + 'static>(
         );
     }
     anyhow::ensure!(!bootstrap.is_empty(), "no broker is live");
+    let cluster_id = image.cluster_id.clone();
     let run = move || {
         kafka_client::block_on(async {
-            work(&mut Client::connect(bootstrap, settings).await?).await
+            let mut client = Client::connect(bootstrap, settings).await?;
+            anyhow::ensure!(
+                client.metadata(Some(&[])).await?.cluster_id == Some(cluster_id),
+                "the brokers belong to another cluster than the controllers; check bootstrap.servers of --command-config"
+            );
+            work(&mut client).await
         })
     };
     tokio::task::spawn_blocking(run).await?

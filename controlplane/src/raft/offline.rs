@@ -21,6 +21,10 @@ pub(crate) struct StoppedGroup<M> {
 }
 
 impl<M: Machine> StoppedGroup<M> {
+    pub(crate) fn is_of(&self, disk: &str) -> bool {
+        self.log.is_of(disk)
+    }
+
     /// Fails for a group without members.
     pub(crate) async fn open(directory: &Path) -> io::Result<Self> {
         let mut group = StoppedGroup {

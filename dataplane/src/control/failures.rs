@@ -22,9 +22,7 @@ pub(super) struct Failures {
 impl Failures {
     pub(super) fn add(&mut self, partition: PartitionKey, now: Instant) {
         let place = (partition.topic, partition.partition as u32);
-        if !self.known.insert(place) {
-            return;
-        }
+        self.known.insert(place);
         // Otherwise a request is under way, or about to be.
         if self.untold.is_empty() {
             self.tell_at = Some(now);

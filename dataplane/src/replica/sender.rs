@@ -25,7 +25,7 @@ use super::outbound::Outbound;
 use super::protocol::{ProtocolError, Refusal, Slot, ToFollower, ToLeader};
 use super::receiver::StreamError;
 use super::repair::Repair;
-use super::throttle::{Backlog, Rates, Throttle};
+use super::throttle::{Credit, Rates, Throttle};
 use crate::io::{Gather, Instant, Io};
 use crate::limits::SEND_BYTES_MAX;
 use crate::log::{Bound, Offset, ReadError};
@@ -80,7 +80,7 @@ pub struct Fed<I: Io> {
     slot: Cell<Slot>,
     subscription: Rc<Subscription>,
     paused_until: Cell<Option<Instant>>,
-    backlog: Backlog,
+    credit: Credit,
     refused_since: Cell<Option<Instant>>,
     /// The follower wants the batches from this offset on again.
     resend_from: Cell<Option<Offset>>,
@@ -152,7 +152,7 @@ impl<I: Io> Sender<I> {
             slot: Cell::new(Slot(number)),
             subscription,
             paused_until: Cell::new(None),
-            backlog: Backlog::default(),
+            credit: Credit::default(),
             refused_since: Cell::new(None),
             resend_from: Cell::new(None),
             is_extended: Cell::new(false),
@@ -386,7 +386,7 @@ impl<I: Io> Sender<I> {
                 slots.remove(&before);
                 slots.insert(slot, Rc::clone(fed));
                 fed.change(Feed::opening);
-                fed.backlog.reset();
+                fed.credit.reset();
                 partition
                     .compaction()
                     .note_cleaned(fed.epoch, self.follower, None);
@@ -409,7 +409,7 @@ impl<I: Io> Sender<I> {
             }
             Step::Append { from } => {
                 let rates = self.rates(fed);
-                let is_free = (fed.backlog).is_exceeded(rates, partition.log_end().0 - from.0);
+                let is_free = fed.credit.is_available(rates, || partition.log().bytes());
                 if !is_free && let Some(until) = self.throttled_until(rates) {
                     self.pause(until, fed);
                     return 0;
@@ -441,8 +441,9 @@ impl<I: Io> Sender<I> {
                             // The rest follows after the other partitions have had their turn.
                             fed.subscription.tell();
                         }
-                        if !is_free && rates != Rates::default() {
-                            fed.backlog.reduce(read.next_offset.0 - from.0);
+                        if is_free {
+                            fed.credit.spend(read.bytes);
+                        } else if rates != Rates::default() {
                             self.throttle.record(rates, read.bytes, self.io.now());
                         }
                         read.bytes

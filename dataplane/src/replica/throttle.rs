@@ -66,26 +66,35 @@ impl Throttles {
     }
 }
 
-/// The lag in offsets that a moving replica would have by its throttled reads alone. Any further lag comes from new records.
+/// The bytes that a moving replica may receive on top of its rate, because they were produced during the move.
 #[derive(Default)]
-pub(super) struct Backlog(Cell<Option<i64>>);
+pub(super) struct Credit {
+    /// The log's size at the last check.
+    log_bytes: Cell<Option<u64>>,
+    /// Negative after a read that was larger than the credit.
+    bytes: Cell<i64>,
+}
 
-impl Backlog {
-    /// Whether the next read only makes up for new records, and so is not throttled.
-    pub(super) fn is_exceeded(&self, rates: Rates, lag: i64) -> bool {
-        let backlog = self.0.get().unwrap_or(lag);
-        let is_moving = rates.1 == Limiter::Balancer;
-        self.0.set(is_moving.then_some(backlog));
-        is_moving && lag > backlog
+impl Credit {
+    /// Adds the log's growth, and returns whether the next read is free of the throttle.
+    pub(super) fn is_available(&self, rates: Rates, log_bytes: impl FnOnce() -> u64) -> bool {
+        if rates.1 != Limiter::Balancer {
+            self.reset();
+            return false;
+        }
+        let now = log_bytes();
+        let growth = now.saturating_sub(self.log_bytes.replace(Some(now)).unwrap_or(now));
+        self.bytes.update(|it| it.saturating_add_unsigned(growth));
+        self.bytes.get() > 0
     }
 
-    pub(super) fn reduce(&self, offsets: i64) {
-        self.0.set(self.0.get().map(|backlog| backlog - offsets));
+    pub(super) fn spend(&self, bytes: usize) {
+        (self.bytes).update(|it| it.saturating_sub_unsigned(bytes as u64));
     }
 
-    /// The follower starts again, perhaps at another offset.
     pub(super) fn reset(&self) {
-        self.0.set(None);
+        self.log_bytes.set(None);
+        self.bytes.set(0);
     }
 }
 

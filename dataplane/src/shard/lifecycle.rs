@@ -218,6 +218,9 @@ pub(super) fn let_go<I: Io>(
         }
         None => return false,
         Some(held @ (Held::Open(_) | Held::Failed)) => {
+            if held.has_failed() {
+                shard.hindered.notify();
+            }
             let directory = topic.join(key.partition.to_string());
             let held = Some(std::mem::replace(held, Held::Leaving(None)));
             let leaving = leave(shard.clone(), key, held, directory, fate);

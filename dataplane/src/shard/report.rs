@@ -94,12 +94,14 @@ async fn pulse<I: Io>(shard: Rc<Shard<I>>) {
     }
 }
 
-/// Each log once: it stays as it is until the process ends.
+/// Each log once: it stays as it is until the process ends or its replica is removed. A replica that is added again may fail again.
 async fn tell_failures<I: Io>(shard: Rc<Shard<I>>) {
     let mut told = BTreeSet::new();
     while !shard.stopping.get() {
         let seen = shard.hindered.generation();
-        for partition in shard.failed_partitions() {
+        let failed = BTreeSet::from_iter(shard.failed_partitions());
+        told.retain(|it| failed.contains(it));
+        for partition in failed {
             if told.insert(partition) {
                 let message = ControlMessage::Failed(partition);
                 shard.peers.tell_control(message).await;

@@ -54,6 +54,12 @@ pub(super) fn reactivate(cluster: &Cluster, broker: BrokerId) {
     cluster.set_configs(ConfigResource::Broker(Some(broker)), &configs);
 }
 
+pub(super) fn is_moving(cluster: &Cluster) -> bool {
+    let control = cluster.control.borrow();
+    let mut states = control.image().replica_states.values();
+    states.any(|it| it.is_automatic && !it.adding.is_empty())
+}
+
 fn include_all_topics(cluster: &Cluster) {
     let mut control = cluster.control.borrow_mut();
     for topic in control.meta().manual_topics().clone() {

@@ -334,11 +334,17 @@ fn replace_a_disk(cluster: &mut Cluster) {
     cluster.pass(500);
 }
 
+/// The balancer's moves are throttled, so they get more time for as long as they advance.
 fn wait_for_replicas(cluster: &Cluster) {
-    let deadline = cluster.clients.now().after_ms(RECOVERY_MS_MAX);
+    let mut deadline = cluster.clients.now().after_ms(RECOVERY_MS_MAX);
+    let mut behind = out_of_sync(cluster);
     while !all_in_sync(cluster) {
-        let late = cluster.clients.now() >= deadline;
-        assert!(!late, "a replica stays behind: {}", out_of_sync(cluster));
+        if cluster.clients.now() >= deadline {
+            let before = std::mem::replace(&mut behind, out_of_sync(cluster));
+            let advances = behind != before && balancing::is_moving(cluster);
+            assert!(advances, "a replica stays behind: {behind}");
+            deadline = deadline.after_ms(RECOVERY_MS_MAX);
+        }
         cluster.pass(100);
     }
 }

@@ -94,10 +94,11 @@ fn the_leaders_of_a_follower_share_its_rate() {
     assert_total_rate("follower", 3, &[(1, 3), (1, 3), (2, 3)]);
 }
 
-/// Records arrive five times as fast as the rate. Only the backlog is throttled, so the move takes as long as without them.
+/// Records arrive five times as fast as the rate, or are much smaller than the old ones. Only the backlog is throttled, so the move
+/// takes as long as without them.
 #[test]
 fn a_move_of_the_balancer_keeps_to_its_rate_and_ends_at_any_produce_rate() {
-    for batches_per_step in [0, 5] {
+    for (batches_per_step, new_bytes) in [(0, 0), (5, BATCH_BYTES), (5, 1)] {
         let cluster = Cluster::new(SimOptions::seeded(1), BROKERS, 1);
         cluster.pass(1_000);
         let propose = |command| cluster.control.borrow_mut().propose(&command);
@@ -114,13 +115,13 @@ fn a_move_of_the_balancer_keeps_to_its_rate_and_ends_at_any_produce_rate() {
         cluster.set_configs(ConfigResource::Broker(None), &rate);
         let (place, mut customer) = (&cluster.places()[0], cluster.customer());
         let now = SimOptions::seeded(1).wall_clock_ms;
-        let mut batch = BatchBuilder::new(now);
-        batch.record(now, None, Some(&[0; BATCH_BYTES]), &[]);
-        let batch = batch.build();
-        let mut produce = |count| {
+        let mut produce = |count, bytes| {
+            let mut batch = BatchBuilder::new(now);
+            batch.record(now, None, Some(&vec![0; bytes]), &[]);
+            let batch = batch.build();
             (0..count).for_each(|_| cluster.run(produce_batch(&mut customer, place, &batch)));
         };
-        produce(BATCHES);
+        produce(BATCHES, BATCH_BYTES);
         propose(MetaCommand::MoveReplicas(vec![AutomaticMove {
             topic: id,
             partition: 0,
@@ -131,7 +132,7 @@ fn a_move_of_the_balancer_keeps_to_its_rate_and_ends_at_any_produce_rate() {
         let begun = cluster.simulation.now_nanos();
         let seconds = || (cluster.simulation.now_nanos() - begun) as f64 / 1e9;
         while cluster.partition(place).unwrap().replicas.len() > 1 && seconds() < 20.0 {
-            produce(batches_per_step);
+            produce(batches_per_step, new_bytes);
             cluster.pass(100);
         }
         assert!(
