@@ -4,6 +4,7 @@ import signal
 import sys
 
 from driver.suites.against_kafka import AgainstKafka
+from driver.suites.balancing import Balancing
 from driver.suites.base import Suite
 from driver.suites.compaction import Compaction
 from driver.suites.keyed import Keyed
@@ -11,7 +12,7 @@ from driver.suites.security import Security
 from driver.suites.table import Table
 from driver.suites.transactions import Transactions
 
-SUITES: list[type[Suite]] = [Table, Keyed, AgainstKafka, Compaction, Security, Transactions]
+SUITES: list[type[Suite]] = [Table, Keyed, AgainstKafka, Compaction, Security, Transactions, Balancing]
 
 
 def suite_of(arguments: list[str]) -> Suite:

@@ -346,7 +346,7 @@ fn existing(name: &str) -> Result<PathBuf> {
 /// A failure leaves the file as it was.
 fn write(path: &Path, text: &str) -> Result<()> {
     let created = path.parent().map_or(Ok(()), fs::create_dir_all);
-    let temporary = path.with_added_extension("new");
+    let temporary = path.with_extension("new");
     let written = created.and_then(|()| fs::write(&temporary, text));
     let written = written.and_then(|()| fs::rename(&temporary, path));
     written.with_context(|| format!("cannot write {}", path.display()))

@@ -138,7 +138,7 @@ class Launcher:
         wait_until(lambda: self.is_ready(kind, number), f"{kind} {number} to be ready")
 
     def execute(self, program: str, *arguments: object, stdin: str = "", seconds: float = SECONDS_MAX) -> subprocess.CompletedProcess[str]:
-        """Runs a command of `millrace-PROGRAM`, or of `millrace` if that is empty, against this cluster. The caller checks the exit status."""
+        """Runs a command of `millrace-PROGRAM`, or of `millrace` if that is empty, against this cluster. It may fail."""
         secret = as_flags({"secret_file": self.secret_file}) if program == "controller" else []
         command = [str(self.binary(f"millrace-{program}".rstrip("-"))), *map(str, arguments), *secret]
         environment = os.environ | {"MILLRACE_CONTROLLERS": ",".join(self.controller_addresses())}

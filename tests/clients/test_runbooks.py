@@ -44,7 +44,8 @@ class Runbooks:
 
     def execute(self, *arguments, **options):
         command = [str(program()), *map(str, arguments)]
-        return subprocess.run(command, env=self.environment, cwd=self.cluster.data, capture_output=True, text=True, timeout=SECONDS_MAX, **options)
+        options |= {"env": self.environment, "cwd": self.cluster.data}
+        return subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX, **options)
 
     def output(self, *arguments, stdin=""):
         done = self.execute(*arguments, input=stdin)
@@ -149,7 +150,8 @@ def test_a_misspelled_key_is_not_reported_as_unset(book):
 
 def test_quotas(book):
     book.follow("Client quotas")
-    assert book.result("quota", "list") == [{"user": "shop", "client_id": None, "ip": None, "quota": "producer_byte_rate", "limit": 10485760}]
+    expected = {"user": "shop", "client_id": None, "ip": None, "quota": "producer_byte_rate", "limit": 10485760}
+    assert book.result("quota", "list") == [expected]
     book.follow("Connections")
 
 
@@ -272,7 +274,8 @@ def test_the_balancer(book):
 
 def test_brokers(book):
     book.follow("Racks")
-    book.follow("Remove a broker", systemctl=lambda: book.cluster.kill("broker", 3, signal.SIGTERM), before={"remove": lambda: wait_for_session(book)})
+    before = {"remove": lambda: wait_for_session(book)}
+    book.follow("Remove a broker", systemctl=lambda: book.cluster.kill("broker", 3, signal.SIGTERM), before=before)
     assert [it["broker"] for it in book.result("brokers")] == [1, 2, 4]
     assert all(sorted(it["isr"]) == [1, 2, 4] for it in book.partitions())
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from cluster import free_port, running_cluster, wait_until
+from millrace_command import output, result
 
 MIB = 1 << 20
 
@@ -74,6 +75,25 @@ def test_it_grows_for_consumers_that_lag_and_shrinks_when_others_need_the_room(m
         numbers.produce(10)
         cluster.restart("broker")
         wait_until(numbers.are_there, "all records to be read after a kill")
+
+
+def test_it_does_not_grow_for_a_replica_that_the_balancer_moves(memory):
+    with running_cluster(controllers=1, brokers=2) as cluster:
+        profile = ["--profile", cluster.data / "profile.toml"]
+        output("brokers", "cordon", 2, *profile)
+        output("cluster", "config", "--set", f"balancer.bytes.per.second={50 * MIB}", *profile)
+        output("topic", "create", "numbers", "-p", 1, "-r", 1, *profile)
+        numbers, least = Numbers(cluster), tail_bytes(cluster)
+        numbers.produce(250)
+        output("brokers", "uncordon", 2, *profile)
+        output("cluster", "config", "--broker", 1, "--set", "balancer.broker.state=decommission", *profile)
+
+        def has_moved():
+            numbers.produce(5)
+            return result("topic", "describe", "numbers", *profile)["partitions"][0]["replicas"] == [2]
+
+        wait_until(has_moved, "the move to end")
+        assert tail_bytes(cluster) == least
 
 
 def test_a_broker_on_a_copy_of_the_data_leaves_it_alone(tmp_path):

@@ -64,6 +64,8 @@ pub(super) struct Evener<'p, 'a> {
     visits_left: usize,
     /// Whether it has made a step, or would have with a free slot.
     pub(super) has_work: bool,
+    /// Of equally useful replicas, a follower moves rather than a preferred leader. Finding one takes longer.
+    pub(super) spares_leaders: bool,
 }
 
 impl<'p, 'a> Evener<'p, 'a> {
@@ -89,6 +91,7 @@ impl<'p, 'a> Evener<'p, 'a> {
             steps_left: budget.steps,
             visits_left: budget.visits,
             has_work: false,
+            spares_leaders: false,
         }
     }
 
@@ -200,17 +203,19 @@ impl<'p, 'a> Evener<'p, 'a> {
         for &partition in plan.assigned[from].range(range).take(self.visits_left) {
             visits += 1;
             let gain = self.gain(Some(plan.partitions[partition].topic), from, to);
-            if best.is_none_or(|(most, _)| gain > most)
+            let replicas = &plan.partitions[partition].replicas;
+            let is_smooth = !self.spares_leaders || replicas[0] != from || replicas.len() == 1;
+            if best.is_none_or(|(most, _)| (gain, is_smooth) > most)
                 && self.position((partition, from, to)).is_some()
             {
-                best = Some((gain, partition));
-                if has_one_topic || gain >= enough {
+                best = Some(((gain, is_smooth), partition));
+                if is_smooth && (has_one_topic || gain >= enough) {
                     break;
                 }
             }
         }
         self.visits_left -= visits;
-        best
+        best.map(|((gain, _), partition)| (gain, partition))
     }
 
     /// Narrows gaps by steps that copy nothing, through other brokers where two share no partition. Their counts stay the same.

@@ -405,6 +405,8 @@ impl<'a> Cluster<'a> {
     fn even_out(&self, plan: &mut Plan<'_>, pass: &mut Pass) {
         let progress = &mut pass.progress;
         let mut replicas = Evener::new(plan, Load::Replicas, REPLICAS_BUDGET);
+        // Each change of a leader makes producers back off, so those changes are made together afterwards.
+        replicas.spares_leaders = true;
         if progress.evens_replicas || !replicas.is_even(None, START) {
             replicas.even_out(None, STOP);
         }

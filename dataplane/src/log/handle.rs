@@ -427,6 +427,10 @@ impl<I: Io> Log<I> {
 
     // Reading. `Reader` documents these.
 
+    pub fn begin_bulk_read(&self) -> super::BulkRead<'_> {
+        self.0.reader.begin_bulk_read()
+    }
+
     pub async fn read(
         &self,
         from: Offset,

@@ -65,6 +65,7 @@ pub use self::read::batches::Read;
 pub use self::read::corruption::repair::RepairError;
 pub use self::read::corruption::scrub::ScrubCursor;
 pub use self::read::lookup::FoundRecord;
+pub use self::read::reader::BulkRead;
 pub use self::recovery::loss::Loss;
 pub use self::recovery::replay;
 pub use self::recovery::shared_memory::Remains;

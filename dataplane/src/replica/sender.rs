@@ -415,8 +415,10 @@ impl<I: Io> Sender<I> {
                     return 0;
                 }
                 let slot = fed.slot.get();
+                let bulk = (rates != Rates::default()).then(|| partition.log().begin_bulk_read());
                 let read = partition.read(from, rates.read_bytes_max(), true, Bound::LogEnd);
                 let read = read.await;
+                drop(bulk);
                 if !fed.is_current(self.follower) {
                     self.leave(number, fed, message);
                     return 0;

@@ -17,7 +17,8 @@ use crate::sim::CrashKind;
 
 /// Longer than the interval of the brokers' reports, so that a balancer with nothing to do has seen everything.
 const QUIET_MS: u64 = 11_000;
-const SETTLE_MS_MAX: u64 = 180_000;
+/// At the lowest rate, a log of 10 MB takes over five minutes.
+const SETTLE_MS_MAX: u64 = 900_000;
 
 /// Brokers are soon taken for dead, and moves are slow enough for faults to meet them.
 pub(super) fn enable(cluster: &Cluster) {

@@ -35,6 +35,19 @@ fn added_brokers_get_their_share_of_each_topic_and_little_else_is_copied() {
 }
 
 #[test]
+fn leaders_change_only_after_the_replicas_have_moved() {
+    let (mut cluster, _) = with_topic(3, 60);
+    cluster.add("", HOST);
+    while cluster.replicas()[3] < 40 {
+        cluster.round_after(MINUTE);
+        cluster.catch_up(|| true);
+        assert_eq!(cluster.leaders(), [20, 20, 20, 0]);
+    }
+    cluster.settle();
+    assert_even(&cluster.leaders());
+}
+
+#[test]
 fn a_broker_gets_replicas_in_proportion_to_its_shards() {
     let mut cluster = Cluster::new(&[""; 2]);
     cluster.create(200, 1, 1_000);

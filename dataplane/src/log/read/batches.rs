@@ -485,7 +485,9 @@ impl<I: Io> Reader<I> {
         let Some(buffer) = self.state.shared.chunks.begin(key, wanted) else {
             return false;
         };
-        self.state.shared.tails.note_miss();
+        if self.bulk_reads.get() == 0 {
+            self.state.shared.tails.note_miss();
+        }
         let (state, file) = (Rc::clone(&self.state), file.clone());
         self.state.io.spawn(async move {
             let (io, chunks) = (&state.io, &state.shared.chunks);

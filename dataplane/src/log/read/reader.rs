@@ -1,6 +1,6 @@
 //! The state of one log's read path: where recent reads ended, and the corrupt ranges that are known.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use crate::io::{Io, prefetch};
@@ -17,6 +17,17 @@ pub(crate) struct Reader<I: Io> {
     pub(super) writer: Rc<Writer<I>>,
     pub(super) read_ends: RefCell<ReadEnds>,
     pub(super) corruption: Corruption,
+    /// How many [`BulkRead`]s exist.
+    pub(super) bulk_reads: Cell<u32>,
+}
+
+/// While it exists, the log's disk reads do not make the tail grow: a replica that copies the log reads each byte once.
+pub struct BulkRead<'a>(&'a Cell<u32>);
+
+impl Drop for BulkRead<'_> {
+    fn drop(&mut self) {
+        self.0.update(|it| it - 1);
+    }
 }
 
 impl<I: Io> Reader<I> {
@@ -26,7 +37,13 @@ impl<I: Io> Reader<I> {
             writer,
             read_ends: RefCell::default(),
             corruption: Corruption::default(),
+            bulk_reads: Cell::new(0),
         })
+    }
+
+    pub(crate) fn begin_bulk_read(&self) -> BulkRead<'_> {
+        self.bulk_reads.update(|it| it + 1);
+        BulkRead(&self.bulk_reads)
     }
 
     #[inline]
