@@ -45,11 +45,18 @@ def test_a_principal_is_not_taken_for_a_user_name(secured):
     assert result("user", "list", "-b", secured.bootstrap) == []
 
 
-@pytest.mark.parametrize("protocol", ["PLAINTEXT", "SASL_PLAINTEXT", "SSL"])
-def test_the_controller_s_group_commands_name_the_command_that_can_log_in(protocol):
+@pytest.mark.parametrize(
+    ("protocol", "reason"),
+    [
+        ("PLAINTEXT", "permission denied: GROUP_AUTHORIZATION_FAILED"),
+        ("SASL_PLAINTEXT", "set security.protocol=SASL_PLAINTEXT and sasl.mechanism in --command-config"),
+        ("SSL", "if the listener uses TLS, set security.protocol in --command-config"),
+    ],
+)
+def test_the_controller_s_group_commands_say_why_they_are_refused_without_a_login(protocol, reason):
     with SecureCluster({"ONLY": protocol}, authorizer=True) as cluster:
         for command in ("describe", "delete"):
-            assert "use `millrace group` with --command-config" in refusal(cluster, "groups", command, "workers")
+            assert reason in refusal(cluster, "groups", command, "workers")
 
 
 def test_a_broker_whose_listeners_need_a_higher_level_stays_fenced_until_it_is_raised(tmp_path, monkeypatch):
