@@ -173,6 +173,15 @@ impl Feed {
         let until = now.after_ms(pause_ms);
         self.state = State::Paused { until };
     }
+
+    /// Shortens the pause of a follower that producers wait for, and that has been refusing since `since`. In a new leader epoch its
+    /// metadata is often a millisecond behind, so the pauses start there and double.
+    pub fn retry_early(&mut self, since: Instant, now: Instant) {
+        if let State::Paused { until } = &mut self.state {
+            let doubled = now.after_nanos(now.nanos_since(since));
+            *until = doubled.max(now.after_ms(1)).min(*until);
+        }
+    }
 }
 
 /// A follower that the control plane did not let into the in-sync set is proposed again after this long. Others are proposed before: a
@@ -402,6 +411,18 @@ mod tests {
             assert!(!feed.lacks_start(Offset(3)));
             assert!(feed.lacks_start(Offset(4)));
             feed.forgotten();
+        }
+    }
+
+    #[test]
+    fn early_retries_double_from_a_millisecond_to_the_usual_pause() {
+        let (mut feed, mut now) = (Feed::default(), at(100));
+        for retry_ms in [101, 102, 104, 108, 116, 132, 152, 172] {
+            feed.refused(Refusal::NotYet, now);
+            feed.retry_early(at(100), now);
+            let until = at(retry_ms);
+            assert_eq!(feed.next(Offset(1), Offset(0), now), Step::Pause { until });
+            now = until;
         }
     }
 

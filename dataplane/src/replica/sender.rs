@@ -621,6 +621,12 @@ impl<I: Io> Sender<I> {
                     }
                     self.note_refusal(&fed, refusal);
                     fed.change(|feed| feed.refused(refusal, self.io.now()));
+                    if refusal == Refusal::NotYet
+                        && fed.partition.leader().counts_on(self.follower)
+                        && let Some(since) = fed.refused_since.get()
+                    {
+                        fed.change(|feed| feed.retry_early(since, self.io.now()));
+                    }
                     fed.subscription.tell();
                 }
             }
