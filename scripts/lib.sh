@@ -63,6 +63,20 @@ needs_helm() {
   echo "$1" >"$prefix/pin"
 }
 
+# needs_seaweedfs VERSION: installs this S3 server into .tools/seaweedfs, from conda-forge. Without micromamba its tests are skipped.
+needs_seaweedfs() {
+  local prefix=$TOOLS/seaweedfs
+  [[ -x $prefix/bin/weed && -f $prefix/pin && $(<"$prefix/pin") == "$1" ]] && return
+  if ! command -v micromamba >/dev/null; then
+    echo "not installing SeaweedFS: that needs micromamba" >&2
+    return
+  fi
+  rm -rf "$prefix"
+  micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "seaweedfs=$1" ||
+    fail "could not install SeaweedFS $1"
+  echo "$1" >"$prefix/pin"
+}
+
 # build PROFILE PACKAGE...: builds their programs and sets bin, the directory that they are in. MILLRACE_PROFILE names another profile of
 # Cargo.toml, MILLRACE_BIN a directory with programs that are built already.
 build() {

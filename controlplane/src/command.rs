@@ -23,6 +23,7 @@ use control_api::security::acl::{Acl, AclFilter};
 use control_api::security::quota::QuotaChange;
 use control_api::security::scram::UserChange;
 use control_api::storage_health::StorageChange;
+use control_api::tiering::TierChange;
 use control_api::transactions::record::TransactionChange;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -128,6 +129,10 @@ pub enum MetaCommand {
         topic: TopicId,
         is_manual: bool,
     },
+    ChangeTiers {
+        broker: RegisteredBroker,
+        changes: Vec<TierChange>,
+    },
 }
 
 formats! {
@@ -159,6 +164,7 @@ formats! {
         152 BeginEpochs { broker: RegisteredBroker, epochs: Vec<NewEpoch> },
         153 MoveReplicas(Vec<AutomaticMove>),
         154 SetManualTopic { topic: TopicId, is_manual: bool },
+        155 ChangeTiers { broker: RegisteredBroker, changes: Vec<TierChange> },
     }
 }
 
@@ -197,6 +203,7 @@ impl Command for MetaCommand {
             MetaCommand::ChangeStorage(_) => Level::RESOURCE_LIMITS,
             MetaCommand::BeginEpochs { .. } => Level::RECOVERY,
             MetaCommand::MoveReplicas(_) | MetaCommand::SetManualTopic { .. } => Level::BALANCING,
+            MetaCommand::ChangeTiers { .. } => Level::TIERING,
         }
     }
 

@@ -31,6 +31,7 @@ mod replica_health;
 mod replica_state;
 mod security;
 mod storage_health;
+mod tiering;
 mod transactions;
 mod values;
 
@@ -100,6 +101,7 @@ fn every_version_of_everything_is_still_read() {
             storage_health::requests(),
             recovery::requests(),
             balancing::requests(),
+            tiering::requests(),
         ]
         .concat(),
         &mut known,
@@ -139,6 +141,7 @@ fn every_version_of_everything_is_still_read() {
             security::commands(),
             vec![storage_health::acknowledge(90), recovery::command()],
             balancing::commands(),
+            vec![tiering::command()],
         ]
         .concat(),
         &mut known,
@@ -174,8 +177,12 @@ fn every_version_of_everything_is_still_read() {
     known.insert(replica_health::DISK_FULL.to_owned());
     known.extend([GROUP_PARTS, SECURITY_SECTIONS, STAGE, TRANSACTION_SECTIONS].map(str::to_owned));
     known.extend(quorum_changes().into_iter().map(|(file, _)| file));
-    // Those of a partition's log and of the journal are the data plane's.
-    let is_ours = |name: &str| !name.starts_with("log-") && !name.starts_with("journal-");
+    // Those of a partition's log, its remote tier and the journal are the data plane's.
+    let is_ours = |name: &str| {
+        !["log-", "tiered-", "journal-"]
+            .iter()
+            .any(|it| name.starts_with(it))
+    };
     let strange: Vec<_> = names
         .filter(|name| !known.contains(name) && is_ours(name) && name != "releases")
         .collect();

@@ -18,6 +18,7 @@ mod reset_target;
 mod security;
 mod storage_health;
 mod table;
+mod tiering;
 mod topics;
 mod transactions;
 mod users;
@@ -98,13 +99,15 @@ pub async fn ask(
     };
     Ok(match question {
         Question::Status => {
-            let (mut findings, storage, summary, transactions, balancer) = tokio::join!(
+            let (mut findings, storage, summary, transactions, balancer, store) = tokio::join!(
                 partition_health::find(client, &newest.image),
                 storage_health::find(client, &newest.image),
                 security::summary(client, &answers, newest),
                 transactions::summary(client, &answers),
-                balancer::summary(client, &newest.image)
+                balancer::summary(client, &newest.image),
+                tiering::warnings(client, &newest.image)
             );
+            findings.warnings.extend(store);
             findings.warnings.extend(balancer.warning.clone());
             findings.problems.extend(storage.problems);
             findings.warnings.extend(storage.warnings);

@@ -7,6 +7,7 @@
 mod compaction;
 mod config_size;
 mod connection_limits;
+mod tiering;
 
 use self::config_size::ConfigBudget;
 use crate::meta::{check_topic_name, config_items as items, find_configs};
@@ -56,6 +57,7 @@ pub fn config_changes(
             table.check_operation(operation, &mut list_defaults)?;
         }
         connection_limits::check_change(image, &current, &change)?;
+        tiering::check_change(image, &current, &change, &list_defaults)?;
         compaction::check_changed_lags(current, &change)?;
         Ok(change)
     }));
@@ -177,6 +179,7 @@ fn settle_topic(
         compaction::check_policy(image.feature_level, name, value)?;
     }
     check_compaction_lags(&new.configs).map_err(ControlError::InvalidConfig)?;
+    tiering::check(image, &BTreeMap::new(), &new.configs)?;
     if new.partitions == -1 {
         new.partitions = cluster_default(image, "num.partitions");
     }

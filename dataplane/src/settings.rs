@@ -44,6 +44,15 @@ pub struct ShardSettings {
     #[arg(value_parser = BoolishValueParser::new())]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub write_caching: Option<bool>,
+    /// Time that an object stays in the object store after it has expired or its topic was deleted, in milliseconds or with a unit
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_TIERED_DELETE_DELAY",
+        value_name = "DURATION"
+    )]
+    #[arg(value_parser = parse::duration(MILLISECONDS, 0..=u64::from(u32::MAX)), default_value = "10m")]
+    pub tiered_delete_delay: u64,
 }
 
 impl ShardSettings {

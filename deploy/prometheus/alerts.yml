@@ -238,3 +238,10 @@ groups:
         annotations:
           summary: "{{ $value }} replicas cannot leave a dead or decommissioned broker."
           runbook: docs/troubleshooting.md#millracebalancerblocked
+      - alert: MillraceTieredStoreFailing
+        expr: sum by (cluster, instance, cause) (increase(millrace_tiered_errors_total[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Requests of {{ $labels.instance }} to the object store keep failing: {{ $labels.cause }}."
+          runbook: docs/troubleshooting.md#millracetieredstorefailing

@@ -349,3 +349,14 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceBalancerBlocked",cluster="bad"}', value: 1}]
+  - name: MillraceTieredStoreFailing
+    interval: 1m
+    input_series:
+      - {series: 'millrace_tiered_errors_total{cause="denied",cluster="bad",instance="1"}', values: 0+7x30}
+      - {series: 'millrace_tiered_errors_total{cause="unavailable",cluster="good",instance="2"}', values: 0x15 3x15}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: MillraceTieredStoreFailing, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceTieredStoreFailing",cluster="bad"}', value: 1}]

@@ -34,6 +34,8 @@ mod short_replica;
 mod silent_connection;
 #[path = "cluster_simulated/throttles.rs"]
 mod throttles;
+#[path = "cluster_simulated/tiering.rs"]
+mod tiering;
 #[path = "cluster_simulated/unclean_elections.rs"]
 mod unclean_elections;
 

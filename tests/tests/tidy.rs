@@ -73,7 +73,7 @@ const IMPORT_RULES: [ImportRule; 7] = [
         among: &["dataplane/src", "dataplane/wire", "controlplane", "tests"],
         allowed: &[],
     },
-    // tokio runs the control link's thread and the metrics endpoint, never a shard.
+    // tokio runs the control link's thread, the metrics endpoint and the object store's threads, never a shard.
     ImportRule {
         krate: "tokio",
         among: &["dataplane", "tests"],
@@ -81,6 +81,7 @@ const IMPORT_RULES: [ImportRule; 7] = [
             "dataplane/src/control/",
             "dataplane/src/broker/http.rs",
             "dataplane/src/broker/mod.rs",
+            "dataplane/src/io/objects/client.rs",
             // It speaks to the control link's handshake, over a stream of its own making.
             "tests/fuzz/fuzz_targets/control_handshake.rs",
         ],

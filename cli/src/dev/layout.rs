@@ -64,6 +64,8 @@ pub(super) struct Cluster {
     pub(super) factor: u16,
     /// Whether the brokers use SASL_SSL and the authorizer.
     pub(super) secure: bool,
+    /// Whether the brokers have an object store.
+    pub(super) tiered: bool,
     /// The directory of the server programs.
     pub(super) bin: PathBuf,
 }
@@ -80,6 +82,7 @@ impl Cluster {
             shards: None,
             factor: 1,
             secure: false,
+            tiered: false,
             bin: PathBuf::new(),
         };
         if cluster.exists() {
@@ -123,6 +126,7 @@ impl Cluster {
                 "shards" => self.shards = Some(number(u16::MAX)?),
                 "factor" => factor = Some(number(BROKERS_MAX)?),
                 "secure" => self.secure = value.parse().context("secure must be true or false")?,
+                "tiered" => self.tiered = value.parse().context("tiered must be true or false")?,
                 "bin" => self.bin = value.into(),
                 _ => {}
             }
@@ -135,13 +139,14 @@ impl Cluster {
         let bin = self.bin.to_str();
         let bin = bin.context("the path of the programs is not valid UTF-8")?;
         let text = format!(
-            "port={}\ncontrollers={}\nbrokers={}\nshards={}\nfactor={}\nsecure={}\nbin={}\n",
+            "port={}\ncontrollers={}\nbrokers={}\nshards={}\nfactor={}\nsecure={}\ntiered={}\nbin={}\n",
             self.port,
             self.controllers,
             self.brokers,
             self.shards.map_or("''".to_owned(), |it| it.to_string()),
             self.factor,
             self.secure,
+            self.tiered,
             shlex::try_quote(bin)?,
         );
         replace_file(&self.data.join(PARAMETERS_FILE), &text, 0o666)
@@ -205,6 +210,10 @@ impl Cluster {
 
     pub(super) fn log_file(&self, member: Member) -> PathBuf {
         self.data.join("logs").join(member.file_name() + ".log")
+    }
+
+    pub(super) fn object_store(&self) -> PathBuf {
+        self.data.join("objects")
     }
 
     pub(super) fn secret_file(&self) -> PathBuf {

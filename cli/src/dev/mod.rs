@@ -4,6 +4,7 @@
 //! DIR/cluster.env    the cluster's parameters      DIR/broker-I, DIR/controller-I    each process's data
 //! DIR/secret         the shared secret             DIR/pids/, DIR/logs/              one file for each process
 //! DIR/security/      the files of --secure         DIR/profile.toml                  for `millrace --profile`
+//! DIR/objects/       the store of --tiered
 //! ```
 
 mod http;

@@ -99,6 +99,9 @@ fn command(cluster: &Cluster, member: Member) -> Command {
     match member.kind {
         Kind::Broker => {
             command.args(["--id", &id]);
+            if cluster.tiered {
+                command.arg("--tiered-store").arg(cluster.object_store());
+            }
             if cluster.secure {
                 security::configure_broker(cluster, &address, &mut command);
             } else {

@@ -33,6 +33,9 @@ pub(super) struct Options {
     /// Use SASL_SSL and ACLs, with a generated CA and a super user `admin`, and print the client settings. Only for a new --data directory
     #[arg(long)]
     secure: bool,
+    /// Give the brokers an object store for tiered topics: the directory `objects` in --data
+    #[arg(long)]
+    tiered: bool,
     /// The first broker's port. Broker metrics start at P+1000, controller metrics at P+2000 and controllers at P+3000 [default: 9092]
     #[arg(long, value_name = "P", value_parser = value_parser!(u16).range(1..=i64::from(PORT_MAX)))]
     port: Option<u16>,
@@ -60,6 +63,11 @@ pub(super) fn run(data: &Path, options: &Options) -> Result<()> {
     super::memory::variable(&cluster, Kind::Broker)?;
     if cluster.secure {
         security::prepare(&cluster)?;
+    }
+    if cluster.tiered {
+        let store = cluster.object_store();
+        std::fs::create_dir_all(&store)
+            .with_context(|| format!("cannot create {}", store.display()))?;
     }
     cluster.save()?;
     write_profile(&cluster)?;
@@ -126,6 +134,7 @@ impl Options {
             ));
         }
         cluster.secure |= self.secure;
+        cluster.tiered |= self.tiered;
         cluster.port = self.port.unwrap_or(cluster.port);
         cluster.controllers = self.controllers.unwrap_or(cluster.controllers);
         cluster.brokers = self.brokers.unwrap_or(cluster.brokers);

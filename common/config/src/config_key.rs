@@ -46,8 +46,6 @@ enum Check {
     /// Inclusive bounds, or one number beside them.
     NumberOr(i64, i64, i64),
     OneOf(&'static [&'static str]),
-    /// A Boolean that can only be false, and why.
-    False(&'static str),
     /// `*`, or partitions each with a broker.
     Replicas,
     /// IP addresses, each with a number of connections.
@@ -68,8 +66,7 @@ impl ConfigKey {
         let trimmed = trimmed(value);
         match self.check {
             Check::Boolean if trimmed.eq_ignore_ascii_case("true") => Ok("true"),
-            Check::False(why) if trimmed.eq_ignore_ascii_case("true") => Err(why.to_owned()),
-            Check::Boolean | Check::False(_) => match trimmed.eq_ignore_ascii_case("false") {
+            Check::Boolean => match trimmed.eq_ignore_ascii_case("false") {
                 true => Ok("false"),
                 false => refuse(&value, "Expected value to be either true or false"),
             },
@@ -305,11 +302,6 @@ pub(crate) const fn level(
 ) -> ConfigKey {
     let check = Check::NumberOr(bounds.0, bounds.1, otherwise);
     key(name, ConfigType::Int, default, check, broker)
-}
-
-/// What cannot be switched on.
-pub(crate) const fn never(name: &'static str, why: &'static str) -> ConfigKey {
-    key(name, ConfigType::Boolean, "false", Check::False(why), None)
 }
 
 /// A list of any strings, empty by default.

@@ -5,13 +5,14 @@
 //! clients commonly set it and leaving it aside is harmless ([`ConfigKey::acts`] is false).
 
 mod compaction;
+mod tiering;
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use crate::balancer;
 use crate::config_key::{
-    ConfigKey, address_counts, boolean, double, int, level, list, long, never, replicas, string,
+    ConfigKey, address_counts, boolean, double, int, level, list, long, replicas, string,
 };
 use crate::connection_limits::split_listener_key;
 use crate::kafka_settings;
@@ -19,6 +20,10 @@ use crate::throttled_replicas::ThrottledReplicas;
 
 use compaction::includes;
 pub use compaction::{CompactionConfig, check_compaction_lags, enables_compaction};
+pub use tiering::{
+    REMOTE_COPY_BYTES_PER_SECOND, REMOTE_FETCH_BYTES_PER_SECOND, REMOTE_STORAGE_ENABLE,
+    TieringConfig, check_tiering, enables_tiering,
+};
 
 /// The per-broker key that cordons it.
 pub const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
@@ -49,7 +54,8 @@ const WEEK_MS: &str = "604800000";
 const FOREVER: &str = "9223372036854775807";
 const LEVEL: &str = "Accepted but has no effect: each codec uses a fixed level.";
 const THROTTLE: &str = "Replicas to which the broker's matching replication.throttled.rate applies until they are in the ISR.";
-const TIERED: &str = "Accepted but has no effect: applies only to tiered storage.";
+const TIERED: &str =
+    "Accepted but has no effect: a tiered topic uploads each segment as soon as it is closed.";
 const POLICIES: &[&str] = &["", "compact", "delete"];
 const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 
@@ -90,11 +96,9 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
     replicas("leader.replication.throttled.replicas")
         .documented(THROTTLE),
     long("local.retention.bytes", "-2", -2, Some("log.local.retention.bytes"))
-        .documented(TIERED)
-        .without_effect(),
+        .documented("In a tiered topic, the size on a broker above which the oldest uploaded segments are removed from its disk. -2 means retention.bytes."),
     long("local.retention.ms", "-2", -2, Some("log.local.retention.ms"))
-        .documented(TIERED)
-        .without_effect(),
+        .documented("In a tiered topic, the age after which an uploaded segment is removed from the brokers' disks. -2 means retention.ms."),
     long("max.compaction.lag.ms", FOREVER, 1, Some("log.cleaner.max.compaction.lag.ms"))
         .documented("In a compacted topic, the age of an uncompacted record at which compaction starts, whatever the dirty ratio."),
     int("max.decompressed.message.bytes", "2147483639", 1, Some("max.decompressed.message.bytes"))
@@ -128,14 +132,11 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
         .documented(TIERED)
         .without_effect(),
     boolean("remote.log.copy.disable", "false", None)
-        .documented(TIERED)
-        .without_effect(),
+        .documented("Whether a tiered topic stops uploading. What was uploaded stays readable until it expires."),
     boolean("remote.log.delete.on.disable", "false", None)
-        .documented(TIERED)
-        .without_effect(),
-    never("remote.storage.enable", "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote log storage.")
-        .documented("Tiered storage is not supported.")
-        .without_effect(),
+        .documented("Must be true to turn remote.storage.enable off, which deletes the records that are only in the object store."),
+    boolean(REMOTE_STORAGE_ENABLE, "false", None)
+        .documented("Whether closed segments are uploaded to the object store. It needs --tiered-store on every broker."),
     long("retention.bytes", "-1", i64::MIN, Some("log.retention.bytes"))
         .documented("Partition size above which the oldest segments are deleted. A negative value means no limit."),
     long("retention.ms", WEEK_MS, -1, Some("log.retention.ms"))
@@ -228,6 +229,10 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("Default for the topic config flush.ms."),
     int("log.index.interval.bytes", "4096", 0, None)
         .documented("Default for the topic config index.interval.bytes."),
+    long("log.local.retention.bytes", "-2", -2, None)
+        .documented("Default for the topic config local.retention.bytes."),
+    long("log.local.retention.ms", "-2", -2, None)
+        .documented("Default for the topic config local.retention.ms."),
     long("log.message.timestamp.after.max.ms", "3600000", 0, None)
         .documented("Default for the topic config message.timestamp.after.max.ms."),
     long("log.message.timestamp.before.max.ms", FOREVER, 0, None)
@@ -273,6 +278,10 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("The partition count of topics that are created without one."),
     int(PRODUCER_EXPIRATION_MS, "86400000", 1, None)
         .documented("Time for which a partition retains an idempotent producer's state after its last batch."),
+    long(REMOTE_COPY_BYTES_PER_SECOND, FOREVER, 1, None)
+        .documented("Limit on a broker's uploads to the object store, divided among its shards."),
+    long(REMOTE_FETCH_BYTES_PER_SECOND, FOREVER, 1, None)
+        .documented("Limit on a broker's reads of records from the object store, divided among its shards."),
     long("replica.lag.time.max.ms", "30000", 1, None)
         .documented("A follower that has not caught up within this time is removed from the ISR."),
     int(REPLICA_LINGER_MS, "5", 0, None)
@@ -387,7 +396,7 @@ pub enum TimestampType {
 /// What a topic's configuration comes to, typed for the data plane.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicConfig {
-    /// `None` unless `cleanup.policy` includes `compact`.
+    /// `None` unless `cleanup.policy` includes `compact` and the topic is not tiered.
     pub compaction: Option<CompactionConfig>,
     pub compression: CompressionType,
     /// Whether `cleanup.policy` includes `delete`. Without it there are no retention limits.
@@ -411,6 +420,7 @@ pub struct TopicConfig {
     pub segment_bytes: u32,
     pub segment_jitter_ms: u64,
     pub segment_ms: u64,
+    pub tiering: TieringConfig,
     pub unclean_leader_election_enable: bool,
     pub write_caching: bool,
 }
@@ -435,8 +445,11 @@ impl TopicConfig {
         let replicas = |name| ThrottledReplicas::parse(values.text(name));
         let policy = values.text("cleanup.policy");
         let deletes = includes(policy, "delete");
+        let tiering = TieringConfig::read(&values, deletes);
+        // The broker's default policy may change after a topic was tiered.
+        let compacts = includes(policy, "compact") && !tiering.is_enabled;
         TopicConfig {
-            compaction: includes(policy, "compact").then(|| CompactionConfig::read(&values)),
+            compaction: compacts.then(|| CompactionConfig::read(&values)),
             compression: match values.text("compression.type") {
                 "uncompressed" => CompressionType::Uncompressed,
                 "gzip" => CompressionType::Gzip,
@@ -468,6 +481,7 @@ impl TopicConfig {
             segment_bytes: values.number("segment.bytes"),
             segment_jitter_ms: values.number("segment.jitter.ms"),
             segment_ms: values.number("segment.ms"),
+            tiering,
             unclean_leader_election_enable: values.number("unclean.leader.election.enable"),
             write_caching: values.number("write.caching"),
         }

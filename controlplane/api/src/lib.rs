@@ -32,6 +32,7 @@ pub mod security;
 pub mod storage_health;
 pub mod stored_image;
 pub mod stored_status;
+pub mod tiering;
 pub mod tls;
 pub mod topic_config;
 pub mod transactions;

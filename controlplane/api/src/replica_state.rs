@@ -1,9 +1,10 @@
-//! The part of a partition's metadata that is empty while the partition is healthy and is not being reassigned.
+//! The part of a partition's metadata that is empty while the partition is healthy, is not being reassigned and is not tiered.
 //!
 //! The image holds it only for the partitions where it is not empty, from [`crate::level::Level::REPLICA_STATE`] on.
 
 use crate::ids::BrokerId;
 use crate::sections::extensible;
+use crate::tiering::RemoteLog;
 
 extensible! {
     /// A new field takes one line here. It must keep its default until the feature level that introduces it.
@@ -18,6 +19,8 @@ extensible! {
         4 failed: Vec<BrokerId>,
         /// Whether the balancer started the reassignment. Leaders then throttle the adding replicas.
         5 is_automatic: bool,
+        /// The part of the log that is in the object store.
+        6 remote: Option<RemoteLog>,
     }
 }
 
@@ -33,7 +36,7 @@ mod tests {
     extensible! {
         struct NextRelease {
             3 eligible: Vec<BrokerId>,
-            6 remote_start: Option<i64>,
+            99 remote_start: Option<i64>,
         }
     }
 
@@ -57,7 +60,7 @@ mod tests {
         let mut next = NextRelease::from_sections(eligible(2).to_sections()).unwrap();
         assert_eq!(next.to_sections(), eligible(2).to_sections());
         next.remote_start = Some(7);
-        let (number, version) = (6, 1);
+        let (number, version) = (99, 1);
         let refused = ReplicaState::from_sections(next.to_sections());
         assert_eq!(refused, Err(CodecError::UnknownSection { number, version }));
     }

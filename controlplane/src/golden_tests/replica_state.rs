@@ -17,6 +17,7 @@ pub(super) fn event() -> MetadataEvent {
             eligible: vec![BrokerId(2)],
             failed: vec![BrokerId(1)],
             is_automatic: false,
+            remote: None,
         },
     }
 }

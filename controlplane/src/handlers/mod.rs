@@ -10,6 +10,7 @@ pub(crate) mod metrics;
 mod offsets;
 mod partitions;
 mod security;
+mod tiering;
 mod topics;
 mod transactions;
 
@@ -23,6 +24,7 @@ use crate::offsets::OffsetsState;
 use crate::sessions::Sessions;
 use control_api::calls::{QuorumProgress, Reply};
 use control_api::frame::{META_GROUP, OFFSETS_GROUP};
+use control_api::ids::BrokerId;
 use control_api::level::Levels;
 use control_api::message::{ControlError, QuorumChange, QuorumStatus, RaftGroupStatus, Response};
 use std::collections::BTreeMap;
@@ -127,6 +129,8 @@ pub struct HandlerState {
     config: HandlerConfig,
     sessions: Mutex<Sessions>,
     monitor: Mutex<Monitor>,
+    /// Each broker's last failure of its object store, and when it was reported.
+    store_failures: Mutex<BTreeMap<BrokerId, (Duration, String)>>,
     pub(crate) log_ends: Arc<LogEnds>,
     pub(crate) metrics: HandlerMetrics,
 }
@@ -137,6 +141,7 @@ impl HandlerState {
             config,
             sessions: Mutex::new(Sessions::new(config.session_timeout)),
             monitor: Mutex::default(),
+            store_failures: Mutex::default(),
             log_ends: Arc::default(),
             metrics: HandlerMetrics::new()?,
         })

@@ -2,7 +2,7 @@
 //!
 //! Which keys there are, and what they may hold, was settled before a change was proposed: versions of the program differ in it.
 
-use super::{Change, balancing, election};
+use super::{Change, balancing, election, tiering};
 use crate::rules::Rules;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage, TopicRecord};
@@ -46,6 +46,9 @@ pub(super) fn alter(
         ConfigResource::Topic(topic) => Some(topic),
         ConfigResource::Broker(_) | ConfigResource::Group(_) => None,
     };
+    if let Some(topic) = topic {
+        tiering::note_config_change(change, topic);
+    }
     for key in change.unpublished.settings_changed(change.image, topic) {
         super::replica_state::publish(change, key);
     }
@@ -133,7 +136,7 @@ pub(super) fn cache_writes_by_default(image: &MetadataImage) -> bool {
     })
 }
 
-fn is_true(value: &str) -> bool {
+pub(super) fn is_true(value: &str) -> bool {
     value.trim().eq_ignore_ascii_case("true")
 }
 

@@ -23,6 +23,7 @@ mod reports;
 mod security;
 mod storage_health;
 mod stored;
+mod tiering;
 mod topics;
 mod unpublished;
 
@@ -293,6 +294,9 @@ impl MetaState {
             MetaCommand::ReportReplicas(all) => or_error(reports::apply(&mut change, all)),
             MetaCommand::BeginEpochs { broker, epochs } => {
                 or_error(recovery::begin_epochs(&mut change, *broker, epochs))
+            }
+            MetaCommand::ChangeTiers { broker, changes } => {
+                or_error(tiering::change_tiers(&mut change, *broker, changes))
             }
             MetaCommand::ChangeStorage(wanted) => done(storage_health::apply(&mut change, *wanted)),
             MetaCommand::CreateAcls(acls) => {

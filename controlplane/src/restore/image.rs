@@ -9,6 +9,7 @@ use config_tables::balancer::{BalancerConfig, MODE, Mode};
 use control_api::ids::Position;
 use control_api::image::{MetadataImage, PartitionRecord};
 use control_api::level::Level;
+use control_api::replica_state::ReplicaState;
 use std::path::Path;
 
 /// Brokers recognize a restore by this step in the index.
@@ -90,7 +91,15 @@ fn raise(mut image: MetadataImage) -> Option<MetadataImage> {
     image.brokers.clear();
     image.security.endpoints.clear();
     // The restored controllers know of no reassignment, and of no eligible or failed replica.
-    image.replica_states = Default::default();
+    for (key, state) in std::mem::take(&mut image.replica_states).iter() {
+        if state.remote.is_some() {
+            let state = ReplicaState {
+                remote: state.remote,
+                ..ReplicaState::default()
+            };
+            image.replica_states.insert(*key, state);
+        }
+    }
     // Nor do they know which topics were assigned manually.
     let mode = BalancerConfig::resolve(image.broker_configs.get(&None)).mode;
     if image.feature_level >= Level::BALANCING && mode == Mode::On {
@@ -210,6 +219,25 @@ mod tests {
         let restored = with_margins(&image).unwrap();
         image.security.endpoints.clear();
         assert_eq!(restored.security, image.security);
+    }
+
+    #[test]
+    fn the_remote_tier_is_restored_but_reassignments_are_not() {
+        let mut image = image(9, 3);
+        let tiered = ReplicaState {
+            remote: Some(Default::default()),
+            ..ReplicaState::default()
+        };
+        for (partition, remote) in [(0, None), (1, tiered.remote)] {
+            let state = ReplicaState {
+                adding: vec![BrokerId(2)],
+                remote,
+                ..ReplicaState::default()
+            };
+            image.replica_states.insert((TOPIC, partition), state);
+        }
+        let restored = with_margins(&image).unwrap().replica_states;
+        assert_eq!(Vec::from_iter(restored.iter()), [(&(TOPIC, 1), &tiered)]);
     }
 
     #[test]

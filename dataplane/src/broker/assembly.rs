@@ -8,6 +8,7 @@ use crate::io::{BLOCK_BYTES, Io};
 use crate::limits::{Budgets, TAIL_BUFFER_BYTES};
 use crate::log::journal::{self, JournalConfig};
 use crate::log::limits::{BATCH_BYTES_MAX, CHUNKS_MAX, CHUNKS_MIN, JOURNAL_SLOTS_MAX};
+use crate::log::remote::tier::StoreAccess;
 use crate::log::{KeptMemory, LogShared, SpareSegments, SyncedSegments, spare};
 use crate::metrics::Metrics;
 use crate::partition::interruption::EarlyBatches;
@@ -90,6 +91,7 @@ struct Common<I: Io> {
     metrics: Metrics,
     thread_shortages: IntCounter,
     opening: Arc<AtomicUsize>,
+    stored_index: Arc<AtomicU64>,
 }
 
 impl<I: Io> Clone for Common<I> {
@@ -108,6 +110,7 @@ impl<I: Io> Clone for Common<I> {
             metrics: self.metrics.clone(),
             thread_shortages: self.thread_shortages.clone(),
             opening: self.opening.clone(),
+            stored_index: self.stored_index.clone(),
         }
     }
 }
@@ -146,6 +149,7 @@ impl<I: Io> Assembly<I> {
             thread_shortages: thread_shortages(&metrics),
             metrics,
             opening: opening.clone(),
+            stored_index: Arc::new(AtomicU64::new(stored.index)),
         };
         let shards = inboxes.into_iter().enumerate();
         let shards = shards.map(|(index, inbox)| ShardSeat {
@@ -165,6 +169,7 @@ impl<I: Io> Assembly<I> {
                 inbox: from_shards,
                 lease,
                 in_service: Arc::new(AtomicBool::new(false)),
+                stored_index: common.stored_index,
                 metrics: link_metrics,
             },
             control,
@@ -180,6 +185,16 @@ impl<I: Io> ShardSeat<I> {
         self,
         io: I,
         sockets: Vec<I::Listener>,
+    ) -> (Rc<Shard<I>>, impl Future<Output = ()> + use<I>) {
+        self.start_with_store(io, sockets, StoreAccess::default())
+    }
+
+    /// As [`ShardSeat::start`], for a broker that may have an object store.
+    pub fn start_with_store(
+        self,
+        io: I,
+        sockets: Vec<I::Listener>,
+        object_store: StoreAccess,
     ) -> (Rc<Shard<I>>, impl Future<Output = ()> + use<I>) {
         let (id, common, inbox) = (self.id, self.common, self.inbox);
         let shape = common.shape;
@@ -244,6 +259,8 @@ impl<I: Io> ShardSeat<I> {
             secret: shape.secret.clone(),
             security: shape.security.clone(),
             is_unclean_restart: shape.is_unclean_restart,
+            object_store,
+            stored_index: common.stored_index,
         };
         let server = Server::new(ServerParts {
             shard,

@@ -4,8 +4,10 @@ use crate::broker::config::{BrokerConfig, Settings};
 use crate::broker::data_directory;
 use crate::broker::kept_tails::try_memory;
 use crate::broker::listeners::overlap;
+use crate::broker::object_store;
 use crate::control::disk_file::{DISK_FILE, parse_disk};
 use crate::control::load_image;
+use crate::io::objects::client::StoreConfig;
 use crate::limits::{CONNECTIONS_MAX, connections_max, segment_files_max};
 use anyhow::{Context, bail};
 use ring::directory::{FileSystem, probe_directory};
@@ -67,6 +69,7 @@ pub fn run(settings: &Settings) -> anyhow::Result<()> {
         findings.push(disk(data, settings.id));
         findings.extend(config.external_journal_dir().map(|it| journal(it, data)));
     }
+    findings.extend(config.object_store.as_ref().map(tiered_store));
     let advice = Some("remove the setting, or add what it needs");
     let unused = config.security.unused_settings.iter();
     findings.extend(unused.map(|warning| Finding::new("security", warning, advice)));
@@ -112,6 +115,25 @@ fn backend(report: &HostReport) -> Finding {
             Finding::fatal("memory", error, "lower --tail-mib or --shards")
         }
         (Err(error), _) => Finding::fatal(what, error, "allow io_uring, or set --io to auto"),
+    }
+}
+
+fn tiered_store(store: &StoreConfig) -> Finding {
+    let what = "object store";
+    match object_store::probe(store) {
+        Ok(()) => Finding::new(
+            what,
+            format!("{store} can be written, read, listed and deleted from"),
+            None,
+        ),
+        Err(error) => {
+            let advice = "tiered topics keep all records on the disk until the store works; check the --tiered-* settings";
+            Finding::new(
+                what,
+                format!("{store}: {}: {error}", error.cause.name()),
+                Some(advice),
+            )
+        }
     }
 }
 

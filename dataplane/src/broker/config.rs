@@ -1,8 +1,10 @@
 //! The broker's settings, and the checks that involve several of them. The doc comments of [`Settings`] are the help text.
 
 use super::listeners::{self, ListenerSettings, address};
+use super::object_store::StoreSettings;
 use super::secure::SecuritySettings;
 use super::sizing::{Sizing, TAIL_MIB_PER_SHARD_MIN};
+use crate::io::objects::client::StoreConfig;
 use crate::security::Security;
 use crate::settings::ShardSettings;
 use anyhow::{Context, bail};
@@ -110,6 +112,8 @@ pub struct Settings {
     #[arg(long, global = true, env = "MILLRACE_RACK")]
     pub rack: Option<String>,
     #[command(flatten)]
+    object_store: StoreSettings,
+    #[command(flatten)]
     listeners: ListenerSettings,
     #[command(flatten)]
     security: SecuritySettings,
@@ -152,6 +156,7 @@ pub struct BrokerConfig {
     pub tail_dir: Option<PathBuf>,
     /// `None`: there is no journal.
     pub journal_dir: Option<PathBuf>,
+    pub object_store: Option<StoreConfig>,
     pub shard: ShardSettings,
     pub rack: Option<String>,
 }
@@ -232,6 +237,7 @@ impl Settings {
             },
             tail_dir: (self.tail_dir.as_os_str() != NO_DIRECTORY).then(|| self.tail_dir.clone()),
             journal_dir: self.journal_dir()?,
+            object_store: self.object_store.resolve()?,
             shard: self.shard.clone(),
             rack: self.rack.clone(),
         })

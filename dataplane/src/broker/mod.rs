@@ -10,6 +10,7 @@ pub mod http;
 mod kept_tails;
 mod listeners;
 mod lock_guard;
+mod object_store;
 mod reserve;
 mod secure;
 mod sizing;
@@ -26,10 +27,12 @@ use crate::control::disk_file::{BOOT_FILE, boot_of_host, format_disk, open_disk}
 use crate::control::stray_report::StrayReporter;
 use crate::control::{Controllers, Link, LinkMetrics, TokioDoor, load_image};
 use crate::io::Io;
+use crate::io::objects::client::StoreClient;
 use crate::io::ring::RingIo;
 use crate::limits::*;
 use crate::log::journal::JournalConfig;
 use crate::log::limits::{JOURNAL_ACTIVE_LOGS_MIN, STAGED_MS_MAX};
+use crate::log::remote::tier::StoreAccess;
 use crate::metrics::Metrics;
 use crate::metrics::sends::SendReporter;
 use crate::partition::routes::ShardId;
@@ -50,6 +53,7 @@ use ring::{Backend, Ring, RingConfig};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::sync::{Arc, Once, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -336,6 +340,9 @@ fn start_shards(
     let mut threads = Vec::new();
     let tails_removed =
         tail_watch::register_counter(&metrics.registry).context("cannot register the metrics")?;
+    let open_store = |store| StoreClient::open(store, seats.len().div_ceil(2));
+    let store = config.object_store.as_ref().map(open_store).transpose();
+    let store = store.context("cannot use --tiered-store")?;
     for seat in seats {
         let thread = thread::Builder::new().name(format!("shard-{}", seat.id.0));
         let shard = ShardThread {
@@ -356,6 +363,7 @@ fn start_shards(
             listed_tail: places.tails.map(|tails| tails.listed(seat.id.0)),
             tails_removed: tails_removed.clone(),
             files_max: places.files_max,
+            store: store.clone(),
             metrics: metrics.clone(),
             seat,
         };
@@ -397,6 +405,7 @@ struct ShardThread {
     listed_tail: Option<ListedTail>,
     tails_removed: IntCounter,
     files_max: usize,
+    store: Option<StoreClient>,
     metrics: Metrics,
 }
 
@@ -431,7 +440,11 @@ impl ShardThread {
         let sockets = sockets.collect::<Result<_, _>>();
         let sockets = sockets.with_context(|| format!("--{}", self.listen_flag))?;
         let io = RingIo::with_files_max(ring.clone(), self.files_max);
-        let (shard, serving) = self.seat.start(io.clone(), sockets);
+        let access = StoreAccess {
+            store: self.store.map(|store| Rc::new(store) as _),
+            ..StoreAccess::default()
+        };
+        let (shard, serving) = self.seat.start_with_store(io.clone(), sockets, access);
         if let Some(tail) = self.listed_tail {
             tail_watch::start(&shard, tail, self.tails_removed);
         }

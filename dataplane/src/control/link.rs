@@ -27,7 +27,7 @@ use control_api::security::Endpoint;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// How long a broker that stops waits for the controllers to take its last disk generation.
 const LAST_REPORT_MS_MAX: u64 = 300;
@@ -50,6 +50,8 @@ pub struct LinkParts<I: Io> {
     pub lease: Lease,
     /// Set while the metadata shows this broker registered and not fenced.
     pub in_service: Arc<AtomicBool>,
+    /// The index of the image that is on disk.
+    pub stored_index: Arc<AtomicU64>,
     pub metrics: LinkMetrics,
 }
 
@@ -64,6 +66,7 @@ pub struct Link<D: Door> {
     shards: Vec<Sender<Message<D::Io>>>,
     lease: Lease,
     in_service: Arc<AtomicBool>,
+    stored_index: Arc<AtomicU64>,
     metrics: LinkMetrics,
     /// Changes with the metadata stream that is followed.
     stream: Signal,
@@ -101,6 +104,7 @@ impl<D: Door> Link<D> {
             shards: parts.shards,
             lease: parts.lease,
             in_service: parts.in_service,
+            stored_index: parts.stored_index,
             metrics: parts.metrics,
             stream: Signal::default(),
             to_publish: Signal::default(),
@@ -346,6 +350,9 @@ impl<D: Door> Link<D> {
     async fn store_in_turn(self: Rc<Self>, image: Arc<MetadataImage>) {
         let index = image.index;
         let stored = self.await_directories(index).await && self.store(image).await;
+        if stored {
+            self.stored_index.store(index, Ordering::Release);
+        }
         self.storing.set(false);
         self.changed.notify();
         self.step(Event::Stored(stored.then_some(index)));

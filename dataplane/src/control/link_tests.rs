@@ -159,6 +159,7 @@ fn start_link(
                 levels: Levels::supported(),
                 disk: None,
             },
+            stored_index: Arc::default(),
             endpoints: Vec::new(),
             needs_endpoints: false,
             stored: MetadataImage::default(),

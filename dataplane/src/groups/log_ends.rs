@@ -39,7 +39,7 @@ fn entries<I: Io>(
     key: PartitionKey,
     end: Offset,
 ) -> impl Iterator<Item = LogEnd> {
-    let start = shard.open_partition(key).map(|it| it.log_start());
+    let start = shard.open_partition(key).map(|it| it.earliest_offset());
     let offsets = start.filter(|start| start.0 > 0).into_iter().chain([end]);
     offsets.map(move |offset| LogEnd {
         topic: key.topic,

@@ -8,6 +8,7 @@ use crate::request::errors::control_error_code;
 use crate::shard::Shard;
 use crate::shard::ready;
 use crate::task::select;
+use config_tables::topic_config::enables_tiering;
 use control_api::calls::{Call, TopicResults};
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
@@ -232,6 +233,15 @@ pub(super) async fn wait_for_permitted_topics<'a, I: Io>(
     let names = names.take(ADMIN_ITEMS_MAX);
     let names = names.filter(|name| access.may_silently(operation, ResourceType::Topic, name));
     wait_for_topics(shard, &names.collect::<Vec<_>>()).await;
+}
+
+/// Rejects `remote.storage.enable=true` on a broker without an object store, as Kafka does.
+pub(super) fn check_store<I: Io>(shard: &Shard<I>, name: &str, value: &str) -> Result<(), Refusal> {
+    if !enables_tiering(name, value) || shard.partitions.remote.store.is_configured() {
+        return Ok(());
+    }
+    let text = "Tiered storage is disabled: this broker was started without --tiered-store.";
+    Err(Refusal::new(ErrorCode::InvalidConfig, text))
 }
 
 #[cfg(test)]

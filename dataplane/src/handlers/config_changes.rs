@@ -80,6 +80,11 @@ pub(super) async fn alter<I: Io>(
             config_resources::BROKER => Refusal::without_words(denial.code),
             _ => denial,
         })?;
+        for operation in operations.iter().filter(|_| kind == config_resources::TOPIC) {
+            if let ConfigOperation::Set(name, value) = operation {
+                admin::check_store(shard, name, value)?;
+            }
+        }
         let resource = config_resources::resource(&image, shard.broker, kind, name);
         if resource.is_err() && kind == config_resources::TOPIC {
             check_unknown(name, &operations)?;

@@ -100,7 +100,12 @@ fn plan<'a, I: Io>(
                 "Authorization failed.",
             ))
         } else {
-            new_topic(&topic).map(|new| NewTopic {
+            let checked = new_topic(&topic).and_then(|new| {
+                let mut configs = new.configs.iter();
+                configs.try_for_each(|(name, value)| admin::check_store(shard, name, value))?;
+                Ok(new)
+            });
+            checked.map(|new| NewTopic {
                 id: new_topics::topic_id(|| shard.io.random_u64()),
                 partitions: match new.partitions {
                     -1 => new_topics::default_partitions(&image, shard.broker),

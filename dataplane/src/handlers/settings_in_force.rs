@@ -51,6 +51,12 @@ pub fn built_in(request_bytes_max: usize) -> BTreeMap<String, String> {
 /// The controllers' settings are missing below feature level 9 and while no controller answers.
 pub(super) async fn collect<I: Io>(shard: &Shard<I>) -> BTreeMap<String, String> {
     let mut values = built_in(shard.budgets.frame);
+    if shard.partitions.remote.store.is_configured() {
+        values.insert(
+            "remote.log.storage.system.enable".to_owned(),
+            true.to_string(),
+        );
+    }
     values.extend(shard.security.described.clone());
     if shard.image().feature_level >= Level::SECTIONS {
         let deadline = shard.io.now().after_ms(CONTROLLER_WAIT_MS);

@@ -8,6 +8,7 @@
 //! memory that no one changes any more.
 
 pub mod budget;
+pub mod objects;
 mod open_files;
 mod resolver;
 pub mod ring;

@@ -34,6 +34,9 @@ pub struct Budgets {
     pub cleaner_map: usize,
     pub indexes: usize,
     pub producers: usize,
+    /// The cache of what was read from the object store.
+    pub remote_reads: usize,
+    pub remote_uploads: usize,
     /// A count. More partitions are served, with a warning.
     pub partitions: usize,
 }
@@ -59,6 +62,8 @@ impl Budgets {
             cleaner_map: working_bytes / 4,
             indexes: working_bytes / 8,
             producers: working_bytes / 4,
+            remote_reads: scaled(128 * MIB, 8 * MIB),
+            remote_uploads: scaled(64 * MIB, 8 * MIB),
             partitions: working_bytes / WORKING_BYTES_PER_PARTITION,
         }
     }

@@ -270,7 +270,7 @@ impl<I: Io> Checkpointer<I> {
             .max();
         let first = first.unwrap_or(log_start);
         Checkpoint {
-            producers: producers.transactional_before(first),
+            producers: producers.before(first, self.state.config.get().is_tiered),
             // Recovery takes no history from these, but needs the epoch of a range that it skips.
             epochs: match self.is_held() {
                 true => self.state.epochs.borrow().clone(),

@@ -56,6 +56,7 @@ pub(super) struct Parts<I: Io> {
     pub(super) producer_account: ProducerAccount,
     pub(super) abort_page: PageCache,
     pub(super) loss: Cell<Option<Loss>>,
+    pub(super) uploaded_end: Cell<Offset>,
     opened_clean: bool,
     checkpoint_epoch: Option<LeaderEpoch>,
 }
@@ -129,6 +130,7 @@ impl<I: Io> Log<I> {
             leader_high_watermark: Cell::default(),
             abort_page: PageCache::default(),
             loss: Cell::new(found.loss),
+            uploaded_end: Cell::default(),
             opened_clean: found.clean,
             checkpoint_epoch: found.checkpoint_epoch,
         });

@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! Log (handle.rs)    appends, retention, truncation, closing
+//!   remote/          the tier in the object store
 //!   cleaner/         compaction, and the repair of compacted segments
 //!   transactions/    open and aborted transactions, and the last stable offset
 //!   Checkpointer     the checkpoint and the active segment's index
@@ -43,6 +44,7 @@ mod progress;
 mod read;
 mod record_stream;
 mod recovery;
+pub mod remote;
 mod retention;
 mod rewind;
 mod segments;

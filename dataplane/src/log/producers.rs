@@ -13,6 +13,7 @@
 
 pub(crate) mod eviction;
 mod id_map;
+mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -466,33 +467,6 @@ impl Producers {
         (self.states).retain(|id, producer| producer.rewind(offset, first_removed.get(id)));
         self.transactions.rewind(offset);
         self.order = None;
-    }
-
-    /// What a log that starts at `offset` cannot derive about the transactional producers. Each keeps its last batch before it.
-    pub(crate) fn transactional_before(&self, offset: Offset) -> Producers {
-        let all = &self.transactions;
-        let is_transactional =
-            |id: &i64| all.open().contains_key(id) || all.last_markers.contains_key(id);
-        let states = self.iter().filter(|(id, _)| is_transactional(id));
-        let states = states.filter_map(|(id, producer)| {
-            let last = producer
-                .batches
-                .back()
-                .filter(|it| it.last_offset < offset)?;
-            Some((
-                id,
-                Producer {
-                    batches: [*last].into(),
-                    in_row: self.stored_row(producer),
-                    ..*producer
-                },
-            ))
-        });
-        Producers {
-            states: states.collect(),
-            transactions: all.before(offset),
-            ..Producers::default()
-        }
     }
 
     /// After recovery, a producer that is known only by a marker or an open transaction may have lost its batches to retention or a

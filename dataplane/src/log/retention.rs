@@ -50,11 +50,32 @@ impl<I: Io> Log<I> {
         }
         let closed = self.segments() - 1;
         let due = self.count_due(now_ms, closed).min(self.count_sealed());
+        let due = match self.config().is_tiered {
+            true => self.count_due_in_tiered(due).min(self.count_sealed()),
+            false => due,
+        };
         if due > 0 {
             self.expire(due);
         }
         self.free_expired().await?;
         Ok(due)
+    }
+
+    /// In a tiered log, retention removes no record from this offset on.
+    pub fn set_uploaded_end(&self, end: Offset) {
+        self.0.uploaded_end.set(end);
+    }
+
+    /// Of the `due` oldest segments, those that are uploaded or deleted. On a full disk it is all uploaded ones.
+    fn count_due_in_tiered(&self, due: usize) -> usize {
+        let end = self.0.uploaded_end.get().min(self.high_watermark());
+        let end = end.max(self.log_start());
+        let segments = &self.0.state.segments;
+        let uploaded = segments.with_live(|live| live.partition_point(|it| it.next.get() <= end));
+        match self.0.state.shared.disk.is_full() {
+            true => uploaded.min(self.segments() - 1),
+            false => uploaded.min(due),
+        }
     }
 
     /// Gives up what lies before `to`, for good once this returns. Files that hold nothing else go when retention comes by.

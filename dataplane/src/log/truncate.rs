@@ -174,7 +174,8 @@ impl<I: Io> Log<I> {
 
     /// A transaction whose batches were deleted stays open, and markers that were deleted still fence their producers.
     async fn remove_all(&self) -> Result<Offset, LogError> {
-        let producers = (self.0.producers.borrow()).transactional_before(self.log_start());
+        let producers =
+            (self.0.producers.borrow()).before(self.log_start(), self.config().is_tiered);
         self.restart_at(self.log_start(), producers).await
     }
 

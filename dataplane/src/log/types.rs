@@ -44,6 +44,8 @@ pub struct LogConfig {
     pub producer_expiration_ms: i64,
     /// `None` unless `cleanup.policy` includes `compact`.
     pub compaction: Option<CompactionConfig>,
+    /// The retention limits are the local ones, and apply only below [`super::Log::set_uploaded_end`].
+    pub is_tiered: bool,
     /// For opening only: an earlier process had flushed everything before this offset, so a bad batch there is corrupt, not torn.
     pub flushed_before: Offset,
     /// For opening only: an earlier process had this log, so a missing directory means lost records.
@@ -79,6 +81,7 @@ impl Default for LogConfig {
             log_append_time: false,
             producer_expiration_ms: 24 * 3_600_000,
             compaction: None,
+            is_tiered: false,
             flushed_before: Offset(0),
             existed_before: false,
             is_sole_replica: false,

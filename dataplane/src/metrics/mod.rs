@@ -14,6 +14,7 @@ pub mod requests;
 pub mod resources;
 pub mod sasl;
 pub mod sends;
+pub mod tiering;
 pub mod tls;
 pub mod transaction_coordinator;
 pub mod transactions;
@@ -25,6 +26,7 @@ use self::partitions::PartitionFamilies;
 use self::replicas::{ReplicaFamilies, ReplicaShare};
 use self::requests::{RequestCounts, RequestFamilies};
 use self::sends::SendFamilies;
+use self::tiering::TieringMetrics;
 use self::writes::WriteFamilies;
 use process_support::process::ProcessCollector;
 use prometheus::core::{AtomicU64, GenericLocalCounter};
@@ -90,6 +92,7 @@ pub struct Metrics {
     pub replicas: ReplicaFamilies,
     pub cleaner: CleanerFamilies,
     pub corruption: CorruptionFamilies,
+    pub tiering: TieringMetrics,
     pub writes: WriteFamilies,
     pub resources: resources::ResourceMetrics,
     pub sends: SendFamilies,
@@ -233,6 +236,7 @@ impl Metrics {
             replicas: ReplicaFamilies::new(&registry)?,
             cleaner: CleanerFamilies::new(&registry)?,
             corruption: CorruptionFamilies::new(&registry)?,
+            tiering: TieringMetrics::new(&registry)?,
             writes: WriteFamilies::new(&registry)?,
             resources: resources::ResourceMetrics::new(&registry)?,
             sends: SendFamilies::new(&registry)?,

@@ -66,7 +66,7 @@ impl ProduceOutcome {
             error: ErrorCode::None,
             base_offset: appended.base_offset.0,
             log_append_time_ms: appended.log_append_time_ms,
-            log_start_offset: partition.log_start().0,
+            log_start_offset: partition.earliest_offset().0,
             is_replicated,
         }
     }

@@ -33,11 +33,14 @@ pub(crate) mod prefetch;
 mod producer_state;
 pub mod read;
 pub(crate) mod recompression;
+mod remote_offsets;
+mod remote_read;
 mod roll_call;
 mod rounds;
 pub mod routes;
 pub mod scrub;
 pub mod tickets;
+pub(crate) mod tiering;
 mod transactional_append;
 pub(crate) mod transactions;
 mod truncation_guard;
@@ -72,6 +75,7 @@ use self::deferred::DeferredBatches;
 use self::deletion::DeletionState;
 use self::interruption::Interruption;
 use self::news::Subscription;
+use self::tiering::{NO_REMOTE_START, TierState, Tiering};
 use self::truncation_guard::GuardState;
 use self::verification::VerificationState;
 use self::watermark::{Stored, Watermark};
@@ -84,6 +88,7 @@ use crate::log::{
 use crate::metrics::partitions::{PartitionFamilies, PartitionMetrics, PartitionOffsets};
 use crate::task::event::Event;
 use control_api::ids::LeaderEpoch;
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -93,6 +98,7 @@ use wire::{Batch, ErrorCode};
 pub struct Partition<I: Io> {
     log: Log<I>,
     leadership: Rc<Leadership>,
+    remote_start: Cell<Offset>,
     verification: VerificationState,
     interruption: Interruption,
 
@@ -106,6 +112,7 @@ pub struct Partition<I: Io> {
     deletion: DeletionState,
     truncation_guard: GuardState,
     compaction: CleaningState,
+    tier: TierState,
     metrics: Arc<PartitionMetrics>,
 }
 
@@ -142,6 +149,8 @@ impl<I: Io> Partition<I> {
             verification: VerificationState::default(),
             truncation_guard: GuardState::default(),
             compaction: CleaningState::default(),
+            remote_start: Cell::new(NO_REMOTE_START),
+            tier: TierState::default(),
             metrics,
         }))
     }
@@ -261,6 +270,18 @@ impl<I: Io> Partition<I> {
             log: &self.log,
             leadership: &self.leadership,
             verification: self.verification(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn tiering(&self) -> Tiering<'_, I> {
+        Tiering {
+            io: &self.io,
+            log: &self.log,
+            leadership: &self.leadership,
+            state: &self.tier,
+            remote_start: &self.remote_start,
+            follower: self.follower(),
         }
     }
 
@@ -478,8 +499,18 @@ impl<I: Io> Partition<I> {
         self.log.last_stable_offset(self.high_watermark())
     }
 
+    /// The start of the local log.
     pub fn log_start(&self) -> Offset {
         self.log.log_start()
+    }
+
+    /// The log start that clients see. In a tiered partition it covers both tiers.
+    #[inline]
+    pub fn earliest_offset(&self) -> Offset {
+        match self.remote_start.get() {
+            NO_REMOTE_START => self.log.log_start(),
+            start => start,
+        }
     }
 
     pub fn log_end(&self) -> Offset {
@@ -522,7 +553,7 @@ impl<I: Io> Partition<I> {
     pub fn publish_metrics(&self) {
         self.metrics.set(PartitionOffsets {
             log_end: self.log_end().0,
-            log_start: self.log_start().0,
+            log_start: self.earliest_offset().0,
             high_watermark: self.high_watermark().0,
             log_bytes: self.log.bytes() as i64,
         });

@@ -99,7 +99,7 @@ impl<I: Io> OffsetQueries<'_, I> {
             leader_epoch: self.leadership.epoch().0,
         };
         let found = match query.timestamp {
-            // Nothing is tiered, so all there is is local and nothing is tiered.
+            // `remote_offsets.rs` answers these for a tiered partition.
             OffsetQuery::EARLIEST | OffsetQuery::EARLIEST_LOCAL => return Ok(self.earliest()),
             OffsetQuery::LATEST => {
                 self.show_what_was_answered().await;

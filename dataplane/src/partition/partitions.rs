@@ -1,16 +1,19 @@
 //! The partitions of one shard, and what all requests to them share, whichever shard their clients are on.
 
 use crate::io::{Instant, Io};
-use crate::log::index_memory;
+use crate::log::remote::tier::RemoteTier;
+use crate::log::{Offset, index_memory};
+use crate::metrics::tiering::TieringMetrics;
 use crate::metrics::transactions::TransactionMetrics;
 use crate::partition::answer_memory::AnswerMemory;
-use crate::partition::errors;
 use crate::partition::inspection::Inspector;
 use crate::partition::interruption::{EarlyBatches, Gap, Latest};
 use crate::partition::lease::Lease;
 use crate::partition::rounds::Rounds;
 use crate::partition::routes::{PartitionKey, Place, Readable, Routes, TopicRoute};
+use crate::partition::tiering::TierInbox;
 use crate::partition::{EpochEnd, EpochQuery, ListedOffset, OffsetQuery, Partition};
+use crate::partition::{errors, remote_offsets};
 use control_api::ids::TopicId;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -22,6 +25,8 @@ pub struct Partitions<I: Io> {
     pub lease: Lease,
     pub(crate) early: EarlyBatches,
     pub answer_memory: AnswerMemory,
+    pub(crate) remote: RemoteTier<I>,
+    pub(crate) tier_inbox: TierInbox,
     pub(crate) inspector: Inspector,
     pub(crate) rounds: Rounds,
     pub(crate) routes: RefCell<Routes<I>>,
@@ -30,6 +35,7 @@ pub struct Partitions<I: Io> {
 }
 
 impl<I: Io> Partitions<I> {
+    /// Without an object store.
     pub fn new(
         io: I,
         lease: Lease,
@@ -37,11 +43,26 @@ impl<I: Io> Partitions<I> {
         answer_memory: AnswerMemory,
         transaction_metrics: TransactionMetrics,
     ) -> Self {
+        let metrics = TieringMetrics::new(&Default::default()).expect("the names should be valid");
+        let remote = RemoteTier::new(io.clone(), Default::default(), &Default::default(), metrics);
+        Self::with_remote(io, lease, early, answer_memory, transaction_metrics, remote)
+    }
+
+    pub(crate) fn with_remote(
+        io: I,
+        lease: Lease,
+        early: EarlyBatches,
+        answer_memory: AnswerMemory,
+        transaction_metrics: TransactionMetrics,
+        remote: RemoteTier<I>,
+    ) -> Self {
         Partitions {
             io,
             lease,
             early,
             answer_memory,
+            remote,
+            tier_inbox: TierInbox::default(),
             inspector: Inspector::default(),
             rounds: Rounds::default(),
             routes: RefCell::default(),
@@ -126,6 +147,10 @@ impl<I: Io> Partitions<I> {
     ) -> Result<ListedOffset, ErrorCode> {
         let partition = self.held_here(key)?;
         errors::check_leader_epoch(query.current_leader_epoch, partition.leader_epoch())?;
+        if let Some(remote) = partition.tiering().remote() {
+            let listing = remote_offsets::list_offset(&self.remote, &partition, remote, query);
+            return Box::pin(listing).await;
+        }
         let listed = partition.offsets().list_offset(query).await;
         listed.map_err(|error| errors::read_error_code(&error))
     }
@@ -134,18 +159,29 @@ impl<I: Io> Partitions<I> {
     pub async fn delete_records(
         &self,
         key: PartitionKey,
-        before: i64,
+        mut before: i64,
         deadline: Instant,
     ) -> Result<i64, ErrorCode> {
         let partition = self.held_here(key)?;
         if !self.lease.holds(self.io.now()) {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
-        let log_start = partition
+        if partition.log().config().is_tiered && partition.leads() {
+            let visible = 0..=partition.high_watermark().0;
+            if before == -1 {
+                before = *visible.end();
+            }
+            if !visible.contains(&before) {
+                return Err(ErrorCode::OffsetOutOfRange);
+            }
+            let (tiering, wake_task) = (partition.tiering(), || self.tier_inbox.push(key));
+            (tiering.advance_start(Offset(before), wake_task, deadline)).await?;
+        }
+        partition
             .deletion()
             .delete_records(before, deadline)
             .await?;
-        Ok(log_start.0)
+        Ok(partition.earliest_offset().0)
     }
 
     /// Answers one partition of OffsetForLeaderEpoch.
@@ -153,7 +189,7 @@ impl<I: Io> Partitions<I> {
         let partition = self.held_here(key)?;
         errors::check_leader_epoch(query.current_leader_epoch, partition.leader_epoch())?;
         match partition.verification().knows_its_end() {
-            true => Ok(partition.offsets().epoch_end(query.epoch)),
+            true => remote_offsets::epoch_end(&self.remote, &partition, query.epoch),
             false => Err(ErrorCode::OffsetNotAvailable),
         }
     }

@@ -1,12 +1,14 @@
 //! Reading from partitions of one shard, for fetches that came to it or to another one.
 
-use crate::io::{Charge, Io};
+use crate::io::{Charge, Io, Slice};
 use crate::log::limits::READ_BYTES_MAX;
+use crate::log::remote::reader::RemoteQuery;
 use crate::log::{self, Bound, Offset, ReadError};
-use crate::partition::answer_memory::{AnswerMemory, KeptRecords};
+use crate::partition::answer_memory::{AnswerMemory, KeptRecords, ReadPermit};
 use crate::partition::errors;
 use crate::partition::fetch_watch::Watch;
 use crate::partition::partitions::Partitions;
+use crate::partition::remote_read::{self, RemoteOutcome};
 use crate::partition::routes::{PartitionKey, Readable};
 use crate::partition::{EpochEnd, Isolation, Partition, prefetch};
 use crate::task::event::Event;
@@ -160,13 +162,16 @@ fn read_offsets<I: Io>(
         partition.leadership.watches.add(watch);
     }
     errors::check_leader_epoch(read.current_leader_epoch, partition.leader_epoch())?;
+    if remote_read::lacks_metadata(&partition) {
+        return Err(ErrorCode::OffsetNotAvailable);
+    }
     let high_watermark = partition.high_watermark();
     let last_stable = partition.last_stable_offset();
     let mut outcome = ReadOutcome {
         error: ErrorCode::None,
         high_watermark: high_watermark.0,
         last_stable: last_stable.0,
-        log_start: partition.log_start().0,
+        log_start: partition.earliest_offset().0,
         diverging: divergence(&partition, read)?,
         nearer: match &read.readable {
             Readable::Leader => None,
@@ -202,9 +207,13 @@ async fn read_records<I: Io>(
 ) -> Result<ReadOutcome, ErrorCode> {
     let end = outcome.visible_end(read.isolation);
     let bytes_max = read.bytes_max.min(limit.bytes_max).min(READ_BYTES_MAX);
+    let mut from = Offset(read.offset);
+    if from < partition.earliest_offset() && partition.tiering().remote().is_some() {
+        return Err(ErrorCode::OffsetOutOfRange);
+    }
     if bytes_max == 0 && !limit.at_least_one {
         // Nothing is read, but who is at no offset that there is hears of it all the same.
-        let there = partition.log_start()..=partition.log_end();
+        let there = partition.earliest_offset()..=partition.log_end();
         return match Offset(read.offset) {
             offset if there.contains(&offset) => Ok(outcome),
             offset if offset > *there.end() && !partition.verification().knows_its_end() => {
@@ -213,14 +222,45 @@ async fn read_records<I: Io>(
             _ => Err(ErrorCode::OffsetOutOfRange),
         };
     }
-    let permit = match outcome.cut {
+    let mut permit = match outcome.cut {
         true => partitions.answer_memory.permit(bytes_max),
         false => None,
     };
     outcome.starved = outcome.cut && permit.is_none();
-    let from = Offset(read.offset);
     let bytes_max = permit.as_ref().map_or(0, |permit| permit.bytes_max);
     let at_least_one = limit.at_least_one && permit.is_some();
+    if remote_read::is_remote(partition, from) {
+        if permit.is_none() {
+            return Ok(outcome);
+        }
+        let query = RemoteQuery {
+            from,
+            below: end,
+            local_start: partition.log_start(),
+            bytes_max,
+            at_least_one,
+        };
+        match (
+            remote_read::read(&partitions.remote, partition, query)?,
+            permit.take(),
+        ) {
+            (RemoteOutcome::Read(found), Some(permit)) => {
+                let records = (found.slices, found.bytes);
+                keep(
+                    &partitions.answer_memory,
+                    permit,
+                    records,
+                    &found.aborts,
+                    read,
+                    &mut outcome,
+                );
+                outcome.cut = outcome.starved || found.next_offset < end;
+                return Ok(outcome);
+            }
+            (RemoteOutcome::Gap, kept) => (from, permit) = (partition.log_start(), kept),
+            (RemoteOutcome::Loading, _) | (_, None) => return Ok(outcome),
+        }
+    }
     let mut aborted = Vec::new();
     let bound = match read.isolation {
         Isolation::ReadUncommitted => Ok(Bound::HighWatermark),
@@ -239,6 +279,11 @@ async fn read_records<I: Io>(
         Ok(bound) => partition.read(from, bytes_max, at_least_one, bound).await,
         Err(error) => Err(error),
     };
+    if found.is_err() && remote_read::is_remote(partition, from) {
+        // Local retention removed the segment during the read, so the next one goes to the remote tier.
+        outcome.starved = true;
+        return Ok(outcome);
+    }
     let found = found.map_err(|error| {
         // The partition may have left meanwhile.
         if let Err(gone) = partitions.readable_here(read.key, &read.readable) {
@@ -251,21 +296,38 @@ async fn read_records<I: Io>(
         errors::read_error_code(&error)
     })?;
     if let Some(permit) = permit {
-        match partitions
-            .answer_memory
-            .keep(permit, found.slices, found.bytes)
-        {
-            Some(records) => outcome.records = records,
-            None => outcome.starved = true,
-        }
-        if !aborted.is_empty() && outcome.bytes() > 0 {
-            aborted.retain(|it| it.first_offset < found.next_offset);
-            add_aborted(&partitions.answer_memory, &aborted, &mut outcome);
-        }
+        aborted.retain(|it| it.first_offset < found.next_offset);
+        let records = (found.slices, found.bytes);
+        keep(
+            &partitions.answer_memory,
+            permit,
+            records,
+            &aborted,
+            read,
+            &mut outcome,
+        );
         // Behind the records of a failed log comes its error.
         outcome.cut = outcome.starved || found.next_offset < end || partition.is_poisoned();
     }
     Ok(outcome)
+}
+
+#[inline]
+fn keep(
+    memory: &AnswerMemory,
+    permit: ReadPermit,
+    (slices, bytes): (Vec<Slice>, usize),
+    aborted: &[log::AbortedTransaction],
+    read: &PartitionRead,
+    outcome: &mut ReadOutcome,
+) {
+    match memory.keep(permit, slices, bytes) {
+        Some(records) => outcome.records = records,
+        None => outcome.starved = true,
+    }
+    if read.isolation == Isolation::ReadCommitted && outcome.bytes() > 0 {
+        add_aborted(memory, aborted, outcome);
+    }
 }
 
 /// False also where the read itself is going to fail.

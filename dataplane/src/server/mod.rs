@@ -31,7 +31,8 @@ use crate::replica::{caller, streams};
 use crate::shard::mesh::Receiver;
 use crate::shard::message::{ControlMessage, Message};
 use crate::shard::{
-    Shard, ShardParts, health, load_report, reconcile, report, serve, slots, unverified, watermarks,
+    Shard, ShardParts, health, load_report, reconcile, report, serve, slots, tiering, unverified,
+    watermarks,
 };
 use crate::transactions::{Coordinator as TransactionCoordinator, CoordinatorParts, resolver};
 use std::rc::Rc;
@@ -101,6 +102,7 @@ impl<I: Io> Server<I> {
         shard.io.spawn(coordinator.clone().run());
         shard.io.spawn(log_ends::report(shard.clone()));
         shard.io.spawn(load_report::run(shard.clone()));
+        shard.io.spawn(tiering::run(shard.clone()));
         let runtime = CoordinatorRuntime::new(
             shard.io.clone(),
             shard.peers.clone(),

@@ -90,7 +90,7 @@ async fn keep_files<I: Io>(shard: Rc<Shard<I>>) {
         shard.io.sleep_until(next).await;
         next = shard.io.now().after_ms(TICK_MS);
         tick += 1;
-        let (mut due, mut busy) = (Vec::new(), Vec::new());
+        let (mut due, mut busy) = (Vec::new(), shard.retention_due.take());
         let visit = |_, partition: Rc<Partition<I>>| {
             let fills_segments = partition.log().fills_segments();
             if fills_segments {

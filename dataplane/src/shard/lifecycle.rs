@@ -323,12 +323,16 @@ pub(super) fn is_placed_here<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool
 pub(super) fn log_config(config: &TopicConfig) -> LogConfig {
     let limit =
         |limit: Option<u64>| limit.map_or(-1, |value| i64::try_from(value).unwrap_or(i64::MAX));
+    let (retention_ms, retention_bytes) = match config.tiering {
+        it if it.is_enabled => (it.local_retention_ms, it.local_retention_bytes),
+        _ => (config.retention_ms, config.retention_bytes),
+    };
     LogConfig {
         segment_bytes: u64::from(config.segment_bytes),
         segment_ms: i64::try_from(config.segment_ms).unwrap_or(i64::MAX),
         segment_jitter_ms: i64::try_from(config.segment_jitter_ms).unwrap_or(i64::MAX),
-        retention_ms: limit(config.retention_ms),
-        retention_bytes: limit(config.retention_bytes),
+        retention_ms: limit(retention_ms),
+        retention_bytes: limit(retention_bytes),
         index_interval_bytes: config.index_interval_bytes,
         // Every replica then flushes each batch before it is acknowledged.
         write_caching: config.write_caching && config.flush_messages > 1,
@@ -338,6 +342,7 @@ pub(super) fn log_config(config: &TopicConfig) -> LogConfig {
         log_append_time: config.message_timestamp_type == TimestampType::LogAppendTime,
         producer_expiration_ms: i64::from(config.producer_expiration_ms),
         compaction: config.compaction,
+        is_tiered: config.tiering.is_enabled,
         ..LogConfig::default()
     }
 }

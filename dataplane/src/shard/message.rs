@@ -95,6 +95,9 @@ impl Changed {
             | MetadataEvent::PartitionChanged { topic, .. }
             | MetadataEvent::PartitionsAdded { topic, .. }
             | MetadataEvent::TopicConfigsChanged { topic, .. } => *topic,
+            MetadataEvent::ReplicaStateChanged { topic, state, .. } if state.remote.is_some() => {
+                *topic
+            }
             // They are the defaults of topics.
             MetadataEvent::BrokerConfigsChanged { .. } => {
                 *self = Changed::Everything;

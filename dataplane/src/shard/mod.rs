@@ -26,6 +26,7 @@ pub mod serve;
 pub(crate) mod slots;
 pub(crate) mod standing;
 pub mod strays;
+pub(crate) mod tiering;
 pub(crate) mod transaction_router;
 pub mod unverified;
 pub(crate) mod watermarks;
@@ -53,6 +54,7 @@ use crate::connection::frame_memory::FrameMemory;
 use crate::io::{Instant, Io};
 use crate::limits::Budgets;
 use crate::log::LogShared;
+use crate::log::remote::tier::{RemoteTier, StoreAccess};
 use crate::metrics::{Metrics, ShardMetrics};
 use crate::partition::Partition;
 use crate::partition::answer_memory::AnswerMemory;
@@ -72,7 +74,7 @@ use control_api::secured::SecretSource;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -107,6 +109,9 @@ pub struct ShardParts<I: Io> {
     pub security: Arc<Security>,
     /// The previous process on this data directory did not stop cleanly.
     pub is_unclean_restart: bool,
+    pub object_store: StoreAccess,
+    /// The index of the metadata that is on the broker's disk.
+    pub stored_index: Arc<AtomicU64>,
 }
 
 pub struct Shard<I: Io> {
@@ -153,6 +158,9 @@ pub struct Shard<I: Io> {
     is_over_capacity: Cell<bool>,
     pub(crate) stopping: Cell<bool>,
     reached: Arc<[AtomicU64]>,
+    stored_index: Arc<AtomicU64>,
+    /// Tiered partitions whose local retention should not wait for its turn, because more was uploaded.
+    pub(crate) retention_due: RefCell<Vec<Weak<Partition<I>>>>,
 }
 
 impl<I: Io> Shard<I> {
@@ -161,12 +169,18 @@ impl<I: Io> Shard<I> {
             parts.tail_buffers * parts.io.buffer_bytes() / 2,
             parts.budgets.copied_records,
         );
-        let partitions = Partitions::new(
+        let partitions = Partitions::with_remote(
             parts.io.clone(),
             parts.lease,
             parts.early,
             answer_memory,
             parts.metrics.transactions.clone(),
+            RemoteTier::new(
+                parts.io.clone(),
+                parts.object_store,
+                &parts.budgets,
+                parts.metrics.tiering.clone(),
+            ),
         );
         let partitions = Rc::new(partitions);
         let logs_at_start = (parts.budgets.logs_opened_at_start()).min(parts.io.files_max());
@@ -218,6 +232,8 @@ impl<I: Io> Shard<I> {
             is_over_capacity: Cell::new(false),
             stopping: Cell::new(false),
             reached: parts.reached,
+            stored_index: parts.stored_index,
+            retention_due: RefCell::default(),
             io: parts.io,
         })
     }
@@ -242,6 +258,10 @@ impl<I: Io> Shard<I> {
 
     fn note_routing_change(&self) {
         self.routing_generation.set(self.routing_generation() + 1);
+    }
+
+    fn stored_index(&self) -> u64 {
+        self.stored_index.load(Ordering::Acquire)
     }
 
     pub fn image(&self) -> Arc<MetadataImage> {

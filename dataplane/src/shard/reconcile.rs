@@ -9,7 +9,7 @@ use crate::shard::lifecycle::{
     belongs_here, forget_if_released, hold, is_placed_here, let_go, log_config, set_strays_aside,
 };
 use crate::shard::message::{Changed, Metadata};
-use crate::shard::slots::{resign, slot};
+use crate::shard::slots::{resign, slot, update_remote};
 use crate::shard::{Shard, standing, strays};
 use config_tables::topic_config::{
     RACK_AWARE_SELECTOR, REPLICA_LINGER_MS, TopicConfig, broker_configs, broker_value,
@@ -86,6 +86,8 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, same_level: bool) {
                 give_up_moved(shard, topic, metadata.changed != Changed::Everything);
             }
             take_topic(shard, topic, config);
+        } else if config.tiering.is_enabled {
+            update_remotes(shard, topic);
         }
     };
     let gone = match &metadata.changed {
@@ -121,6 +123,18 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, same_level: bool) {
             .values()
             .for_each(|topic| give_up_moved(shard, topic, false));
         shard.io.spawn(set_strays_aside(shard.clone()));
+    }
+}
+
+fn update_remotes<I: Io>(shard: &Shard<I>, topic: &TopicRecord) {
+    let [first, last] = [0, i32::MAX].map(|partition| PartitionKey {
+        topic: topic.id,
+        partition,
+    });
+    for (key, held) in shard.held.borrow().range(first..=last) {
+        if let Held::Open(partition) = held {
+            update_remote(shard, *key, partition);
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Gives each replica the role that the metadata assigns to it, and decides what clients find in its slot of the routes.
 
 use crate::io::Io;
+use crate::log::remote::format::Directory;
 use crate::partition::routes::{PartitionKey, PartitionSlot, Place, in_sync_min};
 use crate::partition::{Followers, Partition};
 use crate::shard::held::Held;
@@ -39,6 +40,10 @@ pub(super) fn slot<I: Io>(
     let held = shard.held.borrow();
     if let Some(Held::Open(partition)) = held.get(&key) {
         partition.worklists().join_all();
+        update_remote(shard, key, partition);
+        if config.tiering.is_enabled {
+            shard.partitions.tier_inbox.push(key);
+        }
         if health::is_in_full_isr(shard, topic, record) {
             partition.verification().note_full_isr();
         }
@@ -54,6 +59,10 @@ pub(super) fn slot<I: Io>(
             if level >= Level::RECOVERY
                 && !shard.new_epochs.may_serve(key, partition, record, process)
             {
+                resign(partition, record);
+                return PartitionSlot::NotReady;
+            }
+            if !partition.leads() && !partition.tiering().may_lead(record.leader_epoch) {
                 resign(partition, record);
                 return PartitionSlot::NotReady;
             }
@@ -81,6 +90,16 @@ pub(super) fn slot<I: Io>(
         (Some(Held::Opening(_) | Held::Failed | Held::Leaving(_)) | None, false) => {
             PartitionSlot::Elsewhere
         }
+    }
+}
+
+/// Gives a replica the remote tier that the metadata has for its partition.
+pub(super) fn update_remote<I: Io>(shard: &Shard<I>, key: PartitionKey, partition: &Partition<I>) {
+    let (image, number) = (shard.metadata.image.borrow(), key.partition as u32);
+    let remote = image.replica_state(key.topic, number);
+    let directory = |generation| Directory::new(&image.cluster_id, generation, key.topic, number);
+    if (partition.tiering()).set_remote(remote.and_then(|it| it.remote), directory) {
+        shard.partitions.tier_inbox.push(key);
     }
 }
 

@@ -28,6 +28,7 @@ use dataplane::shard::message::{ControlMessage, Message};
 
 use super::control::ControlPlane;
 use super::door::{SimDoor, load_image, open_disk};
+use super::object_store::{Bucket, DELETE_DELAY_MS};
 use crate::sim::{CrashKind, SimIo, SimListener};
 
 /// The first broker, and where it listens.
@@ -161,6 +162,15 @@ impl Process {
 
 /// Starts a process; it goes on until its host crashes, or comes to its own end.
 pub fn start(io: &SimIo, options: BrokerOptions, control: &Rc<RefCell<ControlPlane>>) -> Process {
+    start_with_store(io, options, control, None)
+}
+
+pub fn start_with_store(
+    io: &SimIo,
+    options: BrokerOptions,
+    control: &Rc<RefCell<ControlPlane>>,
+    bucket: Option<Rc<Bucket>>,
+) -> Process {
     let mut incarnation = Incarnation([0; 16]);
     incarnation.0[..8].copy_from_slice(&io.random_u64().to_be_bytes());
     let process = Process {
@@ -174,7 +184,7 @@ pub fn start(io: &SimIo, options: BrokerOptions, control: &Rc<RefCell<ControlPla
     let listener = io.listen(address(options.port)).unwrap();
     let (main, control, seen) = (io.clone(), control.clone(), process.clone());
     io.spawn(async move {
-        let ended = run(main.clone(), listener, options, control, &seen).await;
+        let ended = run(main.clone(), listener, options, control, bucket, &seen).await;
         *seen.ended.borrow_mut() = Some(ended);
         // Whatever it had open ends with the process.
         main.crash(CrashKind::ProcessKilled);
@@ -187,6 +197,7 @@ async fn run(
     listener: SimListener,
     options: BrokerOptions,
     control: Rc<RefCell<ControlPlane>>,
+    bucket: Option<Rc<Bucket>>,
     seen: &Process,
 ) -> Result<(), String> {
     // The process makes its directory before any shard starts.
@@ -216,6 +227,7 @@ async fn run(
         settings: ShardSettings {
             spare_segments: options.spares * options.shards,
             connections_max_idle_ms: CONNECTIONS_IDLE_MS_MAX as i64,
+            tiered_delete_delay: DELETE_DELAY_MS,
             ..ShardSettings::default()
         },
         spare_segment_bytes: SPARE_BYTES,
@@ -241,7 +253,10 @@ async fn run(
             _ => io.another_shard(),
         };
         let shard_io = shard_io.on_thread(1 + seat.id.0);
-        let (shard, serving) = seat.start(shard_io.clone(), Vec::from_iter(listener.take()));
+        let store = bucket.as_ref().map(|it| it.access(shard_io.clone()));
+        let sockets = Vec::from_iter(listener.take());
+        let (shard, serving) =
+            seat.start_with_store(shard_io.clone(), sockets, store.unwrap_or_default());
         if let Some(journal) = options.journal {
             let shared = shard.log_shared.clone();
             shard_io.spawn(journal.resize_at_random(shard_io.clone(), shared, RESIZE_PAUSE_MS_MAX));

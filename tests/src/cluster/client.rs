@@ -230,6 +230,12 @@ impl Client {
         topic: &str,
         question: ListOffsetsPartition,
     ) -> Option<i64> {
+        // The offsets of tiered storage came with later versions.
+        let version = if question.timestamp < -3 {
+            9
+        } else {
+            LIST_VERSION
+        };
         let partitions = [question];
         let topics = [ListOffsetsTopic {
             name: topic,
@@ -241,9 +247,9 @@ impl Client {
             ..Default::default()
         };
         let request = AnyRequest::ListOffsets(request);
-        let answer = self.exchange(request, LIST_VERSION).await?;
-        let mut reader = answer_reader(&answer, ApiKey::ListOffsets, LIST_VERSION);
-        let response = ListOffsetsResponse::decode(&mut reader, LIST_VERSION).unwrap();
+        let answer = self.exchange(request, version).await?;
+        let mut reader = answer_reader(&answer, ApiKey::ListOffsets, version);
+        let response = ListOffsetsResponse::decode(&mut reader, version).unwrap();
         let topic = response.topics.iter().next()?;
         let found = topic.partitions.iter().next()?;
         (found.error_code == i16::from(ErrorCode::None)).then_some(found.offset)

@@ -81,6 +81,15 @@ pub enum Effect {
     LoadEvenedOut,
     /// It gave one of its moves another target.
     MoveRedirected,
+    ObjectStored,
+    ObjectRead,
+    ObjectDeleted,
+    StoreRequestFailed,
+    StoreResponseLost,
+    /// The request took effect after its broker had been told that it failed.
+    StoreRequestLate,
+    StoreRequestSlow,
+    FlipInStoreResponse,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -30,9 +30,11 @@ pub enum Kind {
     Transactions,
     /// The balancer runs, and brokers are decommissioned or stay down.
     Balancing,
+    /// Most topics that are not compacted are tiered, to a store with faults of its own.
+    Tiering,
 }
 
-const NAMES: [(Kind, &str); 14] = [
+const NAMES: [(Kind, &str); 15] = [
     (Kind::Retention, "retention"),
     (Kind::Recycling, "recycling"),
     (Kind::DeleteRecords, "delete-records"),
@@ -47,6 +49,7 @@ const NAMES: [(Kind, &str); 14] = [
     (Kind::Compaction, "compaction"),
     (Kind::Transactions, "transactions"),
     (Kind::Balancing, "balancing"),
+    (Kind::Tiering, "tiering"),
 ];
 
 /// Recycling takes megabytes of records, so fewer seeds draw it.
@@ -55,6 +58,7 @@ const RECYCLING_ONE_IN: u64 = 12;
 const COMPACTION_ONE_IN: u64 = 4;
 const TRANSACTIONS_ONE_IN: u64 = 3;
 const BALANCING_ONE_IN: u64 = 3;
+const TIERING_ONE_IN: u64 = 4;
 
 /// A set of kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,6 +118,7 @@ impl Kinds {
             Kind::Compaction => random.below(COMPACTION_ONE_IN) == 0,
             Kind::Transactions => random.below(TRANSACTIONS_ONE_IN) == 0,
             Kind::Balancing => random.below(BALANCING_ONE_IN) == 0,
+            Kind::Tiering => random.below(TIERING_ONE_IN) == 0,
             _ => random.coin(),
         };
         Kinds::of(&self.iter().filter(is_drawn).collect::<Vec<_>>())

@@ -10,6 +10,7 @@
 //!     ├── balancing.rs  decommissions and dead brokers, and what must hold of the balancer
 //!     ├── checks/      what must hold, one file each
 //!     └── Cluster     N hosts, each with the broker that `Assembly` makes (broker.rs)
+//!           ├── object_store.rs  the bucket of tiered topics, and its faults
 //!           └── door.rs ──> control.rs    what the broker's link says to controllers, late, lost or twice
 //! ```
 //! Production's code runs unchanged; what it runs on is in `sim`.
@@ -31,6 +32,7 @@ pub mod keyed;
 pub mod kinds;
 pub mod logged_effects;
 pub mod losses;
+pub mod object_store;
 pub mod operator;
 pub mod run;
 mod scenarios;
@@ -56,6 +58,7 @@ use by_id::Place;
 use control::ControlPlane;
 use coverage::{Coverage, Effect};
 use customer::Customer;
+use object_store::Bucket;
 
 /// How often the controllers look for brokers that are silent.
 const LOOK_MS: u64 = 50;
@@ -77,6 +80,7 @@ pub struct Cluster {
     /// Processes that had failed logs when others took their places. What they said of it may still be on its way.
     pub replaced_with_failed_logs: Vec<Incarnation>,
     pub coverage: Coverage,
+    pub bucket: Option<Rc<Bucket>>,
     brokers: i32,
     shards: usize,
     tail_buffers: usize,
@@ -108,6 +112,16 @@ impl Cluster {
         shards: usize,
         journal: Option<JournalOptions>,
     ) -> Cluster {
+        Cluster::with_store(control, options, (brokers, shards), journal, false)
+    }
+
+    pub fn with_store(
+        control: ControlPlane,
+        options: SimOptions,
+        (brokers, shards): (i32, usize),
+        journal: Option<JournalOptions>,
+        has_store: bool,
+    ) -> Cluster {
         let simulation = Simulation::new(options);
         let control = Rc::new(RefCell::new(control));
         let controllers = simulation.boot("controllers");
@@ -118,8 +132,10 @@ impl Cluster {
                 looking.borrow_mut().tick(io.now());
             }
         });
+        let clients = simulation.boot(CLIENTS);
         let mut cluster = Cluster {
-            clients: simulation.boot(CLIENTS),
+            bucket: has_store.then(|| Bucket::new(clients.clone(), control.clone())),
+            clients,
             simulation,
             control,
             processes: Processes::default(),
@@ -166,7 +182,7 @@ impl Cluster {
             tail_buffers: self.tail_buffers,
             is_busy: true,
         };
-        let process = broker::start(&io, options, &self.control);
+        let process = broker::start_with_store(&io, options, &self.control, self.bucket.clone());
         self.processes.borrow_mut().insert(id, process);
         self.running.insert(id, io);
     }

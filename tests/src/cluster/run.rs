@@ -14,7 +14,8 @@ use super::by_id::Place;
 use super::checks::deleted::Deleted;
 use super::checks::elections::Elections;
 use super::checks::service::Service;
-use super::checks::{compaction, replicas, stable};
+use super::checks::{compaction, replicas, stable, tiers};
+use super::control::ControlPlane;
 use super::coverage::Coverage;
 use super::full_disk;
 use super::kinds::{Kind, Kinds};
@@ -99,7 +100,15 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
         active_logs_min: 1 + (seed / 3 % 2) as usize,
         staged_ms_max: STAGED_MS_MAX >> (seed / 11 % 4),
     });
-    let mut cluster = Cluster::with_journal(options, brokers, shards, journal);
+    let is_tiered = kinds.has(Kind::Tiering);
+    let mut cluster = Cluster::with_store(
+        ControlPlane::new(),
+        options,
+        (brokers, shards),
+        journal,
+        is_tiered,
+    );
+    cluster.bucket.iter().for_each(|it| it.is_faulty.set(true));
     cluster.control.borrow_mut().loses_one_in = LOSES_ONE_IN;
     if cluster.clients.random_u64().is_multiple_of(2) {
         make_leaders_impatient(&cluster);
@@ -150,6 +159,9 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
         cluster.pass(pause_ms);
         compaction::check_running(&cluster, &work, troubles.damage.is_absent());
         stable::check_in_sync(&cluster, &work);
+        if is_tiered && !kinds.has(Kind::MissingFile) {
+            tiers::check_local_starts(&cluster);
+        }
         troubles.end_due(&cluster);
         start_some(&mut cluster, 2);
         if let Length::Minutes(_) = length
@@ -167,6 +179,7 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
         .brokers()
         .for_each(|id| cluster.count_storage_effects(id));
     cluster.coverage.merge(&work.records.coverage);
+    (cluster.bucket.iter()).for_each(|it| cluster.coverage.merge(&it.coverage));
     cluster.coverage.merge(&logged_effects::take());
     // It knows the work, which knows the control plane.
     cluster.control.borrow_mut().witness = None;
@@ -237,6 +250,7 @@ fn witness(cluster: &Cluster, work: &Rc<Work>) {
         }
         service.saw(command, response, state);
         deleted.saw(command, response, state);
+        tiers::saw(command, response, state);
         elections.saw(command, state);
     };
     cluster.control.borrow_mut().witness = Some(Box::new(saw));
@@ -264,6 +278,7 @@ fn start_some(cluster: &mut Cluster, one_in: u64) {
 fn recover(cluster: &mut Cluster, work: &Rc<Work>, troubles: &mut Troubles) {
     cluster.control.borrow_mut().loses_one_in = 0;
     cluster.simulation.set_faults(FaultPlan::default());
+    cluster.bucket.iter().for_each(|it| it.is_faulty.set(false));
     let balances = work.habits.kinds.has(Kind::Balancing);
     if balances {
         (cluster.brokers()).for_each(|id| balancing::reactivate(cluster, id));
@@ -312,6 +327,7 @@ fn recover(cluster: &mut Cluster, work: &Rc<Work>, troubles: &mut Troubles) {
         await_write_back(cluster);
     }
     replicas::check(cluster, work);
+    tiers::check_swept(cluster);
     compaction::check_running(cluster, work, true);
     compaction::check_final(cluster, work);
     if work.habits.kinds.has(Kind::Compaction) && work.habits.factor > 1 {

@@ -193,11 +193,22 @@ fn draw_configs(
     if is_keyed {
         configs.extend(keyed::draw_topic_configs(customer));
     }
+    let is_tiered = kinds.has(Kind::Tiering) && !is_keyed && customer.draw(5) > 0;
+    if is_tiered {
+        let local = [
+            ("local.retention.bytes", "1"),
+            ("local.retention.ms", "300"),
+        ];
+        configs.extend([
+            ("remote.storage.enable", "true"),
+            local[customer.draw(2) as usize],
+        ]);
+    }
     if kinds.has(Kind::Recycling) {
         configs.extend([("segment.bytes", "1048576"), ("retention.bytes", "1500000")]);
         return configs;
     }
-    if is_keyed {
+    if is_keyed || is_tiered {
         configs.push(("segment.ms", one_of(["100", "300", "1000"])));
     } else if kinds != Kinds::NONE && customer.draw(4) > 0 {
         configs.push(("segment.ms", one_of(["300", "1000", "3000"])));

@@ -54,7 +54,14 @@ impl Rig {
             keeps_memory: seed % 2 == 1,
             ..SimOptions::seeded(seed)
         };
-        let cluster = Cluster::with_control(ControlPlane::at(level), options, BROKERS, 1, None);
+        let is_tiered = configs.contains(&("remote.storage.enable", "true"));
+        let cluster = Cluster::with_store(
+            ControlPlane::at(level),
+            options,
+            (BROKERS, 1),
+            None,
+            is_tiered,
+        );
         cluster.pass(1_000);
         let place = Place {
             id: TopicId([1; 16]),
@@ -277,7 +284,7 @@ impl Rig {
         self.cluster.clients.now().nanos_since(begun) / 1_000_000
     }
 
-    fn retry<T>(
+    pub(crate) fn retry<T>(
         &mut self,
         what: &str,
         attempt: impl AsyncFn(&mut Customer, &Place) -> Option<T>,

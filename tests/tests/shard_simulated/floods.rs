@@ -128,6 +128,8 @@ fn replies_that_find_an_inbox_full_arrive_once_there_is_room() {
         metrics: Metrics::new().unwrap(),
         opening: Arc::default(),
         is_unclean_restart: false,
+        object_store: Default::default(),
+        stored_index: Arc::default(),
         log_shared: LogShared::new(
             Vec::new(),
             SpareSegments::new(DATA.into(), 0, 64 * 1024),

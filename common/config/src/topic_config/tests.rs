@@ -121,7 +121,7 @@ fn values_are_read_as_kafka_reads_them() {
         ("cleanup.policy", "COMPACT"),
         ("min.cleanable.dirty.ratio", "NaN"),
         ("compression.gzip.level", "0"),
-        ("remote.storage.enable", "true"),
+        ("remote.storage.enable", "yes"),
         ("max.message.bytes", "2147483648"),
     ] {
         assert!(check_topic_config(name, value).is_err(), "{name}={value}");

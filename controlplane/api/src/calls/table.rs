@@ -36,6 +36,7 @@ use crate::security::quota::QuotaChange;
 use crate::security::scram::UserChange;
 use crate::security::{Endpoint, SecuritySummary};
 use crate::storage_health::{StorageChange, StorageHealth};
+use crate::tiering::TierChange;
 use crate::transactions::record::TransactionChange;
 use crate::transactions::{
     PartitionId, ResolutionsWithOwners, StableOffsets, TransactionPage, TransactionSummary,
@@ -110,6 +111,12 @@ calls! {
         -> Vec<PartitionHealth> [partitions.as_ref()?], META, Level::REPLICA_REPORTS;
     /// An elected leader serves a replicated partition only once this has succeeded. At most `REPORTS_MAX` partitions.
     48 BeginEpochs { broker: RegisteredBroker, epochs: Vec<NewEpoch> } -> Vec<EpochOutcome> [epochs], META, Level::RECOVERY;
+    /// Commits manifests and log starts of tiered partitions that the broker leads.
+    53 ChangeTiers { broker: RegisteredBroker, changes: Vec<TierChange> } -> Results [changes], META, Level::TIERING;
+    /// A request to the object store has failed. It is not stored.
+    54 ReportStoreFailure { broker: BrokerId, text: String } -> (), META, Level::TIERING;
+    /// The recent ones, by broker id.
+    55 DescribeStoreFailures -> BTreeMap<String, String>, META, Level::TIERING;
     /// Linearizable.
     49 DescribeRecovery -> Vec<PartitionRecovery>, META, Level::RECOVERY;
     /// Linearizable.

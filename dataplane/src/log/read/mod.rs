@@ -4,6 +4,6 @@ pub(crate) mod batches;
 pub(crate) mod corruption;
 pub(crate) mod lookup;
 pub(crate) mod reader;
-mod records;
+pub(crate) mod records;
 mod walk;
 mod window;

@@ -103,10 +103,10 @@ impl<I: Io> Log<I> {
         !self.0.producers.borrow().transactions.open().is_empty()
     }
 
-    /// What a follower that starts at `offset` cannot derive about transactional producers, for [`Log::begin_with_producers`]. Empty if
-    /// there is nothing.
+    /// What a follower that starts at `offset` cannot derive about transactional producers, for [`Log::begin_with_producers`]. A tiered
+    /// log adds the idempotent ones. Empty if there is nothing.
     pub fn producer_snapshot(&self, offset: Offset) -> Vec<u8> {
-        let producers = self.0.producers.borrow().transactional_before(offset);
+        let producers = (self.0.producers.borrow()).before(offset, self.config().is_tiered);
         if producers == Default::default() {
             return Vec::new();
         }

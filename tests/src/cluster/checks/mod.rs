@@ -9,4 +9,5 @@ pub mod replicas;
 pub mod service;
 pub mod stable;
 pub mod table;
+pub mod tiers;
 pub mod transactions;

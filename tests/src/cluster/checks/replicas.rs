@@ -35,7 +35,8 @@ fn compare(cluster: &Cluster, work: &Work, place: &Place) -> bool {
     let starts = replicas.iter().map(|(_, replica)| replica.log_start());
     let start = starts.max().unwrap();
     let now_ms = cluster.clients.wall_clock_ms();
-    work.records.check_log_start(place, start.0, now_ms);
+    let earliest = replicas.iter().map(|(_, it)| it.earliest_offset().0).max();
+    (work.records).check_log_start(place, earliest.unwrap(), now_ms);
     let is_compacted = work.records.may_be_compacted(place);
     let mut first = None;
     for (id, replica) in &replicas {

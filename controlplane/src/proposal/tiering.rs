@@ -1,0 +1,63 @@
+//! Checks on tiered storage that need the feature level or a topic's other configs.
+
+use crate::meta::config_items;
+use config_tables::topic_config::{REMOTE_STORAGE_ENABLE, check_tiering, enables_tiering};
+use control_api::image::MetadataImage;
+use control_api::level::Level;
+use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError};
+use std::collections::BTreeMap;
+
+type Configs = BTreeMap<String, String>;
+
+/// Checks the configs that a topic is to have instead of `current`.
+pub(super) fn check(
+    image: &MetadataImage,
+    current: &Configs,
+    wanted: &Configs,
+) -> Result<(), ControlError> {
+    let (level, needed) = (image.feature_level, Level::TIERING);
+    let is_wanted = (wanted.iter()).any(|(name, value)| enables_tiering(name, value));
+    if is_wanted && level < needed {
+        return Err(ControlError::InvalidConfig(format!(
+            "{REMOTE_STORAGE_ENABLE} needs feature level {needed}, and the cluster is at {level}"
+        )));
+    }
+    let no_defaults = Configs::new();
+    let defaults = image.broker_configs.get(&None).unwrap_or(&no_defaults);
+    check_tiering(current, wanted, defaults).map_err(ControlError::InvalidConfig)
+}
+
+pub(super) fn check_change(
+    image: &MetadataImage,
+    current: &Configs,
+    change: &ConfigChange,
+    list_defaults: &Configs,
+) -> Result<(), ControlError> {
+    if !matches!(change.resource, ConfigResource::Topic(_)) {
+        return Ok(());
+    }
+    let mut wanted = match change.replace_all {
+        true => Configs::new(),
+        false => current.clone(),
+    };
+    for operation in &change.operations {
+        let list = |name: &String| {
+            let value = wanted.get(name).or(list_defaults.get(name));
+            value.cloned().unwrap_or_default()
+        };
+        match operation {
+            ConfigOperation::Set(name, value) => wanted.insert(name.clone(), value.clone()),
+            ConfigOperation::Delete(name) => wanted.remove(name),
+            ConfigOperation::Append(name, value) => {
+                let items = Vec::from_iter(config_items(&format!("{},{value}", list(name))));
+                wanted.insert(name.clone(), items.join(","))
+            }
+            ConfigOperation::Subtract(name, value) => {
+                let mut items = Vec::from_iter(config_items(&list(name)));
+                config_items(value).for_each(|removed| items.retain(|it| *it != removed));
+                wanted.insert(name.clone(), items.join(","))
+            }
+        };
+    }
+    check(image, current, &wanted)
+}

@@ -1,0 +1,272 @@
+//! [`ObjectStore`] for S3 and for a directory, through the `object_store` crate on threads of its own.
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use futures::channel::oneshot;
+use futures::future::{self, Either};
+use futures::{StreamExt, stream};
+use object_store::aws::AmazonS3Builder;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{GetOptions, ObjectStoreExt, RetryConfig};
+use tokio::runtime::{Builder, Runtime};
+
+use super::{Cause, ObjectStore, StoreError, StoreFuture};
+use crate::io::{Buffer, Slice};
+
+/// Short, because the callers retry too, and report a failure only when they see it.
+const RETRIES_MAX: usize = 3;
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// No object that a broker writes is so large.
+const GET_BYTES_MAX: u64 = 64 << 20;
+const FILE_THREADS_MAX: usize = 16;
+const ERROR_CHARS_MAX: usize = 500;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StoreConfig {
+    Directory(PathBuf),
+    S3 {
+        bucket: String,
+        prefix: String,
+        /// `None` for AWS.
+        endpoint: Option<String>,
+        region: Option<String>,
+        /// `None`: ask the instance's or the container's metadata service.
+        keys: Option<AccessKeys>,
+    },
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub struct AccessKeys {
+    pub id: String,
+    pub secret: String,
+    pub session_token: Option<String>,
+}
+
+impl fmt::Debug for AccessKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AccessKeys")
+    }
+}
+
+impl fmt::Display for StoreConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            StoreConfig::Directory(path) => path.display().fmt(f),
+            StoreConfig::S3 { bucket, prefix, .. } => write!(f, "s3://{bucket}/{prefix}"),
+        }
+    }
+}
+
+/// Clones share the connections and the threads.
+#[derive(Clone)]
+pub struct StoreClient {
+    store: Arc<dyn object_store::ObjectStore>,
+    threads: Arc<Threads>,
+}
+
+/// A runtime whose drop does not wait for a hung file system.
+struct Threads(Option<Runtime>);
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        self.0
+            .take()
+            .into_iter()
+            .for_each(Runtime::shutdown_background);
+    }
+}
+
+impl StoreClient {
+    /// Sends no request. The threads may use the same cores as the caller, so call it before pinning.
+    pub fn open(config: &StoreConfig, threads: usize) -> io::Result<StoreClient> {
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(threads)
+            .max_blocking_threads(FILE_THREADS_MAX)
+            .thread_name("object-store")
+            .enable_all()
+            .build()?;
+        Ok(StoreClient {
+            store: build(config).map_err(|error| io::Error::other(convert(error)))?,
+            threads: Arc::new(Threads(Some(runtime))),
+        })
+    }
+
+    /// Dropping the returned future cancels the request.
+    fn run<T: Send + 'static>(
+        &self,
+        request: impl Future<Output = Result<T, StoreError>> + Send + 'static,
+    ) -> StoreFuture<T> {
+        let (mut sender, receiver) = oneshot::channel();
+        if let Some(runtime) = &self.threads.0 {
+            runtime.spawn(async move {
+                let result = match future::select(Box::pin(request), sender.cancellation()).await {
+                    Either::Left((result, _)) => result,
+                    Either::Right(_) => return,
+                };
+                // The caller may have gone since.
+                let _ = sender.send(result);
+            });
+        }
+        let stopped = |_| Err(Cause::Unavailable.error("the store's client has stopped"));
+        Box::pin(async move { receiver.await.unwrap_or_else(stopped) })
+    }
+}
+
+fn build(config: &StoreConfig) -> object_store::Result<Arc<dyn object_store::ObjectStore>> {
+    match config {
+        StoreConfig::Directory(path) => {
+            let store = LocalFileSystem::new_with_prefix(path)?;
+            Ok(Arc::new(
+                store.with_fsync(true).with_automatic_cleanup(true),
+            ))
+        }
+        StoreConfig::S3 {
+            bucket,
+            prefix,
+            endpoint,
+            region,
+            keys,
+        } => {
+            // It fails if there is a default already.
+            let _ = rustls::crypto::ring::default_provider().install_default();
+            let mut builder = match keys {
+                Some(keys) => with_keys(keys),
+                None => AmazonS3Builder::from_env(),
+            };
+            if let Some(endpoint) = endpoint {
+                builder = builder.with_allow_http(endpoint.starts_with("http://"));
+                builder = builder.with_endpoint(endpoint);
+            }
+            if let Some(region) = region {
+                builder = builder.with_region(region);
+            }
+            let retry = RetryConfig {
+                max_retries: RETRIES_MAX,
+                retry_timeout: RETRY_TIMEOUT,
+                ..RetryConfig::default()
+            };
+            let store = builder.with_bucket_name(bucket).with_retry(retry).build()?;
+            Ok(Arc::new(PrefixStore::new(store, Path::parse(prefix)?)))
+        }
+    }
+}
+
+fn with_keys(keys: &AccessKeys) -> AmazonS3Builder {
+    let builder = AmazonS3Builder::new()
+        .with_access_key_id(&keys.id)
+        .with_secret_access_key(&keys.secret);
+    match &keys.session_token {
+        Some(token) => builder.with_token(token),
+        None => builder,
+    }
+}
+
+impl ObjectStore for StoreClient {
+    fn put(&self, name: String, bytes: Vec<u8>) -> StoreFuture<()> {
+        let store = self.store.clone();
+        self.run(async move {
+            let put = store.put(&name.into(), bytes.into()).await;
+            put.map(drop).map_err(convert)
+        })
+    }
+
+    fn get(&self, name: String, range: Option<Range<u64>>) -> StoreFuture<Slice> {
+        let store = self.store.clone();
+        self.run(async move {
+            let options = GetOptions {
+                range: range.map(Into::into),
+                ..GetOptions::default()
+            };
+            let found = store.get_opts(&name.as_str().into(), options).await;
+            let found = found.map_err(convert)?;
+            if found.range.end.saturating_sub(found.range.start) > GET_BYTES_MAX {
+                return Err(Cause::Corrupt.error(format!("{name} is too large")));
+            }
+            let bytes = found.bytes().await.map_err(convert)?;
+            let buffer = Buffer::allocate(bytes.len());
+            let mut buffer = buffer.ok_or_else(|| Cause::Unavailable.error("out of memory"))?;
+            buffer.extend_from_slice(&bytes);
+            Ok(buffer.slice(0..bytes.len()))
+        })
+    }
+
+    fn list(&self, directory: String) -> StoreFuture<Vec<String>> {
+        let store = self.store.clone();
+        self.run(async move {
+            let listed = store.list_with_delimiter(Some(&directory.into())).await;
+            let listed = listed.map_err(convert)?;
+            let objects = listed.objects.iter().map(|it| &it.location);
+            let names = objects.chain(&listed.common_prefixes);
+            Ok(Vec::from_iter(
+                names.filter_map(Path::filename).map(str::to_owned),
+            ))
+        })
+    }
+
+    fn delete(&self, names: Vec<String>) -> StoreFuture<()> {
+        let store = self.store.clone();
+        self.run(async move {
+            let paths = stream::iter(names).map(|name| Ok(Path::from(name)));
+            let mut results = store.delete_stream(paths.boxed());
+            while let Some(result) = results.next().await {
+                match result {
+                    Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+                    Err(error) => return Err(convert(error)),
+                }
+            }
+            Ok(())
+        })
+    }
+}
+
+fn convert(error: object_store::Error) -> StoreError {
+    let mut text = error.to_string();
+    let mut source: &dyn std::error::Error = &error;
+    while let Some(next) = source.source() {
+        source = next;
+    }
+    // The message of a connection error lacks the reason.
+    if !text.contains(&source.to_string()) {
+        text = format!("{text}: {source}");
+    }
+    let cause = match error {
+        object_store::Error::NotFound { .. } => Cause::NotFound,
+        object_store::Error::PermissionDenied { .. }
+        | object_store::Error::Unauthenticated { .. } => Cause::Denied,
+        // The errors of listings and deletions are not classified.
+        _ if text.contains("403 Forbidden") => Cause::Denied,
+        _ => Cause::Unavailable,
+    };
+    cause.error(without_body(&text))
+}
+
+/// Keeps only the error code of an S3 response. The rest may repeat the access key and the session token.
+fn without_body(text: &str) -> String {
+    let (head, body) = text.split_once('<').unwrap_or((text, ""));
+    let code = body.split_once("<Code>").map_or("", |(_, rest)| rest);
+    let code = code.chars().take_while(char::is_ascii_alphanumeric);
+    let chars = head.chars().filter(|it| !it.is_control());
+    chars.chain(code).take(ERROR_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_keeps_the_code_of_a_response_but_not_its_credentials() {
+        let text = "status 403 Forbidden: <?xml version=\"1.0\"?>\n<Error><Code>SignatureDoesNotMatch</Code>\
+                    <AWSAccessKeyId>AKIAEXAMPLE</AWSAccessKeyId></Error>";
+        assert_eq!(
+            without_body(text),
+            "status 403 Forbidden: SignatureDoesNotMatch"
+        );
+        assert_eq!(without_body("refused\n"), "refused");
+    }
+}

@@ -1,0 +1,66 @@
+//! The producer state that a log cannot derive from its own batches, because it starts after theirs.
+
+use std::collections::VecDeque;
+
+use super::{Producer, ProducerBatch, Producers};
+use crate::log::types::Offset;
+
+impl Producers {
+    pub(crate) fn before(&self, offset: Offset, is_tiered: bool) -> Producers {
+        match is_tiered {
+            true => self.all_before(offset),
+            false => self.transactional_before(offset),
+        }
+    }
+
+    /// What a log that starts at `offset` cannot derive about the transactional producers. Each keeps its last batch before it.
+    pub(crate) fn transactional_before(&self, offset: Offset) -> Producers {
+        let all = &self.transactions;
+        let is_transactional =
+            |id: &i64| all.open().contains_key(id) || all.last_markers.contains_key(id);
+        let states = self.iter().filter(|(id, _)| is_transactional(id));
+        let states = states.filter_map(|(id, producer)| {
+            let last = producer
+                .batches
+                .back()
+                .filter(|it| it.last_offset < offset)?;
+            Some((
+                id,
+                Producer {
+                    batches: [*last].into(),
+                    in_row: self.stored_row(producer),
+                    ..*producer
+                },
+            ))
+        });
+        Producers {
+            states: states.collect(),
+            transactions: all.before(offset),
+            ..Producers::default()
+        }
+    }
+
+    /// As [`Producers::transactional_before`], with the idempotent producers too. In a tiered log their earlier batches can still be
+    /// read, so a retry of one must be recognized.
+    fn all_before(&self, offset: Offset) -> Producers {
+        let transactional = self.transactional_before(offset);
+        let states = self.iter().filter_map(|(id, producer)| {
+            let batches = producer.batches.iter().copied();
+            let (batches, later): (VecDeque<_>, VecDeque<_>) =
+                batches.partition(|it| it.last_offset < offset);
+            let records = |it: &ProducerBatch| it.last_offset.0 - it.base_offset.0 + 1;
+            let later_records = later.iter().map(records).sum::<i64>();
+            let in_row = (i64::from(self.stored_row(producer)) - later_records).max(0) as u32;
+            let earlier = Producer {
+                batches,
+                in_row,
+                ..*producer
+            };
+            (!earlier.batches.is_empty()).then_some((id, earlier))
+        });
+        Producers {
+            states: states.collect(),
+            ..transactional
+        }
+    }
+}

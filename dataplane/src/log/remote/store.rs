@@ -1,0 +1,155 @@
+//! A shard's requests to the object store, with timeouts, rate limits, metrics and a log line for failures.
+
+use std::cell::Cell;
+use std::fmt::Display;
+use std::ops::Range;
+use std::rc::Rc;
+
+use crate::io::objects::{Cause, ObjectStore, StoreError, StoreFuture};
+use crate::io::{Instant, Io, Slice};
+use crate::metrics::tiering::TieringMetrics;
+use crate::task::log_limit::LogLimit;
+use crate::task::select;
+
+/// For a request with all the retries of its client.
+const TIMEOUT_MS: u64 = 60_000;
+/// A listing takes one request for each thousand objects.
+const LIST_TIMEOUT_MS: u64 = 600_000;
+/// A request that waits for its rate notices a new one after this long.
+const RATE_REVIEW_MS: u64 = 1_000;
+
+pub(crate) struct Store<I: Io> {
+    io: I,
+    objects: Option<Rc<dyn ObjectStore>>,
+    pub(crate) metrics: TieringMetrics,
+    pub(crate) upload_rate: Rate,
+    pub(crate) read_rate: Rate,
+    failure_lines: LogLimit,
+    last_failure: Cell<Option<StoreError>>,
+}
+
+/// A limit in bytes per second. A request may start once those before it are paid for.
+#[derive(Default)]
+pub(crate) struct Rate {
+    /// 0 for no limit.
+    bytes_per_second: Cell<u64>,
+    paid_at: Cell<Instant>,
+}
+
+impl Rate {
+    pub(crate) fn set(&self, bytes_per_second: u64) {
+        if self.bytes_per_second.replace(bytes_per_second) != bytes_per_second {
+            self.paid_at.take();
+        }
+    }
+
+    pub(crate) fn bytes_per_second(&self) -> usize {
+        match self.bytes_per_second.get() {
+            0 => usize::MAX,
+            rate => rate as usize,
+        }
+    }
+
+    /// Whether a request would have to wait now.
+    pub(crate) fn is_exhausted(&self, now: Instant) -> bool {
+        now < self.paid_at.get()
+    }
+
+    pub(crate) async fn admit<I: Io>(&self, io: &I, bytes: usize) {
+        while self.is_exhausted(io.now()) {
+            let review = io.now().after_ms(RATE_REVIEW_MS);
+            io.sleep_until(review.min(self.paid_at.get())).await;
+        }
+        let nanos = (bytes as u64 * 1_000_000_000).checked_div(self.bytes_per_second.get());
+        self.paid_at.set(io.now().after_nanos(nanos.unwrap_or(0)));
+    }
+}
+
+impl<I: Io> Store<I> {
+    pub(crate) fn new(
+        io: I,
+        objects: Option<Rc<dyn ObjectStore>>,
+        metrics: TieringMetrics,
+    ) -> Self {
+        Store {
+            io,
+            objects,
+            metrics,
+            upload_rate: Rate::default(),
+            read_rate: Rate::default(),
+            failure_lines: LogLimit::default(),
+            last_failure: Cell::default(),
+        }
+    }
+
+    pub(crate) fn is_configured(&self) -> bool {
+        self.objects.is_some()
+    }
+
+    /// The last failure since the previous call.
+    pub(crate) fn take_failure(&self) -> Option<StoreError> {
+        self.last_failure.take()
+    }
+
+    pub(crate) async fn put(&self, name: String, bytes: Vec<u8>) -> Result<(), StoreError> {
+        let length = bytes.len() as u64;
+        let put = self.send("put", TIMEOUT_MS, |store| store.put(name, bytes));
+        put.await?;
+        self.metrics.uploaded_bytes.inc_by(length);
+        Ok(())
+    }
+
+    /// Reads an object or a range of it. `decode` must check what it gets.
+    pub(crate) async fn get<T, E: Display>(
+        &self,
+        name: String,
+        range: Option<Range<u64>>,
+        decode: impl FnOnce(Slice) -> Result<T, E>,
+    ) -> Result<T, StoreError> {
+        let get = self.send("get", TIMEOUT_MS, |store| store.get(name.clone(), range));
+        let bytes = get.await?;
+        self.metrics.downloaded_bytes.inc_by(bytes.len() as u64);
+        let corrupt = |error| Cause::Corrupt.error(format!("cannot read {name}: {error}"));
+        decode(bytes).map_err(|error| self.report("get", corrupt(error)))
+    }
+
+    pub(crate) async fn list(&self, directory: String) -> Result<Vec<String>, StoreError> {
+        self.send("list", LIST_TIMEOUT_MS, |store| store.list(directory))
+            .await
+    }
+
+    pub(crate) async fn delete(&self, names: Vec<String>) -> Result<(), StoreError> {
+        let count = names.len() as u64;
+        let delete = self.send("delete", TIMEOUT_MS, |store| store.delete(names));
+        delete.await?;
+        self.metrics.deleted_objects.inc_by(count);
+        Ok(())
+    }
+
+    async fn send<T>(
+        &self,
+        operation: &'static str,
+        timeout_ms: u64,
+        request: impl FnOnce(&dyn ObjectStore) -> StoreFuture<T>,
+    ) -> Result<T, StoreError> {
+        let Some(objects) = &self.objects else {
+            let text = "this broker was started without --tiered-store";
+            return Err(self.report(operation, Cause::NotConfigured.error(text)));
+        };
+        self.metrics.requests.with_label_values(&[operation]).inc();
+        let deadline = self.io.now().after_ms(timeout_ms);
+        let result = select::until(&self.io, deadline, request(&**objects)).await;
+        let late = || Err(Cause::Unavailable.error(format!("no response in {timeout_ms} ms")));
+        (result.unwrap_or_else(late)).map_err(|error| self.report(operation, error))
+    }
+
+    pub(super) fn report(&self, operation: &str, error: StoreError) -> StoreError {
+        let cause = error.cause.name();
+        self.metrics.errors.with_label_values(&[cause]).inc();
+        if let Some(suppressed) = self.failure_lines.allow(self.io.now()) {
+            tracing::warn!(operation, cause, %error, suppressed, "a request to the object store failed");
+        }
+        self.last_failure.set(Some(error.clone()));
+        error
+    }
+}

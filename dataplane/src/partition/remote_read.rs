@@ -1,0 +1,55 @@
+//! Serves a fetch from below the local start. It never waits for the store, so the other partitions of the fetch do not either.
+
+use std::rc::Rc;
+
+use control_api::tiering::RemoteLog;
+use wire::ErrorCode;
+
+use super::Partition;
+use crate::io::Io;
+use crate::log::Offset;
+use crate::log::remote::cache::{Miss, Waiter};
+use crate::log::remote::reader::{RemoteQuery, RemoteRead};
+use crate::log::remote::tier::RemoteTier;
+
+pub(super) enum RemoteOutcome {
+    Read(RemoteRead),
+    /// The partition's watches report when to read again.
+    Loading,
+    /// No tier has the offsets up to the local start.
+    Gap,
+}
+
+pub(super) fn read<I: Io>(
+    tier: &RemoteTier<I>,
+    partition: &Partition<I>,
+    query: RemoteQuery,
+) -> Result<RemoteOutcome, ErrorCode> {
+    let waiter: Rc<dyn Waiter> = partition.leadership.clone();
+    let reader = partition.tiering().reader(tier);
+    match reader.map(|it| it.read(query, &waiter)) {
+        Some(Ok(Some(read))) => Ok(RemoteOutcome::Read(read)),
+        Some(Err(Miss::Loading | Miss::Full)) => Ok(RemoteOutcome::Loading),
+        // The store has logged and counted it.
+        Some(Err(Miss::Failed(_))) => Err(ErrorCode::KafkaStorageError),
+        Some(Ok(None)) if partition.leads() => Ok(RemoteOutcome::Gap),
+        None if partition.leads() => Err(ErrorCode::OffsetOutOfRange),
+        // A follower deletes what its leader has deleted, possibly before its metadata shows the upload.
+        Some(Ok(None)) | None => Err(ErrorCode::OffsetNotAvailable),
+    }
+}
+
+/// Whether a follower has deleted more than its metadata explains. It then knows neither the log start nor the last stable offset.
+#[inline]
+pub(super) fn lacks_metadata<I: Io>(partition: &Partition<I>) -> bool {
+    let is_behind = |remote: RemoteLog| remote.end() < partition.log_start().0;
+    partition.earliest_offset() < partition.log_start()
+        && !partition.leads()
+        && partition.tiering().remote().is_some_and(is_behind)
+}
+
+/// Whether an offset is not in the local log, and may be in the remote tier.
+#[inline]
+pub(super) fn is_remote<I: Io>(partition: &Partition<I>, offset: Offset) -> bool {
+    offset < partition.log_start() && offset >= Offset(0) && partition.log().config().is_tiered
+}

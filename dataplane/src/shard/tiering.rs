@@ -1,0 +1,332 @@
+//! The task that looks after a shard's tiered partitions (`docs/internals/tiering.md`).
+//!
+//! A leader commits its log start, uploads closed segments and expires objects. Every replica lets local retention remove what the
+//! broker's stored metadata shows as uploaded. Without a store and tiered partitions, the task sleeps.
+
+mod garbage;
+mod job;
+mod sweep;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+
+use config_tables::topic_config::{
+    REMOTE_COPY_BYTES_PER_SECOND, REMOTE_FETCH_BYTES_PER_SECOND, broker_value,
+};
+use control_api::calls::ReportStoreFailure;
+use control_api::ids::BrokerEpoch;
+use control_api::level::Level;
+use control_api::tiering::{CHANGES_MAX, RemoteLog, TierChange};
+
+use self::garbage::Garbage;
+use self::job::{Job, JobError};
+use self::sweep::Sweeper;
+use crate::io::{Instant, Io};
+use crate::log::Offset;
+use crate::log::remote::upload::upload_end;
+use crate::partition::Partition;
+use crate::partition::routes::PartitionKey;
+use crate::shard::Shard;
+use crate::shard::reconcile::configs_of_broker;
+use crate::shard::slots::renew_slot;
+use crate::task::log_limit::LogLimit;
+use crate::task::pace::Pace;
+use crate::task::select;
+
+const REVIEW_MS: u64 = 1_000;
+const JOBS_MAX: usize = 16;
+/// The pause after a failed job doubles up to this.
+const BACKOFF_MS_MAX: u64 = 8_000;
+
+struct Task<I: Io> {
+    shard: Rc<Shard<I>>,
+    garbage: Rc<Garbage<I>>,
+    sweeper: Rc<Sweeper<I>>,
+    tracked: RefCell<BTreeMap<PartitionKey, Rc<Tracked>>>,
+    /// Partitions whose job is due.
+    queue: RefCell<VecDeque<(PartitionKey, Rc<Tracked>)>>,
+    running_jobs: Cell<usize>,
+    /// This shard's part of the broker's gauges.
+    shown: Cell<Totals>,
+    failure_lines: LogLimit,
+}
+
+#[derive(Default)]
+struct Tracked {
+    has_job: Cell<bool>,
+    /// Its local log is being aligned or trimmed.
+    is_changing: Cell<bool>,
+    backoff_ms: Cell<u64>,
+    retry_at: Cell<Instant>,
+    was_leading: Cell<bool>,
+    /// The end that local retention was last given.
+    released: Cell<(u64, Offset)>,
+    unstored: Cell<Option<Unstored>>,
+}
+
+/// A remote tier that counts for local retention once the broker has stored the metadata that showed it.
+#[derive(Clone, Copy)]
+struct Unstored {
+    remote: RemoteLog,
+    index: u64,
+    /// After a restore of the controllers, later metadata may lack the upload. Brokers register again then.
+    registration: Option<BrokerEpoch>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Totals {
+    remote_bytes: i64,
+    pending_bytes: i64,
+    failing: i64,
+}
+
+/// Runs until the shard stops.
+pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
+    let garbage = Garbage::new(shard.clone());
+    let task = Rc::new(Task {
+        sweeper: Sweeper::new(shard.clone(), garbage.clone()),
+        shard: shard.clone(),
+        garbage,
+        tracked: RefCell::default(),
+        queue: RefCell::default(),
+        running_jobs: Cell::new(0),
+        shown: Cell::default(),
+        failure_lines: LogLimit::default(),
+    });
+    let (io, inbox) = (&shard.io, &shard.partitions.tier_inbox);
+    let has_store = shard.partitions.remote.store.is_configured();
+    if has_store {
+        io.spawn(task.garbage.clone().run());
+        io.spawn(task.sweeper.clone().run());
+    }
+    let mut next_review = io.now();
+    while !shard.stopping.get() {
+        let seen = inbox.changed.generation();
+        let mut keys = inbox.take();
+        let is_review = io.now() >= next_review;
+        if is_review {
+            next_review = io.now().after_ms(REVIEW_MS);
+            keys.extend(task.tracked.borrow().keys());
+            task.set_rates();
+        }
+        let (mut totals, mut starts, mut pace) = (Totals::default(), Vec::new(), Pace::default());
+        for key in keys {
+            starts.extend(task.visit(key, &mut totals));
+            pace.steps(8).await;
+        }
+        if is_review {
+            task.publish(totals);
+        }
+        task.start_jobs();
+        if is_review {
+            report_failure(&shard).await;
+        }
+        for changes in starts.chunks(CHANGES_MAX) {
+            // The control link reports unreachable controllers, and the next review tries again.
+            job::commit(&shard, changes.to_vec()).await;
+        }
+        let changed = inbox.changed.changed_since(seen);
+        let is_idle = is_review && !has_store && task.tracked.borrow().is_empty();
+        match is_idle {
+            true => changed.await,
+            false => drop(select::until(io, next_review, changed).await),
+        }
+    }
+}
+
+/// For `status`. If the report is lost, the next failure is reported.
+async fn report_failure<I: Io>(shard: &Shard<I>) {
+    if let Some(error) = shard.partitions.remote.store.take_failure()
+        && shard.image().feature_level >= Level::TIERING
+    {
+        let (broker, text) = (shard.broker, format!("{}: {error}", error.cause.name()));
+        let _ = shard
+            .peers
+            .call_controller(ReportStoreFailure { broker, text })
+            .await;
+    }
+}
+
+impl<I: Io> Task<I> {
+    /// Returns a log start to commit.
+    fn visit(self: &Rc<Self>, key: PartitionKey, totals: &mut Totals) -> Option<TierChange> {
+        let partition = self.shard.open_partition(key);
+        let Some(partition) = partition.filter(|it| it.log().config().is_tiered) else {
+            self.tracked.borrow_mut().remove(&key);
+            return None;
+        };
+        let tracked = self.tracked.borrow_mut().entry(key).or_default().clone();
+        let (tiering, log) = (partition.tiering(), partition.log());
+        if tiering.needs_alignment() {
+            self.change_log(key, &partition, &tracked);
+        }
+        if let Some(remote) = tiering.remote() {
+            self.release_uploaded(&partition, &tracked, remote);
+        }
+        let leads = partition.leads();
+        if !tracked.was_leading.replace(leads) && leads {
+            // An earlier leader may have left orphans.
+            self.sweeper.schedule(key);
+        }
+        if !leads || partition.is_being_cut() {
+            return None;
+        }
+        let change = |start: Offset| TierChange {
+            topic: key.topic,
+            partition: key.partition as u32,
+            leader_epoch: partition.epoch(),
+            start: start.0,
+            manifest: None,
+        };
+        let Some(job) = Job::plan(&self.shard, key, &partition) else {
+            return Some(change(log.log_start()));
+        };
+        let remote = job.remote;
+        if log.log_start().0 < remote.start {
+            self.change_log(key, &partition, &tracked);
+        }
+        let pending = log.bytes_from(Offset(remote.end()));
+        totals.pending_bytes += pending.saturating_sub(log.bytes_from(upload_end(log))) as i64;
+        totals.remote_bytes += remote.manifest.all.bytes as i64;
+        if !job.has_work() {
+            tracked.backoff_ms.set(0);
+        } else if self.shard.io.now() >= tracked.retry_at.get() && !tracked.has_job.replace(true) {
+            self.queue.borrow_mut().push_back((key, tracked.clone()));
+        }
+        totals.failing += i64::from(tracked.backoff_ms.get() > 0);
+        let start = job.start_without_store();
+        (start.0 > remote.start).then(|| change(start))
+    }
+
+    /// Lets local retention remove what was uploaded. A broker that restarts, and controllers that are restored, begin with the stored
+    /// metadata, which must lead to every record.
+    fn release_uploaded(&self, partition: &Rc<Partition<I>>, tracked: &Tracked, now: RemoteLog) {
+        let registration = self.shard.health.registration.get();
+        let is_current = |it: &Unstored| {
+            it.registration == registration && it.remote.generation == now.generation
+        };
+        if let Some(unstored) = tracked.unstored.take().filter(is_current) {
+            if self.shard.stored_index() < unstored.index {
+                return tracked.unstored.set(Some(unstored));
+            }
+            if partition.tiering().continues(&unstored.remote) {
+                let end = Offset(unstored.remote.end());
+                tracked.released.set((now.generation, end));
+                (self.shard.retention_due.borrow_mut()).push(Rc::downgrade(partition));
+            }
+        }
+        // The log may have been opened again since.
+        let (generation, end) = tracked.released.get();
+        if generation == now.generation {
+            partition.log().set_uploaded_end(end);
+        }
+        if (generation, end.0) != (now.generation, now.end()) {
+            tracked.unstored.set(Some(Unstored {
+                remote: now,
+                index: self.shard.with_image(|image| image.index),
+                registration,
+            }));
+        }
+    }
+
+    /// Aligns the log of a new leader, or deletes a leader's local records below the log start. Followers do as their leader does.
+    fn change_log(
+        self: &Rc<Self>,
+        key: PartitionKey,
+        partition: &Rc<Partition<I>>,
+        tracked: &Rc<Tracked>,
+    ) {
+        if tracked.is_changing.replace(true) {
+            return;
+        }
+        let (task, partition, tracked) = (self.clone(), partition.clone(), tracked.clone());
+        self.shard.io.spawn(async move {
+            let (tiering, log) = (partition.tiering(), partition.log());
+            let aligns = tiering.needs_alignment();
+            let result = if aligns {
+                tracing::warn!(
+                    partition = %partition.identity(), log_end = %log.log_end(), remote_end = tiering.remote().map(|it| it.end()),
+                    "the new leader lacks records that are in the object store; its log continues after them"
+                );
+                tiering.align().await
+            } else if partition.leads() {
+                log.delete_before(partition.earliest_offset()).await
+            } else {
+                Ok(())
+            };
+            if let Err(error) = result {
+                task.report(&partition, "cannot move the local log start", &error);
+                let io = &task.shard.io;
+                io.sleep_until(io.now().after_ms(REVIEW_MS)).await;
+            }
+            tracked.is_changing.set(false);
+            if aligns && !task.shard.stopping.get() {
+                renew_slot(&task.shard, key);
+            }
+        });
+    }
+
+    fn start_jobs(self: &Rc<Self>) {
+        while self.running_jobs.get() < JOBS_MAX {
+            let Some((key, tracked)) = self.queue.borrow_mut().pop_front() else {
+                return;
+            };
+            self.running_jobs.update(|it| it + 1);
+            let task = self.clone();
+            self.shard.io.spawn(async move {
+                task.run_job(key, &tracked).await;
+                tracked.has_job.set(false);
+                task.running_jobs.update(|it| it - 1);
+                task.shard.partitions.tier_inbox.push(key);
+            });
+        }
+    }
+
+    async fn run_job(&self, key: PartitionKey, tracked: &Tracked) {
+        let Some(partition) = self.shard.open_partition(key).filter(|it| it.leads()) else {
+            return;
+        };
+        let Some(job) = Job::plan(&self.shard, key, &partition).filter(Job::has_work) else {
+            return;
+        };
+        let Err(error) = Box::pin(job.run(&self.garbage)).await else {
+            return tracked.backoff_ms.set(0);
+        };
+        self.sweeper.schedule(key);
+        let mut pause_ms = REVIEW_MS;
+        if !matches!(error, JobError::Outdated) {
+            self.report(&partition, "cannot update the remote tier", &error);
+            pause_ms = (2 * tracked.backoff_ms.get()).clamp(REVIEW_MS, BACKOFF_MS_MAX);
+            tracked.backoff_ms.set(pause_ms);
+        }
+        tracked.retry_at.set(self.shard.io.now().after_ms(pause_ms));
+    }
+
+    fn report(&self, partition: &Partition<I>, what: &str, error: &dyn std::fmt::Display) {
+        if let Some(suppressed) = self.failure_lines.allow(self.shard.io.now()) {
+            tracing::warn!(partition = %partition.identity(), %error, suppressed, "{what}; retrying");
+        }
+    }
+
+    fn set_rates(&self) {
+        let configs = configs_of_broker(&self.shard.image(), self.shard.broker);
+        let share = |name| {
+            let rate = broker_value(&configs, name).parse().unwrap_or(u64::MAX);
+            rate.div_ceil(self.shard.peers.count() as u64)
+        };
+        let store = &self.shard.partitions.remote.store;
+        store.upload_rate.set(share(REMOTE_COPY_BYTES_PER_SECOND));
+        store.read_rate.set(share(REMOTE_FETCH_BYTES_PER_SECOND));
+    }
+
+    fn publish(&self, totals: Totals) {
+        let (before, metrics) = (
+            self.shown.replace(totals),
+            &self.shard.metrics.families.tiering,
+        );
+        (metrics.remote_bytes).add(totals.remote_bytes - before.remote_bytes);
+        (metrics.pending_bytes).add(totals.pending_bytes - before.pending_bytes);
+        (metrics.failing_partitions).add(totals.failing - before.failing);
+    }
+}

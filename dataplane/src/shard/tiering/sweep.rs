@@ -1,0 +1,164 @@
+//! Finds dead objects by listing the store: orphans of failed uploads, and the directories of partitions that are no longer tiered.
+//!
+//! No clock decides whether an object is dead. An object is dead once a manifest with its sequence number or a later one is committed
+//! and does not refer to it. A directory is dead once the metadata has passed its generation and does not have it. Both hold for good, so
+//! a broker with old metadata deletes less, and never more.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use control_api::image::MetadataImage;
+
+use super::garbage::Garbage;
+use crate::io::objects::StoreError;
+use crate::io::{Instant, Io};
+use crate::log::remote::format::{Directory, Kind, parse_object};
+use crate::partition::routes::PartitionKey;
+use crate::shard::Shard;
+use crate::task::pace::Pace;
+
+const REVIEW_MS: u64 = 1_000;
+/// A partition without a known reason for a sweep is swept after this many delete delays. A request may arrive at any time.
+const ROUTINE_DELAYS: u64 = 30;
+
+pub(super) struct Sweeper<I: Io> {
+    shard: Rc<Shard<I>>,
+    garbage: Rc<Garbage<I>>,
+    /// When to sweep each partition.
+    scheduled: RefCell<BTreeMap<PartitionKey, Instant>>,
+}
+
+impl<I: Io> Sweeper<I> {
+    pub(super) fn new(shard: Rc<Shard<I>>, garbage: Rc<Garbage<I>>) -> Rc<Self> {
+        Rc::new(Sweeper {
+            shard,
+            garbage,
+            scheduled: RefCell::default(),
+        })
+    }
+
+    /// Sweeps the partition after the delete delay, so that late requests have arrived.
+    pub(super) fn schedule(&self, key: PartitionKey) {
+        self.scheduled
+            .borrow_mut()
+            .insert(key, self.after_delays(1));
+    }
+
+    fn after_delays(&self, count: u64) -> Instant {
+        let delay_ms = self.shard.settings.tiered_delete_delay;
+        self.shard
+            .io
+            .now()
+            .after_ms(count * delay_ms.max(REVIEW_MS))
+    }
+
+    /// The store logs and counts failures, and a sweep that failed is repeated.
+    pub(super) async fn run(self: Rc<Self>) {
+        let (shard, io) = (&self.shard, &self.shard.io);
+        let mut next_cluster_sweep = io.now();
+        while !shard.stopping.get() {
+            io.sleep_until(io.now().after_ms(REVIEW_MS)).await;
+            if self.garbage.take_dropped() {
+                let keys = Vec::from_iter(shard.held.borrow().keys().copied());
+                keys.into_iter().for_each(|key| self.schedule(key));
+            }
+            let (now, mut due) = (io.now(), Vec::new());
+            self.scheduled.borrow_mut().retain(|key, at| {
+                due.extend((*at <= now).then_some(*key));
+                *at > now
+            });
+            for key in due {
+                if let Some(delays) = self.sweep_partition(key).await.unwrap_or(Some(1)) {
+                    let next = self.after_delays(delays);
+                    self.scheduled.borrow_mut().entry(key).or_insert(next);
+                }
+            }
+            if now >= next_cluster_sweep && self.sweeps_cluster() {
+                let _ = self.sweep_cluster().await;
+                // What this sweep has found is deleted before the next one.
+                next_cluster_sweep = self.after_delays(1).after_ms(2 * REVIEW_MS);
+            }
+        }
+    }
+
+    /// Returns after how many delete delays to sweep again; `None` if this broker does not lead the partition.
+    async fn sweep_partition(&self, key: PartitionKey) -> Result<Option<u64>, StoreError> {
+        let (shard, tier) = (&self.shard, &self.shard.partitions.remote);
+        let partition = shard.open_partition(key).filter(|it| it.leads());
+        let tiering = partition.as_ref().map(|it| it.tiering());
+        let Some((remote, directory)) = tiering.and_then(|it| it.remote().zip(it.directory()))
+        else {
+            return Ok(None);
+        };
+        let registration = shard.health.registration.get();
+        let id = remote.manifest.id;
+        let root = tier.load_manifest(&directory, id).await?;
+        let mut live = BTreeSet::from([id]);
+        live.extend(root.pages.iter().chain(&root.objects).map(|it| it.id));
+        for page in &root.pages {
+            let page = tier.load_manifest(&directory, page.id).await?;
+            live.extend(page.objects.iter().map(|it| it.id));
+        }
+        let (mut dead, mut later, mut pace) = (Vec::new(), 0, Pace::default());
+        for name in tier.store.list(directory.name()).await? {
+            match parse_object(&name) {
+                Some((found, _)) if found.sequence > id.sequence => later += 1,
+                Some((found, kind)) if !live.contains(&found) => {
+                    dead.push(directory.object(found, kind));
+                }
+                Some(_) | None => {}
+            }
+            pace.step().await;
+        }
+        if registration != shard.health.registration.get() {
+            return Ok(Some(1));
+        }
+        self.garbage.add(dead);
+        // Objects with a later sequence number may still be committed.
+        Ok(Some(if later == 0 { ROUTINE_DELAYS } else { 1 }))
+    }
+
+    /// One shard of the cluster does it. Two would do no harm.
+    fn sweeps_cluster(&self) -> bool {
+        let shard = &self.shard;
+        let first = |image: &MetadataImage| {
+            let mut brokers = image.brokers.values();
+            brokers.find(|it| !it.fenced).map(|it| it.id)
+        };
+        shard.id.0 == 0
+            && shard.metadata.is_registered()
+            && shard.with_image(first) == Some(shard.broker)
+    }
+
+    async fn sweep_cluster(&self) -> Result<(), StoreError> {
+        let (shard, store) = (&self.shard, &self.shard.partitions.remote.store);
+        let (cluster, mut pace) = (shard.image().cluster_id.clone(), Pace::default());
+        for name in store.list(cluster.clone()).await? {
+            pace.step().await;
+            let Some((generation, topic, partition)) = Directory::parse(&name) else {
+                continue;
+            };
+            let is_dead = |image: &MetadataImage| {
+                let state = image.replica_state(topic, partition);
+                let current = state.and_then(|it| it.remote).map(|it| it.generation);
+                image.index >= generation && current != Some(generation)
+            };
+            if !shard.with_image(is_dead) {
+                continue;
+            }
+            let directory = Directory::new(&cluster, generation, topic, partition);
+            let names = store.list(directory.name()).await?;
+            let mut objects = Vec::from_iter(names.iter().filter_map(|it| parse_object(it)));
+            // Manifests go first, so that none lists a missing object.
+            objects.sort_by_key(|(_, kind)| *kind == Kind::Data);
+            let names = objects
+                .iter()
+                .map(|(id, kind)| directory.object(*id, *kind));
+            if shard.with_image(is_dead) {
+                self.garbage.add(names.collect());
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,121 @@
+//! Every retained offset is in a tier, only a leader commits, no live object is deleted, and in the end no dead one is left.
+
+use std::collections::BTreeSet;
+
+use control_api::image::MetadataImage;
+use control_api::message::Response;
+use controlplane::command::MetaCommand;
+use controlplane::meta::MetaState;
+use dataplane::io::Io;
+
+use crate::cluster::object_store::{Objects, is_marker};
+use crate::cluster::{Cluster, stored};
+
+/// Simulated time within which the store must be clean.
+const SWEEP_MS_MAX: u64 = 60_000;
+
+/// The objects that the committed manifests lead to. Panics if one is missing.
+///
+/// It reads manifests by their documented layout, and not with the broker's code.
+pub fn live_objects(image: &MetadataImage, objects: &Objects) -> BTreeSet<String> {
+    let mut live = BTreeSet::new();
+    for ((topic, partition), state) in image.replica_states.iter() {
+        let Some(remote) = state.remote.filter(|it| it.manifest.id.sequence > 0) else {
+            continue;
+        };
+        let (cluster, generation) = (&image.cluster_id, remote.generation);
+        let directory = format!("{cluster}/{generation:016x}-{topic}-{partition}");
+        let name = |[sequence, random]: [u64; 2], suffix: &str| {
+            let name = format!("{directory}/{sequence:016x}-{random:016x}.{suffix}");
+            assert!(objects.contains_key(&name), "the live {name} is missing");
+            name
+        };
+        let mut manifests = vec![[remote.manifest.id.sequence, remote.manifest.id.random]];
+        while let Some(id) = manifests.pop() {
+            let manifest = name(id, "manifest");
+            let mut rest = &objects[&manifest][6..];
+            take_list(&mut rest, 12);
+            manifests.extend(take_list(&mut rest, 60).into_iter().map(id_of));
+            let data = take_list(&mut rest, 60).into_iter().map(id_of);
+            live.extend(data.map(|id| name(id, "data")));
+            live.insert(manifest);
+        }
+    }
+    live
+}
+
+fn take_list<'a>(bytes: &mut &'a [u8], item_bytes: usize) -> Vec<&'a [u8]> {
+    let (count, rest) = bytes.split_first_chunk().unwrap();
+    let (items, rest) = rest.split_at(u32::from_le_bytes(*count) as usize * item_bytes);
+    *bytes = rest;
+    items.chunks(item_bytes).collect()
+}
+
+fn id_of(entry: &[u8]) -> [u64; 2] {
+    [0, 8].map(|at| u64::from_le_bytes(*entry[at..].first_chunk().unwrap()))
+}
+
+/// Sees a command that was applied, its response, and the state after it.
+pub fn saw(command: &MetaCommand, response: &Response, state: &MetaState) {
+    let (MetaCommand::ChangeTiers { broker, changes }, Response::Done(results)) =
+        (command, response)
+    else {
+        return;
+    };
+    for (change, _) in changes.iter().zip(results).filter(|(_, it)| it.is_ok()) {
+        let record = &state.image().topics[&change.topic].partitions[change.partition as usize];
+        assert!(
+            (record.leader, record.leader_epoch) == (Some(broker.id), change.leader_epoch),
+            "a deposed leader has committed {change:?}"
+        );
+    }
+}
+
+/// No replica has removed a record that is neither uploaded nor deleted. A missing file would look the same.
+pub fn check_local_starts(cluster: &Cluster) {
+    for place in cluster.places() {
+        let control = cluster.control.borrow();
+        let state = (control.image()).replica_state(place.id, place.partition as u32);
+        let Some(remote) = state.and_then(|it| it.remote) else {
+            continue;
+        };
+        for id in cluster.brokers() {
+            let start = stored::replica(cluster, id, &place).map_or(0, |it| it.log_start().0);
+            assert!(
+                start <= remote.end(),
+                "broker {id} has {place} from {start} on, but the store only {remote:?}"
+            );
+        }
+    }
+}
+
+/// Waits until the store has only live objects, and those that a next manifest could still take.
+pub fn check_swept(cluster: &Cluster) {
+    let Some(bucket) = &cluster.bucket else {
+        return;
+    };
+    let dead = || {
+        let (control, objects) = (cluster.control.borrow(), bucket.objects.borrow());
+        let (image, live) = (control.image(), live_objects(control.image(), &objects));
+        let states = image.replica_states.iter();
+        let next = states.filter_map(|((topic, partition), state)| {
+            let remote = state.remote?;
+            let (generation, sequence) = (remote.generation, remote.manifest.id.sequence + 1);
+            Some(format!(
+                "/{generation:016x}-{topic}-{partition}/{sequence:016x}-"
+            ))
+        });
+        let next = Vec::from_iter(next);
+        let is_dead = |name: &&String| {
+            !live.contains(*name)
+                && !is_marker(name)
+                && !next.iter().any(|part| name.contains(part))
+        };
+        objects.keys().find(is_dead).cloned()
+    };
+    let deadline = cluster.clients.now().after_ms(SWEEP_MS_MAX);
+    while let Some(name) = dead() {
+        assert!(cluster.clients.now() < deadline, "{name} is never deleted");
+        cluster.pass(500);
+    }
+}

@@ -1,0 +1,189 @@
+//! An object store whose requests fail, lose their responses, take effect late and return flipped bits.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+
+use dataplane::io::objects::{Cause, ObjectStore, StoreError, StoreFuture};
+use dataplane::io::{Buffer, Instant, Io, Slice};
+use dataplane::log::remote::tier::{ObjectSizes, StoreAccess};
+
+use super::checks::tiers;
+use super::control::ControlPlane;
+use super::coverage::{Coverage, Effect};
+use crate::sim::SimIo;
+
+/// `--tiered-delete-delay` of simulated brokers.
+pub const DELETE_DELAY_MS: u64 = 500;
+
+const LATENCY_MS_MAX: u64 = 20;
+/// The length of an outage, and the delay of a late request.
+const DELAY_MS_MAX: u64 = 5_000;
+/// Of this many requests, one begins an outage and a few meet each other fault.
+const FAULT_DRAWS: u64 = 300;
+/// So small that a short history has several blocks in an object, and several pages.
+const SIZES: ObjectSizes = ObjectSizes {
+    block_bytes: 4 << 10,
+    object_bytes: 12 << 10,
+    page_objects: 3,
+};
+
+pub type Objects = BTreeMap<String, Vec<u8>>;
+
+pub struct Bucket {
+    /// A host that never crashes, so that requests outlive their broker.
+    io: SimIo,
+    control: Rc<RefCell<ControlPlane>>,
+    pub objects: RefCell<Objects>,
+    pub is_faulty: Cell<bool>,
+    pub down_until: Cell<Instant>,
+    pub coverage: Coverage,
+}
+
+/// One broker's way to the bucket.
+struct Connection {
+    io: SimIo,
+    bucket: Rc<Bucket>,
+}
+
+pub fn is_marker(name: &str) -> bool {
+    name.ends_with("/marker")
+}
+
+impl Bucket {
+    pub fn new(io: SimIo, control: Rc<RefCell<ControlPlane>>) -> Rc<Bucket> {
+        Rc::new(Bucket {
+            io,
+            control,
+            objects: RefCell::default(),
+            is_faulty: Cell::new(false),
+            down_until: Cell::default(),
+            coverage: Coverage::default(),
+        })
+    }
+
+    pub fn access(self: &Rc<Self>, io: SimIo) -> StoreAccess {
+        let bucket = self.clone();
+        StoreAccess {
+            store: Some(Rc::new(Connection { io, bucket })),
+            sizes: SIZES,
+        }
+    }
+
+    fn draw(&self, end: u64) -> u64 {
+        self.io.random_u64() % end
+    }
+
+    fn draw_fault(&self) -> Option<Effect> {
+        let fault = match self.draw(FAULT_DRAWS) {
+            _ if self.io.now() < self.down_until.get() => Effect::StoreRequestFailed,
+            _ if !self.is_faulty.get() => return None,
+            0 => {
+                let end = self.io.now().after_ms(self.draw(DELAY_MS_MAX));
+                self.down_until.set(end);
+                Effect::StoreRequestFailed
+            }
+            1..6 => Effect::StoreRequestFailed,
+            6..11 => Effect::StoreResponseLost,
+            11..16 => Effect::StoreRequestLate,
+            16..21 => Effect::StoreRequestSlow,
+            _ => return None,
+        };
+        self.coverage.count(fault);
+        Some(fault)
+    }
+}
+
+impl Connection {
+    fn request<T: 'static>(
+        &self,
+        apply: impl FnOnce(&Bucket) -> Result<T, StoreError> + 'static,
+    ) -> StoreFuture<T> {
+        let (bucket, fault) = (self.bucket.clone(), self.bucket.draw_fault());
+        let (latency_ms, delay_ms) = (1 + bucket.draw(LATENCY_MS_MAX), bucket.draw(DELAY_MS_MAX));
+        let (effect_ms, response_ms) = match fault {
+            Some(Effect::StoreRequestLate) => (delay_ms, latency_ms),
+            Some(Effect::StoreRequestSlow) => (bucket.draw(delay_ms + 1), delay_ms + latency_ms),
+            _ => (bucket.draw(latency_ms), latency_ms),
+        };
+        let outcome = Rc::new(Cell::new(None));
+        if fault != Some(Effect::StoreRequestFailed) {
+            let (outcome, due) = (outcome.clone(), bucket.io.now().after_ms(effect_ms));
+            self.bucket.io.spawn(async move {
+                bucket.io.sleep_until(due).await;
+                outcome.set(Some(apply(&bucket)));
+            });
+        }
+        let io = self.io.clone();
+        Box::pin(async move {
+            io.sleep_until(io.now().after_ms(response_ms)).await;
+            if !matches!(fault, None | Some(Effect::StoreRequestSlow)) {
+                return Err(Cause::Unavailable.error("simulated failure"));
+            }
+            loop {
+                match outcome.take() {
+                    Some(outcome) => return outcome,
+                    None => io.sleep_until(io.now().after_ms(1)).await,
+                }
+            }
+        })
+    }
+}
+
+impl ObjectStore for Connection {
+    fn put(&self, name: String, bytes: Vec<u8>) -> StoreFuture<()> {
+        self.request(move |bucket| {
+            let before = bucket.objects.borrow_mut().insert(name.clone(), bytes);
+            assert!(
+                before.is_none() || is_marker(&name),
+                "{name} was overwritten"
+            );
+            bucket.coverage.count(Effect::ObjectStored);
+            Ok(())
+        })
+    }
+
+    fn get(&self, name: String, range: Option<Range<u64>>) -> StoreFuture<Slice> {
+        self.request(move |bucket| {
+            let objects = bucket.objects.borrow();
+            let object = objects.get(&name).ok_or(Cause::NotFound.error(&name))?;
+            let range = range.map_or(0..object.len(), |it| it.start as usize..it.end as usize);
+            let mut bytes = object[range].to_vec();
+            if bucket.is_faulty.get() && bucket.draw(FAULT_DRAWS) < 5 {
+                let position = bucket.draw(bytes.len() as u64) as usize;
+                bytes[position] ^= 1 << bucket.draw(8);
+                bucket.coverage.count(Effect::FlipInStoreResponse);
+            }
+            if name.ends_with(".data") {
+                bucket.coverage.count(Effect::ObjectRead);
+            }
+            let mut buffer = Buffer::allocate(bytes.len()).unwrap();
+            buffer.extend_from_slice(&bytes);
+            Ok(buffer.slice(0..bytes.len()))
+        })
+    }
+
+    fn list(&self, directory: String) -> StoreFuture<Vec<String>> {
+        self.request(move |bucket| {
+            let (objects, prefix) = (bucket.objects.borrow(), format!("{directory}/"));
+            let below = objects.keys().filter_map(|it| it.strip_prefix(&prefix));
+            let parts = below.filter_map(|rest| rest.split('/').next());
+            let mut names = Vec::from_iter(parts.map(str::to_owned));
+            names.dedup();
+            Ok(names)
+        })
+    }
+
+    fn delete(&self, names: Vec<String>) -> StoreFuture<()> {
+        self.request(move |bucket| {
+            let mut objects = bucket.objects.borrow_mut();
+            for name in names {
+                let deleted = objects.remove(&name).is_some();
+                bucket.coverage.add(Effect::ObjectDeleted, deleted.into());
+            }
+            tiers::live_objects(bucket.control.borrow().image(), &objects);
+            Ok(())
+        })
+    }
+}
