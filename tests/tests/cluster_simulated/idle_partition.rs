@@ -23,7 +23,8 @@ fn periodic_visits(rig: &Rig, broker: i32) -> u64 {
 fn a_leader_visits_an_idle_partition_no_more_often_than_its_followers_do() {
     let mut rig = Rig::new(0, "2");
     rig.write(1);
-    rig.cluster.pass(2 * LAG_MS_MAX + 10_000);
+    // Every replica has one last burst of visits about 70 s after the write.
+    rig.cluster.pass(3 * LAG_MS_MAX);
     let before = [1, 2].map(|id| periodic_visits(&rig, id));
     rig.cluster.pass(LAG_MS_MAX);
     let [leader, follower] = [1, 2].map(|id| periodic_visits(&rig, id) - before[id as usize - 1]);
