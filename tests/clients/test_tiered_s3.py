@@ -100,6 +100,7 @@ def local_bytes(cluster):
     return max(cluster.metric("kafka_log_log_size", number) for kind, number in cluster.processes if kind == "broker")
 
 
+@pytest.mark.timeout(1200)
 def test_three_brokers_take_five_times_their_disks_under_kills_and_an_outage(cluster, store, readers):
     configs = ["remote.storage.enable=true", "segment.bytes=1048576", "local.retention.bytes=2097152", "min.insync.replicas=2"]
     output("topic", "create", TOPIC, "-b", cluster.bootstrap, "--partitions", 1, "--replicas", 3, *as_flags({"config": configs}))

@@ -64,8 +64,10 @@ use millrace_tests::sweep::{for_each_seed, for_new_seeds};
 use wire::{BatchBuilder, ErrorCode};
 
 const LENGTH: Length = Length::Steps(20);
-/// Histories with transactions are in `transactions_simulated`.
-const KINDS: Kinds = Kinds::ALL.without(Kind::Transactions);
+/// Histories with transactions are in `transactions_simulated`, and those with tiered topics in `tiering.rs`.
+const KINDS: Kinds = Kinds::ALL
+    .without(Kind::Transactions)
+    .without(Kind::Tiering);
 
 /// In some histories nobody is served, because nothing works for as long as they last.
 fn sweep(seeds: u64, factor: i16) {
