@@ -25,7 +25,7 @@ def with_error_codes(value, code):
 
 
 def test_each_rule_names_a_scenario():
-    assert {rule.scenario for rule in rules()} <= {*conformance.SCENARIOS, "random.logs", "random.groups"}
+    assert {rule.scenario for rule in rules()} <= {*conformance.SCENARIOS, "random.logs", "random.groups", "random.shares"}
 
 
 @pytest.mark.parametrize("code", [0, KAFKA_STORAGE_ERROR], ids=["a wrong success", "a wrong error"])

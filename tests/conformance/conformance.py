@@ -107,20 +107,22 @@ def running(start):
     return contextlib.nullcontext(Given) if Given.bootstrap else start()
 
 
-def differ(count, seed, minutes):
+def differ(count, seed, minutes, only_shares):
     """Random requests to both."""
     # With Kafka, consumers see a record as soon as it is answered, whatever is on the disk.
     os.environ["MILLRACE_WRITE_CACHING"] = "true"
-    with real.Kafka(free_port(1, 1), settings=real.ASSIGN_AT_ONCE) as kafka, running(running_cluster) as cluster:
+    with real.Kafka(free_port(1, 1), settings=real.ASSIGN_AT_ONCE + real.SHARE_GROUPS) as kafka, running(running_cluster) as cluster:
         rebalance_at_once(cluster.bootstrap)
-        return differential.run(kafka.bootstrap, cluster.bootstrap, count, seed, minutes * 60)
+        return differential.run(kafka.bootstrap, cluster.bootstrap, count, seed, minutes * 60, only_shares)
 
 
 def record_all(single, authorized, tiered, clustered):
     definitions.main(next(real.jars().glob("kafka-clients-*.jar")))
-    if single:
-        with running(lambda: real.Kafka(free_port(1, 1))) as kafka:
-            record(kafka.bootstrap, single)
+    shares = [name for name in single if name.startswith("share_")]
+    for names, settings in ([name for name in single if name not in shares], ""), (shares, real.SHARE_GROUPS):
+        if names:
+            with running(lambda: real.Kafka(free_port(1, 1), settings=settings)) as kafka:
+                record(kafka.bootstrap, names)
     if authorized:
         with real.Kafka(free_port(1, 1), settings=real.AUTHORIZER) as kafka:
             record(kafka.bootstrap, authorized)
@@ -160,6 +162,7 @@ def parse_arguments():
     mode.add_argument("--clients", action="store_true", help="run programs that use Go and JavaScript client libraries")
     parser.add_argument("--seed", type=int, default=1, help="the first seed of --random")
     parser.add_argument("--minutes", type=float, default=math.inf, help="end --random after this time")
+    parser.add_argument("--shares", action="store_true", help="limit --random to the sequences of share groups")
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help="a prefix of scenario names; all scenarios by default")
     arguments = parser.parse_args()
     if arguments.random == sys.maxsize and arguments.minutes == math.inf:
@@ -170,7 +173,7 @@ def parse_arguments():
 def main():
     arguments = parse_arguments()
     if arguments.random is not None:
-        return differ(arguments.random, arguments.seed, arguments.minutes) > 0
+        return differ(arguments.random, arguments.seed, arguments.minutes, arguments.shares) > 0
     if arguments.clients:
         with running(running_cluster) as cluster:
             return clients.run(cluster.bootstrap) + clients.run_gap_readers(cluster.bootstrap) > 0

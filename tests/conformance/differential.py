@@ -19,12 +19,17 @@ from group_differential import GroupPair, signature
 from group_steps import group_steps
 from known_differences import unexpected
 from scenarios.offsets_of_groups import ready
+from share_differential import SharePair
+from share_steps import share_steps
 from steps import GROUPS, SEQUENCE_STEPS, TOPICS, Ref, steps
 
 WORLD_SEQUENCES = 100
+SHARE_SEQUENCES_PER_TASK = 10
 WORLDS_AT_ONCE = 4
 # A group sequence takes several times as long as a log sequence.
 SEEDS_PER_GROUP_SEQUENCE = 2
+# A share sequence makes its own topics and waits for Kafka's background work.
+SEEDS_PER_SHARE_SEQUENCE = 50
 
 
 def placeholder(topic):
@@ -163,16 +168,28 @@ class Pair:
 
     def explore_groups(self, seeds):
         """Plays the group sequences of these seeds. Returns how many were played, and a report for each new kind of difference."""
-        worlds, played, reports = self.worlds(), 0, []
-        groups = GroupPair([world.broker for world in worlds], worlds[0].names)
+        worlds = self.worlds()
+        found = self.check_each(GroupPair([world.broker for world in worlds], worlds[0].names), group_steps, seeds)
+        self.end(worlds)
+        return found
+
+    def explore_shares(self, seeds):
+        """The same for share sequences."""
+        brokers = [Broker(bootstrap, f"random-{os.getpid()}") for bootstrap in self.bootstraps]
+        found = self.check_each(SharePair(brokers), share_steps, seeds)
+        for broker in brokers:
+            broker.close()
+        return found
+
+    def check_each(self, groups, steps_of, seeds):
+        played, reports = 0, []
         for seed in itertools.takewhile(lambda _: time.monotonic() < self.deadline, seeds):
             played += 1
-            sequence, found = groups.check(group_steps(seed))
+            sequence, found = groups.check(steps_of(seed))
             if found and signature(found) not in self.reported:
                 self.reported.add(signature(found))
                 sequence, found = groups.shrink(sequence, found)
                 reports.append([f"seed {seed}:", *(f"  {step}" for step in sequence), *found[:5]])
-        self.end(worlds)
         return played, [[str(line) for line in lines] for lines in reports]
 
     def report(self, history, found, seed):
@@ -201,30 +218,34 @@ def begin(*of_pair):
     pair = Pair(*of_pair)
 
 
-def explore(seeds):
-    """How many log and group sequences were played, and a report for each difference."""
+def explore(seeds, only_shares):
+    """How many log, group and share sequences were played, and a report for each difference."""
+    played_shares, share_reports = pair.explore_shares([seed for seed in seeds if only_shares or seed % SEEDS_PER_SHARE_SEQUENCE == 0])
+    if only_shares:
+        return (0, 0, played_shares), share_reports
     played, lines = pair.explore(seeds)
     played_groups, reports = pair.explore_groups([seed for seed in seeds if seed % SEEDS_PER_GROUP_SEQUENCE == 0])
-    return played, played_groups, [lines, *reports] if lines else reports
+    return (played, played_groups, played_shares), ([lines] if lines else []) + reports + share_reports
 
 
-def run(kafka, millrace, count, seed, seconds):
+def run(kafka, millrace, count, seed, seconds, only_shares=False):
     """Plays `count` seeds from `seed` on, for at most `seconds`. Prints each difference with the fewest steps that show it, and returns how
     many there were."""
     for bootstrap in (kafka, millrace):
         ready(Broker(bootstrap, "random"))
     deadline = time.monotonic() + seconds
-    ranges = (range(first, min(first + WORLD_SEQUENCES, seed + count)) for first in range(seed, seed + count, WORLD_SEQUENCES))
-    played, played_groups, faults, running = 0, 0, 0, set()
+    size = SHARE_SEQUENCES_PER_TASK if only_shares else WORLD_SEQUENCES
+    ranges = (range(first, min(first + size, seed + count)) for first in range(seed, seed + count, size))
+    played, faults, running = (0, 0, 0), 0, set()
     with futures.ProcessPoolExecutor(WORLDS_AT_ONCE, multiprocessing.get_context("fork"), begin, (kafka, millrace, deadline)) as pool:
         while True:
             if time.monotonic() < deadline:
-                running |= {pool.submit(explore, seeds) for seeds in itertools.islice(ranges, WORLDS_AT_ONCE - len(running))}
+                running |= {pool.submit(explore, seeds, only_shares) for seeds in itertools.islice(ranges, WORLDS_AT_ONCE - len(running))}
             if not running:
                 return faults
             done, running = futures.wait(running, return_when=futures.FIRST_COMPLETED)
-            for logs, groups, reports in (future.result() for future in done):
-                played, played_groups, faults = played + logs, played_groups + groups, faults + len(reports)
+            for counts, reports in (future.result() for future in done):
+                played, faults = [*map(sum, zip(played, counts))], faults + len(reports)
                 for lines in reports:
                     print(*lines, sep="\n  ")
-            print(f"{played} log sequences, {played_groups} group sequences, {faults} differences", flush=True)
+            print("{} log sequences, {} group sequences, {} share sequences, {} differences".format(*played, faults), flush=True)

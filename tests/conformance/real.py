@@ -40,6 +40,11 @@ group.initial.rebalance.delay.ms=0
 ASSIGN_AT_ONCE = """group.consumer.assignment.interval.ms=0
 group.consumer.assignor.offload.enable=false
 """
+# The same for share groups. One partition of share state loads sooner than fifty.
+SHARE_GROUPS = """group.share.assignment.interval.ms=0
+group.share.assignor.offload.enable=false
+share.coordinator.state.topic.num.partitions=1
+"""
 AUTHORIZER = """authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 super.users=User:ANONYMOUS
 """

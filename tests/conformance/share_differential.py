@@ -1,0 +1,146 @@
+"""Sends one sequence of share group requests to Kafka and to Millrace, each time with a new group and topic, and compares the responses."""
+
+import time
+from typing import Any
+
+from broker import Broker
+from group_differential import GRACE_SECONDS, GroupPair, group_numbers
+from group_steps import Step
+from known_differences import Difference, unexpected
+from share_client import KEEPER, PARTITIONS, ShareGroup
+from share_consumer import CLOSE, OPEN, by_partition, merged
+from share_steps import with_acknowledgements
+
+SCENARIO = "random.shares"
+READ = "a0", "a1"
+# Kafka releases the records of an ended session in the background. That takes this many times the grace of a group sequence.
+RELEASE_GRACES = 4
+
+
+class Side:
+    """One broker's group during a sequence. Each action of a step is a method."""
+
+    def __init__(self, broker: Broker, name: str, grace: float) -> None:
+        self.responses: dict[str, Any] = {}
+        self.release_seconds = RELEASE_GRACES * grace
+        self.open_transactions: set[str] = set()
+        topics = {alias: broker.topic(f"{name}-{alias}", count) for alias, count in PARTITIONS.items()}
+        self.group = ShareGroup(broker, f"{broker.prefix}-{name}", topics, self.responses.__setitem__)
+
+    def apply(self, step: Step) -> None:
+        self.responses.clear()
+        getattr(self, step.action)(*[step.member] if step.member else [], **step.options)
+
+    def end(self) -> None:
+        for name in self.open_transactions:
+            self.group.producer(name).abort()
+        self.group.remove()
+        self.group.broker.do("DeleteTopics", topics=[{"name": topic} for topic in self.group.topics.values()], timeout_ms=10_000)
+
+    def configure(self, **configs: object) -> None:
+        """Each partition gets one finished record, because Kafka stores its start offset only with the first acknowledgement."""
+        self.group.start(" ".join([*READ, "b0"]), **configs)
+        for partition in READ:
+            self.group.produce(partition, 1)
+            self.drain(partition, "accept")
+
+    def produce(self, partition: str, sizes: list[int]) -> None:
+        self.group.produce(partition, *sizes)
+
+    def transaction(self, name: str, action: str) -> None:
+        if action == "send":
+            self.group.producer(name).send()
+            self.open_transactions.add(name)
+        elif name in self.open_transactions:
+            self.group.producer(name).end("", action == "commit")
+            self.open_transactions.remove(name)
+
+    def fetch(self, name: str, **options: Any) -> None:
+        self.group.consumer(name).fetch(**options)
+        self.after(options)
+
+    def acknowledge(self, name: str, **options: Any) -> None:
+        self.group.consumer(name).acknowledge(**options)
+        self.after(options)
+
+    def after(self, options: dict[str, Any]) -> None:
+        if options.get("epoch") == CLOSE:
+            time.sleep(self.release_seconds)
+
+    def disconnect(self, name: str) -> None:
+        consumer = self.group.consumer(name)
+        consumer.disconnect()
+        consumer.epoch, consumer.held = OPEN, {}
+        time.sleep(self.release_seconds)
+
+    def heartbeat(self, name: str, **options: Any) -> None:
+        self.group.share_beat(name, **options)
+
+    def drain(self, partition: str, kind: str = "release") -> None:
+        """Records all that the partition can deliver, however many fetches that takes, and acknowledges it."""
+        keeper, spans, empty = self.group.consumer(KEEPER, "ab"), [], 0
+        # Kafka's fetch is empty when it first meets deleted records.
+        while empty < 2:
+            response = keeper.call("ShareFetch", add=partition, max_records=10_000)
+            acquired = by_partition(self.group, response).get(partition, {}).get("acquired_records", [])
+            spans += [(span["first_offset"], span["last_offset"], span["delivery_count"]) for span in acquired]
+            empty = 0 if acquired else empty + 1
+        spans = merged(sorted(spans))
+        self.group.note(f"keeper drains {partition}", {"acquired": ", ".join(f"{first}-{last} x{count}" for first, last, count in spans)})
+        keeper.acknowledge("; ".join(f"{partition} {first}-{last} {kind}" for first, last, _ in spans))
+        keeper.call("ShareFetch", forget=partition)
+
+    def delete_records(self, partition: str, share: float) -> None:
+        self.group.delete_records(partition, self.offset(partition, share))
+        self.drain(partition)
+
+    def reset(self, partition: str, share: float) -> None:
+        self.reload(**{partition: self.offset(partition, share)})
+
+    def reload(self, **offsets: int) -> None:
+        """Ends all sessions and memberships, after which Kafka loads the partitions from what it has stored."""
+        # Kafka may unload a partition before it has released the last session's records, so the keeper, which holds none, ends last.
+        for name, consumer in self.group.consumers.items():
+            if name != KEEPER:
+                consumer.end()
+        time.sleep(self.release_seconds)
+        self.group.stop()
+        if offsets:
+            self.group.alter_offsets(**offsets)
+            for partition in offsets:
+                self.group.share_offsets(partition)
+        keeper = self.group.consumer(KEEPER, "ab")
+        for partition in READ:
+            with self.group.unrecorded():
+                # A negative limit loads the partition and acquires nothing.
+                keeper.first_fetch(partition, max_records=-1)
+            self.drain(partition)
+
+    def offset(self, partition: str, share: float) -> int:
+        return int(share * self.group.broker.end(self.group.topics["a"], int(partition[1:])))
+
+
+class SharePair(GroupPair):
+    def __init__(self, brokers: list[Broker]) -> None:
+        super().__init__(brokers, {})
+
+    def play(self, sequence: list[Step], grace: float = GRACE_SECONDS) -> tuple[int, list[Difference]]:
+        """How many steps ran, and the differences at the last of them. It fills in the sequence's acknowledgements as it goes."""
+        sides = [Side(broker, f"share-{next(group_numbers)}", grace) for broker in self.brokers]
+        try:
+            if sequence[0].action != "configure":
+                for side in sides:
+                    side.configure()
+            for place, step in enumerate(sequence):
+                if isinstance(step.options.get("acks"), int):
+                    consumer = sides[0].group.consumers.get(str(step.member))
+                    step = sequence[place] = with_acknowledgements(step, consumer.held if consumer else {})
+                for side in sides:
+                    side.apply(step)
+                kafka, here = (side.responses for side in sides)
+                if found := [one for title in kafka for one in unexpected(SCENARIO, title, kafka[title], here.get(title))]:
+                    return place + 1, found
+            return len(sequence), []
+        finally:
+            for side in sides:
+                side.end()
