@@ -32,12 +32,18 @@ class Cluster(Launcher):
         super().__init__(Path(tempfile.mkdtemp(prefix="millrace-")), free_port(controllers, brokers), controllers, brokers)
         self.secret_file = self.data / "secret"
 
-    def run(self) -> None:
+    def run(self, *options: object) -> None:
+        """`options` are further flags of `scripts/run`."""
         script(
             "run", "--detach", "--data", self.data, "--port", self.port,
-            "--controllers", self.controllers, "--brokers", self.brokers,
+            "--controllers", self.controllers, "--brokers", self.brokers, *options,
             seconds=RUN_SECONDS_MAX,
         )
+
+    @property
+    def all_brokers(self) -> str:
+        """Bootstrap addresses that still work while a broker is down."""
+        return ",".join(self.listen_address("broker", number) for number in range(1, self.brokers + 1))
 
     def stop(self) -> None:
         script("stop", "--data", self.data)
@@ -72,11 +78,11 @@ class Cluster(Launcher):
 
 
 @contextlib.contextmanager
-def running_cluster(**size: int) -> Iterator[Cluster]:
+def running_cluster(*options: object, **size: int) -> Iterator[Cluster]:
     """A cluster that runs, and of which nothing is left afterwards."""
     cluster = Cluster(**size)
     try:
-        cluster.run()
+        cluster.run(*options)
         yield cluster
     finally:
         cluster.stop()
