@@ -4,6 +4,7 @@ import argparse
 import collections
 import json
 import os
+import shutil
 import signal
 import sys
 import tempfile
@@ -14,6 +15,7 @@ import chaos_control
 import chaos_groups
 import chaos_records
 import chaos_records_check
+import chaos_share
 import failover
 import failover_load
 import hosts
@@ -35,6 +37,9 @@ def main():
     members = commands.add_parser("groups", help="coordinators fail while members of consumer groups read and commit")
     members.add_argument("--rounds", type=int, default=100)
     members.add_argument("--seed", type=int, default=1)
+    queue = commands.add_parser("share", help="consumers of a share group, brokers and controllers are killed")
+    queue.add_argument("--kills", type=int, default=30)
+    queue.add_argument("--seed", type=int, default=1)
     again = commands.add_parser("check", help="judge again what a run has kept")
     again.add_argument("kept", type=Path)
     times = commands.add_parser("failover", help="how long a failure keeps a cluster from its work")
@@ -46,7 +51,7 @@ def main():
     options = options.parse_args()
     # However it is ended, what it made is removed.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    runs = {None: records, "control": control, "groups": groups, "check": check, "failover": measure, "slow-disk": throttled}
+    runs = {None: records, "control": control, "groups": groups, "share": share, "check": check, "failover": measure, "slow-disk": throttled}
     passed = runs[options.command](options)
     sys.exit(0 if passed else 1)
 
@@ -119,6 +124,18 @@ def groups(options):
         print(f"  {fault}")
     print("failed" if faults else "no commit that was acknowledged is lost or undone, and every record was processed")
     return not faults
+
+
+def share(options):
+    kept = Path(tempfile.mkdtemp(prefix=f"millrace-chaos-share-{options.seed}-"))
+    print(f"the logs are in {kept}, and stay there if the run fails", flush=True)
+    faults = chaos_share.run(options.kills, options.seed, kept, lambda line: print(line, flush=True))
+    if faults:
+        print(f"failed with {len(faults)} violations:", *faults[:20], sep="\n  ")
+        return False
+    shutil.rmtree(kept)
+    print("every record was accepted or is a dead letter, and none was delivered after a confirmed acceptance")
+    return True
 
 
 def check(options):
