@@ -17,7 +17,7 @@ import (
 )
 
 var (
-	mode        = flag.String("mode", "produce", "produce, end-to-end (produce and consume), fetch (read from the start) or log-in")
+	mode        = flag.String("mode", "produce", "produce, end-to-end (produce and consume), fetch (read from the start), share (consume in a share group) or log-in")
 	address     = flag.String("address", "", "the bootstrap broker")
 	caFile      = flag.String("ca", "", "PEM file of the certificate authority; selects SASL_SSL with SCRAM-SHA-256")
 	user        = flag.String("user", "", "SCRAM user; the password is in $PASSWORD")
@@ -32,6 +32,9 @@ var (
 	transaction = flag.Int("transaction-records", 0, "records per transaction; 0 produces without transactions")
 	rate        = flag.Int("rate", 0, "records or logins per second, over all clients; 0 produces as fast as possible")
 	openLoop    = flag.Bool("open-loop", true, "at a fixed rate, count latency from the scheduled send time and not the actual one")
+	group       = flag.String("group", "", "the share group")
+	records     = flag.Int64("records", 0, "share consumers stop when this many records are acknowledged")
+	settle      = flag.Duration("settle", 0, "how long share consumers wait for their final assignments before the measurement")
 	leadIn      = flag.Bool("lead-in", true, "start the load at once, and not with the measurement")
 )
 
@@ -124,8 +127,14 @@ func main() {
 	}
 	m, signal := newMeter(), signals()
 	var drained <-chan struct{}
+	start := func() <-chan struct{} { return startLoad(m) }
+	var consumers *shareConsumers
+	if *mode == "share" {
+		consumers = joinShareGroup(m)
+		start = consumers.start
+	}
 	if *leadIn {
-		drained = startLoad(m)
+		drained = start()
 		m.awaitProgress()
 	}
 	fmt.Println("ready")
@@ -133,7 +142,7 @@ func main() {
 	cpuBefore := cpuSeconds()
 	m.begin()
 	if !*leadIn {
-		drained = startLoad(m)
+		drained = start()
 	}
 	select {
 	case <-signal:
@@ -142,6 +151,9 @@ func main() {
 	m.awaitProgress()
 	report := m.end()
 	report["client_cpu_seconds"] = cpuSeconds() - cpuBefore
+	if consumers != nil {
+		consumers.addCounts(report)
+	}
 	fmt.Println()
 	m.addLatencies(report)
 	check(json.NewEncoder(os.Stdout).Encode(report))
