@@ -17,6 +17,7 @@ sys.path.append(str(HERE.parent / "clients"))
 
 import acl_rows_cluster  # noqa: E402, F401
 import acl_rows_groups  # noqa: E402, F401
+import acl_rows_share  # noqa: E402, F401
 import acl_rows_topics  # noqa: E402, F401
 import acl_rows_transactions  # noqa: E402, F401
 import normal  # noqa: E402
@@ -137,7 +138,7 @@ def millrace() -> Iterator[Server]:
 @contextlib.contextmanager
 def kafka(port: int) -> Iterator[Server]:
     """It uses three ports from `port` on."""
-    with real.Kafka(port, settings=real.ASSIGN_AT_ONCE + KAFKA_SETTINGS.replace("CLIENT_PORT", str(port + 2))):
+    with real.Kafka(port, settings=real.ASSIGN_AT_ONCE + real.SHARE_GROUPS + KAFKA_SETTINGS.replace("CLIENT_PORT", str(port + 2))):
         yield Server(port, port + 2)
 
 
