@@ -1,9 +1,10 @@
 """Sends one sequence of share group requests to Kafka and to Millrace, each time with a new group and topic, and compares the responses."""
 
+import contextlib
 import time
 from typing import Any
 
-from broker import Broker
+from broker import Broker, Closed
 from group_differential import GRACE_SECONDS, GroupPair, group_numbers
 from group_steps import Step
 from known_differences import Difference, unexpected
@@ -12,6 +13,10 @@ from share_consumer import CLOSE, OPEN, by_partition, merged
 from share_steps import with_acknowledgements
 
 SCENARIO = "random.shares"
+UNKNOWN_SERVER_ERROR = -1
+# The first step of a sequence that has lost its own to shrinking.
+DEFAULTS = Step("configure", None, {})
+FAILURES = AssertionError, Closed, OSError
 READ = "a0", "a1"
 # Kafka releases the records of an ended session in the background. That takes this many times the grace of a group sequence.
 RELEASE_GRACES = 4
@@ -126,21 +131,34 @@ class SharePair(GroupPair):
 
     def play(self, sequence: list[Step], grace: float = GRACE_SECONDS) -> tuple[int, list[Difference]]:
         """How many steps ran, and the differences at the last of them. It fills in the sequence's acknowledgements as it goes."""
-        sides = [Side(broker, f"share-{next(group_numbers)}", grace) for broker in self.brokers]
+        kafka, here = (Side(broker, f"share-{next(group_numbers)}", grace) for broker in self.brokers)
         try:
             if sequence[0].action != "configure":
-                for side in sides:
-                    side.configure()
+                kafka.apply(DEFAULTS)
+                if found := differences(kafka, here, DEFAULTS):
+                    return 1, found
             for place, step in enumerate(sequence):
                 if isinstance(step.options.get("acks"), int):
-                    consumer = sides[0].group.consumers.get(str(step.member))
+                    consumer = kafka.group.consumers.get(str(step.member))
                     step = sequence[place] = with_acknowledgements(step, consumer.held if consumer else {})
-                for side in sides:
-                    side.apply(step)
-                kafka, here = (side.responses for side in sides)
-                if found := [one for title in kafka for one in unexpected(SCENARIO, title, kafka[title], here.get(title))]:
+                kafka.apply(step)
+                if any(response.get("error_code") == UNKNOWN_SERVER_ERROR for response in kafka.responses.values()):
+                    # Kafka fails an acknowledgement that begins before the start and ends beyond it while no record is in flight.
+                    # The request's other partitions go on in the background, so nothing after it can be compared.
+                    return place + 1, []
+                if found := differences(kafka, here, step):
                     return place + 1, found
             return len(sequence), []
         finally:
-            for side in sides:
-                side.end()
+            kafka.end()
+            with contextlib.suppress(*FAILURES):
+                here.end()
+
+
+def differences(kafka: Side, here: Side, step: Step) -> list[Difference]:
+    """Applies to Millrace the step that Kafka has just had."""
+    try:
+        here.apply(step)
+    except FAILURES as failure:
+        return [Difference(SCENARIO, f"step {step.action}", "failure", None, repr(failure))]
+    return [one for title, expected in kafka.responses.items() for one in unexpected(SCENARIO, title, expected, here.responses.get(title))]

@@ -118,6 +118,6 @@ def part_of(draw: random.Random, first: int, last: int) -> tuple[int, int]:
 
 
 def wrong_span(draw: random.Random, spans: list[tuple[int, int]]) -> tuple[int, int]:
-    first, last = draw.choice(spans or [(0, draw.randrange(6))])
+    first, last = draw.choice(spans or [(offset, offset) for offset in range(30)])
     anywhere = draw.randrange(last + 10)
     return draw.choice([(first, last + 1), (max(first - 1, 0), last), (last + 1, first), (anywhere, anywhere), (last, last), (900, 5000)])
