@@ -4,6 +4,7 @@ import java.util.Properties;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.Serdes;
 import org.apache.kafka.common.utils.Utils;
+import org.apache.kafka.streams.CloseOptions;
 import org.apache.kafka.streams.KafkaStreams;
 import org.apache.kafka.streams.KeyValue;
 import org.apache.kafka.streams.StreamsBuilder;
@@ -14,18 +15,19 @@ import org.apache.kafka.streams.kstream.Materialized;
 import org.apache.kafka.streams.kstream.TimeWindows;
 import org.apache.kafka.streams.processor.StateRestoreListener;
 
-/** Runs one Kafka Streams topology. The argument is a properties file, whose application.id names the topology and prefixes its topics. */
+/** Runs one Kafka Streams topology. The argument is a properties file: `topology` names it, and application.id prefixes its topics. */
 public class StreamsApplication {
     public static void main(String[] arguments) throws Exception {
         Properties properties = Utils.loadProps(arguments[0]);
         properties.put(StreamsConfig.DEFAULT_KEY_SERDE_CLASS_CONFIG, Serdes.StringSerde.class);
         properties.put(StreamsConfig.DEFAULT_VALUE_SERDE_CLASS_CONFIG, Serdes.StringSerde.class);
-        String name = properties.getProperty(StreamsConfig.APPLICATION_ID_CONFIG);
+        String name = properties.getProperty("topology");
+        String id = properties.getProperty(StreamsConfig.APPLICATION_ID_CONFIG);
         StreamsBuilder builder = new StreamsBuilder();
         switch (name) {
-            case "word-count" -> wordCount(builder);
-            case "windowed-count" -> windowedCount(builder);
-            case "left-join" -> leftJoin(builder);
+            case "word-count" -> wordCount(builder, id);
+            case "windowed-count" -> windowedCount(builder, id);
+            case "left-join" -> leftJoin(builder, id);
             default -> throw new IllegalArgumentException("unknown topology " + name);
         }
         KafkaStreams streams = new KafkaStreams(builder.build(), properties);
@@ -35,33 +37,36 @@ public class StreamsApplication {
                 Runtime.getRuntime().halt(1);
             }
         });
+        // After SIGTERM it leaves its group.
+        CloseOptions leave = CloseOptions.groupMembershipOperation(CloseOptions.GroupMembershipOperation.LEAVE_GROUP).withTimeout(Duration.ofMinutes(2));
+        Runtime.getRuntime().addShutdownHook(new Thread(() -> streams.close(leave)));
         streams.start();
     }
 
-    static void wordCount(StreamsBuilder builder) {
-        builder.<String, String>stream("word-count-lines")
+    static void wordCount(StreamsBuilder builder, String id) {
+        builder.<String, String>stream(id + "-lines")
             .flatMapValues(line -> List.of(line.split(" ")))
             .groupBy((key, word) -> word, Grouped.as("words"))
             .count(Materialized.as("counts"))
             .toStream()
             .mapValues(count -> count.toString())
-            .to("word-count-output");
+            .to(id + "-output");
     }
 
-    static void windowedCount(StreamsBuilder builder) {
-        builder.<String, String>stream("windowed-count-clicks")
+    static void windowedCount(StreamsBuilder builder, String id) {
+        builder.<String, String>stream(id + "-clicks")
             .groupByKey()
             .windowedBy(TimeWindows.ofSizeAndGrace(Duration.ofMinutes(1), Duration.ofHours(1)))
             .count(Materialized.as("counts"))
             .toStream()
             .map((key, count) -> KeyValue.pair(key.key() + "@" + key.window().start(), count.toString()))
-            .to("windowed-count-output");
+            .to(id + "-output");
     }
 
-    static void leftJoin(StreamsBuilder builder) {
-        KTable<String, String> users = builder.table("left-join-users", Materialized.as("users"));
-        KTable<String, String> addresses = builder.table("left-join-addresses", Materialized.as("addresses"));
-        users.leftJoin(addresses, (user, address) -> user + "," + address).toStream().to("left-join-output");
+    static void leftJoin(StreamsBuilder builder, String id) {
+        KTable<String, String> users = builder.table(id + "-users", Materialized.as("users"));
+        KTable<String, String> addresses = builder.table(id + "-addresses", Materialized.as("addresses"));
+        users.leftJoin(addresses, (user, address) -> user + "," + address).toStream().to(id + "-output");
     }
 
     /** Prints how many records were restored from each changelog partition. */

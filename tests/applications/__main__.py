@@ -15,7 +15,7 @@ from applications import connect, exactly_once, flink, mirror_maker, streams
 from cluster import Cluster, running_cluster
 
 APPLICATIONS: dict[str, Callable[[Cluster, Path], str]] = {
-    **{name: partial(streams.run, name) for name in streams.WORKLOADS},
+    **{f"{name}-{protocol}": partial(streams.run, name, protocol) for name in streams.WORKLOADS for protocol in streams.PROTOCOLS},
     "connect": connect.run,
     "mirror-maker": mirror_maker.run,
     "flink": flink.run,
@@ -38,11 +38,11 @@ def passes(cluster: Cluster, logs: Path, name: str) -> bool:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/applications", description=__doc__)
-    parser.add_argument("names", nargs="*", metavar="NAME", help=f"{', '.join(APPLICATIONS)} [default: all]")
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"the beginning of any of {', '.join(APPLICATIONS)} [default: all]")
     parser.add_argument("--keep-logs", action="store_true", help="keep the logs even if every application passes")
     arguments = parser.parse_args()
-    names = list(dict.fromkeys(arguments.names or APPLICATIONS))
-    if unknown := [name for name in names if name not in APPLICATIONS]:
+    names = [name for name in APPLICATIONS if name.startswith(tuple(arguments.names) or "")]
+    if unknown := [prefix for prefix in arguments.names if not any(name.startswith(prefix) for name in names)]:
         parser.error(f"unknown application {unknown[0]}; choose from {', '.join(APPLICATIONS)}")
 
     logs = Path(tempfile.mkdtemp(prefix="millrace-applications-"))

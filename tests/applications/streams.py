@@ -1,5 +1,6 @@
 """Kafka Streams: each topology of StreamsApplication.java is killed, loses its state directory, and restores from cleaned changelogs."""
 
+import contextlib
 import random
 import re
 import shutil
@@ -17,8 +18,11 @@ from cluster import Cluster
 SOURCE = Path(__file__).with_name("StreamsApplication.java")
 KEYS = [f"key{number}".encode() for number in range(200)]
 WINDOW_MS = 60_000
+# The values of `group.protocol`.
+PROTOCOLS = ("classic", "streams")
 
 Table = dict[bytes | None, bytes | None]
+Start = Callable[[Path], contextlib.AbstractContextManager[jvm.Program]]
 
 
 @dataclass
@@ -72,38 +76,50 @@ WORKLOADS = {
 }
 
 
-def run(name: str, cluster: Cluster, directory: Path, overrides: Mapping[str, object] | None = None) -> str:
-    workload, client, draw = WORKLOADS[name], Client(cluster.bootstrap), random.Random(name)
-    sent: dict[str, list[Record]] = {f"{name}-{topic}": [] for topic in workload.inputs}
-    output, state = f"{name}-output", directory / "state"
-    for topic in [*sent, output]:
-        client.create(topic)
-    jvm.compile_source("streams", SOURCE, directory)
-    properties = {"application.id": name, "bootstrap.servers": cluster.bootstrap, "state.dir": state, **(overrides or {})}
-    command = (SOURCE.stem, jvm.write_properties(directory / "streams.properties", properties))
+class Application:
+    """One topology under one group protocol: its topics, its instances, and the input that it has been sent."""
 
-    def send_records() -> None:
-        for topic, history in sent.items():
-            records = [workload.record(draw) for _ in range(200)]
-            client.produce(topic, records)
+    def __init__(self, name: str, protocol: str, bootstrap: str) -> None:
+        self.id, self.workload = f"{name}-{protocol}", WORKLOADS[name]
+        self.client, self.draw = Client(bootstrap), random.Random(name)
+        self.properties = {"topology": name, "application.id": self.id, "group.protocol": protocol, "bootstrap.servers": bootstrap}
+        self.sent: dict[str, list[Record]] = {f"{self.id}-{topic}": [] for topic in self.workload.inputs}
+        self.output = f"{self.id}-output"
+        for topic in [*self.sent, self.output]:
+            self.client.create(topic)
+
+    def install(self, directory: Path, overrides: Mapping[str, object]) -> Start:
+        """Prepares an instance that keeps its state in `directory`. The result runs it, given a log file in that directory."""
+        jvm.compile_source("streams", SOURCE, directory)
+        path = jvm.write_properties(directory / "streams.properties", {**self.properties, "state.dir": directory / "state", **overrides})
+        return lambda log: jvm.running("streams", log, SOURCE.stem, path)
+
+    def send_records(self) -> None:
+        for topic, history in self.sent.items():
+            records = [self.workload.record(self.draw) for _ in range(200)]
+            self.client.produce(topic, records)
             history += records
 
-    def wait_for_result(program: jvm.Program) -> None:
+    def wait_for_result(self, program: jvm.Program) -> None:
         # Streams processes at least once. The counts stay exact because it is killed only after it has committed all input.
-        for topic in [*sent, *(f"{name}-{topic}" for topic in workload.repartitions)]:
-            program.wait_for(f"a commit of all of {topic}", partial(client.lag, name, topic), {})
-        program.wait_for("the result", lambda: table(client.read(output)), workload.result(*sent.values()))
+        for topic in [*self.sent, *(f"{self.id}-{topic}" for topic in self.workload.repartitions)]:
+            program.wait_for(f"a commit of all of {topic}", partial(self.client.lag, self.id, topic), {})
+        program.wait_for("the result", lambda: table(self.client.read(self.output)), self.workload.result(*self.sent.values()))
 
-    with jvm.running("streams", directory / "first.log", *command) as program:
+
+def run(name: str, protocol: str, cluster: Cluster, directory: Path, overrides: Mapping[str, object] | None = None) -> str:
+    application = Application(name, protocol, cluster.bootstrap)
+    start = application.install(directory, overrides or {})
+    with start(directory / "first.log") as program:
         # Streams writes a key to the changelog once in each commit, so the cleaner has work only after two.
         for _ in range(2):
-            send_records()
-            wait_for_result(program)
-    shutil.rmtree(state)
-    remaining = client.compact(f"{name}-{store}-changelog" for store in workload.stores)
-    send_records()
-    with jvm.running("streams", directory / "restarted.log", *command) as program:
-        wait_for_result(program)
+            application.send_records()
+            application.wait_for_result(program)
+    shutil.rmtree(directory / "state")
+    remaining = application.client.compact(f"{application.id}-{store}-changelog" for store in application.workload.stores)
+    application.send_records()
+    with start(directory / "restarted.log") as program:
+        application.wait_for_result(program)
     restored = sum(map(int, re.findall(r"restored (\d+) records of ", program.log.read_text())))
     # It restores more if a replica that has not cleaned yet becomes the leader.
     assert restored >= remaining, f"restored {restored} of {remaining} changelog records"
