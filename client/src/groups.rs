@@ -18,7 +18,7 @@ use wire::{Array, ErrorCode, Reader};
 
 pub struct Group {
     pub state: String,
-    /// The rebalance protocol: `classic` or `consumer`.
+    /// The rebalance protocol: `classic`, `consumer`, `share` or `streams`.
     pub kind: &'static str,
     pub assignor: String,
     pub members: Vec<Member>,
@@ -63,7 +63,11 @@ impl Client {
         };
         let described =
             self.call_coordinator(Coordinator::Group(group), &request, decode_classic_group);
-        Ok(Some(described.await?).filter(|group| group.state != "Dead"))
+        match described.await {
+            Ok(described) if described.state != "Dead" => Ok(Some(described)),
+            Err(error) if code_of(&error) != Some(ErrorCode::GroupIdNotFound) => Err(error),
+            _ => self.describe_share_or_streams_group(group).await,
+        }
     }
 
     pub async fn delete_group(&mut self, group: &str) -> Result<()> {
@@ -101,16 +105,23 @@ impl Client {
 
     /// Only a group without members accepts commits from outside.
     pub async fn require_no_members(&mut self, group: &str) -> Result<()> {
+        self.type_of_empty_group(group).await.map(drop)
+    }
+
+    /// As [`Client::require_no_members`]. `None` if the group does not exist.
+    pub async fn type_of_empty_group(&mut self, group: &str) -> Result<Option<&'static str>> {
         let described = match self.describe_group(group).await {
             // A broker without DescribeGroups stores offsets, but has no members.
             Err(error) if code_of(&error) == Some(ErrorCode::UnsupportedVersion) => None,
             described => described?,
         };
         ensure!(
-            described.is_none_or(|group| group.members.is_empty()),
+            described
+                .as_ref()
+                .is_none_or(|group| group.members.is_empty()),
             "group {group} has active members; stop them first"
         );
-        Ok(())
+        Ok(described.map(|group| group.kind))
     }
 
     pub async fn committed(&mut self, group: &str) -> Result<Offsets> {

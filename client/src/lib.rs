@@ -22,6 +22,7 @@ mod properties;
 pub mod request;
 mod sasl;
 pub mod settings;
+pub mod share_groups;
 pub mod smoke;
 mod tls;
 pub mod versions;

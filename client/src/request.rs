@@ -45,6 +45,7 @@ macro_rules! requests {
 requests! {
     AlterClientQuotas 1: m::AlterClientQuotasRequest<'_> => m::AlterClientQuotasResponse<'a>;
     AlterPartitionReassignments 0: m::AlterPartitionReassignmentsRequest<'_> => m::AlterPartitionReassignmentsResponse<'a>;
+    AlterShareGroupOffsets 0: m::AlterShareGroupOffsetsRequest<'_> => m::AlterShareGroupOffsetsResponse<'a>;
     AlterUserScramCredentials 0: m::AlterUserScramCredentialsRequest<'_> => m::AlterUserScramCredentialsResponse<'a>;
     ConsumerGroupDescribe 0: m::ConsumerGroupDescribeRequest<'_> => m::ConsumerGroupDescribeResponse<'a>;
     ConsumerGroupHeartbeat 1: m::ConsumerGroupHeartbeatRequest<'_> => m::ConsumerGroupHeartbeatResponse<'a>;
@@ -63,6 +64,7 @@ requests! {
     DescribeLogDirs 4: m::DescribeLogDirsRequest<'_> => m::DescribeLogDirsResponse<'a>;
     DescribeProducers 0: m::DescribeProducersRequest<'_> => m::DescribeProducersResponse<'a>;
     DescribeQuorum 2: m::DescribeQuorumRequest<'_> => m::DescribeQuorumResponse<'a>;
+    DescribeShareGroupOffsets 1: m::DescribeShareGroupOffsetsRequest<'_> => m::DescribeShareGroupOffsetsResponse<'a>;
     DescribeTransactions 0: m::DescribeTransactionsRequest<'_> => m::DescribeTransactionsResponse<'a>;
     DescribeUserScramCredentials 0: m::DescribeUserScramCredentialsRequest<'_> => m::DescribeUserScramCredentialsResponse<'a>;
     ElectLeaders 2: m::ElectLeadersRequest<'_> => m::ElectLeadersResponse<'a>;
@@ -80,6 +82,8 @@ requests! {
     Produce 9: m::ProduceRequest<'_> => m::ProduceResponse<'a>;
     SaslAuthenticate 2: m::SaslAuthenticateRequest<'_> => m::SaslAuthenticateResponse<'a>;
     SaslHandshake 1: m::SaslHandshakeRequest<'_> => m::SaslHandshakeResponse<'a>;
+    ShareGroupDescribe 1: m::ShareGroupDescribeRequest<'_> => m::ShareGroupDescribeResponse<'a>;
+    StreamsGroupDescribe 1: m::StreamsGroupDescribeRequest<'_> => m::StreamsGroupDescribeResponse<'a>;
     WriteTxnMarkers 1: m::WriteTxnMarkersRequest<'_> => m::WriteTxnMarkersResponse<'a>;
 }
 

@@ -44,6 +44,7 @@ pub(crate) fn admit(
 fn group_memory_bytes(state: &OffsetsState) -> usize {
     let size = state.size();
     state.group_count() * MEMORY_BYTES_PER_GROUP
-        + size.offsets * MEMORY_BYTES_PER_OFFSET
-        + (size.metadata_bytes + size.generation_bytes) * MEMORY_PER_STORED_BYTE
+        + (size.offsets + state.shares().partition_count()) * MEMORY_BYTES_PER_OFFSET
+        + (size.metadata_bytes + size.generation_bytes + state.shares().range_bytes())
+            * MEMORY_PER_STORED_BYTE
 }

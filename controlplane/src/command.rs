@@ -22,6 +22,7 @@ use control_api::security::Endpoint;
 use control_api::security::acl::{Acl, AclFilter};
 use control_api::security::quota::QuotaChange;
 use control_api::security::scram::UserChange;
+use control_api::share::ShareChange;
 use control_api::storage_health::StorageChange;
 use control_api::tiering::{ClaimRenewal, TierChange, TopicRestore};
 use control_api::transactions::record::TransactionChange;
@@ -247,6 +248,7 @@ pub enum OffsetsCommand {
     ChangeGroups(Vec<GroupChange>),
     ExpireUnsubscribed(UnsubscribedOffsets),
     ChangeTransactions(Vec<TransactionChange>),
+    ChangeShares(Vec<ShareChange>),
 }
 
 formats! {
@@ -265,6 +267,7 @@ formats! {
         167 ChangeGroups(Vec<GroupChange>),
         168 ExpireUnsubscribed(UnsubscribedOffsets),
         169 ChangeTransactions(Vec<TransactionChange>),
+        170 ChangeShares(Vec<ShareChange>),
     }
 }
 
@@ -283,6 +286,7 @@ impl Command for OffsetsCommand {
                 levels.fold(Level::GROUPS, Level::max)
             }
             OffsetsCommand::ExpireUnsubscribed(_) => Level::SECTIONS,
+            OffsetsCommand::ChangeShares(_) => Level::SHARE_GROUPS,
             OffsetsCommand::ChangeTransactions(changes) => {
                 let levels = changes.iter().map(|change| change.action.level());
                 levels.fold(Level::TRANSACTIONS, Level::max)
@@ -293,7 +297,9 @@ impl Command for OffsetsCommand {
     fn bytes_max(&self, level: Level) -> usize {
         let is_batch = matches!(
             self,
-            OffsetsCommand::ChangeGroups(_) | OffsetsCommand::ChangeTransactions(_)
+            OffsetsCommand::ChangeGroups(_)
+                | OffsetsCommand::ChangeTransactions(_)
+                | OffsetsCommand::ChangeShares(_)
         );
         match is_batch && level >= Level::SECTIONS {
             true => COMMAND_BYTES_MAX,

@@ -30,6 +30,7 @@ mod recovery;
 mod replica_health;
 mod replica_state;
 mod security;
+mod share;
 mod storage_health;
 mod tiering;
 mod transactions;
@@ -102,6 +103,7 @@ fn every_version_of_everything_is_still_read() {
             recovery::requests(),
             balancing::requests(),
             tiering::requests(),
+            share::requests(),
         ]
         .concat(),
         &mut known,
@@ -117,6 +119,7 @@ fn every_version_of_everything_is_still_read() {
             vec![storage_health::response(), balancing::response()],
             recovery::responses(),
             vec![tiering::response()],
+            share::responses(),
         ]
         .concat(),
         &mut known,
@@ -149,7 +152,10 @@ fn every_version_of_everything_is_still_read() {
         .concat(),
         &mut known,
     );
-    let commands = [offsets_commands(), vec![transactions::command()]];
+    let commands = [
+        offsets_commands(),
+        vec![transactions::command(), share::command()],
+    ];
     check("offsets-command", commands.concat(), &mut known);
     check("state", vec![replica_health::state()], &mut known);
     check("state", vec![offsets_image()], &mut known);
@@ -173,6 +179,8 @@ fn every_version_of_everything_is_still_read() {
             RESERVATIONS,
             replica_state::IMAGE,
             tiering::IMAGE,
+            share::ROSTERS,
+            share::STATE,
             recovery::STATE,
             balancing::STATE,
         ]
@@ -204,6 +212,17 @@ fn the_sections_of_tiered_storage_and_their_digest_never_change() {
     assert_eq!(golden(tiering::IMAGE, || bytes.clone()), bytes);
     assert_eq!(codec::decode(&bytes), Ok(image));
     assert_eq!(growth, 5_364_703_042_243_717_611);
+}
+
+#[test]
+fn rosters_and_the_state_of_share_groups_are_still_read() {
+    fn check_file<T: Format + PartialEq + Debug>(file: &str, sample: T) {
+        let bytes = codec::encode_at(Level::SHARE_GROUPS, &sample);
+        assert_eq!(golden(file, || bytes.clone()), bytes);
+        assert_eq!(codec::decode(&bytes), Ok(sample));
+    }
+    check_file(share::ROSTERS, share::rosters());
+    check_file(share::STATE, share::image());
 }
 
 #[test]

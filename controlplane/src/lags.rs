@@ -37,6 +37,11 @@ const LAG_SUM: Family = Family::gauge(
     "Sum of the group's lag over the partitions of the topic. Absent while the lag of one of them is unknown.",
 );
 
+const SHARE_LAG: Family = Family::gauge(
+    "millrace_share_group_lag",
+    "Offsets of the topic that the share group has not finished. Absent while the lag of one partition is unknown.",
+);
+
 /// From log start offset to high watermark, by topic and partition.
 pub(crate) type KnownEnds = HashMap<(TopicId, u32), Range<i64>>;
 
@@ -146,6 +151,36 @@ pub(crate) fn render(
     let complete = topics.iter().filter(|(_, sum)| !sum.is_partial);
     LAG_SUM.write(page, complete.map(|(at, sum)| (at, sum.lag)));
     MEMBERS.write(page, groups);
+    SHARE_LAG.write(page, share_lags(image, ends, offsets));
+}
+
+fn share_lags(
+    image: &MetadataImage,
+    ends: &KnownEnds,
+    offsets: &OffsetsState,
+) -> Vec<(String, i64)> {
+    let mut samples = Vec::new();
+    for group in offsets.shares().groups() {
+        let mut sums: BTreeMap<&str, Option<i64>> = BTreeMap::new();
+        for summary in offsets.shares().summaries(group, None) {
+            let (topic, partition) = summary.partition;
+            let Some(topic) = image.topics.get(&topic).filter(|_| summary.start >= 0) else {
+                continue;
+            };
+            let metadata = topic.partitions.get(partition as usize);
+            let log = ends.get(&summary.partition);
+            let log = log.filter(|_| metadata.is_some_and(|it| it.leader.is_some()));
+            let lag = log.and_then(|log| Some(summary.lag(log.end)?.min(log.end - log.start)));
+            let sum = sums.entry(&topic.name).or_insert(Some(0));
+            *sum = sum.zip(lag).map(|(sum, lag)| sum.saturating_add(lag));
+        }
+        let group = escape_label(group);
+        let sample = |(topic, sum): (&str, Option<i64>)| {
+            Some((format!("group=\"{group}\",topic=\"{topic}\""), sum?))
+        };
+        samples.extend(sums.into_iter().filter_map(sample));
+    }
+    samples
 }
 
 #[cfg(test)]

@@ -15,14 +15,15 @@ use crate::rules::Rules;
 use config_tables::config_key::{ConfigKey, ConfigType};
 use config_tables::group_config::{check_group_config, group_key};
 use config_tables::topic_config::{
-    DELETE_TOPIC_ENABLE, WRITE_CACHING_DEFAULT, broker_configs, broker_key, broker_value,
-    check_broker_config, check_compaction_lags, check_topic_config, topic_key,
+    DELETE_TOPIC_ENABLE, OFFSETS_TOPIC_ENABLE, WRITE_CACHING_DEFAULT, broker_configs, broker_key,
+    broker_value, check_broker_config, check_compaction_lags, check_topic_config, topic_key,
 };
 use control_api::balancing::{BROKER_STATE, KEY_PREFIX};
 use control_api::cordon::{ALL_LOG_DIRS, CORDONED_LOG_DIRS, log_dirs};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError, NewTopic};
+use control_api::offsets_topic;
 use control_api::topic_config::check_not_reserved;
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -53,6 +54,7 @@ pub fn config_changes(
             check_level(image.feature_level, operation)?;
             check_cordon(image.feature_level, &change.resource, operation)?;
             check_balancer(image.feature_level, &change.resource, operation)?;
+            check_offsets_topic(image.feature_level, &change.resource, operation)?;
             budget.admit_operation(&current, operation)?;
             table.check_operation(operation, &mut list_defaults)?;
         }
@@ -115,6 +117,26 @@ fn check_cordon(
     Err(ControlError::InvalidConfig(text))
 }
 
+fn check_offsets_topic(
+    level: Level,
+    resource: &ConfigResource,
+    operation: &ConfigOperation,
+) -> Result<(), ControlError> {
+    let (ConfigOperation::Set(name, _), ConfigResource::Broker(broker)) = (operation, resource)
+    else {
+        return Ok(());
+    };
+    let text = match broker {
+        _ if name != OFFSETS_TOPIC_ENABLE => return Ok(()),
+        _ if level < Level::SHARE_GROUPS => {
+            format!("{name} needs feature level {}", Level::SHARE_GROUPS)
+        }
+        Some(_) => format!("{name} cannot be set for a single broker"),
+        None => return Ok(()),
+    };
+    Err(ControlError::InvalidConfig(text))
+}
+
 /// A broker's state is set for that broker, and the balancer's other keys for the cluster.
 fn check_balancer(
     level: Level,
@@ -171,7 +193,9 @@ fn settle_topic(
     if image.topics.contains_key(&new.id) {
         return Ok(new);
     }
-    check_not_reserved(&new.name)?;
+    if !(offsets_topic::is_enabled(image) && offsets_topic::is_offsets_topic(&new.name, new.id)) {
+        check_not_reserved(&new.name)?;
+    }
     check_topic_name(image, &new.name)?;
     for (name, value) in &new.configs {
         budget.admit(0, value.len())?;

@@ -8,6 +8,7 @@
 //! request     what a handler is given and gives back
 //! control     the link to the control plane
 //! groups      the consumer groups that this broker coordinates
+//! share       delivery for share groups
 //! replica     streams of batches between brokers
 //! shard       what the tasks of a thread share, and what threads ask each other
 //! messages    requests to the group and transaction coordinators
@@ -39,5 +40,6 @@ pub mod security;
 pub mod server;
 pub mod settings;
 pub mod shard;
+mod share;
 pub mod task;
 pub mod transactions;

@@ -252,3 +252,9 @@ groups:
         annotations:
           summary: "Requests of {{ $labels.instance }} to the object store keep failing: {{ $labels.cause }}."
           runbook: docs/troubleshooting.md#millracetieredstorefailing
+      - alert: MillraceDeadLettersDropped
+        expr: sum by (cluster, instance) (increase(millrace_share_dropped_dead_letters_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped dead letters of a share group."
+          runbook: docs/troubleshooting.md#millracedeadlettersdropped

@@ -373,3 +373,14 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceTieredStoreFailing",cluster="bad"}', value: 1}]
+  - name: MillraceDeadLettersDropped
+    interval: 1m
+    input_series:
+      - {series: 'millrace_share_dropped_dead_letters_total{cluster="bad",instance="1"}', values: 0x15 3x15}
+      - {series: 'millrace_share_dropped_dead_letters_total{cluster="good",instance="2"}', values: 3x30}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: MillraceDeadLettersDropped, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceDeadLettersDropped",cluster="bad"}', value: 1}]

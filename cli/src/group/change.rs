@@ -6,6 +6,7 @@ use clap::{Args, value_parser};
 use controlplane::operator::{Table, Target, TargetArgs};
 use kafka_client::Client;
 use kafka_client::offsets::Offsets;
+use kafka_client::share_groups::SHARE;
 use serde_json::json;
 
 #[derive(Args)]
@@ -39,8 +40,17 @@ pub(super) async fn delete(client: &mut Client, groups: &[String], format: Forma
 
 pub(super) async fn reset(client: &mut Client, options: &Reset, format: Format) -> Result<()> {
     let (group, target) = (&options.group, options.target.target());
-    client.require_no_members(group).await?;
-    let committed = client.committed(group).await?;
+    let is_share = client.type_of_empty_group(group).await? == Some(SHARE);
+    let committed = match is_share {
+        true => Offsets::from_iter(
+            client
+                .share_offsets(group)
+                .await?
+                .into_iter()
+                .map(|(key, it)| (key, it.start)),
+        ),
+        false => client.committed(group).await?,
+    };
     let topics: Vec<&str> = options.topic.iter().map(String::as_str).collect();
     let partitions = match topics.is_empty() {
         true => committed.keys().cloned().collect(),
@@ -66,7 +76,9 @@ pub(super) async fn reset(client: &mut Client, options: &Reset, format: Format) 
         table.row([json!(key.0), json!(key.1), json!(old), json!(new)]);
         offsets.insert(key, new);
     }
-    if options.execute {
+    if options.execute && is_share {
+        client.reset_share_offsets(group, &offsets).await?;
+    } else if options.execute {
         client.commit(group, None, &offsets).await?;
     }
     format.table(&table)?;

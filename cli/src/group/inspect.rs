@@ -5,6 +5,7 @@ use anyhow::{Context, Result};
 use controlplane::operator::{Table, lag_of};
 use kafka_client::groups::Member;
 use kafka_client::offsets::TopicPartition;
+use kafka_client::share_groups::SHARE;
 use kafka_client::{Client, retry};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -27,13 +28,8 @@ pub(super) async fn describe(client: &mut Client, name: &str, format: Format) ->
     let group = client.describe_group(name).await?.with_context(|| {
         format!("group {name} does not exist; `millrace group list` shows the groups")
     })?;
-    let committed = client.committed(name).await?;
-    let mut owners: BTreeMap<TopicPartition, Option<&Member>> =
-        committed.keys().map(|key| (key.clone(), None)).collect();
     let mut members = Table::new(&["member", "client_id", "host", "partitions"]);
     for member in &group.members {
-        let assignment = member.assignment.iter();
-        owners.extend(assignment.map(|key| (key.clone(), Some(member))));
         members.row([
             json!(member.id),
             json!(member.client_id),
@@ -41,27 +37,10 @@ pub(super) async fn describe(client: &mut Client, name: &str, format: Format) ->
             json!(member.assignment.len()),
         ]);
     }
-    let keys: Vec<TopicPartition> = owners.keys().cloned().collect();
-    let ranges = client.log_ranges(&keys).await?;
-
-    let mut partitions = Table::new(&["topic", "partition", "committed", "end", "lag", "member"]);
-    // Unknown if the group has a position in a partition without a leader.
-    let mut total_lag = Some(0_i64);
-    for (key, owner) in &owners {
-        let (offset, log) = (committed.get(key), ranges.get(key));
-        let lag = offset.zip(log).map(|(at, log)| lag_of(*at, log.clone()));
-        if offset.is_some() {
-            total_lag = total_lag.zip(lag).map(|(sum, lag)| sum.saturating_add(lag));
-        }
-        partitions.row([
-            json!(key.0),
-            json!(key.1),
-            json!(offset),
-            json!(log.map(|log| log.end)),
-            json!(lag),
-            json!(owner.map(|member| &member.id)),
-        ]);
-    }
+    let (partitions, total_lag) = match group.kind {
+        SHARE => share_partitions(client, name, &group.members).await?,
+        _ => committed_partitions(client, name, &group.members).await?,
+    };
     let mut summary = Table::new(&["group", "state", "type", "assignor", "total_lag"]);
     summary.row([
         json!(name),
@@ -78,4 +57,74 @@ pub(super) async fn describe(client: &mut Client, name: &str, format: Format) ->
     object["partitions"] = partitions.json();
     object["members"] = members.json();
     format.print(&text, &object)
+}
+
+/// A row for each partition, and the total lag. That is unknown if the group has a position in a partition without a leader.
+async fn committed_partitions(
+    client: &mut Client,
+    name: &str,
+    members: &[Member],
+) -> Result<(Table, Option<i64>)> {
+    let committed = client.committed(name).await?;
+    let mut owners: BTreeMap<TopicPartition, Option<&Member>> =
+        committed.keys().map(|key| (key.clone(), None)).collect();
+    for member in members {
+        let assignment = member.assignment.iter();
+        owners.extend(assignment.map(|key| (key.clone(), Some(member))));
+    }
+    let keys: Vec<TopicPartition> = owners.keys().cloned().collect();
+    let ranges = client.log_ranges(&keys).await?;
+
+    let mut partitions = Table::new(&["topic", "partition", "committed", "end", "lag", "member"]);
+    let mut total_lag = Some(0_i64);
+    for (key, owner) in &owners {
+        let (offset, log) = (committed.get(key), ranges.get(key));
+        let lag = offset.zip(log).map(|(at, log)| lag_of(*at, log.clone()));
+        if offset.is_some() {
+            total_lag = total_lag.zip(lag).map(|(sum, lag)| sum.saturating_add(lag));
+        }
+        partitions.row([
+            json!(key.0),
+            json!(key.1),
+            json!(offset),
+            json!(log.map(|log| log.end)),
+            json!(lag),
+            json!(owner.map(|member| &member.id)),
+        ]);
+    }
+    Ok((partitions, total_lag))
+}
+
+/// The same for a share group, whose partitions have a start offset and any number of members.
+async fn share_partitions(
+    client: &mut Client,
+    name: &str,
+    members: &[Member],
+) -> Result<(Table, Option<i64>)> {
+    let offsets = client.share_offsets(name).await?;
+    let mut counts = BTreeMap::from_iter(offsets.keys().map(|key| (key.clone(), 0)));
+    for key in members.iter().flat_map(|member| &member.assignment) {
+        *counts.entry(key.clone()).or_default() += 1;
+    }
+    let ranges = client
+        .log_ranges(&Vec::from_iter(counts.keys().cloned()))
+        .await?;
+    let mut partitions = Table::new(&["topic", "partition", "start", "end", "lag", "members"]);
+    for (key, count) in &counts {
+        let offset = offsets.get(key);
+        partitions.row([
+            json!(key.0),
+            json!(key.1),
+            json!(offset.map(|it| it.start)),
+            json!(ranges.get(key).map(|log| log.end)),
+            json!(offset.and_then(|it| it.lag)),
+            json!(count),
+        ]);
+    }
+    Ok((
+        partitions,
+        offsets
+            .values()
+            .try_fold(0_i64, |sum, it| Some(sum.saturating_add(it.lag?))),
+    ))
 }

@@ -18,7 +18,7 @@ pub(crate) struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// List the consumer groups
+    /// List the consumer groups, share groups and Streams groups
     #[command(alias = "ls")]
     List,
     /// Show a group's members, committed offsets and lag
@@ -32,7 +32,7 @@ enum Command {
         #[arg(required = true, value_name = "GROUP")]
         groups: Vec<String>,
     },
-    /// Reset the committed offsets of a group that has no members. Without --execute, only show the new offsets
+    /// Reset the committed offsets, or the start offsets of a share group, if the group has no members. Without --execute, only show the new offsets
     ResetOffsets(change::Reset),
     /// Show or change a group's configs
     Config {

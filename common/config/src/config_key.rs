@@ -50,6 +50,8 @@ enum Check {
     Replicas,
     /// IP addresses, each with a number of connections.
     AddressCounts,
+    /// The function accepts the value. The text says what is expected.
+    Satisfies(fn(&str) -> bool, &'static str),
     Anything,
 }
 
@@ -118,6 +120,8 @@ impl ConfigKey {
                 Some(_) => Ok(trimmed),
                 None => refuse(&value, "Expected a list of IP_ADDRESS:COUNT"),
             },
+            Check::Satisfies(accepts, _) if accepts(trimmed) => Ok(trimmed),
+            Check::Satisfies(_, expected) => refuse(&value, expected),
             Check::Anything => Ok(trimmed),
             Check::OneOf(values) => {
                 let known = |item: &str| values.contains(&self::trimmed(item));
@@ -281,6 +285,17 @@ pub(crate) const fn string(
 ) -> ConfigKey {
     let words = Check::OneOf(values);
     key(name, ConfigType::String, default, words, broker)
+}
+
+/// A string that `accepts` checks. `expected` is the reason in the error.
+pub(crate) const fn checked(
+    name: &'static str,
+    default: &'static str,
+    accepts: fn(&str) -> bool,
+    expected: &'static str,
+) -> ConfigKey {
+    let check = Check::Satisfies(accepts, expected);
+    key(name, ConfigType::String, default, check, None)
 }
 
 pub(crate) const fn double(

@@ -1,8 +1,8 @@
 //! What can be set for a single group (Kafka's resource type GROUP), and goes before what its brokers are told for all groups.
 
-use crate::config_key::{ConfigKey, ConfigType, int, of_type};
-use crate::kafka_settings;
+use crate::config_key::{ConfigKey, int};
 use crate::topic_config::{broker_key, broker_value};
+use crate::{kafka_settings, share_config, streams_config};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
@@ -42,123 +42,8 @@ const CONSUMERS: [ConfigKey; 3] = [
     ),
 ];
 
-/// For groups of kinds that are not there, share and streams groups: kept and shown. Each with its type, its default, and the broker's key
-/// that it goes before.
-const OTHERS: [(&str, ConfigType, &str, Option<&str>); 18] = [
-    (
-        "errors.deadletterqueue.copy.record.enable",
-        ConfigType::Boolean,
-        "false",
-        None,
-    ),
-    (
-        "errors.deadletterqueue.topic.name",
-        ConfigType::String,
-        "",
-        None,
-    ),
-    (
-        "share.assignment.interval.ms",
-        ConfigType::Int,
-        "1000",
-        Some("group.share.assignment.interval.ms"),
-    ),
-    (
-        "share.auto.offset.reset",
-        ConfigType::String,
-        "latest",
-        None,
-    ),
-    (
-        "share.delivery.count.limit",
-        ConfigType::Int,
-        "5",
-        Some("group.share.delivery.count.limit"),
-    ),
-    (
-        "share.heartbeat.interval.ms",
-        ConfigType::Int,
-        "5000",
-        Some("group.share.heartbeat.interval.ms"),
-    ),
-    (
-        "share.isolation.level",
-        ConfigType::String,
-        "read_uncommitted",
-        None,
-    ),
-    (
-        "share.partition.max.record.locks",
-        ConfigType::Int,
-        "2000",
-        Some("group.share.partition.max.record.locks"),
-    ),
-    (
-        "share.record.lock.duration.ms",
-        ConfigType::Int,
-        "30000",
-        Some("group.share.record.lock.duration.ms"),
-    ),
-    (
-        "share.renew.acknowledge.enable",
-        ConfigType::Boolean,
-        "true",
-        None,
-    ),
-    (
-        "share.session.timeout.ms",
-        ConfigType::Int,
-        "45000",
-        Some("group.share.session.timeout.ms"),
-    ),
-    (
-        "streams.assignment.interval.ms",
-        ConfigType::Int,
-        "1000",
-        Some("group.streams.assignment.interval.ms"),
-    ),
-    (
-        "streams.assignor.name",
-        ConfigType::String,
-        "sticky",
-        Some("group.streams.assignors"),
-    ),
-    (
-        "streams.heartbeat.interval.ms",
-        ConfigType::Int,
-        "5000",
-        Some("group.streams.heartbeat.interval.ms"),
-    ),
-    (
-        "streams.initial.rebalance.delay.ms",
-        ConfigType::Int,
-        "3000",
-        Some("group.streams.initial.rebalance.delay.ms"),
-    ),
-    (
-        "streams.num.standby.replicas",
-        ConfigType::Int,
-        "0",
-        Some("group.streams.num.standby.replicas"),
-    ),
-    (
-        "streams.rack.aware.assignment.tags",
-        ConfigType::List,
-        "",
-        Some("group.streams.rack.aware.assignment.tags"),
-    ),
-    (
-        "streams.session.timeout.ms",
-        ConfigType::Int,
-        "45000",
-        Some("group.streams.session.timeout.ms"),
-    ),
-];
-
 static KEYS: LazyLock<Vec<ConfigKey>> = LazyLock::new(|| {
-    let others = OTHERS.iter();
-    let others = others
-        .map(|(name, kind, default, broker)| of_type(name, *kind, Some(default)).before(*broker));
+    let others = share_config::KEYS.into_iter().chain(streams_config::KEYS);
     CONSUMERS.into_iter().chain(others).collect()
 });
 
@@ -183,7 +68,7 @@ pub fn check_group_config(name: &str, value: &str) -> Result<(), String> {
     key.read(value).map(drop)
 }
 
-/// The value in force for a group, of which this is set: that, or what its broker has for all. The key must have one there that may be changed.
+/// The group's own value, or else the broker's, or else the default.
 pub fn group_value<'a>(
     of_group: Option<&'a BTreeMap<String, String>>,
     of_broker: &'a BTreeMap<String, String>,
@@ -192,8 +77,8 @@ pub fn group_value<'a>(
     let key = group_key(name).expect("asked for by a name that is in the table");
     let own = of_group.and_then(|configs| configs.get(name));
     let own = own.and_then(|value| key.read(value).ok());
-    let behind = key.broker_key.expect("it is a default of the broker's");
-    own.unwrap_or_else(|| broker_value(of_broker, behind))
+    let behind = key.broker_key.filter(|name| broker_key(name).is_some());
+    own.unwrap_or_else(|| behind.map_or(key.default, |name| broker_value(of_broker, name)))
 }
 
 #[cfg(test)]

@@ -6,5 +6,7 @@ pub mod config_key;
 pub mod connection_limits;
 pub mod group_config;
 pub mod kafka_settings;
+pub mod share_config;
+pub mod streams_config;
 pub mod throttled_replicas;
 pub mod topic_config;

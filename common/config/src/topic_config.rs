@@ -12,7 +12,7 @@ use std::str::FromStr;
 
 use crate::balancer;
 use crate::config_key::{
-    ConfigKey, address_counts, boolean, double, int, level, list, long, replicas, string,
+    ConfigKey, address_counts, boolean, checked, double, int, level, list, long, replicas, string,
 };
 use crate::connection_limits::split_listener_key;
 use crate::kafka_settings;
@@ -78,8 +78,7 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
     long("delete.retention.ms", "86400000", 0, Some("log.cleaner.delete.retention.ms"))
         .documented("In a compacted topic, the minimum time that a tombstone stays after it was first compacted."),
     boolean("errors.deadletterqueue.group.enable", "false", None)
-        .documented("Accepted but has no effect: applies only to share groups.")
-        .without_effect(),
+        .documented("Whether share groups may write dead letters to this topic."),
     long("file.delete.delay.ms", "60000", 0, Some("log.segment.delete.delay.ms"))
         .documented("Accepted but has no effect: a file is deleted as soon as no read uses it.")
         .without_effect(),
@@ -180,6 +179,10 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("The replication factor of topics that are created without one."),
     boolean(DELETE_TOPIC_ENABLE, "true", None)
         .documented("Whether clients may delete topics. The test topics of `smoke`, whose names start with millrace-smoke-, are exempt."),
+    boolean("errors.deadletterqueue.auto.create.topics.enable", "false", None)
+        .documented("Whether a share group's dead-letter topic is created if it does not exist."),
+    checked("errors.deadletterqueue.topic.name.prefix", "dlq.", |_| true, "")
+        .documented("The name of every dead-letter topic must start with this."),
     int("group.consumer.heartbeat.interval.ms", "5000", 100, None)
         .documented("Heartbeat interval for members that use the consumer protocol."),
     int("group.consumer.max.size", "2147483647", 1, None)
@@ -201,6 +204,35 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("Maximum number of members in a group that uses the classic protocol."),
     int("group.min.session.timeout.ms", "6000", 0, None)
         .documented("Minimum session timeout that a group member may request."),
+    int("group.share.delivery.count.limit", "5", 2, None)
+        .at_most(10)
+        .documented("Default for the group config share.delivery.count.limit."),
+    int("group.share.heartbeat.interval.ms", "5000", 100, None)
+        .documented("Default for the group config share.heartbeat.interval.ms."),
+    int("group.share.max.share.sessions", "2000", 1, None)
+        .documented("Maximum number of share sessions on a broker."),
+    int("group.share.max.size", "200", 1, None)
+        .at_most(1_000)
+        .documented("Maximum number of members in a share group."),
+    int("group.share.partition.max.record.locks", "2000", 100, None)
+        .at_most(10_000)
+        .documented("Default for the group config share.partition.max.record.locks."),
+    int("group.share.record.lock.duration.ms", "30000", 1000, None)
+        .at_most(3_600_000)
+        .documented("Default for the group config share.record.lock.duration.ms."),
+    int("group.share.session.timeout.ms", "45000", 1000, None)
+        .documented("Default for the group config share.session.timeout.ms."),
+    int("group.streams.heartbeat.interval.ms", "5000", 100, None)
+        .documented("Default for the group config streams.heartbeat.interval.ms."),
+    int("group.streams.initial.rebalance.delay.ms", "3000", 0, None)
+        .documented("Default for the group config streams.initial.rebalance.delay.ms."),
+    int("group.streams.max.size", "2147483647", 1, None)
+        .documented("Maximum number of members in a Streams group."),
+    int("group.streams.num.standby.replicas", "0", 0, None)
+        .at_most(2)
+        .documented("Default for the group config streams.num.standby.replicas."),
+    int("group.streams.session.timeout.ms", "45000", 1000, None)
+        .documented("Default for the group config streams.session.timeout.ms."),
     long("log.cleaner.backoff.ms", "15000", 0, None)
         .documented("Time that the log cleaner sleeps when no partition needs compaction."),
     long("log.cleaner.dedupe.buffer.size", "134217728", 1, None)
@@ -276,6 +308,8 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("Default for the topic config of the same name."),
     int("num.partitions", "1", 1, None)
         .documented("The partition count of topics that are created without one."),
+    boolean(OFFSETS_TOPIC_ENABLE, "false", None)
+        .documented("Cluster-wide only. Whether committed offsets are copied to a read-only __consumer_offsets topic."),
     int(PRODUCER_EXPIRATION_MS, "86400000", 1, None)
         .documented("Time for which a partition retains an idempotent producer's state after its last batch."),
     long(REMOTE_COPY_BYTES_PER_SECOND, FOREVER, 1, None)
@@ -333,6 +367,9 @@ pub static PROCESS_KEYS: [ConfigKey; 8] = [
 pub const CONNECTIONS_MAX_IDLE_MS: ConfigKey =
     long("connections.max.idle.ms", "600000", i64::MIN, None)
         .documented("Idle time after which a connection is closed. A negative value means never.");
+
+pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
+pub const OFFSETS_TOPIC_ENABLE: &str = "offsets.topic.enable";
 
 /// Whether Kafka uses this name for an internal topic. Clients can neither create such a topic nor produce to it.
 #[inline]

@@ -6,14 +6,18 @@
 
 mod as_list;
 pub mod parts;
+pub mod roster;
+pub mod topology;
 
 /// Releases had it here.
 pub use topic_pattern as pattern;
 
 use self::as_list::AsList;
 use self::parts::{ConsumersUpdate, GenerationAmendment};
+use self::roster::{Roster, RosterKind, RosterUpdate};
 use crate::ids::TopicId;
 use crate::level::Level;
+use crate::share::ShareReset;
 use crate::transactions::StagedOffsets;
 use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -60,6 +64,9 @@ pub enum GroupAction {
     UpdateConsumers(Box<ConsumersUpdate>),
     /// Fails with `TransactionEnded` unless that transaction is open.
     Stage(Box<StagedOffsets>),
+    /// This and the next one fail with `UnknownGroup` if the group has another type.
+    UpdateRoster(Box<RosterUpdate>),
+    ResetShares(Box<ShareReset>),
 }
 
 impl GroupAction {
@@ -73,6 +80,7 @@ impl GroupAction {
             | GroupAction::ChangeConsumers(_) => Level::GROUPS,
             GroupAction::AmendGeneration(_) | GroupAction::UpdateConsumers(_) => Level::SECTIONS,
             GroupAction::Stage(_) => Level::TRANSACTIONS,
+            GroupAction::UpdateRoster(_) | GroupAction::ResetShares(_) => Level::SHARE_GROUPS,
         }
     }
 }
@@ -96,6 +104,8 @@ pub struct PartitionOffset {
 pub enum StoredMembers {
     Classic(StoredGeneration),
     Consumer(StoredConsumers),
+    /// Boxed so that the archive of the enum keeps its size.
+    Roster(Box<Roster>),
 }
 
 /// A generation of a classic group. Without members: the group has been empty since.
@@ -187,7 +197,7 @@ pub struct StoredGroup {
 pub struct GroupSummary {
     pub name: String,
     pub offsets: u64,
-    /// Whether its members speak the consumer protocol, or did.
+    /// Whether its type is not `classic`. The protocol type is then also the group type.
     pub is_consumer: bool,
     /// Of the last generation, if there was one.
     pub protocol_type: Option<String>,
@@ -206,6 +216,18 @@ pub struct GroupsWithoutMembers(Vec<GroupWithoutMembers>);
 struct GroupWithoutMembers {
     name: String,
     offsets: u64,
+}
+
+impl GroupSummary {
+    /// Kafka's name of the group type.
+    pub fn group_type(&self) -> &'static str {
+        match (self.is_consumer, self.protocol_type.as_deref()) {
+            (false, _) => "classic",
+            (true, Some("share")) => "share",
+            (true, Some("streams")) => "streams",
+            (true, _) => "consumer",
+        }
+    }
 }
 
 impl StoredGeneration {
@@ -235,6 +257,7 @@ impl StoredMembers {
         match self {
             StoredMembers::Classic(generation) => generation.members.len(),
             StoredMembers::Consumer(consumers) => consumers.members.len(),
+            StoredMembers::Roster(roster) => roster.members.len(),
         }
     }
 
@@ -242,10 +265,19 @@ impl StoredMembers {
         self.len() == 0
     }
 
+    /// `None` for a classic or consumer group.
+    pub fn roster_kind(&self) -> Option<RosterKind> {
+        match self {
+            StoredMembers::Classic(_) | StoredMembers::Consumer(_) => None,
+            StoredMembers::Roster(roster) => Some(roster.kind),
+        }
+    }
+
     pub fn protocol_type(&self) -> Option<&str> {
         match self {
             StoredMembers::Classic(generation) => generation.protocol_type.as_deref(),
             StoredMembers::Consumer(_) => Some("consumer"),
+            StoredMembers::Roster(roster) => Some(roster.kind.name()),
         }
     }
 
@@ -254,6 +286,7 @@ impl StoredMembers {
         match self {
             StoredMembers::Classic(generation) => generation.timestamp_ms,
             StoredMembers::Consumer(consumers) => consumers.timestamp_ms,
+            StoredMembers::Roster(roster) => roster.timestamp_ms,
         }
     }
 
@@ -262,6 +295,7 @@ impl StoredMembers {
         match self {
             StoredMembers::Classic(generation) => generation.bytes(),
             StoredMembers::Consumer(consumers) => bytes_of_consumers(&consumers.members),
+            StoredMembers::Roster(roster) => roster.bytes(),
         }
     }
 
@@ -270,6 +304,7 @@ impl StoredMembers {
         match self {
             StoredMembers::Classic(generation) => generation.members[index].bytes(),
             StoredMembers::Consumer(consumers) => consumers.members[index].bytes(),
+            StoredMembers::Roster(roster) => roster.members[index].bytes(),
         }
     }
 
@@ -281,6 +316,7 @@ impl StoredMembers {
                 names.into_iter().flatten().map(String::len).sum()
             }
             StoredMembers::Consumer(_) => 0,
+            StoredMembers::Roster(roster) => roster.topology_bytes(),
         }
     }
 
@@ -298,6 +334,11 @@ impl StoredMembers {
                 members: consumers.members[indexes].to_vec(),
                 ..*consumers
             }),
+            StoredMembers::Roster(roster) => StoredMembers::Roster(Box::new(Roster {
+                topology: roster.topology.clone(),
+                members: roster.members[indexes].to_vec(),
+                ..**roster
+            })),
         }
     }
 

@@ -15,12 +15,14 @@ use crate::groups::{GroupSummaries, GroupsWithoutMembers, StoredGroup};
 use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, Position, TopicId};
 use crate::image::{MetadataEvent, MetadataImage, TopicRecord};
 use crate::level::{Level, Levels};
+use crate::offsets_topic::ChangedOffsets;
 use crate::partitions::{ElectionRefusal, InSyncRefusal, OngoingReassignment, ReassignmentRefusal};
 use crate::recovery::{EpochOutcome, PartitionRecovery};
 pub use crate::registration::{BrokerDisk, BrokerRegistration};
 use crate::replica_health::PartitionHealth;
 use crate::security::SecuritySummary;
 use crate::security::acl::Acl;
+use crate::share::{ShareOutcome, ShareSummary};
 use crate::storage_health::StorageHealth;
 use crate::stored_image::{ImageV1, ImageV2};
 use crate::stored_status::{AsSections, OldStatus};
@@ -93,6 +95,9 @@ pub enum Response {
     Recovery(Vec<PartitionRecovery>),
     Balancer(BalancerStatus),
     OffsetPage(OffsetPage),
+    SharesChanged(Vec<ShareOutcome>),
+    Shares(Vec<ShareSummary>),
+    ChangedOffsets(ChangedOffsets),
 }
 
 /// One member of a Raft group: a disk of a node, and where the node is.
@@ -184,6 +189,9 @@ crate::formats! {
         176 Recovery(Vec<PartitionRecovery>),
         177 Balancer(BalancerStatus),
         178 OffsetPage(OffsetPage),
+        179 SharesChanged(Vec<ShareOutcome>),
+        180 Shares(Vec<ShareSummary>),
+        181 ChangedOffsets(ChangedOffsets),
     }
 }
 

@@ -8,6 +8,7 @@ use control_api::calls::{
     Outcome, SummarizeGroups,
 };
 use control_api::frame::FRAME_BYTES_MAX;
+use control_api::groups::roster::RosterMember;
 use control_api::groups::{
     GroupAction, GroupChange, GroupSummaries, GroupSummary, StoredGroup, StoredMembers,
 };
@@ -68,9 +69,8 @@ impl<B: Backend> Handler<SummarizeGroups> for Handlers<B> {
             // Clients choose the protocol types, so only a limit on their total size bounds the response.
             for group in &mut groups {
                 bytes += protocol_type_bytes(group);
-                group
-                    .protocol_type
-                    .take_if(|_| bytes >= PLAIN_COMMAND_BYTES_MAX);
+                let is_dropped = bytes >= PLAIN_COMMAND_BYTES_MAX && !group.is_consumer;
+                group.protocol_type.take_if(|_| is_dropped);
             }
             GroupSummaries(groups)
         })
@@ -109,6 +109,8 @@ fn offset_count(change: &GroupChange) -> usize {
         | GroupAction::ChangeConsumers(_)
         | GroupAction::AmendGeneration(_)
         | GroupAction::UpdateConsumers(_)
+        | GroupAction::UpdateRoster(_)
+        | GroupAction::ResetShares(_)
         | GroupAction::DeleteOffsets(_)
         | GroupAction::Delete => 0,
     }
@@ -143,6 +145,13 @@ fn fit_into_frame(group: &mut StoredGroup) {
         StoredMembers::Consumer(consumers) => {
             let members = consumers.members.iter_mut();
             members.for_each(|member| member.topics = Default::default());
+        }
+        StoredMembers::Roster(roster) => {
+            for member in &mut roster.members {
+                if let RosterMember::Share(member) = member {
+                    member.topics = Default::default();
+                }
+            }
         }
     }
 }

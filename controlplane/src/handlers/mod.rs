@@ -10,6 +10,7 @@ pub(crate) mod metrics;
 mod offsets;
 mod partitions;
 mod security;
+mod share;
 mod tiering;
 mod topics;
 mod transactions;
@@ -21,6 +22,7 @@ use crate::lags::LogEnds;
 use crate::limits::{GROUP_PAGE_BYTES, GROUPS_PER_ANSWER_MAX, TRANSACTION_PAGE_BYTES};
 use crate::meta::MetaState;
 use crate::offsets::OffsetsState;
+use crate::offsets::changes::ChangeTracker;
 use crate::sessions::Sessions;
 use control_api::calls::{QuorumProgress, Reply};
 use control_api::frame::{META_GROUP, OFFSETS_GROUP};
@@ -131,6 +133,7 @@ pub struct HandlerState {
     monitor: Mutex<Monitor>,
     /// Each broker's last failure of its object store, and when it was reported.
     store_failures: Mutex<BTreeMap<BrokerId, (Duration, String)>>,
+    offset_changes: Mutex<ChangeTracker>,
     pub(crate) log_ends: Arc<LogEnds>,
     pub(crate) metrics: HandlerMetrics,
 }
@@ -142,6 +145,7 @@ impl HandlerState {
             sessions: Mutex::new(Sessions::new(config.session_timeout)),
             monitor: Mutex::default(),
             store_failures: Mutex::default(),
+            offset_changes: Mutex::default(),
             log_ends: Arc::default(),
             metrics: HandlerMetrics::new()?,
         })

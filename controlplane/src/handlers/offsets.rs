@@ -3,11 +3,12 @@
 use super::{Backend, Handlers, RaftGroup};
 use crate::command::{Commit, GroupClaim, GroupDeletion, OffsetsCommand, PLAIN_COMMAND_BYTES_MAX};
 use control_api::calls::{
-    CommitOffsets, DeleteGroups, DeleteOffsets, FetchOffsets, FetchStableOffsets, Handler, Outcome,
-    ReportLogEnds, Results,
+    CommitOffsets, DeleteGroups, DeleteOffsets, FetchOffsets, FetchStableOffsets, Handler,
+    ListChangedOffsets, Outcome, ReportLogEnds, Results,
 };
 use control_api::message::OffsetCommit;
 use std::collections::BTreeMap;
+use std::sync::PoisonError;
 
 impl<B: Backend> Handler<CommitOffsets> for Handlers<B> {
     async fn handle(&self, call: CommitOffsets) -> Outcome<CommitOffsets> {
@@ -56,6 +57,18 @@ impl<B: Backend> Handler<FetchStableOffsets> for Handlers<B> {
     async fn handle(&self, call: FetchStableOffsets) -> Outcome<FetchStableOffsets> {
         self.read_offsets(|state| state.fetch_stable(&call.group, &call.which))
             .await
+    }
+}
+
+impl<B: Backend> Handler<ListChangedOffsets> for Handlers<B> {
+    async fn handle(&self, call: ListChangedOffsets) -> Outcome<ListChangedOffsets> {
+        let term = self.0.require_leader(RaftGroup::Offsets)?;
+        self.read_offsets(|state| {
+            let tracker = self.0.state().offset_changes.lock();
+            let mut tracker = tracker.unwrap_or_else(PoisonError::into_inner);
+            tracker.look(state, term, call.cursor)
+        })
+        .await
     }
 }
 

@@ -6,7 +6,8 @@ use crate::proposal;
 use control_api::calls::{
     AlterConfigs, CreatePartitions, CreateTopics, DeleteTopics, Handler, Outcome, TopicResults,
 };
-use control_api::message::ControlError;
+use control_api::message::{ControlError, NewPartitions};
+use control_api::offsets_topic::is_offsets_topic;
 use tracing::{info, warn};
 
 impl<B: Backend> Handler<CreateTopics> for Handlers<B> {
@@ -41,8 +42,19 @@ impl<B: Backend> Handler<DeleteTopics> for Handlers<B> {
 
 impl<B: Backend> Handler<CreatePartitions> for Handlers<B> {
     async fn handle(&self, call: CreatePartitions) -> Outcome<CreatePartitions> {
-        let command = MetaCommand::CreatePartitions(call.topics);
-        change_topics(self, command, call.validate_only, "partitions added").await
+        let (topics, refused) = self.0.meta(|state| {
+            let check = |new: NewPartitions| match state.image().topics.get(&new.topic) {
+                Some(topic) if is_offsets_topic(&topic.name, topic.id) => {
+                    let text = format!("{} always has one partition.", topic.name);
+                    Err(ControlError::InvalidPartitions(text))
+                }
+                Some(_) | None => Ok(new),
+            };
+            proposal::sort(call.topics.into_iter().map(check))
+        });
+        let command = MetaCommand::CreatePartitions(topics);
+        let results = change_topics(self, command, call.validate_only, "partitions added").await?;
+        Ok(proposal::weave(results, refused))
     }
 }
 

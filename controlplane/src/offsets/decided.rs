@@ -48,12 +48,15 @@ impl OffsetsState {
             Some(known) => known.completed.as_ref().map(|completed| completed.by),
             None => self.removed.get(&shard).copied(),
         };
+        self.check_type(group, action)?;
         match action {
             // It is repeated.
             GroupAction::Complete(_)
             | GroupAction::ChangeConsumers(_)
             | GroupAction::AmendGeneration(_)
             | GroupAction::UpdateConsumers(_)
+            | GroupAction::UpdateRoster(_)
+            | GroupAction::ResetShares(_)
             | GroupAction::Delete
                 if last == Some(*by) =>
             {
@@ -68,6 +71,8 @@ impl OffsetsState {
             GroupAction::AmendGeneration(amendment) => self.amend_generation(group, *by, amendment),
             GroupAction::UpdateConsumers(update) => self.update_consumers(group, *by, update),
             GroupAction::DeleteOffsets(partitions) => self.delete_decided(group, *by, partitions),
+            GroupAction::UpdateRoster(update) => self.update_roster(group, *by, update),
+            GroupAction::ResetShares(reset) => self.reset_shares(group, *by, reset),
             GroupAction::Stage(staged) => self.stage(group, *by, staged),
             // A delayed copy must not take the offsets out of a later transaction, or delete a group that was created again.
             GroupAction::Delete

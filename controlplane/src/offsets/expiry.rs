@@ -100,7 +100,8 @@ impl OffsetsState {
 impl ConsumerGroup {
     fn may_expire(&self) -> bool {
         match &self.completed {
-            Some(last) => last.members.is_empty(),
+            // As in Kafka, a share group stays until it is deleted.
+            Some(last) => last.members.is_empty() && !self.is_share_group(),
             None => self.generation < 0,
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! The stored types, and the entry types that they hold, never change. New state goes into a new section.
 
+use super::share::{ShareImage, ShareStore};
 use super::staged_index::Offsets;
 use super::{Committed, Completed, ConsumerGroup, OffsetsState};
 use control_api::codec::{CodecError, check_level};
@@ -23,6 +24,7 @@ const TRANSACTIONS: SectionId = SectionId::new(6, 1);
 const STAGED_OFFSETS: SectionId = SectionId::new(7, 1);
 const EXPIRED_TRANSACTIONS: SectionId = SectionId::new(8, 1);
 const REFUSED_TRANSACTIONS: SectionId = SectionId::new(9, 1);
+const SHARES: SectionId = SectionId::new(10, 1);
 
 /// By group name: the assignment epochs (KIP-1251) of each member, in the order of the stored members.
 type AssignmentEpochs = BTreeMap<String, Vec<Vec<i32>>>;
@@ -36,6 +38,8 @@ pub struct OffsetsImage {
     removed: BTreeMap<u32, Authority>,
     claimed: BTreeMap<u32, i32>,
     transactions: TransactionsImage,
+    /// Empty below feature level 10.
+    shares: ShareImage,
 }
 
 /// Empty below feature level 9.
@@ -61,6 +65,7 @@ impl Sectioned for OffsetsImage {
         sections.put(STAGED_OFFSETS, &self.transactions.staged);
         sections.put(EXPIRED_TRANSACTIONS, &self.transactions.expired);
         sections.put(REFUSED_TRANSACTIONS, &self.transactions.refused);
+        sections.put(SHARES, &self.shares);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
@@ -78,6 +83,7 @@ impl Sectioned for OffsetsImage {
             groups,
             removed: sections.take(REMOVED)?,
             claimed: sections.take(CLAIMED)?,
+            shares: sections.take(SHARES)?,
             transactions: TransactionsImage {
                 records: sections.take(TRANSACTIONS)?,
                 staged: sections.take(STAGED_OFFSETS)?,
@@ -159,6 +165,7 @@ impl From<ImageV2> for OffsetsImage {
             removed: stored.removed,
             claimed: stored.claimed,
             transactions: TransactionsImage::default(),
+            shares: ShareImage::default(),
         }
     }
 }
@@ -205,6 +212,7 @@ impl OffsetsState {
                 .collect(),
             removed: self.removed.clone(),
             claimed: self.claimed.clone(),
+            shares: self.shares.to_image(),
             feature_level: self.feature_level,
         }
     }
@@ -213,6 +221,7 @@ impl OffsetsState {
         let mut state = OffsetsState {
             removed: image.removed,
             claimed: image.claimed,
+            shares: ShareStore::from_image(image.shares),
             feature_level: image.feature_level,
             ..OffsetsState::default()
         };
@@ -261,6 +270,7 @@ impl From<ImageWithoutMembers> for OffsetsImage {
             removed: removed.collect(),
             claimed: BTreeMap::new(),
             transactions: TransactionsImage::default(),
+            shares: ShareImage::default(),
         }
     }
 }

@@ -23,7 +23,9 @@ impl OffsetsState {
     ) -> Outcome {
         let change = match self.members(name) {
             Some(StoredMembers::Consumer(consumers)) => update.resolve(consumers),
-            Some(StoredMembers::Classic(_)) | None => update.resolve(&StoredConsumers::default()),
+            Some(StoredMembers::Classic(_) | StoredMembers::Roster(_)) | None => {
+                update.resolve(&StoredConsumers::default())
+            }
         };
         let change = change.ok_or_else(|| {
             invalid("the update refers to a member subscription that is not stored")
@@ -100,9 +102,17 @@ impl OffsetsState {
                 bytes += members.member_bytes(end);
                 end += 1;
             }
-            if end > first {
+            if bytes > bytes_max && end == first && members.roster_kind().is_some() {
+                let (group, member) = (name.to_string(), first as u64);
+                page.next = Some(PageStart { group, member });
+                break;
+            }
+            if end > first || (members.is_empty() && members.roster_kind().is_some()) {
                 bytes += name.len() + members.header_bytes();
-                page.push(name, members.slice(first..end));
+                page.push(
+                    name,
+                    members.slice(first.min(members.len())..end.min(members.len())),
+                );
             }
             if end < members.len() {
                 let (group, member) = (name.to_string(), end as u64);
@@ -113,13 +123,13 @@ impl OffsetsState {
         page
     }
 
-    fn members(&self, name: &str) -> Option<&StoredMembers> {
+    pub(super) fn members(&self, name: &str) -> Option<&StoredMembers> {
         let completed = self.groups.get(name)?.completed.as_ref();
         completed.map(|completed| &completed.members)
     }
 
     /// Accounts for a change of a group's stored members, and returns them so that the caller makes it.
-    fn resize(
+    pub(super) fn resize(
         &mut self,
         name: &str,
         by: Authority,

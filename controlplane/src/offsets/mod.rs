@@ -6,12 +6,15 @@
 //! number for each shard does for all groups that were ever removed. From feature level 5 on, coordinators say more
 //! (`decided.rs`), and whatever is in the way it was said before is refused once they have.
 
+pub(crate) mod changes;
 mod committed;
 mod decided;
 mod expiry;
 pub(crate) mod export;
 mod image;
 mod members;
+mod roster;
+mod share;
 mod staged;
 mod staged_index;
 mod transaction_store;
@@ -22,9 +25,11 @@ pub use image::OffsetsImage;
 pub(crate) use transaction_store::TransactionStore;
 
 use self::committed::Committed;
+use self::share::ShareStore;
 use self::staged_index::Staged;
 use crate::command::{Commit, GroupClaim, GroupDeletion, OffsetsCommand};
 use crate::rules::Rules;
+use control_api::groups::roster::RosterKind;
 use control_api::groups::{Authority, GroupSummary, PartitionOffset, StoredMembers};
 use control_api::ids::TopicId;
 use control_api::image::coordinator_shard;
@@ -50,6 +55,7 @@ pub struct OffsetsState {
     topics: BTreeMap<TopicId, usize>,
     transactions: TransactionStore,
     staged: Staged,
+    shares: ShareStore,
 }
 
 /// What some offsets and generations come to, which is bounded over all groups.
@@ -143,6 +149,10 @@ impl OffsetsState {
                 let results = changes.iter().map(|change| self.change_transaction(change));
                 Response::Done(results.collect())
             }
+            OffsetsCommand::ChangeShares(changes) => {
+                let outcomes = changes.iter().map(|change| self.shares.apply(change));
+                Response::SharesChanged(outcomes.collect())
+            }
             OffsetsCommand::ChangeGroups(changes) => {
                 let results = changes.iter().map(|change| self.change_group(change));
                 Response::Done(results.collect())
@@ -213,13 +223,21 @@ impl OffsetsState {
         self.transactions.bytes
     }
 
+    pub(crate) fn shares(&self) -> &ShareStore {
+        &self.shares
+    }
+
     pub fn offset_count(&self) -> usize {
         self.size.offsets - self.transactions.staged_offsets
     }
 
     /// The topics that any offset is for.
     pub fn topics(&self) -> BTreeSet<TopicId> {
-        self.topics.keys().copied().collect()
+        self.topics
+            .keys()
+            .chain(self.shares.topics())
+            .copied()
+            .collect()
     }
 
     /// Checks the claim and remembers it.
@@ -340,6 +358,7 @@ impl OffsetsState {
     }
 
     fn forget(&mut self, topics: &BTreeSet<TopicId>) {
+        self.shares.forget(topics);
         let names: Vec<Arc<str>> = self.groups.keys().cloned().collect();
         for name in names {
             let offsets = self.groups.get(&name).map(|group| &group.offsets);
@@ -368,6 +387,7 @@ impl OffsetsState {
     /// Removes a group with all that it has, and keeps its fence.
     fn remove_group(&mut self, name: &str) {
         self.drop_staged(name, |_, _| true);
+        self.shares.remove_group(name);
         let Some(group) = self.groups.remove(name) else {
             return;
         };
@@ -401,10 +421,18 @@ impl ConsumerGroup {
         GroupSummary {
             name: name.to_owned(),
             offsets: self.offsets.len() as u64,
-            is_consumer: matches!(last, Some(StoredMembers::Consumer(_))),
+            is_consumer: matches!(
+                last,
+                Some(StoredMembers::Consumer(_) | StoredMembers::Roster(_))
+            ),
             protocol_type: last.and_then(|last| last.protocol_type().map(str::to_owned)),
             members: last.map_or(0, |last| last.len() as u64),
         }
+    }
+
+    fn is_share_group(&self) -> bool {
+        let last = self.completed.as_ref();
+        last.is_some_and(|last| last.members.roster_kind() == Some(RosterKind::Share))
     }
 
     /// The latest that is known of it.

@@ -78,6 +78,11 @@ fn expired_partitions(
     let is_known = match members {
         StoredMembers::Classic(generation) => remove_of_classic(&mut candidates, generation),
         StoredMembers::Consumer(consumers) => remove_of_consumers(&mut candidates, consumers),
+        StoredMembers::Roster(roster) => roster.topology.as_ref().map(|topology| {
+            for name in topology.topics() {
+                candidates.remove(name.as_str());
+            }
+        }),
     };
     let unsubscribed: BTreeSet<TopicId> = candidates.into_values().collect();
     old.retain(|(topic, _)| is_known.is_some() && unsubscribed.contains(topic));

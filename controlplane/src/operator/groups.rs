@@ -298,7 +298,7 @@ async fn consumers(
         let found = groups.into_iter().find(|group| group.name == name);
         match found.map(|group| group.members) {
             Some(StoredMembers::Consumer(consumers)) => return Ok(Some(read_by(image, consumers))),
-            Some(StoredMembers::Classic(_)) => return Ok(None),
+            Some(StoredMembers::Classic(_) | StoredMembers::Roster(_)) => return Ok(None),
             None if is_behind => return Ok(None),
             None => {}
         }

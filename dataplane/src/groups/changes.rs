@@ -85,6 +85,10 @@ fn bytes_of(action: &GroupAction) -> usize {
             GroupAction::ChangeConsumers(change) => change.bytes(),
             GroupAction::AmendGeneration(amendment) => amendment.bytes(),
             GroupAction::UpdateConsumers(update) => update.bytes(),
+            GroupAction::UpdateRoster(update) => update.bytes(),
+            GroupAction::ResetShares(reset) => {
+                32 * (reset.starts.len() + reset.deleted_topics.len())
+            }
             GroupAction::DeleteOffsets(partitions) => 32 * partitions.len(),
             GroupAction::Delete => 0,
         }

@@ -15,8 +15,8 @@ pub mod assignors;
 mod classic_members;
 pub mod members;
 mod persistence;
-mod storing;
-mod subscriptions;
+pub(super) mod storing;
+pub(super) mod subscriptions;
 
 pub use self::persistence::NEVER_STORED;
 

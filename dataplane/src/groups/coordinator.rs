@@ -8,11 +8,13 @@ mod consumers;
 mod decisions;
 mod empty_groups;
 mod generations;
+mod rosters;
 
 use super::changes::Changes;
 use super::classic::{self, ClassicGroup, GroupConfig, NEVER};
 use super::consumer::{self, ConsumerConfig, ConsumerGroup, Migration};
 use super::group::{Effect, Group};
+use super::roster::RosterGroup;
 use super::stored;
 use crate::coordination::ownership;
 use crate::io::{Instant, Io};
@@ -22,6 +24,7 @@ use crate::messages::group::{
     Description, Descriptions, GroupQuestion, JoinAnswer, JoinRefusal, ListedGroup, ListedGroups,
     SyncAnswer, Ticket,
 };
+use crate::messages::roster::RosterAnswer;
 use crate::metrics::ShardMetrics;
 use crate::partition::routes::ShardId;
 use crate::shard::metadata_view::MetadataView;
@@ -69,6 +72,7 @@ pub struct Coordinator<I: Io> {
     joins: RefCell<BTreeMap<Ticket, (ShardId, CallId<JoinAnswer>)>>,
     syncs: RefCell<BTreeMap<Ticket, (ShardId, CallId<SyncAnswer>)>>,
     beats: RefCell<BTreeMap<Ticket, (ShardId, CallId<BeatAnswer>)>>,
+    roster_heartbeats: RefCell<BTreeMap<Ticket, (ShardId, CallId<RosterAnswer>)>>,
 }
 
 struct Held {
@@ -108,6 +112,7 @@ impl<I: Io> Coordinator<I> {
             joins: RefCell::default(),
             syncs: RefCell::default(),
             beats: RefCell::default(),
+            roster_heartbeats: RefCell::default(),
         })
     }
 
@@ -178,6 +183,20 @@ impl<I: Io> Coordinator<I> {
             GroupQuestion::DescribeConsumers(call, names) => {
                 peers.reply(from, call, self.describe_consumers(&names));
             }
+            GroupQuestion::RosterHeartbeat(call, name, heartbeat) => {
+                let ticket = self.ticket();
+                self.roster_heartbeats
+                    .borrow_mut()
+                    .insert(ticket, (from, call));
+                self.roster_heartbeat(name, ticket, *heartbeat);
+            }
+            GroupQuestion::DescribeRosters(call, names) => {
+                peers.reply(from, call, self.describe_rosters(&names));
+            }
+            GroupQuestion::ResetShares(call, name, reset) => {
+                let peers = peers.clone();
+                self.reset_shares(name, reset, move |result| peers.reply(from, call, result));
+            }
         }
     }
 
@@ -241,6 +260,11 @@ impl<I: Io> Coordinator<I> {
                 let config = self.consumer_config(name);
                 Group::Consumer(ConsumerGroup::restored(now, consumers, &config))
             }
+            StoredMembers::Roster(roster) => {
+                let group =
+                    self.with_configs(name, |configs| RosterGroup::restore(now, *roster, configs));
+                Group::Roster(Box::new(group))
+            }
         };
         self.insert(name, group, epoch);
         self.step_known(name, |_, _| {});
@@ -258,7 +282,7 @@ impl<I: Io> Coordinator<I> {
             self.step_known(&name, |group, _| match group {
                 Group::Classic(classic) => classic.store(),
                 // None was there before it could be stored.
-                Group::Consumer(_) => {}
+                Group::Consumer(_) | Group::Roster(_) => {}
             });
         }
     }
@@ -398,6 +422,7 @@ impl<I: Io> Coordinator<I> {
             Effect::Consumer(consumer::Effect::Store(change)) => {
                 self.store_consumers(name, change);
             }
+            Effect::Roster(effect) => self.carry_out_for_roster(name, effect),
         }
     }
 
@@ -444,7 +469,7 @@ impl<I: Io> Coordinator<I> {
         match groups.get(name).map(|held| &held.group) {
             Some(Group::Classic(classic)) => Ok(Some(classic.describe())),
             // As Kafka says of groups that only ConsumerGroupDescribe is for.
-            Some(Group::Consumer(_)) => Err(ErrorCode::GroupIdNotFound),
+            Some(Group::Consumer(_) | Group::Roster(_)) => Err(ErrorCode::GroupIdNotFound),
             None => Ok(None),
         }
     }
@@ -453,7 +478,7 @@ impl<I: Io> Coordinator<I> {
         let groups = self.groups.borrow();
         let listed = groups.iter().map(|(name, held)| ListedGroup {
             name: name.to_string(),
-            is_consumer: matches!(held.group, Group::Consumer(_)),
+            is_consumer: !matches!(held.group, Group::Classic(_)),
             state: held.group.state(),
             protocol_type: held.group.protocol_type(),
         });

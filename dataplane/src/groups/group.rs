@@ -3,10 +3,12 @@
 
 use super::classic::{self, ClassicGroup, GroupConfig};
 use super::consumer::{self, ConsumerConfig, ConsumerGroup};
+use super::roster::{self, RosterGroup};
 use super::subscription::CONSUMER;
 use crate::io::Instant;
 use crate::messages::consumer_group::Beat;
 use crate::messages::group::{Commit, Join, Leaving, Name, Sender, Sync, Ticket};
+use control_api::groups::roster::RosterKind;
 use control_api::image::MetadataImage;
 use std::sync::Arc;
 use wire::ErrorCode;
@@ -14,11 +16,14 @@ use wire::ErrorCode;
 pub enum Group {
     Classic(ClassicGroup),
     Consumer(ConsumerGroup),
+    /// A share group or a Streams group.
+    Roster(Box<RosterGroup>),
 }
 
 pub enum Effect {
     Classic(classic::Effect),
     Consumer(consumer::Effect),
+    Roster(roster::Effect),
 }
 
 impl Group {
@@ -34,6 +39,14 @@ impl Group {
         match self {
             Group::Consumer(group) if !group.is_empty() => {
                 group.join(now, ticket, join, consumers, image);
+            }
+            Group::Roster(group) if group.kind() == RosterKind::Streams && group.is_empty() => {
+                if !group.is_idle() {
+                    return Err(ErrorCode::CoordinatorLoadInProgress);
+                }
+                let mut classic = ClassicGroup::new(group.epoch());
+                classic.join(now, ticket, join, config);
+                *self = Group::Classic(classic);
             }
             _ => self.classic()?.join(now, ticket, join, config),
         }
@@ -74,6 +87,7 @@ impl Group {
     ) -> Result<Vec<Result<(), ErrorCode>>, ErrorCode> {
         match self {
             Group::Consumer(group) if !group.is_empty() => Ok(group.leave_classic(leaving)),
+            Group::Roster(_) => Ok(vec![Err(ErrorCode::UnknownMemberId); leaving.len()]),
             _ => Ok(self.of_members()?.leave(now, leaving)),
         }
     }
@@ -92,6 +106,9 @@ impl Group {
         config: &ConsumerConfig,
         image: &MetadataImage,
     ) -> Result<(), ErrorCode> {
+        if let Group::Roster(_) = self {
+            return Err(ErrorCode::GroupIdNotFound);
+        }
         if let Group::Classic(classic) = self {
             *self = Group::Consumer(convert(now, classic, &beat, config, image)?);
         }
@@ -110,6 +127,16 @@ impl Group {
             *classic = ClassicGroup::new(classic.generation());
         }
         Ok(())
+    }
+
+    /// OffsetDelete.
+    pub fn check_offset_deletion(&self) -> Result<(), ErrorCode> {
+        match self {
+            Group::Roster(group) if group.kind() == RosterKind::Share => {
+                Err(ErrorCode::GroupIdNotFound)
+            }
+            Group::Classic(_) | Group::Consumer(_) | Group::Roster(_) => Ok(()),
+        }
     }
 
     /// What is to be carried out. The group leaves the consumer protocol once nobody in it speaks that any more; `may_downgrade` is asked
@@ -146,7 +173,7 @@ impl Group {
         }
         match self {
             Group::Classic(classic) => Ok(classic),
-            Group::Consumer(_) => Err(ErrorCode::InconsistentGroupProtocol),
+            Group::Consumer(_) | Group::Roster(_) => Err(ErrorCode::InconsistentGroupProtocol),
         }
     }
 
@@ -155,6 +182,7 @@ impl Group {
         match self {
             Group::Classic(classic) => classic.generation(),
             Group::Consumer(consumer) => consumer.epoch(),
+            Group::Roster(roster) => roster.epoch(),
         }
     }
 
@@ -162,6 +190,7 @@ impl Group {
         match self {
             Group::Classic(classic) => classic.is_empty(),
             Group::Consumer(consumer) => consumer.is_empty(),
+            Group::Roster(roster) => roster.is_empty(),
         }
     }
 
@@ -170,6 +199,7 @@ impl Group {
         match self {
             Group::Classic(classic) => classic.is_vacant(),
             Group::Consumer(consumer) => consumer.is_vacant(),
+            Group::Roster(roster) => roster.is_vacant(),
         }
     }
 
@@ -177,6 +207,7 @@ impl Group {
         match self {
             Group::Classic(classic) => classic.wake_at(),
             Group::Consumer(consumer) => consumer.wake_at(),
+            Group::Roster(roster) => roster.wake_at(),
         }
     }
 
@@ -185,6 +216,7 @@ impl Group {
         match self {
             Group::Classic(classic) => classic.bytes(),
             Group::Consumer(consumer) => consumer.bytes(),
+            Group::Roster(roster) => roster.bytes(),
         }
     }
 
@@ -192,6 +224,7 @@ impl Group {
         match self {
             Group::Classic(classic) => classic.pass(now),
             Group::Consumer(consumer) => consumer.pass(now),
+            Group::Roster(roster) => roster.pass(now),
         }
     }
 
@@ -199,6 +232,7 @@ impl Group {
         match self {
             Group::Classic(classic) => classic.forgive(now),
             Group::Consumer(consumer) => consumer.forgive(now, config),
+            Group::Roster(roster) => roster.forgive(now),
         }
     }
 
@@ -206,6 +240,7 @@ impl Group {
     pub fn check_commit(&mut self, now: Instant, commit: &Commit) -> Result<(), ErrorCode> {
         let is_transactional = commit.transaction.is_some();
         match self {
+            Group::Roster(roster) => roster.check_commit(commit),
             // A producer need not name the consumer, and before KIP-447 it could not.
             _ if is_transactional && commit.sender.is_anonymous() => Ok(()),
             Group::Classic(classic) if is_transactional => {
@@ -221,6 +256,7 @@ impl Group {
         match self {
             Group::Classic(classic) => classic.state(),
             Group::Consumer(consumer) => consumer.state(),
+            Group::Roster(roster) => roster.state(),
         }
     }
 
@@ -228,6 +264,7 @@ impl Group {
         match self {
             Group::Classic(classic) => classic.protocol_type().cloned(),
             Group::Consumer(_) => Some(Arc::from(super::subscription::CONSUMER)),
+            Group::Roster(roster) => Some(Arc::from(roster.kind().name())),
         }
     }
 
@@ -235,6 +272,7 @@ impl Group {
         match self {
             Group::Classic(classic) => of_classic(classic.take_effects()),
             Group::Consumer(consumer) => of_consumer(consumer.take_effects()),
+            Group::Roster(roster) => of_roster(roster.take_effects()),
         }
     }
 
@@ -243,6 +281,7 @@ impl Group {
         match self {
             Group::Classic(classic) => of_classic(classic.resign(error)),
             Group::Consumer(consumer) => of_consumer(consumer.resign(error)),
+            Group::Roster(roster) => of_roster(roster.resign(error)),
         }
     }
 }
@@ -300,4 +339,8 @@ fn of_classic(effects: Vec<classic::Effect>) -> Vec<Effect> {
 
 fn of_consumer(effects: Vec<consumer::Effect>) -> Vec<Effect> {
     effects.into_iter().map(Effect::Consumer).collect()
+}
+
+fn of_roster(effects: Vec<roster::Effect>) -> Vec<Effect> {
+    effects.into_iter().map(Effect::Roster).collect()
 }

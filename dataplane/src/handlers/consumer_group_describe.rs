@@ -147,7 +147,7 @@ async fn find<I: Io>(
     for (place, stored) in places.into_iter().zip(stored) {
         match stored {
             _ if names[place].is_empty() => found[place] = Err(ErrorCode::InvalidGroupId),
-            Ok(group) if group.is_consumer => {}
+            Ok(group) if group.group_type() == "consumer" => {}
             Ok(_) => found[place] = Err(ErrorCode::GroupIdNotFound),
             Err(error) => found[place] = Err(error),
         }

@@ -15,6 +15,7 @@ use control_api::calls::FindEligibleReplicas;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
+use control_api::offsets_topic::is_offsets_topic;
 use control_api::security::acl::{Operation, ResourceType};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::messages::describe_topic_partitions::{
@@ -77,7 +78,7 @@ pub(crate) async fn handle<I: Io>(
         error_code: stale.of_topic(topic.error) as i16,
         name: Some(topic.name),
         topic_id: Uuid(topic.id.0),
-        is_internal: false,
+        is_internal: is_offsets_topic(topic.name, topic.id),
         partitions: Array::from(partitions),
         topic_authorized_operations: authorized_operations::of_topic(
             access,

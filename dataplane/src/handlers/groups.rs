@@ -25,7 +25,7 @@ use wire::ErrorCode;
 const QUESTION_BYTES_MAX: usize = 256 * 1024;
 
 /// Of a group that has members.
-const NAME_BYTES_MAX: usize = 1024;
+pub(super) const NAME_BYTES_MAX: usize = 1024;
 
 /// Names of a group's states and type, as the protocol has them.
 pub(super) const EMPTY: &str = "Empty";
@@ -192,7 +192,7 @@ pub(super) fn not_found(name: &str) -> String {
 }
 
 /// Asks each shard of this broker about the groups that it coordinates; whether the broker does, they say.
-async fn ask_coordinators<I: Io, A: Answer, T>(
+pub(super) async fn ask_coordinators<I: Io, A: Answer, T>(
     shard: &Shard<I>,
     names: &[&str],
     question: impl Fn(CallId<A>, Vec<String>) -> GroupQuestion,

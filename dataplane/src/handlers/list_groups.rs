@@ -40,7 +40,7 @@ pub(crate) async fn handle<I: Io>(
         protocol_type: group.protocol_type.as_deref().unwrap_or_default(),
         group_state: group.state,
         group_type: match group.is_consumer {
-            true => CONSUMER,
+            true => group.protocol_type.as_deref().unwrap_or(CONSUMER),
             false => CLASSIC,
         },
     });

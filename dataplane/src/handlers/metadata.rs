@@ -15,6 +15,7 @@ use crate::shard::ready;
 use crate::task::pace::Pace;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
+use control_api::offsets_topic::is_offsets_topic;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
@@ -150,7 +151,9 @@ pub(crate) async fn handle<I: Io>(
             error_code: stale.of_topic(topic.error) as i16,
             name: topic.name,
             topic_id: Uuid(topic.id.0),
-            is_internal: false,
+            is_internal: topic
+                .name
+                .is_some_and(|name| is_offsets_topic(name, topic.id)),
             partitions: Array::from(partitions),
             topic_authorized_operations: operations,
         });

@@ -6,6 +6,7 @@ pub(crate) mod add_raft_voter;
 pub(crate) mod alter_client_quotas;
 pub(crate) mod alter_configs;
 pub(crate) mod alter_partition_reassignments;
+pub(crate) mod alter_share_group_offsets;
 pub(crate) mod alter_user_scram_credentials;
 pub(crate) mod api_versions;
 pub(crate) mod consumer_group_describe;
@@ -16,6 +17,7 @@ pub(crate) mod create_topics;
 pub(crate) mod delete_acls;
 pub(crate) mod delete_groups;
 pub(crate) mod delete_records;
+pub(crate) mod delete_share_group_offsets;
 pub(crate) mod delete_topics;
 pub(crate) mod describe_acls;
 pub(crate) mod describe_client_quotas;
@@ -25,6 +27,7 @@ pub(crate) mod describe_groups;
 pub(crate) mod describe_log_dirs;
 pub(crate) mod describe_producers;
 pub(crate) mod describe_quorum;
+pub(crate) mod describe_share_group_offsets;
 pub(crate) mod describe_topic_partitions;
 pub(crate) mod describe_transactions;
 pub(crate) mod describe_user_scram_credentials;
@@ -52,7 +55,13 @@ pub(crate) mod remove_raft_voter;
 pub(crate) mod sasl_authenticate;
 pub(crate) mod sasl_handshake;
 pub mod settings_in_force;
+pub(crate) mod share_acknowledge;
+pub(crate) mod share_fetch;
+pub(crate) mod share_group_describe;
+pub(crate) mod share_group_heartbeat;
 pub(crate) mod staleness;
+pub(crate) mod streams_group_describe;
+pub(crate) mod streams_group_heartbeat;
 pub(crate) mod sync_group;
 pub(crate) mod txn_offset_commit;
 pub(crate) mod unregister_broker;
@@ -61,6 +70,7 @@ pub(crate) mod write_txn_markers;
 
 mod acl_fields;
 mod admin;
+mod arena;
 mod authorized_operations;
 mod auto_create;
 mod config_changes;
@@ -73,12 +83,16 @@ mod mutation_quota;
 mod new_topics;
 mod partitions;
 mod quorum;
+mod rosters;
 mod sasl_login;
 mod security_admin;
 pub mod served;
+mod share;
+mod streams;
 mod transactions;
 
 use self::fetch::sessions::FetchSessions;
+use self::share::sessions::ShareSessions;
 use crate::transactions::producer_ids::ProducerIds;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -86,14 +100,16 @@ use std::rc::Rc;
 /// What handlers keep from one request to the next, on one shard. Each is given its own part.
 pub(crate) struct HandlerState {
     pub(crate) fetch_sessions: RefCell<FetchSessions>,
+    pub(crate) share_sessions: ShareSessions,
     pub(crate) producer_ids: Rc<RefCell<ProducerIds>>,
     pub(crate) new_topics: auto_create::UnderWay,
 }
 
 impl HandlerState {
-    pub(crate) fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64, share_session_bytes: usize) -> Self {
         HandlerState {
             fetch_sessions: RefCell::new(FetchSessions::new(seed)),
+            share_sessions: ShareSessions::new(share_session_bytes),
             producer_ids: Rc::default(),
             new_topics: Rc::default(),
         }

@@ -1,15 +1,18 @@
 //! OffsetDelete: removes what a group has committed for some partitions (KIP-496).
 
 use super::groups::{self, EMPTY};
+use super::rosters;
 use super::staleness::Staleness;
 use crate::groups::subscription::{self, CONSUMER};
 use crate::io::{Gather, Io};
 use crate::messages::group::{Change, Description};
+use crate::messages::roster::RosterDescription;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::task::pace::{Pace, give_way};
+use control_api::groups::topology::Subtopology;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::security::acl::{Operation, ResourceType};
@@ -165,6 +168,18 @@ async fn keep_read<I: Io>(
     group: &str,
     topics: &mut [Checked<'_>],
 ) -> Result<(), ErrorCode> {
+    if let Some(Ok(RosterDescription { roster, .. })) = rosters::ask(shard, &[group]).await.pop() {
+        let topology = roster
+            .topology
+            .iter()
+            .filter(|_| !roster.members.is_empty());
+        let inputs = topology
+            .flat_map(|it| &it.subtopologies)
+            .flat_map(Subtopology::inputs);
+        let inputs = BTreeSet::from_iter(inputs.map(String::as_str));
+        keep(topics, |name| inputs.contains(name));
+        return Ok(());
+    }
     for live in groups::describe_consumers(shard, &[group]).await {
         let mut patterns = BTreeSet::new();
         for member in live?.members {

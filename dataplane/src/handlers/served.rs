@@ -162,8 +162,17 @@ apis! {
     ConsumerGroupDescribe needs [Describe on Group]: consumer_group_describe::ConsumerGroupDescribeRequest;
     ListConfigResources needs [DescribeConfigs on Cluster]: list_config_resources::ListConfigResourcesRequest { unnamed: |_| call.topics(), };
     DescribeTopicPartitions needs [Describe on Topic]: describe_topic_partitions::DescribeTopicPartitionsRequest;
+    ShareGroupHeartbeat needs [Read on Group]: share_group_heartbeat::ShareGroupHeartbeatRequest;
+    ShareGroupDescribe needs [Describe on Group]: share_group_describe::ShareGroupDescribeRequest;
+    ShareFetch needs [Read on Group]: share_fetch::ShareFetchRequest { with: &call.state.share_sessions, limit: limit_share_fetch, };
+    ShareAcknowledge needs [Read on Group]: share_acknowledge::ShareAcknowledgeRequest { with: &call.state.share_sessions, };
     AddRaftVoter needs [Alter on Cluster]: add_raft_voter::AddRaftVoterRequest;
     RemoveRaftVoter needs [Alter on Cluster]: remove_raft_voter::RemoveRaftVoterRequest;
+    StreamsGroupHeartbeat needs [Read on Group]: streams_group_heartbeat::StreamsGroupHeartbeatRequest { with: &call.state.new_topics, };
+    StreamsGroupDescribe needs [Describe on Group]: streams_group_describe::StreamsGroupDescribeRequest;
+    DescribeShareGroupOffsets needs [Describe on Group]: describe_share_group_offsets::DescribeShareGroupOffsetsRequest;
+    AlterShareGroupOffsets needs [Read on Group]: alter_share_group_offsets::AlterShareGroupOffsetsRequest;
+    DeleteShareGroupOffsets needs [Delete on Group]: delete_share_group_offsets::DeleteShareGroupOffsetsRequest;
 }
 
 /// What clients are told, in order of the keys.
@@ -176,24 +185,45 @@ pub(crate) fn told() -> Vec<(ApiKey, Versions)> {
     APIS.iter().map(served).map(told).collect()
 }
 
-/// Long waits get half of a memory budget at most, and the other half fits any request. A response is no larger than the longest
-/// throttle time can make up for.
 fn limit_fetch<'a, I: Io>(
     mut request: messages::FetchRequest<'a>,
     shard: &Shard<I>,
     context: &RequestContext<'_>,
     charges: [Option<&Charge>; 2],
 ) -> messages::FetchRequest<'a> {
+    let bytes = [&mut request.min_bytes, &mut request.max_bytes];
+    limit_read(&mut request.max_wait_ms, bytes, shard, context, charges);
+    request
+}
+
+fn limit_share_fetch<'a, I: Io>(
+    mut request: messages::ShareFetchRequest<'a>,
+    shard: &Shard<I>,
+    context: &RequestContext<'_>,
+    charges: [Option<&Charge>; 2],
+) -> messages::ShareFetchRequest<'a> {
+    let bytes = [&mut request.min_bytes, &mut request.max_bytes];
+    limit_read(&mut request.max_wait_ms, bytes, shard, context, charges);
+    request
+}
+
+/// Long waits get half of a memory budget at most, and the other half fits any request. A response is no larger than the longest
+/// throttle time can make up for.
+fn limit_read<I: Io>(
+    wait_ms: &mut i32,
+    bytes: [&mut i32; 2],
+    shard: &Shard<I>,
+    context: &RequestContext<'_>,
+    charges: [Option<&Charge>; 2],
+) {
     if charges.into_iter().flatten().any(Charge::is_under_pressure) {
-        request.max_wait_ms = request.max_wait_ms.min(FETCH_WAIT_UNDER_PRESSURE_MS_MAX);
+        *wait_ms = FETCH_WAIT_UNDER_PRESSURE_MS_MAX.min(*wait_ms);
     }
     let client = context.peer.quota_client(context.client_id);
     let quotas = &shard.security.quotas;
     if let Some(bytes_max) = shard.with_image(|image| quotas.fetch_bytes_max(image, client)) {
-        request.max_bytes = request.max_bytes.min(bytes_max);
-        request.min_bytes = request.min_bytes.min(bytes_max);
+        bytes.into_iter().for_each(|it| *it = bytes_max.min(*it));
     }
-    request
 }
 
 /// What a request means without naming it.

@@ -25,7 +25,7 @@ pub fn built_in(request_bytes_max: usize) -> BTreeMap<String, String> {
         ("fetch.max.bytes", FETCH_BYTES_MAX.to_string()),
         (
             "group.coordinator.rebalance.protocols",
-            "classic,consumer".to_owned(),
+            "classic,consumer,streams".to_owned(),
         ),
         (
             "log.retention.check.interval.ms",

@@ -29,6 +29,8 @@ pub struct Budgets {
     pub requests: usize,
     pub copied_records: usize,
     pub groups: usize,
+    /// For the delivery state of share groups, and as much again for their sessions.
+    pub shares: usize,
     /// The stored size of idle transactional ids. They take about three times as much memory.
     pub transactional_ids: usize,
     pub cleaner_map: usize,
@@ -58,6 +60,7 @@ impl Budgets {
             copied_records: scaled(COPIED_BYTES_MAX, BATCH_BYTES_MAX + 4 * MIB),
             // One large group lies on one shard, so it may take the shares of up to four.
             groups: (working_bytes / 8 * shards.min(4)).min(GROUPS_BYTES_MAX),
+            shares: scaled(64 * MIB, 4 * MIB),
             transactional_ids: working_bytes / 24,
             cleaner_map: working_bytes / 4,
             indexes: working_bytes / 8,

@@ -43,7 +43,7 @@ mod producer_budget;
 pub(crate) mod producers;
 mod progress;
 mod read;
-mod record_stream;
+pub(crate) mod record_stream;
 mod recovery;
 pub mod remote;
 mod retention;

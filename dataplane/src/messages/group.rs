@@ -1,10 +1,12 @@
 //! What is asked of the shard that coordinates a group, and what it answers.
 
 use crate::messages::consumer_group::{Beat, BeatAnswer, ConsumerDescriptions, Departure};
+use crate::messages::roster::{Heartbeat, RosterAnswer, RosterDescriptions};
 use crate::task::calls::CallId;
 use control_api::groups::PartitionOffset;
 use control_api::ids::TopicId;
 use control_api::message::ControlError;
+use control_api::share::ShareReset;
 use control_api::transactions::Producer;
 use std::sync::Arc;
 use wire::ErrorCode;
@@ -27,6 +29,10 @@ pub enum GroupQuestion {
     /// Whether the sender may know what the group has committed.
     CheckReader(CallId<GroupAnswer>, String, Sender),
     DescribeConsumers(CallId<ConsumerDescriptions>, Vec<String>),
+    /// The next three are for share groups and Streams groups.
+    RosterHeartbeat(CallId<RosterAnswer>, String, Box<Heartbeat>),
+    DescribeRosters(CallId<RosterDescriptions>, Vec<String>),
+    ResetShares(CallId<GroupAnswer>, String, Box<ShareReset>),
 }
 
 pub type GroupAnswer = Result<(), ErrorCode>;
@@ -79,6 +85,7 @@ pub struct ListedGroups(pub Vec<ListedGroup>);
 
 pub struct ListedGroup {
     pub name: String,
+    /// Whether its type is not `classic`. The protocol type is then also the group type.
     pub is_consumer: bool,
     pub state: &'static str,
     pub protocol_type: Option<Name>,

@@ -2,4 +2,6 @@
 
 pub mod consumer_group;
 pub mod group;
+pub mod roster;
+pub mod share;
 pub mod transaction;

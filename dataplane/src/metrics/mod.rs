@@ -14,6 +14,7 @@ pub mod requests;
 pub mod resources;
 pub mod sasl;
 pub mod sends;
+pub mod share;
 pub mod tiering;
 pub mod tls;
 pub mod transaction_coordinator;
@@ -26,6 +27,7 @@ use self::partitions::PartitionFamilies;
 use self::replicas::{ReplicaFamilies, ReplicaShare};
 use self::requests::{RequestCounts, RequestFamilies};
 use self::sends::SendFamilies;
+use self::share::ShareMetrics;
 use self::tiering::TieringMetrics;
 use self::writes::WriteFamilies;
 use process_support::process::ProcessCollector;
@@ -93,6 +95,7 @@ pub struct Metrics {
     pub cleaner: CleanerFamilies,
     pub corruption: CorruptionFamilies,
     pub tiering: TieringMetrics,
+    pub share: ShareMetrics,
     pub writes: WriteFamilies,
     pub resources: resources::ResourceMetrics,
     pub sends: SendFamilies,
@@ -236,6 +239,7 @@ impl Metrics {
             replicas: ReplicaFamilies::new(&registry)?,
             cleaner: CleanerFamilies::new(&registry)?,
             corruption: CorruptionFamilies::new(&registry)?,
+            share: ShareMetrics::new(&registry)?,
             tiering: TieringMetrics::new(&registry)?,
             writes: WriteFamilies::new(&registry)?,
             resources: resources::ResourceMetrics::new(&registry)?,

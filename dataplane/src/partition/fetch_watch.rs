@@ -38,7 +38,7 @@ pub struct Watch {
 
 /// The watches on one partition.
 #[derive(Default)]
-pub(super) struct Watches(RefCell<Vec<Watch>>);
+pub(crate) struct Watches(RefCell<Vec<Watch>>);
 
 struct Parked<'a>(&'a Shared);
 
@@ -85,7 +85,7 @@ impl Drop for Watch {
 }
 
 impl Watches {
-    pub(super) fn add(&self, watch: Watch) {
+    pub(crate) fn add(&self, watch: Watch) {
         let mut watches = self.0.borrow_mut();
         if watches.len() == watches.capacity() {
             watches.retain(|watch| watch.queue.strong_count() > 0);
@@ -97,7 +97,7 @@ impl Watches {
     }
 
     #[inline]
-    pub(super) fn notify(&self) {
+    pub(crate) fn notify(&self) {
         self.0.borrow_mut().clear();
     }
 
@@ -107,6 +107,14 @@ impl Watches {
         if watches.capacity() > 0 {
             prefetch::range(watches.as_ptr().cast(), size_of::<Watch>());
         }
+    }
+
+    /// Whether a fetch or a session that still exists has a watch here.
+    pub(crate) fn has_any(&self) -> bool {
+        self.0
+            .borrow()
+            .iter()
+            .any(|watch| watch.queue.strong_count() > 0)
     }
 
     /// How many of the watches belong to a fetch that is waiting now.

@@ -485,6 +485,11 @@ impl<I: Io> Partition<I> {
         self.leadership.register_fetch(beyond, event)
     }
 
+    /// The watch reports the next change of what consumers may read, and of the leadership.
+    pub(crate) fn add_watch(&self, watch: fetch_watch::Watch) {
+        self.leadership.watches.add(watch);
+    }
+
     /// Fetches that wait for what comes next.
     pub fn parked_fetches(&self) -> usize {
         self.leadership.parked_fetches()

@@ -119,6 +119,19 @@ pub async fn read_partitions<I: Io>(
     read_and_watch(partitions, reads, Vec::new(), limit).await
 }
 
+/// Reads one partition.
+pub(crate) async fn read_one<I: Io>(
+    partitions: &Partitions<I>,
+    read: PartitionRead,
+    limit: ReadLimit,
+) -> Result<ReadOutcome, ErrorCode> {
+    let outcome = read_partitions(partitions, &[read], limit).await.pop();
+    match outcome {
+        Some(outcome) if outcome.error == ErrorCode::None => Ok(outcome),
+        outcome => Err(outcome.map_or(ErrorCode::UnknownServerError, |it| it.error)),
+    }
+}
+
 /// As [`read_partitions`]. The watch at a read's index, if any, reports the first change that the outcome may not include.
 pub(crate) async fn read_and_watch<I: Io>(
     partitions: &Partitions<I>,

@@ -1,4 +1,4 @@
-//! The serving end of call streams: runs each transaction request of another broker in a task, and sends the responses as they finish.
+//! The serving end of call streams: runs each request of another broker in a task, and sends the responses as they finish.
 //!
 //! A request beyond the limit of its class gets a retriable error at once. Waiting for room would stop the stream, and with it the
 //! markers that held Admits wait for.
@@ -15,9 +15,8 @@ use super::call_frame::{self, CallReader, Received};
 use super::link::Link;
 use super::receiver::StreamError;
 use crate::io::{Gather, Io};
-use crate::shard::Shard;
-use crate::shard::broker_calls::{CallError, Class};
-use crate::shard::transaction_router::TransactionRouter;
+use crate::shard::broker_calls::{CLASSES, CallError, Class};
+use crate::shard::{Shard, internal_client};
 use crate::task::event::Event;
 use crate::task::select;
 
@@ -32,7 +31,7 @@ const UNSENT_BYTES_MAX: usize = 1024 * 1024;
 
 pub(super) struct Callee<I: Io> {
     shard: Rc<Shard<I>>,
-    running_bytes: [Cell<usize>; 2],
+    running_bytes: [Cell<usize>; CLASSES],
 }
 
 /// The encoded responses that wait for one connection.
@@ -77,6 +76,9 @@ impl<I: Io> Callee<I> {
         let (shard, number) = (&self.shard, request.number);
         let (tasks, refusal) = match &request.message {
             BrokerRequest::Admit(_) => (1, ErrorCode::CoordinatorNotAvailable),
+            BrokerRequest::Append { .. } | BrokerRequest::ListEnds(_) => {
+                (1, ErrorCode::BrokerNotAvailable)
+            }
             BrokerRequest::WriteMarkers(it) => {
                 (1 + it.markers.len(), ErrorCode::BrokerNotAvailable)
             }
@@ -98,7 +100,7 @@ impl<I: Io> Callee<I> {
         self.running_bytes[class].set(running_bytes);
         let (callee, responses) = (self.clone(), Rc::downgrade(responses));
         shard.io.spawn(async move {
-            let response = handle(&callee.shard.transaction_router, request.message).await;
+            let response = handle(&callee.shard, request.message).await;
             let running_bytes = &callee.running_bytes[class];
             running_bytes.set(running_bytes.get() - bytes);
             if let Some(responses) = responses.upgrade() {
@@ -113,8 +115,25 @@ impl<I: Io> Callee<I> {
     }
 }
 
-async fn handle<I: Io>(router: &TransactionRouter<I>, request: BrokerRequest) -> BrokerResponse {
+async fn handle<I: Io>(shard: &Shard<I>, request: BrokerRequest) -> BrokerResponse {
+    let router = &shard.transaction_router;
     match request {
+        BrokerRequest::Append { partition, batch } => {
+            match internal_client::append_here(shard, internal_client::key_of(partition), &batch)
+                .await
+            {
+                Ok(()) => BrokerResponse::Appended,
+                Err(error) => BrokerResponse::Failed(error as i16),
+            }
+        }
+        BrokerRequest::ListEnds(partitions) => {
+            let ends = internal_client::list_ends_here(shard, &partitions).await;
+            BrokerResponse::Ends(
+                ends.into_iter()
+                    .map(|it| it.map_err(ErrorCode::code))
+                    .collect(),
+            )
+        }
         BrokerRequest::Admit(request) => match router.admit_here(request).await {
             Ok(admitted) => BrokerResponse::Admitted(admitted),
             Err(error) => BrokerResponse::Failed(error as i16),

@@ -63,7 +63,7 @@ impl<I: Io> Clients<I> {
     pub(super) fn new(shard: Rc<Shard<I>>, loads: Arc<[AtomicUsize]>) -> Rc<Self> {
         Rc::new(Clients {
             request_memory: RequestMemory::new(shard.budgets.requests),
-            state: HandlerState::new(shard.io.random_u64()),
+            state: HandlerState::new(shard.io.random_u64(), shard.budgets.shares),
             answered_produces: produce::Answered::default(),
             large_requests: LogLimit::default(),
             unsupported_requests: LogLimit::default(),

@@ -154,6 +154,7 @@ async fn read<I: Io>(client: Rc<Client<I>>) {
         Err(error) => tracing::debug!(client = %client.peer, %error, "connection closed"),
     }
     client.outbox.finish();
+    (client.clients.state.share_sessions).disconnect(shard, &client.peer);
 }
 
 /// Another broker has connected, and wants a shard: its socket goes there. If that has very much to do, the other tries again.

@@ -50,7 +50,7 @@ pub(super) async fn begin<I: Io>(
     }
     let (api, mut pending) = Box::pin(handle(client, started, bytes, copied.as_ref())).await?;
     drop(copied);
-    if api == ApiKey::Fetch {
+    if matches!(api, ApiKey::Fetch | ApiKey::ShareFetch) {
         // Its fetch session is on this shard.
         client.traffic.pin();
     }

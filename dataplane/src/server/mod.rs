@@ -22,7 +22,7 @@ use self::clients::Clients;
 use crate::connection::stream::Stream;
 use crate::coordination::runtime::CoordinatorRuntime;
 use crate::groups::coordinator::Coordinator;
-use crate::groups::log_ends;
+use crate::groups::{log_ends, offsets_topic};
 use crate::io::Io;
 use crate::replica::failures::FailureHistory;
 use crate::replica::inbound::Inbound;
@@ -34,6 +34,7 @@ use crate::shard::{
     Shard, ShardParts, health, load_report, reconcile, report, serve, slots, tiering, unverified,
     watermarks,
 };
+use crate::share::Shares;
 use crate::transactions::{Coordinator as TransactionCoordinator, CoordinatorParts, resolver};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -103,6 +104,8 @@ impl<I: Io> Server<I> {
         shard.io.spawn(log_ends::report(shard.clone()));
         shard.io.spawn(load_report::run(shard.clone()));
         shard.io.spawn(tiering::run(shard.clone()));
+        shard.io.spawn(offsets_topic::run(shard.clone()));
+        let shares = Shares::start(shard.clone());
         let runtime = CoordinatorRuntime::new(
             shard.io.clone(),
             shard.peers.clone(),
@@ -156,6 +159,11 @@ impl<I: Io> Server<I> {
                     call,
                     request,
                 } => transactions::serve(shard, &transaction_coordinator, from, call, *request),
+                Message::ShareQuestion {
+                    from,
+                    call,
+                    request,
+                } => shares.serve(from, call, *request),
                 Message::Reply(reply) => shard.peers.complete(reply),
                 Message::Stop => break,
             }

@@ -54,7 +54,7 @@ pub(super) async fn begin<I: Io>(
     };
     match api {
         ApiKey::Produce => usage.produced_bytes = request_bytes as u64,
-        ApiKey::Fetch => {
+        ApiKey::Fetch | ApiKey::ShareFetch => {
             let response_bytes = client.outbox.with_newest(|request| request.bytes());
             usage.fetched_bytes = response_bytes.unwrap_or(0) as u64;
         }

@@ -41,19 +41,23 @@ type Outcome = Result<BrokerResponse, CallError>;
 pub(crate) enum Class {
     Markers,
     Admit,
+    ShareGroups,
 }
+
+pub(crate) const CLASSES: usize = Class::ShareGroups as usize + 1;
 
 impl Class {
     pub(crate) fn of(request: &BrokerRequest) -> Class {
         match request {
             BrokerRequest::WriteMarkers(_) => Class::Markers,
             BrokerRequest::Admit(_) => Class::Admit,
+            BrokerRequest::Append { .. } | BrokerRequest::ListEnds(_) => Class::ShareGroups,
         }
     }
 }
 
 pub(crate) struct BrokerCalls {
-    tables: [Rc<Calls<Outcome>>; 2],
+    tables: [Rc<Calls<Outcome>>; CLASSES],
     queues: RefCell<BTreeMap<BrokerId, Rc<CallQueue>>>,
     /// Queues that no task serves yet.
     new_queues: RefCell<Vec<(BrokerId, Rc<CallQueue>)>>,
@@ -71,7 +75,7 @@ pub(crate) struct CallQueue {
     next_number: Cell<u64>,
     waiting: RefCell<BTreeMap<u64, Caller>>,
     unsent: RefCell<BTreeMap<(Class, u64), Vec<u8>>>,
-    unsent_bytes: [Cell<usize>; 2],
+    unsent_bytes: [Cell<usize>; CLASSES],
     queued: Event,
 }
 
@@ -160,7 +164,7 @@ impl BrokerCalls {
         if error != CallError::Unreachable
             && let Some(suppressed) = self.failure_lines.allow(now)
         {
-            tracing::warn!(%error, suppressed, "a transaction call between brokers failed");
+            tracing::warn!(%error, suppressed, "a call between brokers failed");
         }
     }
 

@@ -4,6 +4,7 @@ use crate::connection::peer::Peer;
 use crate::connection::stream::StreamHandoff;
 use crate::io::Io;
 use crate::messages::group::GroupQuestion;
+use crate::messages::share::{ShareReply, ShareRequest};
 use crate::messages::transaction::{CoordinatorAnswer, CoordinatorRequest};
 use crate::partition::routes::{PartitionKey, ShardId};
 use crate::shard::question::{ControlAnswer, Question, Reply};
@@ -47,6 +48,12 @@ pub enum Message<I: Io> {
         from: ShardId,
         call: CallId<Box<CoordinatorAnswer>>,
         request: Box<CoordinatorRequest>,
+    },
+    /// For partitions that this shard leads.
+    ShareQuestion {
+        from: ShardId,
+        call: CallId<ShareReply>,
+        request: Box<ShareRequest>,
     },
     /// The answer to a call of this shard.
     Reply(Reply),

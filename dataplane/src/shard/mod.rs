@@ -8,6 +8,7 @@ pub(crate) mod cleaner;
 pub(crate) mod health;
 mod health_state;
 mod held;
+pub(crate) mod internal_client;
 mod lifecycle;
 pub(crate) mod load_report;
 pub mod log_sizes;

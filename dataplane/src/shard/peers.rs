@@ -5,6 +5,7 @@ use crate::limits::{
     APPEND_CALLS_MAX, CALLS_MAX, INBOX_APPENDS_MAX, INBOX_FULL_PAUSE_MS, INBOX_MESSAGES_MAX,
 };
 use crate::messages::group::GroupQuestion;
+use crate::messages::share::{ShareReply, ShareRequest};
 use crate::messages::transaction::{CoordinatorAnswer, CoordinatorRequest};
 use crate::partition::append::ProduceOutcome;
 use crate::partition::foreign_appends::ForeignRequest;
@@ -232,6 +233,21 @@ impl<I: Io> Peers<I> {
             request,
         });
         *call.ok_or(ErrorCode::CoordinatorLoadInProgress)?.await
+    }
+
+    /// Asks the shard that leads the partitions, which may be this one. `None` if there is no capacity.
+    pub(crate) async fn begin_sharing(
+        &self,
+        shard: ShardId,
+        request: ShareRequest,
+    ) -> Option<Call<ShareReply>> {
+        let (from, request) = (self.id, Box::new(request));
+        self.wait_to_ask(shard).await;
+        self.try_call(shard, |call| Message::ShareQuestion {
+            from,
+            call,
+            request,
+        })
     }
 
     /// Sends a question once there is room, and does not wait for the reply.

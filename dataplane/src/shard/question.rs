@@ -7,6 +7,8 @@ use crate::messages::consumer_group::{BeatAnswer, ConsumerDescriptions};
 use crate::messages::group::{
     ChangeAnswer, Descriptions, GroupAnswer, JoinAnswer, LeaveAnswer, ListedGroups, SyncAnswer,
 };
+use crate::messages::roster::{RosterAnswer, RosterDescriptions};
+use crate::messages::share::ShareReply;
 use crate::messages::transaction::{AbortAnswer, CoordinatorAnswer, FirstOffsets, MarkerResult};
 use crate::partition::append::ProduceOutcome;
 use crate::partition::fetch_watch::Watch;
@@ -169,6 +171,9 @@ answers! {
     ListedGroups: ListedGroups, lists;
     Beat: BeatAnswer, beats;
     ConsumerDescriptions: ConsumerDescriptions, consumer_descriptions;
+    RosterHeartbeat: RosterAnswer, roster_heartbeats;
+    RosterDescriptions: RosterDescriptions, roster_descriptions;
+    Share: ShareReply, shares;
     Transaction: Box<CoordinatorAnswer>, transactions apart;
     Markers: Vec<MarkerResult>, markers apart;
     Abort: AbortAnswer, aborts;

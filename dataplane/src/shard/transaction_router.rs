@@ -81,7 +81,11 @@ impl<I: Io> TransactionRouter<I> {
                 Err(ErrorCode::from_i16(code).unwrap_or(ErrorCode::CoordinatorNotAvailable))
             }
             Err(CallError::TooLarge) => Err(ErrorCode::InvalidRequest),
-            Ok(BrokerResponse::MarkersWritten(_))
+            Ok(
+                BrokerResponse::MarkersWritten(_)
+                | BrokerResponse::Appended
+                | BrokerResponse::Ends(_),
+            )
             | Err(CallError::Unreachable | CallError::Overloaded | CallError::TimedOut) => {
                 Err(ErrorCode::CoordinatorNotAvailable)
             }
@@ -257,7 +261,7 @@ impl<I: Io> TransactionRouter<I> {
         })
     }
 
-    fn begin_call(
+    pub(super) fn begin_call(
         &self,
         broker: BrokerId,
         request: &BrokerRequest,
@@ -272,7 +276,7 @@ impl<I: Io> TransactionRouter<I> {
         self.broker_calls.begin(broker, level, request)
     }
 
-    async fn finish_call(
+    pub(super) async fn finish_call(
         &self,
         call: Result<PendingCall, CallError>,
         deadline: Instant,
@@ -303,7 +307,12 @@ fn marker_results(outcome: Result<BrokerResponse, CallError>, count: usize) -> V
         }
         Ok(BrokerResponse::Failed(code)) => known(code),
         Err(CallError::TimedOut) => ErrorCode::RequestTimedOut,
-        Ok(BrokerResponse::MarkersWritten(_) | BrokerResponse::Admitted(_))
+        Ok(
+            BrokerResponse::MarkersWritten(_)
+            | BrokerResponse::Admitted(_)
+            | BrokerResponse::Appended
+            | BrokerResponse::Ends(_),
+        )
         | Err(CallError::Unreachable | CallError::Overloaded | CallError::TooLarge) => {
             ErrorCode::BrokerNotAvailable
         }

@@ -117,8 +117,17 @@ apis! {
     ConsumerGroupDescribe        69: 0 to  1, flexible  0;
     ListConfigResources          74: 0 to  1, flexible  0;
     DescribeTopicPartitions      75: 0 to  0, flexible  0;
+    ShareGroupHeartbeat          76: 1 to  1, flexible  0;
+    ShareGroupDescribe           77: 1 to  1, flexible  0;
+    ShareFetch                   78: 1 to  2, flexible  0;
+    ShareAcknowledge             79: 1 to  2, flexible  0;
     AddRaftVoter                 80: 0 to  1, flexible  0;
     RemoveRaftVoter              81: 0 to  0, flexible  0;
+    StreamsGroupHeartbeat        88: 0 to  1, flexible  0;
+    StreamsGroupDescribe         89: 0 to  1, flexible  0;
+    DescribeShareGroupOffsets    90: 0 to  1, flexible  0;
+    AlterShareGroupOffsets       91: 0 to  0, flexible  0;
+    DeleteShareGroupOffsets      92: 0 to  0, flexible  0;
 }
 
 impl ApiKey {

@@ -31,6 +31,7 @@ fn fallback(error: ErrorCode, api: ApiKey) -> Option<(i16, ErrorCode)> {
                 Produce | Fetch => 13,
                 Metadata | OffsetCommit | OffsetFetch => 10,
                 DeleteTopics | TxnOffsetCommit => 6,
+                ShareFetch | ShareAcknowledge => 0,
                 _ => NEVER,
             };
             (first_version, E::UnknownTopicOrPartition)

@@ -35,12 +35,15 @@ pub const TIMEOUT_MS: i32 = 10_000;
 pub(super) const ALL: i16 = -1;
 
 /// A record as it was fetched.
+#[derive(Clone, Debug)]
 pub struct Produced {
     pub offset: i64,
     /// For a tombstone or a marker, the label that stands for it.
     pub value: Vec<u8>,
     /// Of the leader that appended it.
     pub leader_epoch: i32,
+    /// The values of its headers.
+    pub headers: Vec<Vec<u8>>,
 }
 
 pub struct Client {
@@ -491,6 +494,11 @@ pub(super) fn records_of(records: Records<'_>, offset: i64) -> Vec<Produced> {
         offset: record.offset,
         value: keyed::value_of(&record),
         leader_epoch: record.leader_epoch,
+        headers: record
+            .headers
+            .into_iter()
+            .filter_map(|(_, value)| value)
+            .collect(),
     };
     let wanted = records.filter(|record| record.offset >= offset);
     wanted.map(produced).collect()

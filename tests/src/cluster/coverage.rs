@@ -90,6 +90,9 @@ pub enum Effect {
     StoreRequestLate,
     StoreRequestSlow,
     FlipInStoreResponse,
+    ShareAcknowledged,
+    ShareRedelivered,
+    DeadLetterWritten,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

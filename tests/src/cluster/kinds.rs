@@ -32,9 +32,11 @@ pub enum Kind {
     Balancing,
     /// Most topics that are not compacted are tiered, to a store with faults of its own.
     Tiering,
+    /// A share group consumes all topics.
+    Shares,
 }
 
-const NAMES: [(Kind, &str); 15] = [
+const NAMES: [(Kind, &str); 16] = [
     (Kind::Retention, "retention"),
     (Kind::Recycling, "recycling"),
     (Kind::DeleteRecords, "delete-records"),
@@ -50,6 +52,7 @@ const NAMES: [(Kind, &str); 15] = [
     (Kind::Transactions, "transactions"),
     (Kind::Balancing, "balancing"),
     (Kind::Tiering, "tiering"),
+    (Kind::Shares, "shares"),
 ];
 
 /// Recycling takes megabytes of records, so fewer seeds draw it.
@@ -59,17 +62,18 @@ const COMPACTION_ONE_IN: u64 = 4;
 const TRANSACTIONS_ONE_IN: u64 = 3;
 const BALANCING_ONE_IN: u64 = 3;
 const TIERING_ONE_IN: u64 = 4;
+const SHARES_ONE_IN: u64 = 3;
 
 /// A set of kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Kinds(u16);
+pub struct Kinds(u32);
 
 impl Kinds {
     pub const NONE: Kinds = Kinds(0);
     pub const ALL: Kinds = Kinds((1 << NAMES.len()) - 1);
 
     pub fn of(kinds: &[Kind]) -> Kinds {
-        Kinds(kinds.iter().fold(0, |bits, kind| bits | 1 << *kind as u16))
+        Kinds(kinds.iter().fold(0, |bits, kind| bits | 1 << *kind as u32))
     }
 
     /// Parses `all`, `none`, or names separated by commas.
@@ -86,7 +90,7 @@ impl Kinds {
     }
 
     pub fn has(self, kind: Kind) -> bool {
-        self.0 & 1 << kind as u16 != 0
+        self.0 & 1 << kind as u32 != 0
     }
 
     pub fn union(self, other: Kinds) -> Kinds {
@@ -94,11 +98,11 @@ impl Kinds {
     }
 
     pub const fn with(self, kind: Kind) -> Kinds {
-        Kinds(self.0 | 1 << kind as u16)
+        Kinds(self.0 | 1 << kind as u32)
     }
 
     pub const fn without(self, kind: Kind) -> Kinds {
-        Kinds(self.0 & !(1 << kind as u16))
+        Kinds(self.0 & !(1 << kind as u32))
     }
 
     pub fn iter(self) -> impl Iterator<Item = Kind> {
@@ -119,6 +123,7 @@ impl Kinds {
             Kind::Transactions => random.below(TRANSACTIONS_ONE_IN) == 0,
             Kind::Balancing => random.below(BALANCING_ONE_IN) == 0,
             Kind::Tiering => random.below(TIERING_ONE_IN) == 0,
+            Kind::Shares => random.below(SHARES_ONE_IN) == 0,
             _ => random.coin(),
         };
         Kinds::of(&self.iter().filter(is_drawn).collect::<Vec<_>>())

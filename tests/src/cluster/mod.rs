@@ -5,6 +5,7 @@
 //!     ├── workload.rs  producers, consumers, topics that come and go; operator.rs: replicas that move, leaders that are elected
 //!     │     └── keyed.rs  compacted topics and their records
 //!     ├── transactional/  transactional producers, zombies and `read_committed` consumers
+//!     ├── share/       the members of a share group
 //!     ├── troubles.rs  crashes, lost power and disks, cuts, stops, clocks
 //!     │     └── scenarios.rs, damage.rs  unclean elections, restored disks, flipped bits, missing files (kinds.rs says which)
 //!     ├── balancing.rs  decommissions and dead brokers, and what must hold of the balancer
@@ -37,6 +38,7 @@ pub mod object_store;
 pub mod operator;
 pub mod run;
 mod scenarios;
+pub mod share;
 pub mod stored;
 pub mod transactional;
 pub mod troubles;

@@ -22,7 +22,7 @@ use super::full_disk;
 use super::kinds::{Kind, Kinds};
 use super::troubles::Troubles;
 use super::workload::{self, Habits, Work, look_through};
-use super::{Cluster, keyed, logged_effects, operator, stored, transactional};
+use super::{Cluster, keyed, logged_effects, operator, share, stored, transactional};
 use crate::sim::{CrashKind, FaultPlan, SimOptions};
 
 const PRODUCERS_MAX: u64 = 5;
@@ -141,6 +141,9 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     (0..consumers).for_each(|_| work.start(cluster.customer(), workload::consume));
     if kinds.has(Kind::Transactions) {
         transactional::workload::start(&cluster, &work);
+    }
+    if kinds.has(Kind::Shares) {
+        share::workload::start(&cluster, &work);
     }
     if kinds.has(Kind::Recycling) {
         cluster.pass(RECYCLING_WARM_UP_MS);
@@ -319,6 +322,9 @@ fn recover(cluster: &mut Cluster, work: &Rc<Work>, troubles: &mut Troubles) {
     let has_transactions = work.habits.kinds.has(Kind::Transactions);
     if has_transactions {
         stable::check(cluster, work);
+    }
+    if work.habits.kinds.has(Kind::Shares) {
+        share::workload::check(cluster, work);
     }
     let mut customer = cluster.customer();
     for place in work.records.places() {

@@ -13,6 +13,7 @@ use wire::{BatchBuilder, ErrorCode};
 use super::by_id::Place;
 use super::checks::log_start::Deletion;
 use super::checks::records::{Attempt, Records};
+use super::checks::share::Shares;
 use super::checks::transactions::Transactions;
 use super::client::Produced;
 use super::control::ControlPlane;
@@ -60,6 +61,7 @@ pub struct Work {
     pub habits: Habits,
     pub records: Records,
     pub transactions: Transactions,
+    pub shares: Shares,
     pub control: Rc<RefCell<ControlPlane>>,
     pub stop: Cell<bool>,
     resting: Cell<bool>,
@@ -75,6 +77,7 @@ impl Work {
             habits,
             records: Records::default(),
             transactions: Transactions::default(),
+            shares: Shares::default(),
             control,
             stop: Cell::new(false),
             resting: Cell::new(false),

@@ -25,6 +25,7 @@ const FLOORS: [Floors; 2] = [
             "request",
             "control",
             "groups",
+            "share",
             "coordination",
             "replica",
             "shard",

@@ -6,11 +6,13 @@ use crate::groups::{GroupSummaries, StoredGroup};
 use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, TopicId};
 use crate::image::TopicRecord;
 use crate::message::{CommittedOffset, ControlError, NodeStatus, QuorumStatus, Response};
+use crate::offsets_topic::ChangedOffsets;
 use crate::partitions::{ElectionRefusal, InSyncRefusal, OngoingReassignment, ReassignmentRefusal};
 use crate::recovery::{EpochOutcome, PartitionRecovery};
 use crate::replica_health::PartitionHealth;
 use crate::security::SecuritySummary;
 use crate::security::acl::Acl;
+use crate::share::{ShareOutcome, ShareSummary};
 use crate::storage_health::StorageHealth;
 use crate::tiering::OffsetPage;
 use crate::transactions::{
@@ -121,6 +123,9 @@ reply! { AclsDeleted(Vec<Result<Vec<Acl>, ControlError>>), len }
 reply! { Offsets(Vec<CommittedOffset>), len }
 reply! { Reassignments(Vec<OngoingReassignment>), len }
 reply! { StoredGroups(Vec<StoredGroup>), len }
+reply! { SharesChanged(Vec<ShareOutcome>), len }
+reply! { Shares(Vec<ShareSummary>), len }
+reply! { ChangedOffsets(ChangedOffsets) }
 reply! { Status(Box<NodeStatus>) }
 reply! { Settings(BTreeMap<String, String>) }
 reply! { MetadataIndex(u64) }

@@ -24,6 +24,7 @@ use crate::message::{
     BrokerHeartbeat, CommittedOffset, ConfigChange, ControlError, NewPartitions, NewTopic,
     NodeStatus, OffsetCommit, OffsetSelection, QuorumChange, QuorumStatus, Response,
 };
+use crate::offsets_topic::ChangedOffsets;
 use crate::partitions::{
     ElectionRefusal, InSyncChange, InSyncRefusal, OngoingReassignment, Reassignment,
     ReassignmentRefusal,
@@ -35,6 +36,7 @@ use crate::security::acl::{Acl, AclFilter};
 use crate::security::quota::QuotaChange;
 use crate::security::scram::UserChange;
 use crate::security::{Endpoint, SecuritySummary};
+use crate::share::{ShareChange, ShareOutcome, ShareSummary};
 use crate::storage_health::{StorageChange, StorageHealth};
 use crate::tiering::{ClaimRenewal, OffsetKey, OffsetPage, TierChange, TopicRestore};
 use crate::transactions::record::TransactionChange;
@@ -158,6 +160,8 @@ calls! {
     179 FetchStableOffsets { group: String, which: OffsetSelection } -> StableOffsets, OFFSETS, Level::TRANSACTIONS;
     /// Linearizable. One page of the offsets of all groups, for a snapshot in the object store.
     58 ExportOffsets { after: Option<OffsetKey> } -> OffsetPage, OFFSETS, Level::TIERING;
+    /// Linearizable. The groups that have changed since the call that returned this cursor. The leader remembers one cursor.
+    59 ListChangedOffsets { cursor: Option<u64> } -> ChangedOffsets, OFFSETS, Level::SHARE_GROUPS;
     /// For the leader's lag metrics. It is not stored.
     45 ReportLogEnds(ends: Vec<LogEnd>) -> (), OFFSETS, Level::FIRST;
 
@@ -175,6 +179,13 @@ calls! {
     43 LoadGroups { shards: Vec<u32>, after: Option<String> } -> Vec<StoredGroup>, OFFSETS, Level::FIRST;
     /// Like `LoadGroups`, but a group may span pages.
     6 LoadGroupPage { shards: Vec<u32>, start: PageStart } -> GroupPage, OFFSETS, Level::SECTIONS;
+
+    // Share groups.
+
+    /// A call that has only checks is a linearizable read.
+    60 ChangeShares(changes: Vec<ShareChange>) -> Vec<ShareOutcome> [changes], OFFSETS, Level::SHARE_GROUPS;
+    /// Linearizable. One page of a group's partitions. The caller continues after the last one until a page is empty.
+    61 DescribeShares { group: String, after: Option<PartitionId> } -> Vec<ShareSummary>, OFFSETS, Level::SHARE_GROUPS;
 
     // Transactions.
 

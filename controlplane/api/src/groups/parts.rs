@@ -132,6 +132,9 @@ impl GroupPage {
                 (Some(StoredMembers::Consumer(all)), StoredMembers::Consumer(more)) => {
                     all.members.extend(more.members);
                 }
+                (Some(StoredMembers::Roster(all)), StoredMembers::Roster(more)) => {
+                    all.members.extend(more.members);
+                }
                 (_, members) => loaded.push(StoredGroup {
                     name: group.name,
                     members,

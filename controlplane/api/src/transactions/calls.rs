@@ -1,6 +1,6 @@
-//! The requests that brokers send each other for transactions, and their responses.
+//! The requests that brokers send each other for transactions and share groups, and their responses.
 //!
-//! They are sent only from feature level 9 on. Errors travel as Kafka error codes.
+//! They are sent only from feature level 9 on, and those of share groups from level 10 on. Errors travel as Kafka error codes.
 
 use super::{Marker, PartitionId, Producer};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -54,6 +54,13 @@ pub struct WriteMarkersRequest {
 pub enum BrokerRequest {
     Admit(AdmitRequest),
     WriteMarkers(WriteMarkersRequest),
+    /// Appends one batch of dead letters with `acks=all`.
+    Append {
+        partition: PartitionId,
+        batch: Vec<u8>,
+    },
+    /// Asks a leader for high watermarks.
+    ListEnds(Vec<PartitionId>),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -63,12 +70,17 @@ pub enum BrokerResponse {
     MarkersWritten(Vec<Result<MarkerSafety, i16>>),
     /// The error code of the whole request.
     Failed(i16),
+    Appended,
+    /// For each partition in order, its high watermark or an error code.
+    Ends(Vec<Result<i64, i16>>),
 }
 
 crate::formats! {
     enum BrokerRequest {
         184 Admit(AdmitRequest),
         185 WriteMarkers(WriteMarkersRequest),
+        186 Append { partition: PartitionId, batch: Vec<u8> },
+        187 ListEnds(Vec<PartitionId>),
     }
 }
 
@@ -77,5 +89,7 @@ crate::formats! {
         188 Admitted(Admitted),
         189 MarkersWritten(Vec<Result<MarkerSafety, i16>>),
         190 Failed(i16),
+        191 Appended,
+        183 Ends(Vec<Result<i64, i16>>),
     }
 }

@@ -81,6 +81,7 @@ fn number(members: &StoredMembers) -> i32 {
     match members {
         StoredMembers::Classic(generation) => generation.number,
         StoredMembers::Consumer(consumers) => consumers.epoch,
+        StoredMembers::Roster(roster) => roster.epoch,
     }
 }
 
@@ -308,6 +309,8 @@ fn every_short_history_ends_as_if_nothing_had_come_late_or_twice() {
                     | GroupAction::AmendGeneration(_)
                     | GroupAction::UpdateConsumers(_)
                     | GroupAction::Stage(_)
+                    | GroupAction::UpdateRoster(_)
+                    | GroupAction::ResetShares(_)
                     | GroupAction::Delete,
                     Ok(()),
                 ) => {}
@@ -365,7 +368,9 @@ fn consumers_are_kept_as_they_come_and_go() {
         let stored = state.stored_groups(&shards, None);
         let members = stored.flat_map(|group| match group.members {
             StoredMembers::Consumer(consumers) => consumers.members,
-            StoredMembers::Classic(_) => panic!("they speak the consumer protocol"),
+            StoredMembers::Classic(_) | StoredMembers::Roster(_) => {
+                panic!("they speak the consumer protocol")
+            }
         });
         members.map(|member| (member.id, member.epoch)).collect()
     };

@@ -11,20 +11,20 @@ use std::collections::{BTreeMap, VecDeque};
 use wire::ErrorCode;
 
 /// After an attempt that failed, until the next one that nobody waits for.
-pub(super) const PAUSE_MS: u64 = 1_000;
+pub(in crate::groups) const PAUSE_MS: u64 = 1_000;
 
-pub(super) type Answers = Vec<(Ticket, Answer)>;
+pub(in crate::groups) type Answers<A = Answer> = Vec<(Ticket, A)>;
 
 /// To a member of either protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(in crate::groups) enum Answer {
     Beat(BeatAnswer),
     Join(JoinAnswer),
 }
 
 /// What is stored for one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Record {
+pub(in crate::groups) enum Record {
     Removal,
     /// The member is new, or its subscription is.
     Subscription,
@@ -32,17 +32,17 @@ pub(super) enum Record {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Storing {
+pub(in crate::groups) struct Storing<A = Answer> {
     /// Members that have changed since their record was last sent, with the responses that wait for the next one.
-    changed: BTreeMap<Name, Answers>,
+    changed: BTreeMap<Name, Answers<A>>,
     /// The order in which they are stored: `removals`, then `others`. An id that is no longer in `changed` is skipped.
     removals: VecDeque<Name>,
     others: VecDeque<Name>,
-    in_flight: BTreeMap<Name, (Record, Answers)>,
-    pub(super) part_bytes_max: usize,
+    in_flight: BTreeMap<Name, (Record, Answers<A>)>,
+    pub(in crate::groups) part_bytes_max: usize,
 }
 
-impl Default for Storing {
+impl<A> Default for Storing<A> {
     fn default() -> Self {
         Storing {
             changed: BTreeMap::new(),
@@ -54,8 +54,8 @@ impl Default for Storing {
     }
 }
 
-impl Storing {
-    pub(super) fn touch(&mut self, id: &Name) {
+impl<A: Refusable> Storing<A> {
+    pub(in crate::groups) fn touch(&mut self, id: &Name) {
         if !self.changed.contains_key(id) {
             self.changed.insert(id.clone(), Vec::new());
             self.others.push_back(id.clone());
@@ -63,21 +63,21 @@ impl Storing {
     }
 
     /// Has the record stored before that of any member which takes over its partitions.
-    pub(super) fn touch_first(&mut self, id: &Name) {
+    pub(in crate::groups) fn touch_first(&mut self, id: &Name) {
         self.changed.entry(id.clone()).or_default();
         self.removals.push_back(id.clone());
     }
 
-    pub(super) fn is_stored(&self, id: &str) -> bool {
+    pub(in crate::groups) fn is_stored(&self, id: &str) -> bool {
         !self.changed.contains_key(id) && !self.in_flight.contains_key(id)
     }
 
-    pub(super) fn is_done(&self) -> bool {
+    pub(in crate::groups) fn is_done(&self) -> bool {
         self.changed.is_empty() && self.in_flight.is_empty()
     }
 
     /// Holds a response until its member is stored. Returns it if the member already is.
-    pub(super) fn hold(&mut self, id: &str, ticket: Ticket, answer: Answer) -> Answers {
+    pub(in crate::groups) fn hold(&mut self, id: &str, ticket: Ticket, answer: A) -> Answers<A> {
         let in_flight = self.in_flight.get_mut(id).map(|(_, waiting)| waiting);
         match self.changed.get_mut(id).or(in_flight) {
             Some(waiting) => waiting.push((ticket, answer)),
@@ -86,12 +86,12 @@ impl Storing {
         Vec::new()
     }
 
-    pub(super) fn may_begin(&self) -> bool {
+    pub(in crate::groups) fn may_begin(&self) -> bool {
         self.in_flight.is_empty() && !self.changed.is_empty()
     }
 
     /// The member that is to be stored next.
-    pub(super) fn peek(&mut self) -> Option<Name> {
+    pub(in crate::groups) fn peek(&mut self) -> Option<Name> {
         for queue in [&mut self.removals, &mut self.others] {
             while let Some(id) = queue.front() {
                 if self.changed.contains_key(id) {
@@ -104,17 +104,17 @@ impl Storing {
     }
 
     /// Adds the member that [`Storing::peek`] returned to the part that is being sent.
-    pub(super) fn send(&mut self, id: Name, record: Record) {
+    pub(in crate::groups) fn send(&mut self, id: Name, record: Record) {
         let waiting = self.changed.remove(&id).unwrap_or_default();
         self.in_flight.insert(id, (record, waiting));
     }
 
-    pub(super) fn take_in_flight(&mut self) -> BTreeMap<Name, (Record, Answers)> {
+    pub(in crate::groups) fn take_in_flight(&mut self) -> BTreeMap<Name, (Record, Answers<A>)> {
         std::mem::take(&mut self.in_flight)
     }
 
     /// Queues a record again that was not stored.
-    pub(super) fn retry(&mut self, id: &Name, record: Record, waiting: Answers) {
+    pub(in crate::groups) fn retry(&mut self, id: &Name, record: Record, waiting: Answers<A>) {
         match record {
             Record::Removal => self.touch_first(id),
             Record::Subscription | Record::Progress => self.touch(id),
@@ -124,29 +124,44 @@ impl Storing {
     }
 
     /// Turns the responses that wait for this member into errors.
-    pub(super) fn refuse(&mut self, id: &str, error: ErrorCode) -> Answers {
+    pub(in crate::groups) fn refuse(&mut self, id: &str, error: ErrorCode) -> Answers<A> {
         refused(self.changed.get_mut(id).into_iter(), error)
     }
 
     /// Turns all waiting responses into errors.
-    pub(super) fn refuse_all(&mut self, error: ErrorCode) -> Answers {
+    pub(in crate::groups) fn refuse_all(&mut self, error: ErrorCode) -> Answers<A> {
         let in_flight = self.in_flight.values_mut().map(|(_, waiting)| waiting);
         refused(in_flight.chain(self.changed.values_mut()), error)
     }
 
-    pub(super) fn changed(&self) -> impl Iterator<Item = &Name> {
+    pub(in crate::groups) fn changed(&self) -> impl Iterator<Item = &Name> {
         self.changed.keys()
     }
 }
 
-fn refused<'a>(waiting: impl Iterator<Item = &'a mut Answers>, error: ErrorCode) -> Answers {
-    let refuse = |answer| match answer {
-        Answer::Beat(_) => Answer::Beat(Err(error)),
-        Answer::Join(Ok(joined)) => Answer::Join(Err(JoinRefusal::new(error, &joined.member_id))),
-        Answer::Join(Err(refusal)) => Answer::Join(Err(refusal)),
-    };
+fn refused<'a, A: Refusable + 'a>(
+    waiting: impl Iterator<Item = &'a mut Answers<A>>,
+    error: ErrorCode,
+) -> Answers<A> {
     let waiting = waiting.flat_map(std::mem::take);
     waiting
-        .map(|(ticket, answer)| (ticket, refuse(answer)))
+        .map(|(ticket, answer)| (ticket, answer.refuse(error)))
         .collect()
+}
+
+/// A response that can be replaced by an error.
+pub(in crate::groups) trait Refusable {
+    fn refuse(self, error: ErrorCode) -> Self;
+}
+
+impl Refusable for Answer {
+    fn refuse(self, error: ErrorCode) -> Self {
+        match self {
+            Answer::Beat(_) => Answer::Beat(Err(error)),
+            Answer::Join(Ok(joined)) => {
+                Answer::Join(Err(JoinRefusal::new(error, &joined.member_id)))
+            }
+            Answer::Join(Err(refusal)) => Answer::Join(Err(refusal)),
+        }
+    }
 }

@@ -26,10 +26,10 @@ pub(crate) struct Subscription {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct SubscriptionId(u64);
+pub(in crate::groups) struct SubscriptionId(u64);
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Subscriptions {
+pub(in crate::groups) struct Subscriptions {
     ids: BTreeMap<Subscription, SubscriptionId>,
     entries: BTreeMap<SubscriptionId, Entry>,
     next_id: u64,
@@ -65,7 +65,7 @@ impl Subscription {
 
 impl Subscriptions {
     /// About what they take of memory.
-    pub(super) fn bytes(&self) -> usize {
+    pub(in crate::groups) fn bytes(&self) -> usize {
         self.bytes
     }
 
@@ -79,12 +79,12 @@ impl Subscriptions {
     }
 
     /// As of the last time that the subscription was resolved.
-    pub(super) fn topics(&self, id: SubscriptionId) -> &Arc<Topics> {
+    pub(in crate::groups) fn topics(&self, id: SubscriptionId) -> &Arc<Topics> {
         &self.entries[&id].topics
     }
 
     /// Counts one more member with this subscription. The id is valid until it is released.
-    pub(super) fn acquire(&mut self, subscription: Subscription) -> SubscriptionId {
+    pub(in crate::groups) fn acquire(&mut self, subscription: Subscription) -> SubscriptionId {
         self.next_id += 1;
         let unused = SubscriptionId(self.next_id);
         let id = *self.ids.entry(subscription.clone()).or_insert(unused);
@@ -98,7 +98,7 @@ impl Subscriptions {
         id
     }
 
-    pub(super) fn release(&mut self, id: SubscriptionId) {
+    pub(in crate::groups) fn release(&mut self, id: SubscriptionId) {
         let Some(entry) = self.entries.get_mut(&id) else {
             return;
         };
@@ -120,13 +120,13 @@ impl Subscriptions {
     }
 
     /// Brings the topics of one subscription up to date, and returns whether they have changed.
-    pub(super) fn resolve(&mut self, id: SubscriptionId, image: &MetadataImage) -> bool {
+    pub(in crate::groups) fn resolve(&mut self, id: SubscriptionId, image: &MetadataImage) -> bool {
         let entry = self.entries.get_mut(&id);
         let viewer = self.latest_viewer.as_ref();
         resolve_each(entry.into_iter(), &mut self.bytes, image, viewer)
     }
 
-    pub(super) fn resolve_all(&mut self, image: &MetadataImage) {
+    pub(in crate::groups) fn resolve_all(&mut self, image: &MetadataImage) {
         let viewer = self.latest_viewer.as_ref();
         resolve_each(self.entries.values_mut(), &mut self.bytes, image, viewer);
     }

@@ -40,7 +40,7 @@ impl<I: Io> Coordinator<I> {
                 consumer.leave(ticket, departure);
                 Ok(())
             }
-            Group::Classic(_) => Err(ErrorCode::GroupIdNotFound),
+            Group::Classic(_) | Group::Roster(_) => Err(ErrorCode::GroupIdNotFound),
         });
         if let Err(error) = left {
             self.answer_beat(ticket, Err(error));
@@ -74,6 +74,7 @@ impl<I: Io> Coordinator<I> {
         }
         let check = |_| match self.groups.borrow().get(name).map(|held| &held.group) {
             Some(Group::Consumer(consumer)) => consumer.check_reader(sender),
+            Some(Group::Roster(roster)) => roster.check_reader(sender),
             Some(Group::Classic(_)) | None => Ok(()),
         };
         reply(self.epoch(name).and_then(check));
@@ -89,7 +90,7 @@ impl<I: Io> Coordinator<I> {
         self.epoch(name)?;
         match self.groups.borrow().get(name).map(|held| &held.group) {
             Some(Group::Consumer(consumer)) => Ok(consumer.describe()),
-            Some(Group::Classic(_)) => Err(ErrorCode::GroupIdNotFound),
+            Some(Group::Classic(_) | Group::Roster(_)) => Err(ErrorCode::GroupIdNotFound),
             None => Ok(ConsumerGroup::new(self.generation.get()).describe()),
         }
     }

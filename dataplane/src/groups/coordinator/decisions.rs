@@ -43,6 +43,7 @@ impl<I: Io> Coordinator<I> {
         }
         match error {
             ControlError::FencedCommit => ErrorCode::NotCoordinator,
+            ControlError::UnknownGroup => ErrorCode::GroupIdNotFound,
             ControlError::InvalidRequest(_) | ControlError::LimitReached(_) => never_stored,
             _ => ErrorCode::CoordinatorNotAvailable,
         }
@@ -79,7 +80,7 @@ impl<I: Io> Coordinator<I> {
     fn stored_consumers(self: &Rc<Self>, name: &str, result: Result<(), ErrorCode>) {
         self.step_known(name, |group, now| match group {
             Group::Consumer(consumer) => consumer.stored(now, result),
-            Group::Classic(_) => {}
+            Group::Classic(_) | Group::Roster(_) => {}
         });
     }
 
@@ -110,17 +111,32 @@ impl<I: Io> Coordinator<I> {
         let allowed = self.step(name, |group, now| match &change {
             Change::Commit(commit) => group.check_commit(now, commit),
             Change::Delete => group.delete(),
-            Change::DeleteOffsets(_) => Ok(()),
+            Change::DeleteOffsets(_) => group.check_offset_deletion(),
         });
         let by = match allowed.and_then(|()| self.decide(name)) {
             Ok(by) => by,
             Err(error) => return then(Err(ChangeRefusal::Now(error))),
         };
         let group = name.to_owned();
-        let then = move |result: Result<(), ControlError>| match result {
-            // The control plane has a group only from its first commit or assignment on.
-            Err(ControlError::UnknownGroup) if is_in_memory => then(Ok(())),
-            result => then(result.map_err(ChangeRefusal::Later)),
+        let deleted_epoch = match change {
+            Change::Delete => self.step_roster(name, |group, _| group.epoch()),
+            Change::Commit(_) | Change::DeleteOffsets(_) => None,
+        };
+        let roster = deleted_epoch.map(|epoch| (self.clone(), name.to_owned(), epoch));
+        let is_commit = matches!(change, Change::Commit(_));
+        let then = move |result: Result<(), ControlError>| {
+            let result = match result {
+                // The control plane has a group only from its first commit or assignment on.
+                Err(ControlError::UnknownGroup) if is_in_memory && !is_commit => Ok(()),
+                result => result,
+            };
+            if let Some((coordinator, name, epoch)) = roster {
+                coordinator.step_roster(&name, |group, now| match result {
+                    Ok(()) => group.forget(epoch),
+                    Err(_) => group.doubt(now),
+                });
+            }
+            then(result.map_err(ChangeRefusal::Later));
         };
         let (io, peers) = (&self.io, &self.peers);
         if self.takes_changes() {

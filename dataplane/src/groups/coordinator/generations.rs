@@ -70,7 +70,7 @@ impl<I: Io> Coordinator<I> {
                 self.step_known(name, |group, now| match group {
                     Group::Classic(classic) => classic.stored(now, number, result),
                     // Its last member has left since, and others have come.
-                    Group::Consumer(_) => {}
+                    Group::Consumer(_) | Group::Roster(_) => {}
                 });
             }
         }

@@ -11,6 +11,7 @@ macro_rules! requests {
 
         /// A request of any API, as dispatch takes it apart.
         #[derive(Clone, Debug, PartialEq)]
+        #[expect(clippy::large_enum_variant, reason = "the broker decodes each request into its own type")]
         pub enum AnyRequest<'a> {
             $($api($request $(<$life>)?),)*
         }
@@ -47,6 +48,7 @@ requests! {
     alter_client_quotas: AlterClientQuotas, AlterClientQuotasRequest<'a>, AlterClientQuotasResponse;
     alter_configs: AlterConfigs, AlterConfigsRequest<'a>, AlterConfigsResponse;
     alter_partition_reassignments: AlterPartitionReassignments, AlterPartitionReassignmentsRequest<'a>, AlterPartitionReassignmentsResponse;
+    alter_share_group_offsets: AlterShareGroupOffsets, AlterShareGroupOffsetsRequest<'a>, AlterShareGroupOffsetsResponse;
     alter_user_scram_credentials: AlterUserScramCredentials, AlterUserScramCredentialsRequest<'a>, AlterUserScramCredentialsResponse;
     api_versions: ApiVersions, ApiVersionsRequest<'a>, ApiVersionsResponse;
     consumer_group_describe: ConsumerGroupDescribe, ConsumerGroupDescribeRequest<'a>, ConsumerGroupDescribeResponse;
@@ -57,6 +59,7 @@ requests! {
     delete_acls: DeleteAcls, DeleteAclsRequest<'a>, DeleteAclsResponse;
     delete_groups: DeleteGroups, DeleteGroupsRequest<'a>, DeleteGroupsResponse;
     delete_records: DeleteRecords, DeleteRecordsRequest<'a>, DeleteRecordsResponse;
+    delete_share_group_offsets: DeleteShareGroupOffsets, DeleteShareGroupOffsetsRequest<'a>, DeleteShareGroupOffsetsResponse;
     delete_topics: DeleteTopics, DeleteTopicsRequest<'a>, DeleteTopicsResponse;
     describe_acls: DescribeAcls, DescribeAclsRequest<'a>, DescribeAclsResponse;
     describe_client_quotas: DescribeClientQuotas, DescribeClientQuotasRequest<'a>, DescribeClientQuotasResponse;
@@ -66,6 +69,7 @@ requests! {
     describe_log_dirs: DescribeLogDirs, DescribeLogDirsRequest<'a>, DescribeLogDirsResponse;
     describe_producers: DescribeProducers, DescribeProducersRequest<'a>, DescribeProducersResponse;
     describe_quorum: DescribeQuorum, DescribeQuorumRequest<'a>, DescribeQuorumResponse;
+    describe_share_group_offsets: DescribeShareGroupOffsets, DescribeShareGroupOffsetsRequest<'a>, DescribeShareGroupOffsetsResponse;
     describe_topic_partitions: DescribeTopicPartitions, DescribeTopicPartitionsRequest<'a>, DescribeTopicPartitionsResponse;
     describe_transactions: DescribeTransactions, DescribeTransactionsRequest<'a>, DescribeTransactionsResponse;
     describe_user_scram_credentials: DescribeUserScramCredentials, DescribeUserScramCredentialsRequest<'a>, DescribeUserScramCredentialsResponse;
@@ -92,6 +96,12 @@ requests! {
     remove_raft_voter: RemoveRaftVoter, RemoveRaftVoterRequest<'a>, RemoveRaftVoterResponse;
     sasl_authenticate: SaslAuthenticate, SaslAuthenticateRequest<'a>, SaslAuthenticateResponse;
     sasl_handshake: SaslHandshake, SaslHandshakeRequest<'a>, SaslHandshakeResponse;
+    share_acknowledge: ShareAcknowledge, ShareAcknowledgeRequest<'a>, ShareAcknowledgeResponse;
+    share_fetch: ShareFetch, ShareFetchRequest<'a>, ShareFetchResponse;
+    share_group_describe: ShareGroupDescribe, ShareGroupDescribeRequest<'a>, ShareGroupDescribeResponse;
+    share_group_heartbeat: ShareGroupHeartbeat, ShareGroupHeartbeatRequest<'a>, ShareGroupHeartbeatResponse;
+    streams_group_describe: StreamsGroupDescribe, StreamsGroupDescribeRequest<'a>, StreamsGroupDescribeResponse;
+    streams_group_heartbeat: StreamsGroupHeartbeat, StreamsGroupHeartbeatRequest<'a>, StreamsGroupHeartbeatResponse;
     sync_group: SyncGroup, SyncGroupRequest<'a>, SyncGroupResponse;
     txn_offset_commit: TxnOffsetCommit, TxnOffsetCommitRequest<'a>, TxnOffsetCommitResponse;
     unregister_broker: UnregisterBroker, UnregisterBrokerRequest, UnregisterBrokerResponse;

@@ -16,7 +16,12 @@ use crate::{ApiKey, EncodeError, Reader, Scratch, Writer};
 const SAMPLES: u64 = 30;
 
 /// Fields that only one of the two declares, for versions that the other does not speak yet.
-const UNSPOKEN: [&str; 11] = [
+const UNSPOKEN: [&str; 16] = [
+    "share_acquire_mode",
+    "is_renew_ack",
+    "partition_max_bytes",
+    "acquisition_lock_timeout_ms",
+    "lag",
     "transaction_version",
     "cluster_id",
     "node_id",
@@ -220,6 +225,7 @@ prove! {
     alter_client_quotas: AlterClientQuotas, AlterClientQuotasRequest, AlterClientQuotasResponse;
     alter_configs: AlterConfigs, AlterConfigsRequest, AlterConfigsResponse;
     alter_partition_reassignments: AlterPartitionReassignments, AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse;
+    alter_share_group_offsets: AlterShareGroupOffsets, AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse;
     alter_user_scram_credentials: AlterUserScramCredentials, AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse;
     api_versions: ApiVersions, ApiVersionsRequest, ApiVersionsResponse;
     consumer_group_describe: ConsumerGroupDescribe, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse;
@@ -230,6 +236,7 @@ prove! {
     delete_acls: DeleteAcls, DeleteAclsRequest, DeleteAclsResponse;
     delete_groups: DeleteGroups, DeleteGroupsRequest, DeleteGroupsResponse;
     delete_records: DeleteRecords, DeleteRecordsRequest, DeleteRecordsResponse;
+    delete_share_group_offsets: DeleteShareGroupOffsets, DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse;
     delete_topics: DeleteTopics, DeleteTopicsRequest, DeleteTopicsResponse;
     describe_acls: DescribeAcls, DescribeAclsRequest, DescribeAclsResponse;
     describe_client_quotas: DescribeClientQuotas, DescribeClientQuotasRequest, DescribeClientQuotasResponse;
@@ -239,6 +246,7 @@ prove! {
     describe_log_dirs: DescribeLogDirs, DescribeLogDirsRequest, DescribeLogDirsResponse;
     describe_producers: DescribeProducers, DescribeProducersRequest, DescribeProducersResponse;
     describe_quorum: DescribeQuorum, DescribeQuorumRequest, DescribeQuorumResponse;
+    describe_share_group_offsets: DescribeShareGroupOffsets, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse;
     describe_topic_partitions: DescribeTopicPartitions, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse;
     describe_transactions: DescribeTransactions, DescribeTransactionsRequest, DescribeTransactionsResponse;
     describe_user_scram_credentials: DescribeUserScramCredentials, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse;
@@ -265,6 +273,10 @@ prove! {
     remove_raft_voter: RemoveRaftVoter, RemoveRaftVoterRequest, RemoveRaftVoterResponse;
     sasl_authenticate: SaslAuthenticate, SaslAuthenticateRequest, SaslAuthenticateResponse;
     sasl_handshake: SaslHandshake, SaslHandshakeRequest, SaslHandshakeResponse;
+    share_acknowledge: ShareAcknowledge, ShareAcknowledgeRequest, ShareAcknowledgeResponse;
+    share_fetch: ShareFetch, ShareFetchRequest, ShareFetchResponse;
+    share_group_describe: ShareGroupDescribe, ShareGroupDescribeRequest, ShareGroupDescribeResponse;
+    share_group_heartbeat: ShareGroupHeartbeat, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse;
     sync_group: SyncGroup, SyncGroupRequest, SyncGroupResponse;
     txn_offset_commit: TxnOffsetCommit, TxnOffsetCommitRequest, TxnOffsetCommitResponse;
     unregister_broker: UnregisterBroker, UnregisterBrokerRequest, UnregisterBrokerResponse;

@@ -7,6 +7,7 @@ pub mod log_start;
 pub mod records;
 pub mod replicas;
 pub mod service;
+pub mod share;
 pub mod stable;
 pub mod table;
 pub mod tiers;

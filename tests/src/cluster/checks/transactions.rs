@@ -128,6 +128,15 @@ impl Transactions {
         model.stabilize(place, read.log_start..read.last_stable_offset);
     }
 
+    /// A `read_committed` share group got the record.
+    pub fn note_delivered(&self, place: &Place, offset: i64, id: RecordId) {
+        let mut model = self.0.borrow_mut();
+        model.store(place, id, offset);
+        model.show(id.transaction, || {
+            format!("a share group got {place}@{offset}")
+        });
+    }
+
     /// A replica reported the end of these offsets as its last stable offset. Its log start is not beyond their start.
     pub fn note_stable(&self, place: &Place, offsets: Range<i64>) {
         self.0.borrow_mut().stabilize(place, offsets);

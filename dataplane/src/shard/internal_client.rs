@@ -1,0 +1,230 @@
+//! What a broker's own tasks ask of partition leaders, on any shard or broker: appends with `acks=all`, and high watermarks.
+
+use super::Shard;
+use super::broker_calls::CallError;
+use super::question::Question;
+use crate::connection::frame_memory::SharedRecords;
+use crate::io::{Buffer, Io};
+use crate::partition::batch_checks::{self, Unsettled};
+use crate::partition::foreign_appends::{ForeignBatch, ForeignRequest};
+use crate::partition::routes::{PartitionKey, Place, ShardId};
+use crate::partition::{Isolation, OffsetQuery};
+use crate::task::select;
+use control_api::calls::MetadataIndex;
+use control_api::ids::BrokerId;
+use control_api::message::ControlError;
+use control_api::transactions::PartitionId;
+use control_api::transactions::calls::{BrokerRequest, BrokerResponse};
+use std::collections::BTreeMap;
+use wire::{Batch, ErrorCode, Records};
+
+const APPEND_MS_MAX: u64 = 10_000;
+const LIST_MS_MAX: u64 = 5_000;
+/// A caller waits this much longer than the leader, so that the more precise error arrives first.
+const HOP_MS_MAX: u64 = 2_000;
+const METADATA_WAIT_MS_MAX: u64 = 5_000;
+const PARTITIONS_PER_CALL_MAX: usize = 4_096;
+
+/// Appends one uncompressed batch without a producer id. After an error it may still have been appended.
+pub(crate) async fn append<I: Io>(
+    shard: &Shard<I>,
+    partition: PartitionId,
+    batch: Vec<u8>,
+) -> Result<(), ErrorCode> {
+    let leader = leader_of(shard, partition)?;
+    if leader == shard.broker {
+        return append_here(shard, key_of(partition), &batch).await;
+    }
+    let request = BrokerRequest::Append { partition, batch };
+    match call(shard, leader, &request, APPEND_MS_MAX).await? {
+        BrokerResponse::Appended => Ok(()),
+        _ => Err(ErrorCode::BrokerNotAvailable),
+    }
+}
+
+/// As [`append`], for a partition that this broker leads.
+pub(crate) async fn append_here<I: Io>(
+    shard: &Shard<I>,
+    key: PartitionKey,
+    bytes: &[u8],
+) -> Result<(), ErrorCode> {
+    let owner = owner_of(shard, key)?;
+    let route = shard
+        .partitions
+        .topic_with_id(key.topic)
+        .ok_or(ErrorCode::UnknownTopicId)?;
+    if !route.has_enough_in_sync(key.partition) {
+        return Err(ErrorCode::NotEnoughReplicas);
+    }
+    let records = Records::from_slice(bytes);
+    let mut batch = Batch::first(&records).map_err(|error| error.code())?;
+    let mut times = batch.validate().map_err(|error| error.code())?.map(Ok);
+    let (inspector, now_ms) = (&shard.partitions.inspector, shard.io.wall_clock_ms());
+    let verdict = match batch_checks::check(
+        inspector,
+        &route.config,
+        now_ms,
+        &records,
+        &mut batch,
+        &mut times,
+    ) {
+        Ok(verdict) => verdict,
+        Err(Unsettled::Refused(error)) => return Err(error),
+        Err(Unsettled::TakesLong) => return Err(ErrorCode::InvalidRecord),
+    };
+    let mut buffer = Buffer::allocate(bytes.len()).ok_or(ErrorCode::RequestTimedOut)?;
+    buffer.extend_from_slice(bytes);
+    let records = SharedRecords::new(vec![buffer.slice(0..bytes.len())], None, None);
+    let deadline = shard.io.now().after_ms(APPEND_MS_MAX);
+    let request = ForeignRequest {
+        batches: vec![ForeignBatch {
+            key,
+            records,
+            verdict,
+        }],
+        acks: -1,
+        deadline,
+    };
+    let asking = shard
+        .peers
+        .ask(owner, |call| Question::Append(Some(call), request));
+    let outcomes = select::until(&shard.io, deadline.after_ms(HOP_MS_MAX / 2), asking).await;
+    let outcome = outcomes
+        .and_then(|it| it.ok()?.pop())
+        .ok_or(ErrorCode::RequestTimedOut)?;
+    match outcome
+        .unless_superseded(shard.partitions.lease.state(shard.io.now()))
+        .error
+    {
+        ErrorCode::None => Ok(()),
+        error => Err(error),
+    }
+}
+
+/// The high watermark of each partition, in order.
+pub(crate) async fn list_ends<I: Io>(
+    shard: &Shard<I>,
+    partitions: &[PartitionId],
+) -> Vec<Result<i64, ErrorCode>> {
+    let mut ends = vec![Err(ErrorCode::LeaderNotAvailable); partitions.len()];
+    let mut by_leader: BTreeMap<BrokerId, Vec<usize>> = BTreeMap::new();
+    for (index, partition) in partitions.iter().enumerate() {
+        match leader_of(shard, *partition) {
+            Ok(leader) => by_leader.entry(leader).or_default().push(index),
+            Err(error) => ends[index] = Err(error),
+        }
+    }
+    for (leader, indexes) in by_leader {
+        for indexes in indexes.chunks(PARTITIONS_PER_CALL_MAX) {
+            let wanted = Vec::from_iter(indexes.iter().map(|index| partitions[*index]));
+            let found = match leader == shard.broker {
+                true => list_ends_here(shard, &wanted).await,
+                false => {
+                    match call(shard, leader, &BrokerRequest::ListEnds(wanted), LIST_MS_MAX).await {
+                        Ok(BrokerResponse::Ends(ends)) => {
+                            ends.into_iter().map(|it| it.map_err(known)).collect()
+                        }
+                        Ok(_) | Err(_) => break,
+                    }
+                }
+            };
+            indexes
+                .iter()
+                .zip(found)
+                .for_each(|(index, end)| ends[*index] = end);
+        }
+    }
+    ends
+}
+
+/// As [`list_ends`], for partitions that this broker leads.
+pub(crate) async fn list_ends_here<I: Io>(
+    shard: &Shard<I>,
+    partitions: &[PartitionId],
+) -> Vec<Result<i64, ErrorCode>> {
+    let query = OffsetQuery {
+        timestamp: OffsetQuery::LATEST,
+        current_leader_epoch: -1,
+        isolation: Isolation::ReadUncommitted,
+    };
+    let mut ends = Vec::with_capacity(partitions.len());
+    for key in partitions.iter().copied().map(key_of) {
+        let listing = async {
+            let listed = shard.peers.ask(owner_of(shard, key)?, |call| {
+                Question::ListOffset(call, key, query)
+            });
+            Ok(listed.await??.offset)
+        };
+        ends.push(listing.await);
+    }
+    ends
+}
+
+/// Waits until this shard's metadata has every change that was acknowledged before the call.
+pub(crate) async fn refresh_metadata<I: Io>(shard: &Shard<I>) -> Result<(), ControlError> {
+    let index = shard.peers.call_controller(MetadataIndex).await?;
+    match shard
+        .metadata
+        .wait_for_image(METADATA_WAIT_MS_MAX, |image| image.index >= index)
+        .await
+    {
+        true => Ok(()),
+        false => Err(ControlError::Unavailable),
+    }
+}
+
+/// The shard of this broker that leads the partition.
+pub(crate) fn owner_of<I: Io>(shard: &Shard<I>, key: PartitionKey) -> Result<ShardId, ErrorCode> {
+    Ok(match shard.partitions.place_of(key)? {
+        Place::Here(_) => shard.id,
+        Place::There(owner) => owner,
+    })
+}
+
+pub(crate) fn key_of((topic, partition): PartitionId) -> PartitionKey {
+    let partition = i32::try_from(partition).unwrap_or(-1);
+    PartitionKey { topic, partition }
+}
+
+fn leader_of<I: Io>(
+    shard: &Shard<I>,
+    (topic, partition): PartitionId,
+) -> Result<BrokerId, ErrorCode> {
+    shard.with_image(|image| {
+        let record = image
+            .topics
+            .get(&topic)
+            .and_then(|it| it.partitions.get(partition as usize));
+        record
+            .ok_or(ErrorCode::UnknownTopicOrPartition)?
+            .leader
+            .ok_or(ErrorCode::LeaderNotAvailable)
+    })
+}
+
+async fn call<I: Io>(
+    shard: &Shard<I>,
+    broker: BrokerId,
+    request: &BrokerRequest,
+    wait_ms: u64,
+) -> Result<BrokerResponse, ErrorCode> {
+    let (router, deadline) = (
+        &shard.transaction_router,
+        shard.io.now().after_ms(wait_ms + HOP_MS_MAX),
+    );
+    match router
+        .finish_call(router.begin_call(broker, request), deadline)
+        .await
+    {
+        Ok(BrokerResponse::Failed(code)) => Err(known(code)),
+        Ok(response) => Ok(response),
+        Err(CallError::TooLarge) => Err(ErrorCode::MessageTooLarge),
+        Err(CallError::Unreachable | CallError::Overloaded | CallError::TimedOut) => {
+            Err(ErrorCode::BrokerNotAvailable)
+        }
+    }
+}
+
+fn known(code: i16) -> ErrorCode {
+    ErrorCode::from_i16(code).unwrap_or(ErrorCode::BrokerNotAvailable)
+}

@@ -1,0 +1,256 @@
+//! Writes rejected and exhausted records to a group's dead-letter topic (KIP-1191).
+//!
+//! The intent is stored first and the result last, so a failover repeats an unfinished write and may duplicate a letter. A topic that is
+//! missing or refuses the letters does not hold up the group: they are dropped, as in Kafka, with a warning.
+
+use super::letter::{LetterBatch, Source};
+use super::partition::SharePartition;
+use super::store::Store;
+use super::window::DeadLetters;
+use crate::io::Io;
+use crate::shard::reconcile::configs_of_broker;
+use crate::shard::{Shard, broker_calls, internal_client};
+use crate::task::log_limit::LogLimit;
+use crate::task::turns::Turns;
+use config_tables::share_config::DeadLetterConfig;
+use config_tables::topic_config::broker_value;
+use control_api::calls::CreateTopics;
+use control_api::ids::TopicId;
+use control_api::message::{ControlError, NewTopic};
+use control_api::share::PartitionId;
+use std::rc::Rc;
+use wire::ErrorCode;
+
+const LETTERS_PER_BATCH_MAX: i64 = 500;
+/// It must fit in a call between brokers, with its partition.
+const BATCH_BYTES_MAX: usize = broker_calls::BODY_BYTES_MAX - 256;
+/// Each write holds a batch in memory.
+const WRITES_AT_ONCE_MAX: usize = 4;
+const RETRY_MS: u64 = 500;
+const ENABLE_KEY: &str = "errors.deadletterqueue.group.enable";
+
+pub(super) struct DeadLetterWriter<I: Io> {
+    store: Rc<Store<I>>,
+    turns: Turns,
+    warnings: LogLimit,
+}
+
+enum Failure {
+    Temporary(String),
+    Permanent(String),
+}
+
+impl<I: Io> DeadLetterWriter<I> {
+    pub(super) fn new(store: Rc<Store<I>>) -> Self {
+        DeadLetterWriter {
+            store,
+            turns: Turns::new(WRITES_AT_ONCE_MAX),
+            warnings: LogLimit::default(),
+        }
+    }
+
+    /// Starts a task for the partition if it has letters to write and no such task.
+    pub(super) fn start(self: &Rc<Self>, partition: &Rc<SharePartition<I>>) {
+        if partition.window().dead_letters(1).is_empty()
+            || partition.is_writing_letters.replace(true)
+        {
+            return;
+        }
+        let (writer, partition, io) = (self.clone(), partition.clone(), &partition.shard.io);
+        io.spawn(async move {
+            while partition.log().is_ok() && !partition.window().dead_letters(1).is_empty() {
+                if !writer.write_some(&partition).await {
+                    let io = &partition.shard.io;
+                    io.sleep_until(io.now().after_ms(RETRY_MS)).await;
+                }
+            }
+            partition.is_writing_letters.set(false);
+        });
+    }
+
+    /// False if it has to be tried again.
+    async fn write_some(&self, partition: &Rc<SharePartition<I>>) -> bool {
+        let (io, metrics) = (&partition.shard.io, partition.metrics());
+        let _turn = self.turns.take(io).await;
+        let mut letters = partition.window().dead_letters(LETTERS_PER_BATCH_MAX);
+        let result = write(partition, &mut letters).await;
+        let count = letters
+            .iter()
+            .map(|it| (it.offsets.end - it.offsets.start) as u64)
+            .sum();
+        let (group, first_offset) = (&partition.group, letters.first().map(|it| it.offsets.start));
+        let source = partition
+            .log()
+            .map(|log| log.identity().to_string())
+            .unwrap_or_default();
+        match result {
+            Ok(()) => metrics.dead_letters.inc_by(count),
+            Err(Failure::Temporary(reason)) => {
+                metrics.dead_letter_retries.inc();
+                if let Some(suppressed) = self.warnings.allow(io.now()) {
+                    tracing::warn!(
+                        ?group,
+                        partition = source,
+                        ?reason,
+                        suppressed,
+                        "cannot write dead letters; retrying"
+                    );
+                }
+                return false;
+            }
+            Err(Failure::Permanent(reason)) => {
+                metrics.dropped_dead_letters.inc_by(count);
+                if let Some(suppressed) = self.warnings.allow(io.now()) {
+                    tracing::warn!(
+                        ?group,
+                        partition = source,
+                        first_offset,
+                        count,
+                        ?reason,
+                        suppressed,
+                        "dropped dead letters"
+                    );
+                }
+            }
+        }
+        partition.change(|window, _| {
+            letters.iter().for_each(|it| window.finish(&it.offsets));
+            window.settle();
+        });
+        self.store.flush(partition);
+        true
+    }
+}
+
+/// Shortens `letters` to those that fit in one batch.
+async fn write<I: Io>(
+    partition: &SharePartition<I>,
+    letters: &mut Vec<DeadLetters>,
+) -> Result<(), Failure> {
+    let shard = &partition.shard;
+    let resolve = || {
+        let config = partition
+            .config()
+            .dead_letters
+            .clone()
+            .ok_or("the group has no dead-letter topic any more".to_owned())?;
+        find_target(shard, &config, partition.key.partition).map(|target| (config, target))
+    };
+    if resolve().is_err() {
+        // The topic may be newer than this shard's metadata.
+        internal_client::refresh_metadata(shard).await?;
+        if let Some(config) = &partition.config().dead_letters {
+            create_topic(shard, config).await?;
+        }
+    }
+    let (config, (target, bytes_max)) = resolve().map_err(Failure::Permanent)?;
+    let log = partition.log()?;
+    let source = Source {
+        group: &partition.group,
+        topic: &log.identity().topic,
+        key: partition.key,
+    };
+    let mut batch = LetterBatch::new(
+        source,
+        shard.io.wall_clock_ms(),
+        bytes_max.min(BATCH_BYTES_MAX),
+    );
+    let end = match config.copies_record {
+        true => batch.add_copies(&shard.partitions, letters).await?,
+        false => batch.add_references(letters),
+    };
+    letters.retain_mut(|it| {
+        it.offsets.end = it.offsets.end.min(end);
+        !it.offsets.is_empty()
+    });
+    Ok(internal_client::append(shard, target, batch.build()).await?)
+}
+
+/// The partition to write to, and its largest batch.
+fn find_target<I: Io>(
+    shard: &Shard<I>,
+    config: &DeadLetterConfig,
+    source: i32,
+) -> Result<(PartitionId, usize), String> {
+    let DeadLetterConfig { topic, prefix, .. } = config;
+    if !topic.starts_with(prefix) {
+        return Err(format!(
+            "the name of topic {topic} does not start with {prefix}"
+        ));
+    }
+    let route = shard
+        .partitions
+        .topic_named(topic)
+        .ok_or_else(|| format!("topic {topic} does not exist"))?;
+    if !route
+        .record
+        .configs
+        .get(ENABLE_KEY)
+        .is_some_and(|it| it.trim().eq_ignore_ascii_case("true"))
+    {
+        return Err(format!("topic {topic} lacks {ENABLE_KEY}=true"));
+    }
+    let partition = source as u32 % route.record.partitions.len().max(1) as u32;
+    Ok((
+        (route.id, partition),
+        route.config.max_message_bytes as usize,
+    ))
+}
+
+async fn create_topic<I: Io>(shard: &Shard<I>, config: &DeadLetterConfig) -> Result<(), Failure> {
+    if !config.creates_topic
+        || !config.topic.starts_with(&config.prefix)
+        || shard.partitions.topic_named(&config.topic).is_some()
+    {
+        return Ok(());
+    }
+    let topic = NewTopic {
+        name: config.topic.clone(),
+        id: TopicId::random(|| shard.io.random_u64()),
+        partitions: broker_value(
+            &configs_of_broker(&shard.image(), shard.broker),
+            "num.partitions",
+        )
+        .parse()
+        .unwrap_or(1),
+        replication_factor: -1,
+        assignment: Vec::new(),
+        configs: [(ENABLE_KEY.to_owned(), "true".to_owned())].into(),
+    };
+    let call = CreateTopics {
+        topics: vec![topic],
+        validate_only: false,
+    };
+    match shard.peers.call_controller_batch(call).await.pop() {
+        Some(Err(error @ ControlError::InvalidTopic(_))) => {
+            Err(Failure::Permanent(error.to_string()))
+        }
+        Some(Err(ControlError::TopicExists) | Ok(_)) | None => {
+            Ok(internal_client::refresh_metadata(shard).await?)
+        }
+        Some(Err(error)) => Err(error.into()),
+    }
+}
+
+impl From<ControlError> for Failure {
+    fn from(error: ControlError) -> Failure {
+        Failure::Temporary(error.to_string())
+    }
+}
+
+impl From<ErrorCode> for Failure {
+    fn from(error: ErrorCode) -> Failure {
+        use ErrorCode::{
+            InvalidRecord, InvalidTimestamp, InvalidTopicException, MessageTooLarge,
+            RecordListTooLarge,
+        };
+        match error {
+            InvalidRecord
+            | InvalidTimestamp
+            | InvalidTopicException
+            | MessageTooLarge
+            | RecordListTooLarge => Failure::Permanent(format!("the topic refused them: {error}")),
+            _ => Failure::Temporary(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Reads records for a share fetch, and then acquires what was read without waiting in between.
+
+use super::acquisition::{Acquisition, ReadBatch, offsets_to_read};
+use super::batches;
+use super::partition::{Phase, SharePartition};
+use crate::io::Io;
+use crate::messages::share::{Delivery, FetchLimit, Holder, Progress};
+use crate::partition::Isolation;
+use crate::partition::read::{self, PartitionRead, ReadOutcome};
+use crate::partition::routes::Readable;
+use std::ops::Range;
+use wire::ErrorCode;
+
+/// The size of a partition's first read.
+const FIRST_READ_BYTES: usize = 128 << 10;
+
+pub(super) async fn acquire<I: Io>(
+    partition: &SharePartition<I>,
+    holder: &Holder,
+    limit: &FetchLimit,
+) -> Result<Delivery, ErrorCode> {
+    let _turn = partition.reading.take(&partition.shard.io).await;
+    let (Ok(log), Phase::Ready) = (partition.log(), partition.phase()) else {
+        return Ok(Delivery::empty(Progress::Blocked));
+    };
+    let config = partition.config();
+    let Some(wanted) = offsets_to_read(&partition.window(), limit.records, &config) else {
+        return Ok(Delivery::empty(Progress::Blocked));
+    };
+    let log_start = log.earliest_offset().0;
+    if wanted.start >= SharePartition::visible_end(&log, &config) && wanted.start >= log_start {
+        return match log.is_poisoned() {
+            true => Err(ErrorCode::KafkaStorageError),
+            false => Ok(Delivery::empty(Progress::CaughtUp)),
+        };
+    }
+    let (mut outcome, batches) = match read(partition, &wanted, limit).await {
+        Ok(found) => found,
+        Err(ErrorCode::OffsetOutOfRange) if wanted.start < log.earliest_offset().0 => {
+            partition.change(|window, _| {
+                window.skip(window.offsets().start..log.earliest_offset().0);
+                window.settle();
+            });
+            return Ok(Delivery::empty(Progress::Skipped));
+        }
+        Err(ErrorCode::OffsetOutOfRange | ErrorCode::OffsetNotAvailable) => {
+            return Ok(Delivery::empty(Progress::Starved));
+        }
+        Err(error) => return Err(error),
+    };
+    if batches.is_empty() {
+        return Ok(Delivery::empty(Progress::Starved));
+    }
+    if outcome.bytes() < limit.bytes_min && !outcome.cut {
+        return Ok(Delivery::empty(Progress::TooLittle));
+    }
+    let now = partition.shard.io.now();
+    let acquired = partition.change(|window, config| {
+        Acquisition::new(window, &batches, limit, config, holder, now).run(wanted.start)
+    });
+    let Some(acquired) = acquired else {
+        return Ok(Delivery::empty(Progress::Skipped));
+    };
+    let mut delivery = Delivery::empty(Progress::Delivered);
+    if let (Some(first), Some(last)) = (acquired.first(), acquired.last()) {
+        batches::cut(
+            &mut outcome.records,
+            &batches,
+            first.offsets.start..last.offsets.end,
+        );
+        delivery.records = outcome.records;
+    }
+    delivery.acquired = acquired;
+    Ok(delivery)
+}
+
+/// Reads about as much as the offsets take, because `max_bytes` is usually far more. It reads again if that was too little.
+async fn read<I: Io>(
+    partition: &SharePartition<I>,
+    wanted: &Range<i64>,
+    limit: &FetchLimit,
+) -> Result<(ReadOutcome, Vec<ReadBatch>), ErrorCode> {
+    let offsets = usize::try_from(wanted.end - wanted.start).unwrap_or(usize::MAX);
+    let estimate = match partition.bytes_per_offset.get() {
+        0 => FIRST_READ_BYTES,
+        bytes => offsets
+            .saturating_mul(bytes + bytes / 8)
+            .saturating_add(2 * partition.batch_bytes.get()),
+    };
+    let mut bytes_max = estimate.max(limit.bytes_min).min(limit.read.bytes_max);
+    loop {
+        let read = PartitionRead {
+            key: partition.key,
+            offset: wanted.start,
+            bytes_max,
+            current_leader_epoch: -1,
+            last_fetched_epoch: -1,
+            readable: Readable::Leader,
+            isolation: Isolation::of_level(partition.config().is_read_committed.into()),
+        };
+        let outcome = read::read_one(&partition.shard.partitions, read, limit.read).await?;
+        // Another leader may have changed the log during the read.
+        if partition.log().is_err() {
+            return Ok((outcome, Vec::new()));
+        }
+        let batches = batches::list(&outcome, wanted.end);
+        if let (Some(first), Some(last)) = (batches.first(), batches.last()) {
+            let offsets =
+                usize::try_from(last.offsets.end - first.offsets.start).unwrap_or(usize::MAX);
+            partition
+                .bytes_per_offset
+                .set(last.bytes.end.div_ceil(offsets.max(1)));
+            partition
+                .batch_bytes
+                .set(batches.iter().map(|it| it.bytes.len()).max().unwrap_or(0));
+        }
+        let is_short = outcome.cut
+            && !outcome.starved
+            && batches.last().is_none_or(|it| it.offsets.end < wanted.end);
+        if !is_short || bytes_max == limit.read.bytes_max {
+            return Ok((outcome, batches));
+        }
+        bytes_max = bytes_max.saturating_mul(8).min(limit.read.bytes_max);
+    }
+}

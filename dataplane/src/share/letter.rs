@@ -1,0 +1,226 @@
+//! Builds a batch of dead letters in Kafka's format. A letter has no key and no value if its record is gone or too large to copy.
+
+use super::window::DeadLetters;
+use crate::io::Io;
+use crate::log::decompress::Decompressor;
+use crate::log::record_stream::RecordStream;
+use crate::partition::Isolation;
+use crate::partition::partitions::Partitions;
+use crate::partition::read::{self, PartitionRead, ReadLimit};
+use crate::partition::routes::{PartitionKey, Readable};
+use control_api::share::DeadLetterCause;
+use std::io;
+use std::iter::Peekable;
+use wire::{BATCH_HEADER_BYTES, Batch, BatchBuilder, ErrorCode, RecordIter, Records};
+
+const READ_BYTES: usize = 256 << 10;
+/// An upper bound of a letter's size without its key, its value and the names in its headers.
+const LETTER_BYTES: usize = 300;
+
+pub(super) struct Source<'a> {
+    pub(super) group: &'a str,
+    pub(super) topic: &'a str,
+    pub(super) key: PartitionKey,
+}
+
+pub(super) struct LetterBatch<'a> {
+    source: Source<'a>,
+    now_ms: i64,
+    bytes_max: usize,
+    builder: BatchBuilder,
+    /// The offset after the last letter.
+    end: i64,
+}
+
+type Letter<'a> = (i64, &'a DeadLetters);
+
+impl<'a> LetterBatch<'a> {
+    pub(super) fn new(source: Source<'a>, now_ms: i64, bytes_max: usize) -> Self {
+        LetterBatch {
+            source,
+            now_ms,
+            bytes_max,
+            builder: BatchBuilder::new(now_ms),
+            end: 0,
+        }
+    }
+
+    pub(super) fn build(&self) -> Vec<u8> {
+        self.builder.build()
+    }
+
+    /// Adds the first of the letters, at least one, and returns the offset after the last.
+    pub(super) fn add_references(&mut self, letters: &[DeadLetters]) -> i64 {
+        each(letters).all(|letter| self.add(letter, None, None));
+        self.end
+    }
+
+    /// The same with the keys and the values, for the letters that one read reaches.
+    pub(super) async fn add_copies<I: Io>(
+        &mut self,
+        partitions: &Partitions<I>,
+        letters: &[DeadLetters],
+    ) -> Result<i64, ErrorCode> {
+        let (key, offset) = (
+            self.source.key,
+            letters.first().map_or(0, |it| it.offsets.start),
+        );
+        let mut pending = each(letters).peekable();
+        let read = PartitionRead {
+            key,
+            offset,
+            bytes_max: READ_BYTES,
+            current_leader_epoch: -1,
+            last_fetched_epoch: -1,
+            readable: Readable::Leader,
+            isolation: Isolation::ReadUncommitted,
+        };
+        let outcome = match read::read_one(
+            partitions,
+            read,
+            ReadLimit {
+                bytes_max: READ_BYTES,
+                at_least_one: true,
+            },
+        )
+        .await
+        {
+            Ok(outcome) => outcome,
+            Err(ErrorCode::OffsetOutOfRange) => {
+                self.add_below(
+                    &mut pending,
+                    partitions
+                        .held_here(key)?
+                        .earliest_offset()
+                        .0
+                        .max(offset + 1),
+                );
+                return Ok(self.end);
+            }
+            Err(error) => return Err(error),
+        };
+        let bytes = Vec::from_iter(outcome.records.slices.iter().map(|slice| &slice[..])).concat();
+        for batch in Records::from_slice(&bytes).batches() {
+            let batch = batch.map_err(|error| error.code())?;
+            let end = batch.header.last_offset() + 1;
+            let is_needed = pending.peek().is_some_and(|(offset, _)| *offset < end);
+            // A batch that cannot be decoded may be why its records failed.
+            let has_room = !is_needed || self.copy_from(&batch, &mut pending).await.unwrap_or(true);
+            if !has_room || !self.add_below(&mut pending, end) {
+                break;
+            }
+        }
+        match self.builder.records().is_empty() {
+            true => Err(ErrorCode::OffsetNotAvailable),
+            false => Ok(self.end),
+        }
+    }
+
+    /// One stream finds the records and a second one copies them, so that only the wanted ones take memory. False if the batch is full.
+    async fn copy_from<'b>(
+        &mut self,
+        batch: &Batch<'_>,
+        pending: &mut Peekable<impl Iterator<Item = Letter<'b>>>,
+    ) -> io::Result<bool> {
+        let payload = batch.records.contiguous().unwrap_or_default();
+        let (mut first, mut second) = (Decompressor::default(), Decompressor::default());
+        let mut finder = RecordStream::new(&mut first, &batch.header, payload)?;
+        let mut copier = RecordStream::new(&mut second, &batch.header, payload)?;
+        while pending
+            .peek()
+            .is_some_and(|(offset, _)| *offset <= batch.header.last_offset())
+        {
+            let start = finder.position();
+            let Some(found) = finder.next(|_| {}).await? else {
+                break;
+            };
+            if !self.add_below(pending, found.offset.0) {
+                return Ok(false);
+            }
+            let fits =
+                finder.position() - start <= self.bytes_max.saturating_sub(self.overhead()) as u64;
+            let Some(letter) = pending
+                .peek()
+                .copied()
+                .filter(|(offset, _)| *offset == found.offset.0 && fits)
+            else {
+                continue;
+            };
+            let mut bytes = Vec::new();
+            copier.consume(start, 0, |_| Ok(())).await?;
+            let keep = |piece: &[u8]| io::Write::write_all(&mut bytes, piece);
+            copier.consume(finder.position(), 0, keep).await?;
+            let record = RecordIter::new(&bytes)
+                .next()
+                .and_then(Result::ok)
+                .ok_or(io::ErrorKind::InvalidData)?;
+            if !self.add(letter, record.key, record.value) {
+                return Ok(false);
+            }
+            pending.next();
+        }
+        Ok(true)
+    }
+
+    /// Adds the letters below the offset without their records. False if the batch is full.
+    fn add_below<'b>(
+        &mut self,
+        pending: &mut Peekable<impl Iterator<Item = Letter<'b>>>,
+        end: i64,
+    ) -> bool {
+        std::iter::from_fn(|| pending.next_if(|(offset, _)| *offset < end))
+            .all(|letter| self.add(letter, None, None))
+    }
+
+    fn overhead(&self) -> usize {
+        BATCH_HEADER_BYTES + LETTER_BYTES + self.source.group.len() + self.source.topic.len()
+    }
+
+    /// False if the batch is full.
+    fn add(
+        &mut self,
+        (offset, letters): Letter<'_>,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+    ) -> bool {
+        let (used, payload) = (
+            self.builder.records().len(),
+            key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len),
+        );
+        if used > 0 && used + payload + self.overhead() > self.bytes_max {
+            return false;
+        }
+        let message = match letters.cause {
+            DeadLetterCause::Rejected => "Offset rejected by client.",
+            DeadLetterCause::Exhausted => "Offset delivery count exceeded the threshold.",
+        };
+        let numbers = [
+            self.source.key.partition.into(),
+            offset,
+            letters.deliveries.into(),
+        ]
+        .map(|it: i64| it.to_string());
+        let headers = [
+            ("__dlq.errors.topic", self.source.topic),
+            ("__dlq.errors.partition", &numbers[0]),
+            ("__dlq.errors.offset", &numbers[1]),
+            ("__dlq.errors.group", self.source.group),
+            ("__dlq.errors.delivery.count", &numbers[2]),
+            ("__dlq.errors.message", message),
+        ];
+        self.builder.record(
+            self.now_ms,
+            key,
+            value,
+            &headers.map(|(name, value)| (name, Some(value.as_bytes()))),
+        );
+        self.end = offset + 1;
+        true
+    }
+}
+
+fn each(letters: &[DeadLetters]) -> impl Iterator<Item = Letter<'_>> {
+    letters
+        .iter()
+        .flat_map(|it| it.offsets.clone().map(move |offset| (offset, it)))
+}
