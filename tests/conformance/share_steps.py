@@ -5,6 +5,14 @@ The sequences leave out what Kafka decides by timing or by the order of a table:
 - Only `p` and `q` limit their fetches, and they read one partition. Kafka divides a limit among partitions in the session's order.
 - Kafka fetches while it stores the same request's acknowledgements. Where those could free records, the fetch asks for none.
 - `m` and `n` only send heartbeats, for a topic with one partition, so the assignor has no choice.
+
+They also avoid the intended differences that would change all later responses:
+
+- Kafka unloads a partition with the last session, and then forgets which records were delivered together. So the last session ends only
+  for a reset, which covers both partitions.
+- Kafka delivers the deleted part of a batch, and its first fetch of a deleted record is empty. So records are deleted in whole batches, and
+  while no member holds any. After a deletion, Kafka's window is one record smaller, so there is none with a small window.
+- Kafka lets two renewals in one request overlap, so renewals name only records that the member holds.
 """
 
 import random
@@ -31,7 +39,7 @@ def share_steps(seed: int) -> list[Step]:
     configs = {key: value for key, values in choices.items() if (value := draw.choice(values))}
     kinds = [produce] * 5 + [fetch] * 9 + [acknowledge] * 8 + [session, heartbeat, admin] + [transaction] * draw.choice([0, 4])
     sequence = [draw.choice(kinds)(draw, configs) for _ in range(SEQUENCE_STEPS)]
-    return [Step("configure", None, configs), *sequence, Step("reload", None, {})]
+    return [Step("configure", None, configs), *sequence, Step("finish", None, {})]
 
 
 def produce(draw: random.Random, configs: dict[str, Any]) -> Step:
@@ -84,10 +92,11 @@ def heartbeat(draw: random.Random, _: dict[str, Any]) -> Step:
     return Step("heartbeat", draw.choice("mn"), options)
 
 
-def admin(draw: random.Random, _: dict[str, Any]) -> Step:
+def admin(draw: random.Random, configs: dict[str, Any]) -> Step:
     partition, share = draw.choice(PARTITIONS), draw.choice([0, 0.3, 0.5, 0.8, 1])
-    action = draw.choice(["reload", "reset", "delete_records", "drain", "drain"])
-    return Step(action, None, {} if action == "reload" else {"partition": partition} | ({} if action == "drain" else {"share": share}))
+    action = draw.choice(["reset", "drain" if LOCK_LIMIT in configs else "delete_records", "drain", "drain"])
+    options = {"reset": {"share": share}, "delete_records": {"partition": partition, "share": share}, "drain": {"partition": partition}}
+    return Step(action, None, options[action])
 
 
 def with_acknowledgements(step: Step, held: dict[str, set[int]]) -> Step:
@@ -98,7 +107,7 @@ def with_acknowledgements(step: Step, held: dict[str, set[int]]) -> Step:
     for partition in READS[str(step.member)].split():
         spans = runs(sorted(held.get(partition, ())))
         chosen = [part_of(draw, *span) for span in spans if draw.random() < 0.8]
-        if draw.random() < (0.15 if chosen else 0.3):
+        if draw.random() < (0.15 if chosen else 0.3) and "renew" not in types:
             chosen.insert(draw.randint(0, len(chosen)), wrong_span(draw, spans))
         for first, last in chosen:
             count = last - first + 1 if 0 < last - first < 12 and draw.random() < 0.4 else 1

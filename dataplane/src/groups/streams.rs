@@ -492,9 +492,9 @@ fn check_epoch(
     }
 }
 
-/// False if the member has missed a new active task or a revocation.
+/// False if the member may have missed a new task or a revocation.
 fn is_up_to_date(assigned: &Tasks, owned: &TaskSets) -> bool {
-    assigned.active.keys().eq(&owned.active) && owned.standby.is_subset(&assigned.standby)
+    assigned.active.keys().eq(&owned.active) && assigned.standby == owned.standby
 }
 
 /// Copies a heartbeat's fields to the member's record. Returns whether one that the assignor reads has changed.

@@ -26,6 +26,8 @@ use wire::{ErrorCode, Records, Uuid};
 
 pub(crate) const VERSIONS: Versions = 1..=2;
 
+/// Keeps a client from spinning on partitions that a limit refuses.
+const REFUSAL_DELAY_MS: u64 = 100;
 const RECORD_LIMIT_MODE: i8 = 1;
 
 struct Outcome {
@@ -76,6 +78,16 @@ pub(crate) async fn handle<I: Io>(
                 .await
         }
     };
+    if !fetched.is_empty()
+        && fetched
+            .values()
+            .all(|it| matches!(it, Err(ErrorCode::UnknownServerError)))
+    {
+        shard
+            .io
+            .sleep_until(deadline.min(shard.io.now().after_ms(REFUSAL_DELAY_MS)))
+            .await;
+    }
     let outcome = Outcome {
         fetched,
         acknowledged: sent.results().await,

@@ -95,6 +95,8 @@ pub enum Progress {
     TooLittle,
     /// The records cannot be read now, and no watch will report when they can.
     Starved,
+    /// The controllers did not confirm the state in time. The fetch ends, because it may be long past its deadline.
+    Unconfirmed,
     /// The limit was used up, or the offsets had no records.
     Skipped,
     /// Records were acquired. Those of aborted transactions were dropped again, so none may be left.

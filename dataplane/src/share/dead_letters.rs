@@ -83,8 +83,26 @@ impl<I: Io> DeadLetterWriter<I> {
             .log()
             .map(|log| log.identity().to_string())
             .unwrap_or_default();
+        let report_dropped = |count: u64, reason: &str| {
+            metrics.dropped_dead_letters.inc_by(count);
+            if let Some(suppressed) = self.warnings.allow(io.now()) {
+                tracing::warn!(
+                    ?group,
+                    partition = source,
+                    first_offset,
+                    count,
+                    ?reason,
+                    suppressed,
+                    "dropped dead letters"
+                );
+            }
+        };
         match result {
-            Ok(()) => metrics.dead_letters.inc_by(count),
+            Ok(0) => metrics.dead_letters.inc_by(count),
+            Ok(keyless) => {
+                metrics.dead_letters.inc_by(count - keyless);
+                report_dropped(keyless, "the topic is compacted, and they have no key");
+            }
             Err(Failure::Temporary(reason)) => {
                 metrics.dead_letter_retries.inc();
                 if let Some(suppressed) = self.warnings.allow(io.now()) {
@@ -98,20 +116,7 @@ impl<I: Io> DeadLetterWriter<I> {
                 }
                 return false;
             }
-            Err(Failure::Permanent(reason)) => {
-                metrics.dropped_dead_letters.inc_by(count);
-                if let Some(suppressed) = self.warnings.allow(io.now()) {
-                    tracing::warn!(
-                        ?group,
-                        partition = source,
-                        first_offset,
-                        count,
-                        ?reason,
-                        suppressed,
-                        "dropped dead letters"
-                    );
-                }
-            }
+            Err(Failure::Permanent(reason)) => report_dropped(count, &reason),
         }
         partition.change(|window, _| {
             letters.iter().for_each(|it| window.finish(&it.offsets));
@@ -122,11 +127,11 @@ impl<I: Io> DeadLetterWriter<I> {
     }
 }
 
-/// Shortens `letters` to those that fit in one batch.
+/// Shortens `letters` to those that fit in one batch. Returns how many of them were left out for lack of a key.
 async fn write<I: Io>(
     partition: &SharePartition<I>,
     letters: &mut Vec<DeadLetters>,
-) -> Result<(), Failure> {
+) -> Result<u64, Failure> {
     let shard = &partition.shard;
     let resolve = || {
         let config = partition
@@ -143,7 +148,7 @@ async fn write<I: Io>(
             create_topic(shard, config).await?;
         }
     }
-    let (config, (target, bytes_max)) = resolve().map_err(Failure::Permanent)?;
+    let (config, (target, bytes_max, needs_keys)) = resolve().map_err(Failure::Permanent)?;
     let log = partition.log()?;
     let source = Source {
         group: &partition.group,
@@ -155,6 +160,7 @@ async fn write<I: Io>(
         shard.io.wall_clock_ms(),
         bytes_max.min(BATCH_BYTES_MAX),
     );
+    batch.needs_keys = needs_keys;
     let end = match config.copies_record {
         true => batch.add_copies(&shard.partitions, letters).await?,
         false => batch.add_references(letters),
@@ -163,15 +169,18 @@ async fn write<I: Io>(
         it.offsets.end = it.offsets.end.min(end);
         !it.offsets.is_empty()
     });
-    Ok(internal_client::append(shard, target, batch.build()).await?)
+    if let Some(bytes) = batch.build() {
+        internal_client::append(shard, target, bytes).await?;
+    }
+    Ok(batch.keyless)
 }
 
-/// The partition to write to, and its largest batch.
+/// The partition to write to, its largest batch, and whether it is compacted.
 fn find_target<I: Io>(
     shard: &Shard<I>,
     config: &DeadLetterConfig,
     source: i32,
-) -> Result<(PartitionId, usize), String> {
+) -> Result<(PartitionId, usize, bool), String> {
     let DeadLetterConfig { topic, prefix, .. } = config;
     if !topic.starts_with(prefix) {
         return Err(format!(
@@ -194,6 +203,7 @@ fn find_target<I: Io>(
     Ok((
         (route.id, partition),
         route.config.max_message_bytes as usize,
+        route.config.compaction.is_some(),
     ))
 }
 

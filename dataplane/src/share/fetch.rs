@@ -2,17 +2,20 @@
 
 use super::acquisition::{Acquisition, ReadBatch, offsets_to_read};
 use super::batches;
-use super::partition::{Phase, SharePartition};
+use super::partition::{Phase, RUNS_GUARANTEED, SharePartition};
 use crate::io::Io;
 use crate::messages::share::{Delivery, FetchLimit, Holder, Progress};
 use crate::partition::Isolation;
 use crate::partition::read::{self, PartitionRead, ReadOutcome};
 use crate::partition::routes::Readable;
+use config_tables::share_config::ShareConfig;
 use std::ops::Range;
+use std::rc::Rc;
 use wire::ErrorCode;
 
 /// The size of a partition's first read.
 const FIRST_READ_BYTES: usize = 128 << 10;
+const RECORDS_WHEN_SHORT_MAX: i64 = 16;
 
 pub(super) async fn acquire<I: Io>(
     partition: &SharePartition<I>,
@@ -23,12 +26,12 @@ pub(super) async fn acquire<I: Io>(
     let (Ok(log), Phase::Ready) = (partition.log(), partition.phase()) else {
         return Ok(Delivery::empty(Progress::Blocked));
     };
-    let config = partition.config();
-    let Some(wanted) = offsets_to_read(&partition.window(), limit.records, &config) else {
+    let (limit, config) = &within_memory(partition, *limit);
+    let Some(wanted) = offsets_to_read(&partition.window(), limit.records, config) else {
         return Ok(Delivery::empty(Progress::Blocked));
     };
     let log_start = log.earliest_offset().0;
-    if wanted.start >= SharePartition::visible_end(&log, &config) && wanted.start >= log_start {
+    if wanted.start >= SharePartition::visible_end(&log, config) && wanted.start >= log_start {
         return match log.is_poisoned() {
             true => Err(ErrorCode::KafkaStorageError),
             false => Ok(Delivery::empty(Progress::CaughtUp)),
@@ -55,7 +58,7 @@ pub(super) async fn acquire<I: Io>(
         return Ok(Delivery::empty(Progress::TooLittle));
     }
     let now = partition.shard.io.now();
-    let acquired = partition.change(|window, config| {
+    let acquired = partition.change(|window, _| {
         Acquisition::new(window, &batches, limit, config, holder, now).run(wanted.start)
     });
     let Some(acquired) = acquired else {
@@ -72,6 +75,24 @@ pub(super) async fn acquire<I: Io>(
     }
     delivery.acquired = acquired;
     Ok(delivery)
+}
+
+/// Each fetch adds runs. While memory is short it adds few, and at twice the budget a fragmented window has to shrink first.
+fn within_memory<I: Io>(
+    partition: &SharePartition<I>,
+    mut limit: FetchLimit,
+) -> (FetchLimit, Rc<ShareConfig>) {
+    let mut config = partition.config();
+    if partition.overuse() >= 1 {
+        limit.unit_records = i64::MAX;
+    }
+    if partition.overuse() >= 2 {
+        limit.records = limit.records.min(RECORDS_WHEN_SHORT_MAX);
+        if partition.window().run_count() > RUNS_GUARANTEED {
+            Rc::make_mut(&mut config).locks_max = 0;
+        }
+    }
+    (limit, config)
 }
 
 /// Reads about as much as the offsets take, because `max_bytes` is usually far more. It reads again if that was too little.

@@ -28,6 +28,10 @@ pub(super) struct LetterBatch<'a> {
     now_ms: i64,
     bytes_max: usize,
     builder: BatchBuilder,
+    /// The topic is compacted, so one letter without a key would make it refuse the whole batch.
+    pub(super) needs_keys: bool,
+    /// Letters that were left out for that reason.
+    pub(super) keyless: u64,
     /// The offset after the last letter.
     end: i64,
 }
@@ -41,12 +45,14 @@ impl<'a> LetterBatch<'a> {
             now_ms,
             bytes_max,
             builder: BatchBuilder::new(now_ms),
+            needs_keys: false,
+            keyless: 0,
             end: 0,
         }
     }
 
-    pub(super) fn build(&self) -> Vec<u8> {
-        self.builder.build()
+    pub(super) fn build(&self) -> Option<Vec<u8>> {
+        (!self.builder.records().is_empty()).then(|| self.builder.build())
     }
 
     /// Adds the first of the letters, at least one, and returns the offset after the last.
@@ -110,7 +116,7 @@ impl<'a> LetterBatch<'a> {
                 break;
             }
         }
-        match self.builder.records().is_empty() {
+        match self.end <= offset {
             true => Err(ErrorCode::OffsetNotAvailable),
             false => Ok(self.end),
         }
@@ -183,6 +189,10 @@ impl<'a> LetterBatch<'a> {
         key: Option<&[u8]>,
         value: Option<&[u8]>,
     ) -> bool {
+        if self.needs_keys && key.is_none() {
+            (self.keyless, self.end) = (self.keyless + 1, offset + 1);
+            return true;
+        }
         let (used, payload) = (
             self.builder.records().len(),
             key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len),

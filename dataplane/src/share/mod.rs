@@ -17,7 +17,7 @@ mod tests;
 mod window;
 
 use self::dead_letters::DeadLetterWriter;
-use self::partition::{Phase, SharePartition};
+use self::partition::{Phase, RUNS_GUARANTEED, SharePartition};
 use self::store::{Confirmation, Store, WAIT_MS_MAX};
 use crate::io::Io;
 use crate::messages::share::{
@@ -36,8 +36,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use wire::ErrorCode;
 
-/// A window with no more runs than this is served even when memory is short.
-const RUNS_GUARANTEED: usize = 8;
 /// The pacing steps of one partition's share of a request.
 const STEPS_PER_PARTITION: usize = 8;
 
@@ -124,10 +122,13 @@ impl<I: Io> Shares<I> {
                     pending: Some((partition, confirmation)),
                 }) => match confirmation.wait(io, deadline).await {
                     Ok(()) => Ok(self.count(delivery)),
-                    Err(_) if is_fetch => {
+                    Err(error) if is_fetch => {
                         partition
                             .change(|window, _| window.undo(&holder.member, &delivery.acquired));
-                        Ok(Delivery::empty(Progress::Starved))
+                        Ok(Delivery::empty(match error {
+                            ErrorCode::CoordinatorNotAvailable => Progress::Unconfirmed,
+                            _ => Progress::Starved,
+                        }))
                     }
                     Err(error) => Err(error),
                 },
@@ -172,7 +173,10 @@ impl<I: Io> Shares<I> {
             true => Delivery::empty(Progress::Skipped),
             false => fetch::acquire(&partition, holder, limit).await?,
         };
-        if partition.phase() == Phase::Ready && (wanted.is_new || !delivery.acquired.is_empty()) {
+        let needs_check = wanted.is_new && partition.phase() == Phase::Ready;
+        if needs_check && limit.is_used_up() {
+            self.store.check(&partition);
+        } else if needs_check || !delivery.acquired.is_empty() {
             return Ok(self.confirm(partition, delivery));
         }
         self.store.flush(&partition);
@@ -193,7 +197,7 @@ impl<I: Io> Shares<I> {
         // Acknowledgements may split runs. A member that acknowledges in order always makes progress.
         let is_in_order =
             matches!(acks, [only] if only.offsets.start <= partition.window().offsets().start);
-        if self.bytes.get() > 2 * self.shard.budgets.shares
+        if partition.overuse() >= 2
             && acks.len() + partition.window().run_count() > RUNS_GUARANTEED
             && !is_in_order
         {

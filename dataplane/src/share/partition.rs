@@ -21,6 +21,8 @@ use wire::ErrorCode;
 /// Estimates of memory: for the state with its task, and for one run of offsets.
 const PARTITION_BYTES: usize = 3 << 10;
 const RUN_BYTES: usize = 128;
+/// A window with no more runs than this is served even when memory is short.
+pub(super) const RUNS_GUARANTEED: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -111,6 +113,11 @@ impl<I: Io> SharePartition<I> {
 
     pub(super) fn config(&self) -> Rc<ShareConfig> {
         self.config.get(&self.shard, &self.group)
+    }
+
+    /// How many times over the share partitions of the shard have used up their memory.
+    pub(super) fn overuse(&self) -> usize {
+        self.total_bytes.get() / self.shard.budgets.shares
     }
 
     pub(super) fn metrics(&self) -> &ShareMetrics {

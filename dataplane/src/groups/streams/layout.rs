@@ -12,6 +12,9 @@ pub(super) struct Layout {
     pub(super) missing_topics: Vec<InternalTopic>,
 }
 
+/// Bounds the tasks, so that one member with all of them can be stored.
+const INPUT_PARTITIONS_MAX: u64 = 50_000;
+
 /// Partition counts by topic name.
 pub(super) type Counts<'a> = BTreeMap<&'a str, i32>;
 
@@ -78,6 +81,15 @@ impl<'a> Resolver<'a> {
                     .map(|it| (it.name.as_str(), count)),
             );
             task_counts.push(count.max(0) as u32);
+        }
+        let inputs = subtopologies
+            .iter()
+            .zip(&task_counts)
+            .map(|(it, tasks)| it.inputs().count() as u64 * u64::from(*tasks));
+        if inputs.sum::<u64>() > INPUT_PARTITIONS_MAX {
+            return Err(Failure::Invalid(
+                "The tasks of the topology have more than 50,000 input partitions.",
+            ));
         }
         let missing_topics = self.missing_topics()?;
         if missing_topics.is_empty() {

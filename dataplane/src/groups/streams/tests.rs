@@ -106,6 +106,18 @@ fn partitions(tasks: &NamedTasks) -> impl Iterator<Item = i32> {
 }
 
 #[test]
+fn a_topology_with_too_many_tasks_is_refused() {
+    let (topology, existing) = (topology(), |count| {
+        super::layout::Counts::from([("input", count), ("changelog", count)])
+    });
+    assert_eq!(
+        super::layout::resolve(&topology, &existing(50_000)).map(|it| it.task_counts),
+        Ok(vec![50_000])
+    );
+    assert!(super::layout::resolve(&topology, &existing(50_001)).is_err());
+}
+
+#[test]
 fn a_task_has_one_active_owner_and_no_process_has_it_twice() {
     for seed in 1..100_u64 {
         let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);

@@ -65,7 +65,8 @@ impl Acks {
             }
             Some(())
         };
-        let is_valid = batches.map(&mut add_batch).all(|added| added.is_some());
+        let is_repeated = self.partitions.contains_key(&key);
+        let is_valid = !is_repeated && batches.map(&mut add_batch).all(|added| added.is_some());
         self.partitions.insert(
             key,
             is_valid.then_some(acks).ok_or(ErrorCode::InvalidRequest),

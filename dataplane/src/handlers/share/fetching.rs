@@ -156,6 +156,7 @@ impl<'a, I: Io> Fetching<'a, I> {
             Progress::Skipped if self.limit.is_used_up() => {}
             Progress::Skipped => self.retry_at = self.retry_at.min(now),
             Progress::Delivered => self.is_complete = true,
+            Progress::Unconfirmed => (self.is_complete, self.limit.records) = (true, 0),
         }
         if progress != Progress::CaughtUp {
             self.again.push(number);

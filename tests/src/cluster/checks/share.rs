@@ -127,12 +127,12 @@ impl Shares {
         });
     }
 
-    /// The start offset has passed these records.
+    /// The start offset has passed these records. One with a dead letter is excused, and one that compaction may have removed.
     pub fn check_finished(
         &self,
         place: &Place,
         records: &[Produced],
-        has_letter: impl Fn(i64) -> bool,
+        is_excused: impl Fn(i64) -> bool,
     ) {
         let may_be_skipped = |it: &Produced| {
             is_marker(&it.value) || (self.is_read_committed.get() && is_transactional(&it.value))
@@ -145,7 +145,7 @@ impl Shares {
             } in records.iter().filter(|it| !may_be_skipped(it))
             {
                 let is_finished =
-                    partition.accepted.contains(&(*offset, *leader_epoch)) || has_letter(*offset);
+                    partition.accepted.contains(&(*offset, *leader_epoch)) || is_excused(*offset);
                 assert!(
                     is_finished,
                     "{place}@{offset} was neither accepted nor dead-lettered; last delivery: {:?}",

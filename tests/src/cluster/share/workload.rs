@@ -283,7 +283,16 @@ pub fn check(cluster: &Cluster, work: &Work) {
                 offset.to_string(),
             ])
         };
-        work.shares.check_finished(&place, &records, has_letter);
+        // The leader of that time may have cleaned more of its log than the last one.
+        let now_ms = cluster.clients.wall_clock_ms() + work.records.clock_spread_ms();
+        let may_be_removed = |offset| {
+            work.records
+                .table(&place, |it| it.may_be_removed(offset, now_ms))
+                == Some(true)
+        };
+        work.shares.check_finished(&place, &records, |offset| {
+            has_letter(offset) || may_be_removed(offset)
+        });
     }
 }
 
