@@ -174,7 +174,8 @@ impl<I: Io> Shares<I> {
             false => fetch::acquire(&partition, holder, limit).await?,
         };
         let needs_check = wanted.is_new && partition.phase() == Phase::Ready;
-        if needs_check && limit.is_used_up() {
+        // A fetch that has just waited for the controllers in vain has a limit of 0, and must not wait again.
+        if needs_check && limit.records == 0 {
             self.store.check(&partition);
         } else if needs_check || !delivery.acquired.is_empty() {
             return Ok(self.confirm(partition, delivery));

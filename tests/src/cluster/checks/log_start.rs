@@ -64,6 +64,13 @@ impl LogStart {
         self.retention_bytes.is_some() || self.retention_ms.is_some() || self.requested_ever > 0
     }
 
+    /// Whether some replica's log start may ever have been beyond the offset.
+    pub fn may_have_passed(&self, offset: i64) -> bool {
+        self.retention_bytes.is_some()
+            || self.retention_ms.is_some()
+            || offset < self.requested_ever
+    }
+
     pub fn note_missing_file(&mut self, first_base: i64) {
         self.destroyed_before = self.destroyed_before.max(first_base);
     }

@@ -127,7 +127,7 @@ impl Shares {
         });
     }
 
-    /// The start offset has passed these records. One with a dead letter is excused, and one that compaction may have removed.
+    /// The start offset has passed these records. One with a dead letter is excused, and one that a replica may have removed.
     pub fn check_finished(
         &self,
         place: &Place,

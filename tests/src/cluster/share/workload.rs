@@ -283,7 +283,7 @@ pub fn check(cluster: &Cluster, work: &Work) {
                 offset.to_string(),
             ])
         };
-        // The leader of that time may have cleaned more of its log than the last one.
+        // The leader of that time may have cleaned or deleted more of its log than the last one.
         let now_ms = cluster.clients.wall_clock_ms() + work.records.clock_spread_ms();
         let may_be_removed = |offset| {
             work.records
@@ -291,7 +291,11 @@ pub fn check(cluster: &Cluster, work: &Work) {
                 == Some(true)
         };
         work.shares.check_finished(&place, &records, |offset| {
-            has_letter(offset) || may_be_removed(offset)
+            let may_be_deleted = work
+                .records
+                .log_start(&place, |it| it.may_have_passed(offset))
+                == Some(true);
+            has_letter(offset) || may_be_removed(offset) || may_be_deleted
         });
     }
 }
