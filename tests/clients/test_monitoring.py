@@ -128,8 +128,20 @@ def page_of_a_secured_broker():
         return secured.http("broker", 1, "/metrics")
 
 
+def start_share_group(cluster, offset):
+    """True if one of the brokers is its coordinator and has taken the offset."""
+    topics = [{"topic_name": "t", "partitions": [{"partition_index": 0, "start_offset": offset}]}]
+    for address in cluster.bootstrap.split(","):
+        with Client(int(address.rpartition(":")[2])) as client:
+            if client.call("AlterShareGroupOffsets", 0, group_id="queue", topics=topics)["error_code"] == 0:
+                return True
+    return False
+
+
 def test_the_reference_is_current(cluster):
     wait_for_sums(cluster, FROM_CONTROLLER, SUMS)
+    wait_until(lambda: start_share_group(cluster, 45), "a share group")
+    wait_for_sums(cluster, FROM_CONTROLLER, {"millrace_share_group_lag": 5})
     brokers, controllers = pages(cluster, kind="broker"), pages(cluster, FROM_CONTROLLER, "controller")
     # Connection failures have no series before the first one.
     cluster.stop("broker", 2, signal.SIGKILL)
