@@ -131,8 +131,8 @@ def page_of_a_secured_broker():
 def start_share_group(cluster, offset):
     """True if one of the brokers is its coordinator and has taken the offset."""
     topics = [{"topic_name": "t", "partitions": [{"partition_index": 0, "start_offset": offset}]}]
-    for address in cluster.bootstrap.split(","):
-        with Client(int(address.rpartition(":")[2])) as client:
+    for number in (1, 2):
+        with Client(int(cluster.listen_address("broker", number).rpartition(":")[2])) as client:
             if client.call("AlterShareGroupOffsets", 0, group_id="queue", topics=topics)["error_code"] == 0:
                 return True
     return False

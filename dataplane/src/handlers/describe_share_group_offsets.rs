@@ -49,6 +49,13 @@ pub(crate) async fn handle<I: Io>(
         let describing = async {
             groups::authorize(&context.access, wanted.group_id)?;
             stale.check_coordinator()?;
+            if wanted.group_id.is_empty() {
+                return Err(ErrorCode::InvalidGroupId);
+            }
+            let topics = wanted.topics.iter().flatten();
+            if topics.flat_map(|it| it.partitions.iter()).any(|it| it < 0) {
+                return Err(ErrorCode::InvalidRequest);
+            }
             if wanted.topics.is_none() {
                 check_coordinator(&image, shard.broker, wanted.group_id)?;
             }

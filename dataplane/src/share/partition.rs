@@ -38,8 +38,10 @@ pub(super) struct SharePartition<I: Io> {
     pub(super) group: Arc<str>,
     pub(super) key: PartitionKey,
     pub(super) leader_epoch: i32,
-    /// The same in each attempt to claim the state.
+    /// The same for every load in this process and leader epoch. A delayed claim of an earlier load therefore fences nobody.
     pub(super) claim_request: u64,
+    /// Those loads also share the token, so the sequence numbers of each begin above those of the earlier ones.
+    pub(super) first_sequence: u64,
     pub(super) token: Cell<Option<u64>>,
     /// The result of the claim, until it is loaded.
     pub(super) claimed: Cell<Option<DeliveryState>>,
@@ -78,7 +80,8 @@ impl<I: Io> SharePartition<I> {
             group,
             key,
             leader_epoch,
-            claim_request: shard.io.random_u64(),
+            claim_request: shard.started_at.0 ^ (leader_epoch as u64).reverse_bits(),
+            first_sequence: shard.io.now().0,
             token: Cell::new(None),
             claimed: Cell::new(None),
             log_epochs: RefCell::default(),

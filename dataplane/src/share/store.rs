@@ -197,9 +197,9 @@ fn change_of<I: Io>(partition: &SharePartition<I>) -> ShareChange {
             request: partition.claim_request,
         },
         (Some(token), None) => ShareAction::Check { token },
-        (Some(token), Some(sequence)) => ShareAction::Write {
+        (Some(token), Some(version)) => ShareAction::Write {
             token,
-            sequence,
+            sequence: partition.first_sequence + version,
             state: window.to_stored(partition.log_epochs.borrow().clone()),
         },
     };

@@ -1,5 +1,7 @@
 """Which records a share fetch acquires (KIP-932). `share_consumer.py` explains the notation."""
 
+import contextlib
+
 import records
 from share_client import ShareGroup, share_scenario
 from share_consumer import BATCH_OPTIMIZED, RECORD_LIMIT
@@ -180,7 +182,9 @@ def first_offset(group: ShareGroup) -> None:
     for number, reset in enumerate(("latest", "earliest", "by_duration:PT20H", "by_duration:P2D", "by_duration:P9D", "by_duration:PT1H")):
         own = group.sibling(f"{number}-{reset}")
         own.create(share_auto_offset_reset=reset)
-        own.consumer("p").first_fetch("a0")
+        # Without a record that is new enough, Kafka fails until there is one, and Millrace starts at the end. Both then deliver it.
+        with own.unrecorded() if reset == "by_duration:PT1H" else contextlib.nullcontext():
+            own.consumer("p").first_fetch("a0")
     late = group.sibling("late")
     late.create()
     group.produce("a0", 1)
