@@ -62,7 +62,11 @@ fn headers_of_every_api_and_version_are_the_same_bytes() {
 #[test]
 fn header_versions_are_those_of_the_oracle() {
     for api in APIS {
-        let oracle = kafka_protocol::messages::ApiKey::try_from(api.key as i16).unwrap();
+        let Ok(oracle) = kafka_protocol::messages::ApiKey::try_from(api.key as i16) else {
+            // The oracle is older than these. The conformance scenarios cover them.
+            assert!(api.name.starts_with("StreamsGroup"), "{}", api.name);
+            continue;
+        };
         assert_eq!(format!("{oracle:?}").trim_end_matches("Key"), api.name);
         for version in api.version_min..=api.version_max {
             assert_eq!(

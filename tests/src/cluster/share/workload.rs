@@ -171,12 +171,7 @@ async fn consume(work: &Work, customer: &mut Customer, member: &str, place: &Pla
         };
         let acks = Vec::from_iter(acked.iter().map(|(offset, hold)| (*offset, kind(hold))));
         let sent = moment(work, customer, place);
-        let holds = Vec::from_iter(
-            acked
-                .into_iter()
-                .map(|(_, hold)| hold)
-                .zip(acks.iter().map(|(_, kind)| *kind)),
-        );
+        let holds = Vec::from_iter(acked.into_values().zip(acks.iter().map(|(_, kind)| *kind)));
         let rival = work.shares.note_sent(place, &holds);
         session.epoch = if is_last { CLOSING } else { session.epoch };
         let (records_max, is_strict) = (
