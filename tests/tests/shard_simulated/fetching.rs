@@ -517,6 +517,8 @@ fn an_incremental_fetch_parked_on_a_topic_that_is_deleted_is_answered_at_once() 
 fn a_fetch_parked_on_a_partition_that_is_led_elsewhere_is_answered_at_once() {
     let error = ErrorCode::NotLeaderOrFollower;
     parked_until(&[1, 2], BY_ID, error, async |broker, mut client| {
+        // Between two heartbeats. The next one unfences the broker, and a fetch that finds it leading again rightly waits on.
+        pause(&broker.io, 50).await;
         control::fence_broker(&mut broker.control.borrow_mut());
         // Whoever asks for a change makes the metadata known.
         let topics = [CreatableTopic {
