@@ -7,6 +7,7 @@ mod configs;
 mod cordon;
 mod decommission;
 mod dump;
+mod failures;
 mod features;
 mod groups;
 mod health;
@@ -100,15 +101,15 @@ pub async fn ask(
     };
     Ok(match question {
         Question::Status => {
-            let (mut findings, storage, summary, transactions, balancer, store) = tokio::join!(
+            let (mut findings, storage, summary, transactions, balancer, reported) = tokio::join!(
                 partition_health::find(client, &newest.image),
                 storage_health::find(client, &newest.image),
                 security::summary(client, &answers, newest),
                 transactions::summary(client, &answers),
                 balancer::summary(client, &newest.image),
-                tiering::warnings(client, &newest.image)
+                failures::warnings(client, &newest.image)
             );
-            findings.warnings.extend(store);
+            findings.warnings.extend(reported);
             findings.warnings.extend(balancer.warning.clone());
             findings.problems.extend(storage.problems);
             findings.warnings.extend(storage.warnings);

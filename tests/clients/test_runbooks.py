@@ -173,6 +173,14 @@ def test_groups(book):
     book.follow("Manage groups", before={"group delete": check_offsets})
 
 
+def test_a_streams_group_is_configured_and_described(book):
+    """An empty group stands in for the application, which `test_streams.py` runs."""
+    book.output("group", "reset-offsets", "word-count", "--topic", "orders", "--to-earliest", "--execute")
+    assert "orders" in book.follow("Streams groups")[-1]
+    assert book.result("group", "config", "word-count") == [{"config": "streams.num.standby.replicas", "value": "1", "source": "group"}]
+    book.output("group", "delete", "word-count")
+
+
 def test_deleting_records_asks_first(book):
     assert "up to 400 records" in book.error("topic", "trim", "orders", "--before", 100)
     assert "cancelled" in book.in_terminal(["topic", "trim", "orders", "--all"], b"\n").stderr

@@ -93,6 +93,14 @@ def test_a_compacted_topic_gets_the_dead_letters_that_have_keys(cluster, group):
     assert cluster.metric("millrace_share_dropped_dead_letters_total") == 1
     assert len(read(group, 0)) == 2
 
+    def status():
+        done = cluster.execute("controller", "status")
+        return done.stdout + done.stderr
+
+    wait_until(lambda: "group workers" in status().partition("dead letters: broker 1 dropped some")[2], "a warning in status")
+    refused = cluster.execute("controller", "groups", "reset-offsets", "workers", "--to-earliest")
+    assert "workers is a share group" in refused.stderr
+
 
 def test_a_partition_that_is_acknowledged_twice_in_one_request_is_refused(group):
     start(group)

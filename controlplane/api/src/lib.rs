@@ -9,6 +9,7 @@ pub mod client;
 pub mod codec;
 pub mod cordon;
 mod digest;
+pub mod failures;
 pub mod frame;
 pub mod groups;
 pub mod handshake;

@@ -58,7 +58,7 @@ pub struct ShareChange {
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub enum ShareAction {
-    /// `request` is random, so that a repeated claim gets the same token.
+    /// `request` identifies the process and its leader epoch, so that a repeated or delayed claim gets the same token.
     Claim {
         leader_epoch: i32,
         request: u64,

@@ -60,11 +60,12 @@ pub(super) fn requests() -> Vec<Request> {
     let (broker, changes) = (registered(), changes());
     vec![
         Request::ChangeTiers { broker, changes },
-        Request::ReportStoreFailure {
+        Request::ReportFailure {
             broker: broker.id,
+            kind: control_api::failures::FailureKind::ObjectStore,
             text: "denied".to_owned(),
         },
-        Request::DescribeStoreFailures,
+        Request::DescribeFailures,
         Request::RenewStoreClaim(RENEWAL),
         Request::RestoreTopic(restore()),
         Request::ExportOffsets {

@@ -5,6 +5,7 @@
 mod balancing;
 mod brokers;
 mod cluster;
+mod failures;
 mod groups;
 pub(crate) mod metrics;
 mod offsets;
@@ -26,7 +27,6 @@ use crate::offsets::changes::ChangeTracker;
 use crate::sessions::Sessions;
 use control_api::calls::{QuorumProgress, Reply};
 use control_api::frame::{META_GROUP, OFFSETS_GROUP};
-use control_api::ids::BrokerId;
 use control_api::level::Levels;
 use control_api::message::{ControlError, QuorumChange, QuorumStatus, RaftGroupStatus, Response};
 use std::collections::BTreeMap;
@@ -131,8 +131,7 @@ pub struct HandlerState {
     config: HandlerConfig,
     sessions: Mutex<Sessions>,
     monitor: Mutex<Monitor>,
-    /// Each broker's last failure of its object store, and when it was reported.
-    store_failures: Mutex<BTreeMap<BrokerId, (Duration, String)>>,
+    failures: Mutex<failures::Failures>,
     offset_changes: Mutex<ChangeTracker>,
     pub(crate) log_ends: Arc<LogEnds>,
     pub(crate) metrics: HandlerMetrics,
@@ -144,7 +143,7 @@ impl HandlerState {
             config,
             sessions: Mutex::new(Sessions::new(config.session_timeout)),
             monitor: Mutex::default(),
-            store_failures: Mutex::default(),
+            failures: Mutex::default(),
             offset_changes: Mutex::default(),
             log_ends: Arc::default(),
             metrics: HandlerMetrics::new()?,

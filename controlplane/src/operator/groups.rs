@@ -13,6 +13,7 @@ use control_api::ids::TopicId;
 use control_api::image::{MetadataImage, coordinator_shard};
 use control_api::message::OffsetSelection;
 use kafka_client::settings::Settings;
+use kafka_client::share_groups::SHARE;
 use kafka_client::{Client, address_of};
 use process_support::printable::Printable;
 use serde_json::json;
@@ -171,8 +172,13 @@ pub async fn reset_group(
         let numbers = (0..).zip(&record.partitions);
         partitions.extend(numbers.map(|(number, _)| (topic.clone(), number)));
     }
-    let keys = partitions.clone();
+    let (keys, group) = (partitions.clone(), name.to_owned());
     let (logs, timed) = with_brokers(&image, async move |it| {
+        let described = it.describe_group(&group).await.ok().flatten();
+        anyhow::ensure!(
+            described.is_none_or(|it| it.kind != SHARE),
+            "{group} is a share group; use `millrace group reset-offsets`"
+        );
         let timed = match target {
             // ListOffsets gives negative timestamps other meanings.
             Target::Time(ms) => it.offsets_at(&keys, ms.max(0)).await?,

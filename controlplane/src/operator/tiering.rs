@@ -1,30 +1,15 @@
-//! The warnings of `status` about the object store, and the restore of a deleted topic from it.
+//! Restores a deleted topic from the object store.
 
-use super::answers::{Answer, Form, TIME_MAX};
+use super::answers::{Answer, Form};
 use super::waiting::{ASK_TIME_MAX, metadata};
 use anyhow::{Context, bail, ensure};
-use control_api::calls::{DescribeStoreFailures, RestoreTopic};
+use control_api::calls::RestoreTopic;
 use control_api::client::ControlClient;
 use control_api::ids::TopicId;
-use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::tiering::TopicRestore;
-use process_support::printable::Printable;
 use serde_json::json;
-
-/// `status` reports elsewhere that the controllers have no leader.
-pub(super) async fn warnings(client: &ControlClient, image: &MetadataImage) -> Vec<String> {
-    if image.feature_level < Level::TIERING {
-        return Vec::new();
-    }
-    let failures = client.call(DescribeStoreFailures, TIME_MAX).await;
-    let warning = |(broker, text): (String, String)| {
-        let (broker, text) = (Printable(&broker), Printable(&text));
-        format!("object store: a request of broker {broker} failed {text}")
-    };
-    Vec::from_iter(failures.into_iter().flatten().map(warning))
-}
 
 pub async fn restore_topic(
     client: &ControlClient,

@@ -106,8 +106,8 @@ impl ShareGroup {
         }
         let member = self.members.get_mut(id).ok_or(ErrorCode::UnknownMemberId)?;
         if record.info.epoch != self.assigned_epoch {
-            (record.info.previous_epoch, record.info.epoch) =
-                (heartbeat.epoch, self.assigned_epoch);
+            record.info.previous_epoch = record.info.epoch;
+            record.info.epoch = self.assigned_epoch;
             record.assigned = member.target.clone();
         }
         let knows_assignment = before

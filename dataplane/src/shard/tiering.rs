@@ -17,7 +17,8 @@ use std::rc::Rc;
 use config_tables::topic_config::{
     REMOTE_COPY_BYTES_PER_SECOND, REMOTE_FETCH_BYTES_PER_SECOND, broker_value,
 };
-use control_api::calls::ReportStoreFailure;
+use control_api::calls::ReportFailure;
+use control_api::failures::FailureKind;
 use control_api::ids::{BrokerEpoch, LeaderEpoch};
 use control_api::level::Level;
 use control_api::tiering::{CHANGES_MAX, RemoteLog, TierChange};
@@ -159,10 +160,9 @@ async fn report_failure<I: Io>(shard: &Shard<I>) {
         && shard.image().feature_level >= Level::TIERING
     {
         let (broker, text) = (shard.broker, format!("{}: {error}", error.cause.name()));
-        let _ = shard
-            .peers
-            .call_controller(ReportStoreFailure { broker, text })
-            .await;
+        let kind = FailureKind::ObjectStore;
+        let report = ReportFailure { broker, kind, text };
+        let _ = shard.peers.call_controller(report).await;
     }
 }
 

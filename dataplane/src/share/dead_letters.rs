@@ -14,7 +14,8 @@ use crate::task::log_limit::LogLimit;
 use crate::task::turns::Turns;
 use config_tables::share_config::DeadLetterConfig;
 use config_tables::topic_config::broker_value;
-use control_api::calls::CreateTopics;
+use control_api::calls::{CreateTopics, ReportFailure};
+use control_api::failures::FailureKind;
 use control_api::ids::TopicId;
 use control_api::message::{ControlError, NewTopic};
 use control_api::share::PartitionId;
@@ -32,7 +33,8 @@ const ENABLE_KEY: &str = "errors.deadletterqueue.group.enable";
 pub(super) struct DeadLetterWriter<I: Io> {
     store: Rc<Store<I>>,
     turns: Turns,
-    warnings: LogLimit,
+    drop_warnings: LogLimit,
+    retry_warnings: LogLimit,
 }
 
 enum Failure {
@@ -45,7 +47,8 @@ impl<I: Io> DeadLetterWriter<I> {
         DeadLetterWriter {
             store,
             turns: Turns::new(WRITES_AT_ONCE_MAX),
-            warnings: LogLimit::default(),
+            drop_warnings: LogLimit::default(),
+            retry_warnings: LogLimit::default(),
         }
     }
 
@@ -85,7 +88,7 @@ impl<I: Io> DeadLetterWriter<I> {
             .unwrap_or_default();
         let report_dropped = |count: u64, reason: &str| {
             metrics.dropped_dead_letters.inc_by(count);
-            if let Some(suppressed) = self.warnings.allow(io.now()) {
+            if let Some(suppressed) = self.drop_warnings.allow(io.now()) {
                 tracing::warn!(
                     ?group,
                     partition = source,
@@ -95,6 +98,13 @@ impl<I: Io> DeadLetterWriter<I> {
                     suppressed,
                     "dropped dead letters"
                 );
+                let shard = partition.shard.clone();
+                let report = ReportFailure {
+                    broker: shard.broker,
+                    kind: FailureKind::DeadLetters,
+                    text: format!("group {group}, partition {source}: {reason}"),
+                };
+                io.spawn(async move { drop(shard.peers.call_controller(report).await) });
             }
         };
         match result {
@@ -105,7 +115,7 @@ impl<I: Io> DeadLetterWriter<I> {
             }
             Err(Failure::Temporary(reason)) => {
                 metrics.dead_letter_retries.inc();
-                if let Some(suppressed) = self.warnings.allow(io.now()) {
+                if let Some(suppressed) = self.retry_warnings.allow(io.now()) {
                     tracing::warn!(
                         ?group,
                         partition = source,

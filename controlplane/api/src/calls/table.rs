@@ -15,6 +15,7 @@ use super::{
     Reply, Results, TopicResults,
 };
 use crate::balancing::{BalancerStatus, ShardReport};
+use crate::failures::FailureKind;
 use crate::frame::{META_GROUP as META, OFFSETS_GROUP as OFFSETS};
 use crate::groups::parts::{GroupPage, PageStart};
 use crate::groups::{CoordinatorClaim, GroupChange, GroupSummaries, LogEnd, StoredGroup};
@@ -115,10 +116,10 @@ calls! {
     48 BeginEpochs { broker: RegisteredBroker, epochs: Vec<NewEpoch> } -> Vec<EpochOutcome> [epochs], META, Level::RECOVERY;
     /// Commits manifests and log starts of tiered partitions that the broker leads.
     53 ChangeTiers { broker: RegisteredBroker, changes: Vec<TierChange> } -> Results [changes], META, Level::TIERING;
-    /// A request to the object store has failed. It is not stored.
-    54 ReportStoreFailure { broker: BrokerId, text: String } -> (), META, Level::TIERING;
-    /// The recent ones, by broker id.
-    55 DescribeStoreFailures -> BTreeMap<String, String>, META, Level::TIERING;
+    /// It is not stored.
+    54 ReportFailure { broker: BrokerId, kind: FailureKind, text: String } -> (), META, Level::TIERING;
+    /// The recent ones, by a phrase that names the kind and the broker.
+    55 DescribeFailures -> BTreeMap<String, String>, META, Level::TIERING;
     56 RenewStoreClaim(renewal: ClaimRenewal) -> (), META, Level::TIERING;
     /// Returns one result.
     57 RestoreTopic(restore: TopicRestore) -> TopicResults, META, Level::TIERING;

@@ -100,6 +100,9 @@ impl<I: Io> Sender<I> {
         };
         let is_undecided = should_lead.is_none() || is_complete.is_none();
         let in_sync = is_complete == Some(true);
+        if would_regress && in_sync {
+            tracing::info!(partition = %partition.identity(), follower = %self.follower, "an eligible replica that retention has emptied keeps its log end");
+        }
         let resume = divergence::resume_point(ours, theirs, in_sync);
         let at = resume.unwrap_or(ours.log_start);
         let producers = &match divergence::lacks_producers(resume, theirs, in_sync) {

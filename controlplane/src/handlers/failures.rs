@@ -1,0 +1,56 @@
+//! The brokers' recent failures. They are kept only in the leader's memory.
+
+use super::{Backend, Handlers, RaftGroup};
+use control_api::calls::{DescribeFailures, Handler, Outcome, ReportFailure};
+use control_api::failures::FailureKind;
+use control_api::ids::BrokerId;
+use control_api::message::ControlError;
+use std::collections::BTreeMap;
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// Longer than a broker waits for a response, so that a store which hangs is shown without a break.
+const SHOWN_FOR: Duration = Duration::from_secs(90);
+const TEXT_CHARS_MAX: usize = 600;
+
+/// Each broker's last failure of each kind, and when it was reported.
+pub(super) type Failures = BTreeMap<(FailureKind, BrokerId), (Duration, String)>;
+
+impl<B: Backend> Handler<ReportFailure> for Handlers<B> {
+    async fn handle(&self, call: ReportFailure) -> Outcome<ReportFailure> {
+        self.0.require_leader(RaftGroup::Meta)?;
+        if !(self.0).meta(|state| state.image().brokers.contains_key(&call.broker)) {
+            return Err(ControlError::UnknownBroker);
+        }
+        let text = call.text.chars().take(TEXT_CHARS_MAX).collect();
+        (self.failures()).insert((call.kind, call.broker), (self.0.now(), text));
+        Ok(())
+    }
+}
+
+impl<B: Backend> Handler<DescribeFailures> for Handlers<B> {
+    async fn handle(&self, _: DescribeFailures) -> Outcome<DescribeFailures> {
+        self.0.require_leader(RaftGroup::Meta)?;
+        let (now, failures) = (self.0.now(), self.failures());
+        let described = failures.iter().map(|((kind, broker), (at, text))| {
+            let subject = match kind {
+                FailureKind::ObjectStore => {
+                    format!("object store: a request of broker {broker} failed")
+                }
+                FailureKind::DeadLetters => format!("dead letters: broker {broker} dropped some"),
+            };
+            let seconds = now.saturating_sub(*at).as_secs();
+            (subject, format!("{seconds} s ago: {text}"))
+        });
+        Ok(described.collect())
+    }
+}
+
+impl<B: Backend> Handlers<B> {
+    fn failures(&self) -> MutexGuard<'_, Failures> {
+        let (now, failures) = (self.0.now(), self.0.state().failures.lock());
+        let mut failures = failures.unwrap_or_else(PoisonError::into_inner);
+        failures.retain(|_, (at, _)| now < *at + SHOWN_FOR);
+        failures
+    }
+}
