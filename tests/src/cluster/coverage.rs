@@ -44,6 +44,8 @@ pub enum Effect {
     LeaderLeftFullDisk,
     ReplicationConnectionSilenced,
     ClientConnectionSilenced,
+    /// Retention had emptied a replica that was outside the ISR and could still be elected.
+    EligibleReplicaEmptied,
     CleanerPass,
     CleanerPassFailed,
     TombstoneRemoved,

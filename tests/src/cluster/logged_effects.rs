@@ -11,7 +11,8 @@ use tracing_subscriber::registry::LookupSpan;
 use super::coverage::{Coverage, Effect};
 
 /// A part of each message.
-const MESSAGES: [(&str, Effect); 4] = [
+const MESSAGES: [(&str, Effect); 5] = [
+    ("keeps its log end", Effect::EligibleReplicaEmptied),
     ("trimmed a filler", Effect::FillerTrimmed),
     (
         "may have removed tombstones",

@@ -1,17 +1,27 @@
 //! Retention on all replicas of a partition that fills segment after segment.
 
 use dataplane::log::Offset;
-use millrace_tests::cluster::kinds::Kinds;
+use millrace_tests::cluster::coverage::Effect;
+use millrace_tests::cluster::kinds::{Kind, Kinds};
+use millrace_tests::cluster::logged_effects;
 use millrace_tests::cluster::run::run;
 use millrace_tests::sweep::for_each_seed;
+use tracing_subscriber::prelude::*;
+use tracing_subscriber::registry;
 use wire::BatchBuilder;
 
 use super::{LENGTH, begin_with, produce_batch};
 
-/// A full disk takes a replica out of the ISR, retention empties it before the leader's log, and then it is elected.
+/// A full disk takes a replica out of the ISR, and retention empties it before the leader's log. About one history in 60 does that, and
+/// any change to the broker changes which, so the test searches from the last known seed.
 #[test]
 fn an_eligible_replica_that_retention_has_emptied_reuses_no_offset() {
-    assert!(run(31, LENGTH, 3, Kinds::ALL).acknowledged > 0);
+    let _counting = registry().with(logged_effects::layer()).set_default();
+    let kinds = Kinds::of(&[Kind::Retention, Kind::FullDisk]);
+    assert!((18..300).any(|seed| {
+        let counts = run(seed, LENGTH, 3, kinds).coverage.counts();
+        counts.contains_key(&Effect::EligibleReplicaEmptied)
+    }));
 }
 
 /// Six segments of it are more than a tail has, which would keep them from being recycled.
