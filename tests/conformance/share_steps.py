@@ -95,7 +95,11 @@ def heartbeat(draw: random.Random, _: dict[str, Any]) -> Step:
 def admin(draw: random.Random, configs: dict[str, Any]) -> Step:
     partition, share = draw.choice(PARTITIONS), draw.choice([0, 0.3, 0.5, 0.8, 1])
     action = draw.choice(["reset", "drain" if LOCK_LIMIT in configs else "delete_records", "drain", "drain"])
-    options = {"reset": {"share": share}, "delete_records": {"partition": partition, "share": share}, "drain": {"partition": partition}}
+    options: dict[str, dict[str, Any]] = {
+        "reset": {"share": share},
+        "delete_records": {"partition": partition, "share": share},
+        "drain": {"partition": partition},
+    }
     return Step(action, None, options[action])
 
 

@@ -27,6 +27,7 @@ use crate::messages::share::{
 use crate::partition::routes::{PartitionKey, ShardId};
 use crate::shard::Shard;
 use crate::task::calls::CallId;
+use crate::task::event::Event;
 use crate::task::log_limit::LogLimit;
 use crate::task::pace::Pace;
 use control_api::level::Level;
@@ -47,6 +48,9 @@ pub(crate) struct Shares<I: Io> {
     store: Rc<Store<I>>,
     dead_letters: Rc<DeadLetterWriter<I>>,
     bytes: Rc<Cell<usize>>,
+    /// The members whose acknowledgements have arrived and are not applied yet, once for each request.
+    acknowledging: RefCell<Vec<Arc<str>>>,
+    acknowledged: Event,
     warnings: LogLimit,
 }
 
@@ -66,6 +70,8 @@ impl<I: Io> Shares<I> {
             dead_letters: Rc::new(DeadLetterWriter::new(store.clone())),
             store,
             bytes: Rc::default(),
+            acknowledging: RefCell::default(),
+            acknowledged: Event::default(),
             warnings: LogLimit::default(),
         })
     }
@@ -76,6 +82,11 @@ impl<I: Io> Shares<I> {
         call: CallId<ShareReply>,
         request: ShareRequest,
     ) {
+        if let ShareOperation::Acknowledge(_) = request.operation {
+            self.acknowledging
+                .borrow_mut()
+                .push(request.holder.member.clone());
+        }
         let shares = self.clone();
         self.shard.io.spawn(async move {
             let reply = shares.handle(request).await;
@@ -97,8 +108,10 @@ impl<I: Io> Shares<I> {
                     begun.push(self.acknowledge(&group, key, &holder, &acks));
                     pace.steps(STEPS_PER_PARTITION + acks.len()).await;
                 }
+                self.note_applied(&holder.member);
             }
             ShareOperation::Fetch(partitions, mut limit) => {
+                self.wait_for_acknowledgements(&holder.member).await;
                 for wanted in partitions {
                     let result = self.fetch(&group, wanted, &holder, &limit).await;
                     result.iter().for_each(|it| limit.deduct(&it.delivery));
@@ -136,6 +149,23 @@ impl<I: Io> Shares<I> {
             });
         }
         ShareReply(results)
+    }
+
+    fn note_applied(&self, member: &Arc<str>) {
+        let mut members = self.acknowledging.borrow_mut();
+        if let Some(index) = members.iter().position(|it| it == member) {
+            members.swap_remove(index);
+        }
+        self.acknowledged.notify();
+    }
+
+    /// An acknowledgement whose lock has ended must fail. If the fetch beside it came first and acquired the record again, it would not.
+    async fn wait_for_acknowledgements(&self, member: &Arc<str>) {
+        while self.acknowledging.borrow().contains(member) {
+            self.acknowledged
+                .changed_since(self.acknowledged.generation())
+                .await;
+        }
     }
 
     fn count(&self, delivery: Delivery) -> Delivery {
