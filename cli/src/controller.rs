@@ -5,6 +5,8 @@ mod args;
 mod bucket_restore;
 mod credentials;
 pub(crate) mod embedded;
+mod mirror;
+mod mirror_check;
 mod serve;
 
 use self::args::{Command, CommandLine};

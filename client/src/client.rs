@@ -1,16 +1,17 @@
 //! A client of a whole cluster. It needs only a bootstrap address, keeps one connection for each broker, and sends one request at a time.
 
 use crate::clock::now;
-use crate::connection::Connection;
+use crate::connection::Monoio;
 use crate::error::{
     Refusal, Rejected, Unreachable, check, connection_failure, is_retriable, name_permission,
 };
 use crate::handshake::offered_mechanisms;
 use crate::request::Request;
 use crate::settings::{Settings, protocol};
+use crate::transport::{self, Network, Transport};
 use anyhow::{Context, Result, anyhow};
-use std::collections::HashMap;
-use std::collections::hash_map::Entry;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 use wire::messages::{FindCoordinatorRequest, SaslHandshakeRequest};
@@ -29,7 +30,10 @@ pub struct Client {
     pub(crate) addresses: Vec<String>,
     settings: Arc<Settings>,
     /// Each with whether the broker has served a request that needs a login on a SASL listener.
-    connections: HashMap<String, (Connection, bool)>,
+    connections: BTreeMap<String, (Box<dyn Transport>, bool)>,
+    network: Box<dyn Network>,
+    /// Whether transient errors are retried, which needs monoio's timer.
+    pub(crate) retries: bool,
 }
 
 /// Whose coordinator a request is for.
@@ -42,13 +46,25 @@ pub enum Coordinator<'a> {
 impl Client {
     /// Fails at once if no bootstrap broker is reachable.
     pub async fn connect(bootstrap: Vec<String>, settings: Arc<Settings>) -> Result<Self> {
-        let mut client = Client {
-            addresses: bootstrap,
-            settings,
-            connections: HashMap::new(),
-        };
+        let mut client = Client::over(Box::new(Monoio), bootstrap, settings);
+        client.retries = true;
         client.any_broker().await?;
         Ok(client)
+    }
+
+    /// A client for another event loop. It connects on its first request, and leaves retries to the caller.
+    pub fn over(
+        network: Box<dyn Network>,
+        bootstrap: Vec<String>,
+        settings: Arc<Settings>,
+    ) -> Self {
+        Client {
+            addresses: bootstrap,
+            settings,
+            connections: BTreeMap::new(),
+            network,
+            retries: false,
+        }
     }
 
     /// The address of a reachable broker. The error names every address that was tried.
@@ -72,12 +88,12 @@ impl Client {
         Err(failure.unwrap_or_else(|| anyhow!("no broker address is known")))
     }
 
-    async fn connection(&mut self, address: &str) -> Result<&mut (Connection, bool)> {
+    async fn connection(&mut self, address: &str) -> Result<&mut (Box<dyn Transport>, bool)> {
         self.connections.retain(|_, (it, _)| !it.is_expiring());
         match self.connections.entry(address.to_owned()) {
             Entry::Occupied(entry) => Ok(entry.into_mut()),
             Entry::Vacant(entry) => {
-                let opened = Connection::open_with(address, &self.settings).await;
+                let opened = self.network.open(address, &self.settings).await;
                 let connection = opened.map_err(|error| connection_failure(address, error))?;
                 Ok(entry.insert((connection, self.settings.login.is_some())))
             }
@@ -92,11 +108,11 @@ impl Client {
         read: impl FnOnce(R::Response<'_>) -> Result<T>,
     ) -> Result<T> {
         let (connection, is_admitted) = self.connection(address).await?;
-        let version = connection.versions.agreed_at_most(R::API, R::VERSION_MAX);
+        let version = connection.versions().agreed_at_most(R::API, R::VERSION_MAX);
         let unsupported = Refusal(ErrorCode::UnsupportedVersion.code());
         let version =
             version.map_err(|why| anyhow::Error::new(unsupported).context(why.to_string()))?;
-        let mut error = match exchange(connection, request, version, read).await {
+        let mut error = match exchange(connection.as_mut(), request, version, read).await {
             Ok(result) => {
                 *is_admitted = true;
                 return result.map_err(|error| name_permission(R::API, error));
@@ -108,7 +124,9 @@ impl Client {
         if error.is::<EncodeError>() {
             return Err(error);
         }
-        if !was_admitted && let Some(rejected) = missing_login(address, &self.settings).await {
+        if !was_admitted
+            && let Some(rejected) = missing_login(&*self.network, address, &self.settings).await
+        {
             error = rejected.into();
         }
         Err(connection_failure(address, error))
@@ -140,7 +158,7 @@ impl Client {
             key_type,
             ..Default::default()
         };
-        retry(async || {
+        retry_if(self.retries, async || {
             let found = self.call_any(&lookup, |response| {
                 check(response.error_code, response.error_message)?;
                 Ok(address_of(response.host, response.port))
@@ -154,12 +172,13 @@ impl Client {
 
 /// The outer error is the connection's, and the inner one the response's.
 async fn exchange<R: Request, T>(
-    connection: &mut Connection,
+    connection: &mut dyn Transport,
     request: &R,
     version: i16,
     read: impl FnOnce(R::Response<'_>) -> Result<T>,
 ) -> Result<Result<T>> {
-    let response = connection.call(
+    let response = transport::call(
+        connection,
         R::API,
         version,
         |writer| request.write(writer, version),
@@ -169,14 +188,21 @@ async fn exchange<R: Request, T>(
 }
 
 /// A SASL listener closes the connection of a client that does not log in, and gives no reason. This asks whether it is one.
-async fn missing_login(address: &str, settings: &Settings) -> Option<Rejected> {
-    let mut connection = Connection::open_with(address, settings).await.ok()?;
-    connection.version(ApiKey::SaslAuthenticate).ok()?;
+async fn missing_login(
+    network: &dyn Network,
+    address: &str,
+    settings: &Arc<Settings>,
+) -> Option<Rejected> {
+    let mut connection = network.open(address, settings).await.ok()?;
+    connection
+        .versions()
+        .agreed(ApiKey::SaslAuthenticate)
+        .ok()?;
     let (request, version) = (
         SaslHandshakeRequest { mechanism: "" },
         SaslHandshakeRequest::VERSION_MAX,
     );
-    let offered = exchange(&mut connection, &request, version, |it| {
+    let offered = exchange(connection.as_mut(), &request, version, |it| {
         Ok(offered_mechanisms(&it))
     });
     let offered = offered.await.ok()?.ok()??;
@@ -198,6 +224,16 @@ pub async fn retry<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> 
             result => return result,
         }
         monoio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+pub(crate) async fn retry_if<T>(
+    retries: bool,
+    mut attempt: impl AsyncFnMut() -> Result<T>,
+) -> Result<T> {
+    match retries {
+        true => retry(attempt).await,
+        false => attempt().await,
     }
 }
 

@@ -1,17 +1,19 @@
 //! Reads and changes the configs of topics, brokers and groups.
 
 use crate::Client;
-use crate::error::check;
+use crate::error::{check, name_permission};
 use crate::request::Request;
 use anyhow::{Context, Result};
-use wire::Array;
+use std::collections::BTreeMap;
 use wire::messages::describe_configs::{
-    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse, DescribeConfigsResult,
 };
 use wire::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
+use wire::{ApiKey, Array};
 
+const TOPIC: i8 = 2;
 const OPERATION_SET: i8 = 0;
 const OPERATION_DELETE: i8 = 1;
 
@@ -26,7 +28,7 @@ pub enum Resource<'a> {
 impl Resource<'_> {
     fn type_and_name(self) -> (i8, String) {
         match self {
-            Resource::Topic(name) => (2, name.to_owned()),
+            Resource::Topic(name) => (TOPIC, name.to_owned()),
             Resource::Broker(id) => (4, id.map(|id| id.to_string()).unwrap_or_default()),
             Resource::Group(name) => (32, name.to_owned()),
         }
@@ -56,6 +58,31 @@ impl Client {
         let is_broker = matches!(resource, Resource::Broker(_));
         self.call_about(resource, &request, |it| decode(it, is_broker))
             .await
+    }
+
+    /// As [`Client::configs`] for several topics, with one result for each that the broker names.
+    pub async fn topic_configs(
+        &mut self,
+        topics: &[&str],
+    ) -> Result<BTreeMap<String, Result<Vec<Config>>>> {
+        let resources = Vec::from_iter(topics.iter().map(|name| DescribeConfigsResource {
+            resource_type: TOPIC,
+            resource_name: name,
+            configuration_keys: None,
+        }));
+        let request = DescribeConfigsRequest {
+            resources: Array::from(&resources),
+            ..Default::default()
+        };
+        self.call_any(&request, |response| {
+            let results = response.results.iter().map(|result| {
+                let configs = decode_result(&result, false)
+                    .map_err(|error| name_permission(ApiKey::DescribeConfigs, error));
+                (result.resource_name.to_owned(), configs)
+            });
+            Ok(results.collect())
+        })
+        .await
     }
 
     /// Applies all changes or none. A change without a value restores the default.
@@ -106,20 +133,25 @@ impl Client {
 fn decode(response: DescribeConfigsResponse<'_>, is_broker: bool) -> Result<Vec<Config>> {
     let mut configs = Vec::new();
     for result in response.results.iter() {
-        check(result.error_code, result.error_message)?;
-        configs.extend(result.configs.iter().map(|config| Config {
-            name: config.name.to_owned(),
-            value: config.value.map(str::to_owned),
-            source: match config.config_source {
-                1 => "topic",
-                3 if is_broker => "cluster",
-                4 if is_broker => "static",
-                2..=4 => "broker",
-                8 => "group",
-                _ => "default",
-            },
-        }));
+        configs.extend(decode_result(&result, is_broker)?);
     }
     configs.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(configs)
+}
+
+fn decode_result(result: &DescribeConfigsResult<'_>, is_broker: bool) -> Result<Vec<Config>> {
+    check(result.error_code, result.error_message)?;
+    let configs = result.configs.iter().map(|config| Config {
+        name: config.name.to_owned(),
+        value: config.value.map(str::to_owned),
+        source: match config.config_source {
+            1 => "topic",
+            3 if is_broker => "cluster",
+            4 if is_broker => "static",
+            2..=4 => "broker",
+            8 => "group",
+            _ => "default",
+        },
+    });
+    Ok(configs.collect())
 }

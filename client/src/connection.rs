@@ -5,9 +5,9 @@
 use crate::clock::now;
 use crate::error::Rejected;
 use crate::handshake::Handshake;
-use crate::request::{encode_request, response_body};
 use crate::settings::Settings;
 use crate::tls;
+use crate::transport::{self, Network, Pending, Transport};
 use crate::versions::Versions;
 use anyhow::{Context, Result, anyhow, ensure};
 use monoio::buf::{IoBufMut, SliceMut};
@@ -28,8 +28,6 @@ use wire::{ApiKey, EncodeError, FRAME_LENGTH_BYTES, Reader, Writer, frame_length
 /// For each of the TCP connection, the TLS handshake and ApiVersions.
 const GREETING_TIME_MAX: Duration = Duration::from_secs(5);
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(30);
-/// The rest of a SASL session is the margin for a request to reach the broker.
-const SESSION_USED_PERCENT: u32 = 80;
 /// Far above what any request asks for.
 const FRAME_BYTES_MAX: usize = 512 << 20;
 const RECEIVE_BYTES: usize = 256 << 10;
@@ -144,8 +142,7 @@ impl Connection {
                 false => within(RESPONSE_TIME_MAX, exchange).await??,
             };
             if let Some(session) = session {
-                let usable = session.lifetime.map(|it| it / 100 * SESSION_USED_PERCENT);
-                self.session_end = usable.and_then(|it| sent.checked_add(it));
+                self.session_end = session.usable_for.and_then(|it| sent.checked_add(it));
                 self.versions = session.versions;
                 self.next_correlation_id = session.next_correlation_id;
                 return Ok(());
@@ -171,23 +168,44 @@ impl Connection {
         encode: impl FnOnce(&mut Writer<'_>) -> Result<(), EncodeError>,
         decode: impl FnOnce(&mut Reader<'_>) -> Result<R>,
     ) -> Result<R> {
+        transport::call(self, api, version, encode, decode).await
+    }
+}
+
+/// Opens [`Connection`]s.
+pub(crate) struct Monoio;
+
+impl Network for Monoio {
+    fn open<'a>(
+        &'a self,
+        address: &'a str,
+        settings: &'a Arc<Settings>,
+    ) -> Pending<'a, Box<dyn Transport>> {
+        Box::pin(async move { Ok(Box::new(Connection::open_with(address, settings).await?) as _) })
+    }
+}
+
+impl Transport for Connection {
+    fn versions(&self) -> &Versions {
+        &self.versions
+    }
+
+    fn is_expiring(&self) -> bool {
+        Connection::is_expiring(self)
+    }
+
+    fn next_correlation_id(&mut self) -> i32 {
         let id = self.next_correlation_id;
         self.next_correlation_id = id.wrapping_add(1);
-        let mut request = Vec::new();
-        encode_request(&mut request, api, version, id, encode)?;
-        let exchange = async {
+        id
+    }
+
+    fn exchange(&mut self, request: Vec<u8>) -> Pending<'_, &[u8]> {
+        let exchange = async move {
             self.sender.send(request).await?;
-            decode(&mut response_body(
-                self.frames.wait().await?,
-                api,
-                version,
-                id,
-            )?)
+            self.frames.wait().await
         };
-        within(RESPONSE_TIME_MAX, exchange)
-            .await
-            .and_then(|response| response)
-            .with_context(|| format!("{api:?} failed"))
+        Box::pin(async move { within(RESPONSE_TIME_MAX, exchange).await? })
     }
 }
 

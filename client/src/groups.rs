@@ -2,6 +2,7 @@
 
 use crate::error::{check, code_of};
 use crate::offsets::{Offsets, TopicPartition};
+use crate::request::BatchedOffsetFetch;
 use crate::{Client, Coordinator};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
@@ -12,9 +13,14 @@ use wire::messages::describe_groups::{DescribeGroupsRequest, DescribeGroupsRespo
 use wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
+use wire::messages::offset_fetch::{
+    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponse, OffsetFetchResponseGroup,
+};
 use wire::messages::{DeleteGroupsRequest, ListGroupsRequest};
 use wire::{Array, ErrorCode, Reader};
+
+/// Committed offsets with their metadata.
+pub type Commits = BTreeMap<TopicPartition, (i64, String)>;
 
 pub struct Group {
     pub state: String,
@@ -125,14 +131,52 @@ impl Client {
     }
 
     pub async fn committed(&mut self, group: &str) -> Result<Offsets> {
+        let commits = self.commits(group, false).await?;
+        Ok(commits
+            .into_iter()
+            .map(|(key, (offset, _))| (key, offset))
+            .collect())
+    }
+
+    /// With `require_stable`, it fails while an open transaction has offsets of the group.
+    pub async fn commits(&mut self, group: &str, require_stable: bool) -> Result<Commits> {
         let request = OffsetFetchRequest {
             group_id: group,
             topics: None,
+            require_stable,
             ..Default::default()
         };
         let fetched = self.call_coordinator(Coordinator::Group(group), &request, decode_committed);
         let fetched = fetched.await;
         fetched.with_context(|| format!("cannot read the offsets of group {group}"))
+    }
+
+    /// As [`Client::commits`], for several groups of the coordinator at `address`. A group with any error is left out.
+    pub async fn commits_of_groups(
+        &mut self,
+        address: &str,
+        groups: &[&str],
+        require_stable: bool,
+    ) -> Result<BTreeMap<String, Commits>> {
+        let groups = Vec::from_iter(groups.iter().map(|group_id| OffsetFetchRequestGroup {
+            group_id,
+            topics: None,
+            ..Default::default()
+        }));
+        let request = BatchedOffsetFetch(OffsetFetchRequest {
+            groups: Array::from(&groups),
+            require_stable,
+            ..Default::default()
+        });
+        let fetched = self.call(address, &request, |response| {
+            let served = response.groups.iter().filter(|it| it.error_code == 0);
+            Ok(served
+                .filter_map(|it| Some((it.group_id.to_owned(), decode_group(&it)?)))
+                .collect())
+        });
+        fetched
+            .await
+            .context("cannot read the offsets of the groups")
     }
 
     /// `member` is the id and the epoch of a member, or `None` for a commit from outside the group.
@@ -224,19 +268,37 @@ fn decode_classic_group(response: DescribeGroupsResponse<'_>) -> Result<Group> {
     })
 }
 
-fn decode_committed(response: OffsetFetchResponse<'_>) -> Result<Offsets> {
+fn decode_committed(response: OffsetFetchResponse<'_>) -> Result<Commits> {
     check(response.error_code, None)?;
-    let mut offsets = Offsets::new();
+    let mut offsets = Commits::new();
     for topic in response.topics.iter() {
         for partition in topic.partitions.iter() {
             check(partition.error_code, None)?;
             if partition.committed_offset >= 0 {
                 let key = (topic.name.to_owned(), partition.partition_index);
-                offsets.insert(key, partition.committed_offset);
+                let metadata = partition.metadata.unwrap_or_default().to_owned();
+                offsets.insert(key, (partition.committed_offset, metadata));
             }
         }
     }
     Ok(offsets)
+}
+
+fn decode_group(group: &OffsetFetchResponseGroup<'_>) -> Option<Commits> {
+    let mut commits = Commits::new();
+    for topic in group.topics.iter() {
+        for partition in topic.partitions.iter() {
+            check(partition.error_code, None).ok()?;
+            if partition.committed_offset >= 0 {
+                let metadata = partition.metadata.unwrap_or_default().to_owned();
+                commits.insert(
+                    (topic.name.to_owned(), partition.partition_index),
+                    (partition.committed_offset, metadata),
+                );
+            }
+        }
+    }
+    Some(commits)
 }
 
 /// Decodes a `ConsumerProtocolAssignment`, which begins in the same way in every version.

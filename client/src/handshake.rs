@@ -15,10 +15,13 @@ use wire::messages::{
 };
 use wire::{ApiKey, ErrorCode, Reader};
 
-pub struct Handshake<'a> {
+/// The rest of a SASL session is the margin for a request to reach the broker.
+const SESSION_USED_PERCENT: u32 = 80;
+
+pub struct Handshake {
     uses_tls: bool,
     /// With the next message to send.
-    login: Option<(&'a Login, Vec<u8>, Exchange<'a>)>,
+    login: Option<(Login, Vec<u8>, Exchange)>,
     /// Of the next request.
     api: ApiKey,
     version: i16,
@@ -29,16 +32,16 @@ pub struct Handshake<'a> {
 pub struct Session {
     pub versions: Versions,
     pub next_correlation_id: i32,
-    /// How long the login is valid from its last request on (KIP-368).
-    pub lifetime: Option<Duration>,
+    /// How long the connection may be used from the login's last request on (KIP-368).
+    pub usable_for: Option<Duration>,
 }
 
-impl<'a> Handshake<'a> {
+impl Handshake {
     /// For OAUTHBEARER it reads the token file.
-    pub fn new(settings: &'a Settings) -> Result<Self> {
-        let start = |login: &'a Login| {
+    pub fn new(settings: &Settings) -> Result<Self> {
+        let start = |login: &Login| {
             let (message, exchange) = login.start().map_err(|error| failure(login, &error))?;
-            Ok::<_, Rejected>((login, message, exchange))
+            Ok::<_, Rejected>((login.clone(), message, exchange))
         };
         Ok(Handshake {
             uses_tls: settings.tls.is_some(),
@@ -137,7 +140,9 @@ impl<'a> Handshake<'a> {
         Session {
             versions: std::mem::take(&mut self.versions),
             next_correlation_id: self.correlation_id,
-            lifetime: (lifetime_ms > 0).then(|| Duration::from_millis(lifetime_ms.unsigned_abs())),
+            usable_for: (lifetime_ms > 0).then(|| {
+                Duration::from_millis(lifetime_ms.unsigned_abs()) / 100 * SESSION_USED_PERCENT
+            }),
         }
     }
 }

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | Protocol | `request`, `versions`, `handshake`, `sasl`, `error` | None, so any event loop can drive it |
 //! | Settings | `settings`, `properties`, `tls` | Reads files |
-//! | Transport | `connection` | One socket on monoio |
+//! | Transport | `transport`, `connection` | One socket: on monoio, or the caller's own |
 //! | Cluster | `client`, and its requests in the other modules | One connection for each broker |
 
 mod acls;
@@ -19,12 +19,14 @@ pub mod handshake;
 pub mod metadata;
 pub mod offsets;
 mod properties;
+mod quotas;
 pub mod request;
 mod sasl;
 pub mod settings;
 pub mod share_groups;
 pub mod smoke;
 mod tls;
+pub mod transport;
 pub mod versions;
 
 pub use client::{Client, Coordinator, REQUEST_TIMEOUT_MS, address_of, block_on, retry};

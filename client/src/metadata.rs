@@ -1,6 +1,6 @@
 //! Brokers, topics and partition leaders, and the deletion of topics. Asking for a topic never creates it.
 
-use crate::error::{Refusal, check};
+use crate::error::{Refusal, check, name_permission};
 use crate::offsets::TopicPartition;
 use crate::{Client, REQUEST_TIMEOUT_MS, address_of};
 use anyhow::{Context, Result, bail};
@@ -11,7 +11,10 @@ use wire::messages::metadata::{
 use wire::messages::{
     DeleteTopicsRequest, DescribeLogDirsRequest, ListPartitionReassignmentsRequest,
 };
-use wire::{Array, ErrorCode, Uuid};
+use wire::{ApiKey, Array, ErrorCode, Uuid};
+
+/// How many addresses a client remembers for when its broker fails.
+const ADDRESSES_MAX: usize = 256;
 
 pub struct Metadata {
     pub cluster_id: Option<String>,
@@ -20,12 +23,16 @@ pub struct Metadata {
     pub topics: BTreeMap<String, Partitions>,
     /// All zero if the broker is too old to tell.
     pub topic_ids: BTreeMap<String, Uuid>,
+    /// The error codes of the topics that exist but could not be described.
+    pub errors: BTreeMap<String, i16>,
 }
 
 pub type Partitions = BTreeMap<i32, Partition>;
 
 pub struct Partition {
     pub leader: Option<i32>,
+    /// -1 if the broker is too old to tell.
+    pub leader_epoch: i32,
     pub replicas: Vec<i32>,
     pub isr: Vec<i32>,
 }
@@ -73,6 +80,16 @@ impl Metadata {
 impl Client {
     /// The metadata of the named topics, or of all. Topics that do not exist are left out.
     pub async fn metadata(&mut self, names: Option<&[&str]>) -> Result<Metadata> {
+        let metadata = self.metadata_with_errors(names).await?;
+        if let Some((name, code)) = metadata.errors.first_key_value() {
+            let checked = check(*code, None).with_context(|| format!("topic {name}"));
+            checked.map_err(|error| name_permission(ApiKey::Metadata, error))?;
+        }
+        Ok(metadata)
+    }
+
+    /// As [`Client::metadata`], but the error of one topic does not fail the call.
+    pub async fn metadata_with_errors(&mut self, names: Option<&[&str]>) -> Result<Metadata> {
         let topics = names.unwrap_or_default().iter();
         let topics: Vec<_> = topics
             .map(|name| MetadataRequestTopic {
@@ -88,7 +105,7 @@ impl Client {
         let response = self.call_any(&request, decode);
         let metadata = response.await?;
         for address in metadata.brokers.values() {
-            if !self.addresses.contains(address) {
+            if self.addresses.len() < ADDRESSES_MAX && !self.addresses.contains(address) {
                 self.addresses.push(address.clone());
             }
         }
@@ -180,14 +197,16 @@ impl Client {
 }
 
 fn decode(response: MetadataResponse<'_>) -> Result<Metadata> {
-    let (mut topics, mut topic_ids) = (BTreeMap::new(), BTreeMap::new());
+    let (mut topics, mut topic_ids, mut errors) =
+        (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     for topic in response.topics.iter() {
         let name = topic.name.unwrap_or_default();
-        if topic.error_code != ErrorCode::UnknownTopicOrPartition.code() {
-            check(topic.error_code, None).with_context(|| format!("topic {name}"))?;
+        if topic.error_code == 0 {
             let partitions = topic.partitions.iter().map(partition);
             topics.insert(name.to_owned(), partitions.collect());
             topic_ids.insert(name.to_owned(), topic.topic_id);
+        } else if topic.error_code != ErrorCode::UnknownTopicOrPartition.code() {
+            errors.insert(name.to_owned(), topic.error_code);
         }
     }
     let brokers = response.brokers.iter();
@@ -198,12 +217,14 @@ fn decode(response: MetadataResponse<'_>) -> Result<Metadata> {
         brokers,
         topics,
         topic_ids,
+        errors,
     })
 }
 
 fn partition(found: MetadataResponsePartition<'_>) -> (i32, Partition) {
     let partition = Partition {
         leader: (found.leader_id >= 0).then_some(found.leader_id),
+        leader_epoch: found.leader_epoch,
         replicas: found.replica_nodes.iter().collect(),
         isr: found.isr_nodes.iter().collect(),
     };

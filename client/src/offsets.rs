@@ -1,7 +1,8 @@
 //! The ListOffsets request, sent to the leader of each partition.
 
+use crate::Client;
+use crate::client::retry_if;
 use crate::error::check;
-use crate::{Client, retry};
 use anyhow::{Context, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -57,7 +58,7 @@ impl Client {
     ) -> Result<Offsets> {
         let names: BTreeSet<&str> = partitions.iter().map(|it| it.0.as_str()).collect();
         let names: Vec<&str> = names.into_iter().collect();
-        retry(async || {
+        retry_if(self.retries, async || {
             let metadata = self.metadata(Some(names.as_slice())).await?;
             let mut by_leader: BTreeMap<&str, ByTopic<'_>> = BTreeMap::new();
             for (topic, index) in partitions {

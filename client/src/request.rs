@@ -42,6 +42,15 @@ macro_rules! requests {
     )*};
 }
 
+/// OffsetFetch in the form that names several groups.
+pub(crate) struct BatchedOffsetFetch<'a>(pub(crate) m::OffsetFetchRequest<'a>);
+
+impl BatchedOffsetFetch<'_> {
+    fn encode(&self, writer: &mut Writer<'_>, version: i16) -> Result<(), EncodeError> {
+        self.0.encode(writer, version)
+    }
+}
+
 requests! {
     AlterClientQuotas 1: m::AlterClientQuotasRequest<'_> => m::AlterClientQuotasResponse<'a>;
     AlterPartitionReassignments 0: m::AlterPartitionReassignmentsRequest<'_> => m::AlterPartitionReassignmentsResponse<'a>;
@@ -79,6 +88,7 @@ requests! {
     Metadata 10: m::MetadataRequest<'_> => m::MetadataResponse<'a>;
     OffsetCommit 9: m::OffsetCommitRequest<'_> => m::OffsetCommitResponse<'a>;
     OffsetFetch 7: m::OffsetFetchRequest<'_> => m::OffsetFetchResponse<'a>;
+    OffsetFetch 8: BatchedOffsetFetch<'_> => m::OffsetFetchResponse<'a>;
     Produce 9: m::ProduceRequest<'_> => m::ProduceResponse<'a>;
     SaslAuthenticate 2: m::SaslAuthenticateRequest<'_> => m::SaslAuthenticateResponse<'a>;
     SaslHandshake 1: m::SaslHandshakeRequest<'_> => m::SaslHandshakeResponse<'a>;

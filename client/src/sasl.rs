@@ -10,6 +10,7 @@ use std::path::PathBuf;
 const TOKEN_URL_KEY: &str = "sasl.oauthbearer.token.endpoint.url";
 
 /// It has no `Debug`, because it holds a password.
+#[derive(Clone)]
 pub(crate) enum Login {
     Plain(Password),
     Scram(ScramMechanism, Password),
@@ -17,6 +18,7 @@ pub(crate) enum Login {
     Bearer(PathBuf),
 }
 
+#[derive(Clone)]
 pub(crate) struct Password {
     pub(crate) user: String,
     password: String,
@@ -57,7 +59,7 @@ impl Login {
     }
 
     /// The first message, and the state that handles the broker's response to it.
-    pub(crate) fn start(&self) -> Result<(Vec<u8>, Exchange<'_>)> {
+    pub(crate) fn start(&self) -> Result<(Vec<u8>, Exchange)> {
         let (message, exchange) = match self {
             Login::Plain(Password { user, password }) => {
                 (format!("\0{user}\0{password}"), Exchange::Plain)
@@ -65,7 +67,7 @@ impl Login {
             Login::Scram(mechanism, password) => {
                 let scram = Scram {
                     mechanism: *mechanism,
-                    password,
+                    password: password.clone(),
                     nonce: BASE64_STANDARD.encode(rand::random::<[u8; 24]>()),
                 };
                 (format!("n,,{}", scram.first()), Exchange::Scram(scram))
@@ -106,15 +108,15 @@ impl Password {
 }
 
 /// What the client expects from the broker next.
-pub(crate) enum Exchange<'a> {
+pub(crate) enum Exchange {
     Plain,
-    Scram(Scram<'a>),
+    Scram(Scram),
     ScramSignature(String),
     Bearer,
     BearerRejected,
 }
 
-impl Exchange<'_> {
+impl Exchange {
     /// The next message, or `None` once the client is authenticated.
     pub(crate) fn step(&mut self, response: &[u8]) -> Result<Option<Vec<u8>>> {
         let response = String::from_utf8_lossy(response);
@@ -143,13 +145,13 @@ impl Exchange<'_> {
     }
 }
 
-pub(crate) struct Scram<'a> {
+pub(crate) struct Scram {
     mechanism: ScramMechanism,
-    password: &'a Password,
+    password: Password,
     nonce: String,
 }
 
-impl Scram<'_> {
+impl Scram {
     /// `client-first-message-bare`.
     fn first(&self) -> String {
         let user = self.password.user.replace('=', "=3D").replace(',', "=2C");
@@ -214,7 +216,7 @@ mod tests {
         };
         let mut exchange = Exchange::Scram(Scram {
             mechanism: ScramMechanism::Sha256,
-            password: &password,
+            password,
             nonce: "rOprNGfwEbeRWgbNEkqO".to_owned(),
         });
         let message = exchange.step(challenge.as_bytes())?.unwrap();

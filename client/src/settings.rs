@@ -92,6 +92,11 @@ impl Settings {
         Ok(addresses)
     }
 
+    /// `None` without TLS.
+    pub fn tls_config(&self) -> Option<Arc<ClientConfig>> {
+        self.tls.clone()
+    }
+
     fn protocol(&self) -> &'static str {
         protocol(self.tls.is_some(), self.login.is_some())
     }

@@ -34,8 +34,19 @@ pub(crate) fn admit(
         change.action,
         GroupAction::Delete | GroupAction::DeleteOffsets(_)
     );
-    if removes || has_room_for_groups(state, memory_bytes) || state.knows(&change.group) {
-        return Ok(change);
+    if !removes {
+        admit_group(state, &change.group, memory_bytes)?;
+    }
+    Ok(change)
+}
+
+pub(crate) fn admit_group(
+    state: &OffsetsState,
+    group: &str,
+    memory_bytes: usize,
+) -> Result<(), ControlError> {
+    if has_room_for_groups(state, memory_bytes) || state.knows(group) {
+        return Ok(());
     }
     let text = "the controllers have no room for a new group; delete unused groups, or give the controllers more memory";
     Err(ControlError::LimitReached(text.to_owned()))

@@ -14,6 +14,7 @@ use control_api::level::Level;
 use control_api::message::{
     BrokerRegistration, ConfigChange, ConfigResource, ControlError, NewPartitions, NewTopic,
 };
+use control_api::mirror::{ImportedOffsets, MirrorChange, NewMirroredTopic};
 use control_api::partitions::{InSyncChange, Reassignment};
 use control_api::recovery::NewEpoch;
 use control_api::registration::RegistrationWithoutDisk;
@@ -136,6 +137,14 @@ pub enum MetaCommand {
     },
     RenewStoreClaim(ClaimRenewal),
     RestoreTopic(TopicRestore),
+    ChangeMirror {
+        name: String,
+        change: MirrorChange,
+    },
+    AddMirroredTopics {
+        name: String,
+        topics: Vec<NewMirroredTopic>,
+    },
 }
 
 formats! {
@@ -170,6 +179,8 @@ formats! {
         155 ChangeTiers { broker: RegisteredBroker, changes: Vec<TierChange> },
         156 RenewStoreClaim(ClaimRenewal),
         157 RestoreTopic(TopicRestore),
+        158 ChangeMirror { name: String, change: MirrorChange },
+        159 AddMirroredTopics { name: String, topics: Vec<NewMirroredTopic> },
     }
 }
 
@@ -211,6 +222,9 @@ impl Command for MetaCommand {
             MetaCommand::ChangeTiers { .. }
             | MetaCommand::RenewStoreClaim(_)
             | MetaCommand::RestoreTopic(_) => Level::TIERING,
+            MetaCommand::ChangeMirror { .. } | MetaCommand::AddMirroredTopics { .. } => {
+                Level::MIRRORS
+            }
         }
     }
 
@@ -249,6 +263,7 @@ pub enum OffsetsCommand {
     ExpireUnsubscribed(UnsubscribedOffsets),
     ChangeTransactions(Vec<TransactionChange>),
     ChangeShares(Vec<ShareChange>),
+    ImportOffsets(Vec<ImportedOffsets>),
 }
 
 formats! {
@@ -268,6 +283,7 @@ formats! {
         168 ExpireUnsubscribed(UnsubscribedOffsets),
         169 ChangeTransactions(Vec<TransactionChange>),
         170 ChangeShares(Vec<ShareChange>),
+        171 ImportOffsets(Vec<ImportedOffsets>),
     }
 }
 
@@ -287,6 +303,7 @@ impl Command for OffsetsCommand {
             }
             OffsetsCommand::ExpireUnsubscribed(_) => Level::SECTIONS,
             OffsetsCommand::ChangeShares(_) => Level::SHARE_GROUPS,
+            OffsetsCommand::ImportOffsets(_) => Level::MIRRORS,
             OffsetsCommand::ChangeTransactions(changes) => {
                 let levels = changes.iter().map(|change| change.action.level());
                 levels.fold(Level::TRANSACTIONS, Level::max)

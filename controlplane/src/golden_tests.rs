@@ -26,6 +26,7 @@ use values::{
 };
 
 mod balancing;
+mod mirror;
 mod recovery;
 mod replica_health;
 mod replica_state;
@@ -104,6 +105,7 @@ fn every_version_of_everything_is_still_read() {
             balancing::requests(),
             tiering::requests(),
             share::requests(),
+            mirror::requests(),
         ]
         .concat(),
         &mut known,
@@ -118,7 +120,7 @@ fn every_version_of_everything_is_still_read() {
             transactions::responses(),
             vec![storage_health::response(), balancing::response()],
             recovery::responses(),
-            vec![tiering::response()],
+            vec![tiering::response(), mirror::response()],
             share::responses(),
         ]
         .concat(),
@@ -129,7 +131,8 @@ fn every_version_of_everything_is_still_read() {
         .chain([group_event(), replica_state::event()]);
     let all_events = all_events
         .chain(security::events())
-        .chain(tiering::events());
+        .chain(tiering::events())
+        .chain(mirror::events());
     check("event", all_events.collect(), &mut known);
     // They have events and images in them, whose own forms have changed since.
     check_at(Level::GROUPS, "update", updates(), &mut known);
@@ -148,13 +151,18 @@ fn every_version_of_everything_is_still_read() {
             vec![storage_health::acknowledge(90), recovery::command()],
             balancing::commands(),
             tiering::commands(),
+            mirror::commands(),
         ]
         .concat(),
         &mut known,
     );
     let commands = [
         offsets_commands(),
-        vec![transactions::command(), share::command()],
+        vec![
+            transactions::command(),
+            share::command(),
+            mirror::offsets_command(),
+        ],
     ];
     check("offsets-command", commands.concat(), &mut known);
     check("state", vec![replica_health::state()], &mut known);
@@ -179,6 +187,7 @@ fn every_version_of_everything_is_still_read() {
             RESERVATIONS,
             replica_state::IMAGE,
             tiering::IMAGE,
+            mirror::IMAGE,
             share::ROSTERS,
             share::STATE,
             recovery::STATE,
@@ -212,6 +221,18 @@ fn the_sections_of_tiered_storage_and_their_digest_never_change() {
     assert_eq!(golden(tiering::IMAGE, || bytes.clone()), bytes);
     assert_eq!(codec::decode(&bytes), Ok(image));
     assert_eq!(growth, 5_364_703_042_243_717_611);
+}
+
+#[test]
+fn an_image_with_mirrors_is_still_read() {
+    let mut image = image();
+    image.feature_level = Level::MIRRORS;
+    let before = image.digest();
+    let growth = image.apply(image.position(), &mirror::events());
+    assert_eq!(before.wrapping_add(growth), image.digest());
+    let bytes = codec::encode_at(Level::MIRRORS, &image);
+    assert_eq!(golden(mirror::IMAGE, || bytes.clone()), bytes);
+    assert_eq!(codec::decode(&bytes), Ok(image));
 }
 
 #[test]

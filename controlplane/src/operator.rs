@@ -11,6 +11,8 @@ mod failures;
 mod features;
 mod groups;
 mod health;
+pub mod mirror;
+mod mirror_status;
 mod moves;
 mod partition_health;
 mod quorum;
@@ -101,15 +103,18 @@ pub async fn ask(
     };
     Ok(match question {
         Question::Status => {
-            let (mut findings, storage, summary, transactions, balancer, reported) = tokio::join!(
+            let (mut findings, storage, summary, transactions, balancer, reported, mirrors) = tokio::join!(
                 partition_health::find(client, &newest.image),
                 storage_health::find(client, &newest.image),
                 security::summary(client, &answers, newest),
                 transactions::summary(client, &answers),
                 balancer::summary(client, &newest.image),
-                failures::warnings(client, &newest.image)
+                failures::warnings(client, &newest.image),
+                mirror_status::find(client, &newest.image)
             );
             findings.warnings.extend(reported);
+            findings.problems.extend(mirrors.problems);
+            findings.warnings.extend(mirrors.warnings);
             findings.warnings.extend(balancer.warning.clone());
             findings.problems.extend(storage.problems);
             findings.warnings.extend(storage.warnings);

@@ -9,6 +9,7 @@
 //! control     the link to the control plane
 //! groups      the consumer groups that this broker coordinates
 //! share       delivery for share groups
+//! mirror      copies of another cluster's topics
 //! replica     streams of batches between brokers
 //! shard       what the tasks of a thread share, and what threads ask each other
 //! messages    requests to the group and transaction coordinators
@@ -33,6 +34,7 @@ pub mod limits;
 pub mod log;
 pub mod messages;
 pub mod metrics;
+pub mod mirror;
 pub mod partition;
 pub mod replica;
 pub mod request;

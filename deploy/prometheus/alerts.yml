@@ -258,3 +258,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has dropped dead letters of a share group."
           runbook: docs/troubleshooting.md#millracedeadlettersdropped
+      - alert: MillraceMirrorPartitionStopped
+        expr: sum by (cluster, reason) (millrace_mirror_stopped_partitions) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} mirrored partitions have stopped: {{ $labels.reason }}."
+          runbook: docs/troubleshooting.md#millracemirrorpartitionstopped
+      - alert: MillraceMirrorFailing
+        expr: sum by (cluster) (millrace_mirror_problems) > 0 or sum by (cluster) (increase(millrace_mirror_fetch_failures_total[2m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A mirror has had problems for ten minutes."
+          runbook: docs/troubleshooting.md#millracemirrorfailing
+      - alert: MillraceMirrorLateWrites
+        expr: sum by (cluster) (millrace_mirror_late_offsets) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A mirror's source got records after its topic was promoted."
+          runbook: docs/troubleshooting.md#millracemirrorlatewrites

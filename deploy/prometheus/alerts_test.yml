@@ -384,3 +384,36 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceDeadLettersDropped",cluster="bad"}', value: 1}]
+  - name: MillraceMirrorPartitionStopped
+    interval: 1m
+    input_series:
+      - {series: 'millrace_mirror_stopped_partitions{cluster="bad",instance="1",reason="expired"}', values: 0x15 3x15}
+      - {series: 'millrace_mirror_stopped_partitions{cluster="good",instance="1",reason="expired"}', values: 0x30}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: MillraceMirrorPartitionStopped, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceMirrorPartitionStopped",cluster="bad"}', value: 1}]
+  - name: MillraceMirrorFailing
+    interval: 1m
+    input_series:
+      - {series: 'millrace_mirror_problems{cluster="bad",instance="1"}', values: 0x5 1x25}
+      - {series: 'millrace_mirror_problems{cluster="good",instance="1"}', values: 0x5 1x3 0x21}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: MillraceMirrorFailing, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceMirrorFailing",cluster="bad"}', value: 1}]
+  - name: MillraceMirrorLateWrites
+    interval: 1m
+    input_series:
+      - {series: 'millrace_mirror_late_offsets{cluster="bad",instance="1"}', values: 0x15 3x15}
+      - {series: 'millrace_mirror_late_offsets{cluster="good",instance="1"}', values: 0x30}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: MillraceMirrorLateWrites, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceMirrorLateWrites",cluster="bad"}', value: 1}]

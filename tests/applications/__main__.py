@@ -11,12 +11,13 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from applications import connect, exactly_once, flink, mirror_maker, streams
+from applications import connect, exactly_once, flink, migration, mirror_maker, streams
 from cluster import Cluster, running_cluster
 
 APPLICATIONS: dict[str, Callable[[Cluster, Path], str]] = {
     **{f"{name}-{protocol}": partial(streams.run, name, protocol) for name in streams.WORKLOADS for protocol in streams.PROTOCOLS},
     "connect": connect.run,
+    **{f"migration-{version}": partial(migration.run, version) for version in migration.VERSIONS},
     "mirror-maker": mirror_maker.run,
     "flink": flink.run,
     "exactly-once": exactly_once.run_on_own_cluster,

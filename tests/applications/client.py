@@ -85,6 +85,9 @@ class Client:
 
     def read(self, topic: str, group: str | None = None) -> list[Record]:
         """The records up to the current end, by partition and offset. With a group, reading starts at its committed offsets."""
+        return [record for _, record in self.read_with_offsets(topic, group)]
+
+    def read_with_offsets(self, topic: str, group: str | None = None) -> list[tuple[int, Record]]:
         ends, records = self.end_offsets(topic), []
         with self.consumer(group or "observer") as consumer:
             consumer.assign(
@@ -96,12 +99,13 @@ class Client:
                 if message is None:
                     raise TimeoutError(f"partitions {unfinished} of {topic} were not read to their end")
                 if not message.error():
-                    records.append(Record(message.key(), message.value(), message.timestamp()[1], message.partition(), message.headers()))
+                    record = Record(message.key(), message.value(), message.timestamp()[1], message.partition(), message.headers())
+                    records.append((message.offset(), record))
                 elif message.error().code() != KafkaError._PARTITION_EOF:
                     raise KafkaException(message.error())
                 elif message.offset() >= ends[message.partition()]:
                     unfinished.discard(message.partition())
-        return sorted(records, key=lambda record: record.partition)
+        return sorted(records, key=lambda found: found[1].partition)
 
     def compact(self, topics: Iterable[str]) -> int:
         """Has idle topics cleaned now, checks that exactly the last record of each key remains, and returns how many remain.

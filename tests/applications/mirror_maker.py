@@ -26,9 +26,9 @@ ROW_AGE_MS = 30 * 86_400_000
 UNREAD = 10
 
 
-def code_blocks(kafka: str, millrace: str) -> list[str]:
-    """The code blocks of the page's section, with the addresses of the two clusters."""
-    section = PAGE.read_text().split(SECTION)[1].split("\n## ")[0]
+def code_blocks(kafka: str, millrace: str, heading: str = SECTION) -> list[str]:
+    """The code blocks of a section of the page, with the addresses of the two clusters."""
+    section = PAGE.read_text().split(heading)[1].split("\n## ")[0]
     section = section.replace("kafka-1:9092", kafka).replace("millrace-1:9092", millrace)
     return [textwrap.dedent(block) for block in re.findall(r"^ *```\w+\n(.*?)^ *```", section, re.MULTILINE | re.DOTALL)]
 
@@ -36,6 +36,7 @@ def code_blocks(kafka: str, millrace: str) -> list[str]:
 def shell(cluster: Cluster, commands: str) -> str:
     """The output of commands from the page. A failure is an `OSError`, so polling repeats them."""
     environment = {**os.environ, "PATH": f"{cluster.binary('millrace').parent}:{os.environ['PATH']}"}
+    environment |= {"MILLRACE_CONTROLLERS": ",".join(cluster.controller_addresses()), "MILLRACE_SECRET_FILE": str(cluster.secret_file)}
     done = subprocess.run(["bash", "-ec", commands], env=environment, capture_output=True, text=True, timeout=polling.SECONDS_MAX)
     if done.returncode != 0:
         raise OSError(f"{commands}exited with status {done.returncode}:\n{done.stdout}{done.stderr}")

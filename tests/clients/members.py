@@ -62,6 +62,8 @@ class Member:
         program = [sys.executable, MEMBER, library]
         if library == "kafkajs":
             program = clients.javascript_program("kafkajs-member")
+        elif library == "franz-go":
+            program = clients.go_program("member")
         elif library.startswith("java"):
             program = java_clients.command("GroupMember", version=library.partition("-")[2], log="info")
         command = [*program, bootstrap, group, topic, *(f"{name}={value}" for name, value in options.items())]

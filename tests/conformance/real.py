@@ -97,8 +97,8 @@ def java(program, *arguments, heap="512m", version=VERSION, options=QUICK):
 class Kafka:
     """One node. `settings` are added to `SETTINGS` and override it."""
 
-    def __init__(self, port, options=QUICK, settings="", controller=None, heap="1g"):
-        self.port, self.options, self.heap = port, options, heap
+    def __init__(self, port, options=QUICK, settings="", controller=None, heap="1g", version=VERSION):
+        self.port, self.options, self.heap, self.version = port, options, heap, version
         self.data = Path(tempfile.mkdtemp(prefix="kafka-"))
         self.properties = self.data / "server.properties"
         self.properties.write_text((SETTINGS + settings).format(port=port, controller=controller or port + 1, data=self.data))
@@ -110,7 +110,7 @@ class Kafka:
 
     def __enter__(self):
         try:
-            command = java("kafka.tools.StorageTool", "format", "-t", "MkU3OEVBNTcwNTJENDM2Qg", "-c", self.properties)
+            command = java("kafka.tools.StorageTool", "format", "-t", "MkU3OEVBNTcwNTJENDM2Qg", "-c", self.properties, version=self.version)
             formatted = subprocess.run(command, capture_output=True, text=True)
             assert formatted.returncode == 0, formatted.stdout + formatted.stderr
             self.start()
@@ -127,7 +127,7 @@ class Kafka:
 
     def start(self):
         with (self.data / "server.log").open("a") as log:
-            command = java("kafka.Kafka", self.properties, heap=self.heap, options=self.options)
+            command = java("kafka.Kafka", self.properties, heap=self.heap, options=self.options, version=self.version)
             self.process = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
         deadline = time.monotonic() + START_SECONDS_MAX
         while not answers(self.port):
@@ -141,16 +141,17 @@ class Kafka:
 
 
 class KafkaCluster:
-    """Brokers 1 to 3 on consecutive ports. Node 1 is also the controller, on the port after theirs."""
+    """Brokers 1 to 3 on consecutive ports. Node 1 is also the controller, on the port after theirs. `settings` gives a node's further ones."""
 
-    def __init__(self, port):
+    def __init__(self, port, settings=lambda number: "", version=VERSION):
+        self.settings, self.version = settings, version
         self.port, self.nodes, self.stack = port, {}, contextlib.ExitStack()
 
     def __enter__(self):
         with contextlib.ExitStack() as stack:
             for number in (1, 2, 3):
-                settings = CLUSTER_SETTINGS + (BROKER_ONLY_SETTINGS + f"node.id={number}\n" if number > 1 else "")
-                node = Kafka(self.port + number - 1, (*QUICK, "-XX:+UseSerialGC"), settings, controller=self.port + 3, heap="400m")
+                settings = CLUSTER_SETTINGS + (BROKER_ONLY_SETTINGS + f"node.id={number}\n" if number > 1 else "") + self.settings(number)
+                node = Kafka(self.port + number - 1, (*QUICK, "-XX:+UseSerialGC"), settings, self.port + 3, "400m", self.version)
                 self.nodes[number] = stack.enter_context(node)
             self.stack = stack.pop_all()
         return self

@@ -66,8 +66,11 @@ use millrace_tests::sweep::{for_each_seed, for_new_seeds};
 use wire::{BatchBuilder, ErrorCode};
 
 const LENGTH: Length = Length::Steps(20);
-/// Those two kinds are in `transactions_simulated` and `shares_simulated`.
-const KINDS: Kinds = Kinds::ALL.without(Kind::Transactions).without(Kind::Shares);
+/// Those kinds are in `transactions_simulated`, `shares_simulated` and `mirror_simulated`.
+const KINDS: Kinds = Kinds::ALL
+    .without(Kind::Transactions)
+    .without(Kind::Shares)
+    .without(Kind::Mirror);
 
 /// In some histories nobody is served, because nothing works for as long as they last.
 fn sweep(seeds: u64, factor: i16) {

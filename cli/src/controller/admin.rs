@@ -27,12 +27,16 @@ use std::time::Duration;
 pub(super) fn block_on(command: Command) -> anyhow::Result<ExitCode> {
     // The Raft log and the snapshots hold SCRAM keys.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    on_runtime(run(command))
+}
+
+pub(super) fn on_runtime<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();
     runtime
         .context("cannot start the async runtime")?
-        .block_on(run(command))
+        .block_on(work)
 }
 
 async fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -140,7 +144,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
 }
 
 /// Its exit status says whether all is well.
-fn show(answer: Answer) -> ExitCode {
+pub(super) fn show(answer: Answer) -> ExitCode {
     if let Err(error) = output::write(printable_lines(&answer.text).as_bytes())
         && !error.is::<StdoutClosed>()
     {
@@ -311,11 +315,11 @@ async fn quorum(command: QuorumCommand) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn client(args: AskArgs) -> anyhow::Result<ControlClient> {
+pub(super) fn client(args: AskArgs) -> anyhow::Result<ControlClient> {
     args.credentials.client(&args.controllers)
 }
 
-fn form(json: bool) -> Form {
+pub(super) fn form(json: bool) -> Form {
     match json {
         true => Form::Json,
         false => Form::Table,

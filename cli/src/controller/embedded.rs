@@ -1,10 +1,10 @@
 //! The administrative commands of `millrace-controller`, as subcommands of `millrace`. Here they ask before what cannot be undone.
 
-use super::admin;
 use super::args::{
     AskArgs, BackupArgs, BalancerArgs, BrokersArgs, BrokersCommand, Command, FeaturesArgs,
     LossesArgs, QuorumCommand, ReassignArgs, RestoreArgs, RestoreTopicArgs,
 };
+use super::{admin, mirror};
 use crate::confirm::Confirmation;
 use anyhow::Result;
 use clap::{Args, Subcommand};
@@ -34,6 +34,9 @@ pub(crate) enum Embedded {
     Restore(Confirmed<RestoreArgs>),
     /// Bring back a deleted tiered topic with the records that were uploaded
     RestoreTopic(RestoreTopicArgs),
+    /// Copy topics from Kafka or another Millrace cluster at the same offsets, and take them over
+    #[command(subcommand)]
+    Mirror(mirror::Command),
 }
 
 #[derive(Args)]
@@ -60,6 +63,7 @@ impl<T: Args> Confirmed<T> {
 
 pub(crate) fn run(command: Embedded) -> Result<ExitCode> {
     let command = match command {
+        Embedded::Mirror(command) => return mirror::run(command),
         Embedded::Status(args) => Command::Status(args),
         Embedded::Balancer(args) => Command::Balancer(args),
         Embedded::Backup(args) => Command::Backup(args),

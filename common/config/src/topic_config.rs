@@ -449,6 +449,8 @@ pub struct TopicConfig {
     pub message_timestamp_before_max_ms: u64,
     pub message_timestamp_type: TimestampType,
     pub min_insync_replicas: u32,
+    /// No key sets it; see [`TopicConfig::mirrored`].
+    pub origin: Origin,
     pub producer_expiration_ms: u32,
     /// `None`: no limit.
     pub retention_bytes: Option<u64>,
@@ -460,6 +462,16 @@ pub struct TopicConfig {
     pub tiering: TieringConfig,
     pub unclean_leader_election_enable: bool,
     pub write_caching: bool,
+}
+
+/// Where a topic's records come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    Local,
+    /// Only its mirror appends.
+    Mirror,
+    /// It was a mirror, and is writable now.
+    Promoted,
 }
 
 impl Default for TopicConfig {
@@ -510,6 +522,7 @@ impl TopicConfig {
                 _ => TimestampType::CreateTime,
             },
             min_insync_replicas: values.number("min.insync.replicas"),
+            origin: Origin::Local,
             producer_expiration_ms: broker_value(broker_defaults, PRODUCER_EXPIRATION_MS)
                 .parse()
                 .expect("it passed its check, so it fits its field"),
@@ -521,6 +534,22 @@ impl TopicConfig {
             tiering,
             unclean_leader_election_enable: values.number("unclean.leader.election.enable"),
             write_caching: values.number("write.caching"),
+        }
+    }
+
+    /// For a topic that a mirror has created. Until its promotion, the source's log start takes the place of retention.
+    pub fn mirrored(self, is_promoted: bool) -> TopicConfig {
+        match is_promoted {
+            true => TopicConfig {
+                origin: Origin::Promoted,
+                ..self
+            },
+            false => TopicConfig {
+                origin: Origin::Mirror,
+                retention_bytes: None,
+                retention_ms: None,
+                ..self
+            },
         }
     }
 

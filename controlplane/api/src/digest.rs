@@ -89,6 +89,12 @@ impl MetadataImage {
             sum(self.replica_states.iter().map(replica_state_entry)),
             archived_entry("store claims", &self.store_claims),
             sum(self.deleted_topics.keys().map(|id| self.deleted_entry(*id))),
+            sum(self.mirrors.by_name.keys().map(|it| self.mirror_entry(it))),
+            sum(self
+                .mirrors
+                .topics
+                .keys()
+                .map(|id| self.mirrored_entry(*id))),
         ];
         sum(parts.into_iter())
     }
@@ -157,7 +163,19 @@ impl MetadataImage {
                 archived_entry("store claims", &self.store_claims)
             }
             MetadataEvent::DeletedTopicChanged { topic, .. } => self.deleted_entry(*topic),
+            MetadataEvent::MirrorChanged { name, .. } => self.mirror_entry(name),
+            MetadataEvent::MirroredTopicChanged { topic, .. } => self.mirrored_entry(*topic),
         }
+    }
+
+    fn mirror_entry(&self, name: &str) -> u64 {
+        let record = self.mirrors.by_name.get(name);
+        archived_entry("mirror", &record.map(|it| (name.to_owned(), it.clone())))
+    }
+
+    fn mirrored_entry(&self, id: TopicId) -> u64 {
+        let record = self.mirrors.topics.get(&id).map(|it| (id, it.clone()));
+        archived_entry("mirrored topic", &record)
     }
 
     fn deleted_entry(&self, id: TopicId) -> u64 {

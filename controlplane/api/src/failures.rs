@@ -8,4 +8,6 @@ pub enum FailureKind {
     ObjectStore,
     /// A share group's dead letters were dropped.
     DeadLetters,
+    /// A partition leader cannot fetch from a mirror's source.
+    Mirror,
 }

@@ -9,6 +9,7 @@ use crate::ids::{
 };
 use crate::level::{Level, Levels};
 use crate::map::Map;
+use crate::mirror::{Mirror, MirrorImage, MirroredTopic};
 use crate::replica_state::ReplicaState;
 use crate::security::acl::{AclEntry, ResourcePattern};
 use crate::security::quota::{QuotaEntity, QuotaKey, QuotaValue};
@@ -56,6 +57,8 @@ pub struct MetadataImage {
     pub store_claims: StoreClaims,
     /// Empty below [`Level::TIERING`].
     pub deleted_topics: Map<TopicId, DeletedTopic>,
+    /// Empty below [`Level::MIRRORS`].
+    pub mirrors: MirrorImage,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -173,6 +176,16 @@ pub enum MetadataEvent {
         topic: TopicId,
         record: Option<DeletedTopic>,
     },
+    /// `None`: it was deleted.
+    MirrorChanged {
+        name: String,
+        record: Option<Mirror>,
+    },
+    /// `None`: the topic is being deleted.
+    MirroredTopicChanged {
+        topic: TopicId,
+        record: Option<MirroredTopic>,
+    },
 }
 
 crate::formats! {
@@ -197,6 +210,8 @@ crate::formats! {
         105 ReplicaStateChanged { topic: TopicId, partition: u32, state: ReplicaState },
         106 StoreClaimsChanged(StoreClaims),
         107 DeletedTopicChanged { topic: TopicId, record: Option<DeletedTopic> },
+        108 MirrorChanged { name: String, record: Option<Mirror> },
+        109 MirroredTopicChanged { topic: TopicId, record: Option<MirroredTopic> },
     }
 }
 
@@ -334,6 +349,14 @@ impl MetadataImage {
             MetadataEvent::DeletedTopicChanged { topic, record } => match record {
                 Some(record) => self.deleted_topics.insert(*topic, record.clone()),
                 None => drop(self.deleted_topics.remove(topic)),
+            },
+            MetadataEvent::MirrorChanged { name, record } => match record {
+                Some(record) => self.mirrors.by_name.insert(name.clone(), record.clone()),
+                None => drop(self.mirrors.by_name.remove(name)),
+            },
+            MetadataEvent::MirroredTopicChanged { topic, record } => match record {
+                Some(record) => self.mirrors.topics.insert(*topic, record.clone()),
+                None => drop(self.mirrors.topics.remove(topic)),
             },
             MetadataEvent::ReplicaStateChanged {
                 topic,

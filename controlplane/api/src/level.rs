@@ -72,6 +72,8 @@ impl Level {
     pub const TIERING: Level = Level(10);
     /// From here on `offsets` stores share groups and Streams groups, and brokers may create the offsets topic.
     pub const SHARE_GROUPS: Level = Level(10);
+    /// From here on the metadata has mirrors and their topics.
+    pub const MIRRORS: Level = Level(10);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 }

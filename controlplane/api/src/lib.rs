@@ -20,6 +20,7 @@ pub mod level;
 pub mod map;
 pub mod message;
 pub mod metadata_stream;
+pub mod mirror;
 pub mod offsets_topic;
 pub mod partitions;
 pub mod recovery;

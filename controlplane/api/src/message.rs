@@ -15,6 +15,7 @@ use crate::groups::{GroupSummaries, GroupsWithoutMembers, StoredGroup};
 use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, Position, TopicId};
 use crate::image::{MetadataEvent, MetadataImage, TopicRecord};
 use crate::level::{Level, Levels};
+use crate::mirror::MirrorStatus;
 use crate::offsets_topic::ChangedOffsets;
 use crate::partitions::{ElectionRefusal, InSyncRefusal, OngoingReassignment, ReassignmentRefusal};
 use crate::recovery::{EpochOutcome, PartitionRecovery};
@@ -98,6 +99,7 @@ pub enum Response {
     SharesChanged(Vec<ShareOutcome>),
     Shares(Vec<ShareSummary>),
     ChangedOffsets(ChangedOffsets),
+    Mirrors(Vec<MirrorStatus>),
 }
 
 /// One member of a Raft group: a disk of a node, and where the node is.
@@ -192,6 +194,7 @@ crate::formats! {
         179 SharesChanged(Vec<ShareOutcome>),
         180 Shares(Vec<ShareSummary>),
         181 ChangedOffsets(ChangedOffsets),
+        182 Mirrors(Vec<MirrorStatus>),
     }
 }
 

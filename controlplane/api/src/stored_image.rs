@@ -6,6 +6,7 @@ use crate::codec::{CodecError, check_level};
 use crate::ids::{BrokerEpoch, BrokerId, Incarnation, LeaderEpoch, PartitionEpoch, TopicId};
 use crate::image::{BrokerRecord, CoordinatorRecord, MetadataImage, PartitionRecord, TopicRecord};
 use crate::level::{Level, Levels};
+use crate::mirror::MirrorImage;
 use crate::sections::{SectionId, Sectioned, Sections};
 use crate::security::SecurityImage;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -27,6 +28,8 @@ const ENDPOINTS: SectionId = SectionId::new(12, 1);
 const REPLICA_STATES: SectionId = SectionId::new(13, 1);
 const STORE_CLAIMS: SectionId = SectionId::new(14, 1);
 const DELETED_TOPICS: SectionId = SectionId::new(15, 1);
+const MIRRORS: SectionId = SectionId::new(16, 1);
+const MIRRORED_TOPICS: SectionId = SectionId::new(17, 1);
 
 crate::sectioned! { MetadataImage: 120 was [1 below 6: ImageV1, 2 below 9: ImageV2] }
 
@@ -54,6 +57,8 @@ impl Sectioned for MetadataImage {
         sections.put(REPLICA_STATES, &self.replica_states);
         sections.put(STORE_CLAIMS, &self.store_claims);
         sections.put(DELETED_TOPICS, &self.deleted_topics);
+        sections.put(MIRRORS, &self.mirrors.by_name);
+        sections.put(MIRRORED_TOPICS, &self.mirrors.topics);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
@@ -85,6 +90,10 @@ impl Sectioned for MetadataImage {
             replica_states: sections.take(REPLICA_STATES)?,
             store_claims: sections.take(STORE_CLAIMS)?,
             deleted_topics: sections.take(DELETED_TOPICS)?,
+            mirrors: MirrorImage {
+                by_name: sections.take(MIRRORS)?,
+                topics: sections.take(MIRRORED_TOPICS)?,
+            },
             ..parts.into()
         })
     }

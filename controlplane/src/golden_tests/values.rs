@@ -486,6 +486,7 @@ pub(super) fn image() -> MetadataImage {
         replica_states: Default::default(),
         store_claims: Default::default(),
         deleted_topics: Default::default(),
+        mirrors: Default::default(),
     }
 }
 

@@ -45,6 +45,7 @@ impl<B: Backend> Handler<Status> for Handlers<B> {
                 replica_states: Map::default(),
                 store_claims: Default::default(),
                 deleted_topics: Map::default(),
+                mirrors: Default::default(),
                 ..backend.meta(|state| state.image().clone())
             },
             feature_level: backend.meta(MetaState::feature_level),

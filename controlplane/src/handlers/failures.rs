@@ -37,6 +37,7 @@ impl<B: Backend> Handler<DescribeFailures> for Handlers<B> {
                 FailureKind::ObjectStore => {
                     format!("object store: a request of broker {broker} failed")
                 }
+                FailureKind::Mirror => format!("mirror: a fetch of broker {broker} failed"),
                 FailureKind::DeadLetters => format!("dead letters: broker {broker} dropped some"),
             };
             let seconds = now.saturating_sub(*at).as_secs();

@@ -8,6 +8,7 @@ mod cluster;
 mod failures;
 mod groups;
 pub(crate) mod metrics;
+mod mirror;
 mod offsets;
 mod partitions;
 mod security;
@@ -132,6 +133,7 @@ pub struct HandlerState {
     sessions: Mutex<Sessions>,
     monitor: Mutex<Monitor>,
     failures: Mutex<failures::Failures>,
+    mirror_reports: Mutex<mirror::Reports>,
     offset_changes: Mutex<ChangeTracker>,
     pub(crate) log_ends: Arc<LogEnds>,
     pub(crate) metrics: HandlerMetrics,
@@ -144,6 +146,7 @@ impl HandlerState {
             sessions: Mutex::new(Sessions::new(config.session_timeout)),
             monitor: Mutex::default(),
             failures: Mutex::default(),
+            mirror_reports: Mutex::default(),
             offset_changes: Mutex::default(),
             log_ends: Arc::default(),
             metrics: HandlerMetrics::new()?,

@@ -48,6 +48,13 @@ impl<B: Backend> Handler<CreatePartitions> for Handlers<B> {
                     let text = format!("{} always has one partition.", topic.name);
                     Err(ControlError::InvalidPartitions(text))
                 }
+                Some(topic) if state.image().mirrors.is_read_only(topic.id) => {
+                    let text = format!(
+                        "{} is a mirror; add the partitions at its source.",
+                        topic.name
+                    );
+                    Err(ControlError::InvalidPartitions(text))
+                }
                 Some(_) | None => Ok(new),
             };
             proposal::sort(call.topics.into_iter().map(check))

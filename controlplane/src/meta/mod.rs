@@ -15,6 +15,7 @@ mod elections;
 mod in_sync;
 mod integrity;
 mod legacy_election;
+mod mirror;
 mod placement;
 mod reassignment;
 mod recovery;
@@ -306,6 +307,16 @@ impl MetaState {
             MetaCommand::RestoreTopic(restore) => {
                 Response::Topics(vec![deleted_topics::restore(&mut change, restore)])
             }
+            MetaCommand::ChangeMirror {
+                name,
+                change: wanted,
+            } => done(mirror::apply(&mut change, name, wanted)),
+            MetaCommand::AddMirroredTopics { name, topics } => Response::Done(
+                topics
+                    .iter()
+                    .map(|new| mirror::add_topic(&mut change, name, new))
+                    .collect(),
+            ),
             MetaCommand::ChangeStorage(wanted) => done(storage_health::apply(&mut change, *wanted)),
             MetaCommand::CreateAcls(acls) => {
                 Response::Done(security::create_acls(&mut change, acls))
@@ -435,6 +446,8 @@ impl Change<'_> {
             | MetadataEvent::ReplicaStateChanged { .. }
             | MetadataEvent::StoreClaimsChanged(_)
             | MetadataEvent::DeletedTopicChanged { .. }
+            | MetadataEvent::MirrorChanged { .. }
+            | MetadataEvent::MirroredTopicChanged { .. }
             | MetadataEvent::GroupConfigsChanged { .. } => return 0,
         };
         let topic = self.image.topics.get(topic);

@@ -77,6 +77,12 @@ pub(super) fn delete(change: &mut Change, id: TopicId) -> Result<TopicRecord, Co
     let known = change.image.topics.get(&id).cloned();
     let record = known.ok_or(ControlError::UnknownTopic)?;
     deleted_topics::keep(change, &record);
+    if change.image.mirrors.topics.contains_key(&id) {
+        change.push(MetadataEvent::MirroredTopicChanged {
+            topic: id,
+            record: None,
+        });
+    }
     change.push(MetadataEvent::TopicDeleted(id));
     let deleted_max = change.rules.deleted_topics_max;
     change.unpublished.forget_topic(id, deleted_max);

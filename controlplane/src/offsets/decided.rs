@@ -19,6 +19,7 @@ use control_api::ids::TopicId;
 use control_api::image::{COORDINATOR_SHARDS, coordinator_shard};
 use control_api::level::Level;
 use control_api::message::ControlError;
+use control_api::mirror::ImportedOffsets;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -86,6 +87,38 @@ impl OffsetsState {
                 self.raise_removed(group, *by);
                 known.then_some(()).ok_or(ControlError::UnknownGroup)
             }
+        }
+    }
+
+    /// A group that has had members takes nothing. Any other keeps the offsets that were committed or deleted here.
+    pub(super) fn import_offsets(&mut self, import: &ImportedOffsets) -> Outcome {
+        let (name, by) = (import.group.as_str(), import.authority());
+        let known = self.groups.get(name);
+        let is_stale = |key: &&(TopicId, u32)| {
+            known
+                .and_then(|it| it.offsets.get(*key))
+                .is_some_and(|it| it.by < by)
+        };
+        let stale = Vec::from_iter(import.removed.iter().filter(is_stale).copied());
+        self.remove_offsets(name, &stale);
+        if import.offsets.is_empty() {
+            return Ok(());
+        }
+        let known = self.groups.get(name);
+        if known.is_some_and(|it| it.completed.is_some()) {
+            return Err(ControlError::FencedCommit);
+        }
+        let is_local = |offset: &PartitionOffset| {
+            known.is_some_and(|group| {
+                let committed = group.offsets.get(&(offset.topic, offset.partition));
+                committed.map_or(group.offsets_deleted, |it| it.by).epoch > by.epoch
+            })
+        };
+        let is_in_use = import.offsets.iter().any(is_local);
+        self.commit_offsets(name, by, &import.offsets)?;
+        match is_in_use {
+            true => Err(ControlError::FencedCommit),
+            false => Ok(()),
         }
     }
 

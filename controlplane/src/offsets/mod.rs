@@ -153,6 +153,9 @@ impl OffsetsState {
                 let outcomes = changes.iter().map(|change| self.shares.apply(change));
                 Response::SharesChanged(outcomes.collect())
             }
+            OffsetsCommand::ImportOffsets(groups) => {
+                Response::Done(groups.iter().map(|it| self.import_offsets(it)).collect())
+            }
             OffsetsCommand::ChangeGroups(changes) => {
                 let results = changes.iter().map(|change| self.change_group(change));
                 Response::Done(results.collect())

@@ -69,7 +69,17 @@ impl<I: Io> Stream<I> {
         host: &str,
         memory: &Rc<FrameMemory>,
     ) -> Result<Self, TlsError> {
-        let records = handshake::connect(io, &socket, tls, host).await?;
+        Stream::connect_with(io, socket, tls.config(), host, memory).await
+    }
+
+    pub(crate) async fn connect_with(
+        io: &I,
+        socket: I::Socket,
+        config: Arc<rustls::ClientConfig>,
+        host: &str,
+        memory: &Rc<FrameMemory>,
+    ) -> Result<Self, TlsError> {
+        let records = handshake::connect(io, &socket, config, host).await?;
         let tls = Some(Session::new(records, memory));
         Ok(Stream { socket, tls })
     }

@@ -61,6 +61,8 @@ pub(super) fn check_event(ours: &MetadataImage, event: &MetadataEvent) -> Checke
         | MetadataEvent::ReplicaStateChanged { .. }
         | MetadataEvent::StoreClaimsChanged(_)
         | MetadataEvent::DeletedTopicChanged { .. }
+        | MetadataEvent::MirrorChanged { .. }
+        | MetadataEvent::MirroredTopicChanged { .. }
         | MetadataEvent::GroupConfigsChanged { .. } => Ok(()),
     }
 }

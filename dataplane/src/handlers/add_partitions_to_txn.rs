@@ -129,6 +129,11 @@ async fn add<'a, I: Io>(
             pace.step().await;
             let found = partitions::find(&image, topic.name, index);
             let found = allowed.and(found.ok_or(ErrorCode::UnknownTopicOrPartition));
+            // A marker would take one of the source's offsets.
+            let found = found.and_then(|it| match image.mirrors.is_read_only(it.0) {
+                true => Err(ErrorCode::PolicyViolation),
+                false => Ok(it),
+            });
             is_valid &= found.is_ok();
             valid.extend(found.ok());
             checked.push((index, found));

@@ -9,6 +9,7 @@ use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::shard::question::Question;
 use crate::task::pace::Pace;
+use config_tables::topic_config::Origin;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use std::collections::BTreeMap;
@@ -109,7 +110,7 @@ async fn delete<I: Io>(
         partition,
     };
     let place = shard.partitions.place_of(key)?;
-    if route.config.is_compact_only() {
+    if route.config.is_compact_only() || route.config.origin == Origin::Mirror {
         return Err(ErrorCode::PolicyViolation);
     }
     let image = shard.image();

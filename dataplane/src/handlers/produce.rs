@@ -39,7 +39,7 @@ use crate::request::access::Access;
 use crate::request::context::Versions;
 use crate::shard::Shard;
 use crate::task::pace;
-use config_tables::topic_config::is_reserved_topic;
+use config_tables::topic_config::{Origin, is_reserved_topic};
 use control_api::ids::TopicId;
 use control_api::security::acl::{Operation, ResourceType};
 use std::rc::Rc;
@@ -268,6 +268,7 @@ fn begin_batches<I: Io>(
                 pending.add(PendingPartition {
                     index: partition.index,
                     lacks_key,
+                    is_mirror: matches!(route, Ok(it) if it.config.origin == Origin::Mirror),
                     state,
                 });
             }
@@ -379,6 +380,9 @@ fn begin_partition<I: Io>(
     // Earlier releases let clients create these topics. They stay readable.
     if is_reserved_topic(route.name()) {
         return refused(ErrorCode::InvalidTopicException);
+    }
+    if route.config.origin == Origin::Mirror {
+        return refused(ErrorCode::PolicyViolation);
     }
     let place = match route.leader(data.index) {
         Ok(place) => place,

@@ -39,6 +39,8 @@ pub struct Budgets {
     /// The cache of what was read from the object store.
     pub remote_reads: usize,
     pub remote_uploads: usize,
+    /// For the responses of mirrors' sources.
+    pub mirrors: usize,
     /// A count. More partitions are served, with a warning.
     pub partitions: usize,
 }
@@ -67,6 +69,7 @@ impl Budgets {
             producers: working_bytes / 4,
             remote_reads: scaled(128 * MIB, 8 * MIB),
             remote_uploads: scaled(64 * MIB, 8 * MIB),
+            mirrors: scaled(48 * MIB, BATCH_BYTES_MAX + 2 * MIB),
             partitions: working_bytes / WORKING_BYTES_PER_PARTITION,
         }
     }

@@ -6,6 +6,7 @@ pub mod authorization;
 pub mod cleaner;
 pub mod corruption;
 pub mod health;
+pub mod mirror;
 pub(crate) mod page;
 pub mod partitions;
 pub mod quotas;
@@ -23,6 +24,7 @@ mod writes;
 
 use self::cleaner::CleanerFamilies;
 use self::corruption::CorruptionFamilies;
+use self::mirror::MirrorMetrics;
 use self::partitions::PartitionFamilies;
 use self::replicas::{ReplicaFamilies, ReplicaShare};
 use self::requests::{RequestCounts, RequestFamilies};
@@ -95,6 +97,7 @@ pub struct Metrics {
     pub cleaner: CleanerFamilies,
     pub corruption: CorruptionFamilies,
     pub tiering: TieringMetrics,
+    pub mirror: MirrorMetrics,
     pub share: ShareMetrics,
     pub writes: WriteFamilies,
     pub resources: resources::ResourceMetrics,
@@ -239,6 +242,7 @@ impl Metrics {
             replicas: ReplicaFamilies::new(&registry)?,
             cleaner: CleanerFamilies::new(&registry)?,
             corruption: CorruptionFamilies::new(&registry)?,
+            mirror: MirrorMetrics::new(&registry)?,
             share: ShareMetrics::new(&registry)?,
             tiering: TieringMetrics::new(&registry)?,
             writes: WriteFamilies::new(&registry)?,

@@ -401,6 +401,23 @@ impl<I: Io> Partition<I> {
         appended
     }
 
+    /// As the leader: appends a mirror's batch, whose header has its final offsets, timestamps and leader epoch.
+    pub(crate) fn append_mirrored(&self, batch: &Batch<'_>) -> Result<Appended, AppendError> {
+        if !self.leads()
+            || batch.header.partition_leader_epoch != self.leader_epoch()
+            || self.verification().defers_appends()
+        {
+            return Err(AppendError::Closed);
+        }
+        let appended = self
+            .log
+            .append_replicated(batch, Acknowledgement::AfterFlush)?;
+        if !self.leadership.is_alone() {
+            self.leadership.tell_streams();
+        }
+        Ok(appended)
+    }
+
     /// Where a batch stands that was appended before.
     pub fn appended_before(&self, batch: &Batch<'_>) -> Option<Appended> {
         let takes = self.leads() && !self.is_being_cut();

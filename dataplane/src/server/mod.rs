@@ -104,7 +104,12 @@ impl<I: Io> Server<I> {
         shard.io.spawn(log_ends::report(shard.clone()));
         shard.io.spawn(load_report::run(shard.clone()));
         shard.io.spawn(tiering::run(shard.clone()));
-        shard.io.spawn(offsets_topic::run(shard.clone()));
+        // Both mostly wait for new metadata, so one wake-up serves them.
+        let copies = futures::future::join(
+            offsets_topic::run(shard.clone()),
+            crate::mirror::run(shard.clone()),
+        );
+        shard.io.spawn(async move { copies.await.0 });
         let shares = Shares::start(shard.clone());
         let runtime = CoordinatorRuntime::new(
             shard.io.clone(),

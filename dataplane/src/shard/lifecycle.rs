@@ -8,7 +8,7 @@ use crate::partition::{Partition, PartitionIdentity};
 use crate::shard::held::{Fate, Held};
 use crate::shard::slots::renew_slot;
 use crate::shard::{Shard, health, strays};
-use config_tables::topic_config::{TimestampType, TopicConfig};
+use config_tables::topic_config::{Origin, TimestampType, TopicConfig};
 use control_api::ids::TopicId;
 use control_api::image::PartitionRecord;
 use control_api::level::Level;
@@ -344,6 +344,7 @@ pub(super) fn log_config(config: &TopicConfig) -> LogConfig {
         producer_expiration_ms: i64::from(config.producer_expiration_ms),
         compaction: config.compaction,
         is_tiered: config.tiering.is_enabled,
+        is_mirrored: config.origin != Origin::Local,
         ..LogConfig::default()
     }
 }

@@ -101,6 +101,7 @@ impl Changed {
             MetadataEvent::TopicDeleted(topic)
             | MetadataEvent::PartitionChanged { topic, .. }
             | MetadataEvent::PartitionsAdded { topic, .. }
+            | MetadataEvent::MirroredTopicChanged { topic, .. }
             | MetadataEvent::TopicConfigsChanged { topic, .. } => *topic,
             MetadataEvent::ReplicaStateChanged { topic, state, .. } if state.remote.is_some() => {
                 *topic
@@ -123,6 +124,7 @@ impl Changed {
             | MetadataEvent::ReplicaStateChanged { .. }
             | MetadataEvent::StoreClaimsChanged(_)
             | MetadataEvent::DeletedTopicChanged { .. }
+            | MetadataEvent::MirrorChanged { .. }
             | MetadataEvent::GroupConfigsChanged { .. } => return,
         };
         if let Changed::Topics(topics) = self {

@@ -77,7 +77,10 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, same_level: bool) {
     (shard.partitions.rounds).set_interval_ms(linger_ms.unwrap_or_default());
     let was_complete = shard.metadata.complete.replace(metadata.complete);
     let take = |topic: &TopicRecord| {
-        let config = TopicConfig::resolve(&topic.configs, &configs);
+        let mut config = TopicConfig::resolve(&topic.configs, &configs);
+        if let Some(mirrored) = image.mirrors.topics.get(&topic.id) {
+            config = config.mirrored(mirrored.is_promoted());
+        }
         let known = shard.partitions.topic_with_id(topic.id);
         let same = |known: Rc<TopicRoute<I>>| known.record == *topic && known.config == config;
         if !same_standing || !known.is_some_and(same) {

@@ -109,6 +109,10 @@ impl ControlPlane {
 
     /// The `meta` group starts at this feature level.
     pub fn at(feature_level: Level) -> ControlPlane {
+        ControlPlane::named("simulated", feature_level)
+    }
+
+    pub fn named(cluster_id: &str, feature_level: Level) -> ControlPlane {
         let mut control = ControlPlane {
             meta: MetaState::default(),
             offsets: empty_offsets(),
@@ -133,7 +137,7 @@ impl ControlPlane {
             balances: false,
         };
         control.propose(&MetaCommand::Bootstrap {
-            cluster_id: "simulated".to_owned(),
+            cluster_id: cluster_id.to_owned(),
             feature_level,
         });
         control

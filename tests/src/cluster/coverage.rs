@@ -95,6 +95,11 @@ pub enum Effect {
     ShareAcknowledged,
     ShareRedelivered,
     DeadLetterWritten,
+    MirroredRecordCompared,
+    MirroredAbortSkipped,
+    /// A mirror stopped a partition, and the operator had its topic copied again.
+    MirroredTopicRecopied,
+    MirroredTopicPromoted,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::ops::RangeInclusive;
 
 use control_api::ids::{BrokerId, TopicId};
 use dataplane::io::Io;
@@ -31,7 +32,7 @@ pub struct Leader {
 
 pub struct Customer {
     pub io: SimIo,
-    brokers: i32,
+    brokers: RangeInclusive<i32>,
     clients: BTreeMap<BrokerId, Client>,
     /// As far as it was told; forgotten when that turns out to be wrong.
     leaders: BTreeMap<TopicId, Vec<Leader>>,
@@ -41,6 +42,10 @@ pub struct Customer {
 
 impl Customer {
     pub fn new(io: SimIo, brokers: i32) -> Customer {
+        Customer::of(io, 1..=brokers)
+    }
+
+    pub(super) fn of(io: SimIo, brokers: RangeInclusive<i32>) -> Customer {
         Customer {
             io,
             brokers,
@@ -52,7 +57,7 @@ impl Customer {
 
     /// A client on the same host, with connections of its own.
     pub fn another(&self) -> Customer {
-        Customer::new(self.io.clone(), self.brokers)
+        Customer::of(self.io.clone(), self.brokers.clone())
     }
 
     pub fn draw(&self, below: u64) -> u64 {
@@ -81,11 +86,11 @@ impl Customer {
     }
 
     pub fn brokers(&self) -> impl Iterator<Item = BrokerId> + use<> {
-        (1..=self.brokers).map(BrokerId)
+        self.brokers.clone().map(BrokerId)
     }
 
     pub fn any_broker(&self) -> BrokerId {
-        BrokerId(1 + self.draw(self.brokers as u64) as i32)
+        BrokerId(self.brokers.start() + self.draw(self.brokers.clone().count() as u64) as i32)
     }
 
     /// Asks whoever leads the partition; whom it asked wrongly it does not ask again before it was told anew.

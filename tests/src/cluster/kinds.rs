@@ -34,9 +34,11 @@ pub enum Kind {
     Tiering,
     /// A share group consumes all topics.
     Shares,
+    /// A second cluster, with faults of its own, mirrors all topics and is promoted at the end.
+    Mirror,
 }
 
-const NAMES: [(Kind, &str); 16] = [
+const NAMES: [(Kind, &str); 17] = [
     (Kind::Retention, "retention"),
     (Kind::Recycling, "recycling"),
     (Kind::DeleteRecords, "delete-records"),
@@ -53,6 +55,7 @@ const NAMES: [(Kind, &str); 16] = [
     (Kind::Balancing, "balancing"),
     (Kind::Tiering, "tiering"),
     (Kind::Shares, "shares"),
+    (Kind::Mirror, "mirror"),
 ];
 
 /// Recycling takes megabytes of records, so fewer seeds draw it.
@@ -63,6 +66,8 @@ const TRANSACTIONS_ONE_IN: u64 = 3;
 const BALANCING_ONE_IN: u64 = 3;
 const TIERING_ONE_IN: u64 = 4;
 const SHARES_ONE_IN: u64 = 3;
+/// It doubles the brokers.
+const MIRROR_ONE_IN: u64 = 10;
 
 /// A set of kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,6 +129,7 @@ impl Kinds {
             Kind::Balancing => random.below(BALANCING_ONE_IN) == 0,
             Kind::Tiering => random.below(TIERING_ONE_IN) == 0,
             Kind::Shares => random.below(SHARES_ONE_IN) == 0,
+            Kind::Mirror => random.below(MIRROR_ONE_IN) == 0,
             _ => random.coin(),
         };
         Kinds::of(&self.iter().filter(is_drawn).collect::<Vec<_>>())

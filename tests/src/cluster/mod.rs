@@ -6,6 +6,7 @@
 //!     │     └── keyed.rs  compacted topics and their records
 //!     ├── transactional/  transactional producers, zombies and `read_committed` consumers
 //!     ├── share/       the members of a share group
+//!     ├── mirror.rs    a second cluster that mirrors this one
 //!     ├── troubles.rs  crashes, lost power and disks, cuts, stops, clocks
 //!     │     └── scenarios.rs, damage.rs  unclean elections, restored disks, flipped bits, missing files (kinds.rs says which)
 //!     ├── balancing.rs  decommissions and dead brokers, and what must hold of the balancer
@@ -34,6 +35,7 @@ pub mod keyed;
 pub mod kinds;
 pub mod logged_effects;
 pub mod losses;
+mod mirror;
 pub mod object_store;
 pub mod operator;
 pub mod run;
@@ -47,10 +49,12 @@ pub mod workload;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use control_api::ids::{BrokerId, Incarnation};
 use control_api::image::PartitionRecord;
+use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
@@ -84,7 +88,7 @@ pub struct Cluster {
     pub replaced_with_failed_logs: Vec<Incarnation>,
     pub coverage: Coverage,
     pub bucket: Option<Rc<Bucket>>,
-    brokers: i32,
+    brokers: RangeInclusive<i32>,
     shards: usize,
     tail_buffers: usize,
     /// With a journal, each process also draws its number of shards.
@@ -127,14 +131,7 @@ impl Cluster {
     ) -> Cluster {
         let simulation = Simulation::new(options);
         let control = Rc::new(RefCell::new(control));
-        let controllers = simulation.boot("controllers");
-        let (io, looking) = (controllers.clone(), control.clone());
-        controllers.spawn(async move {
-            loop {
-                io.sleep_until(io.now().after_ms(LOOK_MS)).await;
-                looking.borrow_mut().tick(io.now());
-            }
-        });
+        start_controllers(&simulation.boot("controllers"), &control);
         let clients = simulation.boot(CLIENTS);
         let mut cluster = Cluster {
             bucket: has_store.then(|| Bucket::new(clients.clone(), control.clone())),
@@ -145,7 +142,7 @@ impl Cluster {
             logs_may_fail: false,
             replaced_with_failed_logs: Vec::new(),
             coverage: Coverage::default(),
-            brokers,
+            brokers: 1..=brokers,
             shards,
             tail_buffers: TAIL_BUFFERS.min(options.buffers - OLD_BUFFERS),
             journal,
@@ -155,13 +152,34 @@ impl Cluster {
         cluster
     }
 
+    /// Another cluster of the same shape in the same world. Its brokers have these ids.
+    fn beside(&self, brokers: RangeInclusive<i32>) -> Cluster {
+        let control = Rc::new(RefCell::new(ControlPlane::named("second", Level::NEWEST)));
+        start_controllers(&self.simulation.boot("second controllers"), &control);
+        let mut cluster = Cluster {
+            simulation: self.simulation.borrowed(),
+            control,
+            clients: self.clients.clone(),
+            processes: Processes::default(),
+            logs_may_fail: true,
+            replaced_with_failed_logs: Vec::new(),
+            coverage: Coverage::default(),
+            bucket: None,
+            brokers,
+            running: BTreeMap::new(),
+            ..*self
+        };
+        cluster.brokers().for_each(|id| cluster.boot(id));
+        cluster
+    }
+
     pub fn brokers(&self) -> impl Iterator<Item = BrokerId> + use<> {
-        (1..=self.brokers).map(BrokerId)
+        self.brokers.clone().map(BrokerId)
     }
 
     /// One more client.
     pub fn customer(&self) -> Customer {
-        Customer::new(self.clients.clone(), self.brokers)
+        Customer::of(self.clients.clone(), self.brokers.clone())
     }
 
     /// Starts a broker's process, on whatever its last one left.
@@ -328,6 +346,16 @@ impl Cluster {
         let end = self.clients.now().after_ms(ms);
         self.run(self.clients.sleep_until(end));
     }
+}
+
+fn start_controllers(host: &SimIo, control: &Rc<RefCell<ControlPlane>>) {
+    let (io, control) = (host.clone(), control.clone());
+    host.spawn(async move {
+        loop {
+            io.sleep_until(io.now().after_ms(LOOK_MS)).await;
+            control.borrow_mut().tick(io.now());
+        }
+    });
 }
 
 pub fn host(id: BrokerId) -> String {

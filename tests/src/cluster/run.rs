@@ -20,6 +20,7 @@ use super::control::ControlPlane;
 use super::coverage::Coverage;
 use super::full_disk;
 use super::kinds::{Kind, Kinds};
+use super::mirror::Destination;
 use super::troubles::Troubles;
 use super::workload::{self, Habits, Work, look_through};
 use super::{Cluster, keyed, logged_effects, operator, share, stored, transactional};
@@ -148,6 +149,9 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     if kinds.has(Kind::Recycling) {
         cluster.pass(RECYCLING_WARM_UP_MS);
     }
+    let mut mirror = kinds
+        .has(Kind::Mirror)
+        .then(|| Destination::start(&cluster, &work));
     let mut troubles = Troubles::default();
     let begun = cluster.clients.now();
     for step in 0.. {
@@ -159,6 +163,7 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
             break;
         }
         troubles.begin(&mut cluster, &work);
+        mirror.iter_mut().for_each(|it| it.step(&cluster));
         let pause_ms = cluster.clients.random_u64() % TROUBLES_PAUSE_MS_MAX;
         cluster.pass(pause_ms);
         compaction::check_running(&cluster, &work, troubles.damage.is_absent());
@@ -178,7 +183,9 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
         }
     }
     troubles.end_all(&cluster);
+    mirror.iter_mut().for_each(Destination::end_troubles);
     recover(&mut cluster, &work, &mut troubles);
+    mirror.iter_mut().for_each(|it| it.finish(&cluster));
     cluster
         .brokers()
         .for_each(|id| cluster.count_storage_effects(id));
@@ -263,7 +270,7 @@ fn witness(cluster: &Cluster, work: &Rc<Work>) {
 }
 
 /// Of the brokers that do not run, or have logs that have failed, one in so many is started.
-fn start_some(cluster: &mut Cluster, one_in: u64) {
+pub(super) fn start_some(cluster: &mut Cluster, one_in: u64) {
     for id in cluster.brokers() {
         let process = cluster.processes.borrow()[&id].clone();
         let ended = process.ended.borrow().is_some();

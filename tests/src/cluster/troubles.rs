@@ -84,6 +84,15 @@ pub struct Troubles {
 }
 
 impl Troubles {
+    /// For a second cluster. A failing write may hit any host, so only the first cluster asks for one.
+    pub(super) fn begin_beside(&mut self, cluster: &mut Cluster, work: &Work) {
+        let trouble = draw(cluster);
+        tracing::debug!(?trouble, "drawn for the second cluster");
+        if !matches!(trouble, Trouble::LogFails) {
+            self.go_through(cluster, work, trouble);
+        }
+    }
+
     /// One more thing goes wrong.
     pub fn begin(&mut self, cluster: &mut Cluster, work: &Work) {
         let kinds = work.habits.kinds;

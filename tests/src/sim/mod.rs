@@ -111,6 +111,7 @@ pub enum Stopped {
 /// Owns a simulated world. Dropping it drops every task in it.
 pub struct Simulation {
     shared: Rc<Shared>,
+    is_owner: bool,
 }
 
 impl Simulation {
@@ -121,6 +122,15 @@ impl Simulation {
         };
         Simulation {
             shared: Rc::new(shared),
+            is_owner: true,
+        }
+    }
+
+    /// Another handle to the same world, whose drop ends nothing.
+    pub(crate) fn borrowed(&self) -> Simulation {
+        Simulation {
+            shared: self.shared.clone(),
+            is_owner: false,
         }
     }
 
@@ -359,6 +369,9 @@ impl Simulation {
 
 impl Drop for Simulation {
     fn drop(&mut self) {
+        if !self.is_owner {
+            return;
+        }
         // Tasks hold the world and the world holds the tasks, so someone has to let go first.
         let tasks = self.shared.world.borrow_mut().executor.remove_all(None);
         drop(tasks);

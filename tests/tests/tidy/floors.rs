@@ -26,6 +26,7 @@ const FLOORS: [Floors; 2] = [
             "control",
             "groups",
             "share",
+            "mirror",
             "coordination",
             "replica",
             "shard",

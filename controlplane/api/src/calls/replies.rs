@@ -6,6 +6,7 @@ use crate::groups::{GroupSummaries, StoredGroup};
 use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, TopicId};
 use crate::image::TopicRecord;
 use crate::message::{CommittedOffset, ControlError, NodeStatus, QuorumStatus, Response};
+use crate::mirror::MirrorStatus;
 use crate::offsets_topic::ChangedOffsets;
 use crate::partitions::{ElectionRefusal, InSyncRefusal, OngoingReassignment, ReassignmentRefusal};
 use crate::recovery::{EpochOutcome, PartitionRecovery};
@@ -125,6 +126,7 @@ reply! { Reassignments(Vec<OngoingReassignment>), len }
 reply! { StoredGroups(Vec<StoredGroup>), len }
 reply! { SharesChanged(Vec<ShareOutcome>), len }
 reply! { Shares(Vec<ShareSummary>), len }
+reply! { Mirrors(Vec<MirrorStatus>), len }
 reply! { ChangedOffsets(ChangedOffsets) }
 reply! { Status(Box<NodeStatus>) }
 reply! { Settings(BTreeMap<String, String>) }

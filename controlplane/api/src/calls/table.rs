@@ -25,6 +25,7 @@ use crate::message::{
     BrokerHeartbeat, CommittedOffset, ConfigChange, ControlError, NewPartitions, NewTopic,
     NodeStatus, OffsetCommit, OffsetSelection, QuorumChange, QuorumStatus, Response,
 };
+use crate::mirror::{ImportedOffsets, MirrorChange, MirrorReport, MirrorStatus, NewMirroredTopic};
 use crate::offsets_topic::ChangedOffsets;
 use crate::partitions::{
     ElectionRefusal, InSyncChange, InSyncRefusal, OngoingReassignment, Reassignment,
@@ -137,6 +138,17 @@ calls! {
     51 DescribeBalancer -> BalancerStatus, META, Level::BALANCING;
     /// The replicas of a manual topic move only when their broker leaves.
     52 SetManualTopic { topic: TopicId, is_manual: bool } -> (), META, Level::BALANCING;
+
+    // Mirrors.
+
+    62 ChangeMirror { name: String, change: MirrorChange } -> (), META, Level::MIRRORS;
+    63 AddMirroredTopics { name: String, topics: Vec<NewMirroredTopic> } -> Results [topics], META, Level::MIRRORS;
+    /// It is not stored.
+    64 ReportMirror { name: String, report: MirrorReport } -> (), META, Level::MIRRORS;
+    /// Linearizable.
+    65 DescribeMirrors -> Vec<MirrorStatus>, META, Level::MIRRORS;
+    /// A group that is in use here gets `FencedCommit`, and keeps what it has committed.
+    66 ImportOffsets(groups: Vec<ImportedOffsets>) -> Results [groups], OFFSETS, Level::MIRRORS;
 
     // Security.
 

@@ -5,10 +5,10 @@
 use super::records::{Position, RECORD_BYTES, Records};
 use crate::io::{Gather, Io};
 use crate::security::Principal;
-use crate::security::tls::{ClientTls, ServerTls, TlsError};
+use crate::security::tls::{ServerTls, TlsError};
 use crate::task::select;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConnection, ServerConnection};
+use rustls::{ClientConfig, ClientConnection, ServerConnection};
 use std::io;
 use std::sync::Arc;
 
@@ -43,11 +43,11 @@ pub(in crate::connection) async fn accept<I: Io>(
 pub(in crate::connection) async fn connect<I: Io>(
     io: &I,
     socket: &I::Socket,
-    tls: &ClientTls,
+    config: Arc<ClientConfig>,
     host: &str,
 ) -> Result<Box<Records>, TlsError> {
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
-    let (name, config) = (name.map_err(io::Error::other)?, tls.config());
+    let name = name.map_err(io::Error::other)?;
     let start = move || ClientConnection::new(config, name).map(|it| Records::new(it.into()));
     let mut records = compute(io, start).await??;
     send(io, socket, &mut records).await?;

@@ -8,7 +8,7 @@ use crate::partition::routes::{PartitionKey, Place, ShardId, TopicRoute};
 use crate::partition::tickets::{Ticket, UNVERIFIED};
 use crate::request::access::Access;
 use crate::shard::Shard;
-use config_tables::topic_config::is_reserved_topic;
+use config_tables::topic_config::{Origin, is_reserved_topic};
 use control_api::ids::TopicId;
 use control_api::level::Level;
 use control_api::security::acl::{Operation, ResourceType};
@@ -177,6 +177,7 @@ impl Admission {
 fn may_be_accepted<I: Io>(route: &TopicRoute<I>, batch: &Batch<'_>, bytes: usize) -> bool {
     let header = &batch.header;
     !is_reserved_topic(route.name())
+        && route.config.origin != Origin::Mirror
         && !header.attributes.is_control()
         && header.base_offset == 0
         && header.base_sequence >= 0

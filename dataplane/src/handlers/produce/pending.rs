@@ -127,6 +127,7 @@ pub(super) struct PendingPartition<I: Io> {
     pub(super) index: i32,
     /// The topic is compacted, and a record of the batch has no key.
     pub(super) lacks_key: bool,
+    pub(super) is_mirror: bool,
     pub(super) state: PendingState<I>,
 }
 
@@ -423,7 +424,7 @@ fn partition_response<I: Io>(
         base_offset: outcome.base_offset,
         log_append_time_ms: outcome.log_append_time_ms,
         log_start_offset: outcome.log_start_offset,
-        error_message: error_message(outcome.error, partition.lacks_key),
+        error_message: error_message(outcome.error, partition.lacks_key, partition.is_mirror),
         ..Default::default()
     }
 }

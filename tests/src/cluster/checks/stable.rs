@@ -50,6 +50,10 @@ pub fn check_in_sync(cluster: &Cluster, work: &Work) {
             if start > 0 && stable.0 <= start {
                 continue;
             }
+            // Until a corrupt range is repaired and scanned, the replica holds its last stable offset before that range.
+            if replica.log().needs_rescan() {
+                continue;
+            }
             let (other, expected) = *seen.entry(end).or_insert((broker, stable));
             assert_eq!(
                 stable, expected,

@@ -1,0 +1,308 @@
+//! `millrace mirror check`: reads a source cluster, and lists what a mirror would and would not copy.
+
+use anyhow::Result;
+use config_tables::topic_config::TopicConfig;
+use control_api::mirror::MirrorDefinition;
+use controlplane::operator::{Answer, Form, Table};
+use dataplane::mirror::configs::translate;
+use dataplane::mirror::selection::Selection;
+use kafka_client::error::{check, code_of};
+use kafka_client::metadata::Metadata;
+use kafka_client::settings::Settings;
+use kafka_client::share_groups::SHARE;
+use kafka_client::{Client, ErrorCode};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use wire::Array;
+use wire::messages::DescribeUserScramCredentialsRequest;
+use wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+
+const TOPICS_PER_REQUEST: usize = 100;
+const SHORT_RETENTION_MS: u64 = 3_600_000;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Verdict {
+    Copied,
+    NotCopied,
+    /// It would stop the mirror or its promotion.
+    Blocked,
+}
+
+struct Findings {
+    table: Table,
+    is_blocked: bool,
+}
+
+impl Findings {
+    fn add(&mut self, verdict: Verdict, kind: &str, name: &str, detail: String) {
+        let result = match verdict {
+            Verdict::Copied => "copied",
+            Verdict::NotCopied => "not copied",
+            Verdict::Blocked => "blocked",
+        };
+        self.is_blocked |= verdict == Verdict::Blocked;
+        self.table
+            .row([json!(kind), json!(name), json!(result), json!(detail)]);
+    }
+
+    /// `found` is how many the source has.
+    fn add_count(&mut self, kind: &str, flag: &str, found: Option<Result<usize>>) {
+        match found {
+            None => self.add(Verdict::NotCopied, kind, "*", format!("{flag} is set")),
+            Some(Ok(count)) => {
+                self.add(Verdict::Copied, kind, "*", format!("{count} at the source"))
+            }
+            Some(Err(error)) if code_of(&error) == Some(ErrorCode::SecurityDisabled) => {
+                self.add(
+                    Verdict::Copied,
+                    kind,
+                    "*",
+                    "none: the source has no authorizer".to_owned(),
+                );
+            }
+            Some(Err(error)) => self.add(
+                Verdict::Blocked,
+                kind,
+                "*",
+                format!("{error:#}; or add {flag}"),
+            ),
+        }
+    }
+}
+
+pub(super) fn run(definition: &MirrorDefinition, form: Form) -> Result<Answer> {
+    let settings = Settings::install(
+        definition.client_config.as_deref().map(AsRef::as_ref),
+        "millrace",
+    )?;
+    let findings = kafka_client::block_on(inspect(definition, settings))?;
+    let text = match form {
+        Form::Table => findings.table.text(),
+        Form::Json => format!("{:#}\n", findings.table.json()),
+    };
+    Ok(Answer {
+        text,
+        healthy: !findings.is_blocked,
+    })
+}
+
+async fn inspect(definition: &MirrorDefinition, settings: Arc<Settings>) -> Result<Findings> {
+    let selection = Selection::new(&definition.filter)?;
+    let client = &mut Client::connect(
+        settings.bootstrap_addresses(definition.bootstrap.clone())?,
+        settings,
+    )
+    .await?;
+    let metadata = client.metadata_with_errors(None).await?;
+    let mut findings = Findings {
+        table: Table::new(&["kind", "name", "result", "detail"]),
+        is_blocked: false,
+    };
+    let names = Vec::from_iter(
+        metadata
+            .topics
+            .keys()
+            .map(String::as_str)
+            .filter(|it| selection.has_topic(it)),
+    );
+    if names.is_empty() {
+        findings.add(
+            Verdict::Blocked,
+            "topic",
+            "*",
+            "no topic matches; a topic needs Describe to be seen".to_owned(),
+        );
+    }
+    for names in names.chunks(TOPICS_PER_REQUEST) {
+        inspect_topics(client, &metadata, names, &mut findings).await?;
+    }
+    inspect_groups(client, &selection, &mut findings).await?;
+    let acls = match definition.copies_acls {
+        true => Some(client.acls().await.map(|it| it.len())),
+        false => None,
+    };
+    findings.add_count("ACLs", "--no-acls", acls);
+    let quotas = match definition.copies_quotas {
+        true => Some(client.quotas().await.map(|it| it.len())),
+        false => None,
+    };
+    findings.add_count("quotas", "--no-quotas", quotas);
+    const USERS: &str = "Kafka does not reveal SCRAM secrets; use `millrace user create`";
+    match scram_users(client).await {
+        Ok(users) => users
+            .iter()
+            .for_each(|user| findings.add(Verdict::NotCopied, "user", user, USERS.to_owned())),
+        Err(_) => findings.add(Verdict::NotCopied, "user", "*", USERS.to_owned()),
+    }
+    for (kind, detail) in [
+        (
+            "broker and group configs",
+            "set them with `millrace cluster config` and `millrace group config`",
+        ),
+        (
+            "transactional ids",
+            "producers get new ids here, so transactions must end at the source",
+        ),
+        ("delegation tokens", "Millrace has none"),
+    ] {
+        findings.add(Verdict::NotCopied, kind, "*", detail.to_owned());
+    }
+    Ok(findings)
+}
+
+async fn inspect_topics(
+    client: &mut Client,
+    metadata: &Metadata,
+    names: &[&str],
+    findings: &mut Findings,
+) -> Result<()> {
+    let mut configs = client.topic_configs(names).await?;
+    let partitions = client.partitions(names, &[]).await?;
+    let (ranges, stable) = (
+        client.log_ranges(&partitions).await?,
+        client.last_stable_offsets(&partitions).await?,
+    );
+    for name in names {
+        let own =
+            Vec::from_iter(ranges.range(((*name).to_owned(), 0)..=((*name).to_owned(), i32::MAX)));
+        let readable = match own.first() {
+            Some(((_, number), range)) => {
+                try_to_read(client, metadata, (name, *number), range.start).await
+            }
+            None => Err(anyhow::anyhow!("no partition has a leader")),
+        };
+        let configs = configs
+            .remove(*name)
+            .unwrap_or_else(|| Err(anyhow::anyhow!("the source did not describe its configs")));
+        let configs = match readable.and(configs) {
+            Ok(configs) => configs,
+            Err(error) => {
+                findings.add(Verdict::Blocked, "topic", name, format!("{error:#}"));
+                continue;
+            }
+        };
+        let offsets = own.iter().fold(0_i64, |sum, (_, it)| {
+            sum.saturating_add(it.end.saturating_sub(it.start))
+        });
+        let mut detail = format!(
+            "{} partitions, {offsets} offsets",
+            metadata.topic(name)?.len()
+        );
+        if own
+            .iter()
+            .any(|(key, range)| stable.get(key).is_some_and(|it| *it < range.end))
+        {
+            detail.push_str("; the copy waits for an open transaction");
+        }
+        let translation = translate(&configs, &BTreeMap::new());
+        let compaction = TopicConfig::resolve(&translation.configs, &BTreeMap::new()).compaction;
+        if let Some(ms) = compaction
+            .map(|it| it.delete_retention_ms)
+            .filter(|ms| *ms < SHORT_RETENTION_MS)
+        {
+            detail.push_str(&format!(
+                "; raise delete.retention.ms={ms} unless the first copy takes less"
+            ));
+        }
+        findings.add(Verdict::Copied, "topic", name, detail);
+        for omitted in translation.omitted {
+            findings.add(Verdict::NotCopied, "topic config", name, omitted);
+        }
+    }
+    Ok(())
+}
+
+/// Fetches the first batch, which shows a missing Read permission and an old message format.
+async fn try_to_read(
+    client: &mut Client,
+    metadata: &Metadata,
+    (topic, partition): (&str, i32),
+    fetch_offset: i64,
+) -> Result<()> {
+    let partitions = [FetchPartition {
+        partition,
+        fetch_offset,
+        partition_max_bytes: 1,
+        ..Default::default()
+    }];
+    let topics = [FetchTopic {
+        topic,
+        partitions: Array::from(&partitions),
+        ..Default::default()
+    }];
+    let request = FetchRequest {
+        max_bytes: 1,
+        topics: Array::from(&topics),
+        ..Default::default()
+    };
+    let fetched = client.call(metadata.leader(topic, partition)?, &request, |response| {
+        for data in response
+            .responses
+            .iter()
+            .flat_map(|it| it.partitions.iter())
+        {
+            if data.error_code != ErrorCode::OffsetOutOfRange.code() {
+                check(data.error_code, None)?;
+            }
+            if let Some(Err(error @ wire::BatchError::WrongMagic(_))) =
+                data.records.unwrap_or_default().batches().next()
+            {
+                return Err(error.into());
+            }
+        }
+        Ok(())
+    });
+    fetched.await
+}
+
+async fn inspect_groups(
+    client: &mut Client,
+    selection: &Selection,
+    findings: &mut Findings,
+) -> Result<()> {
+    for (name, group) in client
+        .list_groups()
+        .await?
+        .into_iter()
+        .filter(|it| selection.has_group(&it.0))
+    {
+        if group.kind.eq_ignore_ascii_case(SHARE) {
+            findings.add(
+                Verdict::NotCopied,
+                "share group",
+                &name,
+                "let it finish its records at the source".to_owned(),
+            );
+            continue;
+        }
+        match client
+            .committed(&name)
+            .await
+            .map(|it| it.keys().filter(|key| selection.has_topic(&key.0)).count())
+        {
+            Ok(0) => {}
+            Ok(count) => findings.add(
+                Verdict::Copied,
+                "group",
+                &name,
+                format!("{count} offsets; {}", group.state),
+            ),
+            Err(error) => findings.add(Verdict::Blocked, "group", &name, format!("{error:#}")),
+        }
+    }
+    Ok(())
+}
+
+async fn scram_users(client: &mut Client) -> Result<Vec<String>> {
+    let request = DescribeUserScramCredentialsRequest { users: None };
+    let users = client.call_any(&request, |response| {
+        check(response.error_code, response.error_message)?;
+        Ok(response
+            .results
+            .iter()
+            .map(|it| it.user.to_owned())
+            .collect())
+    });
+    users.await
+}

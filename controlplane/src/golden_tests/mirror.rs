@@ -1,0 +1,178 @@
+//! Samples of what mirrors store and send.
+
+use super::values::TOPIC;
+use crate::command::{MetaCommand, OffsetsCommand};
+use control_api::groups::PartitionOffset;
+use control_api::ids::TopicId;
+use control_api::image::MetadataEvent;
+use control_api::message::{NewTopic, Request, Response};
+use control_api::mirror::{
+    Drain, ImportedOffsets, Mirror, MirrorChange, MirrorDefinition, MirrorFilter, MirrorReport,
+    MirrorState, MirrorStatus, MirroredTopic, MirroredTopicStatus, NewMirroredTopic, Progress,
+    StopReason,
+};
+
+pub(super) const IMAGE: &str = "image-MetadataImage-Mirrors.3";
+const DRAIN: Drain = Drain {
+    index: 500,
+    ignores_groups: true,
+    includes_all: false,
+};
+const SOURCE_ID: TopicId = TopicId([9; 16]);
+
+fn name() -> String {
+    "kafka".to_owned()
+}
+
+fn mirror() -> Mirror {
+    Mirror {
+        definition: MirrorDefinition {
+            bootstrap: vec!["kafka-1:9093".to_owned()],
+            client_config: Some("/etc/millrace/kafka.properties".to_owned()),
+            filter: MirrorFilter {
+                topics: vec!["orders.*".to_owned()],
+                excluded_topics: vec![".*-tmp".to_owned()],
+                groups: vec!["billing".to_owned()],
+            },
+            replication_factor: Some(3),
+            copies_acls: true,
+            copies_quotas: false,
+        },
+        source_cluster_id: "source".to_owned(),
+        is_paused: true,
+        bytes_per_second: 1 << 20,
+        skips_expired: false,
+        promoted: ["orders-old".to_owned()].into(),
+        copied_acls: [7, u64::MAX].into(),
+    }
+}
+
+fn topic() -> MirroredTopic {
+    MirroredTopic {
+        mirror: name(),
+        source_id: SOURCE_ID,
+        state: MirrorState::Draining(DRAIN),
+        first_offsets: [(1, 70)].into(),
+        stopped: (0..).zip(StopReason::VALUES).collect(),
+        current_as_of_ms: 1_700_000_005_000,
+    }
+}
+
+fn change() -> MirrorChange {
+    MirrorChange::Promote {
+        drain: DRAIN,
+        topics: vec![(TOPIC, 900)],
+    }
+}
+
+fn new_topics() -> Vec<NewMirroredTopic> {
+    let topic = NewTopic {
+        name: "orders".to_owned(),
+        id: TOPIC,
+        partitions: 4,
+        replication_factor: 3,
+        assignment: Vec::new(),
+        configs: Default::default(),
+    };
+    vec![NewMirroredTopic {
+        topic,
+        source_id: SOURCE_ID,
+        first_offsets: [(1, 70)].into(),
+        created_ms: 1_700_000_005_000,
+    }]
+}
+
+fn report() -> MirrorReport {
+    MirrorReport {
+        progress: Some(Progress {
+            lags: vec![(TOPIC, 40)],
+            seconds_left: Some(3),
+        }),
+        problems: vec!["denied".to_owned()],
+        waiting: vec!["members".to_owned()],
+    }
+}
+
+fn imports() -> Vec<ImportedOffsets> {
+    let offset = PartitionOffset {
+        topic: TOPIC,
+        partition: 3,
+        offset: 400,
+        leader_epoch: -1,
+        metadata: "note".to_owned(),
+        timestamp_ms: 1_700_000_006_000,
+        retention_ms: -1,
+    };
+    vec![ImportedOffsets {
+        group: "billing".to_owned(),
+        sequence: 2 << 40,
+        offsets: vec![offset],
+        removed: vec![(TOPIC, 1)],
+    }]
+}
+
+pub(super) fn requests() -> Vec<Request> {
+    vec![
+        Request::ChangeMirror {
+            name: name(),
+            change: change(),
+        },
+        Request::AddMirroredTopics {
+            name: name(),
+            topics: new_topics(),
+        },
+        Request::ReportMirror {
+            name: name(),
+            report: report(),
+        },
+        Request::DescribeMirrors,
+        Request::ImportOffsets(imports()),
+    ]
+}
+
+pub(super) fn response() -> Response {
+    let topics = vec![MirroredTopicStatus {
+        id: TOPIC,
+        name: "orders".to_owned(),
+        partitions: 9,
+        record: topic(),
+    }];
+    Response::Mirrors(vec![MirrorStatus {
+        name: name(),
+        mirror: mirror(),
+        topics,
+        report: Some(report()),
+        report_age_ms: 100,
+        progress_age_ms: 200,
+    }])
+}
+
+pub(super) fn commands() -> Vec<MetaCommand> {
+    vec![
+        MetaCommand::ChangeMirror {
+            name: name(),
+            change: change(),
+        },
+        MetaCommand::AddMirroredTopics {
+            name: name(),
+            topics: new_topics(),
+        },
+    ]
+}
+
+pub(super) fn offsets_command() -> OffsetsCommand {
+    OffsetsCommand::ImportOffsets(imports())
+}
+
+pub(super) fn events() -> Vec<MetadataEvent> {
+    vec![
+        MetadataEvent::MirrorChanged {
+            name: name(),
+            record: Some(mirror()),
+        },
+        MetadataEvent::MirroredTopicChanged {
+            topic: TOPIC,
+            record: Some(topic()),
+        },
+    ]
+}

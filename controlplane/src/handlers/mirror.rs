@@ -1,0 +1,180 @@
+//! Mirrors. Their reports are kept only in the leader's memory.
+
+use super::{Backend, Handlers, RaftGroup};
+use crate::command::{MetaCommand, OffsetsCommand};
+use crate::{admission, proposal};
+use control_api::calls::{
+    AddMirroredTopics, ChangeMirror, DescribeMirrors, Handler, ImportOffsets, Outcome,
+    ReportMirror, Results,
+};
+use control_api::ids::TopicId;
+use control_api::image::MetadataImage;
+use control_api::mirror::{
+    ImportedOffsets, Mirror, MirrorChange, MirrorReport, MirrorStatus, MirroredTopic,
+    MirroredTopicStatus, NewMirroredTopic,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+use tracing::{info, warn};
+
+pub(super) type Reports = BTreeMap<String, Received>;
+
+pub(super) struct Received {
+    report: MirrorReport,
+    at: Duration,
+    progress_at: Duration,
+}
+
+impl<B: Backend> Handler<ChangeMirror> for Handlers<B> {
+    async fn handle(&self, ChangeMirror { name, change }: ChangeMirror) -> Outcome<ChangeMirror> {
+        let command = MetaCommand::ChangeMirror {
+            name: name.clone(),
+            change: change.clone(),
+        };
+        self.change_meta::<()>(command).await?;
+        match change {
+            MirrorChange::Create { .. } => info!(mirror = name, "mirror created"),
+            MirrorChange::Pause => info!(mirror = name, "mirror paused"),
+            MirrorChange::Resume { .. } => info!(mirror = name, "mirror resumed"),
+            MirrorChange::Delete { .. } => {
+                self.mirror_reports().remove(&name);
+                info!(mirror = name, "mirror deleted");
+            }
+            MirrorChange::Promote { topics, .. } => {
+                info!(mirror = name, topics = topics.len(), "topics promoted")
+            }
+            MirrorChange::ForcePromote(topics) => warn!(
+                mirror = name,
+                topics = topics.len(),
+                "topics promoted without verification"
+            ),
+            MirrorChange::Drain { .. }
+            | MirrorChange::CancelDrain(_)
+            | MirrorChange::SetSourceCluster(_)
+            | MirrorChange::AddPartitions(_)
+            | MirrorChange::Stop(_)
+            | MirrorChange::NoteCurrent(_)
+            | MirrorChange::NoteAcls { .. } => {}
+        }
+        Ok(())
+    }
+}
+
+impl<B: Backend> Handler<AddMirroredTopics> for Handlers<B> {
+    async fn handle(
+        &self,
+        AddMirroredTopics { name, topics }: AddMirroredTopics,
+    ) -> Outcome<AddMirroredTopics> {
+        self.0.require_leader(RaftGroup::Meta)?;
+        let wanted = topics.iter().map(|it| it.topic.clone()).collect();
+        let (settled, refused) = self.0.meta(|state| proposal::topics(state.image(), wanted));
+        let accepted = topics
+            .into_iter()
+            .enumerate()
+            .filter(|(index, _)| !refused.contains_key(index));
+        let topics = Vec::from_iter(
+            accepted
+                .zip(settled)
+                .map(|((_, new), topic)| NewMirroredTopic { topic, ..new }),
+        );
+        let results: Results = match topics.is_empty() {
+            true => Vec::new(),
+            false => {
+                self.change_meta(MetaCommand::AddMirroredTopics { name, topics })
+                    .await?
+            }
+        };
+        Ok(proposal::weave(results, refused))
+    }
+}
+
+impl<B: Backend> Handler<ImportOffsets> for Handlers<B> {
+    async fn handle(&self, ImportOffsets(groups): ImportOffsets) -> Outcome<ImportOffsets> {
+        let (groups, refused) = self.0.offsets(|state| {
+            let admit = |it: ImportedOffsets| {
+                admission::admit_group(state, &it.group, self.config().memory_bytes).map(|()| it)
+            };
+            proposal::sort(groups.into_iter().map(admit))
+        });
+        let results = self
+            .change_offsets_at_level(OffsetsCommand::ImportOffsets(groups))
+            .await?;
+        Ok(proposal::weave(results, refused))
+    }
+}
+
+impl<B: Backend> Handler<ReportMirror> for Handlers<B> {
+    async fn handle(
+        &self,
+        ReportMirror { name, mut report }: ReportMirror,
+    ) -> Outcome<ReportMirror> {
+        self.0.require_leader(RaftGroup::Meta)?;
+        let mirrors = self.0.meta(|state| state.image().mirrors.by_name.clone());
+        let (at, mut reports) = (self.0.now(), self.mirror_reports());
+        let mut progress_at = at;
+        if let Some(last) = reports.remove(&name).filter(|_| report.progress.is_none()) {
+            (report.progress, progress_at) = (last.report.progress, last.progress_at);
+        }
+        reports.insert(
+            name,
+            Received {
+                report,
+                at,
+                progress_at,
+            },
+        );
+        reports.retain(|name, _| mirrors.contains_key(name));
+        Ok(())
+    }
+}
+
+impl<B: Backend> Handler<DescribeMirrors> for Handlers<B> {
+    async fn handle(&self, _: DescribeMirrors) -> Outcome<DescribeMirrors> {
+        let image = self.read_meta(|state| state.image().clone()).await?;
+        let (now, reports) = (self.0.now(), self.mirror_reports());
+        let age_ms = |at: Duration| now.saturating_sub(at).as_millis() as u64;
+        let describe = |(name, mirror): (&String, &Mirror)| {
+            let received = reports.get(name);
+            MirrorStatus {
+                name: name.clone(),
+                mirror: Mirror {
+                    copied_acls: BTreeSet::new(),
+                    ..mirror.clone()
+                },
+                topics: image
+                    .mirrors
+                    .topics_of(name)
+                    .filter_map(|it| describe_topic(&image, it))
+                    .collect(),
+                report: received.map(|it| it.report.clone()),
+                report_age_ms: received.map_or(0, |it| age_ms(it.at)),
+                progress_age_ms: received.map_or(0, |it| age_ms(it.progress_at)),
+            }
+        };
+        Ok(image.mirrors.by_name.iter().map(describe).collect())
+    }
+}
+
+fn describe_topic(
+    image: &MetadataImage,
+    (id, record): (TopicId, &MirroredTopic),
+) -> Option<MirroredTopicStatus> {
+    let topic = image.topics.get(&id)?;
+    Some(MirroredTopicStatus {
+        id,
+        name: topic.name.clone(),
+        partitions: topic.partitions.len() as u32,
+        record: record.clone(),
+    })
+}
+
+impl<B: Backend> Handlers<B> {
+    fn mirror_reports(&self) -> MutexGuard<'_, Reports> {
+        self.0
+            .state()
+            .mirror_reports
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,175 @@
+//! Shows a mirror's state: the output of `mirror status`, and its lines in `status`.
+
+use super::answers::TIME_MAX;
+use super::health::some;
+use super::table::Table;
+use control_api::calls::DescribeMirrors;
+use control_api::client::ControlClient;
+use control_api::ids::TopicId;
+use control_api::image::MetadataImage;
+use control_api::level::Level;
+use control_api::mirror::{MirrorState, MirrorStatus, MirroredTopicStatus, StopReason};
+use process_support::printable::Printable;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// Reports come every few seconds.
+const STALE_MS: u64 = 60_000;
+
+#[derive(Default)]
+pub(super) struct Findings {
+    pub(super) problems: Vec<String>,
+    pub(super) warnings: Vec<String>,
+}
+
+/// `status` reports elsewhere that the controllers have no leader.
+pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findings {
+    let mut findings = Findings::default();
+    if image.feature_level >= Level::MIRRORS {
+        for status in client
+            .call(DescribeMirrors, TIME_MAX)
+            .await
+            .unwrap_or_default()
+        {
+            let named = |text: String| format!("mirror {}: {}", status.name, Printable(&text));
+            findings.problems.extend(stopped(&status).map(named));
+            findings
+                .warnings
+                .extend(reported(&status).into_iter().map(named));
+        }
+    }
+    findings
+}
+
+pub(super) fn problems(status: &MirrorStatus) -> Vec<String> {
+    stopped(status).chain(reported(status)).collect()
+}
+
+fn stopped(status: &MirrorStatus) -> impl Iterator<Item = String> + use<> {
+    let mut by_reason: BTreeMap<StopReason, Vec<String>> = BTreeMap::new();
+    for topic in &status.topics {
+        for (number, reason) in &topic.record.stopped {
+            by_reason
+                .entry(*reason)
+                .or_default()
+                .push(format!("{}-{number}", topic.name));
+        }
+    }
+    by_reason.into_iter().map(|(reason, partitions)| {
+        format!(
+            "stopped ({}): {}: {}",
+            reason.name(),
+            some(&partitions),
+            reason.explanation()
+        )
+    })
+}
+
+fn reported(status: &MirrorStatus) -> Vec<String> {
+    let mut lines = status
+        .report
+        .as_ref()
+        .map(|it| it.problems.clone())
+        .unwrap_or_default();
+    if status.report_age_ms > STALE_MS {
+        lines.push(format!(
+            "no broker has reported for {} s",
+            status.report_age_ms / 1000
+        ));
+    }
+    lines
+}
+
+pub(super) fn lags(status: &MirrorStatus) -> BTreeMap<TopicId, u64> {
+    let progress = status.report.iter().flat_map(|it| &it.progress);
+    progress.flat_map(|it| it.lags.iter().copied()).collect()
+}
+
+fn state_of(status: &MirrorStatus, topic: &MirroredTopicStatus) -> &'static str {
+    match topic.record.state {
+        MirrorState::Promoted { .. } => "promoted",
+        _ if !topic.record.stopped.is_empty() => "failed",
+        _ if status.mirror.is_paused => "paused",
+        MirrorState::Draining(_) => "draining",
+        MirrorState::Mirroring => "mirroring",
+    }
+}
+
+/// The text and the JSON form.
+pub(super) fn describe(status: &MirrorStatus) -> (String, Value) {
+    let (mirror, lags) = (&status.mirror, lags(status));
+    let mut topics = Vec::from_iter(&status.topics);
+    topics.sort_by_key(|it| &it.name);
+    let mut table = Table::new(&["topic", "partitions", "state", "lag"]);
+    let mut stopped = Vec::new();
+    for topic in &topics {
+        table.row([
+            json!(topic.name),
+            json!(topic.partitions),
+            json!(state_of(status, topic)),
+            json!(lags.get(&topic.id)),
+        ]);
+        let partitions = topic.record.stopped.iter();
+        stopped.extend(partitions.map(|(number, reason)| json!({ "topic": topic.name, "partition": number, "reason": reason.name() })));
+    }
+    let report = status.report.clone().unwrap_or_default();
+    let copies = topics.iter().filter(|it| !it.record.is_promoted());
+    let lag: Option<u64> = copies
+        .map(|it| lags.get(&it.id))
+        .try_fold(0_u64, |sum, lag| Some(sum.saturating_add(*lag?)));
+    let lag = lag.filter(|_| report.progress.is_some());
+    let seconds_left = report.progress.and_then(|it| it.seconds_left);
+    let is_draining = topics
+        .iter()
+        .any(|it| matches!(it.record.state, MirrorState::Draining(_)));
+    let waiting = if is_draining {
+        report.waiting
+    } else {
+        Vec::new()
+    };
+    let (source, problems) = (mirror.definition.bootstrap.join(","), problems(status));
+
+    let mut text = format!("mirror {} from {}", status.name, Printable(&source));
+    if mirror.is_paused {
+        text.push_str(", paused");
+    }
+    if mirror.bytes_per_second > 0 {
+        text.push_str(&format!(", at most {} bytes/s", mirror.bytes_per_second));
+    }
+    text.push_str(&match (lag, seconds_left) {
+        (None, _) => "\nlag: not known yet".to_owned(),
+        (Some(0), _) => "\nlag: 0 offsets".to_owned(),
+        (Some(lag), None) => format!("\nlag: {lag} offsets, not falling"),
+        (Some(lag), Some(seconds)) => format!("\nlag: {lag} offsets, about {seconds} s left"),
+    });
+    if lag.is_some() {
+        text.push_str(&format!(
+            " (measured {} s ago)",
+            status.progress_age_ms / 1000
+        ));
+    }
+    text.push_str(&format!("\n\n{}", table.text()));
+    for (label, lines) in [("problem", &problems), ("waiting", &waiting)] {
+        text.extend(
+            lines
+                .iter()
+                .map(|line| format!("{label}: {}\n", Printable(line))),
+        );
+    }
+    let json = json!({
+        "name": status.name,
+        "source": source,
+        "source_cluster_id": mirror.source_cluster_id,
+        "paused": mirror.is_paused,
+        "bytes_per_second": mirror.bytes_per_second,
+        "skip_expired": mirror.skips_expired,
+        "lag": lag,
+        "lag_age_ms": lag.map(|_| status.progress_age_ms),
+        "seconds_left": seconds_left,
+        "topics": table.json(),
+        "stopped": stopped,
+        "problems": problems,
+        "waiting": waiting,
+    });
+    (text, json)
+}

@@ -1,0 +1,408 @@
+//! Keeps a cursor for each partition of a mirror that this shard leads, and gives it to the fetcher of its source leader.
+
+use super::cursor::{Cursor, Setback};
+use super::fetcher::{self, Exchange, Inbox};
+use super::source::Source;
+use crate::io::{Instant, Io};
+use crate::partition::routes::PartitionKey;
+use crate::task::log_limit::LogLimit;
+use crate::task::pace::Pace;
+use anyhow::{Result, anyhow};
+use control_api::calls::ReportFailure;
+use control_api::failures::FailureKind;
+use control_api::ids::TopicId;
+use control_api::mirror::{MirrorChange, MirrorImage, StopReason};
+use kafka_client::Client;
+use kafka_client::metadata::Metadata;
+use kafka_client::offsets::{EARLIEST, Offsets};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use wire::ErrorCode;
+
+const TICK_MS: u64 = 100;
+const RETRY_MS: u64 = 300;
+const FAULT_RETRY_MS: u64 = 1_000;
+/// One broker's word may be stale, so a partition stops only after so many faults in a row.
+const FAULTS_MAX: u32 = 4;
+/// Shorter trouble is normal during an election.
+const QUIET_FAILURE_MS: u64 = 10_000;
+const STOPS_PER_CALL_MAX: usize = 10_000;
+
+struct Waiting<I: Io> {
+    cursor: Rc<Cursor<I>>,
+    due: Instant,
+    is_out_of_range: bool,
+}
+
+struct Copier<I: Io> {
+    source: Rc<Source<I>>,
+    exchange: Rc<Exchange<I>>,
+    cursors: BTreeMap<PartitionKey, Rc<Cursor<I>>>,
+    /// What `cursors` was made for: the mirrors, and the shard's routing generation.
+    planned: Option<(MirrorImage, u64)>,
+    waiting: Vec<Waiting<I>>,
+    /// Not yet known to the controllers.
+    stops: Vec<(TopicId, u32, StopReason)>,
+    fetchers: BTreeMap<String, Inbox<I>>,
+    client: Option<Client>,
+    client_turn: usize,
+    /// The first and the last time of the current run of failures.
+    failing: Option<(Instant, Instant)>,
+    log_limit: LogLimit,
+}
+
+pub(super) async fn run<I: Io>(source: Rc<Source<I>>) {
+    let exchange = Rc::new(Exchange::default());
+    source
+        .shard
+        .io
+        .spawn(follow_log_starts(source.clone(), exchange.clone()));
+    let mut copier = Copier {
+        source: source.clone(),
+        exchange,
+        cursors: BTreeMap::new(),
+        planned: None,
+        waiting: Vec::new(),
+        stops: Vec::new(),
+        fetchers: BTreeMap::new(),
+        client: None,
+        client_turn: 0,
+        failing: None,
+        log_limit: LogLimit::default(),
+    };
+    while !source.has_ended() {
+        copier.plan();
+        for (cursor, setback) in copier.exchange.returned.take() {
+            copier.defer(cursor, setback);
+        }
+        copier.assign_due().await;
+        copier.report_stops().await;
+        copier.report_failure();
+        source.sleep(TICK_MS).await;
+    }
+    copier
+        .cursors
+        .values()
+        .for_each(|it| it.is_retired.set(true));
+}
+
+impl<I: Io> Copier<I> {
+    /// Makes `cursors` match the metadata. It costs nothing while that does not change.
+    fn plan(&mut self) {
+        let source = self.source.clone();
+        let (shard, image) = (&source.shard, source.shard.image());
+        let generation = shard.routing_generation();
+        if self
+            .planned
+            .as_ref()
+            .is_some_and(|it| it.0.ptr_eq(&image.mirrors) && it.1 == generation)
+        {
+            return;
+        }
+        self.planned = Some((image.mirrors.clone(), generation));
+        let mirror = image
+            .mirrors
+            .by_name
+            .get(&source.name)
+            .filter(|it| !it.is_paused && !it.source_cluster_id.is_empty());
+        let (mut old, mut total) = (std::mem::take(&mut self.cursors), 0);
+        for (topic, record) in image
+            .mirrors
+            .topics_of(&source.name)
+            .filter(|it| mirror.is_some() && !it.1.is_promoted())
+        {
+            let count = image
+                .topics
+                .get(&topic)
+                .map_or(0, |it| it.partitions.len() as u32);
+            total += (count as usize).saturating_sub(record.stopped.len()) as u128;
+            for number in (0..count).filter(|it| !record.stopped.contains_key(it)) {
+                let key = PartitionKey {
+                    topic,
+                    partition: number as i32,
+                };
+                let Ok(partition) = shard.partitions.held_here(key) else {
+                    continue;
+                };
+                let is_valid = |it: &Rc<Cursor<I>>| {
+                    it.leader_epoch == partition.leader_epoch() && !it.is_retired.get()
+                };
+                let known = old
+                    .get(&key)
+                    .is_some_and(is_valid)
+                    .then(|| old.remove(&key))
+                    .flatten();
+                let cursor = known.unwrap_or_else(|| {
+                    let cursor = Rc::new(Cursor::new(
+                        source.clone(),
+                        key,
+                        record.source_id,
+                        &partition,
+                    ));
+                    self.waiting.push(Waiting {
+                        cursor: cursor.clone(),
+                        due: Instant(0),
+                        is_out_of_range: false,
+                    });
+                    cursor
+                });
+                self.cursors.insert(key, cursor);
+            }
+        }
+        if !old.is_empty() {
+            old.values().for_each(|it| it.is_retired.set(true));
+            self.exchange.retirements.update(|it| it + 1);
+        }
+        let rate = u128::from(mirror.map_or(0, |it| it.bytes_per_second));
+        let share = (rate * self.cursors.len() as u128).div_ceil(total.max(1)) as u64;
+        if self.exchange.bytes_per_second.replace(share) != share {
+            self.exchange.next_fetch.set(Instant(0));
+        }
+    }
+
+    fn defer(&mut self, cursor: Rc<Cursor<I>>, setback: Setback) {
+        if cursor.is_retired.get() {
+            return;
+        }
+        let mut pause_ms = if setback == Setback::OutOfRange {
+            0
+        } else {
+            RETRY_MS
+        };
+        if let Setback::Fault(reason) = setback {
+            // Another broker is asked next time.
+            self.client = None;
+            pause_ms = FAULT_RETRY_MS;
+            cursor.faults.update(|it| it + 1);
+            if cursor.faults.get() >= FAULTS_MAX {
+                return self.stop(&cursor, reason);
+            }
+        }
+        let due = self.source.shard.io.now().after_ms(pause_ms);
+        self.waiting.push(Waiting {
+            cursor,
+            due,
+            is_out_of_range: setback == Setback::OutOfRange,
+        });
+    }
+
+    fn stop(&mut self, cursor: &Cursor<I>, reason: StopReason) {
+        cursor.is_retired.set(true);
+        self.stops.push((
+            cursor.key.topic,
+            cursor.key.partition.unsigned_abs(),
+            reason,
+        ));
+        if let Some(suppressed) = self.log_limit.allow(self.source.shard.io.now()) {
+            let (mirror, topic, partition, offset) = (
+                &self.source.name,
+                &cursor.topic,
+                cursor.key.partition,
+                cursor.position(),
+            );
+            tracing::error!(
+                mirror,
+                topic,
+                partition,
+                offset,
+                reason = reason.name(),
+                suppressed,
+                "stopped mirroring a partition: {}",
+                reason.explanation()
+            );
+        }
+    }
+
+    async fn report_stops(&mut self) {
+        let count = self.stops.len().min(STOPS_PER_CALL_MAX);
+        if count == 0 {
+            return;
+        }
+        self.stops.sort_unstable();
+        if self
+            .source
+            .change(MirrorChange::Stop(self.stops[..count].to_vec()))
+            .await
+            .is_ok()
+        {
+            self.stops.drain(..count);
+        }
+    }
+
+    async fn assign_due(&mut self) {
+        let (now, mut pace, mut ready) = (self.source.shard.io.now(), Pace::default(), Vec::new());
+        self.waiting.retain(|it| !it.cursor.is_retired.get());
+        for waiting in Vec::from_iter(self.waiting.extract_if(.., |it| it.due <= now)) {
+            pace.step().await;
+            match waiting.cursor.load().await {
+                Ok(()) => ready.push(waiting),
+                Err(setback) => self.defer(waiting.cursor, setback),
+            }
+        }
+        if ready.is_empty() {
+            return;
+        }
+        let found = self.look_up(&ready).await.map_err(|error| {
+            self.source.metrics().fetch_failures.inc();
+            self.exchange.failure.set(Some(error));
+        });
+        for Waiting {
+            cursor,
+            is_out_of_range,
+            ..
+        } in ready
+        {
+            let assigned =
+                found
+                    .as_ref()
+                    .map_err(|()| Setback::Transient)
+                    .and_then(|(metadata, starts)| {
+                        let address = find_leader(metadata, &cursor)?;
+                        if is_out_of_range {
+                            let start = starts.get(&(cursor.topic.clone(), cursor.key.partition));
+                            cursor.find_place(*start.ok_or(Setback::Transient)?)?;
+                        }
+                        Ok(address)
+                    });
+            match assigned {
+                Ok(address) => self.assign(cursor, address),
+                Err(setback) => {
+                    if found.is_ok() && setback == Setback::Transient {
+                        let (topic, partition) = (&cursor.topic, cursor.key.partition);
+                        let error = anyhow!(
+                            "source partition {topic}-{partition} has no leader, or one from before its last copied batch"
+                        );
+                        self.exchange.failure.set(Some(error));
+                    }
+                    self.client = None;
+                    self.defer(cursor, setback);
+                }
+            }
+        }
+    }
+
+    /// The source's leaders, and the log starts of the partitions that are out of range.
+    async fn look_up(&mut self, ready: &[Waiting<I>]) -> Result<(Metadata, Offsets)> {
+        let mut client = match self.client.take() {
+            Some(client) => client,
+            None => self.source.new_client(&mut self.client_turn).await?,
+        };
+        let names = Vec::from_iter(BTreeSet::from_iter(
+            ready.iter().map(|it| it.cursor.topic.as_str()),
+        ));
+        let metadata = self.source.metadata(&mut client, Some(&names)).await?;
+        let lost = ready
+            .iter()
+            .filter(|it| it.is_out_of_range && find_leader(&metadata, &it.cursor).is_ok());
+        let lost =
+            Vec::from_iter(lost.map(|it| (it.cursor.topic.clone(), it.cursor.key.partition)));
+        let starts = match lost.is_empty() {
+            true => Offsets::new(),
+            false => client.offsets_at(&lost, EARLIEST).await?,
+        };
+        self.client = Some(client);
+        Ok((metadata, starts))
+    }
+
+    fn assign(&mut self, cursor: Rc<Cursor<I>>, address: &str) {
+        self.fetchers.retain(|_, inbox| inbox.borrow().is_some());
+        let start = || fetcher::start(&self.source, &self.exchange, address);
+        let inbox = self
+            .fetchers
+            .entry(address.to_owned())
+            .or_insert_with(start);
+        inbox.borrow_mut().get_or_insert_default().push(cursor);
+    }
+
+    /// Logs failures that last, and shows them in `status`.
+    fn report_failure(&mut self) {
+        let Some(error) = self.exchange.failure.take() else {
+            return;
+        };
+        // The broker that named a failing leader may be cut off from its controllers.
+        self.client = None;
+        let (shard, mirror) = (self.source.shard.clone(), &self.source.name);
+        let now = shard.io.now();
+        let since = self
+            .failing
+            .filter(|(_, last)| now < last.after_ms(3 * QUIET_FAILURE_MS))
+            .map_or(now, |it| it.0);
+        self.failing = Some((since, now));
+        if now < since.after_ms(QUIET_FAILURE_MS) {
+            return;
+        }
+        self.failing = Some((now, now));
+        let text = format!("{error:#}");
+        tracing::warn!(mirror, error = ?text, "cannot fetch from a mirror's source; retrying");
+        let report = ReportFailure {
+            broker: shard.broker,
+            kind: FailureKind::Mirror,
+            text: format!("{mirror}: {text}"),
+        };
+        shard
+            .io
+            .clone()
+            .spawn(async move { drop(shard.peers.call_controller(report).await) });
+    }
+}
+
+/// The address of the partition's leader. The cursor gets that leader's epoch.
+fn find_leader<'a, I: Io>(metadata: &'a Metadata, cursor: &Cursor<I>) -> Result<&'a str, Setback> {
+    match metadata
+        .errors
+        .get(&cursor.topic)
+        .map(|code| ErrorCode::from_i16(*code))
+    {
+        Some(Some(ErrorCode::TopicAuthorizationFailed)) => {
+            return Err(Setback::Fault(StopReason::Denied));
+        }
+        Some(_) => return Err(Setback::Transient),
+        None => {}
+    }
+    let id = metadata
+        .topic_ids
+        .get(&cursor.topic)
+        .ok_or(Setback::Fault(StopReason::Deleted))?;
+    if TopicId(id.0) != cursor.source_key.0 {
+        return Err(Setback::Fault(StopReason::Recreated));
+    }
+    let partition = metadata
+        .topics
+        .get(&cursor.topic)
+        .and_then(|it| it.get(&cursor.key.partition));
+    // A leader from before the last copied batch would call that batch unknown.
+    let partition = partition
+        .filter(|it| it.leader_epoch >= cursor.source_epoch())
+        .ok_or(Setback::Transient)?;
+    cursor.source_leader_epoch.set(partition.leader_epoch);
+    metadata
+        .leader(&cursor.topic, cursor.key.partition)
+        .map_err(|_| Setback::Transient)
+}
+
+/// Deletes what the source has deleted. It is a task of its own, because each deletion waits for the disk.
+async fn follow_log_starts<I: Io>(source: Rc<Source<I>>, exchange: Rc<Exchange<I>>) {
+    let (partitions, io) = (&source.shard.partitions, &source.shard.io);
+    while !source.has_ended() {
+        for (key, cursor) in exchange.to_trim.take() {
+            let start = cursor.source_start.get();
+            let is_due = || {
+                !cursor.is_retired.get()
+                    && partitions
+                        .held_here(key)
+                        .is_ok_and(|it| it.earliest_offset().0 < start)
+            };
+            // It fails while the high watermark is below the start. Followers delete without being waited for.
+            if is_due()
+                && partitions
+                    .delete_records(key, start, io.now())
+                    .await
+                    .is_err()
+                && is_due()
+            {
+                exchange.to_trim.borrow_mut().entry(key).or_insert(cursor);
+            }
+        }
+        source.sleep(TICK_MS).await;
+    }
+}

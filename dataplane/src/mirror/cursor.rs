@@ -1,0 +1,393 @@
+//! One partition's place in its source, in one local leader epoch, and the appends that advance it.
+//!
+//! Nothing here is stored: the position is the log end, and the last batch has its source epoch.
+
+use super::batches::{self, UNKNOWN_EPOCH, Walk};
+use super::source::Source;
+use crate::io::{Instant, Io};
+use crate::log::decompress::Decompressor;
+use crate::log::{AppendError, Appended, Bound, Level, Offset};
+use crate::partition::Partition;
+use crate::partition::routes::{PartitionKey, TopicRoute};
+use crate::task::pace::Pace;
+use crate::task::select;
+use config_tables::topic_config::Origin;
+use control_api::ids::TopicId;
+use control_api::mirror::StopReason;
+use std::cell::Cell;
+use std::ops::Range;
+use std::rc::Rc;
+use wire::messages::fetch::{FetchPartition, PartitionData};
+use wire::{BATCH_HEADER_BYTES, Batch, BatchHeader, ErrorCode, Records};
+
+/// The source's topic id and the partition number.
+pub(super) type SourceKey = (TopicId, i32);
+
+type Writable<I> = (Rc<TopicRoute<I>>, Rc<Partition<I>>);
+
+/// A partition that has no memory for this long lets the others of its response go first.
+const ROOM_MS_MAX: u64 = 2_000;
+
+/// Why a partition leaves its fetcher.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Setback {
+    /// An election on either side, or a local log that cannot take records now.
+    Transient,
+    /// The source's offsets tell whether it has expired or was truncated.
+    OutOfRange,
+    /// The partition stops if this happens several times in a row.
+    Fault(StopReason),
+}
+
+pub(super) struct Cursor<I: Io> {
+    source: Rc<Source<I>>,
+    pub(super) key: PartitionKey,
+    pub(super) source_key: SourceKey,
+    pub(super) topic: String,
+    pub(super) leader_epoch: i32,
+    /// It appends nothing more.
+    pub(super) is_retired: Cell<bool>,
+    /// The local log end. `None` until it is loaded.
+    end: Cell<Option<i64>>,
+    /// Of the batch before `end`.
+    source_epoch: Cell<i32>,
+    /// The source's log start, if the next fetch begins there instead of at `end`.
+    skips_to: Cell<Option<i64>>,
+    pub(super) source_leader_epoch: Cell<i32>,
+    pub(super) source_start: Cell<i64>,
+    /// The last response had everything that the source had committed.
+    is_caught_up: Cell<bool>,
+    /// The wall clock when that was last true.
+    current_as_of_ms: Cell<i64>,
+    unacknowledged: Cell<Option<(Appended, Level)>>,
+    /// In a row.
+    pub(super) faults: Cell<u32>,
+}
+
+impl<I: Io> Cursor<I> {
+    pub(super) fn new(
+        source: Rc<Source<I>>,
+        key: PartitionKey,
+        source_id: TopicId,
+        partition: &Partition<I>,
+    ) -> Self {
+        Cursor {
+            source,
+            key,
+            source_key: (source_id, key.partition),
+            topic: partition.identity().topic.to_string(),
+            leader_epoch: partition.leader_epoch(),
+            is_retired: Cell::new(false),
+            end: Cell::new(None),
+            source_epoch: Cell::new(UNKNOWN_EPOCH),
+            skips_to: Cell::new(None),
+            source_leader_epoch: Cell::new(UNKNOWN_EPOCH),
+            source_start: Cell::new(0),
+            is_caught_up: Cell::new(false),
+            current_as_of_ms: Cell::new(0),
+            unacknowledged: Cell::new(None),
+            faults: Cell::new(0),
+        }
+    }
+
+    pub(super) fn position(&self) -> i64 {
+        self.skips_to.get().or(self.end.get()).unwrap_or(0)
+    }
+
+    pub(super) fn source_epoch(&self) -> i32 {
+        self.source_epoch.get()
+    }
+
+    /// The partition, if it may take the mirror's records. The conditions are those of `acks=all`.
+    fn writable(&self) -> Result<Writable<I>, Setback> {
+        let partitions = &self.source.shard.partitions;
+        let route = partitions
+            .topic_with_id(self.key.topic)
+            .ok_or(Setback::Transient)?;
+        let partition = partitions
+            .held_here(self.key)
+            .map_err(|_| Setback::Transient)?;
+        let may_append = route.config.origin == Origin::Mirror
+            && !self.is_retired.get()
+            && !partitions.lease.is_revoked()
+            && route.has_enough_in_sync(self.key.partition)
+            && partition.leader_epoch() == self.leader_epoch
+            && partition.leads()
+            && !partition.is_being_cut()
+            && !partition.is_poisoned()
+            && !partition.is_stalled();
+        may_append
+            .then_some((route, partition))
+            .ok_or(Setback::Transient)
+    }
+
+    /// Takes the position from the log, unless it is known.
+    pub(super) async fn load(&self) -> Result<(), Setback> {
+        let (_, partition) = self.writable()?;
+        let end = partition.log_end();
+        if self.end.get() == Some(end.0) {
+            return Ok(());
+        }
+        let source_epoch = match end <= partition.log_start() {
+            true => UNKNOWN_EPOCH,
+            false => {
+                let read = partition
+                    .read(Offset(end.0 - 1), 1, true, Bound::LogEnd)
+                    .await;
+                let read = read.map_err(|_| Setback::Transient)?;
+                let header = Vec::from_iter(
+                    read.slices
+                        .iter()
+                        .flat_map(|it| it.iter().copied())
+                        .take(BATCH_HEADER_BYTES),
+                );
+                BatchHeader::parse(header.first_chunk().ok_or(Setback::Transient)?).base_sequence
+            }
+        };
+        self.end.set(Some(end.0));
+        self.source_epoch.set(source_epoch);
+        self.skips_to.set(None);
+        self.unacknowledged.set(None);
+        Ok(())
+    }
+
+    /// The source's log start when the copy began.
+    fn first_offset(&self) -> i64 {
+        let stored = self.source.shard.with_image(|image| {
+            let topic = image.mirrors.topics.get(&self.key.topic)?;
+            topic
+                .first_offsets
+                .get(&self.key.partition.unsigned_abs())
+                .copied()
+        });
+        stored.unwrap_or(0)
+    }
+
+    /// Decides about a position that the source has called out of range.
+    pub(super) fn find_place(&self, source_start: i64) -> Result<(), Setback> {
+        let end = self.end.get().ok_or(Setback::Transient)?;
+        if source_start <= end {
+            self.skips_to.set(None);
+            return Err(Setback::Fault(StopReason::Truncated));
+        }
+        if source_start > self.first_offset()
+            && self.source.with_record(|it| it.skips_expired) != Some(true)
+        {
+            return Err(Setback::Fault(StopReason::Expired));
+        }
+        if !batches::is_reachable(end, source_start) {
+            return Err(Setback::Fault(StopReason::InvalidBatch));
+        }
+        self.skips_to.set(Some(source_start));
+        Ok(())
+    }
+
+    /// The source checks the last fetched epoch on every fetch, and so reports a truncation (KIP-595).
+    pub(super) fn request(&self, bytes_max: i32) -> FetchPartition {
+        FetchPartition {
+            partition: self.key.partition,
+            current_leader_epoch: self.source_leader_epoch.get(),
+            fetch_offset: self.position(),
+            last_fetched_epoch: match self.skips_to.get() {
+                Some(_) => UNKNOWN_EPOCH,
+                None => self.source_epoch.get().max(UNKNOWN_EPOCH),
+            },
+            partition_max_bytes: bytes_max,
+            ..Default::default()
+        }
+    }
+
+    /// The source had nothing new for this partition at that time, unless it has said so.
+    pub(super) fn note_quiet_until(&self, wall_clock_ms: i64) {
+        if self.is_caught_up.take() {
+            self.current_as_of_ms.update(|it| it.max(wall_clock_ms));
+        }
+    }
+
+    /// Appends what the response has. It first waits for the previous appends, until `deadline`, so that followers keep up.
+    pub(super) async fn take(
+        &self,
+        data: &PartitionData<'_>,
+        decompressor: &mut Decompressor,
+        deadline: Instant,
+    ) -> Result<(), Setback> {
+        match ErrorCode::from_i16(data.error_code) {
+            Some(ErrorCode::None) if data.diverging_epoch.end_offset >= 0 => {
+                return Err(Setback::Fault(StopReason::Truncated));
+            }
+            Some(ErrorCode::None) => {}
+            Some(ErrorCode::OffsetOutOfRange) => return Err(Setback::OutOfRange),
+            Some(ErrorCode::TopicAuthorizationFailed) => {
+                return Err(Setback::Fault(StopReason::Denied));
+            }
+            Some(ErrorCode::CorruptMessage) => {
+                return Err(Setback::Fault(StopReason::InvalidBatch));
+            }
+            _ => return Err(Setback::Transient),
+        }
+        if data.records.is_some_and(|it| !it.is_empty()) {
+            self.wait_for_replicas(deadline).await?;
+            self.append_all(data, decompressor).await?;
+        } else if let Some(start) = self.skips_to.get().filter(|it| *it == data.high_watermark) {
+            // Only an empty log is known to start between two batches.
+            self.skip(start, UNKNOWN_EPOCH).await?;
+        }
+        if self.skips_to.get().is_none() {
+            self.source_start
+                .set(data.log_start_offset.min(self.position()));
+            self.is_caught_up
+                .set(self.position() >= data.last_stable_offset);
+        }
+        self.faults.set(0);
+        Ok(())
+    }
+
+    async fn wait_for_replicas(&self, deadline: Instant) -> Result<(), Setback> {
+        let (io, (_, partition)) = (&self.source.shard.io, self.writable()?);
+        let Some((appended, level)) = self.unacknowledged.get() else {
+            return Ok(());
+        };
+        let acks = partition.acks();
+        let reached =
+            select::until(io, deadline, acks.wait_until(&appended, level, deadline)).await;
+        reached.and_then(Result::ok).ok_or(Setback::Transient)
+    }
+
+    async fn append_all(
+        &self,
+        data: &PartitionData<'_>,
+        decompressor: &mut Decompressor,
+    ) -> Result<(), Setback> {
+        let may_miss_tombstones = self.may_miss_tombstones()?;
+        let (mut walk, mut pace) = (Walk::new(data, self.position()), Pace::default());
+        // The end and the source epoch of the dropped batches that have no filler yet.
+        let mut dropped = None;
+        let outcome = loop {
+            let fetched = match walk.next() {
+                Ok(Some(fetched)) if fetched.is_cleaned && may_miss_tombstones => {
+                    break Err(StopReason::TombstonesMissed);
+                }
+                Ok(Some(fetched)) => fetched,
+                other => break other.map(drop),
+            };
+            pace.steps(1 + fetched.batch.bytes.len() / 1024).await;
+            let (Range { start, end }, epoch) = (fetched.offsets(), fetched.source_epoch());
+            if self.skips_to.get().is_some() {
+                self.skip(start, epoch).await?;
+            }
+            if !fetched.is_kept {
+                dropped = Some((end, epoch));
+                continue;
+            }
+            if start < dropped.map_or(self.position(), |(end, _)| end) {
+                break Err(StopReason::Truncated);
+            }
+            if !batches::has_valid_records(decompressor, &fetched.batch).await {
+                break Err(StopReason::InvalidBatch);
+            }
+            self.fill(start, epoch).await?;
+            self.append(&batches::copy_of(&fetched, self.leader_epoch))
+                .await?;
+            dropped = None;
+        };
+        if let Some((end, epoch)) = dropped {
+            self.fill(end, epoch).await?;
+        }
+        outcome.map_err(Setback::Fault)
+    }
+
+    /// Whether the source may have removed a tombstone for a record that the copy has.
+    fn may_miss_tombstones(&self) -> Result<bool, Setback> {
+        let (shard, (route, partition)) = (&self.source.shard, self.writable()?);
+        let now_ms = shard.io.wall_clock_ms();
+        if self.skips_to.get().is_some() || partition.log_end() <= partition.earliest_offset() {
+            self.current_as_of_ms.set(now_ms);
+        }
+        Ok(route.config.compaction.is_some_and(|compaction| {
+            let stored = shard.with_image(|image| {
+                image
+                    .mirrors
+                    .topics
+                    .get(&self.key.topic)
+                    .map(|it| it.current_as_of_ms)
+            });
+            let as_of_ms = self.current_as_of_ms.get().max(stored.unwrap_or(0));
+            now_ms > as_of_ms.saturating_add_unsigned(compaction.delete_retention_ms)
+        }))
+    }
+
+    /// Fills the offsets below the source's first batch.
+    async fn skip(&self, to: i64, source_epoch: i32) -> Result<(), Setback> {
+        let from = self
+            .end
+            .get()
+            .ok_or(Setback::Transient)?
+            .max(self.first_offset());
+        self.fill(to, source_epoch).await?;
+        if from < to {
+            self.source
+                .metrics()
+                .skipped_offsets
+                .inc_by(from.abs_diff(to));
+            let (mirror, topic, partition) = (&self.source.name, &self.topic, self.key.partition);
+            tracing::warn!(
+                mirror,
+                topic,
+                partition,
+                from,
+                to,
+                "skipped records that the source deleted before they were copied"
+            );
+        }
+        self.skips_to.set(None);
+        Ok(())
+    }
+
+    async fn fill(&self, to: i64, source_epoch: i32) -> Result<(), Setback> {
+        while let Some(from) = self.end.get().filter(|it| *it < to) {
+            let bytes = batches::first_filler(from..to, self.leader_epoch, source_epoch).to_bytes();
+            let filler = Batch::first(&Records::from_slice(&bytes));
+            self.append(&filler.map_err(|_| Setback::Fault(StopReason::InvalidBatch))?)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// The log refuses a batch that does not begin at its end.
+    async fn append(&self, batch: &Batch<'_>) -> Result<(), Setback> {
+        let io = &self.source.shard.io;
+        let mut deadline = None;
+        loop {
+            let (route, partition) = self.writable()?;
+            let appended = match partition.append_mirrored(batch) {
+                Ok(appended) => appended,
+                Err(AppendError::Busy) => {
+                    let deadline = *deadline.get_or_insert_with(|| io.now().after_ms(ROOM_MS_MAX));
+                    select::until(io, deadline, partition.room(batch.bytes.len()))
+                        .await
+                        .ok_or(Setback::Transient)?;
+                    continue;
+                }
+                Err(_) => return Err(Setback::Transient),
+            };
+            self.end.set(Some(appended.next_offset.0));
+            self.source_epoch.set(batch.header.base_sequence);
+            self.unacknowledged.set(
+                partition
+                    .acks()
+                    .level_for(-1, &appended)
+                    .map(|level| (appended, level)),
+            );
+            route.metrics.bytes_in.inc_by(batch.bytes.len() as u64);
+            route
+                .metrics
+                .messages_in
+                .inc_by(batch.header.records_count.unsigned_abs().into());
+            self.source
+                .metrics()
+                .copied_bytes
+                .inc_by(batch.bytes.len() as u64);
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,567 @@
+//! A second cluster mirrors every topic of the first, while both have faults. What must hold:
+//!
+//! 1. A mirrored record has the source's offset, key, value, headers and timestamp, and no committed record is missing.
+//! 2. Only the mirror appends before the promotion, and it never appends afterwards.
+//! 3. No group's offset is ahead of the source's, and a partition stops only for a reason that the history gives.
+//! 4. The mirror changes nothing in the source. The source's own checks show that.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use control_api::calls::{Call, FetchOffsets, ImportOffsets};
+use control_api::groups::PartitionOffset;
+use control_api::ids::TopicId;
+use control_api::message::{ConfigResource, OffsetSelection};
+use control_api::mirror::{
+    ImportedOffsets, MirrorChange, MirrorDefinition, MirrorImage, StopReason,
+};
+use controlplane::command::MetaCommand;
+use dataplane::io::Io;
+use wire::messages::AnyRequest;
+use wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
+use wire::{ApiKey, Array, BatchBuilder, ErrorCode, Uuid, marker};
+
+use super::by_id::Place;
+use super::client::{Client, answer_reader};
+use super::coverage::Effect;
+use super::kinds::{Kind, Kinds};
+use super::run::start_some;
+use super::troubles::Troubles;
+use super::workload::{Habits, Work};
+use super::{Cluster, broker, host, port};
+use crate::batches::{self, Record};
+
+const NAME: &str = "standby";
+const GROUP: &str = "mirrored";
+const FETCH_VERSION: i16 = 13;
+const PATIENCE_MS: u64 = 180_000;
+const RATE_BYTES: u64 = 200_000;
+
+pub(super) struct Destination {
+    cluster: Cluster,
+    troubles: Troubles,
+    /// Without clients; the troubles need one.
+    work: Rc<Work>,
+    source_work: Rc<Work>,
+    commits: u64,
+}
+
+/// What a `read_committed` consumer gets.
+#[derive(Default)]
+struct Committed {
+    start: i64,
+    end: i64,
+    records: BTreeMap<i64, Record>,
+    aborted: u64,
+}
+
+impl Destination {
+    pub(super) fn start(source: &Cluster, source_work: &Rc<Work>) -> Destination {
+        let cluster = source.beside(11..=13);
+        cluster.control.borrow_mut().loses_one_in = source.control.borrow().loses_one_in;
+        let min = source_work.habits.in_sync_min.to_string();
+        cluster.set_configs(
+            ConfigResource::Broker(None),
+            &[
+                ("min.insync.replicas", &min),
+                ("log.segment.bytes", "1048576"),
+                ("log.cleaner.backoff.ms", "500"),
+            ],
+        );
+        let habits = Habits {
+            kinds: Kinds::NONE,
+            ..source_work.habits
+        };
+        let work = Work::new(habits, cluster.control.clone());
+        let destination = Destination {
+            cluster,
+            troubles: Troubles::default(),
+            work,
+            source_work: source_work.clone(),
+            commits: 0,
+        };
+        let definition = MirrorDefinition {
+            bootstrap: source
+                .brokers()
+                .map(|id| broker::address(port(id)).to_string())
+                .collect(),
+            replication_factor: Some(3),
+            copies_acls: true,
+            copies_quotas: true,
+            ..MirrorDefinition::default()
+        };
+        destination.change(MirrorChange::Create {
+            definition,
+            bytes_per_second: RATE_BYTES * source.draw(2),
+            skips_expired: source.draw(2) == 0,
+        });
+        destination
+    }
+
+    /// A fault here or between the clusters, and something that an operator or a client does.
+    pub(super) fn step(&mut self, source: &Cluster) {
+        self.troubles.end_due(&self.cluster);
+        start_some(&mut self.cluster, 2);
+        if source.draw(2) == 0 {
+            self.troubles.begin_beside(&mut self.cluster, &self.work);
+        }
+        match source.draw(12) {
+            0 => self.change(MirrorChange::Pause),
+            1..=4 => self.resume(),
+            5 => {
+                let ends = [source, &self.cluster]
+                    .map(|it| host(it.pick(it.brokers().collect()).unwrap()));
+                source.simulation.silence_connections(&ends[0], &ends[1]);
+            }
+            _ => self.recopy_stopped(source),
+        }
+        self.commit_at_source(source);
+        self.check_offsets(source, false);
+    }
+
+    pub(super) fn end_troubles(&mut self) {
+        self.troubles.end_all(&self.cluster);
+        self.cluster.control.borrow_mut().loses_one_in = 0;
+        self.resume();
+    }
+
+    /// The source is healthy and idle.
+    pub(super) fn finish(&mut self, source: &Cluster) {
+        let places = source.places();
+        self.wait("the copy", source, |this| {
+            places.iter().all(|place| this.has_caught_up(source, place))
+        });
+        for place in &places {
+            self.compare(source, place);
+        }
+        let Some(place) = source.pick(places.clone()) else {
+            return;
+        };
+        let copy = self.copy_of(&place).unwrap();
+        assert_eq!(
+            produce(&self.cluster, &copy),
+            Err(ErrorCode::PolicyViolation),
+            "{copy} is writable too early"
+        );
+
+        self.commit_at_source(source);
+        let copies = Vec::from_iter(BTreeSet::from_iter(
+            places.iter().map(|it| self.copy_of(it).unwrap().id),
+        ));
+        self.change(MirrorChange::Drain {
+            topics: None,
+            ignores_groups: false,
+        });
+        let victim = self.cluster.pick(self.cluster.brokers().collect()).unwrap();
+        source.pass(source.draw(3_000));
+        self.cluster
+            .crash(victim, crate::sim::CrashKind::ProcessKilled);
+        self.wait("the promotion", source, |this| {
+            copies.iter().all(|id| !this.mirrors().is_read_only(*id))
+        });
+        source
+            .coverage
+            .add(Effect::MirroredTopicPromoted, copies.len() as u64);
+        self.wait("the restart", source, |this| {
+            this.cluster
+                .brokers()
+                .all(|id| this.cluster.is_in_service(id))
+        });
+        self.check_offsets(source, true);
+
+        source.pass(1_000);
+        let end = read(&self.cluster, &copy).end;
+        assert_eq!(
+            end,
+            read(source, &place).end,
+            "{place} was promoted at another offset"
+        );
+        produce(source, &place).unwrap();
+        source.pass(3_000);
+        assert_eq!(
+            read(&self.cluster, &copy).end,
+            end,
+            "{place} was mirrored after its promotion"
+        );
+        assert!(produce(&self.cluster, &copy).unwrap() >= end);
+    }
+
+    fn wait(&mut self, what: &str, source: &Cluster, is_done: impl Fn(&Self) -> bool) {
+        let deadline = source.clients.now().after_ms(PATIENCE_MS);
+        while !is_done(self) {
+            assert!(
+                source.clients.now() < deadline,
+                "{what} does not end: {:?}",
+                self.mirrors()
+            );
+            start_some(&mut self.cluster, 1);
+            source.pass(500);
+            // The source has every record, so an election that loses some here does no harm.
+            if self
+                .cluster
+                .brokers()
+                .all(|id| self.cluster.is_in_service(id))
+                && source.draw(10) == 0
+            {
+                self.cluster
+                    .control
+                    .borrow_mut()
+                    .propose(&MetaCommand::ElectLeaders {
+                        partitions: None,
+                        unclean: true,
+                    });
+            }
+            self.recopy_stopped(source);
+        }
+    }
+
+    fn change(&self, change: MirrorChange) {
+        self.cluster
+            .control
+            .borrow_mut()
+            .propose(&MetaCommand::ChangeMirror {
+                name: NAME.to_owned(),
+                change,
+            });
+    }
+
+    fn resume(&self) {
+        self.change(MirrorChange::Resume {
+            bytes_per_second: None,
+            skips_expired: None,
+        });
+    }
+
+    fn mirrors(&self) -> MirrorImage {
+        self.cluster.control.borrow().image().mirrors.clone()
+    }
+
+    fn copy_of(&self, place: &Place) -> Option<Place> {
+        let id = *self
+            .mirrors()
+            .topics
+            .iter()
+            .find(|(_, it)| it.source_id == place.id)?
+            .0;
+        Some(Place {
+            id,
+            ..place.clone()
+        })
+        .filter(|it| self.cluster.partition(it).is_some())
+    }
+
+    /// Checks the reason of each stop, and deletes the topic, so that it is copied again.
+    fn recopy_stopped(&self, source: &Cluster) {
+        let kinds = self.source_work.habits.kinds;
+        for (id, record) in self
+            .mirrors()
+            .topics
+            .iter()
+            .filter(|(_, it)| !it.stopped.is_empty())
+        {
+            let exists = source
+                .control
+                .borrow()
+                .image()
+                .topics
+                .contains_key(&record.source_id);
+            for (number, reason) in &record.stopped {
+                let place = source
+                    .places()
+                    .into_iter()
+                    .find(|it| it.id == record.source_id && it.partition == *number as i32);
+                let may = |all: &[Kind]| all.iter().any(|kind| kinds.has(*kind));
+                let is_explained = match reason {
+                    _ if !exists => true,
+                    StopReason::Truncated => {
+                        place.is_some_and(|it| !self.source_work.is_intact(&it))
+                    }
+                    StopReason::Expired => may(&[
+                        Kind::Retention,
+                        Kind::Recycling,
+                        Kind::DeleteRecords,
+                        Kind::Compaction,
+                        Kind::Tiering,
+                    ]),
+                    StopReason::TombstonesMissed => may(&[Kind::Compaction]),
+                    StopReason::InvalidBatch => may(&[
+                        Kind::BitFlip,
+                        Kind::MissingFile,
+                        Kind::Journal,
+                        Kind::Tiering,
+                    ]),
+                    _ => false,
+                };
+                assert!(
+                    is_explained,
+                    "the mirror stopped partition {number} for no reason: {record:?}"
+                );
+            }
+            tracing::debug!(?record, "copying a topic again");
+            self.cluster
+                .control
+                .borrow_mut()
+                .propose(&MetaCommand::DeleteTopics(vec![*id]));
+            source.coverage.count(Effect::MirroredTopicRecopied);
+        }
+    }
+
+    fn has_caught_up(&self, source: &Cluster, place: &Place) -> bool {
+        let Some(copy) = self.copy_of(place) else {
+            return false;
+        };
+        let [theirs, ours] = [(source, place), (&self.cluster, &copy)].map(|(cluster, place)| {
+            let leader = super::stored::replica(cluster, cluster.partition(place)?.leader?, place)?;
+            Some((leader.earliest_offset(), leader.high_watermark()))
+        });
+        theirs.is_some() && theirs == ours
+    }
+
+    fn compare(&self, source: &Cluster, place: &Place) {
+        let (ours, theirs) = (
+            read(&self.cluster, &self.copy_of(place).unwrap()),
+            read(source, place),
+        );
+        assert_eq!(ours.end, theirs.end, "{place}");
+        assert!(
+            ours.start <= theirs.start,
+            "the copy of {place} starts at {}, not {}",
+            ours.start,
+            theirs.start
+        );
+        let content = |it: &Record| {
+            (
+                it.offset,
+                it.timestamp,
+                it.key.clone(),
+                it.value.clone(),
+                it.headers.clone(),
+            )
+        };
+        let [copied, original] = [&ours, &theirs]
+            .map(|it| Vec::from_iter(it.records.range(theirs.start..).map(|(_, it)| content(it))));
+        if self.source_work.records.may_be_compacted(place) {
+            // Each side cleans at its own pace.
+            let [copied, original] = [copied, original].map(|records| {
+                let mut latest =
+                    BTreeMap::from_iter(records.into_iter().map(|it| (it.2.clone(), it)));
+                latest.retain(|key, it| key.is_some() && it.3.is_some());
+                latest
+            });
+            assert!(
+                copied == original,
+                "the copy of {place} has other latest values"
+            );
+        } else {
+            let first = copied
+                .iter()
+                .zip(&original)
+                .find(|(a, b)| a != b)
+                .map(|(a, b)| (a.0, b.0));
+            assert!(
+                copied == original,
+                "the copy of {place} has {} records, not {}; offsets {first:?} differ",
+                copied.len(),
+                original.len()
+            );
+        }
+        source
+            .coverage
+            .add(Effect::MirroredRecordCompared, ours.records.len() as u64);
+        source
+            .coverage
+            .add(Effect::MirroredAbortSkipped, theirs.aborted);
+    }
+
+    /// The group's offsets only rise, and lie beyond the end of short logs.
+    fn commit_at_source(&mut self, source: &Cluster) {
+        self.commits += 1;
+        let offset = |place: Place| PartitionOffset {
+            topic: place.id,
+            partition: place.partition as u32,
+            offset: 5 * self.commits as i64,
+            leader_epoch: 99,
+            metadata: self.commits.to_string(),
+            timestamp_ms: source.clients.wall_clock_ms(),
+            retention_ms: -1,
+        };
+        let offsets = source.places().into_iter().map(offset).collect();
+        call(
+            source,
+            ImportOffsets(vec![ImportedOffsets {
+                group: GROUP.to_owned(),
+                sequence: self.commits,
+                removed: Vec::new(),
+                offsets,
+            }]),
+        );
+    }
+
+    fn check_offsets(&self, source: &Cluster, is_promoted: bool) {
+        let which = OffsetSelection::All;
+        let offsets = call(
+            &self.cluster,
+            FetchOffsets {
+                group: GROUP.to_owned(),
+                which,
+            },
+        )
+        .unwrap_or_default();
+        let offsets: BTreeMap<(TopicId, u32), _> = offsets
+            .into_iter()
+            .map(|it| ((it.topic, it.partition), it))
+            .collect();
+        let committed = 5 * self.commits as i64;
+        assert!(
+            offsets
+                .values()
+                .all(|it| it.offset <= committed && it.leader_epoch == -1),
+            "{offsets:?}"
+        );
+        for place in source.places().iter().filter(|_| is_promoted) {
+            let copy = self.copy_of(place).unwrap();
+            let found = offsets
+                .get(&(copy.id, copy.partition as u32))
+                .map(|it| (it.offset, it.metadata.clone()));
+            assert_eq!(
+                found,
+                Some((
+                    committed.min(read(&self.cluster, &copy).end),
+                    self.commits.to_string()
+                )),
+                "{place}"
+            );
+        }
+    }
+}
+
+/// `None` while the controllers have no majority.
+fn call<C: Call>(cluster: &Cluster, call: C) -> Option<C::Reply> {
+    let (request, decoder) = call.prepare();
+    let response = cluster
+        .control
+        .borrow_mut()
+        .answer(request, cluster.clients.now());
+    decoder.decode(response.ok()?).ok()
+}
+
+/// Asks the leader until `request` has a result.
+fn ask<T>(
+    cluster: &Cluster,
+    place: &Place,
+    request: impl AsyncFn(&mut Client, i32) -> Option<T>,
+) -> T {
+    let (mut customer, deadline) = (
+        cluster.customer(),
+        cluster.clients.now().after_ms(PATIENCE_MS),
+    );
+    loop {
+        if let Some(result) = cluster.run(customer.ask_leader(place, async |client, leader| {
+            request(client, leader.epoch).await
+        })) {
+            return result;
+        }
+        assert!(cluster.clients.now() < deadline, "{place} is not served");
+        customer.forget(place);
+        cluster.pass(100);
+    }
+}
+
+fn produce(cluster: &Cluster, place: &Place) -> Result<i64, ErrorCode> {
+    let now_ms = cluster.clients.wall_clock_ms();
+    let batch = BatchBuilder::new(now_ms)
+        .record(now_ms, Some(b"last"), Some(b"0:0:"), &[])
+        .build();
+    ask(cluster, place, async |client, _| {
+        match client.produce_to(place, &batch).await? {
+            (ErrorCode::None, offset) => Some(Ok(offset)),
+            (error @ ErrorCode::PolicyViolation, _) => Some(Err(error)),
+            _ => None,
+        }
+    })
+}
+
+fn read(cluster: &Cluster, place: &Place) -> Committed {
+    ask(cluster, place, async |client, epoch| {
+        let (start, end) = (
+            client.start_of(place, epoch).await?,
+            client.end_of(place, epoch).await?,
+        );
+        let (mut all, mut position) = (
+            Committed {
+                start,
+                end,
+                ..Committed::default()
+            },
+            start,
+        );
+        while position < end {
+            position = fetch(client, place, position, &mut all)
+                .await
+                .filter(|next| *next > position)?;
+        }
+        Some(all)
+    })
+}
+
+/// Returns the next offset.
+async fn fetch(
+    client: &mut Client,
+    place: &Place,
+    fetch_offset: i64,
+    all: &mut Committed,
+) -> Option<i64> {
+    let partitions = [FetchPartition {
+        partition: place.partition,
+        fetch_offset,
+        partition_max_bytes: 200_000,
+        ..Default::default()
+    }];
+    let topics = [FetchTopic {
+        topic_id: Uuid(place.id.0),
+        partitions: Array::from(&partitions),
+        ..Default::default()
+    }];
+    let request = FetchRequest {
+        max_wait_ms: 500,
+        min_bytes: 1,
+        isolation_level: 1,
+        topics: Array::from(&topics),
+        ..Default::default()
+    };
+    let answer = client
+        .exchange(AnyRequest::Fetch(request), FETCH_VERSION)
+        .await?;
+    let response = FetchResponse::decode(
+        &mut answer_reader(&answer, ApiKey::Fetch, FETCH_VERSION),
+        FETCH_VERSION,
+    )
+    .unwrap();
+    let data = response.responses.iter().next()?.partitions.iter().next()?;
+    let mut aborted = Vec::from_iter(
+        data.aborted_transactions
+            .iter()
+            .flatten()
+            .map(|it| (it.producer_id, it.first_offset)),
+    );
+    let mut next = None;
+    for batch in data.records?.batches().map_while(Result::ok) {
+        let header = &batch.header;
+        let covers = |(producer, first): &(i64, i64)| {
+            *producer == header.producer_id && *first <= header.last_offset()
+        };
+        if header.attributes.is_control() {
+            let is_abort = marker::decode(&batch.records.to_vec()).is_some_and(|it| !it.commit);
+            aborted.retain(|it| !(is_abort && covers(it)));
+        } else if header.attributes.is_transactional() && aborted.iter().any(covers) {
+            all.aborted += 1;
+        } else {
+            let records = batches::decode(&batch)
+                .into_iter()
+                .filter(|it| it.offset >= fetch_offset);
+            all.records.extend(records.map(|it| (it.offset, it)));
+        }
+        next = Some(header.last_offset() + 1);
+    }
+    next
+}

@@ -1,0 +1,31 @@
+//! A mirror between two simulated clusters. `cluster/mirror.rs` has the invariants.
+
+use millrace_tests::cluster::coverage::Effect;
+use millrace_tests::cluster::kinds::{Kind, Kinds};
+use millrace_tests::cluster::run::{Length, run_with};
+use millrace_tests::sweep::for_each_seed;
+
+const LENGTH: Length = Length::Steps(20);
+const MIRROR: Kinds = Kinds::NONE.with(Kind::Mirror);
+
+#[test]
+fn a_mirror_has_every_committed_record_under_all_faults() {
+    for_each_seed(4, |seed| {
+        run_with(seed, LENGTH, 3, Kinds::ALL.draw(seed).union(MIRROR));
+    });
+}
+
+#[test]
+fn a_history_skips_aborted_records_and_promotes_and_repeats_exactly() {
+    let kinds = MIRROR.with(Kind::Transactions);
+    let outcome = run_with(1, LENGTH, 3, kinds);
+    let counts = outcome.coverage.counts();
+    for effect in [
+        Effect::MirroredRecordCompared,
+        Effect::MirroredAbortSkipped,
+        Effect::MirroredTopicPromoted,
+    ] {
+        assert!(counts.contains_key(&effect), "{effect:?}");
+    }
+    assert_eq!(outcome, run_with(1, LENGTH, 3, kinds));
+}
