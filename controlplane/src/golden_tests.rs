@@ -16,17 +16,19 @@ use crate::testing::TestDirectory;
 use control_api::codec::{self, CodecError, Format};
 use control_api::level::Level;
 use control_api::message::{ControlError, Request, Response};
+use quorum::quorum_changes;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::fs;
 use std::path::{Path, PathBuf};
 use values::{
     events, group_config_change, group_event, image, image_with_groups, meta_commands, meta_state,
-    offsets_commands, offsets_image, quorum_changes, requests, responses, updates,
+    offsets_commands, offsets_image, requests, responses, updates,
 };
 
 mod balancing;
 mod mirror;
+mod quorum;
 mod recovery;
 mod replica_health;
 mod replica_state;

@@ -667,35 +667,3 @@ pub(super) fn offsets_image() -> OffsetsImage {
     state.apply(&OffsetsCommand::ChangeGroups(group_changes()));
     state.to_image()
 }
-
-/// Each with its file.
-pub(super) fn quorum_changes() -> Vec<(String, QuorumChange)> {
-    let changes = [
-        (
-            "Add",
-            QuorumChange::Add {
-                node: 4,
-                disk: None,
-                address: text("four:9093"),
-            },
-        ),
-        (
-            "Remove",
-            QuorumChange::Remove {
-                node: 4,
-                disk: Some(0xabc),
-            },
-        ),
-        (
-            "Move",
-            QuorumChange::Move {
-                node: 4,
-                disk: 0xabc,
-                address: text("four:9094"),
-            },
-        ),
-        ("Transfer", QuorumChange::Transfer { node: 4 }),
-    ];
-    let file = |name: &str| format!("request-ChangeQuorum-{name}.1");
-    changes.map(|(name, change)| (file(name), change)).into()
-}

@@ -1,20 +1,16 @@
 //! The brokers' recent failures. They are kept only in the leader's memory.
 
+use super::reports::Failures;
 use super::{Backend, Handlers, RaftGroup};
 use control_api::calls::{DescribeFailures, Handler, Outcome, ReportFailure};
 use control_api::failures::FailureKind;
-use control_api::ids::BrokerId;
 use control_api::message::ControlError;
-use std::collections::BTreeMap;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Longer than a broker waits for a response, so that a store which hangs is shown without a break.
 const SHOWN_FOR: Duration = Duration::from_secs(90);
 const TEXT_CHARS_MAX: usize = 600;
-
-/// Each broker's last failure of each kind, and when it was reported.
-pub(super) type Failures = BTreeMap<(FailureKind, BrokerId), (Duration, String)>;
 
 impl<B: Backend> Handler<ReportFailure> for Handlers<B> {
     async fn handle(&self, call: ReportFailure) -> Outcome<ReportFailure> {

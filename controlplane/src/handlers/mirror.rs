@@ -1,5 +1,6 @@
 //! Mirrors. Their reports are kept only in the leader's memory.
 
+use super::reports::{MirrorReports, Received};
 use super::{Backend, Handlers, RaftGroup};
 use crate::command::{MetaCommand, OffsetsCommand};
 use crate::{admission, proposal};
@@ -10,21 +11,13 @@ use control_api::calls::{
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::mirror::{
-    ImportedOffsets, Mirror, MirrorChange, MirrorReport, MirrorStatus, MirroredTopic,
-    MirroredTopicStatus, NewMirroredTopic,
+    ImportedOffsets, Mirror, MirrorChange, MirrorStatus, MirroredTopic, MirroredTopicStatus,
+    NewMirroredTopic,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 use tracing::{info, warn};
-
-pub(super) type Reports = BTreeMap<String, Received>;
-
-pub(super) struct Received {
-    report: MirrorReport,
-    at: Duration,
-    progress_at: Duration,
-}
 
 impl<B: Backend> Handler<ChangeMirror> for Handlers<B> {
     async fn handle(&self, ChangeMirror { name, change }: ChangeMirror) -> Outcome<ChangeMirror> {
@@ -170,7 +163,7 @@ fn describe_topic(
 }
 
 impl<B: Backend> Handlers<B> {
-    fn mirror_reports(&self) -> MutexGuard<'_, Reports> {
+    fn mirror_reports(&self) -> MutexGuard<'_, MirrorReports> {
         self.0
             .state()
             .mirror_reports

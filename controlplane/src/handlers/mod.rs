@@ -11,6 +11,7 @@ pub(crate) mod metrics;
 mod mirror;
 mod offsets;
 mod partitions;
+mod reports;
 mod security;
 mod share;
 mod tiering;
@@ -132,8 +133,8 @@ pub struct HandlerState {
     config: HandlerConfig,
     sessions: Mutex<Sessions>,
     monitor: Mutex<Monitor>,
-    failures: Mutex<failures::Failures>,
-    mirror_reports: Mutex<mirror::Reports>,
+    failures: Mutex<reports::Failures>,
+    mirror_reports: Mutex<reports::MirrorReports>,
     offset_changes: Mutex<ChangeTracker>,
     pub(crate) log_ends: Arc<LogEnds>,
     pub(crate) metrics: HandlerMetrics,
