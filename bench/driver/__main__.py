@@ -8,13 +8,14 @@ from driver.suites.balancing import Balancing
 from driver.suites.base import Suite
 from driver.suites.compaction import Compaction
 from driver.suites.keyed import Keyed
+from driver.suites.mirror import Mirror
 from driver.suites.security import Security
 from driver.suites.share import Share
 from driver.suites.table import Table
 from driver.suites.tiering import Tiering
 from driver.suites.transactions import Transactions
 
-SUITES: list[type[Suite]] = [Table, Keyed, AgainstKafka, Compaction, Security, Transactions, Balancing, Tiering, Share]
+SUITES: list[type[Suite]] = [Table, Keyed, AgainstKafka, Compaction, Security, Transactions, Balancing, Tiering, Share, Mirror]
 
 
 def suite_of(arguments: list[str]) -> Suite:

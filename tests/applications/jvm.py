@@ -3,7 +3,7 @@
 import contextlib
 import hashlib
 import subprocess
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -47,10 +47,12 @@ def write_properties(path: Path, properties: Mapping[str, object]) -> Path:
 
 
 @contextlib.contextmanager
-def running(profile: str, log: Path, main_class: str, *arguments: str | Path) -> Iterator[Program]:
+def running(
+    profile: str, log: Path, main_class: str, *arguments: str | Path, options: Sequence[str] = (*OPTIONS, "-Xmx384m")
+) -> Iterator[Program]:
     """Runs a program in the directory of its log. Leaving the block kills it with SIGKILL."""
     # RocksDB unpacks its native library into the temporary directory, and a killed JVM does not remove it.
-    options = [*OPTIONS, "-Xmx384m", f"-Djava.io.tmpdir={log.parent}", "-Dorg.slf4j.simpleLogger.showDateTime=true"]
+    options = [*options, f"-Djava.io.tmpdir={log.parent}", "-Dorg.slf4j.simpleLogger.showDateTime=true"]
     command = ["java", *options, "-cp", f"{libraries(profile)}/*:.", main_class, *map(str, arguments)]
     with log.open("wb") as output:
         process = subprocess.Popen(command, cwd=log.parent, stdin=subprocess.DEVNULL, stdout=output, stderr=output)

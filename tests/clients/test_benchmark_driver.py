@@ -10,7 +10,7 @@ from xml.etree import ElementTree
 import pytest
 from cluster import ROOT, SCRIPTS
 
-sys.path[:0] = [str(ROOT / "bench"), str(ROOT / "tests/conformance")]
+sys.path[:0] = [str(ROOT / "bench"), str(ROOT / "tests/conformance"), str(ROOT / "tests")]
 
 from driver import disk, host, ratios, rounds, warm_up, workloads  # noqa: E402
 from driver.__main__ import suite_of  # noqa: E402

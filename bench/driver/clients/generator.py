@@ -24,7 +24,8 @@ def program() -> Path:
 def run(bootstrap: str, topic: str, pids: list[int], *arguments: object) -> Run:
     """Returns the report also of a run that ended early; its `error` then says why."""
     with tempfile.NamedTemporaryFile() as file:
-        command = [program(), *arguments, "--bootstrap", bootstrap, "--topic", topic, "--create=false", "--json", file.name]
+        command = [program(), *arguments, "--bootstrap", bootstrap, "--topic", topic, "--json", file.name]
+        command += [] if arguments[0] == "consume" else ["--create=false"]
         command += ["--pid", ",".join(map(str, pids))] if pids else []
         done = subprocess.run(list(map(str, command)), capture_output=True, text=True, check=False)
         report: Run = json.loads(file.read() or "{}")
