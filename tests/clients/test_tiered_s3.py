@@ -124,8 +124,9 @@ def test_three_brokers_take_five_times_their_disks_under_kills_and_an_outage(clu
     for name, reader in readers.items():
         lines = reader(cluster.bootstrap, TOPIC, [Read(0, end, LARGE_FETCH_BYTES)])
         for offset in range(end):
-            is_same = next(lines) == line_of(offset, *record(offset))
-            assert is_same, f"{name} read something else at offset {offset}"
+            line = next(lines)
+            is_same = line == line_of(offset, *record(offset))
+            assert is_same, f"{name} read something else at offset {offset}: {line!r:.200}"
         assert list(lines) == [END]
     assert cluster.total("millrace_tiered_gaps_total") == 0
 
