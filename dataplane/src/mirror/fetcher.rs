@@ -30,7 +30,7 @@ const THROTTLE_MS_MAX: i32 = 30_000;
 /// How long one response waits for the local replicas.
 const REPLICAS_MS_MAX: u64 = 1_000;
 const FETCH_BYTES_MIN: u64 = 16 << 10;
-/// A pause is taken in steps of this length, so that a new limit applies soon.
+/// The longest single sleep while throttled, so that a new rate limit applies soon.
 const PAUSE_STEP_MS: u64 = 500;
 
 /// Between the copier and its fetchers.

@@ -50,7 +50,7 @@ struct Coordinator<I: Io> {
     stopped: [Share; StopReason::VALUES.len()],
 }
 
-/// One mirror's part of a gauge. It is taken out when this is dropped.
+/// One mirror's contribution to a gauge, which is subtracted on drop.
 struct Share(IntGauge, i64);
 
 impl Share {
