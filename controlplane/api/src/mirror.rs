@@ -1,7 +1,7 @@
 //! Mirrors: copies of another cluster's topics at the same offsets. `docs/internals/mirror.md` has the design.
 
 use crate::groups::{Authority, PartitionOffset};
-use crate::ids::TopicId;
+use crate::ids::{LeaderEpoch, TopicId};
 use crate::map::Map;
 use crate::message::{NewPartitions, NewTopic};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -83,6 +83,26 @@ pub struct MirroredTopic {
     pub stopped: BTreeMap<u32, StopReason>,
     /// For a compacted topic: the copy has what the source had at this time, or began then.
     pub current_as_of_ms: i64,
+    /// For partitions whose last batch was deleted at some time.
+    pub last_epochs: BTreeMap<u32, LastEpoch>,
+}
+
+/// What a deleted batch said about its source.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LastEpoch {
+    /// The offset after the batch.
+    pub end: i64,
+    /// Encoded as in the batch.
+    pub source_epoch: i32,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EmptiedPartition {
+    pub topic: TopicId,
+    pub partition: u32,
+    /// Only the current leader is heard, so every later leader has the entry in its metadata.
+    pub leader_epoch: LeaderEpoch,
+    pub last: LastEpoch,
 }
 
 impl MirroredTopic {
@@ -225,6 +245,8 @@ pub enum MirrorChange {
         added: Vec<u64>,
         removed: Vec<u64>,
     },
+    /// Sorted by topic.
+    NoteEmptied(Vec<EmptiedPartition>),
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]

@@ -7,9 +7,9 @@ use control_api::ids::TopicId;
 use control_api::image::MetadataEvent;
 use control_api::message::{NewTopic, Request, Response};
 use control_api::mirror::{
-    Drain, ImportedOffsets, Mirror, MirrorChange, MirrorDefinition, MirrorFilter, MirrorReport,
-    MirrorState, MirrorStatus, MirroredTopic, MirroredTopicStatus, NewMirroredTopic, Progress,
-    StopReason,
+    Drain, ImportedOffsets, LastEpoch, Mirror, MirrorChange, MirrorDefinition, MirrorFilter,
+    MirrorReport, MirrorState, MirrorStatus, MirroredTopic, MirroredTopicStatus, NewMirroredTopic,
+    Progress, StopReason,
 };
 
 pub(super) const IMAGE: &str = "image-MetadataImage-Mirrors.3";
@@ -55,6 +55,14 @@ fn topic() -> MirroredTopic {
         first_offsets: [(1, 70)].into(),
         stopped: (0..).zip(StopReason::VALUES).collect(),
         current_as_of_ms: 1_700_000_005_000,
+        last_epochs: [(
+            1,
+            LastEpoch {
+                end: 70,
+                source_epoch: 4,
+            },
+        )]
+        .into(),
     }
 }
 

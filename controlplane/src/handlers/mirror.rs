@@ -48,6 +48,7 @@ impl<B: Backend> Handler<ChangeMirror> for Handlers<B> {
             | MirrorChange::AddPartitions(_)
             | MirrorChange::Stop(_)
             | MirrorChange::NoteCurrent(_)
+            | MirrorChange::NoteEmptied(_)
             | MirrorChange::NoteAcls { .. } => {}
         }
         Ok(())

@@ -5,7 +5,8 @@ use control_api::ids::TopicId;
 use control_api::image::MetadataEvent;
 use control_api::message::ControlError;
 use control_api::mirror::{
-    Drain, MIRRORS_MAX, Mirror, MirrorChange, MirrorState, MirroredTopic, NewMirroredTopic,
+    Drain, EmptiedPartition, MIRRORS_MAX, Mirror, MirrorChange, MirrorState, MirroredTopic,
+    NewMirroredTopic,
 };
 use std::collections::BTreeSet;
 
@@ -135,6 +136,11 @@ pub(super) fn apply(change: &mut Change, name: &str, wanted: &MirrorChange) -> O
                 });
             }
         }
+        MirrorChange::NoteEmptied(partitions) => {
+            for of_topic in partitions.chunk_by(|a, b| a.topic == b.topic) {
+                note_emptied(change, name, of_topic);
+            }
+        }
         MirrorChange::NoteAcls { added, removed } => {
             mirror.copied_acls.extend(added);
             for hash in removed {
@@ -178,9 +184,26 @@ pub(super) fn add_topic(change: &mut Change, name: &str, new: &NewMirroredTopic)
         first_offsets: new.first_offsets.clone(),
         stopped: Default::default(),
         current_as_of_ms: new.created_ms,
+        last_epochs: Default::default(),
     });
     change.push(MetadataEvent::MirroredTopicChanged { topic, record });
     Ok(())
+}
+
+fn note_emptied(change: &mut Change, name: &str, of_topic: &[EmptiedPartition]) {
+    let id = of_topic[0].topic;
+    let is_from_leader = |it: &&EmptiedPartition| {
+        let topic = change.image.topics.get(&id);
+        let partition = topic.and_then(|topic| topic.partitions.get(it.partition as usize));
+        partition.is_some_and(|partition| partition.leader_epoch == it.leader_epoch)
+    };
+    let epochs = Vec::from_iter(
+        of_topic
+            .iter()
+            .filter(is_from_leader)
+            .map(|it| (it.partition, it.last)),
+    );
+    update(change, name, id, |it| it.last_epochs.extend(epochs));
 }
 
 fn check_new(change: &Change, name: &str) -> Outcome {
@@ -237,6 +260,7 @@ fn promote(
     let is_promoted = update(change, name, id, |it| {
         it.state = MirrorState::Promoted { end_sum };
         it.stopped.clear();
+        it.last_epochs.clear();
     });
     let topic = change.image.topics.get(&id).filter(|_| is_promoted);
     mirror.promoted.extend(topic.map(|it| it.name.clone()));

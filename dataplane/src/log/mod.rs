@@ -59,7 +59,7 @@ mod write;
 pub use self::cleaner::types::{CleanError, CleanerLimits, CleaningNeed, PassStats};
 pub use self::epochs::EpochStart;
 pub use self::format::filler::trim_filler;
-pub(crate) use self::format::filler::{filler, with_payload};
+pub(crate) use self::format::filler::{filler_with_sequence, with_payload};
 pub use self::handle::Log;
 pub use self::memory::notes;
 pub use self::producers::ActiveProducer;

@@ -1,21 +1,17 @@
 //! Turns the batches of a `read_committed` fetch into those of the copy: committed records without their producer, and fillers for all
 //! other offsets. Nothing in the response is trusted.
-//!
-//! A batch without a producer has no use for its base sequence. Here that field holds the source's leader epoch, so the log itself says
-//! what a new leader must check at the source.
 
+use super::epoch::SourceEpoch;
 use crate::log::decompress::Decompressor;
 use crate::log::limits::BATCH_BYTES_MAX;
 use crate::log::record_stream::RecordStream;
-use crate::log::{filler, with_payload};
+use crate::log::{filler_with_sequence, with_payload};
 use control_api::mirror::StopReason;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use wire::messages::fetch::PartitionData;
 use wire::{Batch, BatchAttributes, BatchError, BatchHeader, Batches, Compression, marker};
 
-/// In place of a source epoch. Compaction's own fillers have it too.
-pub(super) const UNKNOWN_EPOCH: i32 = -1;
 /// Every 2^31 offsets of a gap take a segment.
 const GAP_MAX: i64 = 1 << 43;
 const OFFSET_MAX: i64 = 1 << 62;
@@ -31,8 +27,8 @@ pub(super) struct Fetched<'a> {
 }
 
 impl Fetched<'_> {
-    pub(super) fn source_epoch(&self) -> i32 {
-        self.batch.header.partition_leader_epoch.max(UNKNOWN_EPOCH)
+    pub(super) fn source_epoch(&self) -> SourceEpoch {
+        SourceEpoch::exact(self.batch.header.partition_leader_epoch)
     }
 
     pub(super) fn offsets(&self) -> Range<i64> {
@@ -151,7 +147,7 @@ pub(super) fn copy_of<'a>(fetched: &Fetched<'a>, leader_epoch: i32) -> Batch<'a>
         attributes: BatchAttributes(source.attributes.0 & !TRANSACTIONAL),
         producer_id: -1,
         producer_epoch: -1,
-        base_sequence: fetched.source_epoch(),
+        base_sequence: fetched.source_epoch().encode(),
         ..source
     };
     let codec = source.attributes.compression().unwrap_or(Compression::None);
@@ -170,14 +166,10 @@ pub(super) fn copy_of<'a>(fetched: &Fetched<'a>, leader_epoch: i32) -> Batch<'a>
 pub(super) fn first_filler(
     offsets: Range<i64>,
     leader_epoch: i32,
-    source_epoch: i32,
+    source_epoch: SourceEpoch,
 ) -> BatchHeader {
     let end = offsets.end.min(offsets.start + i64::from(i32::MAX));
-    let header = BatchHeader {
-        base_sequence: source_epoch,
-        ..filler(offsets.start..end, leader_epoch)
-    };
-    with_payload(header, Compression::None, &[])
+    filler_with_sequence(offsets.start..end, leader_epoch, source_epoch.encode())
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use super::cursor::{Cursor, Setback};
 use super::fetcher::{self, Exchange, Inbox};
+use super::log_start;
 use super::source::Source;
 use crate::io::{Instant, Io};
 use crate::partition::routes::PartitionKey;
@@ -56,7 +57,7 @@ pub(super) async fn run<I: Io>(source: Rc<Source<I>>) {
     source
         .shard
         .io
-        .spawn(follow_log_starts(source.clone(), exchange.clone()));
+        .spawn(log_start::follow(source.clone(), exchange.clone()));
     let mut copier = Copier {
         source: source.clone(),
         exchange,
@@ -378,31 +379,4 @@ fn find_leader<'a, I: Io>(metadata: &'a Metadata, cursor: &Cursor<I>) -> Result<
     metadata
         .leader(&cursor.topic, cursor.key.partition)
         .map_err(|_| Setback::Transient)
-}
-
-/// Deletes what the source has deleted. It is a task of its own, because each deletion waits for the disk.
-async fn follow_log_starts<I: Io>(source: Rc<Source<I>>, exchange: Rc<Exchange<I>>) {
-    let (partitions, io) = (&source.shard.partitions, &source.shard.io);
-    while !source.has_ended() {
-        for (key, cursor) in exchange.to_trim.take() {
-            let start = cursor.source_start.get();
-            let is_due = || {
-                !cursor.is_retired.get()
-                    && partitions
-                        .held_here(key)
-                        .is_ok_and(|it| it.earliest_offset().0 < start)
-            };
-            // It fails while the high watermark is below the start. Followers delete without being waited for.
-            if is_due()
-                && partitions
-                    .delete_records(key, start, io.now())
-                    .await
-                    .is_err()
-                && is_due()
-            {
-                exchange.to_trim.borrow_mut().entry(key).or_insert(cursor);
-            }
-        }
-        source.sleep(TICK_MS).await;
-    }
 }

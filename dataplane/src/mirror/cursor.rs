@@ -1,8 +1,9 @@
 //! One partition's place in its source, in one local leader epoch, and the appends that advance it.
 //!
-//! Nothing here is stored: the position is the log end, and the last batch has its source epoch.
+//! The position is the log end. The last batch has its source epoch, or the metadata does if that batch was deleted.
 
-use super::batches::{self, UNKNOWN_EPOCH, Walk};
+use super::batches::{self, Walk};
+use super::epoch::SourceEpoch;
 use super::source::Source;
 use crate::io::{Instant, Io};
 use crate::log::decompress::Decompressor;
@@ -50,7 +51,7 @@ pub(super) struct Cursor<I: Io> {
     /// The local log end. `None` until it is loaded.
     end: Cell<Option<i64>>,
     /// Of the batch before `end`.
-    source_epoch: Cell<i32>,
+    source_epoch: Cell<SourceEpoch>,
     /// The source's log start, if the next fetch begins there instead of at `end`.
     skips_to: Cell<Option<i64>>,
     pub(super) source_leader_epoch: Cell<i32>,
@@ -79,9 +80,9 @@ impl<I: Io> Cursor<I> {
             leader_epoch: partition.leader_epoch(),
             is_retired: Cell::new(false),
             end: Cell::new(None),
-            source_epoch: Cell::new(UNKNOWN_EPOCH),
+            source_epoch: Cell::new(SourceEpoch::Unknown),
             skips_to: Cell::new(None),
-            source_leader_epoch: Cell::new(UNKNOWN_EPOCH),
+            source_leader_epoch: Cell::new(-1),
             source_start: Cell::new(0),
             is_caught_up: Cell::new(false),
             current_as_of_ms: Cell::new(0),
@@ -95,7 +96,7 @@ impl<I: Io> Cursor<I> {
     }
 
     pub(super) fn source_epoch(&self) -> i32 {
-        self.source_epoch.get()
+        self.source_epoch.get().number()
     }
 
     /// The partition, if it may take the mirror's records. The conditions are those of `acks=all`.
@@ -128,27 +129,48 @@ impl<I: Io> Cursor<I> {
         if self.end.get() == Some(end.0) {
             return Ok(());
         }
-        let source_epoch = match end <= partition.log_start() {
-            true => UNKNOWN_EPOCH,
-            false => {
-                let read = partition
-                    .read(Offset(end.0 - 1), 1, true, Bound::LogEnd)
-                    .await;
-                let read = read.map_err(|_| Setback::Transient)?;
-                let header = Vec::from_iter(
-                    read.slices
-                        .iter()
-                        .flat_map(|it| it.iter().copied())
-                        .take(BATCH_HEADER_BYTES),
-                );
-                BatchHeader::parse(header.first_chunk().ok_or(Setback::Transient)?).base_sequence
-            }
-        };
+        let source_epoch = self.epoch_before(end.0).await?;
+        if source_epoch == SourceEpoch::Unknown && end.0 > 0 {
+            let (mirror, topic, partition) = (&self.source.name, &self.topic, self.key.partition);
+            tracing::warn!(
+                mirror,
+                topic,
+                partition,
+                offset = end.0,
+                "the last copied batch is lost, so a truncation at the source cannot be detected until the next one is copied"
+            );
+        }
         self.end.set(Some(end.0));
         self.source_epoch.set(source_epoch);
         self.skips_to.set(None);
         self.unacknowledged.set(None);
         Ok(())
+    }
+
+    /// The source epoch of the batch that ends at `end`.
+    pub(super) async fn epoch_before(&self, end: i64) -> Result<SourceEpoch, Setback> {
+        let partition = self.source.shard.partitions.held_here(self.key);
+        let partition = partition.map_err(|_| Setback::Transient)?;
+        if end <= partition.log_start().0 {
+            return Ok(self.stored_epoch(end).unwrap_or(SourceEpoch::Unknown));
+        }
+        let read = partition
+            .read(Offset(end - 1), 1, true, Bound::LogEnd)
+            .await;
+        let read = read.map_err(|_| Setback::Transient)?;
+        let bytes = read.slices.iter().flat_map(|it| it.iter().copied());
+        let header = Vec::from_iter(bytes.take(BATCH_HEADER_BYTES));
+        let header = BatchHeader::parse(header.first_chunk().ok_or(Setback::Transient)?);
+        Ok(SourceEpoch::decode(header.base_sequence))
+    }
+
+    /// The same from the metadata.
+    pub(super) fn stored_epoch(&self, end: i64) -> Option<SourceEpoch> {
+        self.source.shard.with_image(|image| {
+            let topic = image.mirrors.topics.get(&self.key.topic)?;
+            let last = topic.last_epochs.get(&self.key.partition.unsigned_abs())?;
+            (last.end == end).then(|| SourceEpoch::decode(last.source_epoch))
+        })
     }
 
     /// The source's log start when the copy began.
@@ -189,8 +211,8 @@ impl<I: Io> Cursor<I> {
             current_leader_epoch: self.source_leader_epoch.get(),
             fetch_offset: self.position(),
             last_fetched_epoch: match self.skips_to.get() {
-                Some(_) => UNKNOWN_EPOCH,
-                None => self.source_epoch.get().max(UNKNOWN_EPOCH),
+                Some(_) => SourceEpoch::Unknown.number(),
+                None => self.source_epoch(),
             },
             partition_max_bytes: bytes_max,
             ..Default::default()
@@ -213,7 +235,13 @@ impl<I: Io> Cursor<I> {
     ) -> Result<(), Setback> {
         match ErrorCode::from_i16(data.error_code) {
             Some(ErrorCode::None) if data.diverging_epoch.end_offset >= 0 => {
-                return Err(Setback::Fault(StopReason::Truncated));
+                let lowered = self
+                    .source_epoch
+                    .get()
+                    .lowered(&data.diverging_epoch, self.position());
+                self.source_epoch
+                    .set(lowered.ok_or(Setback::Fault(StopReason::Truncated))?);
+                return Ok(());
             }
             Some(ErrorCode::None) => {}
             Some(ErrorCode::OffsetOutOfRange) => return Err(Setback::OutOfRange),
@@ -230,7 +258,8 @@ impl<I: Io> Cursor<I> {
             self.append_all(data, decompressor).await?;
         } else if let Some(start) = self.skips_to.get().filter(|it| *it == data.high_watermark) {
             // Only an empty log is known to start between two batches.
-            self.skip(start, UNKNOWN_EPOCH).await?;
+            self.skip(start, SourceEpoch::at_most(self.source_leader_epoch.get()))
+                .await?;
         }
         if self.skips_to.get().is_none() {
             self.source_start
@@ -317,7 +346,7 @@ impl<I: Io> Cursor<I> {
     }
 
     /// Fills the offsets below the source's first batch.
-    async fn skip(&self, to: i64, source_epoch: i32) -> Result<(), Setback> {
+    async fn skip(&self, to: i64, source_epoch: SourceEpoch) -> Result<(), Setback> {
         let from = self
             .end
             .get()
@@ -343,7 +372,7 @@ impl<I: Io> Cursor<I> {
         Ok(())
     }
 
-    async fn fill(&self, to: i64, source_epoch: i32) -> Result<(), Setback> {
+    async fn fill(&self, to: i64, source_epoch: SourceEpoch) -> Result<(), Setback> {
         while let Some(from) = self.end.get().filter(|it| *it < to) {
             let bytes = batches::first_filler(from..to, self.leader_epoch, source_epoch).to_bytes();
             let filler = Batch::first(&Records::from_slice(&bytes));
@@ -371,7 +400,8 @@ impl<I: Io> Cursor<I> {
                 Err(_) => return Err(Setback::Transient),
             };
             self.end.set(Some(appended.next_offset.0));
-            self.source_epoch.set(batch.header.base_sequence);
+            self.source_epoch
+                .set(SourceEpoch::decode(batch.header.base_sequence));
             self.unacknowledged.set(
                 partition
                     .acks()

@@ -10,7 +10,7 @@ use wire::BatchHeader;
 use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Io, OpenMode, WriteDurability};
 use crate::log::cleaner::job::Job;
 use crate::log::cleaner::types::CleanError;
-use crate::log::format::filler::filler;
+use crate::log::format::filler::filler_with_sequence;
 use crate::log::format::index::Index;
 use crate::log::limits::{CLEANER_CHUNK_BYTES, CLEANER_FREE_BYTES_MIN, SHARD_UNFLUSHED_BYTES_MAX};
 use crate::log::segments::segment::Segment;
@@ -25,8 +25,8 @@ pub(super) struct Output<'a, I: Io> {
     pub(super) inputs: Vec<Rc<Segment<I>>>,
     pub(super) index: Index,
     pub(super) has_records: bool,
-    /// Removed offsets whose filler is not written yet, and their leader epoch.
-    removed: Option<(Range<i64>, i32)>,
+    /// Removed offsets whose filler is not written yet, their leader epoch, and the filler's base sequence.
+    removed: Option<(Range<i64>, i32, i32)>,
     buffer: Buffer,
     /// Bytes that were handed to the disk.
     submitted: u64,
@@ -72,18 +72,29 @@ impl<'a, I: Io> Output<'a, I> {
     /// The offset after everything that was added or removed.
     pub(super) fn next_offset(&self) -> i64 {
         let removed = self.removed.as_ref();
-        removed.map_or(self.index.next_offset().0, |(offsets, _)| offsets.end)
+        removed.map_or(self.index.next_offset().0, |(offsets, ..)| offsets.end)
     }
 
-    /// Everything from [`Self::next_offset`] to `end` is removed.
-    pub(super) async fn remove_until(&mut self, end: i64, epoch: i32) -> Result<(), CleanError> {
-        let start = self.next_offset();
+    /// Everything from [`Self::next_offset`] to `end` is removed. The filler follows the header of `batch`.
+    pub(super) async fn remove_until(
+        &mut self,
+        end: i64,
+        batch: &BatchHeader,
+    ) -> Result<(), CleanError> {
+        let (start, epoch) = (self.next_offset(), batch.partition_leader_epoch);
+        let sequence = if batch.producer_id < 0 {
+            batch.base_sequence
+        } else {
+            -1
+        };
         match &mut self.removed {
             _ if end <= start => {}
-            Some((offsets, known)) if *known == epoch => offsets.end = end,
+            Some((offsets, known, last)) if *known == epoch => {
+                (offsets.end, *last) = (end, sequence)
+            }
             _ => {
                 self.write_filler().await?;
-                self.removed = Some((start..end, epoch));
+                self.removed = Some((start..end, epoch, sequence));
             }
         }
         Ok(())
@@ -96,8 +107,7 @@ impl<'a, I: Io> Output<'a, I> {
         payload: &[u8],
     ) -> Result<(), CleanError> {
         if header.base_offset > self.next_offset() {
-            let epoch = header.partition_leader_epoch;
-            self.remove_until(header.base_offset, epoch).await?;
+            self.remove_until(header.base_offset, header).await?;
         }
         self.write_filler().await?;
         self.write_batch(header, payload).await
@@ -123,7 +133,10 @@ impl<'a, I: Io> Output<'a, I> {
 
     async fn write_filler(&mut self) -> Result<(), CleanError> {
         match self.removed.take() {
-            Some((offsets, epoch)) => self.write_batch(&filler(offsets, epoch), &[]).await,
+            Some((offsets, epoch, sequence)) => {
+                self.write_batch(&filler_with_sequence(offsets, epoch, sequence), &[])
+                    .await
+            }
             None => Ok(()),
         }
     }

@@ -250,8 +250,9 @@ impl<'a, I: Io> Pass<'a, I> {
                     output.push(&emptied(header), &[]).await?;
                 }
                 Filtered::Empty => {
-                    let (end, epoch) = (header.last_offset() + 1, header.partition_leader_epoch);
-                    output.remove_until(end, epoch).await?;
+                    output
+                        .remove_until(header.last_offset() + 1, &header)
+                        .await?;
                 }
             }
             removed += u64::from(header.records_count.abs_diff(kept));

@@ -174,7 +174,7 @@ async fn copy_batch<I: Io>(
     // The leader's first batch lies beyond the range if retention or DeleteRecords has passed it meanwhile.
     if is_filler(header) || header.base_offset >= end.0 {
         let removed_end = last.saturating_add(1).min(end.0);
-        output.remove_until(removed_end, epoch).await?;
+        output.remove_until(removed_end, header).await?;
     } else if header.base_offset >= next && last < end.0 {
         let payload = batch.records.pieces().collect::<Vec<_>>().concat();
         output.push(header, &payload).await?;

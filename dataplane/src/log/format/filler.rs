@@ -11,6 +11,15 @@ const LENGTH_START: usize = 12;
 
 /// A batch that stands for removed offsets of one leader epoch. The range has between 1 and 2^31 offsets.
 pub(crate) fn filler(offsets: Range<i64>, leader_epoch: i32) -> BatchHeader {
+    filler_with_sequence(offsets, leader_epoch, -1)
+}
+
+/// A mirror keeps its source's epoch in the base sequence, so a filler takes that of the last batch that it replaces.
+pub(crate) fn filler_with_sequence(
+    offsets: Range<i64>,
+    leader_epoch: i32,
+    base_sequence: i32,
+) -> BatchHeader {
     let last_offset_delta = i32::try_from(offsets.end - 1 - offsets.start);
     emptied(BatchHeader {
         base_offset: offsets.start,
@@ -18,7 +27,7 @@ pub(crate) fn filler(offsets: Range<i64>, leader_epoch: i32) -> BatchHeader {
         last_offset_delta: last_offset_delta.expect("a segment should span at most 2^31 offsets"),
         producer_id: -1,
         producer_epoch: -1,
-        base_sequence: -1,
+        base_sequence,
         ..BatchHeader::parse(&[0; BATCH_HEADER_BYTES])
     })
 }
@@ -59,6 +68,12 @@ pub(crate) fn with_payload(
 pub fn trim_filler(header: &BatchHeader, offset: i64) -> Option<[u8; BATCH_HEADER_BYTES]> {
     let contains = header.base_offset < offset && offset <= header.last_offset();
     let end = header.last_offset().checked_add(1)?;
-    (is_filler(header) && contains)
-        .then(|| filler(offset..end, header.partition_leader_epoch).to_bytes())
+    (is_filler(header) && contains).then(|| {
+        filler_with_sequence(
+            offset..end,
+            header.partition_leader_epoch,
+            header.base_sequence,
+        )
+        .to_bytes()
+    })
 }

@@ -255,3 +255,31 @@ fn a_producer_whose_records_are_all_gone_is_known_after_a_restart_and_to_a_new_r
     })
     .unwrap();
 }
+
+#[test]
+fn a_filler_has_the_source_epoch_of_the_last_mirrored_batch_that_it_replaces() {
+    let (world, mut history) = (simulation(1), History::default());
+    let io = world.boot(HOST);
+    io.run(async {
+        let log = open(&io, compacted()).await;
+        for source_epoch in [3, 4, 5] {
+            let mut batch = keyed(io.wall_clock_ms(), [1, 2], Some(b"value"));
+            history
+                .append(&log, batch.producer(-1, -1, source_epoch).build())
+                .await;
+        }
+        history.write(&io, &log, 20, Compression::None).await;
+        clean(&log).await;
+        let bytes = stored(&log).await;
+        let filler = Batch::first(&Records::from_slice(&bytes)).unwrap().header;
+        assert_eq!(
+            (
+                filler.records_count,
+                filler.last_offset(),
+                filler.base_sequence
+            ),
+            (0, 3, 4)
+        );
+    })
+    .unwrap();
+}
