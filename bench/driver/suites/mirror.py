@@ -4,7 +4,7 @@ import argparse
 import contextlib
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
@@ -33,6 +33,7 @@ INTERNAL_TOPICS = ["checkpoints.topic", "heartbeats.topic", "offset-syncs.topic"
 STALL_SECONDS_MAX = 180
 COLUMNS = {"MB/s": RATE, "CPU s/GB": CPU, "Cores": "server_cores", "Broker's peak MB": "peak_memory_megabytes"}
 RATIOS = [Ratio("copy", RATE, 2, "mirror-maker"), Ratio("copy", CPU, 0.2, "mirror-maker")]
+Ends = dict[TopicPartition, admin.OffsetSpec]
 
 
 class MirrorLab(Lab):
@@ -96,11 +97,11 @@ class Mirror(Suite):
         with self.lab.single_run("millrace"):
             destination = self.lab.server("millrace")
             assert isinstance(destination, Millrace)
-            copied = partial(count_records, destination.connect(), ends)
             with copying(copier, source, destination, self.lab.scratch) as pids:
-                first = wait_for_records(copied, lead_in_megabytes * 1_000_000 // RECORD_BYTES) if lead_in_megabytes else 0
+                lead_in = lead_in_megabytes * 1_000_000 // RECORD_BYTES
+                first = wait_for_records(destination, ends, lead_in) if lead_in else 0
                 window = host.Window(destination.broker_pids, destination.pids + pids)
-                last = wait_for_records(copied, total)
+                last = wait_for_records(destination, ends, total)
                 run = window.close()
             peak = destination.cluster.resident_bytes("broker", 1, peak=True)
         os.sync()
@@ -127,23 +128,23 @@ def fill(server: Server, megabytes: int) -> None:
     server.wait_until_calm()
 
 
-def count_records(client: admin.AdminClient, ends: dict[TopicPartition, admin.OffsetSpec]) -> int:
-    """Zero until the topic exists and all its partitions are open."""
-    try:
-        return sum(end.result().offset for end in client.list_offsets(ends, request_timeout=10).values())
-    except KafkaException:
-        return 0
+def count_records(client: admin.AdminClient, ends: Ends) -> int:
+    return sum(end.result().offset for end in client.list_offsets(ends, request_timeout=10).values())
 
 
-def wait_for_records(copied: Callable[[], int], count: int) -> int:
-    latest, changed_at = 0, time.monotonic()
-    while (current := copied()) < count:
-        if current > latest:
-            latest, changed_at = current, time.monotonic()
-        if time.monotonic() - changed_at > STALL_SECONDS_MAX:
-            raise RuntimeError(f"the copy has stopped at {latest} of {count} records")
+def wait_for_records(server: Server, ends: Ends, count: int) -> int:
+    client, latest, changed_at, failure = server.connect(), 0, time.monotonic(), None
+    while time.monotonic() - changed_at < STALL_SECONDS_MAX:
+        try:
+            if (current := count_records(client, ends)) >= count:
+                return current
+            if current > latest:
+                latest, changed_at = current, time.monotonic()
+        except KafkaException as error:
+            # The topic does not exist yet, or its logs are being opened. librdkafka would keep that in its cache.
+            client, failure = server.connect(), error
         time.sleep(0.1)
-    return current
+    raise RuntimeError(f"the copy has stopped at {latest} of {count} records") from failure
 
 
 @contextlib.contextmanager
