@@ -211,7 +211,25 @@ impl Destination {
                         unclean: true,
                     });
             }
+            self.keep_tombstones_longer(source);
             self.recopy_stopped(source);
+        }
+    }
+
+    /// The manual's remedy. A new copy stops again unless it ends within the topic's `delete.retention.ms`, which may be 0 here.
+    fn keep_tombstones_longer(&self, source: &Cluster) {
+        for (_, record) in self.mirrors().topics.iter() {
+            if record
+                .stopped
+                .values()
+                .any(|it| *it == StopReason::TombstonesMissed)
+            {
+                let retention = PATIENCE_MS.to_string();
+                source.set_configs(
+                    ConfigResource::Topic(record.source_id),
+                    &[("delete.retention.ms", &retention)],
+                );
+            }
         }
     }
 
