@@ -46,6 +46,11 @@ pub const JOURNAL_ENTRY_BYTES_MAX: usize = LARGE_WRITE_BYTES;
 pub const JOURNAL_BYPASS_BYTES: usize = 512 * 1024;
 pub const JOURNAL_INTERVAL_MS: u64 = 100;
 
+/// Such a log returns to the journal if a sample of its direct writes has a smaller mean size than this. It tries again after the retry time.
+pub const BYPASS_WRITE_BYTES_MIN: u32 = 32 * 1024;
+pub const BYPASS_SAMPLE_WRITES: u32 = 32;
+pub const BYPASS_RETRY_MS: u64 = 10_000;
+
 /// While the disk is saturated, this many bytes within one interval are enough for that.
 pub const SATURATED_BYPASS_BYTES: usize = 64 * 1024;
 
@@ -71,6 +76,9 @@ pub const JOURNAL_WRITE_SLOTS_MAX: usize = 8;
 pub const STAGED_BYTES_MAX: usize = 192 * 1024;
 pub const STAGED_BATCHES_MAX: usize = 1024;
 pub const STAGED_MS_MAX: u64 = 30_000;
+
+/// Replaces [`STAGED_BYTES_MAX`] for a log that appends [`JOURNAL_BYPASS_BYTES`] per interval. With its last batch, it still fits one write.
+pub const FAST_STAGED_BYTES_MAX: usize = 704 * 1024;
 
 /// Write-backs that one shard has in flight: few while the journal has space, so that they do not delay its writes.
 pub const WRITE_BACKS_CALM_MAX: usize = 4;

@@ -4,6 +4,8 @@
 mod checkpoints;
 #[path = "journal/deletion.rs"]
 mod deletion;
+#[path = "journal/fast_logs.rs"]
+mod fast_logs;
 #[path = "journal/replay.rs"]
 mod replay;
 #[path = "journal/saturation.rs"]

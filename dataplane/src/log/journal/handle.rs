@@ -12,7 +12,7 @@ use crate::log::io_watch::IoWatch;
 use crate::log::journal::files::JournalConfig;
 use crate::log::journal::format::Place;
 use crate::log::journal::pins::{JournalUser, Pin, Pins};
-use crate::log::journal::policy::{Activity, Route};
+use crate::log::journal::policy::{Activity, LogActivity, Route};
 use crate::log::journal::ring::Ring;
 use crate::log::journal::saturation::Saturation;
 use crate::log::limits::{
@@ -210,12 +210,12 @@ impl Journal {
     #[inline]
     pub(crate) fn note_append(
         &self,
-        log: &Activity,
+        log: &LogActivity,
         entry_bytes: usize,
         now: impl FnOnce() -> Instant,
     ) {
         let now = now();
-        if !log.add(entry_bytes, now) {
+        if !log.bytes.add(entry_bytes, now) {
             return;
         }
         self.saturation.expire(now);
@@ -228,7 +228,8 @@ impl Journal {
     }
 
     /// A log begins a segment write that is no write-back.
-    pub(crate) fn note_direct_write(&self, log: &Activity, bytes: usize, now: Instant) {
+    pub(crate) fn note_direct_write(&self, log: &LogActivity, bytes: usize, now: Instant) {
+        log.note_direct_write(bytes);
         if log.is_busy() && !log.is_bulk() {
             self.saturation.note_direct_write(bytes, now);
         }
@@ -240,7 +241,7 @@ impl Journal {
     }
 
     #[inline]
-    pub(crate) fn route(&self, log: &Activity, entry_bytes: usize) -> Route {
+    pub(crate) fn route(&self, log: &LogActivity, entry_bytes: usize) -> Route {
         let writes_efficiently = log.is_bulk() || self.saturation.is_saturated() && log.is_busy();
         if self.mode.get() != Mode::Open || writes_efficiently || !self.has_many_active_logs() {
             return Route::Segment;

@@ -1,9 +1,12 @@
-//! Decides which appends gain from the journal: small ones, of logs that append little, while several such logs are active.
+//! Decides which appends gain from the journal: small ones, of logs whose own writes would be small, while several such logs are active.
 
 use std::cell::Cell;
 
 use crate::io::Instant;
-use crate::log::limits::{JOURNAL_BYPASS_BYTES, JOURNAL_INTERVAL_MS, SATURATED_BYPASS_BYTES};
+use crate::log::limits::{
+    BYPASS_RETRY_MS, BYPASS_SAMPLE_WRITES, BYPASS_WRITE_BYTES_MIN, JOURNAL_BYPASS_BYTES,
+    JOURNAL_INTERVAL_MS, SATURATED_BYPASS_BYTES,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
@@ -40,14 +43,50 @@ impl Activity {
     pub(super) fn recent(&self) -> usize {
         self.current.get().max(self.previous.get())
     }
+}
 
-    /// For a count of a log's bytes: whether its own writes are efficient.
-    pub(super) fn is_bulk(&self) -> bool {
-        self.recent() >= JOURNAL_BYPASS_BYTES
+/// A log's append rate, and the size of its direct writes.
+#[derive(Default)]
+pub(crate) struct LogActivity {
+    pub(super) bytes: Activity,
+    /// The last sample of direct writes was small, so the log does not count as bulk before this interval.
+    small_writes_until: Cell<u64>,
+    sample_writes: Cell<u32>,
+    sample_bytes: Cell<u32>,
+}
+
+impl LogActivity {
+    #[inline]
+    pub(crate) fn is_fast(&self) -> bool {
+        self.bytes.recent() >= JOURNAL_BYPASS_BYTES
     }
 
-    /// For a count of a log's bytes: whether its own writes are efficient once batches queue for the disk.
+    /// Whether its own writes are efficient. A high rate alone does not show that: a fast disk writes each batch before the next arrives.
+    #[inline]
+    pub(super) fn is_bulk(&self) -> bool {
+        self.is_fast() && self.bytes.interval.get() >= self.small_writes_until.get()
+    }
+
+    /// Whether its own writes are efficient once batches queue for the disk.
+    #[inline]
     pub(super) fn is_busy(&self) -> bool {
-        self.recent() >= SATURATED_BYPASS_BYTES
+        self.bytes.recent() >= SATURATED_BYPASS_BYTES
+    }
+
+    pub(super) fn note_direct_write(&self, bytes: usize) {
+        if !self.is_fast() {
+            return;
+        }
+        let writes = self.sample_writes.take() + 1;
+        let total = self.sample_bytes.take().saturating_add(bytes as u32);
+        if writes < BYPASS_SAMPLE_WRITES {
+            self.sample_writes.set(writes);
+            self.sample_bytes.set(total);
+            return;
+        }
+        let is_small = total / writes < BYPASS_WRITE_BYTES_MIN;
+        let retry_at = self.bytes.interval.get() + BYPASS_RETRY_MS / JOURNAL_INTERVAL_MS;
+        self.small_writes_until
+            .set(if is_small { retry_at } else { 0 });
     }
 }

@@ -13,8 +13,8 @@ use crate::log::journal::format::{Place, entry_bytes};
 use crate::log::journal::pins::JournalUser;
 use crate::log::journal::policy::Route;
 use crate::log::limits::{
-    GATHERING_MS_MAX, GATHERING_PARTS_OF_FLUSH, SHORTAGE_STALL_MS, STAGED_BATCHES_MAX,
-    STAGED_BYTES_MAX,
+    FAST_STAGED_BYTES_MAX, GATHERING_MS_MAX, GATHERING_PARTS_OF_FLUSH, SHORTAGE_STALL_MS,
+    STAGED_BATCHES_MAX, STAGED_BYTES_MAX,
 };
 use crate::log::memory::staged::StagedBatch;
 use crate::log::progress::Supply;
@@ -93,7 +93,11 @@ impl<I: Io> Writer<I> {
             bytes: slice,
             next_offset,
         });
-        let is_large = staged.bytes() >= STAGED_BYTES_MAX || staged.count() >= STAGED_BATCHES_MAX;
+        let bytes_max = match self.journaled.activity.is_fast() {
+            true => FAST_STAGED_BYTES_MAX,
+            false => STAGED_BYTES_MAX,
+        };
+        let is_large = staged.bytes() >= bytes_max || staged.count() >= STAGED_BATCHES_MAX;
         drop(staged);
         journal.write_by(deadline);
         if is_large {

@@ -8,7 +8,7 @@ use std::rc::{Rc, Weak};
 use crate::io::{Buffer, Instant, Io, Slice, prefetch};
 use crate::log::io_watch::Operation;
 use crate::log::journal::pins::Pin;
-use crate::log::journal::policy::Activity;
+use crate::log::journal::policy::LogActivity;
 use crate::log::memory::backlog::Backlog;
 use crate::log::memory::staged::{Staged, StagedRead};
 use crate::log::memory::tail::Tail;
@@ -54,7 +54,7 @@ pub(super) struct Journaled<I: Io> {
     pub(super) open_pin_end: Cell<Option<Offset>>,
     /// The number of its newest entry, unless that has been voided.
     pub(super) last_entry: Cell<Option<u64>>,
-    pub(super) activity: Activity,
+    pub(super) activity: LogActivity,
     /// A task waits for buffers to write the staged batches back.
     pub(super) awaits_buffers: Cell<bool>,
 }
@@ -121,7 +121,7 @@ impl<I: Io> Writer<I> {
                 pins: RefCell::default(),
                 open_pin_end: Cell::new(None),
                 last_entry: Cell::new(None),
-                activity: Activity::default(),
+                activity: LogActivity::default(),
                 awaits_buffers: Cell::new(false),
             },
             schedule: Schedule {
