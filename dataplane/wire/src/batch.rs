@@ -2,6 +2,7 @@
 //!
 //! Produce checks what clients send, records included, the log what it finds on disk.
 
+use crc_fast::{CrcAlgorithm, Digest};
 use thiserror::Error;
 
 use crate::batch_header::{BATCH_HEADER_BYTES, BatchHeader, Compression, LOG_APPEND_TIME};
@@ -12,6 +13,8 @@ pub const CRC_START: usize = 21;
 /// The magic byte is the last that all formats share.
 const MAGIC_END: usize = 17;
 const MAGIC: i8 = 2;
+/// From this length on, `crc-fast` is faster than `crc32c`: it takes 0.6 of the time for 16 KiB, but 1.6 for 300 bytes.
+const LONG_CRC_BYTES: usize = 4096;
 
 /// Why bytes are not a batch that a log may hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -148,7 +151,13 @@ impl<'a> Batch<'a> {
     /// Compares the CRC with the bytes, as the log does when it recovers.
     pub fn check_crc(&self) -> Result<(), BatchError> {
         let covered = self.bytes.slice(CRC_START..self.bytes.len());
-        let computed = covered.pieces().fold(0, crc32c::crc32c_append);
+        let computed = if covered.len() < LONG_CRC_BYTES {
+            covered.pieces().fold(0, crc32c::crc32c_append)
+        } else {
+            let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
+            covered.pieces().for_each(|piece| digest.update(piece));
+            digest.finalize() as u32
+        };
         let stored = self.header.crc;
         if computed != stored {
             return Err(BatchError::WrongCrc { stored, computed });
@@ -309,6 +318,28 @@ mod tests {
                 let mut damaged = bytes.clone();
                 damaged[position] ^= 1 << bit;
                 assert!(validate(&damaged).is_err(), "bit {bit} of byte {position}");
+            }
+        }
+    }
+
+    #[test]
+    fn long_batches_have_the_same_crc_in_any_pieces() {
+        for value_bytes in (LONG_CRC_BYTES - 70..LONG_CRC_BYTES).chain([16_000, 300_001]) {
+            let value = Vec::from_iter((0..value_bytes).map(|at| (at % 251) as u8));
+            let mut builder = BatchBuilder::new(1000);
+            builder.record(1000, None, Some(&value), &[]);
+            let mut bytes = builder.build();
+            let check = |bytes: &[u8], cut: usize| {
+                let (first, rest) = bytes.split_at(cut);
+                let more = <[_; 2]>::from(rest.split_at(rest.len() / 2));
+                let pieces = Records::from_pieces(first, &more, bytes.len());
+                Batch::first(&pieces).unwrap().check_crc()
+            };
+            for cut in [BATCH_HEADER_BYTES, 277, 1001, bytes.len() - 2] {
+                assert_eq!(check(&bytes, cut), Ok(()), "{value_bytes}, {cut}");
+                bytes[cut] ^= 1;
+                assert!(check(&bytes, cut).is_err(), "{value_bytes}, {cut}");
+                bytes[cut] ^= 1;
             }
         }
     }
