@@ -42,11 +42,11 @@ pub const GATHERING_PARTS_OF_FLUSH: u64 = 10;
 /// Larger batches bypass the journal: a write of their own is efficient, and a second copy is not.
 pub const JOURNAL_ENTRY_BYTES_MAX: usize = LARGE_WRITE_BYTES;
 
-/// So does a log that appends this many bytes within one interval.
+/// So does a fast log: one that appends this many bytes within one interval.
 pub const JOURNAL_BYPASS_BYTES: usize = 512 * 1024;
 pub const JOURNAL_INTERVAL_MS: u64 = 100;
 
-/// Such a log returns to the journal if a sample of its direct writes has a smaller mean size than this. It tries again after the retry time.
+/// A fast log uses the journal if a sample of its direct writes averages less than this. It writes directly again after the retry time.
 pub const BYPASS_WRITE_BYTES_MIN: u32 = 32 * 1024;
 pub const BYPASS_SAMPLE_WRITES: u32 = 32;
 pub const BYPASS_RETRY_MS: u64 = 10_000;
@@ -77,7 +77,7 @@ pub const STAGED_BYTES_MAX: usize = 192 * 1024;
 pub const STAGED_BATCHES_MAX: usize = 1024;
 pub const STAGED_MS_MAX: u64 = 30_000;
 
-/// Replaces [`STAGED_BYTES_MAX`] for a log that appends [`JOURNAL_BYPASS_BYTES`] per interval. With its last batch, it still fits one write.
+/// Replaces [`STAGED_BYTES_MAX`] for a fast log.
 pub const FAST_STAGED_BYTES_MAX: usize = 704 * 1024;
 
 /// Write-backs that one shard has in flight: few while the journal has space, so that they do not delay its writes.
@@ -277,6 +277,11 @@ const _: () = assert!(
 );
 const _: () = assert!(SCAN_BYTES >= BATCH_BYTES_MIN && LOOKUP_BYTES >= BATCH_BYTES_MIN);
 
+const _: () = assert!(
+    FAST_STAGED_BYTES_MAX + JOURNAL_ENTRY_BYTES_MAX
+        <= (WRITE_BUFFERS_MAX - 1) * (crate::limits::TAIL_BUFFER_BYTES - BLOCK_BYTES),
+    "a write-back fits one write, even if it starts at the end of a buffer"
+);
 const _: () = assert!(SHORTAGE_RETRY_MS < SHORTAGE_STALL_MS);
 const _: () = assert!(SHARD_WRITES_IN_FLIGHT < SHARD_WRITES_IN_FLIGHT_MAX);
 

@@ -13,7 +13,7 @@ pub const CRC_START: usize = 21;
 /// The magic byte is the last that all formats share.
 const MAGIC_END: usize = 17;
 const MAGIC: i8 = 2;
-/// From this length on, `crc-fast` is faster than `crc32c`: it takes 0.6 of the time for 16 KiB, but 1.6 for 300 bytes.
+/// Compared with `crc32c`, `crc-fast` takes 1.2 times as long for 1 KiB, 0.8 times for 4 KiB and 0.6 times for 16 KiB.
 const LONG_CRC_BYTES: usize = 4096;
 
 /// Why bytes are not a batch that a log may hold.

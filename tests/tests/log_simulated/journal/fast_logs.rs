@@ -16,6 +16,14 @@ struct Writes {
     mean_segment_write_bytes: u64,
 }
 
+/// A roll would start a write-back early.
+fn large_segments() -> LogConfig {
+    LogConfig {
+        segment_bytes: 1 << 30,
+        ..durable()
+    }
+}
+
 fn start() -> (Simulation, Shard) {
     let simulation = Simulation::new(SimOptions {
         buffers: 400,
@@ -26,7 +34,11 @@ fn start() -> (Simulation, Shard) {
         slots: 64,
         ..OPTIONS
     };
-    let shard = Shard::prepare_journal(Shard::boot_with(&simulation, durable(), options));
+    let shard = Shard::prepare_journal(Shard::boot_with(&simulation, large_segments(), options));
+    // The write-backs of the idle logs would lower the mean size.
+    for log in &shard.logs {
+        shard.io.run(log.flush()).unwrap().unwrap();
+    }
     (simulation, shard)
 }
 
@@ -86,7 +98,7 @@ fn fast_logs_with_small_writes_use_the_journal_and_are_written_back_in_large_pie
             .any(|log| log.synced() < log.flushed())
     );
     simulation.crash(HOST, CrashKind::PowerLost);
-    assert!(contents(&Shard::boot(&simulation, durable())) == acknowledged);
+    assert!(contents(&Shard::boot(&simulation, large_segments())) == acknowledged);
 }
 
 #[test]
