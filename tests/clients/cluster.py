@@ -40,6 +40,11 @@ class Cluster(Launcher):
             seconds=RUN_SECONDS_MAX,
         )
 
+    def ignore_disk_use(self) -> None:
+        """Lets the balancer move replicas however full this machine's disk is."""
+        setting = ["cluster", "config", "--set", "balancer.disk.max.percent=100", "--profile", self.data / "profile.toml"]
+        subprocess.run(list(map(str, [self.binary("millrace"), *setting])), capture_output=True, check=True, timeout=SCRIPT_SECONDS_MAX)
+
     @property
     def all_brokers(self) -> str:
         """Bootstrap addresses that still work while a broker is down."""

@@ -234,6 +234,7 @@ def test_a_cordoned_broker_gets_no_new_replicas(cluster, topic):
 
 def test_a_drained_broker_stays_empty_until_it_is_uncordoned(cluster, topic):
     assert create(cluster, topic, [[3]]) == 0
+    cluster.ignore_disk_use()
     operate(cluster, "brokers", "drain", 3)
     assert create(cluster, f"{topic}-all", partitions=1, factor=3) == INVALID_REPLICATION_FACTOR
     assert [one["cordoned"] for one in json.loads(operate(cluster, "brokers", "--json"))] == [False, False, True]

@@ -178,6 +178,7 @@ def test_a_dead_broker_is_seen_in_the_metrics_and_is_not_elected(cluster, topic)
 
 
 def test_a_broker_is_emptied_and_its_disk_too(cluster, topic, admin):
+    cluster.ignore_disk_use()
     impossible = operate(cluster, "brokers", "drain", 1, succeeds=False)
     assert "too few other brokers" in impossible and len(impossible.splitlines()) == 1
     for name in admin.list_topics():

@@ -191,7 +191,7 @@ def test_deleting_records_asks_first(book):
 
 
 def test_a_start_time_and_a_time_to_trim_select_by_timestamp(book):
-    book.output("topic", "create", "timed", "-p", 1)
+    book.output("topic", "create", "timed", "-p", 1, "--config", "retention.ms=-1")
     producer = book.producer()
     for seconds in (1, 2, 3):
         producer.produce("timed", str(seconds), timestamp=1_700_000_000_000 + 1000 * seconds)
@@ -281,6 +281,7 @@ def test_the_balancer(book):
 
 
 def test_brokers(book):
+    book.output("cluster", "config", "--set", "balancer.disk.max.percent=100")
     book.follow("Racks")
     before = {"remove": lambda: wait_for_session(book)}
     book.follow("Remove a broker", systemctl=lambda: book.cluster.kill("broker", 3, signal.SIGTERM), before=before)

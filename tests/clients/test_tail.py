@@ -80,6 +80,7 @@ def test_it_grows_for_consumers_that_lag_and_shrinks_when_others_need_the_room(m
 def test_it_does_not_grow_for_a_replica_that_the_balancer_moves(memory):
     with running_cluster(controllers=1, brokers=2) as cluster:
         profile = ["--profile", cluster.data / "profile.toml"]
+        cluster.ignore_disk_use()
         output("brokers", "cordon", 2, *profile)
         output("cluster", "config", "--set", f"balancer.bytes.per.second={50 * MIB}", *profile)
         output("topic", "create", "numbers", "-p", 1, "-r", 1, *profile)
