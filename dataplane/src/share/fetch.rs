@@ -40,10 +40,7 @@ pub(super) async fn acquire<I: Io>(
     let (mut outcome, batches) = match read(partition, &wanted, limit).await {
         Ok(found) => found,
         Err(ErrorCode::OffsetOutOfRange) if wanted.start < log.earliest_offset().0 => {
-            partition.change(|window, _| {
-                window.skip(window.offsets().start..log.earliest_offset().0);
-                window.settle();
-            });
+            partition.change(|window, _| window.skip_deleted(log.earliest_offset().0));
             return Ok(Delivery::empty(Progress::Skipped));
         }
         Err(ErrorCode::OffsetOutOfRange | ErrorCode::OffsetNotAvailable) => {

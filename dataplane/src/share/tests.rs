@@ -154,6 +154,25 @@ fn acknowledgements_apply_together_or_not_at_all() {
 }
 
 #[test]
+fn a_deleted_record_is_skipped_as_soon_as_its_lock_ends() {
+    let lock_ends: [fn(&mut Queue); 3] = [
+        |queue| queue.ack("a", &[(0..3, AckKind::Release)]).unwrap(),
+        |queue| queue.window.release(&holder("a"), &queue.config),
+        |queue| _ = queue.window.expire(Instant(u64::MAX), &queue.config),
+    ];
+    for end_lock in lock_ends {
+        let mut queue = Queue::new(&[(3, BatchKind::Records); 2], &[]);
+        assert_eq!(queue.fetch("a", 3, false), [(0..3, 1)]);
+        queue.window.skip_deleted(2);
+        assert_eq!(queue.window.offsets(), 0..3);
+        end_lock(&mut queue);
+        assert_eq!(queue.window.to_stored(Vec::new()).start, 2);
+        queue.store();
+        assert_eq!(queue.fetch("a", 1, true), [(2..3, 2)]);
+    }
+}
+
+#[test]
 fn a_filler_takes_one_run_and_aborted_records_are_not_delivered() {
     let span = 1 << 31;
     let log = [

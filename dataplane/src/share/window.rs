@@ -22,6 +22,8 @@ pub(super) struct Window {
     start: i64,
     end: i64,
     runs: BTreeMap<i64, Run>,
+    /// As of the last fetch that found records deleted.
+    log_start: i64,
     version: u64,
     stored_version: u64,
     /// Offsets that have used up their deliveries since [`Window::take_exhausted`].
@@ -280,6 +282,12 @@ impl Window {
         self.version += u64::from(is_change);
     }
 
+    /// The log starts at this offset now. Locked records below it are skipped when their locks end.
+    pub(super) fn skip_deleted(&mut self, log_start: i64) {
+        self.log_start = log_start;
+        self.settle();
+    }
+
     /// The oldest dead letters whose intent is stored, at most `count_max` offsets.
     pub(super) fn dead_letters(&self, mut count_max: i64) -> Vec<DeadLetters> {
         let mut letters = Vec::new();
@@ -349,6 +357,9 @@ impl Window {
 
     /// Merges equal neighbours, and moves the start past finished offsets. Due after `skip`, `finish`, `extend` and `split`.
     pub(super) fn settle(&mut self) {
+        if self.start < self.log_start {
+            self.skip(self.start..self.log_start);
+        }
         let mut merged: Vec<(i64, Run)> = Vec::with_capacity(self.runs.len());
         for (first, run) in std::mem::take(&mut self.runs) {
             match merged.last_mut() {
