@@ -119,15 +119,23 @@ async fn begin_produce<I: Io>(
     let mut produce = None;
     let mut now = started.at;
     let mut may_wait = false;
+    // Each decoding of a long request misses the cache at every batch.
+    let mut needs_turns = frame.bytes() > PRODUCE_BYTES_PER_TURN_MAX;
     let acks = loop {
-        let mut appending = append_batches(client, frame, started, now, &mut produce)?;
-        if let (Appending::Blocked(Blocked::Turn), Some(produce)) = (&appending, &mut produce) {
+        let appending = if needs_turns {
             // Boxed, so that an idle connection does not carry it.
-            appending = Box::pin(append_in_turns(client, frame, produce, may_wait)).await?;
-        }
+            let turns = append_in_turns(client, frame, started, now, &mut produce, may_wait);
+            Box::pin(turns).await?
+        } else {
+            append_batches(client, frame, started, now, &mut produce)?
+        };
         match appending {
             Appending::OtherApi => return Ok(None),
             Appending::Begun { acks } => break acks,
+            Appending::Blocked(Blocked::Turn) => {
+                needs_turns = true;
+                pace::give_way().await;
+            }
             Appending::Blocked(blocked) => {
                 // It may take long, and others have use for the receive buffers.
                 frame.settle(&shard.frame_memory);
@@ -192,9 +200,66 @@ fn append_batches<I: Io>(
 ) -> Result<Appending<I>, RequestError> {
     let scratch = Scratch::new();
     let parts: Parts<'_> = frame.parts().collect();
-    let mut reader = reader(&parts, &scratch);
-    let Some((to, client_id)) = read_produce_header(&mut reader)? else {
+    let Some((request, access, pending)) =
+        decode_produce(client, reader(&parts, &scratch), started, pending)?
+    else {
         return Ok(Appending::OtherApi);
+    };
+    let mut walk = Walk::new(&request);
+    walk.catch_up(pending);
+    let shard = &client.clients.shard;
+    let traffic = &client.traffic;
+    let begun = handlers::produce::begin(
+        shard, frame, &request, &mut walk, now, traffic, pending, access,
+    );
+    Ok(Appending::of(begun, request.acks))
+}
+
+/// As [`append_batches`], but it decodes the request once for all its turns. With `may_wait` it also waits here when it is blocked, so
+/// that the request is not decoded again after each wait.
+async fn append_in_turns<I: Io>(
+    client: &Client<I>,
+    frame: &Frame,
+    started: Started,
+    mut now: Instant,
+    pending: &mut Option<Box<PendingProduce<I>>>,
+    may_wait: bool,
+) -> Result<Appending<I>, RequestError> {
+    let scratch = Scratch::new();
+    let parts: Parts<'_> = frame.parts().collect();
+    let Some((request, access, pending)) =
+        decode_produce(client, reader(&parts, &scratch), started, pending)?
+    else {
+        return Ok(Appending::OtherApi);
+    };
+    let (shard, mut walk) = (&client.clients.shard, Walk::new(&request));
+    loop {
+        walk.catch_up(pending);
+        let (rest, traffic) = (&mut walk.clone(), &client.traffic);
+        let blocked = match handlers::produce::begin(
+            shard, frame, &request, rest, now, traffic, pending, access,
+        ) {
+            Err(blocked) if may_wait || matches!(blocked, Blocked::Turn) => blocked,
+            begun => return Ok(Appending::of(begun, request.acks)),
+        };
+        blocked.passed(shard, pending).await;
+        now = shard.io.now();
+    }
+}
+
+type DecodedProduce<'a, I> = (ProduceRequest<'a>, Access<'a>, &'a mut PendingProduce<I>);
+
+/// Fills `pending` on the first call for a request. `None` if it is another API's.
+#[inline]
+fn decode_produce<'a, I: Io>(
+    client: &'a Client<I>,
+    mut reader: Reader<'a>,
+    started: Started,
+    pending: &'a mut Option<Box<PendingProduce<I>>>,
+) -> Result<Option<DecodedProduce<'a, I>>, RequestError> {
+    let bytes = reader.remaining();
+    let Some((to, client_id)) = read_produce_header(&mut reader)? else {
+        return Ok(None);
     };
     let request = ProduceRequest::decode(&mut reader, to.version)?;
     let access = access(client, ApiKey::Produce, client_id);
@@ -208,48 +273,8 @@ fn append_batches<I: Io>(
             to,
         })
     });
-    pending.may_wait = client.linger.may_wait(frame.bytes());
-    let mut walk = Walk::new(&request);
-    walk.catch_up(pending);
-    let shard = &client.clients.shard;
-    let traffic = &client.traffic;
-    let begun = handlers::produce::begin(
-        shard, frame, &request, &mut walk, now, traffic, pending, access,
-    );
-    Ok(Appending::of(begun, request.acks))
-}
-
-/// As [`append_batches`] for a request of which there is more than one turn takes: it is decoded once for all turns that follow.
-/// With `may_wait` it also waits here when it is blocked, so that it is not decoded again after each wait.
-async fn append_in_turns<I: Io>(
-    client: &Client<I>,
-    frame: &Frame,
-    pending: &mut PendingProduce<I>,
-    may_wait: bool,
-) -> Result<Appending<I>, RequestError> {
-    pace::give_way().await;
-    let shard = &client.clients.shard;
-    let scratch = Scratch::new();
-    let parts: Parts<'_> = frame.parts().collect();
-    let mut reader = reader(&parts, &scratch);
-    let Some((to, client_id)) = read_produce_header(&mut reader)? else {
-        return Ok(Appending::OtherApi);
-    };
-    let request = ProduceRequest::decode(&mut reader, to.version)?;
-    let mut walk = Walk::new(&request);
-    let access = access(client, ApiKey::Produce, client_id);
-    let mut blocked = Blocked::Turn;
-    loop {
-        blocked.passed(shard, pending).await;
-        walk.catch_up(pending);
-        let now = shard.io.now();
-        let (rest, traffic) = (&mut walk.clone(), &client.traffic);
-        match handlers::produce::begin(shard, frame, &request, rest, now, traffic, pending, access)
-        {
-            Err(next) if may_wait || matches!(next, Blocked::Turn) => blocked = next,
-            begun => return Ok(Appending::of(begun, request.acks)),
-        }
-    }
+    pending.may_wait = client.linger.may_wait(bytes);
+    Ok(Some((request, access, pending)))
 }
 
 /// The pieces that a frame lies in; more than so many for a long one only.
