@@ -14,6 +14,7 @@ FIGURES = {
     "cpu_micros": ("CPU", False),
     RATE: ("Rate", True),
     "per_second": ("Rate", True),
+    "p50_ms": ("p50", False),
     "p99_ms": ("p99", False),
     "broker_core_percent": ("Percent of a core", False),
     "restart_seconds": ("Seconds until ready", False),

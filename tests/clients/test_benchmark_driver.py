@@ -12,7 +12,7 @@ from cluster import ROOT, SCRIPTS
 
 sys.path[:0] = [str(ROOT / "bench"), str(ROOT / "tests/conformance"), str(ROOT / "tests")]
 
-from driver import disk, host, ratios, rounds, warm_up, workloads  # noqa: E402
+from driver import baseline, disk, host, ratios, rounds, warm_up, workloads  # noqa: E402
 from driver.__main__ import suite_of  # noqa: E402
 from driver.clients import franz  # noqa: E402
 from driver.suites import table_page  # noqa: E402
@@ -141,6 +141,43 @@ def test_the_page_has_ratios_of_medians_and_says_what_is_missing():
     assert "| CPU against floor |  |  | at most 3.5 | not measured |" in page
     assert "| a / b; client core saturated |" in page
     assert "these results are partial" in page
+
+
+def test_the_interval_uses_the_critical_values_of_the_signed_rank_test():
+    assert [baseline.excluded_per_side(count) for count in (1, 5, 6, 7, 10, 20, 30)] == [None, None, 0, 2, 8, 52, 137]
+
+
+def test_one_disturbed_round_does_not_move_the_estimate():
+    assert baseline.estimate([1.0] * 9 + [50.0]).ratio == 1
+    assert baseline.estimate([0.5, 0.8, 1, 1, 1.25, 2]) == (1, (0.5, 2))
+
+
+def test_the_page_compares_each_round_with_the_same_round_of_the_baseline():
+    results = suite_of(["--table", "--only", "bulk-8", "--only", "latency-1", "--only", "idle-5000"]).results()
+    assert "Against the baseline" not in table_page.markdown(results)
+    # The host's speed drifts by far more than the builds differ.
+    speeds = [100.0, 300.0, 150.0, 400.0, 50.0, 200.0]
+
+    def runs(factor):
+        return [
+            {ratios.RATE: it * factor, ratios.CPU: 600 / it * factor, "p99_ms": 5 * factor ** (-1) ** index, "broker_core_percent": 2.0}
+            for index, it in enumerate(speeds)
+        ]
+
+    results["runs"] = {
+        "bulk-8": {"millrace": runs(0.9), "baseline": runs(1)},
+        "latency-1": {"millrace": runs(1.1), "baseline": [{"error": "failed"}, *runs(1)[1:]]},
+        "idle-5000": {"millrace": [{"broker_core_percent": 1.0}], "baseline": [{"broker_core_percent": 2.0}]},
+    }
+    assert [row[1:] for row in table_page.baseline_rows(results)] == [
+        ["CPU", "0.90", "0.90 to 0.90", "6", "better"],
+        ["Rate", "0.90", "0.90 to 0.90", "6", "worse"],
+        ["p99", "1.00", "0.90 to 1.11", "6", "within the noise"],
+        ["CPU", "1.10", "", "5", "too few rounds"],
+        ["p99", "1.00", "", "5", "too few rounds"],
+        ["Percent of a core", "0.50", "", "1", "too few rounds"],
+    ]
+    assert "| 8 partitions, peak | Rate | 0.90 | 0.90 to 0.90 | 6 | worse |" in table_page.markdown(results)
 
 
 def test_a_cost_above_its_target_is_missed():

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from driver import chart, ratios, report
+from driver import baseline, chart, ratios, report
 from driver.rounds import Run, median
 
 # The content of table.json.
@@ -44,6 +44,13 @@ def ratio_rows(results: Results) -> Iterator[list[str]]:
         yield [results["workloads"][ratio.workload]["title"], *ratio.cells(runs)]
 
 
+def baseline_rows(results: Results) -> Iterator[list[str]]:
+    for name in results["runs"]:
+        workload = results["workloads"][name]
+        for cells in baseline.rows(results["runs"], name, is_fixed_rate=bool(workload["rate"]), is_idle=workload["kind"] == "idle"):
+            yield [workload["title"], *cells]
+
+
 def method(results: Results) -> str:
     host, settings = results["host"], results["settings"]
     sentences = [
@@ -64,9 +71,11 @@ def markdown(results: Results) -> str:
         for name, by_server in results["runs"].items()
         for server, runs in by_server.items()
     )
+    changes = list(baseline_rows(results))
     return "\n\n".join(
         [
             report.table(["Workload", "Millrace", "Result", "Rounds", "Target", "Status"], ratio_rows(results)),
+            *([report.table(baseline.TITLES, changes)] if changes else []),
             report.table(["Workload", "Server", *COLUMNS, "Notes"], measurements),
             method(results),
         ]
