@@ -30,6 +30,7 @@ use crate::log::state::{Lifecycle, LogState};
 use crate::log::transactions::state::PageCache;
 use crate::log::types::{Bound, Level, LogConfig, LogError, Offset, ReadError, WaitError};
 use crate::log::write::writer::{WriteBackObserver, Writer};
+use crate::task::boxed::boxed;
 
 /// Clones are the same log.
 pub struct Log<I: Io>(pub(super) Rc<Parts<I>>);
@@ -446,7 +447,7 @@ impl<I: Io> Log<I> {
         match reader.read_staged(from, bytes_max, bound) {
             Some(read) => Ok(read),
             // Boxed, so that the callers' futures stay small.
-            None => Box::pin(reader.read(from, bytes_max, at_least_one, bound)).await,
+            None => boxed(|| reader.read(from, bytes_max, at_least_one, bound)).await,
         }
     }
 

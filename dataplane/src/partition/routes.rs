@@ -139,6 +139,7 @@ impl<I: Io> TopicRoute<I> {
     }
 
     /// Where the leader of a partition is on this broker, or the error code that a client gets instead.
+    #[inline]
     pub fn leader(&self, partition: i32) -> Result<Place<I>, ErrorCode> {
         let slots = self.slots.borrow();
         let slot = usize::try_from(partition)

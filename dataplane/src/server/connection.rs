@@ -26,6 +26,7 @@ use crate::server::pending::{PendingRequest, Started};
 use crate::server::{dispatch, login, migration, throttle};
 use crate::shard::Shard;
 use crate::shard::message::{ClientHandoff, Message};
+use crate::task::boxed::boxed;
 use crate::task::pace;
 use smallvec::SmallVec;
 use std::cell::Cell;
@@ -188,7 +189,7 @@ async fn read_requests<I: Io>(
     } = client;
     let io = &clients.shard.io;
     if !login::is_open(client) {
-        Box::pin(login::run(client, frames)).await?;
+        boxed(|| login::run(client, frames)).await?;
     }
     let has_sasl = client.peer.listener.sasl.is_some();
     // A request begins when it is here and the one before it has been begun: the clock is read once for each.
@@ -222,9 +223,9 @@ async fn read_requests<I: Io>(
         };
         // The other paths are boxed, so that an idle connection does not carry them.
         free_since = if has_sasl && !login::admits(client, &frame, started)? {
-            Box::pin(login::begin_raw(client, frames, frame, started)).await?
+            boxed(|| login::begin_raw(client, frames, frame, started)).await?
         } else if throttle::has_quotas(&clients.shard) {
-            Box::pin(throttle::begin(client, frames, frame, started)).await?
+            boxed(|| throttle::begin(client, frames, frame, started)).await?
         } else {
             dispatch::begin(client, frames, frame, started).await?
         };

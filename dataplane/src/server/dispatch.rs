@@ -15,6 +15,7 @@ use crate::request::later::Handled;
 use crate::request::respond::AnswerTo;
 use crate::server::clients::{Client, Clients};
 use crate::server::pending::{Pending, PendingRequest, Started};
+use crate::task::boxed::boxed;
 use crate::task::pace;
 use smallvec::SmallVec;
 use wire::messages::produce::ProduceRequest;
@@ -48,7 +49,7 @@ pub(super) async fn begin<I: Io>(
     if handshake::is_hello(&bytes) {
         return Err(RequestError::Stream(bytes));
     }
-    let (api, mut pending) = Box::pin(handle(client, started, bytes, copied.as_ref())).await?;
+    let (api, mut pending) = boxed(|| handle(client, started, bytes, copied.as_ref())).await?;
     drop(copied);
     if matches!(api, ApiKey::Fetch | ApiKey::ShareFetch) {
         // Its fetch session is on this shard.
@@ -124,8 +125,7 @@ async fn begin_produce<I: Io>(
     let acks = loop {
         let appending = if needs_turns {
             // Boxed, so that an idle connection does not carry it.
-            let turns = append_in_turns(client, frame, started, now, &mut produce, may_wait);
-            Box::pin(turns).await?
+            boxed(|| append_in_turns(client, frame, started, now, &mut produce, may_wait)).await?
         } else {
             append_batches(client, frame, started, now, &mut produce)?
         };

@@ -2,6 +2,7 @@
 
 pub mod abandon;
 pub mod bounded;
+pub(crate) mod boxed;
 pub mod calls;
 pub mod event;
 pub mod lasting;
