@@ -7,7 +7,6 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from driver.ratios import FIGURES, RATE, Ratio
-from driver.report import number
 from driver.rounds import Runs
 
 TITLES = ["Workload", "Against the baseline", "Ratio", "95% interval", "Rounds", "Change"]
@@ -55,5 +54,5 @@ def rows(runs: Runs, workload: str, is_fixed_rate: bool, is_idle: bool) -> Itera
             continue
         if ratios := Ratio(workload, figure, 1, "baseline").by_round(runs):
             ratio, interval = estimate(ratios)
-            span = " to ".join(map(number, interval or ()))
-            yield [name, number(ratio), span, str(len(ratios)), verdict(interval, more_is_better)]
+            span = " to ".join(f"{bound:.3f}" for bound in interval or ())
+            yield [name, f"{ratio:.3f}", span, str(len(ratios)), verdict(interval, more_is_better)]

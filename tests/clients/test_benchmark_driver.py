@@ -170,14 +170,24 @@ def test_the_page_compares_each_round_with_the_same_round_of_the_baseline():
         "idle-5000": {"millrace": [{"broker_core_percent": 1.0}], "baseline": [{"broker_core_percent": 2.0}]},
     }
     assert [row[1:] for row in table_page.baseline_rows(results)] == [
-        ["CPU", "0.90", "0.90 to 0.90", "6", "better"],
-        ["Rate", "0.90", "0.90 to 0.90", "6", "worse"],
-        ["p99", "1.00", "0.90 to 1.11", "6", "within the noise"],
-        ["CPU", "1.10", "", "5", "too few rounds"],
-        ["p99", "1.00", "", "5", "too few rounds"],
-        ["Percent of a core", "0.50", "", "1", "too few rounds"],
+        ["CPU", "0.900", "0.900 to 0.900", "6", "better"],
+        ["Rate", "0.900", "0.900 to 0.900", "6", "worse"],
+        ["p99", "1.000", "0.900 to 1.111", "6", "within the noise"],
+        ["CPU", "1.100", "", "5", "too few rounds"],
+        ["p99", "1.000", "", "5", "too few rounds"],
+        ["Percent of a core", "0.500", "", "1", "too few rounds"],
     ]
-    assert "| 8 partitions, peak | Rate | 0.90 | 0.90 to 0.90 | 6 | worse |" in table_page.markdown(results)
+    assert "| 8 partitions, peak | Rate | 0.900 | 0.900 to 0.900 | 6 | worse |" in table_page.markdown(results)
+
+
+def test_a_workload_that_always_failed_stays_in_the_comparison():
+    results = suite_of(["--table", "--only", "bulk-8"]).results()
+    results["runs"] = {"bulk-8": {"millrace": [{"error": "failed"}], "baseline": [{ratios.RATE: 1.0}]}}
+    assert list(table_page.baseline_rows(results)) == [["8 partitions, peak", "", "", "", "0", "not measured"]]
+
+
+def test_the_baseline_runs_every_row_that_is_named(programs):
+    assert plan("--only", "bulk-8", "--baseline", programs) == {"bulk-8": ["millrace", "floor", "kafka", "baseline"]}
 
 
 def test_a_cost_above_its_target_is_missed():

@@ -40,7 +40,7 @@ def plan_of(options: argparse.Namespace) -> Plan:
     plan: Plan = {}
     for workload in (workload for name, workload in (WORKLOADS | chosen).items() if name in needed):
         names = options.server or needed[workload.name] + ["kafka"] * (workload.name in kafka_also)
-        if options.server and options.baseline:
+        if options.baseline and (options.server or workload.name in chosen):
             names = [*names, "baseline"]
         if "floor" in names and options.floor:
             names = [*names, "floor-external"]

@@ -45,10 +45,12 @@ def ratio_rows(results: Results) -> Iterator[list[str]]:
 
 
 def baseline_rows(results: Results) -> Iterator[list[str]]:
-    for name in results["runs"]:
-        workload = results["workloads"][name]
-        for cells in baseline.rows(results["runs"], name, is_fixed_rate=bool(workload["rate"]), is_idle=workload["kind"] == "idle"):
-            yield [workload["title"], *cells]
+    for name, by_server in results["runs"].items():
+        if {"millrace", "baseline"} <= by_server.keys():
+            workload = results["workloads"][name]
+            rows = baseline.rows(results["runs"], name, is_fixed_rate=bool(workload["rate"]), is_idle=workload["kind"] == "idle")
+            for cells in list(rows) or [["", "", "", "0", "not measured"]]:
+                yield [workload["title"], *cells]
 
 
 def method(results: Results) -> str:
