@@ -1,24 +1,13 @@
-//! The codecs of record batches, framed as Kafka's clients frame them.
+//! Compresses and decompresses whole batches, for the load generator and the command.
 
 use std::borrow::Cow;
-use std::io::{Read, Write};
 
-use anyhow::{Context, Result, ensure};
-use flate2::read::MultiGzDecoder;
-use flate2::write::GzEncoder;
+use anyhow::{Context, Result};
+use compression::Decoder;
 use wire::{Batch, Compression};
 
-/// What comes before the blocks of a snappy stream (of snappy-java): a magic number, the version and the oldest compatible version.
-const SNAPPY_HEADER: [u8; 16] = *b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
-/// Bytes of records in a snappy block, as Kafka's clients cut them.
-const SNAPPY_BLOCK_BYTES: usize = 32 << 10;
-const BLOCK_LENGTH_BYTES: usize = 4;
-
-/// Kafka's default level.
-const ZSTD_LEVEL: i32 = 3;
-
 /// More than any batch of this program holds; a damaged one may claim anything.
-const RECORD_BYTES_MAX: u64 = 1 << 30;
+const RECORD_BYTES_MAX: usize = 1 << 30;
 
 /// `--compression`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -44,22 +33,10 @@ impl From<Codec> for Compression {
 
 /// The payload of a batch of these records.
 pub fn compress(compression: Compression, records: &[u8]) -> Result<Cow<'_, [u8]>> {
-    let payload = match compression {
-        Compression::None => return Ok(Cow::Borrowed(records)),
-        Compression::Gzip => {
-            let mut encoder = GzEncoder::new(Vec::new(), flate2::Compression::default());
-            encoder.write_all(records)?;
-            encoder.finish()?
-        }
-        Compression::Snappy => compress_snappy(records)?,
-        Compression::Lz4 => {
-            let mut encoder = lz4_flex::frame::FrameEncoder::new(Vec::new());
-            encoder.write_all(records)?;
-            encoder.finish()?
-        }
-        Compression::Zstd => zstd::bulk::compress(records, ZSTD_LEVEL)?,
-    };
-    Ok(Cow::Owned(payload))
+    Ok(match compression {
+        Compression::None => Cow::Borrowed(records),
+        codec => Cow::Owned(compression::compress(codec, records)?),
+    })
 }
 
 /// The records of a batch, in one piece.
@@ -72,48 +49,10 @@ pub fn records<'a>(batch: &Batch<'a>) -> Result<Cow<'a, [u8]>> {
         Compression::None => return Ok(Cow::Borrowed(payload)),
         // A batch that compaction has emptied may name a codec and have no payload.
         _ if payload.is_empty() && batch.header.records_count == 0 => Ok(Vec::new()),
-        Compression::Gzip => read_all(MultiGzDecoder::new(payload)),
-        Compression::Snappy => decompress_snappy(payload),
-        Compression::Lz4 => read_all(lz4_flex::frame::FrameDecoder::new(payload)),
-        Compression::Zstd => zstd::Decoder::new(payload)
-            .context("invalid zstd stream")
-            .and_then(read_all),
+        codec => Decoder::new(codec, payload, RECORD_BYTES_MAX)
+            .and_then(|decoder| decoder.into_vec(RECORD_BYTES_MAX)),
     };
     Ok(Cow::Owned(records.context("cannot decompress the batch")?))
-}
-
-fn read_all(decoder: impl Read) -> Result<Vec<u8>> {
-    let mut records = Vec::new();
-    decoder.take(RECORD_BYTES_MAX).read_to_end(&mut records)?;
-    Ok(records)
-}
-
-fn compress_snappy(records: &[u8]) -> Result<Vec<u8>> {
-    let mut encoder = snap::raw::Encoder::new();
-    let mut payload = SNAPPY_HEADER.to_vec();
-    for block in records.chunks(SNAPPY_BLOCK_BYTES) {
-        let compressed = encoder.compress_vec(block)?;
-        payload.extend_from_slice(&(compressed.len() as u32).to_be_bytes());
-        payload.extend_from_slice(&compressed);
-    }
-    Ok(payload)
-}
-
-fn decompress_snappy(payload: &[u8]) -> Result<Vec<u8>> {
-    let mut decoder = snap::raw::Decoder::new();
-    // Some clients send one block without a frame around it.
-    let Some(mut blocks) = payload.strip_prefix(&SNAPPY_HEADER) else {
-        return Ok(decoder.decompress_vec(payload)?);
-    };
-    let mut records = Vec::new();
-    while let Some((length, rest)) = blocks.split_first_chunk::<BLOCK_LENGTH_BYTES>() {
-        let length = u32::from_be_bytes(*length) as usize;
-        ensure!(length <= rest.len(), "a snappy block is truncated");
-        let (block, rest) = rest.split_at(length);
-        records.extend_from_slice(&decoder.decompress_vec(block)?);
-        blocks = rest;
-    }
-    Ok(records)
 }
 
 #[cfg(test)]
@@ -171,7 +110,7 @@ mod tests {
         assert_eq!(&snappy[1..7], b"SNAPPY");
         let length = u32::from_be_bytes(*snappy[16..].first_chunk().unwrap()) as usize;
         let block = &snappy[20..20 + length];
-        assert_eq!(snap::raw::decompress_len(block), Ok(SNAPPY_BLOCK_BYTES));
+        assert_eq!(snap::raw::decompress_len(block), Ok(32 << 10));
     }
 
     #[test]

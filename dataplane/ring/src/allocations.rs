@@ -15,6 +15,12 @@ pub struct Counting;
 
 thread_local! {
     static COUNT: Cell<u64> = const { Cell::new(0) };
+    static BYTES: Cell<u64> = const { Cell::new(0) };
+}
+
+/// The total size of the blocks that [`of_this_thread`] counts.
+pub fn bytes_of_this_thread() -> u64 {
+    BYTES.get()
 }
 
 /// Allocations and enlargements of this thread so far; 0 in a program without the counting allocator.
@@ -46,9 +52,10 @@ pub fn give_back_freed() {
     }
 }
 
-fn count() {
+fn count(bytes: usize) {
     // A thread that is ending has no counter any more, and is no shard.
     let _ = COUNT.try_with(|count| count.set(count.get() + 1));
+    let _ = BYTES.try_with(|total| total.set(total.get().wrapping_add(bytes as u64)));
 }
 
 fn is_small(bytes: usize) -> bool {
@@ -59,7 +66,7 @@ fn is_small(bytes: usize) -> bool {
 // thread, so it neither allocates nor unwinds.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count();
+        count(layout.size());
         match is_small(layout.size()) {
             // SAFETY: the caller keeps the contract of this very call.
             true => unsafe { MiMalloc.alloc(layout) },
@@ -69,7 +76,7 @@ unsafe impl GlobalAlloc for Counting {
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        count();
+        count(layout.size());
         match is_small(layout.size()) {
             // SAFETY: as above.
             true => unsafe { MiMalloc.alloc_zeroed(layout) },
@@ -83,7 +90,7 @@ unsafe impl GlobalAlloc for Counting {
             // SAFETY: as above.
             return unsafe { self.move_block(address, layout, bytes) };
         }
-        count();
+        count(bytes);
         match is_small(bytes) {
             // SAFETY: as above.
             true => unsafe { MiMalloc.realloc(address, layout, bytes) },

@@ -488,6 +488,7 @@ async fn report_ring(ring: Ring, io: RingIo, metrics: Metrics, shard: ShardId) {
     let shard_busy = metrics.shard_busy.with_label_values(&[&label]);
     let ring_enters = metrics.ring_enters.with_label_values(&[&label]);
     let allocations = metrics.shard_allocations.with_label_values(&[&label]);
+    let allocated_bytes = metrics.shard_allocated_bytes.with_label_values(&[&label]);
     let mut sends = SendReporter::new(metrics.sends.clone(), label.clone());
     let mut before = ring.counters();
     let (mut enters_shown, mut allocations_shown) = (0, 0);
@@ -508,6 +509,8 @@ async fn report_ring(ring: Ring, io: RingIo, metrics: Metrics, shard: ShardId) {
         let allocated = ring::allocations::of_this_thread();
         allocations.inc_by(allocated - allocations_shown);
         allocations_shown = allocated;
+        let bytes = ring::allocations::bytes_of_this_thread();
+        allocated_bytes.inc_by(bytes.saturating_sub(allocated_bytes.get()));
         before = now;
     }
 }

@@ -1,14 +1,12 @@
-//! Decompresses the records of a batch step by step, for those who look into them: produce and lookups by time.
+//! Applies the broker's limits to the decompression of a batch, and measures its work.
 //!
-//! What comes out is never held as a whole. Each call takes and gives a buffer's bytes at most, so that a caller can let other tasks
-//! run between, and can stop: some streams are long and come to nothing. A stream that a consumer would stumble over (cut, with bytes behind its end, LZ4 blocks that depend on
-//! each other, which Kafka's own clients cannot read) is an error.
+//! The output comes in steps, so that a caller can yield between them. A stream that a consumer
+//! could not read is an error.
 
-use std::cell::Cell;
-use std::io::{self, BufRead, Chain, ErrorKind, Read};
+use std::io::{self, ErrorKind};
 
+use compression::Decoder;
 use wire::Compression;
-use zstd::zstd_safe::{DCtx, ResetDirective};
 
 use crate::limits::{
     DECOMPRESSED_BYTES_FREE, DECOMPRESSED_BYTES_PER_BYTE, INSPECTED_BYTES_AT_ONCE,
@@ -16,29 +14,20 @@ use crate::limits::{
 };
 use crate::log::limits::BATCH_BYTES_MAX;
 
-/// What decompressing takes besides the compressed bytes, so that it can be used again.
+/// Starts decompressions. Their contexts and buffers come from the thread's pool.
 pub struct Decompressor {
-    zstd: Option<DCtx<'static>>,
-    buffer: Vec<u8>,
-    /// Compressed bytes that the step at hand may still take.
-    allowance: Cell<usize>,
-    /// The largest Snappy block, which comes out as a whole.
+    /// The largest Snappy or LZ4 block, which is decompressed as a whole.
     block_bytes_max: usize,
 }
 
 impl Default for Decompressor {
     fn default() -> Self {
-        Decompressor {
-            zstd: None,
-            buffer: vec![0; STEP_BYTES],
-            allowance: Cell::new(0),
-            block_bytes_max: SNAPPY_BLOCK_BYTES_MAX,
-        }
+        Decompressor::for_blocks_of(SNAPPY_BLOCK_BYTES_MAX)
     }
 }
 
-/// What one call takes and gives at most.
-pub const STEP_BYTES: usize = 64 * 1024;
+/// The most that one step returns.
+pub const STEP_BYTES: usize = compression::STEP_BYTES;
 
 const _: () = assert!(
     INSPECTED_BYTES_AT_ONCE >= STEP_BYTES as u64,
@@ -50,9 +39,9 @@ const STEP_WORK_MIN: usize = 1024;
 
 /// The records of one batch on their way out.
 pub struct Decompression<'a> {
-    stream: Box<dyn Read + 'a>,
-    buffer: &'a mut [u8],
-    allowance: &'a Cell<usize>,
+    decoder: Decoder<'a>,
+    /// The error for a block above the decoder's limit.
+    large_block: ErrorKind,
     left: u64,
     work: u64,
 }
@@ -61,8 +50,7 @@ impl Decompressor {
     /// One that leaves blocks of more than so many bytes to another: they are an error of the kind `ResourceBusy`.
     pub fn for_blocks_of(bytes_max: usize) -> Self {
         Decompressor {
-            block_bytes_max: bytes_max,
-            ..Self::default()
+            block_bytes_max: bytes_max.min(SNAPPY_BLOCK_BYTES_MAX),
         }
     }
 
@@ -72,64 +60,46 @@ impl Decompressor {
         codec: Compression,
         records: &'a [u8],
     ) -> io::Result<Decompression<'a>> {
-        let allowance = &self.allowance;
-        allowance.set(STEP_BYTES);
-        let metered = Metered {
-            left: records,
-            allowance,
-        };
-        let stream: Box<dyn Read + 'a> = match codec {
-            Compression::None => Box::new(records),
-            Compression::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(metered)),
-            Compression::Snappy => Box::new(Snappy::new(records, self.block_bytes_max)),
-            Compression::Lz4 => Box::new(Lz4::new(records)?),
-            Compression::Zstd => {
-                let context = self.zstd.get_or_insert_with(DCtx::create);
-                // It may stand in the middle of a stream that was given up.
-                context
-                    .reset(ResetDirective::SessionOnly)
-                    .map_err(|_| ErrorKind::InvalidData)?;
-                Box::new(zstd::stream::read::Decoder::with_context(metered, context))
-            }
-        };
+        Decompression::new(codec, records, self.block_bytes_max)
+    }
+}
+
+impl<'a> Decompression<'a> {
+    /// For a batch that was accepted. After compaction it may exceed the ratio for producers.
+    pub(crate) fn of_stored(codec: Compression, records: &'a [u8]) -> io::Result<Self> {
+        let mut decompression = Self::new(codec, records, SNAPPY_BLOCK_BYTES_MAX)?;
+        decompression.left = decompressed_bytes_max(BATCH_BYTES_MAX);
+        Ok(decompression)
+    }
+
+    fn new(codec: Compression, records: &'a [u8], block_bytes_max: usize) -> io::Result<Self> {
         Ok(Decompression {
-            stream,
-            buffer: &mut self.buffer,
-            allowance,
+            decoder: Decoder::new(codec, records, block_bytes_max)?,
+            large_block: match block_bytes_max {
+                SNAPPY_BLOCK_BYTES_MAX => ErrorKind::FileTooLarge,
+                _ => ErrorKind::ResourceBusy,
+            },
             work: 0,
             left: decompressed_bytes_max(records.len()),
         })
     }
 
-    /// As [`Decompressor::begin`], for a batch that was accepted. What compaction leaves of it may exceed the ratio that producers may use.
-    pub(crate) fn begin_stored<'a>(
-        &'a mut self,
-        codec: Compression,
-        records: &'a [u8],
-    ) -> io::Result<Decompression<'a>> {
-        let mut decompression = self.begin(codec, records)?;
-        decompression.left = decompressed_bytes_max(BATCH_BYTES_MAX);
-        Ok(decompression)
-    }
-}
-
-impl Decompression<'_> {
     /// The next bytes, perhaps none yet; `None` at the end. More of them than a batch may hold are an error of the kind `FileTooLarge`.
     pub fn step(&mut self) -> io::Result<Option<&[u8]>> {
-        self.allowance.set(STEP_BYTES);
-        let bytes = match self.stream.read(self.buffer) {
-            Ok(0) => return Ok(None),
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
-            Err(error) => return Err(error),
+        let mut read_bytes = 0;
+        let bytes = match self.decoder.step_counting(&mut read_bytes) {
+            Ok(Some(bytes)) => bytes,
+            Err(error) if error.kind() == ErrorKind::ResourceBusy => {
+                return Err(self.large_block.into());
+            }
+            other => return other,
         };
-        let taken = STEP_BYTES - self.allowance.get();
-        self.work += bytes.max(taken).max(STEP_WORK_MIN) as u64;
+        self.work += bytes.len().max(read_bytes).max(STEP_WORK_MIN) as u64;
         self.left = self
             .left
-            .checked_sub(bytes as u64)
+            .checked_sub(bytes.len() as u64)
             .ok_or(ErrorKind::FileTooLarge)?;
-        Ok(Some(&self.buffer[..bytes]))
+        Ok(Some(bytes))
     }
 
     /// What the steps so far have cost, in bytes.
@@ -138,171 +108,9 @@ impl Decompression<'_> {
     }
 }
 
-/// Compressed bytes, of which a step takes no more than its allowance.
-struct Metered<'a> {
-    left: &'a [u8],
-    allowance: &'a Cell<usize>,
-}
-
-impl BufRead for Metered<'_> {
-    fn fill_buf(&mut self) -> io::Result<&[u8]> {
-        let bytes = self.left.len().min(self.allowance.get());
-        if bytes == 0 && !self.left.is_empty() {
-            return Err(ErrorKind::WouldBlock.into());
-        }
-        Ok(&self.left[..bytes])
-    }
-
-    fn consume(&mut self, bytes: usize) {
-        self.left = &self.left[bytes..];
-        self.allowance.set(self.allowance.get() - bytes);
-    }
-}
-
-impl Read for Metered<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let bytes = self.fill_buf()?.read(buffer)?;
-        self.consume(bytes);
-        Ok(bytes)
-    }
-}
-
 /// What so many compressed bytes may come to.
 fn decompressed_bytes_max(compressed: usize) -> u64 {
     DECOMPRESSED_BYTES_FREE + compressed as u64 * DECOMPRESSED_BYTES_PER_BYTE
-}
-
-/// One LZ4 frame as Kafka knows it: a version, blocks that stand for themselves, an end mark, nothing behind it.
-struct Lz4<'a> {
-    frame: lz4_flex::frame::FrameDecoder<Chain<&'a [u8], &'static [u8]>>,
-}
-
-impl<'a> Lz4<'a> {
-    const MAGIC: [u8; 4] = 0x184D_2204_u32.to_le_bytes();
-    /// Version 1, independent blocks; the bits left out say what checksums and sizes there are.
-    const FLAGS: u8 = 0b0110_0000;
-    const FLAGS_FIXED: u8 = 0b1110_0011;
-    /// The decoder takes the end of the input for the end mark. With another one behind it, it does so only if there was none.
-    const END_MARK: &'static [u8] = &[0; 4];
-
-    fn new(records: &'a [u8]) -> io::Result<Self> {
-        let sound = records
-            .strip_prefix(&Self::MAGIC)
-            .and_then(|rest| rest.first())
-            .is_some_and(|flags| flags & Self::FLAGS_FIXED == Self::FLAGS);
-        if !sound {
-            return Err(ErrorKind::InvalidData.into());
-        }
-        Ok(Lz4 {
-            frame: lz4_flex::frame::FrameDecoder::new(records.chain(Self::END_MARK)),
-        })
-    }
-}
-
-impl Read for Lz4<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let bytes = self.frame.read(buffer)?;
-        let (left, end_mark) = self.frame.get_ref().get_ref();
-        if bytes == 0 && (!left.is_empty() || end_mark.len() != Self::END_MARK.len()) {
-            return Err(ErrorKind::InvalidData.into());
-        }
-        Ok(bytes)
-    }
-}
-
-/// Java's framing (magic, two versions, then blocks with their lengths), or one raw block as librdkafka sends.
-struct Snappy<'a> {
-    left: &'a [u8],
-    framed: bool,
-    block_bytes_max: usize,
-    block: Vec<u8>,
-    given: usize,
-}
-
-impl<'a> Snappy<'a> {
-    const MAGIC: &'static [u8] = b"\x82SNAPPY\0";
-    const HEADER_BYTES: usize = 16;
-
-    fn new(records: &'a [u8], block_bytes_max: usize) -> Self {
-        Snappy {
-            left: records,
-            block_bytes_max,
-            framed: records.starts_with(Self::MAGIC),
-            block: Vec::new(),
-            given: 0,
-        }
-    }
-
-    /// The next block's bytes; empty at the end.
-    fn next(&mut self) -> io::Result<&'a [u8]> {
-        if !self.framed {
-            return Ok(std::mem::take(&mut self.left));
-        }
-        // Streams may follow each other.
-        if self.left.starts_with(Self::MAGIC) {
-            self.left = self
-                .left
-                .get(Self::HEADER_BYTES..)
-                .ok_or(ErrorKind::UnexpectedEof)?;
-        }
-        if self.left.is_empty() {
-            return Ok(&[]);
-        }
-        let (length, rest) = self
-            .left
-            .split_first_chunk::<4>()
-            .ok_or(ErrorKind::UnexpectedEof)?;
-        let (block, rest) = rest
-            .split_at_checked(u32::from_be_bytes(*length) as usize)
-            .ok_or(ErrorKind::UnexpectedEof)?;
-        self.left = rest;
-        if block.is_empty() {
-            return Err(ErrorKind::InvalidData.into());
-        }
-        Ok(block)
-    }
-
-    fn decompress(&mut self, block: &[u8]) -> io::Result<()> {
-        let bytes = snap::raw::decompress_len(block)?;
-        // A block comes out as a whole, so it must not claim more than it can hold.
-        if bytes > SNAPPY_BLOCK_BYTES_MAX {
-            return Err(ErrorKind::FileTooLarge.into());
-        }
-        if bytes > block.len().saturating_mul(SNAPPY_RATIO_MAX) {
-            return Err(ErrorKind::InvalidData.into());
-        }
-        if bytes > self.block_bytes_max {
-            return Err(ErrorKind::ResourceBusy.into());
-        }
-        self.block.resize(bytes, 0);
-        let filled = snap::raw::Decoder::new().decompress(block, &mut self.block)?;
-        self.block.truncate(filled);
-        self.given = 0;
-        // Nobody makes a block of nothing, and many of them would be a long step.
-        match filled {
-            0 => Err(ErrorKind::InvalidData.into()),
-            _ => Ok(()),
-        }
-    }
-}
-
-/// A copy of 64 bytes takes at least two.
-const SNAPPY_RATIO_MAX: usize = 32;
-
-impl Read for Snappy<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.given == self.block.len() {
-            let block = self.next()?;
-            if block.is_empty() {
-                return Ok(0);
-            }
-            self.decompress(block)?;
-        }
-        let bytes = buffer.len().min(self.block.len() - self.given);
-        buffer[..bytes].copy_from_slice(&self.block[self.given..][..bytes]);
-        self.given += bytes;
-        Ok(bytes)
-    }
 }
 
 #[cfg(test)]

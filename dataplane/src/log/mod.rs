@@ -26,7 +26,6 @@ mod append;
 mod checkpointer;
 mod cleaner;
 mod close;
-pub(crate) mod compress;
 pub mod decompress;
 mod epochs;
 mod format;

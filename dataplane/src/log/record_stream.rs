@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 
 use wire::{BatchHeader, Compression, TimestampType};
 
-use crate::log::decompress::{Decompression, Decompressor, STEP_BYTES};
+use crate::log::decompress::{Decompression, STEP_BYTES};
 use crate::log::limits::CRC_BYTES_PER_STEP;
 use crate::log::types::Offset;
 use crate::task::pace::Pace;
@@ -44,15 +44,11 @@ enum Source<'a> {
 
 impl<'a> RecordStream<'a> {
     /// `payload` is what follows the header.
-    pub(crate) fn new(
-        decompressor: &'a mut Decompressor,
-        header: &BatchHeader,
-        payload: &'a [u8],
-    ) -> io::Result<Self> {
+    pub(crate) fn new(header: &BatchHeader, payload: &'a [u8]) -> io::Result<Self> {
         let source = match header.attributes.compression().map_err(|_| malformed())? {
             Compression::None => Source::Plain(payload),
             codec => Source::Compressed {
-                stream: Some(decompressor.begin_stored(codec, payload)?),
+                stream: Some(Decompression::of_stored(codec, payload)?),
                 window: Vec::new(),
             },
         };

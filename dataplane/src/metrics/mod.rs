@@ -114,6 +114,7 @@ pub struct Metrics {
     pub shard_busy: GaugeVec,
     pub ring_enters: IntCounterVec,
     pub shard_allocations: IntCounterVec,
+    pub(crate) shard_allocated_bytes: IntCounterVec,
     pub spare_segments: IntGaugeVec,
     pub segments_recycled: IntCounterVec,
     pub tail_bytes: IntGaugeVec,
@@ -301,6 +302,11 @@ impl Metrics {
             acked_unflushed_bytes: gauges(
                 "millrace_acked_unflushed_bytes",
                 "Estimated bytes acknowledged under acks=1 or write.caching and not yet flushed. A power failure would remove them from this broker.",
+                &["shard"],
+            )?,
+            shard_allocated_bytes: counters(
+                "millrace_shard_allocated_bytes_total",
+                "Total size of the heap allocations by the shard's thread.",
                 &["shard"],
             )?,
             shard_allocations: counters(

@@ -2,7 +2,6 @@
 //! other offsets. Nothing in the response is trusted.
 
 use super::epoch::SourceEpoch;
-use crate::log::decompress::Decompressor;
 use crate::log::limits::BATCH_BYTES_MAX;
 use crate::log::record_stream::RecordStream;
 use crate::log::{filler_with_sequence, with_payload};
@@ -124,9 +123,9 @@ pub(super) fn is_reachable(from: i64, to: i64) -> bool {
 }
 
 /// Whether every record can be read, has an offset within the batch, and is counted.
-pub(super) async fn has_valid_records(decompressor: &mut Decompressor, batch: &Batch<'_>) -> bool {
+pub(super) async fn has_valid_records(batch: &Batch<'_>) -> bool {
     let payload = batch.records.contiguous().unwrap_or_default();
-    let Ok(mut records) = RecordStream::new(decompressor, &batch.header, payload) else {
+    let Ok(mut records) = RecordStream::new(&batch.header, payload) else {
         return false;
     };
     let mut count = 0_i64;

@@ -6,7 +6,6 @@ use super::batches::{self, Walk};
 use super::epoch::SourceEpoch;
 use super::source::Source;
 use crate::io::{Instant, Io};
-use crate::log::decompress::Decompressor;
 use crate::log::{AppendError, Appended, Bound, Level, Offset};
 use crate::partition::Partition;
 use crate::partition::routes::{PartitionKey, TopicRoute};
@@ -230,7 +229,6 @@ impl<I: Io> Cursor<I> {
     pub(super) async fn take(
         &self,
         data: &PartitionData<'_>,
-        decompressor: &mut Decompressor,
         deadline: Instant,
     ) -> Result<(), Setback> {
         match ErrorCode::from_i16(data.error_code) {
@@ -255,7 +253,7 @@ impl<I: Io> Cursor<I> {
         }
         if data.records.is_some_and(|it| !it.is_empty()) {
             self.wait_for_replicas(deadline).await?;
-            self.append_all(data, decompressor).await?;
+            self.append_all(data).await?;
         } else if let Some(start) = self.skips_to.get().filter(|it| *it == data.high_watermark) {
             // Only an empty log is known to start between two batches.
             self.skip(start, SourceEpoch::at_most(self.source_leader_epoch.get()))
@@ -282,11 +280,7 @@ impl<I: Io> Cursor<I> {
         reached.and_then(Result::ok).ok_or(Setback::Transient)
     }
 
-    async fn append_all(
-        &self,
-        data: &PartitionData<'_>,
-        decompressor: &mut Decompressor,
-    ) -> Result<(), Setback> {
+    async fn append_all(&self, data: &PartitionData<'_>) -> Result<(), Setback> {
         let may_miss_tombstones = self.may_miss_tombstones()?;
         let (mut walk, mut pace) = (Walk::new(data, self.position()), Pace::default());
         // The end and the source epoch of the dropped batches that have no filler yet.
@@ -311,7 +305,7 @@ impl<I: Io> Cursor<I> {
             if start < dropped.map_or(self.position(), |(end, _)| end) {
                 break Err(StopReason::Truncated);
             }
-            if !batches::has_valid_records(decompressor, &fetched.batch).await {
+            if !batches::has_valid_records(&fetched.batch).await {
                 break Err(StopReason::InvalidBatch);
             }
             self.fill(start, epoch).await?;

@@ -5,7 +5,6 @@ use super::cursor::{Cursor, Setback, SourceKey};
 use super::session::{Contents, Session};
 use super::source::Source;
 use crate::io::{Instant, Io};
-use crate::log::decompress::Decompressor;
 use crate::partition::routes::PartitionKey;
 use crate::task::pace::Pace;
 use anyhow::{Context, Result, ensure};
@@ -240,7 +239,7 @@ impl<I: Io> Fetcher<I> {
     /// Returns how many partitions have moved, and the bytes of all records.
     async fn take(&mut self, response: &FetchResponse<'_>) -> (usize, usize) {
         let deadline = self.source.shard.io.now().after_ms(REPLICAS_MS_MAX);
-        let (mut decompressor, mut pace) = (Decompressor::default(), Pace::default());
+        let mut pace = Pace::default();
         let (mut served, mut bytes) = (0, 0);
         for topic in response.responses.iter() {
             for data in topic.partitions.iter() {
@@ -257,7 +256,7 @@ impl<I: Io> Fetcher<I> {
                 }
                 cursor.note_quiet_until(self.answered_as_of_ms);
                 let before = (cursor.request(0), cursor.source_start.get());
-                if let Err(setback) = cursor.take(&data, &mut decompressor, deadline).await {
+                if let Err(setback) = cursor.take(&data, deadline).await {
                     self.give_back(key, setback);
                     continue;
                 }

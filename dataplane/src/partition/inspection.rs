@@ -134,7 +134,6 @@ fn at_once(
 }
 
 async fn at_length(header: &BatchHeader, records: &[u8]) -> Result<RecordTimes, InspectionError> {
-    // Its own, because what it grows to is not kept.
     let mut decompressor = Decompressor::default();
     let mut decompression = decompressor.begin(codec(header)?, records)?;
     let mut walk = RecordWalk::new(header);

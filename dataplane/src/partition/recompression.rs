@@ -5,10 +5,10 @@
 use crate::connection::frame_memory::{FrameMemory, Lent, SharedRecords};
 use crate::io::{Io, Slice};
 use crate::limits::INSPECTED_BYTES_AT_ONCE;
-use crate::log::compress::Compressor;
 use crate::log::decompress::Decompressor;
 use crate::log::with_payload;
 use crate::task::pace;
+use compression::Encoder;
 use config_tables::topic_config::CompressionType;
 use std::io;
 use std::rc::Rc;
@@ -86,7 +86,7 @@ impl Recompression {
         let payload_max = self.bytes_max.saturating_sub(BATCH_HEADER_BYTES);
         let mut decompressor = Decompressor::default();
         let mut decompression = decompressor.begin(codec, records)?;
-        let mut compressor = Compressor::new(self.codec)?;
+        let mut compressor = Encoder::new(self.codec)?;
         let mut turn_ends = INSPECTED_BYTES_AT_ONCE;
         while let Some(bytes) = decompression.step()? {
             compressor.write(bytes)?;

@@ -2,7 +2,6 @@
 
 use super::window::DeadLetters;
 use crate::io::Io;
-use crate::log::decompress::Decompressor;
 use crate::log::record_stream::RecordStream;
 use crate::partition::Isolation;
 use crate::partition::partitions::Partitions;
@@ -129,9 +128,8 @@ impl<'a> LetterBatch<'a> {
         pending: &mut Peekable<impl Iterator<Item = Letter<'b>>>,
     ) -> io::Result<bool> {
         let payload = batch.records.contiguous().unwrap_or_default();
-        let (mut first, mut second) = (Decompressor::default(), Decompressor::default());
-        let mut finder = RecordStream::new(&mut first, &batch.header, payload)?;
-        let mut copier = RecordStream::new(&mut second, &batch.header, payload)?;
+        let mut finder = RecordStream::new(&batch.header, payload)?;
+        let mut copier = RecordStream::new(&batch.header, payload)?;
         while pending
             .peek()
             .is_some_and(|(offset, _)| *offset <= batch.header.last_offset())

@@ -7,13 +7,12 @@ use std::ops::Range;
 use wire::{BATCH_HEADER_BYTES, BatchHeader, Compression};
 
 use crate::log::cleaner::key_map::KeyMap;
-use crate::log::compress::Compressor;
-use crate::log::decompress::Decompressor;
 use crate::log::format::filler::with_payload;
 use crate::log::limits::BATCH_BYTES_MAX;
 use crate::log::record_stream::RecordStream;
 use crate::log::types::Offset;
 use crate::task::pace::Pace;
+use compression::Encoder;
 
 /// Runs of kept records that are collected before they are copied.
 const RUNS_MAX: usize = 16 * 1024;
@@ -32,8 +31,6 @@ pub(super) struct Filter<'a> {
     map_end: Offset,
     /// Tombstones below this offset are removed.
     tombstones_end: Offset,
-    /// One stream decides, and a second one follows it and copies.
-    decompressors: [Decompressor; 2],
     runs: Vec<Range<u64>>,
     pace: Pace,
     pub(super) first_kept_tombstone: Option<Offset>,
@@ -46,7 +43,6 @@ impl<'a> Filter<'a> {
             map,
             map_end,
             tombstones_end,
-            decompressors: Default::default(),
             runs: Vec::new(),
             pace: Pace::default(),
             first_kept_tombstone: None,
@@ -71,9 +67,9 @@ impl<'a> Filter<'a> {
         if self.map.supersedes_all(offsets) {
             return Ok(Filtered::Empty);
         }
-        let [deciding, copying] = &mut self.decompressors;
-        let mut records = RecordStream::new(deciding, header, payload)?;
-        let mut rewrite = Rewrite::new(copying, header, payload)?;
+        // One stream decides, and a second one follows it and copies.
+        let mut records = RecordStream::new(header, payload)?;
+        let mut rewrite = Rewrite::new(header, payload)?;
         let mut kept = BatchHeader {
             records_count: 0,
             max_timestamp: i64::MIN,
@@ -132,18 +128,14 @@ struct Rewrite<'a> {
     codec: Compression,
     records: RecordStream<'a>,
     /// Created at the first copy, because most batches need none.
-    compressor: Option<Compressor>,
+    compressor: Option<Encoder>,
 }
 
 impl<'a> Rewrite<'a> {
-    fn new(
-        decompressor: &'a mut Decompressor,
-        header: &BatchHeader,
-        payload: &'a [u8],
-    ) -> io::Result<Self> {
+    fn new(header: &BatchHeader, payload: &'a [u8]) -> io::Result<Self> {
         Ok(Rewrite {
             codec: header.attributes.compression().map_err(io::Error::other)?,
-            records: RecordStream::new(decompressor, header, payload)?,
+            records: RecordStream::new(header, payload)?,
             compressor: None,
         })
     }
@@ -151,7 +143,7 @@ impl<'a> Rewrite<'a> {
     async fn copy(&mut self, runs: &mut Vec<Range<u64>>) -> io::Result<()> {
         let compressor = match &mut self.compressor {
             Some(compressor) => compressor,
-            none => none.insert(Compressor::new(self.codec)?),
+            none => none.insert(Encoder::new(self.codec)?),
         };
         let steps = match self.codec {
             Compression::None => 1,
@@ -169,7 +161,7 @@ impl<'a> Rewrite<'a> {
     }
 
     fn finish(self) -> io::Result<Vec<u8>> {
-        let payload = self.compressor.map_or(Ok(Vec::new()), Compressor::finish)?;
+        let payload = self.compressor.map_or(Ok(Vec::new()), Encoder::finish)?;
         check_size(payload.len()).map(|()| payload)
     }
 }

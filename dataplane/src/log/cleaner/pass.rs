@@ -16,7 +16,6 @@ use crate::log::cleaner::output::Output;
 use crate::log::cleaner::plan::Plan;
 use crate::log::cleaner::transactions::{AbortedBatches, Markers};
 use crate::log::cleaner::types::CleanError;
-use crate::log::decompress::Decompressor;
 use crate::log::format::filler::emptied;
 use crate::log::handle::Log;
 use crate::log::limits::{CLEANER_MERGED_SEGMENTS_MAX, CLEANER_RETENTION_PERIODS};
@@ -102,7 +101,7 @@ async fn map_keys<I: Io>(
     map: &mut KeyMap,
 ) -> Result<Mapped, CleanError> {
     let (mut aborted, mut has_transactions) = (AbortedBatches::new(&job.log, dirty.end), false);
-    let (mut decompressor, mut pace) = (Decompressor::default(), Pace::default());
+    let mut pace = Pace::default();
     for segment in segments.iter().filter(|it| it.next.get() > dirty.start) {
         let mut input = Input::open(job, segment, dirty.start).await?;
         while let Some(header) = input.advance().await? {
@@ -112,8 +111,7 @@ async fn map_keys<I: Io>(
             }
             let failed = |error| CleanError::Batch(Offset(header.base_offset), error);
             let payload = &input.batch()[BATCH_HEADER_BYTES..];
-            let mut records =
-                RecordStream::new(&mut decompressor, &header, payload).map_err(failed)?;
+            let mut records = RecordStream::new(&header, payload).map_err(failed)?;
             loop {
                 let mut key = map.hasher();
                 let record = records.next(|piece| key.write(piece)).await;

@@ -7,7 +7,6 @@ use std::io;
 
 use wire::BatchHeader;
 
-use crate::log::decompress::Decompressor;
 use crate::log::record_stream::RecordStream;
 use crate::log::types::Offset;
 use crate::task::pace::Pace;
@@ -33,8 +32,8 @@ async fn find(
     timestamp: i64,
     from: Offset,
 ) -> io::Result<Option<(Offset, i64)>> {
-    let (mut decompressor, mut pace) = (Decompressor::default(), Pace::default());
-    let mut records = RecordStream::new(&mut decompressor, header, records)?;
+    let mut pace = Pace::default();
+    let mut records = RecordStream::new(header, records)?;
     while let Some(record) = records.next(|_| ()).await? {
         if record.offset >= from && record.timestamp >= timestamp {
             return Ok(Some((record.offset, record.timestamp)));
