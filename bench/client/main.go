@@ -1,4 +1,4 @@
-// The franz-go client of scripts/bench. Apart from its flags it uses the library's defaults, without compression.
+// The franz-go client of scripts/bench. Apart from its flags it uses the library's defaults.
 //
 // It prints `ready`, and measures between two bytes on its standard input; reading a topic ends earlier at the topic's end. It prints an
 // empty line when the measurement ends, and then one JSON report.
@@ -27,6 +27,7 @@ var (
 	pinned      = flag.Bool("pinned", false, "divide the partitions among the producers; a fetch ends with the first partition that ends")
 	keyed       = flag.Bool("keyed", false, "give each record a random key of 8 bytes")
 	recordBytes = flag.Int("record-bytes", 1000, "size of a value, at least 8")
+	codec       = flag.String("codec", "none", "none, gzip, snappy, lz4 or zstd")
 	lingerMs    = flag.Int("linger-ms", 5, "the producers' linger")
 	buffered    = flag.Int("buffered-records", 0, "unacknowledged records per producer; 0 is the library's default")
 	transaction = flag.Int("transaction-records", 0, "records per transaction; 0 produces without transactions")

@@ -3,7 +3,6 @@ package main
 
 import (
 	"context"
-	cryptorand "crypto/rand"
 	"crypto/tls"
 	"encoding/binary"
 	"fmt"
@@ -42,7 +41,7 @@ func partitionsOf(index int) (own []int32) {
 func newProducer(config *tls.Config, index int) *kgo.Client {
 	options := []kgo.Opt{
 		kgo.DefaultProduceTopic(*topic),
-		kgo.ProducerBatchCompression(kgo.NoCompression()),
+		kgo.ProducerBatchCompression(chosenCodec()),
 		kgo.ProducerLinger(time.Duration(*lingerMs) * time.Millisecond),
 	}
 	if *pinned {
@@ -58,10 +57,11 @@ func newProducer(config *tls.Config, index int) *kgo.Client {
 }
 
 func produce(config *tls.Config, index int, m *meter) {
-	client, value := newProducer(config, index), make([]byte, *recordBytes)
-	cryptorand.Read(value)
+	client := newProducer(config, index)
+	values := newValues()
 	own, sent, isEndToEnd := partitionsOf(index), 0, *mode == "end-to-end"
 	send := func(began time.Duration) {
+		value := values[sent%len(values)]
 		record := &kgo.Record{Value: value}
 		if *pinned {
 			record.Partition = own[sent%len(own)]

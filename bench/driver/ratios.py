@@ -83,6 +83,7 @@ DEFAULT_RATIOS = [
     Ratio("keyed-1000-peak", CPU, 3.5, "floor"),
     Ratio("keyed-100-peak", RATE, 1.1, "kafka"),
     Ratio("keyed-100-peak", CPU, 2.2, "floor"),
+    Ratio("lz4-100", CPU, 0.5, "kafka"),
     Ratio("bulk-8", CPU, 1.4, "floor"),
     Ratio("perf-test-8", RATE, 1, "kafka"),
     Ratio("backlog-8", RATE, 1, "kafka"),

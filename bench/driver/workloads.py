@@ -28,6 +28,8 @@ class Workload:
     # Records per second, or None for maximum throughput.
     rate: int | None = None
     linger_ms: int = 5
+    codec: str = "none"
+    record_bytes: int = RECORD_BYTES
     brokers: int = 1
     replicas: int = 1
     # Whether the disk is limited like a cloud volume.
@@ -84,6 +86,7 @@ WORKLOADS = {
         consumed(keyed(1000)),
         keyed(1000, peak=True),
         keyed(100, peak=True),
+        replace(keyed(100), name="lz4-100", title="Keyed LZ4, 100 partitions, 18 MB/s", codec="lz4", record_bytes=300, rate=60_000),
         bulk(8),
         Workload("backlog-8", "Reading a backlog, 8 partitions", 8, "backlog"),
         Workload("perf-test-8", "kafka-producer-perf-test, 8 partitions", 8, "perf-test", "java"),

@@ -31,6 +31,8 @@ def flags_of(workload: Workload) -> Flags:
         "mode": "end-to-end" if workload.kind == "end-to-end" else "produce",
         "connections": workload.producers,
         "keyed": workload.keyed,
+        "codec": workload.codec,
+        "record_bytes": workload.record_bytes,
         "rate": workload.rate or 0,
         "linger_ms": workload.linger_ms,
         "buffered_records": PEAK_BUFFERED_RECORDS if workload.keyed and not workload.rate else 0,
