@@ -118,3 +118,12 @@ def test_a_broker_without_stored_metadata_gives_no_final_answer(stale):
     join = {"member_id": "member", "rebalance_timeout_ms": 60_000, "subscribed_topic_names": ["new"], "topic_partitions": []}
     assert ask(stale, "ConsumerGroupHeartbeat", 1, group_id="group", **join)["error_code"] == COORDINATOR_LOAD_IN_PROGRESS
     assert ask(stale, "DescribeCluster", 1)["error_code"] == REQUEST_TIMED_OUT
+
+
+def test_metadata_names_leaders_whose_logs_are_still_opening():
+    """librdkafka caches the first response that has the topic."""
+    partitions = 3000
+    with running_cluster(controllers=1) as cluster, Connection(cluster) as creator, Connection(cluster) as connection:
+        creator.send(wire.frame(wire.create_topic_request("wide", partitions)))
+        leaders = wait_until(lambda: connection.topics(wire.all_metadata_request()).get("wide"), "the topic")
+        assert leaders == [1] * partitions

@@ -29,7 +29,7 @@ use wire::{Array, ErrorCode, Uuid};
 /// The leader of a partition that has none.
 const NO_LEADER: i32 = -1;
 
-/// How long an answer waits for logs that are being opened, before it says of their partitions that nobody leads them yet.
+/// How long a response waits for logs that are being opened. It names their leader in any case.
 const READY_WAIT_MS: u64 = 300;
 
 /// The first version that tells a leader without the client's listener from no leader.
@@ -85,15 +85,6 @@ impl TopicAnswer<'_> {
         let mut partitions = self.partitions.iter();
         partitions.any(|partition| partition.leader == broker.0)
     }
-
-    /// Makes the client ask again instead of going to a leader that cannot serve it yet.
-    fn hide_leader(&mut self, broker: BrokerId) {
-        let partitions = self.partitions.iter_mut();
-        for partition in partitions.filter(|partition| partition.leader == broker.0) {
-            partition.leader = NO_LEADER;
-            partition.error = ErrorCode::LeaderNotAvailable;
-        }
-    }
 }
 
 /// The versions that are served.
@@ -128,14 +119,10 @@ pub(crate) async fn handle<I: Io>(
         Wanted::All => access.may_silently(Operation::Describe, ResourceType::Topic, name),
         Wanted::Named(_) | Wanted::Identified(_) | Wanted::Invalid(_) => access.allows(name),
     };
-    let mut topics = topic_answers(&image, &wanted, &errors, view, may_describe, &mut pace).await;
+    let topics = topic_answers(&image, &wanted, &errors, view, may_describe, &mut pace).await;
     let led = |topic: &&TopicAnswer<'_>| topic.is_led_by(shard.broker);
     let led_here = topics.iter().filter(led).map(|topic| topic.id);
-    let not_ready = ready::on_every_shard(shard, led_here, READY_WAIT_MS).await;
-    let late = |topic: &&mut TopicAnswer<'_>| not_ready.contains(&topic.id);
-    for topic in topics.iter_mut().filter(late) {
-        topic.hide_leader(shard.broker);
-    }
+    ready::on_every_shard(shard, led_here, READY_WAIT_MS).await;
     let mut partitions: Vec<Vec<MetadataResponsePartition<'_>>> = Vec::with_capacity(topics.len());
     for topic in &topics {
         pace.steps(1 + topic.partitions.len()).await;

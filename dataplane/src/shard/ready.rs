@@ -6,10 +6,9 @@
 use crate::io::Io;
 use crate::partition::routes::{PartitionSlot, ShardId};
 use crate::shard::Shard;
-use crate::shard::question::{NotReady, Question};
+use crate::shard::question::Question;
 use crate::task::select;
 use control_api::ids::TopicId;
-use std::collections::HashSet;
 use std::sync::Arc;
 
 /// What another shard takes to answer beyond the time that it may wait.
@@ -19,16 +18,15 @@ const ANSWER_MS_MAX: u64 = 500;
 const LEASE_LOOK_MS: u64 = 5;
 
 /// Waits until every shard knows what this one knows and serves what it is to lead of the topics, at most about `wait_ms_max`.
-/// Returns the topics that are not served everywhere by then.
 pub(crate) async fn on_every_shard<I: Io>(
     shard: &Shard<I>,
     topics: impl Iterator<Item = TopicId>,
     wait_ms_max: u64,
-) -> HashSet<TopicId> {
+) {
     let index = shard.image().index;
     wait_for_lease(shard, wait_ms_max).await;
     if shard.all_have_reached(index) {
-        return HashSet::new();
+        return;
     }
     let topics: Arc<[TopicId]> = topics.collect();
     let ask = |other| {
@@ -43,21 +41,11 @@ pub(crate) async fn on_every_shard<I: Io>(
         .map(ShardId)
         .filter(|other| *other != shard.id);
     let calls: Vec<_> = others.map(ask).collect();
-    let own = on_this_shard(shard, &topics, index, wait_ms_max).await;
-    let mut not_ready: HashSet<TopicId> = own.into_iter().collect();
+    on_this_shard(shard, &topics, index, wait_ms_max).await;
     let deadline = shard.io.now().after_ms(ANSWER_MS_MAX);
-    for call in calls {
-        let answer = match call {
-            Some(call) => select::until(&shard.io, deadline, call).await,
-            None => None,
-        };
-        match answer {
-            Some(NotReady(topics)) => not_ready.extend(topics),
-            // It has too much to do to say so.
-            None => not_ready.extend(topics.iter()),
-        }
+    for call in calls.into_iter().flatten() {
+        select::until(&shard.io, deadline, call).await;
     }
-    not_ready
 }
 
 /// A process that has just come into service may be told so by the metadata before its heartbeat is answered.
