@@ -73,6 +73,13 @@ impl<'a> LeaderHints<'a> {
         Some((leader.0, record.leader_epoch.0))
     }
 
+    /// The partition's leader epoch, if it has no leader.
+    pub(super) fn leaderless_epoch(&self, topic: TopicId, partition: i32) -> Option<i32> {
+        let topic = self.image.topics.get(&topic)?;
+        let record = topic.partitions.get(usize::try_from(partition).ok()?)?;
+        record.leader.is_none().then_some(record.leader_epoch.0)
+    }
+
     /// Every one that was named, once.
     pub(super) fn nodes(&self) -> impl Iterator<Item = Node<'a>> {
         self.nodes.values().copied()

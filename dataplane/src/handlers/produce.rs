@@ -1,4 +1,4 @@
-//! Produce: checks each batch where it lies (`batch_checks.rs`), appends it, and answers once it is as safe as the client asked.
+//! Produce: checks each batch where it lies (`batch_admission.rs`), appends it, and answers once it is as safe as the client asked.
 //!
 //! [`begin`] runs in the connection's reader and appends; [`PendingProduce::settle`] runs in its writer and waits. Batches for
 //! the partitions of another shard are checked here and go there together, by pointer (`produce/remote.rs`).
@@ -8,6 +8,7 @@ mod linger;
 mod lookahead;
 mod messages;
 mod pending;
+mod record_errors;
 mod remote;
 mod traffic;
 mod walk;
@@ -21,30 +22,31 @@ pub(crate) use walk::Walk;
 use self::admission::Admission;
 use self::linger::Timestamps;
 use self::lookahead::Lookahead;
-use self::pending::{PendingPartition, PendingState, PendingTopic, Prepared};
+use self::pending::{PendingPartition, PendingState, PendingTopic};
 use self::remote::RemoteAppends;
 use crate::connection::frame::Frame;
 use crate::connection::frame_memory::SharedRecords;
 use crate::io::{Instant, Io};
 use crate::limits::{PRODUCE_BATCH_BYTES_MIN, PRODUCE_BYTES_PER_TURN_MAX};
 use crate::partition::Partition;
-use crate::partition::append::{AppendState, Refused, append};
-use crate::partition::batch_checks::{self, Unsettled};
+use crate::partition::append::{AppendState, ProduceOutcome, Refused, append};
+use crate::partition::batch_admission::{
+    Admitted, Author, NotAdmitted, Prepared, SlowStep, admit, check_writable,
+};
 use crate::partition::foreign_appends::ForeignBatch;
 use crate::partition::lease::LeaseState;
 use crate::partition::partitions::Partitions;
-use crate::partition::recompression::{self, Recompression};
 use crate::partition::routes::{PartitionKey, Place, ShardId, TopicRoute};
 use crate::request::access::Access;
 use crate::request::context::Versions;
 use crate::shard::Shard;
 use crate::task::pace;
-use config_tables::topic_config::{Origin, is_reserved_topic};
+use config_tables::topic_config::Origin;
 use control_api::ids::TopicId;
 use control_api::security::acl::{Operation, ResourceType};
 use std::rc::Rc;
 use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use wire::{Batch, BatchHeader, ErrorCode, Records};
+use wire::{BATCH_HEADER_BYTES, Batch, ErrorCode, Records};
 
 /// The versions that are served.
 pub(crate) const VERSIONS: Versions = 3..=13;
@@ -63,10 +65,11 @@ pub(crate) enum Blocked<I: Io> {
     Calls(ShardId),
     /// So many bytes would have to leave the receive buffers to wait on another shard.
     FrameMemory(usize),
-    /// The compressed records of the batch with this header take long to look at.
-    Inspection(Box<(BatchHeader, SharedRecords)>),
-    /// The topic wants the batch compressed otherwise.
-    Recompression(Box<Recompression>),
+    /// The batch needs work that takes long.
+    SlowStep {
+        step: Box<SlowStep>,
+        payload: Box<SharedRecords>,
+    },
     /// Its transactional batches need tickets from other shards or from the coordinator.
     Admission,
     /// This broker was just elected, and has not begun its leader epoch.
@@ -84,15 +87,10 @@ impl<I: Io> Blocked<I> {
                 shard.frame_memory.wait_to_hop(&shard.io, bytes).await;
                 pace::give_way().await;
             }
-            Blocked::Inspection(batch) => {
-                let (header, records) = &*batch;
-                let inspector = &shard.partitions.inspector;
-                let times = inspector.at_length(header, records.slices()).await;
-                pending.prepared().times = Some(times);
-            }
-            Blocked::Recompression(batch) => {
-                let recompressed = batch.run(&shard.io, &shard.frame_memory).await;
-                pending.prepared().recompressed = Some(recompressed);
+            Blocked::SlowStep { step, payload } => {
+                let prepared = pending.prepared();
+                step.run(&shard.partitions, &shard.frame_memory, *payload, prepared)
+                    .await;
             }
             Blocked::Election(key) => {
                 let is_decided = || {
@@ -262,8 +260,11 @@ fn begin_batches<I: Io>(
                         }
                     }
                 };
-                let lacks_key = matches!(route, Ok(it) if it.config.compaction.is_some())
-                    && matches!(prepared.times, Some(Ok(it)) if it.has_null_key());
+                let mut lacks_key = false;
+                if let Some(records) = prepared.bad_records.take() {
+                    lacks_key = records.error() == Some(ErrorCode::InvalidRecord);
+                    pending.add_bad_records(partition.index, *records);
+                }
                 prepared = Prepared::default();
                 pending.add(PendingPartition {
                     index: partition.index,
@@ -377,12 +378,8 @@ fn begin_partition<I: Io>(
         prepared,
         admission,
     } = begun;
-    // Earlier releases let clients create these topics. They stay readable.
-    if is_reserved_topic(route.name()) {
-        return refused(ErrorCode::InvalidTopicException);
-    }
-    if route.config.origin == Origin::Mirror {
-        return refused(ErrorCode::PolicyViolation);
+    if let Err(error) = check_writable(route, Author::Client) {
+        return refused(error);
     }
     let place = match route.leader(data.index) {
         Ok(place) => place,
@@ -409,35 +406,31 @@ fn begin_partition<I: Io>(
     if !(-1..=1).contains(&acks) {
         return refused(refusal_for_acks(&records));
     }
-    if acks == -1 && !route.has_enough_in_sync(data.index) {
-        return refused(ErrorCode::NotEnoughReplicas);
-    }
-    let now_ms = shard.io.wall_clock_ms();
-    let mut batch = match Batch::first(&records) {
-        Ok(batch) => batch,
-        Err(error) => return refused(error.code()),
-    };
-    let checked = batch_checks::check(
-        &shard.partitions.inspector,
-        &route.config,
-        now_ms,
-        &records,
-        &mut batch,
-        &mut prepared.times,
-    );
-    let mut verdict = match checked {
-        Ok(verdict) => verdict,
-        Err(Unsettled::Refused(error)) => return refused(error),
-        Err(Unsettled::TakesLong) => {
-            return Err(inspection(shard, frame, &batch));
-        }
-    };
-    timestamps.add(batch.header.base_timestamp, batch.max_timestamp);
-    verdict.may_wait = may_wait;
     let key = PartitionKey {
         topic: route.id,
         partition: data.index,
     };
+    let Admitted {
+        batch,
+        mut verdict,
+        recompressed,
+    } = match admit(
+        &shard.partitions,
+        route,
+        data.index,
+        acks,
+        &records,
+        prepared,
+    ) {
+        Ok(admitted) => admitted,
+        Err(NotAdmitted::Refused(error)) if acks != 0 && has_log_start(error, &records) => {
+            return Ok(refuse_with_log_start(shard, place, key, error, remote));
+        }
+        Err(NotAdmitted::Refused(error)) => return refused(error),
+        Err(NotAdmitted::Needs(step)) => return Err(defer(shard, frame, &records, step)),
+    };
+    timestamps.add(batch.header.base_timestamp, batch.max_timestamp);
+    verdict.may_wait = may_wait;
     if batch.header.attributes.is_transactional() {
         let ticket = match admission {
             Some(admission) if batch.header.producer_id >= 0 => admission.ticket(key),
@@ -453,33 +446,6 @@ fn begin_partition<I: Io>(
             Err(error) => verdict.refusal = verdict.refusal.or(Some(error)),
         }
     }
-    let codec = recompression::wanted(route.config.compression, batch.header.attributes);
-    let anew = match (
-        codec.filter(|_| verdict.refusal.is_none()),
-        &prepared.recompressed,
-    ) {
-        (None, _) => None,
-        (Some(_), Some(Ok(anew))) => Some(anew),
-        (Some(_), Some(Err(error))) => return refused(*error),
-        (Some(codec), None) => {
-            let Some(records) = frame.share(&shard.frame_memory, batch.records.pieces()) else {
-                return Err(Blocked::FrameMemory(records.len()));
-            };
-            return Err(Blocked::Recompression(Box::new(Recompression {
-                header: batch.header,
-                records,
-                codec,
-                bytes_max: route.config.max_message_bytes as usize,
-            })));
-        }
-    };
-    if let Some(anew) = anew {
-        batch = match Batch::first(&Records::from_slice(&anew.batch)) {
-            Ok(batch) => batch,
-            Err(error) => return refused(error.code()),
-        };
-        batch.max_timestamp = verdict.max_timestamp;
-    }
     match place {
         Place::Here(partition) => {
             match append(route, &partition, &batch, verdict, acks, &shard.partitions) {
@@ -489,15 +455,18 @@ fn begin_partition<I: Io>(
                     Ok(PendingState::Here(state))
                 }
                 Err(Refused::Busy) => Err(Blocked::Tail(partition, records.len())),
-                Err(Refused::Code(error)) => refused(error),
+                Err(Refused::Code(error)) => {
+                    let outcome = ProduceOutcome::not_appended(error, &partition, &batch);
+                    Ok(PendingState::Here(AppendState::Done(outcome)))
+                }
             }
         }
         Place::There(other) => {
             if !remote.is_gathering(other) && !shard.peers.may_append_on(other) {
                 return Err(Blocked::Calls(other));
             }
-            let shared = match anew {
-                Some(anew) => Some(anew.share()),
+            let shared = match recompressed {
+                Some(stored) => Some(stored.share()),
                 None => frame.share(&shard.frame_memory, records.pieces()),
             };
             let Some(records) = shared else {
@@ -514,11 +483,53 @@ fn begin_partition<I: Io>(
     }
 }
 
-/// Leaves a batch whose records take long to look at for later.
-fn inspection<I: Io>(shard: &Shard<I>, frame: &Frame, batch: &Batch<'_>) -> Blocked<I> {
-    match frame.share(&shard.frame_memory, batch.records.pieces()) {
-        Some(records) => Blocked::Inspection(Box::new((batch.header, records))),
-        None => Blocked::FrameMemory(batch.bytes.len()),
+/// `records` is exactly one batch.
+fn defer<I: Io>(
+    shard: &Shard<I>,
+    frame: &Frame,
+    records: &Records<'_>,
+    step: Box<SlowStep>,
+) -> Blocked<I> {
+    let payload = records.slice(BATCH_HEADER_BYTES..records.len());
+    match frame
+        .share(&shard.frame_memory, payload.pieces())
+        .map(Box::new)
+    {
+        Some(payload) => Blocked::SlowStep { step, payload },
+        None => Blocked::FrameMemory(records.len()),
+    }
+}
+
+/// Whether Kafka's response has the log start offset, for a batch that is not admitted.
+#[cold]
+fn has_log_start(error: ErrorCode, records: &Records<'_>) -> bool {
+    matches!(
+        error,
+        ErrorCode::InvalidRecord
+            | ErrorCode::InvalidTimestamp
+            | ErrorCode::NotEnoughReplicas
+            | ErrorCode::UnsupportedCompressionType
+    ) && Batch::first(records).is_ok_and(|batch| batch.bytes.len() == records.len())
+}
+
+/// The offset is left out if the partition's shard is too busy to be asked.
+#[cold]
+fn refuse_with_log_start<I: Io>(
+    shard: &Shard<I>,
+    place: Place<I>,
+    key: PartitionKey,
+    error: ErrorCode,
+    remote: &mut RemoteAppends,
+) -> PendingState<I> {
+    match place {
+        Place::Here(partition) => {
+            let outcome = ProduceOutcome::refused_with_log_start(error, &partition);
+            PendingState::Here(AppendState::Done(outcome))
+        }
+        Place::There(other) if remote.is_gathering(other) || shard.peers.may_append_on(other) => {
+            PendingState::OnOtherShard(remote.add(other, ForeignBatch::refused(key, error)))
+        }
+        Place::There(_) => PendingState::refused(error),
     }
 }
 

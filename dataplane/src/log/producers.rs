@@ -4,9 +4,8 @@
 //! it. The rules are those of Kafka's `ProducerStateManager`: a producer that is not known (any more) may begin
 //! with any sequence, a new epoch begins with 0, and within an epoch each batch continues the one before.
 //!
-//! In one thing it knows more than Kafka: a batch that is older than those that are remembered was appended all the same if it belongs to
-//! the unbroken row that they end. A client may send such a one, when the answer was lost while later ones came from another leader. Told
-//! that it is out of order, Java's sends it for ever, and nothing behind it (KAFKA-14359 has the other half of that).
+//! A batch whose sequences were used before the remembered batches is told apart from a gap. Both
+//! are out of order, but a gap may still be filled, so the partition first asks for a retry.
 //!
 //! Compaction removes the last batches of a producer that has expired or was evicted, and may keep older ones. State that is derived from
 //! such a log may be behind the producer, which is then allowed to skip sequences once.

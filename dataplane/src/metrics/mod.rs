@@ -99,6 +99,7 @@ pub struct Metrics {
     pub tiering: TieringMetrics,
     pub mirror: MirrorMetrics,
     pub share: ShareMetrics,
+    pub(crate) oversized_dead_letters: IntCounter,
     pub writes: WriteFamilies,
     pub resources: resources::ResourceMetrics,
     pub sends: SendFamilies,
@@ -258,6 +259,7 @@ impl Metrics {
                 &registry,
             )?,
             unauthenticated_closes,
+            oversized_dead_letters: counters("millrace_share_oversized_dead_letters_total", "Dead letters written without their key and value, which did not fit the topic.", &[])?.with_label_values::<&str>(&[]),
             unsupported_requests: counters(
                 "millrace_unsupported_requests_total",
                 "Connections closed because the client sent an API or a version that is not served.",

@@ -35,10 +35,43 @@ impl ProduceOutcome {
         }
     }
 
+    pub(crate) fn refused_with_log_start<I: Io>(
+        error: ErrorCode,
+        partition: &Partition<I>,
+    ) -> Self {
+        ProduceOutcome {
+            log_start_offset: partition.earliest_offset().0,
+            ..ProduceOutcome::refused(error)
+        }
+    }
+
+    /// For an error of [`append`]. It has the log start offset where Kafka's response has.
+    #[cold]
+    pub(crate) fn not_appended<I: Io>(
+        error: ErrorCode,
+        partition: &Partition<I>,
+        batch: &Batch<'_>,
+    ) -> Self {
+        let has_log_start = match error {
+            ErrorCode::InvalidRecord
+            | ErrorCode::InvalidTimestamp
+            | ErrorCode::OutOfOrderSequenceNumber => true,
+            // In a transaction, these errors come from Kafka's coordinator.
+            ErrorCode::InvalidProducerEpoch | ErrorCode::InvalidTxnState => {
+                !batch.header.attributes.is_transactional()
+            }
+            _ => false,
+        };
+        match has_log_start {
+            true => ProduceOutcome::refused_with_log_start(error, partition),
+            false => ProduceOutcome::refused(error),
+        }
+    }
+
     pub(crate) fn unless_superseded(self, lease: LeaseState) -> Self {
         let may_acknowledge = lease.may_acknowledge(self.is_replicated);
         match self.error {
-            ErrorCode::None | ErrorCode::DuplicateSequenceNumber if !may_acknowledge => {
+            ErrorCode::None if !may_acknowledge => {
                 ProduceOutcome::refused(ErrorCode::NotLeaderOrFollower)
             }
             _ => self,
@@ -55,13 +88,7 @@ impl ProduceOutcome {
                 .leader()
                 .with_followers(|all| all.followers().iter().any(|it| it.in_sync))
                 == Some(true);
-        if appended.forgotten {
-            // Clients take it for what it is: stored, nobody knows where.
-            return ProduceOutcome {
-                is_replicated,
-                ..ProduceOutcome::refused(ErrorCode::DuplicateSequenceNumber)
-            };
-        }
+        assert!(!appended.forgotten, "an acknowledged batch has an offset");
         ProduceOutcome {
             error: ErrorCode::None,
             base_offset: appended.base_offset.0,
@@ -102,11 +129,13 @@ pub(crate) fn append<I: Io>(
         if let Some(known) =
             transactional_append::redeem(route, partition, batch, verdict, partitions)?
         {
-            return Ok(known);
+            return check_duplicate(known);
         }
     } else if let Some(refusal) = verdict.refusal {
         let known = partition.appended_before(batch);
-        return known.ok_or(Refused::Code(refusal));
+        return known
+            .filter(|it| !it.forgotten)
+            .ok_or(Refused::Code(refusal));
     }
     let is_unknown = batch.header.base_sequence > 0 && partition.log.is_unchecked(batch);
     if is_unknown && let Some(refusal) = partitions.expects_earlier(route, partition, batch) {
@@ -155,7 +184,17 @@ pub(crate) fn append<I: Io>(
             .messages_in
             .inc_by(batch.header.records_count.max(0) as u64);
     }
-    Ok(appended)
+    check_duplicate(appended)
+}
+
+/// Sequences from before the producer's last five batches do not prove a retry: sarama up to 1.46.2
+/// gives them to new records, and takes DUPLICATE_SEQUENCE_NUMBER for a success.
+#[inline]
+fn check_duplicate(appended: Appended) -> Result<Appended, Refused> {
+    match appended.forgotten {
+        true => Err(Refused::Code(ErrorCode::OutOfOrderSequenceNumber)),
+        false => Ok(appended),
+    }
 }
 
 /// What has become of a batch of this shard.

@@ -2,6 +2,7 @@
 //! its records sound, keyed if the topic is compacted, and of this time.
 
 use crate::log::limits::BATCH_BYTES_MAX;
+use crate::partition::bad_records::allowed_timestamps;
 use crate::partition::inspection::Inspector;
 use crate::partition::tickets::Ticket;
 use config_tables::topic_config::{TimestampType, TopicConfig};
@@ -130,12 +131,10 @@ fn check_times(
             false => Ok(()),
         };
     }
-    let oldest_ms = now_ms.saturating_sub_unsigned(config.message_timestamp_before_max_ms);
-    let newest_ms = now_ms.saturating_add_unsigned(config.message_timestamp_after_max_ms);
+    let allowed = allowed_timestamps(config, now_ms);
     let claimed = batch.header.max_timestamp;
-    let claim_holds = !claims_append_time
-        || claimed != NO_TIMESTAMP && (oldest_ms..=newest_ms).contains(&claimed);
-    if !claim_holds || !times.lie_within(oldest_ms, newest_ms) {
+    let claim_holds = !claims_append_time || claimed != NO_TIMESTAMP && allowed.contains(&claimed);
+    if !claim_holds || !times.lie_within(*allowed.start(), *allowed.end()) {
         return Err(ErrorCode::InvalidTimestamp);
     }
     Ok(())

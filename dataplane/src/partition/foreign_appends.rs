@@ -12,6 +12,7 @@ use crate::partition::lease::LeaseState;
 use crate::partition::partitions::Partitions;
 use crate::partition::prefetch;
 use crate::partition::routes::{PartitionKey, Place};
+use crate::partition::tickets::Ticket;
 use foldhash::HashMap;
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -31,6 +32,22 @@ pub struct ForeignBatch {
     pub key: PartitionKey,
     pub records: SharedRecords,
     pub verdict: Verdict,
+}
+
+impl ForeignBatch {
+    /// Stands for a refused batch. The partition's shard only adds the log start offset.
+    pub(crate) fn refused(key: PartitionKey, error: ErrorCode) -> Self {
+        ForeignBatch {
+            key,
+            records: SharedRecords::new(Vec::new(), None, None),
+            verdict: Verdict {
+                max_timestamp: wire::NO_TIMESTAMP,
+                refusal: Some(error),
+                ticket: Ticket::None,
+                may_wait: false,
+            },
+        }
+    }
 }
 
 /// Gathers the states of a request's batches for its one reply. Each batch that waits for memory holds a reference.
@@ -201,6 +218,12 @@ impl<I: Io> ForeignAppends<I> {
                 return refused(error);
             }
         };
+        if let Some(error) = foreign.verdict.refusal
+            && foreign.records.slices().is_empty()
+        {
+            let outcome = ProduceOutcome::refused_with_log_start(error, &partition);
+            return Some(AppendState::Done(outcome));
+        }
         let mut parts = [&[][..]; FRAME_PIECES_MAX + 2];
         let count = parts
             .iter_mut()
@@ -211,23 +234,17 @@ impl<I: Io> ForeignAppends<I> {
         let scratch = Scratch::new();
         let records = Reader::fragments(&parts[..count], &scratch).read_records(bytes);
         let batch = records.ok().and_then(|records| Batch::first(&records).ok());
-        let result = match batch {
-            Some(mut batch) => {
-                batch.max_timestamp = foreign.verdict.max_timestamp;
-                append(
-                    &route,
-                    &partition,
-                    &batch,
-                    foreign.verdict,
-                    acks,
-                    partitions,
-                )
-            }
-            None => Err(Refused::Code(ErrorCode::CorruptMessage)),
+        let Some(mut batch) = batch else {
+            return refused(ErrorCode::CorruptMessage);
         };
-        match result {
+        let verdict = foreign.verdict;
+        batch.max_timestamp = verdict.max_timestamp;
+        match append(&route, &partition, &batch, verdict, acks, partitions) {
             Err(Refused::Busy) => None,
-            Err(Refused::Code(error)) => refused(error),
+            Err(Refused::Code(error)) => {
+                let outcome = ProduceOutcome::not_appended(error, &partition, &batch);
+                Some(AppendState::Done(outcome))
+            }
             Ok(appended) => Some(AppendState::of(partition, appended, acks)),
         }
     }

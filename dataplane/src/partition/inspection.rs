@@ -9,7 +9,9 @@ use crate::io::Slice;
 use crate::limits::INSPECTED_BYTES_AT_ONCE;
 use crate::log::decompress::Decompressor;
 use crate::log::gate::Gate;
+use crate::partition::bad_records::{BadRecords, RecordRules};
 use crate::task::pace;
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
@@ -97,18 +99,27 @@ impl Inspector {
         records: &[Slice],
     ) -> Result<RecordTimes, ErrorCode> {
         let _pass = self.at_length.enter().await;
-        let mut gathered = Vec::new();
-        let records = match records {
-            [one] => &one[..],
-            several => {
-                several
-                    .iter()
-                    .for_each(|slice| gathered.extend_from_slice(slice));
-                &gathered
-            }
-        };
-        let times = at_length(header, records).await;
+        let times = at_length(header, &contiguous(records)).await;
         times.map_err(|error| error.code())
+    }
+
+    /// Shares the limit of one batch at a time with [`Inspector::at_length`].
+    pub(super) async fn find_bad_records(
+        &self,
+        rules: RecordRules,
+        header: &BatchHeader,
+        records: &[Slice],
+    ) -> BadRecords {
+        let _pass = self.at_length.enter().await;
+        rules.find(header, &contiguous(records)).await
+    }
+}
+
+/// Copies the bytes only if they are in several slices.
+pub(crate) fn contiguous(slices: &[Slice]) -> Cow<'_, [u8]> {
+    match slices {
+        [one] => Cow::Borrowed(one),
+        several => Cow::Owned(Vec::from_iter(several.iter().map(|it| &it[..])).concat()),
     }
 }
 

@@ -7,6 +7,8 @@ mod acks;
 mod adding_replicas;
 pub mod answer_memory;
 pub mod append;
+pub(crate) mod bad_records;
+pub(crate) mod batch_admission;
 pub mod batch_checks;
 mod cleaned_offsets;
 mod compaction;

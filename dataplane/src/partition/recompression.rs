@@ -7,6 +7,7 @@ use crate::io::{Io, Slice};
 use crate::limits::INSPECTED_BYTES_AT_ONCE;
 use crate::log::decompress::Decompressor;
 use crate::log::with_payload;
+use crate::partition::inspection::contiguous;
 use crate::task::pace;
 use compression::Encoder;
 use config_tables::topic_config::CompressionType;
@@ -68,10 +69,7 @@ impl Recompression {
     }
 
     async fn batch(&self) -> Result<Vec<u8>, ErrorCode> {
-        let mut records = Vec::with_capacity(self.records.bytes());
-        for slice in self.records.slices() {
-            records.extend_from_slice(slice);
-        }
+        let records = contiguous(self.records.slices());
         let codec = self.header.attributes.compression();
         let codec = codec.map_err(|_| ErrorCode::InvalidRecord)?;
         let payload = self.payload(codec, &records).await;

@@ -13,7 +13,7 @@ use super::protocol::ProtocolError;
 use super::receiver::StreamError;
 use crate::connection::frame::FrameReader;
 use crate::io::Io;
-use crate::shard::broker_calls::BODY_BYTES_MAX;
+use crate::shard::broker_calls::APPEND_BYTES_MAX;
 use crate::task::pace::Pace;
 
 const NUMBER_BYTES: usize = size_of::<u64>();
@@ -51,7 +51,7 @@ pub(super) struct CallReader<'a, I: Io> {
 impl<'a, I: Io> CallReader<'a, I> {
     pub(super) fn new(link: &'a Link<I>) -> Self {
         let mut frames = link.reader();
-        frames.limit_frames(Some(NUMBER_BYTES + BODY_BYTES_MAX));
+        frames.limit_frames(Some(NUMBER_BYTES + APPEND_BYTES_MAX));
         let pace = Pace::default();
         CallReader { link, frames, pace }
     }
@@ -83,6 +83,7 @@ mod tests {
     use super::*;
     use crate::log::Offset;
     use crate::replica::protocol::{Slot, ToFollower};
+    use crate::shard::broker_calls::BODY_BYTES_MAX;
     use crate::shard::transaction_router::MARKERS_PER_CALL_MAX;
     use control_api::ids::TopicId;
     use control_api::level::Level;

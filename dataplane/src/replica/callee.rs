@@ -15,6 +15,7 @@ use super::call_frame::{self, CallReader, Received};
 use super::link::Link;
 use super::receiver::StreamError;
 use crate::io::{Gather, Io};
+use crate::partition::batch_admission::Author;
 use crate::shard::broker_calls::{CLASSES, CallError, Class};
 use crate::shard::{Shard, internal_client};
 use crate::task::event::Event;
@@ -119,9 +120,8 @@ async fn handle<I: Io>(shard: &Shard<I>, request: BrokerRequest) -> BrokerRespon
     let router = &shard.transaction_router;
     match request {
         BrokerRequest::Append { partition, batch } => {
-            match internal_client::append_here(shard, internal_client::key_of(partition), &batch)
-                .await
-            {
+            let key = internal_client::key_of(partition);
+            match internal_client::append_here(shard, key, Author::Client, batch).await {
                 Ok(()) => BrokerResponse::Appended,
                 Err(error) => BrokerResponse::Failed(error as i16),
             }

@@ -7,6 +7,7 @@ use crate::io::Instant;
 use crate::task::calls::{Call, CallId, Calls, OpenCount};
 use crate::task::event::Event;
 use crate::task::log_limit::LogLimit;
+use config_tables::topic_config::BATCH_BYTES_MAX;
 use control_api::codec;
 use control_api::ids::BrokerId;
 use control_api::level::Level;
@@ -16,10 +17,25 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// The largest encoded request or response.
+/// The largest encoded response, or request without a batch.
 pub(crate) const BODY_BYTES_MAX: usize = 1024 * 1024;
 
-/// Bytes of unsent requests of one class that a shard may hold for one broker.
+/// An upper bound of an encoded Append without its batch.
+const APPEND_OVERHEAD_BYTES: usize = 256;
+
+/// The largest encoded Append.
+pub(crate) const APPEND_BYTES_MAX: usize = BATCH_BYTES_MAX + APPEND_OVERHEAD_BYTES;
+
+/// The largest batch that every broker accepts in an Append.
+pub(crate) fn batch_bytes_max(level: Level) -> usize {
+    match level >= Level::INTERNAL_BATCHES {
+        true => BATCH_BYTES_MAX,
+        false => BODY_BYTES_MAX - APPEND_OVERHEAD_BYTES,
+    }
+}
+
+/// Bytes of unsent requests of one class that a shard may hold for one broker. A single request
+/// may be larger.
 const QUEUED_BYTES_MAX: usize = 8 * BODY_BYTES_MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -112,12 +128,16 @@ impl BrokerCalls {
             return Err(CallError::Unreachable);
         }
         let body = codec::encode_at(level, request);
-        if body.len() > BODY_BYTES_MAX {
+        let fits = match request {
+            BrokerRequest::Append { batch, .. } => batch.len() <= batch_bytes_max(level),
+            _ => body.len() <= BODY_BYTES_MAX,
+        };
+        if !fits {
             return Err(CallError::TooLarge);
         }
         let (class, queue) = (Class::of(request), self.queue(broker));
         let unsent_bytes = &queue.unsent_bytes[class as usize];
-        if unsent_bytes.get() + body.len() > QUEUED_BYTES_MAX {
+        if unsent_bytes.get() > 0 && unsent_bytes.get() + body.len() > QUEUED_BYTES_MAX {
             return Err(CallError::Overloaded);
         }
         let table = &self.tables[class as usize];

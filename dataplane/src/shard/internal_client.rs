@@ -1,22 +1,23 @@
 //! What a broker's own tasks ask of partition leaders, on any shard or broker: appends with `acks=all`, and high watermarks.
 
 use super::Shard;
-use super::broker_calls::CallError;
+use super::broker_calls::{self, CallError};
 use super::question::Question;
 use crate::connection::frame_memory::SharedRecords;
-use crate::io::{Buffer, Io};
-use crate::partition::batch_checks::{self, Unsettled};
+use crate::io::{Buffer, Io, Slice};
+use crate::partition::batch_admission::{self, Author, NotAdmitted, Prepared};
 use crate::partition::foreign_appends::{ForeignBatch, ForeignRequest};
 use crate::partition::routes::{PartitionKey, Place, ShardId};
 use crate::partition::{Isolation, OffsetQuery};
 use crate::task::select;
 use control_api::calls::MetadataIndex;
 use control_api::ids::BrokerId;
+use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::transactions::PartitionId;
 use control_api::transactions::calls::{BrokerRequest, BrokerResponse};
 use std::collections::BTreeMap;
-use wire::{Batch, ErrorCode, Records};
+use wire::{BATCH_HEADER_BYTES, ErrorCode, Records};
 
 const APPEND_MS_MAX: u64 = 10_000;
 const LIST_MS_MAX: u64 = 5_000;
@@ -24,6 +25,14 @@ const LIST_MS_MAX: u64 = 5_000;
 const HOP_MS_MAX: u64 = 2_000;
 const METADATA_WAIT_MS_MAX: u64 = 5_000;
 const PARTITIONS_PER_CALL_MAX: usize = 4_096;
+
+/// The largest batch that [`append`] can carry to the partition's leader.
+pub(crate) fn batch_bytes_max<I: Io>(shard: &Shard<I>, partition: PartitionId) -> usize {
+    match leader_of(shard, partition) == Ok(shard.broker) {
+        true => usize::MAX,
+        false => broker_calls::batch_bytes_max(shard.with_image(|image| image.feature_level)),
+    }
+}
 
 /// Appends one uncompressed batch without a producer id. After an error it may still have been appended.
 pub(crate) async fn append<I: Io>(
@@ -33,7 +42,7 @@ pub(crate) async fn append<I: Io>(
 ) -> Result<(), ErrorCode> {
     let leader = leader_of(shard, partition)?;
     if leader == shard.broker {
-        return append_here(shard, key_of(partition), &batch).await;
+        return append_here(shard, key_of(partition), Author::Client, batch).await;
     }
     let request = BrokerRequest::Append { partition, batch };
     match call(shard, leader, &request, APPEND_MS_MAX).await? {
@@ -46,42 +55,17 @@ pub(crate) async fn append<I: Io>(
 pub(crate) async fn append_here<I: Io>(
     shard: &Shard<I>,
     key: PartitionKey,
-    bytes: &[u8],
+    author: Author,
+    bytes: Vec<u8>,
 ) -> Result<(), ErrorCode> {
     let owner = owner_of(shard, key)?;
-    let route = shard
-        .partitions
-        .topic_with_id(key.topic)
-        .ok_or(ErrorCode::UnknownTopicId)?;
-    if !route.has_enough_in_sync(key.partition) {
-        return Err(ErrorCode::NotEnoughReplicas);
-    }
-    let records = Records::from_slice(bytes);
-    let mut batch = Batch::first(&records).map_err(|error| error.code())?;
-    let mut times = batch.validate().map_err(|error| error.code())?.map(Ok);
-    let (inspector, now_ms) = (&shard.partitions.inspector, shard.io.wall_clock_ms());
-    let verdict = match batch_checks::check(
-        inspector,
-        &route.config,
-        now_ms,
-        &records,
-        &mut batch,
-        &mut times,
-    ) {
-        Ok(verdict) => verdict,
-        Err(Unsettled::Refused(error)) => return Err(error),
-        Err(Unsettled::TakesLong) => return Err(ErrorCode::InvalidRecord),
-    };
     let mut buffer = Buffer::allocate(bytes.len()).ok_or(ErrorCode::RequestTimedOut)?;
-    buffer.extend_from_slice(bytes);
-    let records = SharedRecords::new(vec![buffer.slice(0..bytes.len())], None, None);
+    buffer.extend_from_slice(&bytes);
+    drop(bytes);
     let deadline = shard.io.now().after_ms(APPEND_MS_MAX);
+    let admitting = select::until(&shard.io, deadline, admit(shard, key, author, buffer));
     let request = ForeignRequest {
-        batches: vec![ForeignBatch {
-            key,
-            records,
-            verdict,
-        }],
+        batches: vec![admitting.await.ok_or(ErrorCode::RequestTimedOut)??],
         acks: -1,
         deadline,
     };
@@ -98,6 +82,50 @@ pub(crate) async fn append_here<I: Io>(
     {
         ErrorCode::None => Ok(()),
         error => Err(error),
+    }
+}
+
+/// Applies the rules of a Produce request with `acks=all`.
+async fn admit<I: Io>(
+    shard: &Shard<I>,
+    key: PartitionKey,
+    author: Author,
+    buffer: Buffer,
+) -> Result<ForeignBatch, ErrorCode> {
+    let partitions = &shard.partitions;
+    let share = |slice: Slice| SharedRecords::new(vec![slice], None, None);
+    let whole = buffer.slice(0..buffer.len());
+    let records = Records::from_slice(&whole);
+    // Earlier programs cannot read a compressed offsets topic.
+    let may_compress = author == Author::Client
+        || shard.with_image(|image| image.feature_level >= Level::INTERNAL_BATCHES);
+    let mut prepared = Prepared::default();
+    loop {
+        let route = partitions.topic_with_id(key.topic);
+        let route = route.ok_or(ErrorCode::UnknownTopicId)?;
+        batch_admission::check_writable(&route, author)?;
+        match batch_admission::admit(
+            partitions,
+            &route,
+            key.partition,
+            -1,
+            &records,
+            &mut prepared,
+        ) {
+            Ok(admitted) => {
+                let compressed = admitted.recompressed.filter(|_| may_compress);
+                return Ok(ForeignBatch {
+                    key,
+                    records: compressed.map_or_else(|| share(whole.clone()), |it| it.share()),
+                    verdict: admitted.verdict,
+                });
+            }
+            Err(NotAdmitted::Refused(error)) => return Err(error),
+            Err(NotAdmitted::Needs(step)) => {
+                let payload = share(buffer.slice(BATCH_HEADER_BYTES..buffer.len()));
+                Box::pin(step.run(partitions, &shard.frame_memory, payload, &mut prepared)).await;
+            }
+        }
     }
 }
 

@@ -3,13 +3,15 @@
 //! The intent is stored first and the result last, so a failover repeats an unfinished write and may duplicate a letter. A topic that is
 //! missing or refuses the letters does not hold up the group: they are dropped, as in Kafka, with a warning.
 
-use super::letter::{LetterBatch, Source};
+use super::letter::{LetterBatch, Limits, Source};
 use super::partition::SharePartition;
 use super::store::Store;
 use super::window::DeadLetters;
 use crate::io::Io;
+use crate::log::gate::Gate;
+use crate::partition::batch_admission::{self, Author};
 use crate::shard::reconcile::configs_of_broker;
-use crate::shard::{Shard, broker_calls, internal_client};
+use crate::shard::{Shard, internal_client};
 use crate::task::log_limit::LogLimit;
 use crate::task::turns::Turns;
 use config_tables::share_config::DeadLetterConfig;
@@ -23,8 +25,6 @@ use std::rc::Rc;
 use wire::ErrorCode;
 
 const LETTERS_PER_BATCH_MAX: i64 = 500;
-/// It must fit in a call between brokers, with its partition.
-const BATCH_BYTES_MAX: usize = broker_calls::BODY_BYTES_MAX - 256;
 /// Each write holds a batch in memory.
 const WRITES_AT_ONCE_MAX: usize = 4;
 const RETRY_MS: u64 = 500;
@@ -33,8 +33,24 @@ const ENABLE_KEY: &str = "errors.deadletterqueue.group.enable";
 pub(super) struct DeadLetterWriter<I: Io> {
     store: Rc<Store<I>>,
     turns: Turns,
+    large_lock: Rc<Gate>,
+    size_warnings: LogLimit,
     drop_warnings: LogLimit,
     retry_warnings: LogLimit,
+}
+
+struct Target {
+    partition: PartitionId,
+    limits: Limits,
+    copies_records: bool,
+}
+
+/// How many letters of a successful write are incomplete.
+struct Omissions {
+    /// Left out for lack of a key.
+    keyless: u64,
+    /// Written without their records.
+    oversized: u64,
 }
 
 enum Failure {
@@ -47,6 +63,8 @@ impl<I: Io> DeadLetterWriter<I> {
         DeadLetterWriter {
             store,
             turns: Turns::new(WRITES_AT_ONCE_MAX),
+            large_lock: Rc::default(),
+            size_warnings: LogLimit::default(),
             drop_warnings: LogLimit::default(),
             retry_warnings: LogLimit::default(),
         }
@@ -76,7 +94,7 @@ impl<I: Io> DeadLetterWriter<I> {
         let (io, metrics) = (&partition.shard.io, partition.metrics());
         let _turn = self.turns.take(io).await;
         let mut letters = partition.window().dead_letters(LETTERS_PER_BATCH_MAX);
-        let result = write(partition, &mut letters).await;
+        let result = write(partition, &mut letters, &self.large_lock).await;
         let count = letters
             .iter()
             .map(|it| (it.offsets.end - it.offsets.start) as u64)
@@ -108,10 +126,24 @@ impl<I: Io> DeadLetterWriter<I> {
             }
         };
         match result {
-            Ok(0) => metrics.dead_letters.inc_by(count),
-            Ok(keyless) => {
+            Ok(Omissions { keyless, oversized }) => {
                 metrics.dead_letters.inc_by(count - keyless);
-                report_dropped(keyless, "the topic is compacted, and they have no key");
+                (partition.shard.metrics.families.oversized_dead_letters).inc_by(oversized);
+                if keyless > 0 {
+                    report_dropped(keyless, "the topic is compacted, and they have no key");
+                }
+                if oversized > 0
+                    && let Some(suppressed) = self.size_warnings.allow(io.now())
+                {
+                    tracing::warn!(
+                        ?group,
+                        partition = source,
+                        first_offset,
+                        count = oversized,
+                        suppressed,
+                        "records are too large to copy; raise the dead-letter topic's max.message.bytes"
+                    );
+                }
             }
             Err(Failure::Temporary(reason)) => {
                 metrics.dead_letter_retries.inc();
@@ -137,11 +169,12 @@ impl<I: Io> DeadLetterWriter<I> {
     }
 }
 
-/// Shortens `letters` to those that fit in one batch. Returns how many of them were left out for lack of a key.
+/// Shortens `letters` to those that fit in one batch.
 async fn write<I: Io>(
     partition: &SharePartition<I>,
     letters: &mut Vec<DeadLetters>,
-) -> Result<u64, Failure> {
+    large_lock: &Rc<Gate>,
+) -> Result<Omissions, Failure> {
     let shard = &partition.shard;
     let resolve = || {
         let config = partition
@@ -149,7 +182,7 @@ async fn write<I: Io>(
             .dead_letters
             .clone()
             .ok_or("the group has no dead-letter topic any more".to_owned())?;
-        find_target(shard, &config, partition.key.partition).map(|target| (config, target))
+        find_target(shard, &config, partition.key.partition)
     };
     if resolve().is_err() {
         // The topic may be newer than this shard's metadata.
@@ -158,39 +191,48 @@ async fn write<I: Io>(
             create_topic(shard, config).await?;
         }
     }
-    let (config, (target, bytes_max, needs_keys)) = resolve().map_err(Failure::Permanent)?;
+    let mut target = resolve().map_err(Failure::Permanent)?;
     let log = partition.log()?;
-    let source = Source {
-        group: &partition.group,
-        topic: &log.identity().topic,
-        key: partition.key,
-    };
-    let mut batch = LetterBatch::new(
-        source,
-        shard.io.wall_clock_ms(),
-        bytes_max.min(BATCH_BYTES_MAX),
-    );
-    batch.needs_keys = needs_keys;
-    let end = match config.copies_record {
-        true => batch.add_copies(&shard.partitions, letters).await?,
-        false => batch.add_references(letters),
-    };
-    letters.retain_mut(|it| {
-        it.offsets.end = it.offsets.end.min(end);
-        !it.offsets.is_empty()
-    });
-    if let Some(bytes) = batch.build() {
-        internal_client::append(shard, target, bytes).await?;
+    loop {
+        let source = Source {
+            group: &partition.group,
+            topic: &log.identity().topic,
+            key: partition.key,
+        };
+        let now_ms = shard.io.wall_clock_ms();
+        let mut batch = LetterBatch::new(source, now_ms, target.limits, large_lock.clone());
+        let end = match target.copies_records {
+            true => batch.add_copies(&shard.partitions, letters).await?,
+            false => batch.add_references(letters),
+        };
+        letters.retain_mut(|it| {
+            it.offsets.end = it.offsets.end.min(end);
+            !it.offsets.is_empty()
+        });
+        if let Some(bytes) = batch.build() {
+            let size = bytes.len();
+            match internal_client::append(shard, target.partition, bytes).await {
+                // Compression has enlarged the batch, or the leader knows a lower limit.
+                Err(ErrorCode::MessageTooLarge) if size <= target.limits.bytes_max => {
+                    target.limits.bytes_max = size - 1;
+                    target.limits.fill_bytes = 0;
+                    continue;
+                }
+                result => result?,
+            }
+        }
+        return Ok(Omissions {
+            keyless: batch.keyless,
+            oversized: batch.oversized,
+        });
     }
-    Ok(batch.keyless)
 }
 
-/// The partition to write to, its largest batch, and whether it is compacted.
 fn find_target<I: Io>(
     shard: &Shard<I>,
     config: &DeadLetterConfig,
     source: i32,
-) -> Result<(PartitionId, usize, bool), String> {
+) -> Result<Target, String> {
     let DeadLetterConfig { topic, prefix, .. } = config;
     if !topic.starts_with(prefix) {
         return Err(format!(
@@ -209,12 +251,23 @@ fn find_target<I: Io>(
     {
         return Err(format!("topic {topic} lacks {ENABLE_KEY}=true"));
     }
-    let partition = source as u32 % route.record.partitions.len().max(1) as u32;
-    Ok((
-        (route.id, partition),
-        route.config.max_message_bytes as usize,
-        route.config.compaction.is_some(),
-    ))
+    batch_admission::check_writable(&route, Author::Client).map_err(|error| match error {
+        ErrorCode::PolicyViolation => format!("topic {topic} is a read-only mirror"),
+        other => format!("topic {topic} is not writable: {other}"),
+    })?;
+    let number = source as u32 % route.record.partitions.len().max(1) as u32;
+    let partition = (route.id, number);
+    let bytes_max = batch_admission::batch_bytes_max(&route.config)
+        .min(internal_client::batch_bytes_max(shard, partition));
+    Ok(Target {
+        partition,
+        limits: Limits {
+            bytes_max,
+            fill_bytes: batch_admission::batch_fill_bytes(&route.config).min(bytes_max),
+            needs_keys: route.config.compaction.is_some(),
+        },
+        copies_records: config.copies_record,
+    })
 }
 
 async fn create_topic<I: Io>(shard: &Shard<I>, config: &DeadLetterConfig) -> Result<(), Failure> {

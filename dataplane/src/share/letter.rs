@@ -2,17 +2,23 @@
 
 use super::window::DeadLetters;
 use crate::io::Io;
+use crate::log::gate::{Gate, Pass};
+use crate::log::limits::BATCH_BYTES_MAX;
 use crate::log::record_stream::RecordStream;
 use crate::partition::Isolation;
+use crate::partition::inspection::contiguous;
 use crate::partition::partitions::Partitions;
 use crate::partition::read::{self, PartitionRead, ReadLimit};
 use crate::partition::routes::{PartitionKey, Readable};
 use control_api::share::DeadLetterCause;
 use std::io;
 use std::iter::Peekable;
+use std::rc::Rc;
 use wire::{BATCH_HEADER_BYTES, Batch, BatchBuilder, ErrorCode, RecordIter, Records};
 
 const READ_BYTES: usize = 256 << 10;
+/// Only a batch of one letter is larger than this.
+const SMALL_BYTES_MAX: usize = 1_000_000;
 /// An upper bound of a letter's size without its key, its value and the names in its headers.
 const LETTER_BYTES: usize = 300;
 
@@ -22,15 +28,29 @@ pub(super) struct Source<'a> {
     pub(super) key: PartitionKey,
 }
 
+/// What the dead-letter topic accepts.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    /// The largest batch of one letter.
+    pub(super) bytes_max: usize,
+    /// The largest batch of several letters.
+    pub(super) fill_bytes: usize,
+    /// The topic is compacted, so one letter without a key would make it refuse the whole batch.
+    pub(super) needs_keys: bool,
+}
+
 pub(super) struct LetterBatch<'a> {
     source: Source<'a>,
     now_ms: i64,
-    bytes_max: usize,
+    limits: Limits,
     builder: BatchBuilder,
-    /// The topic is compacted, so one letter without a key would make it refuse the whole batch.
-    pub(super) needs_keys: bool,
-    /// Letters that were left out for that reason.
+    /// Lets a shard hold only one record of over [`SMALL_BYTES_MAX`] at a time.
+    large_lock: Rc<Gate>,
+    large_guard: Option<Pass>,
+    /// Letters that were left out for lack of a key.
     pub(super) keyless: u64,
+    /// Letters whose records were too large to copy.
+    pub(super) oversized: u64,
     /// The offset after the last letter.
     end: i64,
 }
@@ -38,20 +58,29 @@ pub(super) struct LetterBatch<'a> {
 type Letter<'a> = (i64, &'a DeadLetters);
 
 impl<'a> LetterBatch<'a> {
-    pub(super) fn new(source: Source<'a>, now_ms: i64, bytes_max: usize) -> Self {
+    pub(super) fn new(
+        source: Source<'a>,
+        now_ms: i64,
+        limits: Limits,
+        large_lock: Rc<Gate>,
+    ) -> Self {
         LetterBatch {
             source,
             now_ms,
-            bytes_max,
+            limits,
             builder: BatchBuilder::new(now_ms),
-            needs_keys: false,
+            large_lock,
+            large_guard: None,
             keyless: 0,
+            oversized: 0,
             end: 0,
         }
     }
 
-    pub(super) fn build(&self) -> Option<Vec<u8>> {
-        (!self.builder.records().is_empty()).then(|| self.builder.build())
+    /// Takes the letters out, to free their memory.
+    pub(super) fn build(&mut self) -> Option<Vec<u8>> {
+        let builder = std::mem::replace(&mut self.builder, BatchBuilder::new(self.now_ms));
+        (!builder.records().is_empty()).then(|| builder.build())
     }
 
     /// Adds the first of the letters, at least one, and returns the offset after the last.
@@ -104,7 +133,7 @@ impl<'a> LetterBatch<'a> {
             }
             Err(error) => return Err(error),
         };
-        let bytes = Vec::from_iter(outcome.records.slices.iter().map(|slice| &slice[..])).concat();
+        let bytes = contiguous(&outcome.records.slices);
         for batch in Records::from_slice(&bytes).batches() {
             let batch = batch.map_err(|error| error.code())?;
             let end = batch.header.last_offset() + 1;
@@ -141,16 +170,25 @@ impl<'a> LetterBatch<'a> {
             if !self.add_below(pending, found.offset.0) {
                 return Ok(false);
             }
-            let fits =
-                finder.position() - start <= self.bytes_max.saturating_sub(self.overhead()) as u64;
             let Some(letter) = pending
                 .peek()
                 .copied()
-                .filter(|(offset, _)| *offset == found.offset.0 && fits)
+                .filter(|(offset, _)| *offset == found.offset.0)
             else {
                 continue;
             };
-            let mut bytes = Vec::new();
+            let record_bytes = (finder.position() - start) as usize;
+            if record_bytes > SMALL_BYTES_MAX && !self.builder.records().is_empty() {
+                return Ok(false);
+            }
+            if record_bytes > BATCH_BYTES_MAX {
+                self.oversized += 1;
+                continue;
+            }
+            if record_bytes > SMALL_BYTES_MAX && self.large_guard.is_none() {
+                self.large_guard = Some(self.large_lock.enter().await);
+            }
+            let mut bytes = Vec::with_capacity(record_bytes);
             copier.consume(start, 0, |_| Ok(())).await?;
             let keep = |piece: &[u8]| io::Write::write_all(&mut bytes, piece);
             copier.consume(finder.position(), 0, keep).await?;
@@ -187,7 +225,7 @@ impl<'a> LetterBatch<'a> {
         key: Option<&[u8]>,
         value: Option<&[u8]>,
     ) -> bool {
-        if self.needs_keys && key.is_none() {
+        if self.limits.needs_keys && key.is_none() {
             (self.keyless, self.end) = (self.keyless + 1, offset + 1);
             return true;
         }
@@ -195,7 +233,9 @@ impl<'a> LetterBatch<'a> {
             self.builder.records().len(),
             key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len),
         );
-        if used > 0 && used + payload + self.overhead() > self.bytes_max {
+        if used > 0
+            && used + payload + self.overhead() > self.limits.fill_bytes.min(SMALL_BYTES_MAX)
+        {
             return false;
         }
         let message = match letters.cause {
@@ -222,6 +262,13 @@ impl<'a> LetterBatch<'a> {
             value,
             &headers.map(|(name, value)| (name, Some(value.as_bytes()))),
         );
+        if payload > 0 && BATCH_HEADER_BYTES + self.builder.records().len() > self.limits.bytes_max
+        {
+            assert_eq!(used, 0, "only a first letter may exceed the limit");
+            self.builder = BatchBuilder::new(self.now_ms);
+            self.oversized += 1;
+            return self.add((offset, letters), None, None);
+        }
         self.end = offset + 1;
         true
     }

@@ -17,9 +17,9 @@ fn batch(sequence: i32) -> Vec<u8> {
     builder.producer(5, 0, sequence).build()
 }
 
-/// Java's client repeats what it is told is out of order for ever, and sends nothing behind it.
+/// Older sarama gives used sequences to new records, and takes any other answer for a success.
 #[test]
-fn a_batch_whose_answer_was_lost_long_ago_is_known_to_be_stored() {
+fn only_the_last_five_batches_count_as_duplicates() {
     let world = World::new(5, 1);
     let clients = world.simulation.boot("clients");
     let mut broker = world.boot();
@@ -43,7 +43,7 @@ fn a_batch_whose_answer_was_lost_long_ago_is_known_to_be_stored() {
             client.fetch_kept(TOPIC, 0).await;
             for sequence in 0..BATCHES {
                 let expected = match sequence < BATCHES - REMEMBERED {
-                    true => (ErrorCode::DuplicateSequenceNumber, -1),
+                    true => (ErrorCode::OutOfOrderSequenceNumber, -1),
                     false => (ErrorCode::None, i64::from(sequence) + 1),
                 };
                 let mut answer = None;

@@ -7,18 +7,24 @@ use super::format;
 use crate::io::Io;
 use crate::limits::MEMORY_WAIT_MS;
 use crate::partition::Isolation;
+use crate::partition::batch_admission::{Author, batch_fill_bytes};
 use crate::partition::read::{self, PartitionRead, ReadLimit};
 use crate::partition::routes::{PartitionKey, Readable};
 use crate::shard::{Shard, internal_client};
 use crate::task::pace::Pace;
+use compression::Decoder;
+use config_tables::topic_config::BATCH_BYTES_MAX;
 use control_api::calls::{ExportOffsets, ListChangedOffsets};
 use control_api::message::{CommittedOffset, ControlError};
 use siphasher::sip::SipHasher13;
 use std::collections::BTreeMap;
-use wire::{BatchBuilder, ErrorCode, RecordIter, Records};
+use wire::{BATCH_HEADER_BYTES, Batch, BatchBuilder, ErrorCode, RecordIter, Records};
 
 const READ_BYTES: usize = 256 << 10;
+/// Batches are filled up to this size, or to the topic's limit if that is lower.
 const BATCH_BYTES: usize = 256 << 10;
+/// An upper bound of a record without its key and its value.
+const RECORD_OVERHEAD_BYTES: usize = 32;
 
 /// The hash of each value, by key suffix.
 type GroupTable = BTreeMap<Box<[u8]>, u64>;
@@ -128,7 +134,8 @@ impl<'a, I: Io> Writer<'a, I> {
         for batch in Records::from_slice(&bytes).batches() {
             let batch = batch.map_err(|error| WriteError::Log(error.code()))?;
             offset = batch.header.last_offset() + 1;
-            for record in RecordIter::new(batch.records.contiguous().unwrap_or_default()) {
+            let records = decompress(&batch).ok_or(WriteError::Log(ErrorCode::CorruptMessage))?;
+            for record in RecordIter::new(&records) {
                 self.pace.step().await;
                 let record = record.map_err(|_| WriteError::Log(ErrorCode::CorruptMessage))?;
                 if let Some((prefix, suffix)) = record.key.and_then(format::split_key) {
@@ -237,13 +244,19 @@ impl<'a, I: Io> Writer<'a, I> {
         suffix: &[u8],
         value: Option<&[u8]>,
     ) -> Result<(), WriteError> {
+        let key = [prefix, suffix].concat();
+        let route = self.shard.partitions.topic_with_id(self.key.topic);
+        let fill_bytes = route.map_or(0, |it| batch_fill_bytes(&it.config).min(BATCH_BYTES));
+        let used_bytes =
+            BATCH_HEADER_BYTES + self.batch.as_ref().map_or(0, |it| it.records().len());
+        let record_bytes = RECORD_OVERHEAD_BYTES + key.len() + value.map_or(0, <[u8]>::len);
+        if used_bytes + record_bytes > fill_bytes {
+            self.flush().await?;
+        }
         let now_ms = self.shard.io.wall_clock_ms();
         let batch = self.batch.get_or_insert_with(|| BatchBuilder::new(now_ms));
-        batch.record(now_ms, Some(&[prefix, suffix].concat()), value, &[]);
-        match batch.records().len() >= BATCH_BYTES {
-            true => self.flush().await,
-            false => Ok(()),
-        }
+        batch.record(now_ms, Some(&key), value, &[]);
+        Ok(())
     }
 
     async fn flush(&mut self) -> Result<(), WriteError> {
@@ -253,10 +266,25 @@ impl<'a, I: Io> Writer<'a, I> {
         if !self.is_valid_for(self.key) {
             return Err(WriteError::Log(ErrorCode::NotLeaderOrFollower));
         }
-        internal_client::append_here(self.shard, self.key, &batch.build())
-            .await
-            .map_err(WriteError::Log)
+        internal_client::append_here(
+            self.shard,
+            self.key,
+            Author::OffsetsTopicWriter,
+            batch.build(),
+        )
+        .await
+        .map_err(WriteError::Log)
     }
+}
+
+/// `None` if the batch is corrupt. One that compaction has emptied has no payload.
+fn decompress(batch: &Batch<'_>) -> Option<Vec<u8>> {
+    if batch.header.records_count == 0 {
+        return Some(Vec::new());
+    }
+    let codec = batch.header.attributes.compression().ok()?;
+    let decoder = Decoder::new(codec, batch.records.contiguous()?, BATCH_BYTES_MAX).ok()?;
+    decoder.into_vec(BATCH_BYTES_MAX).ok()
 }
 
 fn hash(value: &[u8]) -> u64 {

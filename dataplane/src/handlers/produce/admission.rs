@@ -4,11 +4,11 @@
 //! verifies that they are in the transaction or, from version 12 on, adds them. The connection is not read meanwhile.
 
 use crate::io::Io;
+use crate::partition::batch_admission::{Author, check_writable};
 use crate::partition::routes::{PartitionKey, Place, ShardId, TopicRoute};
 use crate::partition::tickets::{Ticket, UNVERIFIED};
 use crate::request::access::Access;
 use crate::shard::Shard;
-use config_tables::topic_config::{Origin, is_reserved_topic};
 use control_api::ids::TopicId;
 use control_api::level::Level;
 use control_api::security::acl::{Operation, ResourceType};
@@ -176,8 +176,7 @@ impl Admission {
 /// The checks that need only the header. A batch that fails them does not add its partition to a transaction.
 fn may_be_accepted<I: Io>(route: &TopicRoute<I>, batch: &Batch<'_>, bytes: usize) -> bool {
     let header = &batch.header;
-    !is_reserved_topic(route.name())
-        && route.config.origin != Origin::Mirror
+    check_writable(route, Author::Client).is_ok()
         && !header.attributes.is_control()
         && header.base_offset == 0
         && header.base_sequence >= 0

@@ -3,15 +3,17 @@
 use super::admission::Admission;
 use super::linger::Timestamps;
 use super::messages::error_message;
+use super::record_errors::{RecordErrors, RefusedBatch};
 use super::remote::{Receipt, RemoteAppends};
 use crate::handlers::leader_hints::LeaderHints;
 use crate::io::{Charge, Gather, Instant, Io};
 use crate::limits::{PRODUCE_PARTITIONS_KEPT_MAX, PRODUCES_KEPT_MAX};
 use crate::partition::append::{AppendState, ProduceOutcome};
+use crate::partition::bad_records::BadRecords;
+use crate::partition::batch_admission::Prepared;
 use crate::partition::interruption::EarlyBatches;
 use crate::partition::lease::LeaseState;
 use crate::partition::prefetch;
-use crate::partition::recompression::Recompressed;
 use crate::partition::routes::TopicRoute;
 use crate::request::context::RequestContext;
 use crate::request::errors::RequestError;
@@ -25,7 +27,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use wire::messages::produce::*;
-use wire::{ApiKey, Array, EncodeError, ErrorCode, RecordTimes, Uuid};
+use wire::{ApiKey, Array, EncodeError, ErrorCode, Uuid};
 
 /// From this version on an answer names the leader of a partition that is not here (KIP-951).
 const LEADER_HINT_VERSION: i16 = 10;
@@ -48,6 +50,7 @@ pub struct PendingProduce<I: Io> {
     pub(super) remote: RemoteAppends,
     /// Boxed, because it is rare.
     pub(super) prepared: Option<Box<Prepared>>,
+    record_errors: Option<Box<RecordErrors>>,
     /// Decides the addresses in leader hints.
     listener: Arc<Listener>,
     /// The error of all its batches: the client may not write with its transactional id, or they name several producers.
@@ -56,15 +59,6 @@ pub struct PendingProduce<I: Io> {
     pub(super) admission: Option<Box<Admission>>,
     /// For its own memory, if it is of some size.
     charge: Option<Charge>,
-}
-
-/// What was found out about the next partition's batch before it had to wait.
-#[derive(Default)]
-pub(super) struct Prepared {
-    /// So that its records are looked at once.
-    pub(super) times: Option<Result<RecordTimes, ErrorCode>>,
-    /// The batch as its topic wants it compressed.
-    pub(super) recompressed: Option<Result<Recompressed, ErrorCode>>,
 }
 
 /// Answered requests, whose memory the next ones take over.
@@ -100,6 +94,7 @@ impl<I: Io> Answered<I> {
         pending.topics.clear();
         pending.partitions.clear();
         pending.remote.clear();
+        pending.record_errors = None;
         pending.timestamps = Timestamps::default();
         (pending.refusal, pending.admission) = (None, None);
         (pending.prepared, pending.charge) = (None, None);
@@ -164,6 +159,7 @@ impl<I: Io> PendingProduce<I> {
             partitions: Vec::new(),
             remote: RemoteAppends::default(),
             prepared: None,
+            record_errors: None,
             listener: context.peer.listener.clone(),
             refusal: None,
             admission: None,
@@ -193,6 +189,20 @@ impl<I: Io> PendingProduce<I> {
         }
     }
 
+    /// For the partition of the last topic that is added next.
+    #[cold]
+    pub(super) fn add_bad_records(&mut self, partition: i32, records: BadRecords) {
+        if let Some(TopicName::Known(route)) = self.topics.last().map(|topic| &topic.name) {
+            self.record_errors
+                .get_or_insert_default()
+                .add(RefusedBatch {
+                    position: self.partitions.len(),
+                    partition: format!("{}-{partition}", route.name()),
+                    records,
+                });
+        }
+    }
+
     /// Whether a batch was refused on this shard.
     pub(super) fn has_refusal(&self) -> bool {
         self.partitions.iter().any(|it| it.state.is_refused())
@@ -213,7 +223,10 @@ impl<I: Io> PendingProduce<I> {
             TopicName::Unknown(unknown) => 2 * unknown.0.len(),
         };
         let names: usize = self.topics.iter().map(named).sum();
-        names + (self.topics.len() + self.partitions.len()) * element_bytes(ApiKey::Produce)
+        let record_errors = self.record_errors.as_ref().map_or(0, |it| it.bytes());
+        names
+            + record_errors
+            + (self.topics.len() + self.partitions.len()) * element_bytes(ApiKey::Produce)
     }
 
     /// Keeps the charge for [`PendingProduce::bytes`] until the answer is sent.
@@ -307,7 +320,22 @@ impl<I: Io> PendingProduce<I> {
             let hints = LeaderHints::new(image, shard.broker, &self.listener.name);
             self.name_leaders(hints, &mut outcomes)
         });
-        let mut rest = &outcomes[..];
+        match &self.record_errors {
+            None => self.encode(&outcomes, &node_endpoints, message),
+            Some(errors) => {
+                errors.attach(&outcomes, |it| self.encode(it, &node_endpoints, message))
+            }
+        }
+    }
+
+    #[inline]
+    fn encode(
+        &self,
+        outcomes: &[PartitionProduceResponse<'_>],
+        node_endpoints: &[NodeEndpoint<'_>],
+        message: &mut Gather,
+    ) -> Result<(), EncodeError> {
+        let mut rest = outcomes;
         let topics: SmallVec<[TopicProduceResponse<'_>; 1]> = self
             .topics
             .iter()
@@ -328,7 +356,7 @@ impl<I: Io> PendingProduce<I> {
             .collect();
         let response = ProduceResponse {
             responses: Array::from(&topics[..]),
-            node_endpoints: Array::from(&node_endpoints),
+            node_endpoints: Array::from(node_endpoints),
             ..Default::default()
         };
         respond::append(message, self.to, [], |writer, version| {
@@ -366,7 +394,9 @@ impl<I: Io> PendingProduce<I> {
                 continue;
             };
             for partition in own.iter_mut().filter(|partition| is_elsewhere(partition)) {
-                if let Some((leader_id, leader_epoch)) = hints.leader(route.id, partition.index) {
+                let hint = hints.leader(route.id, partition.index);
+                let leaderless = || Some((-1, hints.leaderless_epoch(route.id, partition.index)?));
+                if let Some((leader_id, leader_epoch)) = hint.or_else(leaderless) {
                     partition.current_leader = LeaderIdAndEpoch {
                         leader_id,
                         leader_epoch,

@@ -14,21 +14,18 @@ impl Producers {
         }
     }
 
-    /// What a log that starts at `offset` cannot derive about the transactional producers. Each keeps its last batch before it.
+    /// What a log that starts at `offset` cannot derive about the transactional producers. Each keeps the batches that it may retry.
     pub(crate) fn transactional_before(&self, offset: Offset) -> Producers {
         let all = &self.transactions;
         let is_transactional =
             |id: &i64| all.open().contains_key(id) || all.last_markers.contains_key(id);
         let states = self.iter().filter(|(id, _)| is_transactional(id));
         let states = states.filter_map(|(id, producer)| {
-            let last = producer
-                .batches
-                .back()
-                .filter(|it| it.last_offset < offset)?;
+            (producer.batches.back()).filter(|it| it.last_offset < offset)?;
             Some((
                 id,
                 Producer {
-                    batches: [*last].into(),
+                    batches: producer.batches.clone(),
                     in_row: self.stored_row(producer),
                     ..*producer
                 },

@@ -258,3 +258,32 @@ fn a_producer_may_skip_once_the_sequences_that_compaction_may_have_removed() {
         assert!(producers.check(&batch(0, 18, 1)).is_err());
     }
 }
+
+/// A replica that starts behind deleted records may become the leader while these are in flight.
+#[test]
+fn a_snapshot_keeps_every_batch_that_a_transactional_producer_may_retry() {
+    let mut producers = Producers::default();
+    let mut sent = Vec::new();
+    for sequence in 0..5 {
+        let mut builder = wire::BatchBuilder::new(0);
+        builder
+            .producer(7, 0, sequence)
+            .attributes(wire::BatchAttributes(0x10));
+        let bytes = builder.record(0, None, None, &[]).build();
+        let header = wire::BatchHeader::parse(bytes.first_chunk().unwrap());
+        let noted = Noted {
+            offset: Offset(sequence.into()),
+            marker: None,
+            log_append_time_ms: -1,
+            active_ms: 0,
+            is_compacted: false,
+        };
+        producers.note(&header, noted);
+        sent.push(Sequenced::of(&header).unwrap());
+    }
+    let snapshot = producers.before(Offset(5), false);
+    for batch in sent {
+        let found = snapshot.check(&batch);
+        assert!(matches!(found, Ok(Some(Repeated::This(_)))), "{found:?}");
+    }
+}

@@ -333,14 +333,6 @@ impl Instance {
                     self.acknowledge(batch, leader, reply.offset);
                     continue;
                 }
-                // An earlier attempt was stored, and a truncation has made the leader forget its offset. Clients count that as success.
-                Some(reply)
-                    if reply.error == ErrorCode::DuplicateSequenceNumber
-                        && !batch.attempt.is_first =>
-                {
-                    batch.values.clear();
-                    continue;
-                }
                 Some(Reply { error, .. }) if !is_retriable(*error) => {
                     let is_behind = failed.contains(&batch.place);
                     if !(is_behind && *error == ErrorCode::OutOfOrderSequenceNumber) {
