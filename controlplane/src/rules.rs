@@ -180,7 +180,7 @@ impl Rules {
             Level(7) => &OF_LEVEL_7,
             Level(8) => &OF_LEVEL_8,
             Level(9) => &OF_LEVEL_9,
-            Level(10) => &OF_LEVEL_10,
+            Level(10 | 11) => &OF_LEVEL_10,
             _ => &OF_LEVEL_1,
         }
     }
@@ -286,5 +286,6 @@ mod tests {
             ..rules
         };
         assert_eq!(*Rules::of(Level(10)), rules);
+        assert_eq!(*Rules::of(Level(11)), rules);
     }
 }

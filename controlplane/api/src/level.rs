@@ -33,7 +33,8 @@ impl Level {
     /// knows what became of brokers' disks, the fifth one keeps the members of consumer groups, the sixth one
     /// settings of single groups and a default for `write.caching`; at the seventh one a replica that is taken out begins a leader epoch.
     /// The eighth is [`Level::REPLICA_REPORTS`], the ninth [`Level::SECTIONS`], and the tenth [`Level::RESOURCE_LIMITS`].
-    pub const NEWEST: Level = Level(10);
+    /// The eleventh is [`Level::INCOMING_REPLICAS`].
+    pub const NEWEST: Level = Level(11);
     /// From here on brokers say which disk they have and what has failed on it, and replicas may be eligible that are not in sync.
     pub const DISKS: Level = Level(4);
     /// From here on a group's coordinator claims it before it acts, and the next one goes on with its members.
@@ -74,6 +75,8 @@ impl Level {
     pub const SHARE_GROUPS: Level = Level(10);
     /// From here on the metadata has mirrors and their topics.
     pub const MIRRORS: Level = Level(10);
+    /// From here on neither writes nor elections wait for a replica that a reassignment is adding.
+    pub const INCOMING_REPLICAS: Level = Level(11);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 }

@@ -1,7 +1,7 @@
 //! What brokers and operators have changed about the replicas of partitions: who is in sync, who leads, and where they are.
 
 use crate::ids::{BrokerId, LeaderEpoch, PartitionEpoch, RegisteredBroker, TopicId};
-use crate::image::{MetadataImage, TopicRecord};
+use crate::image::{MetadataImage, PartitionRecord, TopicRecord};
 use crate::level::Level;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -19,6 +19,18 @@ pub fn in_sync_needed(image: &MetadataImage, topic: &TopicRecord, replicas: usiz
     let settings = [Some(&topic.configs), of_all].into_iter().flatten();
     let mut numbers = settings.filter_map(|configs| configs.get(NAME)?.trim().parse().ok());
     numbers.next().unwrap_or(1).min(replicas)
+}
+
+/// The number of replicas that caps `min.insync.replicas`. Leaders and controllers both use it.
+///
+/// The replicas that a reassignment is `adding` do not count while all others are in the ISR.
+/// Otherwise they count, so that one of them does not commit alone in place of a sole replica.
+pub fn min_isr_cap(level: Level, record: &PartitionRecord, adding: &[BrokerId]) -> usize {
+    let original = || record.replicas.iter().filter(|id| !adding.contains(id));
+    match level >= Level::INCOMING_REPLICAS && original().all(|id| record.in_sync.contains(id)) {
+        true => original().count(),
+        false => record.replicas.len(),
+    }
 }
 
 /// The in-sync set that the leader of a partition wants, and what it takes the partition for.

@@ -9,7 +9,8 @@ use crate::tiering::RemoteLog;
 extensible! {
     /// A new field takes one line here. It must keep its default until the feature level that introduces it.
     pub struct ReplicaState {
-        /// The replicas that a reassignment is adding (KIP-455).
+        /// The replicas that a reassignment is adding (KIP-455). From feature level 11 on, those
+        /// of a replaced or cancelled target stay here until they are removed.
         1 adding: Vec<BrokerId>,
         /// The replicas that it removes once the others are in the ISR.
         2 removing: Vec<BrokerId>,

@@ -57,7 +57,12 @@ pub(super) fn alter(
         if let Some(record) = super::partition(image, place) {
             integrity.follow(
                 record,
-                super::unpublished::has_enough(image, place.0, record),
+                super::unpublished::has_enough(
+                    image,
+                    place.0,
+                    record,
+                    change.unpublished.adding(place),
+                ),
             );
         }
     });

@@ -76,7 +76,7 @@ pub(super) fn settled(
     let emptied = &mut reserve.emptied;
     emptied.retain(|id| settled.replicas.contains(id) && !settled.in_sync.contains(id));
     reserve.eligible = settled.replicas.clone();
-    let enough = has_enough(image, topic, &settled);
+    let enough = has_enough(image, topic, &settled, &partition.adding);
     reserve.eligible.retain(|id| {
         let waits = complete.contains(id) && !settled.in_sync.contains(id);
         !enough && waits && !reserve.failed.contains(id)
@@ -91,6 +91,7 @@ pub(super) fn settled(
         reserve,
         integrity,
         recovery: partition.recovery,
+        adding: partition.adding,
     }
 }
 

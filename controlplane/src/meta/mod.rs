@@ -401,6 +401,7 @@ impl Change<'_> {
             reserve,
             integrity,
             mut recovery,
+            adding: _,
         } = changed;
         let taken_out = partition(self.image, place).is_some_and(|known| {
             let stay = |id| record.replicas.contains(id);
@@ -488,6 +489,9 @@ fn raise(change: &mut Change, level: Level) -> Result<(), ControlError> {
     }
     if current < Level::RECOVERY && change.uses_recovery_rule() {
         election::settle_leaderless(change);
+    }
+    if current < Level::INCOMING_REPLICAS && level >= Level::INCOMING_REPLICAS {
+        reassignment::settle_all(change);
     }
     Ok(())
 }

@@ -13,6 +13,7 @@ use super::{Change, election, partition, placement};
 use control_api::balancing::MoveReason;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataImage;
+use control_api::level::Level;
 use control_api::partitions::{OngoingReassignment, Reassignment, ReassignmentRefusal};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,6 +74,10 @@ fn set_target(
         begun.removing.retain(is_kept);
     }
     let replicas = [&target[..], &begun.removing].concat();
+    if change.image.feature_level >= Level::INCOMING_REPLICAS {
+        // An abandoned destination is in both lists, so it never counts as an original replica.
+        begun.adding = without(&replicas, &before);
+    }
     // Until it is over there are more replicas than before.
     let most = usize::try_from(change.rules.replicas_max).unwrap_or(0);
     if wanted.is_some() && (replicas.len() > most || !is_replica_list(&target)) {
@@ -102,6 +107,7 @@ fn set_target(
         change.push_partition(place, reduced);
         known = (change.partition(place)).ok_or(ReassignmentRefusal::UnknownPartition)?;
     }
+    known.adding.clone_from(&begun.adding);
     change.unpublished.moves.insert(place, begun);
     if let Some(reason) = automatic {
         change.unpublished.automatic_moves.insert(place, reason);
@@ -121,9 +127,10 @@ pub(super) fn ended(change: &mut Change, place: (TopicId, u32), mut known: Parti
     let left = without(&known.record.in_sync, &under_way.removing);
     let there = |id: &BrokerId| left.contains(id);
     let target = without(&known.record.replicas, &under_way.removing);
+    let arriving = without(&under_way.adding, &under_way.removing);
     // As in Kafka: with fewer replicas, one that is in sync is not given up for one that is not.
-    let shrinks = change.rules.shrinking_waits && under_way.adding.len() < under_way.removing.len();
-    let awaited = if shrinks { &target } else { &under_way.adding };
+    let shrinks = change.rules.shrinking_waits && arriving.len() < under_way.removing.len();
+    let awaited = if shrinks { &target } else { &arriving };
     if left.is_empty() || !awaited.iter().all(there) {
         return known;
     }
@@ -134,9 +141,19 @@ pub(super) fn ended(change: &mut Change, place: (TopicId, u32), mut known: Parti
     }
     known.record.replicas = target;
     known.record.in_sync = left;
+    known.adding.clear();
     change.unpublished.moves.remove(&place);
     change.unpublished.automatic_moves.remove(&place);
     known
+}
+
+/// Applies a new feature level's minimum ISR and election rule to the reassignments in progress.
+pub(super) fn settle_all(change: &mut Change) {
+    for place in Vec::from_iter(change.unpublished.moves.keys().copied()) {
+        if let Some(known) = change.partition(place) {
+            election::settle(change, place, known);
+        }
+    }
 }
 
 /// All that are under way.

@@ -17,6 +17,7 @@ use super::unpublished::Partition;
 use super::{Change, brokers, configs, election, reports, storage_health};
 use control_api::ids::{BrokerId, RegisteredBroker, TopicId};
 use control_api::image::TopicRecord;
+use control_api::level::Level;
 use control_api::message::{BrokerDisk, ControlError};
 use control_api::storage_health::LossCause;
 
@@ -43,13 +44,23 @@ pub(super) fn told_disk(change: &mut Change, id: BrokerId, disk: BrokerDisk, in_
     }
     if disk.lost_power {
         let by_default = configs::cache_writes_by_default(change.image);
+        let marks_incoming = change.image.feature_level >= Level::INCOMING_REPLICAS;
         leave(change, id, |topic, mut partition| {
             reports::take_absent_disk(&mut partition, id, disk.id);
             let has_others = match tracks_integrity {
                 true => partition.record.replicas.len() > 1,
                 false => has_another(&partition, id),
             };
-            (has_others && configs::caches_writes(topic, by_default)).then(|| partition.without(id))
+            // It may still have the longest log, so elections must go on waiting for it.
+            let is_incoming_holder = marks_incoming
+                && partition.adding.contains(&id)
+                && partition.complete().any(|it| it == id);
+            (has_others && configs::caches_writes(topic, by_default)).then(|| {
+                match is_incoming_holder {
+                    true => partition.incomplete(id, keeps_report),
+                    false => partition.without(id),
+                }
+            })
         });
     }
 }

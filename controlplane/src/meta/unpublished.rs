@@ -6,7 +6,7 @@ use control_api::balancing::MoveReason;
 use control_api::ids::{BrokerId, DiskId, LeaderEpoch, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord};
 use control_api::map::Map;
-use control_api::partitions::in_sync_needed;
+use control_api::partitions::{in_sync_needed, min_isr_cap};
 use control_api::recovery::RecoveryState;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -45,9 +45,15 @@ pub(super) struct Partition {
     pub(super) reserve: Reserve,
     pub(super) integrity: PartitionIntegrity,
     pub(super) recovery: RecoveryState,
+    /// The replicas that it did not have before the reassignment in progress.
+    pub(super) adding: Vec<BrokerId>,
 }
 
 impl Unpublished {
+    pub(super) fn adding(&self, place: (TopicId, u32)) -> &[BrokerId] {
+        self.moves.get(&place).map_or(&[], |it| &it.adding)
+    }
+
     pub(super) fn keep(&mut self, place: (TopicId, u32), reserve: Reserve) {
         if reserve == Reserve::default() {
             self.reserves.remove(&place);
@@ -84,10 +90,12 @@ impl Unpublished {
         only: Option<TopicId>,
     ) -> Vec<(TopicId, u32)> {
         self.change_reserves(only, |(topic, number), reserve| {
+            let state = image.replica_state(*topic, *number);
+            let adding = state.map_or(&[][..], |it| &it.adding);
             let topic = image.topics.get(topic);
             let enough = topic.is_none_or(|topic| {
                 let record = topic.partitions.get(*number as usize);
-                record.is_none_or(|record| has_enough(image, topic.id, record))
+                record.is_none_or(|record| has_enough(image, topic.id, record, adding))
             });
             if enough {
                 reserve.eligible.clear();
@@ -130,9 +138,15 @@ impl Unpublished {
 }
 
 /// Whether the leader lets consumers see more, although the others may lack it.
-pub(super) fn has_enough(image: &MetadataImage, topic: TopicId, record: &PartitionRecord) -> bool {
+pub(super) fn has_enough(
+    image: &MetadataImage,
+    topic: TopicId,
+    record: &PartitionRecord,
+    adding: &[BrokerId],
+) -> bool {
+    let cap = min_isr_cap(image.feature_level, record, adding);
     let topic = image.topics.get(&topic);
-    let needed = topic.map(|topic| in_sync_needed(image, topic, record.replicas.len()));
+    let needed = topic.map(|topic| in_sync_needed(image, topic, cap));
     needed.is_none_or(|needed| record.in_sync.len() >= needed)
 }
 
@@ -145,6 +159,7 @@ impl Partition {
     ) -> Partition {
         Partition {
             record: record.clone(),
+            adding: unpublished.adding(place).to_vec(),
             reserve: unpublished
                 .reserves
                 .get(&place)

@@ -9,6 +9,7 @@ use control_api::client::ControlClient;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
 use control_api::level::Level;
+use control_api::partitions::min_isr_cap;
 use control_api::replica_health::PartitionHealth;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -137,8 +138,9 @@ fn findings(image: &MetadataImage, ongoing: &UnderWay, reported: &[PartitionHeal
             let wanted = *wanted.or_insert_with(|| min_isr(image, topic, record.leader));
             let health = reported.get(&(topic.id, number)).copied();
             let adding = ongoing.get(&(topic.id, number));
-            let adding = adding.map_or(0, |it| it.adding.len());
-            for (finding, broker) in of_partition(record, adding, wanted, health) {
+            let adding = adding.map_or(&[][..], |it| &it.adding);
+            let wanted = wanted.min(min_isr_cap(image.feature_level, record, adding));
+            for (finding, broker) in of_partition(record, adding.len(), wanted, health) {
                 // `recovery.rs` names the brokers that such a partition waits for.
                 if finding == Finding::NoCompleteReplica && image.feature_level >= Level::RECOVERY {
                     continue;

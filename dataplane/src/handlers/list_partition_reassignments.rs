@@ -126,7 +126,10 @@ async fn wanted<'a>(
 
 fn brokers(ongoing: &OngoingReassignment) -> Brokers {
     let ids = |brokers: &[BrokerId]| brokers.iter().map(|id| id.0).collect();
-    [&ongoing.replicas, &ongoing.adding, &ongoing.removing].map(|brokers| ids(brokers))
+    // Kafka lists an abandoned destination only as removing.
+    let mut adding = ongoing.adding.clone();
+    adding.retain(|id| !ongoing.removing.contains(id));
+    [&ongoing.replicas, &adding, &ongoing.removing].map(|brokers| ids(brokers))
 }
 
 fn partition_answer<'a>(

@@ -226,9 +226,9 @@ fn begin_batches<I: Io>(
                     ) => PendingState::refused(*error),
                     _ if lease_state != LeaseState::Held
                         && !lease.allows_replicated(
-                            route
-                                .as_deref()
-                                .is_ok_and(|it| it.is_replicated(partition.index)),
+                            route.as_deref().is_ok_and(|it| {
+                                shard.partitions.min_isr.is_replicated(it, partition.index)
+                            }),
                             now,
                         ) =>
                     {
@@ -409,7 +409,7 @@ fn begin_partition<I: Io>(
     if !(-1..=1).contains(&acks) {
         return refused(refusal_for_acks(&records));
     }
-    if acks == -1 && !route.has_enough_in_sync(data.index) {
+    if acks == -1 && !shard.partitions.min_isr.is_met(route, data.index) {
         return refused(ErrorCode::NotEnoughReplicas);
     }
     let now_ms = shard.io.wall_clock_ms();

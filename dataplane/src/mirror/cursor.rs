@@ -111,7 +111,7 @@ impl<I: Io> Cursor<I> {
         let may_append = route.config.origin == Origin::Mirror
             && !self.is_retired.get()
             && !partitions.lease.is_revoked()
-            && route.has_enough_in_sync(self.key.partition)
+            && partitions.min_isr.is_met(&route, self.key.partition)
             && partition.leader_epoch() == self.leader_epoch
             && partition.leads()
             && !partition.is_being_cut()

@@ -186,7 +186,7 @@ impl<I: Io> ForeignAppends<I> {
             || lease.allows_replicated(
                 found
                     .as_deref()
-                    .is_ok_and(|it| it.is_replicated(foreign.key.partition)),
+                    .is_ok_and(|it| partitions.min_isr.is_replicated(it, foreign.key.partition)),
                 now,
             );
         let found = found.and_then(|route| match route.leader(foreign.key.partition)? {

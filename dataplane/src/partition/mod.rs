@@ -25,6 +25,7 @@ mod leader;
 mod leadership;
 pub mod lease;
 mod marker_flush;
+pub(crate) mod min_isr;
 mod moved;
 pub mod news;
 mod offsets;

@@ -9,6 +9,7 @@ use crate::partition::answer_memory::AnswerMemory;
 use crate::partition::inspection::Inspector;
 use crate::partition::interruption::{EarlyBatches, Gap, Latest};
 use crate::partition::lease::Lease;
+use crate::partition::min_isr::MinIsr;
 use crate::partition::rounds::Rounds;
 use crate::partition::routes::{PartitionKey, Place, Readable, Routes, TopicRoute};
 use crate::partition::tiering::TierInbox;
@@ -29,6 +30,7 @@ pub struct Partitions<I: Io> {
     pub(crate) tier_inbox: TierInbox,
     pub(crate) inspector: Inspector,
     pub(crate) rounds: Rounds,
+    pub(crate) min_isr: MinIsr,
     pub(crate) routes: RefCell<Routes<I>>,
     pub(crate) transaction_metrics: TransactionMetrics,
     pub(super) next_eviction_warning: Cell<Instant>,
@@ -65,6 +67,7 @@ impl<I: Io> Partitions<I> {
             tier_inbox: TierInbox::default(),
             inspector: Inspector::default(),
             rounds: Rounds::default(),
+            min_isr: MinIsr::default(),
             routes: RefCell::default(),
             transaction_metrics,
             next_eviction_warning: Cell::default(),

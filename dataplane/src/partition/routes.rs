@@ -69,7 +69,7 @@ pub struct TopicRoute<I: Io> {
     pub metrics: Rc<crate::metrics::TopicMetrics>,
 }
 
-/// `min.insync.replicas`, or all where there are fewer.
+/// `min.insync.replicas`, or all where there are fewer. It does not account for reassignments.
 pub fn in_sync_min(config: &TopicConfig, record: &PartitionRecord) -> usize {
     record
         .replicas
@@ -96,17 +96,12 @@ impl<I: Io> TopicRoute<I> {
     }
 
     /// Whether a partition has the replicas in sync that `acks=all` wants.
+    #[deprecated(note = "counts the replicas that a reassignment is adding; see `min_isr_cap`")]
     pub fn has_enough_in_sync(&self, partition: i32) -> bool {
         let record = usize::try_from(partition)
             .ok()
             .and_then(|number| self.record.partitions.get(number));
         record.is_some_and(|record| record.in_sync.len() >= in_sync_min(&self.config, record))
-    }
-
-    /// Whether the ISR is large enough for `acks=all` and includes a follower.
-    pub(crate) fn is_replicated(&self, partition: i32) -> bool {
-        self.has_enough_in_sync(partition)
-            && self.record.partitions[partition as usize].in_sync.len() > 1
     }
 
     /// Where a replica is on this broker that may be read, or the error code that a client gets instead.

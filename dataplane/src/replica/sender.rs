@@ -247,7 +247,12 @@ impl<I: Io> Sender<I> {
     fn can_wait(&self, fed: &Fed<I>) -> bool {
         let topic = self.shard.partitions.topic_with_id(fed.key.topic);
         !fed.partition.leader().counts_on(self.follower)
-            && topic.is_some_and(|topic| topic.has_enough_in_sync(fed.key.partition))
+            && topic.is_some_and(|topic| {
+                self.shard
+                    .partitions
+                    .min_isr
+                    .is_met(&topic, fed.key.partition)
+            })
     }
 
     async fn send(&self, link: &Link<I>) -> io::Result<()> {

@@ -324,7 +324,8 @@ impl<I: Io> Streams<I> {
                 continue;
             };
             let topic = self.shard.partitions.topic_with_id(key.topic);
-            let is_pressing = !topic.is_some_and(|topic| topic.has_enough_in_sync(key.partition));
+            let is_pressing = !topic
+                .is_some_and(|topic| self.shard.partitions.min_isr.is_met(&topic, key.partition));
             // Another process under its id may lack what this one had (KIP-903), and has not said anything yet. Nor has one that ended said so.
             let may_join = |id: &BrokerId| {
                 let known = self.brokers.borrow();

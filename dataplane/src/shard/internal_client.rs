@@ -53,7 +53,7 @@ pub(crate) async fn append_here<I: Io>(
         .partitions
         .topic_with_id(key.topic)
         .ok_or(ErrorCode::UnknownTopicId)?;
-    if !route.has_enough_in_sync(key.partition) {
+    if !shard.partitions.min_isr.is_met(&route, key.partition) {
         return Err(ErrorCode::NotEnoughReplicas);
     }
     let records = Records::from_slice(bytes);

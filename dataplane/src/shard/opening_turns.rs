@@ -5,6 +5,7 @@
 
 use crate::io::{Instant, Io};
 use crate::limits::{LOGS_OPENED_AT_ONCE_MAX, return_ms};
+use crate::partition::min_isr::MinIsr;
 use crate::partition::routes::{Routes, TopicRoute};
 use crate::task::turns::{Turn, Turns};
 use control_api::ids::BrokerId;
@@ -74,10 +75,18 @@ impl OpeningTurns {
     }
 
     /// Sets the pace for a broker that is not in service yet; `logs` are those of this shard.
-    pub(super) fn pace<I: Io>(&self, routes: &Routes<I>, broker: BrokerId, logs: usize) {
+    pub(super) fn pace<I: Io>(
+        &self,
+        routes: &Routes<I>,
+        min_isr: &MinIsr,
+        broker: BrokerId,
+        logs: usize,
+    ) {
         self.is_starting.set(true);
         self.paused_until.take();
-        let of_topics = routes.iter().map(|route| spared_replicas(route, broker));
+        let of_topics = routes
+            .iter()
+            .map(|route| spared_replicas(route, min_isr, broker));
         let spared: Option<u64> = of_topics.sum();
         // Each shard spreads its own logs over the time that all of the broker's are given.
         let all_nanos = spared.map_or(0, return_ms) * 1_000_000;
@@ -86,13 +95,17 @@ impl OpeningTurns {
 }
 
 /// How many replicas a broker has of a topic; `None` unless the partition of each is led, and has enough in sync, without it.
-fn spared_replicas<I: Io>(route: &TopicRoute<I>, broker: BrokerId) -> Option<u64> {
+fn spared_replicas<I: Io>(
+    route: &TopicRoute<I>,
+    min_isr: &MinIsr,
+    broker: BrokerId,
+) -> Option<u64> {
     let partitions = (0..).zip(&route.record.partitions);
     partitions
         .filter(|(_, record)| record.replicas.contains(&broker))
         .map(|(number, record)| {
             let is_led = record.leader.is_some() && !record.in_sync.contains(&broker);
-            (is_led && route.has_enough_in_sync(number)).then_some(1)
+            (is_led && min_isr.is_met(route, number)).then_some(1)
         })
         .sum()
 }

@@ -25,6 +25,7 @@ use std::sync::atomic::Ordering;
 /// Brings the shard to the metadata. Costs what has changed, however many topics there are.
 pub fn take<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
     let before = shard.metadata.image.replace(metadata.image.clone());
+    shard.partitions.min_isr.update(&metadata.image);
     if !before.security.acls.ptr_eq(&metadata.image.security.acls)
         || shard.metadata.is_complete() != metadata.complete
     {
@@ -59,7 +60,9 @@ fn pace_openings<I: Io>(shard: &Shard<I>) {
     }
     let routes = shard.partitions.routes.borrow();
     let logs = shard.held.borrow().len();
-    shard.opening_turns.pace(&routes, shard.broker, logs);
+    shard
+        .opening_turns
+        .pace(&routes, &shard.partitions.min_isr, shard.broker, logs);
     if !shard.metadata.is_complete() {
         let now = shard.io.now();
         (shard.opening_turns).await_metadata(&routes, shard.broker, now);

@@ -2,7 +2,7 @@
 
 use crate::io::Io;
 use crate::log::remote::format::Directory;
-use crate::partition::routes::{PartitionKey, PartitionSlot, Place, in_sync_min};
+use crate::partition::routes::{PartitionKey, PartitionSlot, Place};
 use crate::partition::{Followers, Partition};
 use crate::shard::held::Held;
 use crate::shard::{Shard, health, new_epochs};
@@ -114,12 +114,13 @@ fn lead<I: Io>(
     let brokers = record.replicas.iter().copied();
     let image = shard.metadata.image.borrow();
     let topic = image.topics.get(&key.topic);
-    let needed = |topic| in_sync_needed(&image, topic, record.replicas.len());
+    let min_isr = &shard.partitions.min_isr;
+    let needed = |topic| in_sync_needed(&image, topic, min_isr.cap(key, record));
     let followers = Followers {
         brokers: brokers.filter(|it| *it != shard.broker).collect(),
         in_sync: record.in_sync.clone(),
         partition_epoch: record.partition_epoch,
-        in_sync_min: in_sync_min(config, record),
+        in_sync_min: min_isr.size(key, record, config),
         in_sync_needed: topic.map_or(0, needed),
     };
     if followers.brokers.is_empty() {

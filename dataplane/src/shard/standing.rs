@@ -3,7 +3,7 @@
 use crate::io::Io;
 use crate::metrics::health::IsrRemoval;
 use crate::metrics::replicas::ReplicaCounts;
-use crate::partition::routes::{PartitionKey, TopicRoute, in_sync_min};
+use crate::partition::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::shard::held::Held;
 use control_api::ids::BrokerId;
@@ -29,13 +29,13 @@ pub(crate) fn publish<I: Io>(shard: &Shard<I>) {
         if let Some(route) = &route
             && let Some(record) = route.record.partitions.get(key.partition as usize)
         {
+            let wanted = shard.partitions.min_isr.size(*key, record, &route.config);
             counts.add_led(
-                route,
+                wanted,
                 record,
                 partition.adding_replicas().adding_replica_count(),
             );
             let (replicas, in_sync) = (record.replicas.len(), record.in_sync.len());
-            let wanted = in_sync_min(&route.config, record);
             partition.metrics().set_leader(replicas, in_sync, wanted);
         } else {
             partition.metrics().set_follower();
@@ -46,8 +46,8 @@ pub(crate) fn publish<I: Io>(shard: &Shard<I>) {
 }
 
 impl ReplicaCounts {
-    fn add_led<I: Io>(&mut self, route: &TopicRoute<I>, record: &PartitionRecord, adding: usize) {
-        let (in_sync, wanted) = (record.in_sync.len(), in_sync_min(&route.config, record));
+    fn add_led(&mut self, wanted: usize, record: &PartitionRecord, adding: usize) {
+        let in_sync = record.in_sync.len();
         self.led += 1;
         self.under_replicated += i64::from(in_sync + adding < record.replicas.len());
         self.under_min_in_sync += i64::from(in_sync < wanted);

@@ -115,6 +115,13 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     if cluster.clients.random_u64().is_multiple_of(2) {
         make_leaders_impatient(&cluster);
     }
+    if factor == 1 && !seed.is_multiple_of(4) {
+        // The recommended default also applies to topics with fewer replicas.
+        cluster.set_configs(
+            ConfigResource::Broker(None),
+            &[("min.insync.replicas", "2")],
+        );
+    }
     if kinds.has(Kind::Compaction) {
         keyed::configure_cleaners(&cluster);
     }
@@ -265,6 +272,7 @@ fn witness(cluster: &Cluster, work: &Rc<Work>) {
         deleted.saw(command, response, state);
         tiers::saw(command, response, state);
         elections.saw(command, state);
+        work.availability.saw(state);
     };
     cluster.control.borrow_mut().witness = Some(Box::new(saw));
 }

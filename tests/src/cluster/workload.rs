@@ -11,6 +11,7 @@ use dataplane::task::event::Event;
 use wire::{BatchBuilder, ErrorCode};
 
 use super::by_id::Place;
+use super::checks::availability::Availability;
 use super::checks::log_start::Deletion;
 use super::checks::records::{Attempt, Records};
 use super::checks::share::Shares;
@@ -62,6 +63,7 @@ pub struct Work {
     pub records: Records,
     pub transactions: Transactions,
     pub shares: Shares,
+    pub(crate) availability: Availability,
     pub control: Rc<RefCell<ControlPlane>>,
     pub stop: Cell<bool>,
     resting: Cell<bool>,
@@ -78,6 +80,7 @@ impl Work {
             records: Records::default(),
             transactions: Transactions::default(),
             shares: Shares::default(),
+            availability: Availability::default(),
             control,
             stop: Cell::new(false),
             resting: Cell::new(false),
@@ -404,7 +407,14 @@ async fn send(
             next: sequence.next + values.len() as i32,
             ..*sequence
         };
-        match try_send(customer, place, (producer, *sequence), values).await {
+        let response = try_send(customer, place, (producer, *sequence), values).await;
+        // An unverified transactional batch causes the same error, also for other producers.
+        if let Some((_, (error, _))) = response
+            && !work.habits.kinds.has(Kind::Transactions)
+        {
+            work.availability.check(place, error);
+        }
+        match response {
             Some((leader, (ErrorCode::None, offset))) => {
                 for (offset, value) in (offset..).zip(values) {
                     (work.records).acknowledge(place, leader, offset, value, attempt);

@@ -2,12 +2,14 @@
 //!
 //! A stalled member leaves the ISR, and a corrupt one does not lead, while there is a healthy one.
 
+use super::incoming;
 use super::state::{leadership, with_leadership};
 use crate::meta::availability::{is_available, is_live, may_lead};
 use crate::meta::unpublished::Partition;
 use crate::meta::{Change, storage_health};
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataImage;
+use control_api::level::Level;
 use control_api::recovery::{Event, Leadership, LogReport, RecoveryState};
 use control_api::replica_health::SUMMARY_EPOCHS_MAX;
 use control_api::storage_health::LossCause;
@@ -46,7 +48,9 @@ pub(in crate::meta) fn settled(
         _ => {
             let mut state = leadership(change.image, place.0, &partition);
             shrink_isr(change.image, &partition, &mut state, allowed);
+            incoming::skip_absent(change.image, &partition, &mut state);
             let election = elect_cleanly(change.image, &partition, &mut state).or_else(|| {
+                state.replicas.clone_from(&partition.record.replicas);
                 elect_uncleanly(change.image, &partition, &mut state, unclean, allowed)
             });
             (election, with_leadership(partition, state))
@@ -58,7 +62,13 @@ pub(in crate::meta) fn settled(
     let (record, reserve) = (&partition.record, &mut partition.reserve);
     reserve.failed.retain(|id| record.replicas.contains(id));
     (reserve.emptied).retain(|id| record.replicas.contains(id) && !record.in_sync.contains(id));
-    let is_committing = crate::meta::unpublished::has_enough(change.image, place.0, record);
+    let is_committing =
+        crate::meta::unpublished::has_enough(change.image, place.0, record, &partition.adding);
+    if is_committing && change.image.feature_level >= Level::INCOMING_REPLICAS {
+        // The original replicas commit without the incoming ones, which stop being holders.
+        reserve.eligible.clear();
+        partition.recovery.uninterrupted.clear();
+    }
     (partition.integrity).follow(record, is_committing || election == Some(Election::Unclean));
     partition
 }

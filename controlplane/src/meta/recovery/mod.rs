@@ -4,6 +4,7 @@
 
 mod election;
 mod epochs;
+mod incoming;
 mod state;
 
 pub(super) use self::election::{Unclean, record_divergence, settled};
@@ -43,7 +44,7 @@ pub(super) fn note_creation(
         return;
     }
     for (number, record) in (first..).zip(records) {
-        if !super::unpublished::has_enough(change.image, topic, record) {
+        if !super::unpublished::has_enough(change.image, topic, record, &[]) {
             let mut eligible = record.replicas.clone();
             eligible.retain(|id| !record.in_sync.contains(id));
             let reserve = super::unpublished::Reserve {
@@ -121,10 +122,12 @@ pub(super) fn describe(
                 continue;
             }
             let partition = Partition::of(record, place, unpublished, integrity);
+            let mut state = leadership(image, topic.id, &partition);
+            incoming::skip_absent(image, &partition, &mut state);
             described.push(PartitionRecovery {
                 topic: topic.id,
                 partition: number,
-                awaited: is_waiting.then(|| leadership(image, topic.id, &partition).awaited()),
+                awaited: is_waiting.then(|| state.awaited()),
                 lost_from: partition.recovery.lost_from.filter(|_| has_loss),
             });
         }

@@ -79,7 +79,7 @@ impl Admission {
                     return Err(ErrorCode::InvalidProducerIdMapping);
                 }
                 if let Some(route) = &route
-                    && (request.acks != -1 || route.has_enough_in_sync(data.index))
+                    && (request.acks != -1 || shard.partitions.min_isr.is_met(route, data.index))
                     && may_be_accepted(route, &batch, bytes)
                 {
                     admission.add(shard.id, route, data.index);

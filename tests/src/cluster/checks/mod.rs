@@ -1,5 +1,6 @@
 //! What must hold in a simulated cluster, whatever happens: each in a file of its own.
 
+pub(crate) mod availability;
 pub mod compaction;
 pub mod deleted;
 pub mod elections;
