@@ -98,6 +98,7 @@ impl Backend for Arc<Node> {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ControlError> {
+        let _permit = self.scans.acquire().await;
         tokio::task::spawn_blocking(work).await.map_err(|error| {
             tracing::error!(%error, "a request's background task failed");
             ControlError::Unavailable

@@ -36,6 +36,22 @@ pub struct NodeConfig {
     pub memory_bytes: usize,
 }
 
+/// The settings that have defaults.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeOptions {
+    /// The most series in each metric that is by partition, or by group and topic.
+    pub metrics_series_max: usize,
+}
+
+impl Default for NodeOptions {
+    fn default() -> Self {
+        NodeOptions {
+            metrics_series_max: 50_000,
+        }
+    }
+}
+
 /// How soon a dead leader or broker is noticed. They depend on each other.
 #[derive(Clone, Copy, Debug)]
 pub struct Times {

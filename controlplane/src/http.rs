@@ -1,23 +1,39 @@
 //! `/metrics`, `/healthz`, `/readyz` and `/readyz/in-sync`.
 
-use crate::lags;
-use crate::metrics::topics;
+use crate::metrics::{groups, topics};
 use crate::node::Node;
-use crate::offsets::OffsetsState;
+use crate::offsets::view::GroupView;
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use process_support::scrapers::{self, OffsetSource, Scrape};
+use std::ops::Bound;
 use std::sync::Arc;
 use tokio::net::TcpListener;
+use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tracing::error;
 
-pub(crate) async fn serve(node: Arc<Node>, listener: TcpListener, connections: usize) {
+/// Renders `/metrics`.
+struct Renderer {
+    node: Arc<Node>,
+    series_max: usize,
+}
+
+pub(crate) async fn serve(
+    node: Arc<Node>,
+    listener: TcpListener,
+    connections: usize,
+    series_max: usize,
+) {
+    let renderer = Arc::new(Mutex::new(Renderer {
+        node: node.clone(),
+        series_max,
+    }));
     let router = Router::new()
-        .route("/metrics", get(metrics))
+        .route("/metrics", get(metrics).with_state(renderer))
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
         .route("/readyz/in-sync", get(in_sync))
@@ -27,16 +43,18 @@ pub(crate) async fn serve(node: Arc<Node>, listener: TcpListener, connections: u
     }
 }
 
-async fn metrics(State(node): State<Arc<Node>>, scrape: Scrape) -> Response {
-    // A large page must not delay Raft's heartbeats.
-    let rendering = spawn_blocking(move || scrape.respond(render(&node, scrape.offsets)));
+async fn metrics(State(renderer): State<Arc<Mutex<Renderer>>>, scrape: Scrape) -> Response {
+    // One page at a time, off Raft's threads. The lock stays held if the scraper disconnects.
+    let renderer = renderer.lock_owned().await;
+    let rendering = spawn_blocking(move || scrape.respond(render(&renderer, scrape.offsets)));
     rendering.await.unwrap_or_else(|error| {
         let text = format!("cannot render the metrics: {error}\n");
         (StatusCode::INTERNAL_SERVER_ERROR, text).into_response()
     })
 }
 
-fn render(node: &Node, source: OffsetSource) -> prometheus::Result<String> {
+fn render(renderer: &Renderer, source: OffsetSource) -> prometheus::Result<String> {
+    let Renderer { node, series_max } = renderer;
     let now = node.now();
     let live = node.sessions().live_count(now);
     let groups = (&node.meta, &node.offsets);
@@ -44,9 +62,10 @@ fn render(node: &Node, source: OffsetSource) -> prometheus::Result<String> {
     if node.offsets.require_leader().is_ok() {
         let image = node.meta.shared.read(|state| state.image().clone());
         let ends = node.log_ends.known(&image);
-        topics::render(&mut page, &image, &ends, source);
-        let lags = |offsets: &OffsetsState| lags::render(&mut page, &image, &ends, offsets);
-        node.offsets.shared.read(lags);
+        let first = |from: Bound<&str>| node.offsets.shared.read(|it| GroupView::first(it, from));
+        let mut omitted = groups::render(&mut page, &image, &ends, first, *series_max);
+        topics::render(&mut page, &image, &ends, source, *series_max, &mut omitted);
+        omitted.render(&mut page);
     } else {
         node.log_ends.clear();
     }

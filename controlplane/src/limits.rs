@@ -31,6 +31,8 @@ pub const CONTROLLER_MEMORY_BYTES_MAX: usize = 512 << 20;
 pub const FRAME_TIME_MAX: Duration = Duration::from_secs(10);
 /// Images that are on their way to brokers and operators at a time.
 pub const IMAGES_IN_FLIGHT_MAX: usize = 4;
+/// Threads that scan the state or encode listings at a time. Further requests wait in order.
+pub(crate) const SCANS_MAX: usize = 4;
 /// No vote is cast so many terms ahead: at six elections a second it would have been a month of them in vain.
 pub const TERM_STEP_MAX: u64 = 1 << 24;
 /// No log gets this long.

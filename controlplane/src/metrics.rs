@@ -2,6 +2,9 @@
 //!
 //! Counters are kept as things happen; everything that can be read off the node is read when it is asked for.
 
+pub(crate) mod budget;
+mod group_lag;
+pub(crate) mod groups;
 mod kraft;
 pub(crate) mod topics;
 mod transactions;
@@ -422,21 +425,22 @@ impl ClusterGauges {
         let set = |gauge: &IntGauge, count: usize| gauge.set(count as i64);
         let leads = meta.led_term().is_some();
         set(&self.sessions, if leads { brokers_live } else { 0 });
-        meta.shared.read(|state| {
-            let image = state.image();
-            self.kafka.read(image, leads);
-            set(&self.data_loss_partitions, state.loss_count());
-            let live = image.live_brokers().count();
-            set(&self.live_brokers, live);
-            set(&self.fenced_brokers, image.brokers.len() - live);
-            set(&self.topics, image.topics.len());
-            let partitions = || image.topics.values().flat_map(|topic| &topic.partitions);
-            set(&self.partitions, partitions().count());
-            set(
-                &self.offline_partitions,
-                partitions().filter(|one| one.leader.is_none()).count(),
-            );
-        });
+        let image = meta.shared.read(|state| state.image().clone());
+        self.kafka.read(&image, leads);
+        set(
+            &self.data_loss_partitions,
+            meta.shared.read(MetaState::loss_count),
+        );
+        let live = image.live_brokers().count();
+        set(&self.live_brokers, live);
+        set(&self.fenced_brokers, image.brokers.len() - live);
+        set(&self.topics, image.topics.len());
+        let partitions = || image.topics.values().flat_map(|topic| &topic.partitions);
+        set(&self.partitions, partitions().count());
+        set(
+            &self.offline_partitions,
+            partitions().filter(|one| one.leader.is_none()).count(),
+        );
         offsets.shared.read(|state| {
             let rules = Rules::of(state.feature_level());
             set(&self.offset_groups, state.group_count());

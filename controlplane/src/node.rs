@@ -5,7 +5,7 @@ use crate::group::Group;
 use crate::handlers::{HandlerConfig, HandlerState, PageLimits};
 use crate::identity::Identity;
 use crate::lags::LogEnds;
-use crate::limits::IMAGES_IN_FLIGHT_MAX;
+use crate::limits::{IMAGES_IN_FLIGHT_MAX, SCANS_MAX};
 use crate::meta::MetaState;
 use crate::metrics::Metrics;
 use crate::offsets::OffsetsState;
@@ -29,6 +29,8 @@ pub struct Node {
     pub identity: Arc<Identity>,
     /// A place for each image that is on its way to somebody.
     pub images: Semaphore,
+    /// Keeps concurrent listings from taking the CPU from Raft.
+    pub(crate) scans: Semaphore,
     /// Notified when a broker's process has exited, so that it is fenced at once.
     pub(crate) broker_exited: Notify,
     started: Instant,
@@ -57,6 +59,7 @@ impl Node {
             client: client.at(identity.level.clone()),
             identity,
             images: Semaphore::new(IMAGES_IN_FLIGHT_MAX),
+            scans: Semaphore::new(SCANS_MAX),
             broker_exited: Notify::new(),
             started: Instant::now(),
             config,

@@ -1,6 +1,6 @@
 //! One controller that runs: both Raft groups, the listeners, and the tasks beside them.
 
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, NodeOptions};
 use crate::data::DataDirectory;
 use crate::group::{Group, GroupFiles};
 use crate::identity::Identity;
@@ -27,7 +27,15 @@ pub struct RunningNode {
 impl RunningNode {
     /// Opens the data directory and the ports and starts serving. An error is one clear line for the operator.
     pub fn start(config: NodeConfig) -> BoxFuture<'static, anyhow::Result<Self>> {
-        Box::pin(RunningNode::open(config))
+        RunningNode::start_with(config, NodeOptions::default())
+    }
+
+    /// As [`RunningNode::start`], with other than the default options.
+    pub fn start_with(
+        config: NodeConfig,
+        options: NodeOptions,
+    ) -> BoxFuture<'static, anyhow::Result<Self>> {
+        Box::pin(RunningNode::open(config, options))
     }
 
     /// Returns when the node cannot go on: its log failed, or holds what this version cannot read, or it is no member any more.
@@ -42,7 +50,7 @@ impl RunningNode {
 }
 
 impl RunningNode {
-    async fn open(config: NodeConfig) -> anyhow::Result<Self> {
+    async fn open(config: NodeConfig, options: NodeOptions) -> anyhow::Result<Self> {
         config.times.check()?;
         let shares = descriptors::raise()?;
         let addresses = config.controllers();
@@ -73,6 +81,7 @@ impl RunningNode {
             node.clone(),
             metrics_listener,
             shares.http_connections,
+            options.metrics_series_max,
         ));
         tasks.spawn(raft_timers::run(node.clone()));
         tasks.spawn(supervise::learn_cluster_id(node.clone()));

@@ -6,7 +6,7 @@
 
 use crate::command::RegisteredBroker;
 use crate::deaths;
-use crate::handlers::Handlers;
+use crate::handlers::{Backend, Handlers};
 use crate::limits::{
     CLIENT_MEMORY_BYTES_MAX, CONTROLLER_MEMORY_BYTES_MAX, CONTROLLERS_MAX, FRAME_TIME_MAX,
     HANDSHAKE_TIME_MAX, PEER_FRAME_BYTES_MAX, STRANGERS_MAX,
@@ -213,17 +213,53 @@ async fn requests(
                     }
                     _ => link.level.get(),
                 };
-                let mut bytes = frame::encode(level, KIND_RESPONSE, frame.group, &response);
-                if bytes.len() > FRAME_BYTES_MAX {
-                    let text =
-                        "the response is too large: request fewer items at a time".to_owned();
-                    let refusal = Response::Error(ControlError::InvalidRequest(text));
-                    bytes = frame::encode(Level::FIRST, KIND_RESPONSE, frame.group, &refusal);
-                }
+                let group = frame.group;
+                let bytes = match is_listing(&response) {
+                    true => {
+                        let encoding = node.run_blocking(move || encode(level, group, &response));
+                        encoding.await.map_err(io::Error::other)?
+                    }
+                    false => encode(level, group, &response),
+                };
                 link.write(&bytes).await?;
             }
         }
     }
+}
+
+/// Whether its size grows with the state, so that encoding it could delay Raft.
+fn is_listing(response: &Response) -> bool {
+    matches!(
+        response,
+        Response::Status(_)
+            | Response::Offsets(_)
+            | Response::StableOffsets(_)
+            | Response::OffsetPage(_)
+            | Response::ChangedOffsets(_)
+            | Response::Groups(_)
+            | Response::StoredGroups(_)
+            | Response::GroupPage(_)
+            | Response::Shares(_)
+            | Response::Transactions(_)
+            | Response::Reassignments(_)
+            | Response::EligibleReplicas(_)
+            | Response::ReplicaHealth(_)
+            | Response::StorageHealth(_)
+            | Response::Recovery(_)
+            | Response::Balancer(_)
+            | Response::Mirrors(_)
+            | Response::Security(_)
+    )
+}
+
+fn encode(level: Level, group: u8, response: &Response) -> Vec<u8> {
+    let bytes = frame::encode(level, KIND_RESPONSE, group, response);
+    if bytes.len() <= FRAME_BYTES_MAX {
+        return bytes;
+    }
+    let text = "the response is too large: request fewer items at a time".to_owned();
+    let refusal = Response::Error(ControlError::InvalidRequest(text));
+    frame::encode(Level::FIRST, KIND_RESPONSE, group, &refusal)
 }
 
 /// A connection from another controller, which is this member.

@@ -191,6 +191,23 @@ groups:
         annotations:
           summary: "Group {{ $labels.consumergroup }} is falling behind on topic {{ $labels.topic }}."
           runbook: docs/troubleshooting.md#millraceconsumerlaggrowing
+      - alert: MillraceConsumerTotalLagGrowing
+        expr: >-
+          max by (cluster, consumergroup) (millrace_consumer_group_total_lag) > 10000
+          and max by (cluster, consumergroup) (deriv(millrace_consumer_group_total_lag[10m])) > 0
+          unless on (cluster, consumergroup) kafka_consumergroup_lag_sum{job="millrace-controller"}
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.consumergroup }} is falling behind."
+          runbook: docs/troubleshooting.md#millraceconsumertotallaggrowing
+      - alert: MillraceGroupMetricsOmitted
+        expr: max by (cluster) (millrace_controller_omitted_series{detail=~"group|group_topic"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The lag of some groups is missing from the metrics, by topic or altogether."
+          runbook: docs/troubleshooting.md#millracegroupmetricsomitted
       - alert: MillraceOffsetStoreNearlyFull
         expr: >-
           max by (cluster) (millrace_controller_committed_offsets / millrace_controller_committed_offsets_max) > 0.8

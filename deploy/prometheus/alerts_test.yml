@@ -287,6 +287,31 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceConsumerLagGrowing",cluster="bad"}', value: 1}]
+  - name: MillraceConsumerTotalLagGrowing
+    interval: 1m
+    input_series:
+      - {series: 'millrace_consumer_group_total_lag{consumergroup="g",cluster="bad"}', values: 20000+100x30}
+      - {series: 'millrace_consumer_group_total_lag{consumergroup="g",cluster="good"}', values: 90000-100x30}
+      - {series: 'millrace_consumer_group_total_lag{consumergroup="detailed",cluster="good"}', values: 20000+100x30}
+      - {series: 'kafka_consumergroup_lag_sum{job="millrace-controller",consumergroup="detailed",topic="t",cluster="good"}', values: 5x30}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: MillraceConsumerTotalLagGrowing, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceConsumerTotalLagGrowing",cluster="bad"}', value: 1}]
+  - name: MillraceGroupMetricsOmitted
+    interval: 1m
+    input_series:
+      - {series: 'millrace_controller_omitted_series{detail="group_topic",cluster="bad"}', values: 2x30}
+      - {series: 'millrace_controller_omitted_series{detail="group_topic",cluster="good"}', values: 0x30}
+      - {series: 'millrace_controller_omitted_series{detail="group_partition",cluster="good"}', values: 9x30}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: MillraceGroupMetricsOmitted, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceGroupMetricsOmitted",cluster="bad"}', value: 1}]
   - name: MillraceOffsetStoreNearlyFull
     interval: 1m
     input_series:

@@ -128,10 +128,10 @@ def page_of_a_secured_broker():
         return secured.http("broker", 1, "/metrics")
 
 
-def start_share_group(cluster, offset):
+def start_share_group(cluster, offset, brokers=(1, 2)):
     """True if one of the brokers is its coordinator and has taken the offset."""
     topics = [{"topic_name": "t", "partitions": [{"partition_index": 0, "start_offset": offset}]}]
-    for number in (1, 2):
+    for number in brokers:
         with Client(int(cluster.listen_address("broker", number).rpartition(":")[2])) as client:
             if client.call("AlterShareGroupOffsets", 0, group_id="queue", topics=topics)["error_code"] == 0:
                 return True
@@ -166,6 +166,23 @@ def test_a_new_controller_exports_no_lag_until_it_knows_the_offsets(cluster):
     leader = next(process for process in cluster.processes if lag in cluster.http(*process, "/metrics"))
     cluster.stop(*leader, signal.SIGKILL)
     assert wait_until(lambda: sums(pages(cluster, kind="controller"), [lag]), "the lag") == {lag: 30}
+
+
+def test_groups_beyond_the_series_limit_keep_their_totals(cluster):
+    commit(cluster.bootstrap, "abandoned", TopicPartition("t", 0, 10))
+    wait_until(lambda: start_share_group(cluster, 45, brokers=[1]), "a share group")
+    for process in [it for it in cluster.processes if it[0] == "controller"]:
+        cluster.stop(*process, signal.SIGKILL)
+    for number in (1, 2, 3):
+        cluster.start("controller", number, "--metrics-series-max", "1")
+    # The group with a member keeps its topic, although the other one has more lag.
+    lags = {"kafka_consumergroup_lag_sum": 30, "millrace_consumer_group_total_lag": 30 + 40, "millrace_share_group_total_lag": 5}
+    wait_for_sums(cluster, "/metrics", lags)
+    found = samples("".join(pages(cluster, kind="controller")))
+    omitted = {labels["detail"]: value for name, labels, value in found if name == "millrace_controller_omitted_series"}
+    assert omitted == {"group": 0, "group_topic": 3, "group_partition": 4, "partition": 10}
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+    finish(admin.delete_consumer_groups(["abandoned"]))
 
 
 def test_partition_series_can_be_switched_off(cluster):

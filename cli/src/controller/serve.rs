@@ -4,7 +4,7 @@ use super::credentials::CredentialArgs;
 use crate::server_args::MonitoringArgs;
 use anyhow::Context;
 use clap::Args;
-use controlplane::config::{NodeConfig, Peers, Times};
+use controlplane::config::{NodeConfig, NodeOptions, Peers, Times};
 use controlplane::member::NODE_MAX;
 use controlplane::running::RunningNode;
 use process_support::host_memory::MemoryLimit;
@@ -108,6 +108,11 @@ pub(super) struct ServeArgs {
     #[arg(long, env = "MILLRACE_MEMORY", value_name = "SIZE")]
     #[arg(value_parser = parse::size(parse::MIB, 32..=MemoryLimit::MIB_MAX))]
     memory: Option<usize>,
+    /// Limit on the series of each metric that is by partition, or by group and topic. Totals by group remain
+    #[arg(long, env = "MILLRACE_CONTROLLER_METRICS_SERIES_MAX", value_name = "N")]
+    #[arg(value_parser = parse::number(0..=10_000_000_usize))]
+    #[arg(default_value_t = NodeOptions::default().metrics_series_max)]
+    metrics_series_max: usize,
     #[command(flatten)]
     pub(super) monitoring: MonitoringArgs,
 }
@@ -116,7 +121,9 @@ pub(super) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("cannot handle SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot handle SIGINT")?;
     process_support::scrapers::set_partition_metrics(args.monitoring.partition_metrics);
-    let node = RunningNode::start(args.resolve()?).await?;
+    let mut options = NodeOptions::default();
+    options.metrics_series_max = args.metrics_series_max;
+    let node = RunningNode::start_with(args.resolve()?, options).await?;
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}

@@ -95,6 +95,27 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
         self.0.remove_mut(key)
     }
 
+    /// As [`Map::get_mut`], after inserting the default value if the key is absent.
+    pub fn get_or_default(&mut self, key: K) -> &mut V
+    where
+        V: Default,
+    {
+        if !self.contains_key(&key) {
+            self.insert(key.clone(), V::default());
+        }
+        self.get_mut(&key).expect("the key should be present")
+    }
+
+    /// Removes an entry and returns its value.
+    pub fn take<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        let value = self.get(key)?.clone();
+        self.remove(key);
+        Some(value)
+    }
+
     /// To change the value in this copy; the others keep theirs.
     pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where

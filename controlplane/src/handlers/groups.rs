@@ -39,10 +39,11 @@ impl<B: Backend> Handler<ChangeGroups> for Handlers<B> {
 
 impl<B: Backend> Handler<ListGroups> for Handlers<B> {
     async fn handle(&self, call: ListGroups) -> Outcome<ListGroups> {
-        self.read_offsets(|state| {
+        let groups_max = self.config().pages.groups;
+        self.scan_offsets(move |state| {
             let groups = state.groups_after(call.after.as_deref());
             let bytes = |group: &GroupSummary| group.name.len() + protocol_type_bytes(group);
-            GroupSummaries(page(groups.take(self.config().pages.groups), bytes))
+            GroupSummaries(page(groups.take(groups_max), bytes))
         })
         .await
     }
@@ -50,7 +51,7 @@ impl<B: Backend> Handler<ListGroups> for Handlers<B> {
 
 impl<B: Backend> Handler<FindGroups> for Handlers<B> {
     async fn handle(&self, call: FindGroups) -> Outcome<FindGroups> {
-        self.read_offsets(|state| {
+        self.scan_offsets(move |state| {
             let known = call.groups.iter().map(|group| match state.knows(group) {
                 true => Ok(()),
                 false => Err(ControlError::UnknownGroup),
@@ -63,7 +64,7 @@ impl<B: Backend> Handler<FindGroups> for Handlers<B> {
 
 impl<B: Backend> Handler<SummarizeGroups> for Handlers<B> {
     async fn handle(&self, call: SummarizeGroups) -> Outcome<SummarizeGroups> {
-        self.read_offsets(|state| {
+        self.scan_offsets(move |state| {
             let known = call.groups.iter().filter_map(|group| state.summary(group));
             let (mut groups, mut bytes) = (Vec::from_iter(known), 0);
             // Clients choose the protocol types, so only a limit on their total size bounds the response.
@@ -80,10 +81,11 @@ impl<B: Backend> Handler<SummarizeGroups> for Handlers<B> {
 
 impl<B: Backend> Handler<LoadGroups> for Handlers<B> {
     async fn handle(&self, call: LoadGroups) -> Outcome<LoadGroups> {
-        self.read_offsets(|state| {
+        let groups_max = self.config().pages.groups;
+        self.scan_offsets(move |state| {
             let groups = state.stored_groups(&call.shards, call.after.as_deref());
             let bytes = |group: &StoredGroup| group.name.len() + group.members.bytes();
-            let mut groups = page(groups.take(self.config().pages.groups), bytes);
+            let mut groups = page(groups.take(groups_max), bytes);
             if state.feature_level() >= Level::SECTIONS {
                 groups.iter_mut().for_each(fit_into_frame);
             }
@@ -96,7 +98,7 @@ impl<B: Backend> Handler<LoadGroups> for Handlers<B> {
 impl<B: Backend> Handler<LoadGroupPage> for Handlers<B> {
     async fn handle(&self, call: LoadGroupPage) -> Outcome<LoadGroupPage> {
         let page_bytes = self.config().pages.group_bytes;
-        self.read_offsets(|state| state.group_page(&call.shards, &call.start, page_bytes))
+        self.scan_offsets(move |state| state.group_page(&call.shards, &call.start, page_bytes))
             .await
     }
 }

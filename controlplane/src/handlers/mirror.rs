@@ -125,29 +125,41 @@ impl<B: Backend> Handler<ReportMirror> for Handlers<B> {
 
 impl<B: Backend> Handler<DescribeMirrors> for Handlers<B> {
     async fn handle(&self, _: DescribeMirrors) -> Outcome<DescribeMirrors> {
-        let image = self.read_meta(|state| state.image().clone()).await?;
-        let (now, reports) = (self.0.now(), self.mirror_reports());
+        let mut mirrors = self
+            .scan_meta(|state| describe_mirrors(state.image()))
+            .await?;
+        let now = self.0.now();
         let age_ms = |at: Duration| now.saturating_sub(at).as_millis() as u64;
-        let describe = |(name, mirror): (&String, &Mirror)| {
-            let received = reports.get(name);
-            MirrorStatus {
-                name: name.clone(),
-                mirror: Mirror {
-                    copied_acls: BTreeSet::new(),
-                    ..mirror.clone()
-                },
-                topics: image
-                    .mirrors
-                    .topics_of(name)
-                    .filter_map(|it| describe_topic(&image, it))
-                    .collect(),
-                report: received.map(|it| it.report.clone()),
-                report_age_ms: received.map_or(0, |it| age_ms(it.at)),
-                progress_age_ms: received.map_or(0, |it| age_ms(it.progress_at)),
+        let reports = self.mirror_reports();
+        for mirror in &mut mirrors {
+            if let Some(received) = reports.get(&mirror.name) {
+                mirror.report = Some(received.report.clone());
+                mirror.report_age_ms = age_ms(received.at);
+                mirror.progress_age_ms = age_ms(received.progress_at);
             }
-        };
-        Ok(image.mirrors.by_name.iter().map(describe).collect())
+        }
+        Ok(mirrors)
     }
+}
+
+/// Without the brokers' reports.
+fn describe_mirrors(image: &MetadataImage) -> Vec<MirrorStatus> {
+    let describe = |(name, mirror): (&String, &Mirror)| MirrorStatus {
+        name: name.clone(),
+        mirror: Mirror {
+            copied_acls: BTreeSet::new(),
+            ..mirror.clone()
+        },
+        topics: image
+            .mirrors
+            .topics_of(name)
+            .filter_map(|it| describe_topic(image, it))
+            .collect(),
+        report: None,
+        report_age_ms: 0,
+        progress_age_ms: 0,
+    };
+    image.mirrors.by_name.iter().map(describe).collect()
 }
 
 fn describe_topic(

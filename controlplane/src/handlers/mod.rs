@@ -135,7 +135,7 @@ pub struct HandlerState {
     monitor: Mutex<Monitor>,
     failures: Mutex<reports::Failures>,
     mirror_reports: Mutex<reports::MirrorReports>,
-    offset_changes: Mutex<ChangeTracker>,
+    offset_changes: Arc<Mutex<ChangeTracker>>,
     pub(crate) log_ends: Arc<LogEnds>,
     pub(crate) metrics: HandlerMetrics,
 }
@@ -148,7 +148,7 @@ impl HandlerState {
             monitor: Mutex::default(),
             failures: Mutex::default(),
             mirror_reports: Mutex::default(),
-            offset_changes: Mutex::default(),
+            offset_changes: Arc::default(),
             log_ends: Arc::default(),
             metrics: HandlerMetrics::new()?,
         })
@@ -168,19 +168,37 @@ impl<B: Backend> Handlers<B> {
         &self.0.state().metrics
     }
 
-    /// A linearizable read.
+    /// A linearizable read under the state lock. Its cost must not grow with the state.
     async fn read_meta<T>(&self, read: impl FnOnce(&MetaState) -> T) -> Result<T, ControlError> {
         self.0.read_barrier(RaftGroup::Meta).await?;
         Ok(self.0.meta(read))
     }
 
-    /// A linearizable read.
+    /// A linearizable read under the state lock. Its cost must not grow with the state.
     async fn read_offsets<T>(
         &self,
         read: impl FnOnce(&OffsetsState) -> T,
     ) -> Result<T, ControlError> {
         self.0.read_barrier(RaftGroup::Offsets).await?;
         Ok(self.0.offsets(read))
+    }
+
+    /// A linearizable read of any cost. It runs on a clone, off the threads that run Raft.
+    async fn scan_meta<T: Send + 'static>(
+        &self,
+        scan: impl FnOnce(&MetaState) -> T + Send + 'static,
+    ) -> Result<T, ControlError> {
+        let state = self.read_meta(MetaState::clone).await?;
+        self.0.run_blocking(move || scan(&state)).await
+    }
+
+    /// A linearizable read of any cost. It runs on a clone, off the threads that run Raft.
+    async fn scan_offsets<T: Send + 'static>(
+        &self,
+        scan: impl FnOnce(&OffsetsState) -> T + Send + 'static,
+    ) -> Result<T, ControlError> {
+        let state = self.read_offsets(OffsetsState::clone).await?;
+        self.0.run_blocking(move || scan(&state)).await
     }
 
     async fn change_meta<R: Reply>(&self, command: MetaCommand) -> Result<R, ControlError> {
@@ -195,7 +213,10 @@ impl<B: Backend> Handlers<B> {
         validate_only: bool,
     ) -> Result<R, ControlError> {
         match validate_only {
-            true => R::from_response(self.read_meta(|state| state.validate(&command)).await?),
+            true => R::from_response(
+                self.scan_meta(move |state| state.validate(&command))
+                    .await?,
+            ),
             false => self.change_meta(command).await,
         }
     }

@@ -48,14 +48,14 @@ impl<B: Backend> Handler<DeleteGroups> for Handlers<B> {
 
 impl<B: Backend> Handler<FetchOffsets> for Handlers<B> {
     async fn handle(&self, call: FetchOffsets) -> Outcome<FetchOffsets> {
-        self.read_offsets(|state| state.fetch(&call.group, &call.which))
+        self.scan_offsets(move |state| state.fetch(&call.group, &call.which))
             .await
     }
 }
 
 impl<B: Backend> Handler<FetchStableOffsets> for Handlers<B> {
     async fn handle(&self, call: FetchStableOffsets) -> Outcome<FetchStableOffsets> {
-        self.read_offsets(|state| state.fetch_stable(&call.group, &call.which))
+        self.scan_offsets(move |state| state.fetch_stable(&call.group, &call.which))
             .await
     }
 }
@@ -63,9 +63,9 @@ impl<B: Backend> Handler<FetchStableOffsets> for Handlers<B> {
 impl<B: Backend> Handler<ListChangedOffsets> for Handlers<B> {
     async fn handle(&self, call: ListChangedOffsets) -> Outcome<ListChangedOffsets> {
         let term = self.0.require_leader(RaftGroup::Offsets)?;
-        self.read_offsets(|state| {
-            let tracker = self.0.state().offset_changes.lock();
-            let mut tracker = tracker.unwrap_or_else(PoisonError::into_inner);
+        let tracker = self.0.state().offset_changes.clone();
+        self.scan_offsets(move |state| {
+            let mut tracker = tracker.lock().unwrap_or_else(PoisonError::into_inner);
             tracker.look(state, term, call.cursor)
         })
         .await

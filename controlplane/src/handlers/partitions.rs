@@ -49,13 +49,13 @@ impl<B: Backend> Handler<ReassignPartitions> for Handlers<B> {
 
 impl<B: Backend> Handler<ListReassignments> for Handlers<B> {
     async fn handle(&self, _: ListReassignments) -> Outcome<ListReassignments> {
-        self.read_meta(MetaState::reassignments).await
+        self.scan_meta(MetaState::reassignments).await
     }
 }
 
 impl<B: Backend> Handler<FindEligibleReplicas> for Handlers<B> {
     async fn handle(&self, call: FindEligibleReplicas) -> Outcome<FindEligibleReplicas> {
-        self.read_meta(|state| {
+        self.scan_meta(move |state| {
             let eligible = |(topic, number)| state.eligible(topic, number).to_vec();
             call.0.into_iter().map(eligible).collect()
         })
@@ -137,7 +137,7 @@ impl<B: Backend> Handler<BeginEpochs> for Handlers<B> {
 
 impl<B: Backend> Handler<DescribeRecovery> for Handlers<B> {
     async fn handle(&self, _: DescribeRecovery) -> Outcome<DescribeRecovery> {
-        self.read_meta(MetaState::recoveries).await
+        self.scan_meta(MetaState::recoveries).await
     }
 }
 
@@ -148,14 +148,14 @@ impl<B: Backend> Handler<DescribeReplicaHealth> for Handlers<B> {
             let text = format!("a request names at most {DESCRIBED_MAX} partitions");
             return Err(ControlError::InvalidRequest(text));
         }
-        self.read_meta(|state| state.replica_health(partitions))
+        self.scan_meta(move |state| state.replica_health(call.0.as_deref()))
             .await
     }
 }
 
 impl<B: Backend> Handler<DescribeStorage> for Handlers<B> {
     async fn handle(&self, _: DescribeStorage) -> Outcome<DescribeStorage> {
-        let mut health = self.read_meta(MetaState::storage_health).await?;
+        let mut health = self.scan_meta(MetaState::storage_health).await?;
         let memory_bytes = self.config().memory_bytes;
         health.refuses_new_groups =
             !(self.0).offsets(|state| admission::has_room_for_groups(state, memory_bytes));

@@ -153,7 +153,8 @@ impl<B: Backend> Handler<DescribeSecurity> for Handlers<B> {
             require_level(&self.0)?;
             self.0.read_barrier(RaftGroup::Meta).await?;
         }
-        Ok(self.0.meta(|it| it.image().security.clone()).summary())
+        let security = self.0.meta(|it| it.image().security.clone());
+        self.0.run_blocking(move || security.summary()).await
     }
 }
 

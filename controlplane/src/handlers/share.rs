@@ -29,7 +29,7 @@ impl<B: Backend> Handler<ChangeShares> for Handlers<B> {
 
 impl<B: Backend> Handler<DescribeShares> for Handlers<B> {
     async fn handle(&self, call: DescribeShares) -> Outcome<DescribeShares> {
-        self.read_offsets(|state| {
+        self.scan_offsets(move |state| {
             let summaries = state.shares().summaries(&call.group, call.after);
             summaries.take(PARTITIONS_PER_PAGE).collect()
         })

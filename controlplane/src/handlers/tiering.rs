@@ -40,7 +40,7 @@ impl<B: Backend> Handler<RestoreTopic> for Handlers<B> {
 impl<B: Backend> Handler<ExportOffsets> for Handlers<B> {
     async fn handle(&self, call: ExportOffsets) -> Outcome<ExportOffsets> {
         let bytes_max = self.config().pages.group_bytes;
-        self.read_offsets(|state| export::page(state, call.after, bytes_max))
+        self.scan_offsets(move |state| export::page(state, call.after, bytes_max))
             .await
     }
 }

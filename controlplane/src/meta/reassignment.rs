@@ -14,12 +14,13 @@ use control_api::balancing::MoveReason;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
+use control_api::map::Map;
 use control_api::partitions::{OngoingReassignment, Reassignment, ReassignmentRefusal};
 use rkyv::{Archive, Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// By topic and partition.
-pub(super) type Moves = BTreeMap<(TopicId, u32), Move>;
+pub(super) type Moves = Map<(TopicId, u32), Move>;
 
 /// What is under way of a partition.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]

@@ -64,7 +64,10 @@ impl Unpublished {
 
     /// The topic is gone. Of those that are remembered there are at most so many.
     pub(super) fn forget_topic(&mut self, topic: TopicId, deleted_max: usize) {
-        self.moves.retain(|(of, _), _| *of != topic);
+        let moves = self.moves.range((topic, 0)..=(topic, u32::MAX));
+        for place in Vec::from_iter(moves.map(|(place, _)| *place)) {
+            self.moves.remove(&place);
+        }
         self.automatic_moves.retain(|(of, _), _| *of != topic);
         self.manual_topics.remove(&topic);
         let reserves = self.reserves.keys();

@@ -2,10 +2,10 @@
 //!
 //! Only the controller that exports consumer lag exports these, so that one scrape target has both.
 
-use crate::lags::{KnownEnds, exports_partitions};
+use super::budget::{Omitted, weight};
+use crate::lags::KnownEnds;
 use control_api::image::{MetadataImage, PartitionRecord};
-use process_support::scrapers::{Family, OffsetSource, escape_label};
-use std::sync::Once;
+use process_support::scrapers::{Family, OffsetSource, escape_label, partition_metrics};
 
 const BROKERS: Family = Family::gauge("kafka_brokers", "Brokers that are not fenced.");
 const BROKER_INFO: Family = Family::gauge(
@@ -67,6 +67,8 @@ pub(crate) fn render(
     image: &MetadataImage,
     ends: &KnownEnds,
     offsets: OffsetSource,
+    series_max: usize,
+    omitted: &mut Omitted,
 ) {
     BROKERS.write_one(page, image.live_brokers().count());
     let brokers = image.live_brokers().map(|broker| {
@@ -80,8 +82,15 @@ pub(crate) fn render(
     PARTITIONS.write(page, counts);
 
     let total: usize = topics().map(|topic| topic.partitions.len()).sum();
-    static WARNING: Once = Once::new();
-    if !exports_partitions(total, "partitions", &WARNING) {
+    if !partition_metrics() {
+        return;
+    }
+    let weights = topics().map(|it| it.partitions.len() * weight(it.name.len()));
+    if weights.sum::<usize>() > series_max {
+        omitted.partition = total * FROM_METADATA.len();
+        if offsets == OffsetSource::Controller {
+            omitted.partition += 2 * ends.len();
+        }
         return;
     }
     let mut partitions = Vec::with_capacity(total);

@@ -36,7 +36,7 @@ impl ChangeTracker {
         for name in &changed {
             self.seen.remove(name);
         }
-        for (name, group) in &state.groups {
+        for (name, group) in state.groups.iter() {
             let seen = self.seen.get(name);
             if seen.is_none_or(|seen| seen.as_ptr() != Arc::as_ptr(group)) {
                 self.seen.insert(name.clone(), Arc::downgrade(group));

@@ -156,7 +156,7 @@ impl OffsetsState {
             });
         }
         size.check(rules)?;
-        let group = self.groups.entry(name.into()).or_default();
+        let group = self.groups.get_or_default(name.into());
         let group = Arc::make_mut(group);
         for one in offsets {
             let key = (one.topic, one.partition);
@@ -169,7 +169,7 @@ impl OffsetsState {
             self.size.add(committed.size());
             match group.offsets.insert(key, committed) {
                 Some(replaced) => self.size.take(replaced.size()),
-                None => *self.topics.entry(one.topic).or_default() += 1,
+                None => *self.topics.get_or_default(one.topic) += 1,
             }
         }
         Ok(())
@@ -190,7 +190,7 @@ impl OffsetsState {
             ..Size::default()
         });
         size.check(Rules::of(self.feature_level))?;
-        let group = self.groups.entry(name.into()).or_default();
+        let group = self.groups.get_or_default(name.into());
         Arc::make_mut(group).completed = Some(Completed { by, members });
         self.size = size;
         Ok(())

@@ -56,8 +56,8 @@ pub(crate) fn import<'a>(
             by: Authority::default(),
         };
         state.size.add(committed.size());
-        *state.topics.entry(one.topic).or_default() += 1;
-        let group = Arc::make_mut(state.groups.entry(group.into()).or_default());
+        *state.topics.get_or_default(one.topic) += 1;
+        let group = Arc::make_mut(state.groups.get_or_default(group.into()));
         group.offsets.insert((one.topic, one.partition), committed);
     }
     state

@@ -229,7 +229,7 @@ impl OffsetsState {
             let group = ConsumerGroup::from(group);
             for (key, committed) in &group.offsets {
                 state.size.add(committed.size());
-                *state.topics.entry(key.0).or_default() += 1;
+                *state.topics.get_or_default(key.0) += 1;
             }
             state.size.add(group.generation_size());
             state.groups.insert(name.into(), Arc::new(group));

@@ -20,6 +20,7 @@ mod staged_index;
 mod transaction_store;
 mod transactions;
 mod unsubscribed;
+pub(crate) mod view;
 
 pub use image::OffsetsImage;
 pub(crate) use transaction_store::TransactionStore;
@@ -34,16 +35,18 @@ use control_api::groups::{Authority, GroupSummary, PartitionOffset, StoredMember
 use control_api::ids::TopicId;
 use control_api::image::coordinator_shard;
 use control_api::level::Level;
+use control_api::map::Map;
 use control_api::message::{CommittedOffset, ControlError, OffsetSelection, Response};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Cheap to clone: a snapshot is taken from a clone while commits go on, and copies only the groups that change meanwhile.
+/// A clone takes constant time. Snapshots and listings read one while commits go on, which copy
+/// only the groups that they change.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct OffsetsState {
-    groups: BTreeMap<Arc<str>, Arc<ConsumerGroup>>,
+    groups: Map<Arc<str>, Arc<ConsumerGroup>>,
     /// By coordinator shard: the last that was decided of any of its groups that were removed.
     removed: BTreeMap<u32, Authority>,
     /// By coordinator shard: under which epoch it was claimed last.
@@ -52,7 +55,7 @@ pub struct OffsetsState {
     feature_level: Level,
     size: Size,
     /// How many offsets each topic has. This and `size` include the staged ones.
-    topics: BTreeMap<TopicId, usize>,
+    topics: Map<TopicId, usize>,
     transactions: TransactionStore,
     staged: Staged,
     shares: ShareStore,
@@ -187,8 +190,7 @@ impl OffsetsState {
     }
 
     pub fn summary(&self, group: &str) -> Option<GroupSummary> {
-        let (name, group) = self.groups.get_key_value(group)?;
-        Some(group.summary(name))
+        Some(self.groups.get(group)?.summary(group))
     }
 
     /// Each group with how many members its last generation has, if it had one, and what it has committed.
@@ -196,7 +198,7 @@ impl OffsetsState {
         &self,
         mut look: impl FnMut(&str, Option<usize>, &mut dyn Iterator<Item = ((TopicId, u32), i64)>),
     ) {
-        for (name, group) in &self.groups {
+        for (name, group) in self.groups.iter() {
             let last = group.completed.as_ref();
             let members = last.map(|last| last.members.len());
             let offsets = group.offsets.iter();
@@ -324,7 +326,7 @@ impl OffsetsState {
         size.check(rules)?;
         let known = Arc::make_mut(group).offsets.insert(key, committed);
         if known.is_none() {
-            *self.topics.entry(commit.topic).or_default() += 1;
+            *self.topics.get_or_default(commit.topic) += 1;
         }
         self.size = size;
         Ok(())
@@ -391,7 +393,7 @@ impl OffsetsState {
     fn remove_group(&mut self, name: &str) {
         self.drop_staged(name, |_, _| true);
         self.shares.remove_group(name);
-        let Some(group) = self.groups.remove(name) else {
+        let Some(group) = self.groups.take(name) else {
             return;
         };
         for (key, removed) in &group.offsets {
@@ -409,7 +411,7 @@ impl OffsetsState {
     }
 }
 
-fn uncount(topics: &mut BTreeMap<TopicId, usize>, topic: TopicId) {
+fn uncount(topics: &mut Map<TopicId, usize>, topic: TopicId) {
     if let Some(count) = topics.get_mut(&topic) {
         *count -= 1;
         if *count == 0 {

@@ -1,6 +1,7 @@
 //! The delivery state of every share group, by partition. [`control_api::share`] describes the protocol.
 
 use control_api::ids::TopicId;
+use control_api::map::Map;
 use control_api::message::ControlError;
 use control_api::share::{
     DeliveryState, NO_START, PartitionId, ShareAction, ShareChange, ShareOutcome, ShareReset,
@@ -22,10 +23,10 @@ const NO_TOKEN: u64 = 0;
 /// Cheap to clone, like the rest of the state.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ShareStore {
-    groups: BTreeMap<Arc<str>, Arc<Partitions>>,
+    groups: Map<Arc<str>, Arc<Partitions>>,
     last_token: u64,
     /// The number of entries for each topic.
-    topics: BTreeMap<TopicId, usize>,
+    topics: Map<TopicId, usize>,
     partitions: usize,
     ranges: usize,
 }
@@ -39,6 +40,28 @@ struct Entry {
     claim_request: u64,
     token: u64,
     sequence: u64,
+}
+
+impl Entry {
+    fn summary(&self, partition: PartitionId) -> ShareSummary {
+        ShareSummary {
+            partition,
+            start: self.state.start,
+            leader_epoch: self.leader_epoch,
+            finished: self.state.finished(),
+        }
+    }
+}
+
+/// One group's partitions, detached from the store.
+pub(super) struct ShareView(Arc<Partitions>);
+
+impl ShareView {
+    pub(super) fn summaries(&self) -> impl Iterator<Item = ShareSummary> {
+        self.0
+            .iter()
+            .map(|(partition, entry)| entry.summary(*partition))
+    }
 }
 
 /// The store in a snapshot.
@@ -109,16 +132,11 @@ impl ShareStore {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let partitions = self.groups.get(group).into_iter();
         let entries = partitions.flat_map(move |it| it.range((from, Bound::Unbounded)));
-        entries.map(|(partition, entry)| ShareSummary {
-            partition: *partition,
-            start: entry.state.start,
-            leader_epoch: entry.leader_epoch,
-            finished: entry.state.finished(),
-        })
+        entries.map(|(partition, entry)| entry.summary(*partition))
     }
 
-    pub(crate) fn groups(&self) -> impl Iterator<Item = &str> {
-        self.groups.keys().map(|name| &**name)
+    pub(super) fn view(&self, group: &str) -> Option<ShareView> {
+        self.groups.get(group).cloned().map(ShareView)
     }
 
     pub(crate) fn partition_count(&self) -> usize {
@@ -183,7 +201,7 @@ impl ShareStore {
     }
 
     pub(super) fn remove_group(&mut self, group: &str) {
-        let partitions = self.groups.remove(group).unwrap_or_default();
+        let partitions = self.groups.take(group).unwrap_or_default();
         for (partition, entry) in partitions.iter() {
             self.uncount(*partition, entry);
         }
@@ -232,15 +250,15 @@ impl ShareStore {
     fn insert(&mut self, group: &str, partition: PartitionId, entry: Entry) {
         self.partitions += 1;
         self.ranges += entry.state.ranges.len();
-        *self.topics.entry(partition.0).or_default() += 1;
-        let partitions = Arc::make_mut(self.groups.entry(group.into()).or_default());
+        *self.topics.get_or_default(partition.0) += 1;
+        let partitions = Arc::make_mut(self.groups.get_or_default(group.into()));
         if let Some(replaced) = partitions.insert(partition, entry) {
             self.uncount(partition, &replaced);
         }
     }
 
     fn remove_topics<'a>(&mut self, group: &str, topics: impl Iterator<Item = &'a TopicId>) {
-        let Some((name, mut partitions)) = self.groups.remove_entry(group) else {
+        let Some(mut partitions) = self.groups.take(group) else {
             return;
         };
         let entries = topics.flat_map(|topic| partitions.range(of_topic(*topic)));
@@ -250,7 +268,7 @@ impl ShareStore {
             }
         }
         if !partitions.is_empty() {
-            self.groups.insert(name, partitions);
+            self.groups.insert(group.into(), partitions);
         }
     }
 

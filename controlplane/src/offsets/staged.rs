@@ -72,7 +72,7 @@ impl OffsetsState {
             return Ok(());
         }
         self.check_staging(present, &new, rules)?;
-        self.groups.entry(name.into()).or_default();
+        self.groups.get_or_default(name.into());
         self.insert_staged(name, id, new);
         Ok(())
     }
@@ -90,7 +90,7 @@ impl OffsetsState {
             match offsets.insert(key, offset) {
                 Some(replaced) => self.size.take(replaced.size()),
                 None => {
-                    *self.topics.entry(key.0).or_default() += 1;
+                    *self.topics.get_or_default(key.0) += 1;
                     self.transactions.staged_offsets += 1;
                 }
             }
@@ -105,7 +105,7 @@ impl OffsetsState {
             if !commit {
                 continue;
             }
-            let group = Arc::make_mut(self.groups.entry(name.into()).or_default());
+            let group = Arc::make_mut(self.groups.get_or_default(name.into()));
             for (key, offset) in offsets {
                 if (group.offsets.get(&key)).is_some_and(|last| last.by > offset.by) {
                     continue;
@@ -113,7 +113,7 @@ impl OffsetsState {
                 self.size.add(offset.size());
                 match group.offsets.insert(key, offset) {
                     Some(replaced) => self.size.take(replaced.size()),
-                    None => *self.topics.entry(key.0).or_default() += 1,
+                    None => *self.topics.get_or_default(key.0) += 1,
                 }
             }
         }

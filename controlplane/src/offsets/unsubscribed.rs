@@ -23,7 +23,7 @@ impl OffsetsState {
     /// What has expired in groups with members. Each item fits one command.
     pub fn unsubscribed(&self, expiry: Expiry, image: &MetadataImage) -> Vec<UnsubscribedOffsets> {
         let mut found = Vec::new();
-        for (name, group) in &self.groups {
+        for (name, group) in self.groups.iter() {
             let Some(completed) = &group.completed else {
                 continue;
             };

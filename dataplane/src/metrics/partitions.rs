@@ -3,10 +3,11 @@
 //! A gauge of the library's own carries its description and labels, 600 bytes each; a broker may hold very many partitions, so here
 //! each has its numbers alone. The table is locked when partitions come and go and while it is scraped, never on the path of a record.
 
+use control_api::map::Map;
 use process_support::scrapers::partition_metrics;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::{Gauge, LabelPair, Metric, MetricFamily, MetricType};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -116,7 +117,8 @@ fn load(number: &AtomicI64) -> i64 {
     number.load(Ordering::Relaxed)
 }
 
-type Table = BTreeMap<String, BTreeMap<i32, Arc<PartitionMetrics>>>;
+/// A scrape copies it under the lock, in constant time.
+type Table = Map<String, Map<i32, Arc<PartitionMetrics>>>;
 
 /// The partitions of all shards. Clones share the table.
 #[derive(Clone)]
@@ -141,8 +143,8 @@ impl PartitionFamilies {
     /// Shows a partition from now on.
     pub fn add(&self, topic: &str, partition: i32) -> Arc<PartitionMetrics> {
         self.with_table(|table| {
-            let partitions = table.entry(topic.to_owned()).or_default();
-            Arc::clone(partitions.entry(partition).or_default())
+            let partitions = table.get_or_default(topic.to_owned());
+            Arc::clone(partitions.get_or_default(partition))
         })
     }
 
