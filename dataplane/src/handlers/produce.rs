@@ -224,9 +224,9 @@ fn begin_batches<I: Io>(
                     ) => PendingState::refused(*error),
                     _ if lease_state != LeaseState::Held
                         && !lease.allows_replicated(
-                            route
-                                .as_deref()
-                                .is_ok_and(|it| it.is_replicated(partition.index)),
+                            route.as_deref().is_ok_and(|it| {
+                                shard.partitions.min_isr.is_replicated(it, partition.index)
+                            }),
                             now,
                         ) =>
                     {

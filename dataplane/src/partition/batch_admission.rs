@@ -98,7 +98,7 @@ pub(crate) fn admit<'a, I: Io>(
     records: &Records<'a>,
     prepared: &'a mut Prepared,
 ) -> Result<Admitted<'a>, NotAdmitted> {
-    if acks == -1 && !route.has_enough_in_sync(partition) {
+    if acks == -1 && !partitions.min_isr.is_met(route, partition) {
         return Err(ErrorCode::NotEnoughReplicas.into());
     }
     let config = &route.config;
