@@ -1,17 +1,15 @@
 //! The options that all commands share that connect to brokers.
 
 use crate::output::Format;
-use anyhow::{Result, anyhow};
+use crate::target::{self, Access, Brokers, Connected, Identity, Sources};
+use anyhow::Result;
 use clap::Args;
 use kafka_client::Client;
-use kafka_client::error::Unreachable;
 use kafka_client::settings::{Settings, parse_addresses};
 use process_support::parse::{self, Addresses};
 use std::path::PathBuf;
 
-const BOOTSTRAP_DEFAULT: &str = "127.0.0.1:9092";
-
-#[derive(Args, Clone)]
+#[derive(Args)]
 pub(crate) struct BrokerOptions {
     /// One or more brokers of the cluster, separated by commas [default: bootstrap.servers of --command-config, or 127.0.0.1:9092]
     #[arg(
@@ -39,18 +37,13 @@ pub(crate) struct ClientOptions {
 }
 
 impl BrokerOptions {
-    pub(crate) async fn connect(&self) -> Result<Client> {
+    pub(crate) fn load(&self) -> Result<Brokers> {
         let settings = Settings::install(self.command_config.as_deref(), "millrace")?;
-        let mut bootstrap = settings.bootstrap_addresses(Addresses::concat(&self.bootstrap))?;
-        if bootstrap.is_empty() {
-            bootstrap.push(BOOTSTRAP_DEFAULT.to_owned());
-        }
-        match Client::connect(bootstrap, settings).await {
-            Err(error) if error.is::<Unreachable>() => Err(anyhow!(
-                "{error:#}; check --bootstrap, or start a local cluster with `millrace dev`"
-            )),
-            connected => connected,
-        }
+        let addresses = settings.bootstrap_addresses(Addresses::concat(&self.bootstrap))?;
+        Ok(Brokers {
+            addresses,
+            settings,
+        })
     }
 }
 
@@ -58,12 +51,21 @@ impl ClientOptions {
     /// Connects and runs a command.
     pub(crate) fn run(
         self,
-        command: impl AsyncFnOnce(&mut Client, Format) -> Result<()>,
+        sources: &Sources,
+        access: Access,
+        command: impl AsyncFnOnce(&mut Client, &Identity, Format) -> Result<()>,
     ) -> Result<()> {
         let format = match self.json {
             true => Format::Json,
             false => Format::Text,
         };
-        kafka_client::block_on(async { command(&mut self.brokers.connect().await?, format).await })
+        let brokers = self.brokers.load()?;
+        kafka_client::block_on(async {
+            let Connected {
+                mut client,
+                cluster,
+            } = target::connect_brokers(sources, &brokers, None, access).await?;
+            command(&mut client, &cluster, format).await
+        })
     }
 }

@@ -1,6 +1,7 @@
 //! Shows or changes the configs of brokers or of a group.
 
 use crate::output::{self, Format};
+use crate::target::Access;
 use crate::values::parse_pair;
 use anyhow::{Context, Result, bail};
 use clap::Args;
@@ -22,6 +23,12 @@ pub(crate) struct ConfigOptions {
     /// Also show the configs that have their default value
     #[arg(long, conflicts_with_all = ["set", "unset"])]
     pub(crate) all: bool,
+}
+
+impl ConfigOptions {
+    pub(crate) fn access(&self) -> Access {
+        Access::change_if(!self.set.is_empty() || !self.unset.is_empty())
+    }
 }
 
 pub(crate) async fn run(

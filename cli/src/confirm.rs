@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use process_support::printable::Printable;
+use std::fmt::Display;
 use std::io::{IsTerminal, Write, stderr, stdin};
 
 #[derive(Args, Clone, Copy)]
@@ -13,14 +14,19 @@ pub(crate) struct Confirmation {
 }
 
 impl Confirmation {
-    /// `effect` completes the sentence "This ...". Without a terminal, only `--yes` confirms.
-    pub(crate) fn ask(self, effect: &str) -> Result<()> {
+    /// `effect` completes the sentence "On `target`, this ...".
+    /// Without a terminal, only `--yes` confirms.
+    pub(crate) fn ask(self, target: &dyn Display, effect: &str) -> Result<()> {
         if self.yes {
             return Ok(());
         }
-        ensure!(stdin().is_terminal(), "this {effect}; add --yes to confirm");
+        ensure!(
+            stdin().is_terminal(),
+            "on {target}, this {effect}; add --yes to confirm"
+        );
         let mut reply = String::new();
-        write!(stderr(), "This {}. Continue? [y/N] ", Printable(effect))
+        let question = format!("On {target}, this {effect}. Continue?");
+        write!(stderr(), "{} [y/N] ", Printable(&question))
             .and_then(|()| stdin().read_line(&mut reply))
             .context("cannot read the reply")?;
         let reply = reply.trim().to_lowercase();

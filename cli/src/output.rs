@@ -78,6 +78,11 @@ pub(crate) fn warn(text: impl Display) {
     let _ = writeln!(stderr(), "{text}");
 }
 
+/// Prints a line on stderr, escaped and after the program's name.
+pub(crate) fn note(text: &str) {
+    warn(format!("millrace: {}", Printable(text)));
+}
+
 pub(crate) fn report(error: &anyhow::Error) {
-    warn(format!("millrace: {}", Printable(&format!("{error:#}"))));
+    note(&format!("{error:#}"));
 }

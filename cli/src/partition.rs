@@ -3,6 +3,7 @@
 use crate::client_options::ClientOptions;
 use crate::confirm::Confirmation;
 use crate::output::{self, Format};
+use crate::target::{Access, Identity, Sources};
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand, value_parser};
 use controlplane::operator::Table;
@@ -78,18 +79,26 @@ struct Move {
     confirmation: Confirmation,
 }
 
-pub(crate) fn run(arguments: Arguments) -> Result<()> {
+pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
     let Arguments { command, client } = arguments;
-    client.run(async |client, format| match &command {
-        Command::Elect(options) => elect(client, options, format).await,
-        Command::Move(options) => move_partition(client, options, format).await,
-        Command::Cancel(target) => {
-            let cancelled = reassign(client, target, None).await;
-            cancelled.with_context(|| format!("cannot cancel the move of {target}"))?;
-            target.print("cancelled", format)
-        }
-        Command::Moves => list_moves(client, format).await,
-    })
+    let access = match &command {
+        Command::Moves => Access::Read,
+        Command::Elect(_) | Command::Move(_) | Command::Cancel(_) => Access::Change,
+    };
+    client.run(
+        sources,
+        access,
+        async |client, cluster, format| match &command {
+            Command::Elect(options) => elect(client, cluster, options, format).await,
+            Command::Move(options) => move_partition(client, cluster, options, format).await,
+            Command::Cancel(target) => {
+                let cancelled = reassign(client, target, None).await;
+                cancelled.with_context(|| format!("cannot cancel the move of {target}"))?;
+                target.print("cancelled", format)
+            }
+            Command::Moves => list_moves(client, format).await,
+        },
+    )
 }
 
 impl std::fmt::Display for Target {
@@ -122,7 +131,12 @@ impl Target {
     }
 }
 
-async fn elect(client: &mut Client, options: &Elect, format: Format) -> Result<()> {
+async fn elect(
+    client: &mut Client,
+    cluster: &Identity,
+    options: &Elect,
+    format: Format,
+) -> Result<()> {
     let mut indexes = options.partition.clone();
     if let Some(topic) = &options.topic {
         let metadata = client.metadata(Some(&[topic])).await?;
@@ -132,7 +146,7 @@ async fn elect(client: &mut Client, options: &Elect, format: Format) -> Result<(
         }
         if options.unclean {
             let effect = format!("may lose acknowledged records of topic {topic}");
-            options.confirmation.ask(&effect)?;
+            options.confirmation.ask(cluster, &effect)?;
         }
     }
     indexes.sort_unstable();
@@ -173,7 +187,12 @@ async fn elect(client: &mut Client, options: &Elect, format: Format) -> Result<(
     format.outcomes(&table, &failures)
 }
 
-async fn move_partition(client: &mut Client, options: &Move, format: Format) -> Result<()> {
+async fn move_partition(
+    client: &mut Client,
+    cluster: &Identity,
+    options: &Move,
+    format: Format,
+) -> Result<()> {
     let (target, wanted) = (&options.target, &options.replicas);
     let removing = target
         .reassignment(client)
@@ -189,7 +208,7 @@ async fn move_partition(client: &mut Client, options: &Move, format: Format) -> 
             "lowers the replication factor of {target} from {factor} to {}",
             wanted.len()
         );
-        options.confirmation.ask(&effect)?;
+        options.confirmation.ask(cluster, &effect)?;
     }
     let started = reassign(client, target, Some(wanted)).await;
     started.with_context(|| format!("cannot move {target}"))?;

@@ -2,8 +2,7 @@
 
 use crate::output::{self, Format};
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use clap::parser::ValueSource;
-use clap::{ArgMatches, Args, Subcommand};
+use clap::{Args, Subcommand};
 use controlplane::operator::Table;
 use process_support::parse::{self, without_bom};
 use serde_json::json;
@@ -12,11 +11,14 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+pub(crate) const BOOTSTRAP: &str = "bootstrap";
+pub(crate) const CONTROLLERS: &str = "controllers";
+pub(crate) const COMMAND_CONFIG: &str = "command_config";
 /// Each is the id of a flag. The first two are lists of addresses, and the others are paths.
-const KEYS: [&str; 7] = [
-    "bootstrap",
-    "controllers",
-    "command_config",
+pub(crate) const KEYS: [&str; 7] = [
+    BOOTSTRAP,
+    CONTROLLERS,
+    COMMAND_CONFIG,
     "secret_file",
     "tls_cert",
     "tls_key",
@@ -29,59 +31,22 @@ const CURRENT_FILE: &str = "current-profile";
 #[derive(Default)]
 pub(crate) struct Profile {
     values: BTreeMap<&'static str, String>,
-    /// The user has named it, so variables that may be meant for another cluster do not apply.
-    is_named: bool,
 }
 
 impl Profile {
-    /// The one that `--profile` names, or else the current one unless the command line or a variable names a cluster.
-    pub(crate) fn selected(matches: &ArgMatches) -> Result<Profile> {
-        let levels = std::iter::successors(Some(matches), |it| Some(it.subcommand()?.1));
-        if matches!(
-            matches.subcommand_name(),
-            None | Some("profile" | "dev" | "backup" | "restore" | "generate" | "completions")
-        ) {
-            return Ok(Profile::default());
+    /// A name with a `/` is a path.
+    pub(crate) fn named(name: &str) -> Result<Profile> {
+        match name.contains('/') {
+            true => Profile::load(Path::new(name)),
+            false => Profile::load(&existing(name)?),
         }
-        let named = levels
-            .clone()
-            .filter_map(|it| it.try_get_one::<String>("profile").ok()?)
-            .last()
-            .filter(|it| !it.is_empty());
-        let names_cluster = |level: &ArgMatches| {
-            let mut given = level.ids().map(|id| id.as_str());
-            given.any(|id| {
-                KEYS[..CLUSTER_KEYS].contains(&id)
-                    && level.value_source(id) != Some(ValueSource::DefaultValue)
-            })
-        };
-        let path = match named {
-            Some(name) if name.contains('/') => PathBuf::from(name),
-            Some(name) => existing(name)?,
-            None if levels.clone().any(names_cluster) => return Ok(Profile::default()),
-            None => match current()? {
-                Some(name) => existing(&name)?,
-                None => return Ok(Profile::default()),
-            },
-        };
-        Ok(Profile {
-            is_named: named.is_some(),
-            ..Profile::load(&path)?
-        })
     }
 
-    /// Makes its values the defaults of the flags of a command and its subcommands.
-    pub(crate) fn apply(&self, command: clap::Command) -> clap::Command {
-        let command = command.mut_args(|mut arg| {
-            if self.is_named && KEYS.contains(&arg.get_id().as_str()) {
-                arg = arg.env(None);
-            }
-            match self.values.get(arg.get_id().as_str()) {
-                Some(value) => arg.required(false).default_value(&*value.clone().leak()),
-                None => arg,
-            }
-        });
-        command.mut_subcommands(|it| self.apply(it))
+    pub(crate) fn from_lookup(lookup: impl Fn(&str) -> Option<String>) -> Profile {
+        let values = KEYS.into_iter().filter_map(|key| Some((key, lookup(key)?)));
+        Profile {
+            values: values.collect(),
+        }
     }
 
     fn load(path: &Path) -> Result<Profile> {
@@ -119,15 +84,20 @@ impl Profile {
             profile.values.insert(KEYS[position], text);
         }
         ensure!(
-            profile.names_cluster(),
+            profile.cluster_key().is_some(),
             "it has none of bootstrap, controllers and command_config"
         );
         Ok(profile)
     }
 
-    fn names_cluster(&self) -> bool {
-        let mut keys = KEYS[..CLUSTER_KEYS].iter();
-        keys.any(|key| self.values.contains_key(key))
+    /// Its first key that can name a cluster.
+    pub(crate) fn cluster_key(&self) -> Option<&'static str> {
+        let mut keys = KEYS.into_iter().take(CLUSTER_KEYS);
+        keys.find(|key| self.values.contains_key(key))
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Option<&str> {
+        self.values.get(key).map(String::as_str)
     }
 
     pub(crate) fn set(&mut self, key: &'static str, value: impl ToString) {
@@ -153,7 +123,7 @@ pub(crate) enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Make a profile the current one. It applies to commands that get no --profile, --bootstrap, --controllers or --command-config
+    /// Make a profile the current one. It applies unless --profile, --bootstrap, --controllers, --command-config or one of their variables is set
     Use {
         /// The profile [default: none, so that commands reach a local cluster]
         name: Option<String>,
@@ -249,7 +219,7 @@ fn create(options: &Create) -> Result<()> {
         }
     }
     ensure!(
-        profile.names_cluster(),
+        profile.cluster_key().is_some(),
         "name a cluster with --bootstrap, --controllers or --command-config"
     );
     write(&path, &profile.to_toml())?;
@@ -283,7 +253,7 @@ fn list(format: Format) -> Result<()> {
         .filter_map(|it| it.to_str()?.strip_suffix(".toml"))
     {
         match path_of(name).and_then(|path| Profile::load(&path)) {
-            Ok(Profile { values, .. }) => {
+            Ok(Profile { values }) => {
                 let [a, b, c] = [0, 1, 2].map(|it| json!(values.get(KEYS[it])));
                 table.row([
                     json!(name),
@@ -312,7 +282,7 @@ fn directory() -> Result<PathBuf> {
 }
 
 /// A service account may have no home directory, or no access to it.
-fn current() -> Result<Option<String>> {
+pub(crate) fn current() -> Result<Option<String>> {
     let Some(path) = directory()
         .ok()
         .map(|it| it.join(CURRENT_FILE))

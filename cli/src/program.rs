@@ -2,8 +2,11 @@
 
 use crate::controller::embedded::{self, Embedded};
 use crate::output::{self, StdoutClosed};
-use crate::profile::{self, Profile};
-use crate::{acl, cluster, dev, generate, group, partition, quota, top, topic, transaction, user};
+use crate::target::Sources;
+use crate::{
+    acl, cluster, dev, generate, group, partition, profile, quota, top, topic, transaction, user,
+};
+use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use process_support::printable::printable_lines;
@@ -66,25 +69,29 @@ enum Command {
 pub fn main() -> ExitCode {
     // The profile supplies required flags, so the first pass must accept a command line that lacks them.
     let lenient = Cli::command().ignore_errors(true).try_get_matches();
-    let profile = match lenient.map_or_else(|_| Ok(Profile::default()), |it| Profile::selected(&it))
-    {
-        Ok(profile) => profile,
+    let sources = match lenient.map_or_else(|_| Ok(Sources::default()), |it| Sources::read(&it)) {
+        Ok(sources) => sources,
         Err(error) => {
             output::report(&error);
             return ExitCode::FAILURE;
         }
     };
-    let matches = profile.apply(Cli::command()).try_get_matches();
+    let matches = sources.apply(Cli::command()).try_get_matches();
     let cli = match matches.and_then(|it| Cli::from_arg_matches(&it)) {
         Ok(cli) => cli,
         Err(help) if !help.use_stderr() => help.exit(),
         // Every Millrace program exits with 1 on a usage error. clap would exit with 2.
         Err(error) => {
             output::warn(printable_lines(error.to_string().trim_end()));
+            if error.kind() == ErrorKind::MissingRequiredArgument
+                && let Some(reason) = &sources.ignored_profile
+            {
+                output::note(reason);
+            }
             return ExitCode::FAILURE;
         }
     };
-    match run(cli.command) {
+    match run(cli.command, &sources) {
         Ok(status) => status,
         Err(error) if error.is::<StdoutClosed>() => ExitCode::SUCCESS,
         Err(error) => {
@@ -94,20 +101,20 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run(command: Command) -> anyhow::Result<ExitCode> {
+fn run(command: Command, sources: &Sources) -> anyhow::Result<ExitCode> {
     let result = match command {
-        Command::Embedded(command) => return embedded::run(*command),
-        Command::Partition(arguments) => partition::run(arguments),
-        Command::Txn(arguments) => transaction::run(arguments),
-        Command::Top(arguments) => top::run(arguments),
-        Command::Quota(arguments) => quota::run(arguments),
+        Command::Embedded(command) => return embedded::run(*command, sources),
+        Command::Partition(arguments) => partition::run(arguments, sources),
+        Command::Txn(arguments) => transaction::run(arguments, sources),
+        Command::Top(arguments) => top::run(arguments, sources),
+        Command::Quota(arguments) => quota::run(arguments, sources),
         Command::Profile(command) => profile::run(command),
         Command::Dev(arguments) => dev::run(arguments),
-        Command::Topic(arguments) => topic::run(arguments),
-        Command::Group(arguments) => group::run(arguments),
-        Command::Cluster(arguments) => cluster::run(arguments),
-        Command::User(arguments) => user::run(arguments),
-        Command::Acl(arguments) => acl::run(*arguments),
+        Command::Topic(arguments) => topic::run(arguments, sources),
+        Command::Group(arguments) => group::run(arguments, sources),
+        Command::Cluster(arguments) => cluster::run(arguments, sources),
+        Command::User(arguments) => user::run(arguments, sources),
+        Command::Acl(arguments) => acl::run(*arguments, sources),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "millrace", &mut script);

@@ -2,6 +2,7 @@
 
 use crate::client_options::ClientOptions;
 use crate::output::Format;
+use crate::target::{Access, Sources};
 use crate::values::parse_pair;
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
@@ -86,9 +87,13 @@ fn parse_limit(text: &str) -> Result<(String, f64), &'static str> {
     Ok((key, value.ok_or("the limit is not a number")?))
 }
 
-pub(crate) fn run(arguments: Arguments) -> Result<()> {
+pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
     let Arguments { command, client } = arguments;
-    client.run(async |client, format| match &command {
+    let access = match &command {
+        Command::List => Access::Read,
+        Command::Set { .. } | Command::Unset { .. } => Access::Change,
+    };
+    client.run(sources, access, async |client, _, format| match &command {
         Command::List => list(client, format).await,
         Command::Set { entity, limits } => {
             let changes = limits.iter().map(|(key, value)| (key, Some(*value)));

@@ -3,6 +3,7 @@
 use crate::client_options::ClientOptions;
 use crate::confirm::Confirmation;
 use crate::output::Format;
+use crate::target::{Access, Identity, Sources};
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand, value_parser};
 use controlplane::operator::Table;
@@ -86,18 +87,24 @@ struct Transaction {
     partitions: Vec<String>,
 }
 
-pub(crate) fn run(arguments: Arguments) -> Result<()> {
+pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
     let Arguments { command, client } = arguments;
-    client.run(async |client, format| {
+    let access = match &command {
+        Command::List { .. } | Command::Describe { .. } | Command::Open { .. } => Access::Read,
+        Command::Abort { .. } | Command::AbortPartition(_) => Access::Change,
+    };
+    client.run(sources, access, async |client, cluster, format| {
         let table = match &command {
             Command::List { all } => {
                 let listed = retry(async || list(client, *all).await).await;
                 listed.context("cannot list the transactions")?
             }
             Command::Describe { id } => return show(id, &describe(client, id).await?, format),
-            Command::Abort { id, confirmation } => abort(client, id, *confirmation).await?,
+            Command::Abort { id, confirmation } => {
+                abort(client, cluster, id, *confirmation).await?
+            }
             Command::Open { topic } => return list_open(client, topic, format).await,
-            Command::AbortPartition(options) => abort_partition(client, options).await?,
+            Command::AbortPartition(options) => abort_partition(client, cluster, options).await?,
         };
         format.table(&table)
     })
@@ -184,16 +191,22 @@ fn age_ms(timestamp_ms: i64) -> Option<i64> {
 }
 
 /// Takes over the transactional id, as a new instance of its producer would.
-async fn abort(client: &mut Client, id: &str, confirmation: Confirmation) -> Result<Table> {
+async fn abort(
+    client: &mut Client,
+    cluster: &Identity,
+    id: &str,
+    confirmation: Confirmation,
+) -> Result<Table> {
     let found = describe(client, id).await?;
     ensure!(
         found.state == "Ongoing",
         "transaction {id} cannot be aborted: its state is {}",
         found.state
     );
-    confirmation.ask(&format!(
-        "discards the uncommitted records of transaction {id} and fences its producer"
-    ))?;
+    confirmation.ask(
+        cluster,
+        &format!("discards the uncommitted records of transaction {id} and fences its producer"),
+    )?;
     let request = InitProducerIdRequest {
         transactional_id: Some(id),
         transaction_timeout_ms: found.timeout_ms,
@@ -270,14 +283,18 @@ async fn open_transactions(
     (response.await).with_context(|| format!("cannot list the producers of {name}-{index}"))
 }
 
-async fn abort_partition(client: &mut Client, options: &AbortPartition) -> Result<Table> {
+async fn abort_partition(
+    client: &mut Client,
+    cluster: &Identity,
+    options: &AbortPartition,
+) -> Result<Table> {
     let (name, index, start) = (
         options.topic.as_str(),
         options.partition,
         options.start_offset,
     );
     // Before the lookup, so that the marker cannot hit a transaction that began during the question.
-    options.confirmation.ask(&format!(
+    options.confirmation.ask(cluster, &format!(
         "aborts a transaction in {name}-{index} alone; if its producer commits it later, only a part of it is committed"
     ))?;
     let metadata = client.metadata(Some(&[name])).await?;

@@ -3,6 +3,7 @@
 use crate::client_options::ClientOptions;
 use crate::output::Format;
 use crate::password;
+use crate::target::{Access, Sources};
 use anyhow::{Context, Result, ensure};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, value_parser};
@@ -62,19 +63,27 @@ fn parse_mechanism(text: &str) -> Result<ScramMechanism, &'static str> {
     ScramMechanism::from_name(&text.to_uppercase()).ok_or("expected SCRAM-SHA-256 or SCRAM-SHA-512")
 }
 
-pub(crate) fn run(arguments: Arguments) -> Result<()> {
+pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
     let Arguments { command, client } = arguments;
+    let access = match &command {
+        Command::List => Access::Read,
+        Command::Create(_) | Command::Delete { .. } => Access::Change,
+    };
     match &command {
         Command::Create(options) => {
             password::check_user_name(&options.user)?;
             // Before connecting: a prompt can outlast a session.
             let password = password::read(options.password_file.as_deref())?;
-            client.run(async |client, format| create(client, options, &password, format).await)
+            client.run(sources, access, async |client, _, format| {
+                create(client, options, &password, format).await
+            })
         }
-        Command::List => client.run(list),
-        Command::Delete { users } => {
-            client.run(async |client, format| delete(client, users, format).await)
-        }
+        Command::List => client.run(sources, access, async |client, _, format| {
+            list(client, format).await
+        }),
+        Command::Delete { users } => client.run(sources, access, async |client, _, format| {
+            delete(client, users, format).await
+        }),
     }
 }
 

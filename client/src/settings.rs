@@ -92,6 +92,11 @@ impl Settings {
         Ok(addresses)
     }
 
+    /// Whether connections authenticate with SASL.
+    pub fn has_login(&self) -> bool {
+        self.login.is_some()
+    }
+
     /// `None` without TLS.
     pub fn tls_config(&self) -> Option<Arc<ClientConfig>> {
         self.tls.clone()

@@ -22,6 +22,7 @@ mod security;
 mod storage_health;
 mod table;
 mod tiering;
+mod time;
 mod topics;
 mod transactions;
 mod users;
@@ -41,6 +42,7 @@ pub use reset_target::TargetArgs;
 pub use storage_health::losses;
 pub use table::Table;
 pub use tiering::restore_topic;
+pub use time::{format_time, parse_past_time, parse_time};
 pub use topics::describe_topic;
 pub use users::{create_user, delete_user, list_users};
 

@@ -5,6 +5,7 @@ import os
 import pty
 import signal
 import subprocess
+import time
 from contextlib import contextmanager
 
 import pytest
@@ -192,6 +193,50 @@ def test_a_group_resumes_and_is_reset_and_deleted(topic):
     assert output("topic", "consume", topic, "-g", topic, "-e") == lines(range(7, 10))
     output("group", "delete", topic)
     assert topic not in [row["group"] for row in result("group", "list")]
+
+
+def test_every_form_of_a_time_selects_the_same_record(cluster, topic, monkeypatch):
+    monkeypatch.setenv("TZ", "JST-9")
+    midnight = 1_704_067_200_000
+    output("topic", "create", topic, "-c", "retention.ms=-1")
+    producer = Producer({"bootstrap.servers": cluster.bootstrap})
+    for timestamp in (midnight - 1, midnight, int(time.time() * 1000)):
+        producer.produce(topic, b"", timestamp=timestamp)
+    assert producer.flush(SECONDS_MAX) == 0
+    forms = [midnight, "2024-01-01", "2024-01-01T00:00:00Z", "2023-12-31T19:00:00.000-0500", "2024-01-01 01:00+01:00", "2024-01-01T00:00Z"]
+    for text, offset in (dict.fromkeys(forms, 1) | {"1h 30m": 2, "1970-01-01": 0}).items():
+        reset = ["reset-offsets", topic, "--topic", topic, "--to-time", text]
+        assert result("group", *reset)[0]["new"] == offset, text
+        assert json.loads(cluster.execute("controller", "groups", *reset, "--json").stdout)[0]["new"] == offset, text
+        assert records(topic, "--start-time", text)[0]["offset"] == offset, text
+        assert f"up to {offset} records" in error("topic", "trim", topic, "--before-time", text), text
+    assert "is 2024-01-01T00:00:00Z" in error("topic", "trim", topic, "--before-time", "2024-01-01")
+    assert "leaves them empty" in error("topic", "trim", topic, "--before-time", "0s")
+
+
+def test_an_implausible_time_or_offset_is_refused_with_its_cause(cluster, topic):
+    causes = {
+        "Unix seconds; write 2024-01-01T00:00:00Z": [1_704_067_200, 1_704_067_200.5],
+        "Unix microseconds": [1_704_067_200 * 10**6],
+        "Unix nanoseconds": [1_704_067_200 * 10**9],
+        "without separators; write 2024-01-01": [20240101, 2024010112, 202401011200, 20240101120000],
+        "before 1990": [15, 2024, 170_406_720_000, "1704067200s", "1704067200000ms"],
+        "after 2099": [17_040_672_000_000, 2**63 - 1],
+        "negative": [-1, "-1h"],
+        "zone is missing": ["2024-01-01T12:00:00", "2024-01-01 12:00"],
+        "ambiguous": ["15M"],
+        "check the year": ["24-01-01", "1960-01-01T00:00:00Z"],
+        "not a valid date": ["2024-02-30"],
+        "expected a date": ["", "+1h", "nan", "1e12", "é" * 9, 10**30],
+        "in the future": ["2099-01-01", int(time.time() + 3600) * 1000],
+    }
+    for cause, texts in causes.items():
+        for text in texts:
+            assert cause in error("group", "reset-offsets", topic, "--to-time", text), text
+        assert cause in cluster.execute("controller", "groups", "reset-offsets", topic, "--to-time", texts[0]).stderr
+        assert cause in error("topic", "trim", topic, "--before-time", texts[0])
+        assert (cause in error("topic", "consume", topic, "--start-time", texts[0])) == (cause != "in the future")
+    assert "cannot be negative" in error("group", "reset-offsets", topic, "--to-offset=-1")
 
 
 def test_consumers_of_a_group_share_the_partitions_and_leave_on_ctrl_c(topic):

@@ -4,6 +4,7 @@ mod selection;
 
 use crate::client_options::ClientOptions;
 use crate::output::Format;
+use crate::target::{Access, Sources};
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Args, Subcommand};
 use control_api::security::acl::Acl;
@@ -57,15 +58,19 @@ enum Change {
     Delete,
 }
 
-pub(crate) fn run(arguments: Arguments) -> Result<()> {
+pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
     let Arguments { command, client } = arguments;
+    let access = match &command {
+        Command::List(_) => Access::Read,
+        Command::Create(_) | Command::Delete { .. } => Access::Change,
+    };
     let (change, acls) = match command {
         Command::Create(selection) => {
             selection.check_wildcards()?;
             (Change::Create, selection.acls()?)
         }
         Command::List(selection) => {
-            return client.run(async |client, format| {
+            return client.run(sources, access, async |client, _, format| {
                 format.table(&table(&matching_acls(client, &selection).await?))
             });
         }
@@ -77,7 +82,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
                 selection.is_narrow(),
                 "--matching needs a principal or a resource"
             );
-            return client.run(async |client, format| {
+            return client.run(sources, access, async |client, _, format| {
                 let acls = matching_acls(client, &selection).await?;
                 apply(client, Change::Delete, &acls, format).await
             });
@@ -89,7 +94,9 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
             (Change::Delete, acls?)
         }
     };
-    client.run(async |client, format| apply(client, change, &acls, format).await)
+    client.run(sources, access, async |client, _, format| {
+        apply(client, change, &acls, format).await
+    })
 }
 
 async fn matching_acls(client: &mut Client, selection: &Selection) -> Result<Vec<Acl>> {

@@ -5,6 +5,7 @@ mod status;
 
 use crate::client_options::ClientOptions;
 use crate::configs::{self, ConfigOptions};
+use crate::target::{Access, Sources};
 use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
 use kafka_client::configs::Resource;
@@ -36,9 +37,13 @@ enum Command {
     LogDirs(log_dirs::Options),
 }
 
-pub(crate) fn run(arguments: Arguments) -> Result<()> {
+pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
     let Arguments { command, client } = arguments;
-    client.run(async |client, format| match &command {
+    let access = match &command {
+        Command::Status | Command::LogDirs(_) => Access::Read,
+        Command::Config { options, .. } => options.access(),
+    };
+    client.run(sources, access, async |client, _, format| match &command {
         Command::Status => status::run(client, format).await,
         Command::Config { broker, options } => {
             ensure!(

@@ -8,9 +8,11 @@ use super::args::{
 use super::{bucket_restore, serve};
 use crate::output::{self, StdoutClosed};
 use crate::password;
+use crate::target::{self, Access, Identity, Sources};
 use anyhow::Context;
 use config_tables::advice::broker_warning;
 use control_api::client::ControlClient;
+use control_api::handshake::{Party, Role};
 use control_api::ids::BrokerId;
 use control_api::level::Level;
 use control_api::message::QuorumChange;
@@ -25,12 +27,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 pub(super) fn block_on(command: Command) -> anyhow::Result<ExitCode> {
-    // The Raft log and the snapshots hold SCRAM keys.
-    rustix::process::umask(Mode::RWXG | Mode::RWXO);
     on_runtime(run(command))
 }
 
 pub(super) fn on_runtime<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    // The Raft log and the snapshots hold SCRAM keys.
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();
@@ -60,7 +62,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
             return (operator::restore_topic(&client, &args.name, new_name, form).await).map(show);
         }
         Command::Restore(args) if args.bucket.from_bucket => {
-            return bucket_restore::run(&args.data, &args.bucket)
+            return bucket_restore::run(&args.data, &args.bucket, None)
                 .await
                 .map(show);
         }
@@ -316,7 +318,26 @@ async fn quorum(command: QuorumCommand) -> anyhow::Result<ExitCode> {
 }
 
 pub(super) fn client(args: AskArgs) -> anyhow::Result<ControlClient> {
-    args.credentials.client(&args.controllers)
+    let controllers = Addresses::concat(&args.controllers);
+    let party = match args.checked {
+        Some(party) => *party,
+        None => Party::client(args.credentials.load_for(&controllers)?, String::new()),
+    };
+    Ok(ControlClient::new(controllers, party, Role::Operator))
+}
+
+/// Checks the target of a `millrace` command, and holds its [`client`] to that cluster.
+pub(super) fn check_target(
+    args: &mut AskArgs,
+    sources: &Sources,
+    access: Access,
+) -> anyhow::Result<Identity> {
+    let controllers = Addresses::concat(&args.controllers);
+    let credentials = args.credentials.load_for(&controllers)?;
+    let cluster = target::check_controllers(sources, controllers, &credentials, access)?;
+    let party = Party::client(credentials, cluster.id.clone().unwrap_or_default());
+    args.checked = Some(Box::new(party));
+    Ok(cluster)
 }
 
 pub(super) fn form(json: bool) -> Form {

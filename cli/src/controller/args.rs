@@ -5,6 +5,7 @@ use super::serve::ServeArgs;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use config_tables::balancer::Mode;
+use control_api::handshake::Party;
 use control_api::security::scram::{ITERATIONS_MAX, ITERATIONS_MIN, ScramMechanism};
 use controlplane::config::parse_node;
 use controlplane::operator::TargetArgs;
@@ -435,6 +436,9 @@ pub(crate) struct AskArgs {
     pub(super) json: bool,
     #[command(flatten)]
     pub(super) credentials: CredentialArgs,
+    /// The credentials and the cluster id, once `millrace` has checked its target.
+    #[arg(skip)]
+    pub(super) checked: Option<Box<Party>>,
 }
 
 fn mode_parser() -> impl TypedValueParser<Value = Mode> {

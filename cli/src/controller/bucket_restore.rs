@@ -1,6 +1,7 @@
 //! `restore --from-bucket`: restores one controller from the object store, and reports what the cluster gets back and what it does not.
 
 use super::args::BucketArgs;
+use crate::confirm::Confirmation;
 use anyhow::Context;
 use chrono::{DateTime, SecondsFormat, Utc};
 use control_api::ids::TopicId;
@@ -14,7 +15,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-pub(super) async fn run(data: &Path, args: &BucketArgs) -> anyhow::Result<Answer> {
+pub(super) async fn run(
+    data: &Path,
+    args: &BucketArgs,
+    confirmation: Option<Confirmation>,
+) -> anyhow::Result<Answer> {
     let config = args
         .store
         .resolve()?
@@ -24,12 +29,21 @@ pub(super) async fn run(data: &Path, args: &BucketArgs) -> anyhow::Result<Answer
         true => None,
         false => Some(Secret::load(args.secret_file.as_deref()).map_err(anyhow::Error::msg)?),
     };
+    let store = StoreClient::open(&config, StoreThreads::FEW).with_context(failed)?;
+    let mut snapshot = (Snapshot::read(&store, secret.as_ref()).await).with_context(failed)?;
+    if let Some(confirmation) = confirmation
+        && !args.dry_run
+    {
+        let effect = format!(
+            "takes {config} from the old brokers, and replaces the metadata in {}",
+            data.display()
+        );
+        confirmation.ask(&format!("cluster {}", snapshot.image.cluster_id), &effect)?;
+    }
     let target = match args.dry_run {
         true => None,
         false => Some(Target::open(data).await?),
     };
-    let store = StoreClient::open(&config, StoreThreads::FEW).with_context(failed)?;
-    let mut snapshot = (Snapshot::read(&store, secret.as_ref()).await).with_context(failed)?;
     let unreadable = (snapshot.unreadable_partitions(&store).await).with_context(failed)?;
     let mut restored_ms = Utc::now().timestamp_millis();
     if let Some(target) = &target {

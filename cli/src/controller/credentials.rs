@@ -1,14 +1,12 @@
 //! The flags that name the cluster secret and the TLS files, for `serve` and for the administrative commands.
 
 use clap::Args;
-use control_api::client::ControlClient;
-use control_api::handshake::{Party, Role};
 use control_api::secured::Credentials;
 use control_api::tls::TlsFiles;
-use process_support::parse::{self, Addresses};
+use process_support::parse;
 use std::path::PathBuf;
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(crate) struct CredentialArgs {
     /// File with the cluster secret, the same on every server. Without a secret or TLS, only loopback addresses are allowed
     #[arg(long, env = "MILLRACE_SECRET_FILE", value_name = "FILE", value_parser = parse::path())]
@@ -26,14 +24,12 @@ pub(crate) struct CredentialArgs {
 
 impl CredentialArgs {
     /// For an administrative command.
-    pub(crate) fn client(self, controllers: &[Addresses]) -> anyhow::Result<ControlClient> {
-        let credentials = self.load()?;
-        let controllers = Addresses::concat(controllers);
+    pub(crate) fn load_for(&self, controllers: &[String]) -> anyhow::Result<Credentials> {
+        let credentials = self.clone().load()?;
         let addresses = controllers.iter().map(String::as_str);
         let checked = credentials.check_addresses(addresses);
         checked.map_err(anyhow::Error::msg)?;
-        let party = Party::client(credentials, String::new());
-        Ok(ControlClient::new(controllers, party, Role::Operator))
+        Ok(credentials)
     }
 
     pub(super) fn load(self) -> anyhow::Result<Credentials> {

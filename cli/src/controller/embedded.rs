@@ -1,13 +1,16 @@
 //! The administrative commands of `millrace-controller`, as subcommands of `millrace`. Here they ask before what cannot be undone.
 
+use super::admin::{self, check_target};
 use super::args::{
-    AskArgs, BackupArgs, BalancerArgs, BrokersArgs, BrokersCommand, Command, FeaturesArgs,
-    LossesArgs, QuorumCommand, ReassignArgs, RestoreArgs, RestoreTopicArgs,
+    AskArgs, BackupArgs, BalancerArgs, BalancerCommand, BrokersArgs, BrokersCommand, Command,
+    FeaturesArgs, LossesArgs, QuorumCommand, ReassignArgs, RestoreArgs, RestoreTopicArgs,
 };
-use super::{admin, mirror};
+use super::{bucket_restore, mirror};
 use crate::confirm::Confirmation;
+use crate::target::{Access, Identity, Sources};
 use anyhow::Result;
 use clap::{Args, Subcommand};
+use std::fmt::Display;
 use std::process::ExitCode;
 
 #[derive(Subcommand)]
@@ -55,32 +58,53 @@ pub(crate) struct QuorumArgs {
 
 impl<T: Args> Confirmed<T> {
     /// Asks if `effect` finds one.
-    fn confirm(self, effect: impl FnOnce(&T) -> Option<String>) -> Result<T> {
-        effect(&self.args).map_or(Ok(()), |it| self.confirmation.ask(&it))?;
+    fn confirm(self, target: &dyn Display, effect: impl FnOnce(&T) -> Option<String>) -> Result<T> {
+        effect(&self.args).map_or(Ok(()), |it| self.confirmation.ask(target, &it))?;
         Ok(self.args)
     }
 }
 
-pub(crate) fn run(command: Embedded) -> Result<ExitCode> {
+pub(crate) fn run(command: Embedded, sources: &Sources) -> Result<ExitCode> {
     let command = match command {
-        Embedded::Mirror(command) => return mirror::run(command),
-        Embedded::Status(args) => Command::Status(args),
-        Embedded::Balancer(args) => Command::Balancer(args),
+        Embedded::Mirror(command) => return mirror::run(command, sources),
         Embedded::Backup(args) => Command::Backup(args),
-        Embedded::Brokers(it) => Command::Brokers(it.confirm(|it| match it.command {
-            Some(BrokersCommand::Remove { id, .. }) => Some(format!(
-                "removes broker {id}; partitions that have no other replica stay offline"
-            )),
-            _ => None,
+        Embedded::Restore(it) if it.args.bucket.from_bucket => {
+            let restoring =
+                bucket_restore::run(&it.args.data, &it.args.bucket, Some(it.confirmation));
+            return admin::on_runtime(restoring).map(admin::show);
+        }
+        Embedded::Restore(it) => Command::Restore(it.confirm(&"this host", |it| {
+            Some(format!("replaces the metadata in {}", it.data.display()))
         })?),
-        Embedded::Reassign(it) => Command::Reassign(it.confirm(|it| {
-            let (name, count) = (&it.name, it.replicas?);
-            Some(format!(
-                "gives topic {name} {count} replicas, and deletes any further ones"
-            ))
-        })?),
-        Embedded::Quorum(it) => {
-            let args = it.confirm(|it| match it.command {
+        Embedded::Status(mut args) => {
+            check_target(&mut args, sources, Access::Read)?;
+            Command::Status(args)
+        }
+        Embedded::Balancer(mut args) => {
+            check_balancer(&mut args, sources)?;
+            Command::Balancer(args)
+        }
+        Embedded::Brokers(mut it) => {
+            let cluster = check_brokers(&mut it.args, sources)?;
+            Command::Brokers(it.confirm(&cluster, |it| match it.command {
+                Some(BrokersCommand::Remove { id, .. }) => Some(format!(
+                    "removes broker {id}; partitions that have no other replica stay offline"
+                )),
+                _ => None,
+            })?)
+        }
+        Embedded::Reassign(mut it) => {
+            let cluster = check_target(&mut it.args.ask, sources, Access::Change)?;
+            Command::Reassign(it.confirm(&cluster, |it| {
+                let (name, count) = (&it.name, it.replicas?);
+                Some(format!(
+                    "gives topic {name} {count} replicas, and deletes any further ones"
+                ))
+            })?)
+        }
+        Embedded::Quorum(mut it) => {
+            let cluster = check_quorum(&mut it.args.command, sources)?;
+            let args = it.confirm(&cluster, |it| match it.command {
                 QuorumCommand::Remove { id, .. } => Some(format!(
                     "removes controller {id}, which can return only with an empty data directory"
                 )),
@@ -88,26 +112,60 @@ pub(crate) fn run(command: Embedded) -> Result<ExitCode> {
             })?;
             Command::Quorum(args.command)
         }
-        Embedded::Features(it) => Command::Features(it.confirm(|it| {
-            Some(format!(
-                "raises the feature level to {}, so that earlier releases can no longer run",
-                it.raise?
-            ))
-        })?),
-        Embedded::Losses(it) => Command::Losses(it.confirm(|it| {
-            (it.acknowledge).then(|| "erases the record of these losses".to_owned())
-        })?),
-        Embedded::Restore(it) => Command::Restore(it.confirm(|it| {
-            let effect = format!("replaces the metadata in {}", it.data.display());
-            match it.bucket.from_bucket {
-                true if it.bucket.dry_run => None,
-                true => Some(format!(
-                    "{effect}, and takes the object store from the old cluster"
-                )),
-                false => Some(effect),
-            }
-        })?),
-        Embedded::RestoreTopic(args) => Command::RestoreTopic(args),
+        Embedded::Features(mut it) => {
+            let access = Access::change_if(it.args.raise.is_some());
+            let cluster = check_target(&mut it.args.ask, sources, access)?;
+            Command::Features(it.confirm(&cluster, |it| {
+                Some(format!(
+                    "raises the feature level to {}, so that earlier releases can no longer run",
+                    it.raise?
+                ))
+            })?)
+        }
+        Embedded::Losses(mut it) => {
+            let access = Access::change_if(it.args.acknowledge);
+            let cluster = check_target(&mut it.args.ask, sources, access)?;
+            Command::Losses(it.confirm(&cluster, |it| {
+                (it.acknowledge).then(|| "erases the record of these losses".to_owned())
+            })?)
+        }
+        Embedded::RestoreTopic(mut args) => {
+            check_target(&mut args.ask, sources, Access::Change)?;
+            Command::RestoreTopic(args)
+        }
     };
     admin::block_on(command)
+}
+
+fn check_balancer(args: &mut BalancerArgs, sources: &Sources) -> Result<Identity> {
+    match &mut args.command {
+        None => check_target(&mut args.ask, sources, Access::Read),
+        Some(BalancerCommand::Status(ask)) => check_target(ask, sources, Access::Read),
+        Some(BalancerCommand::Mode { ask, .. }) => check_target(ask, sources, Access::Change),
+        Some(BalancerCommand::Include(it) | BalancerCommand::Exclude(it)) => {
+            check_target(&mut it.ask, sources, Access::Change)
+        }
+    }
+}
+
+fn check_brokers(args: &mut BrokersArgs, sources: &Sources) -> Result<Identity> {
+    match &mut args.command {
+        None => check_target(&mut args.ask, sources, Access::Read),
+        Some(
+            BrokersCommand::Remove { ask, .. }
+            | BrokersCommand::Cordon { ask, .. }
+            | BrokersCommand::Uncordon { ask, .. }
+            | BrokersCommand::Maintenance { ask, .. }
+            | BrokersCommand::Drain { ask, .. },
+        ) => check_target(ask, sources, Access::Change),
+    }
+}
+
+fn check_quorum(command: &mut QuorumCommand, sources: &Sources) -> Result<Identity> {
+    match command {
+        QuorumCommand::Status(ask) => check_target(ask, sources, Access::Read),
+        QuorumCommand::Add { ask, .. }
+        | QuorumCommand::Remove { ask, .. }
+        | QuorumCommand::Transfer { ask, .. } => check_target(ask, sources, Access::Change),
+    }
 }

@@ -1,9 +1,10 @@
 //! `millrace mirror`: its subcommands and their dispatch.
 
-use super::admin::{client, form, on_runtime, show};
+use super::admin::{check_target, client, form, on_runtime, show};
 use super::args::AskArgs;
 use super::mirror_check;
 use crate::confirm::Confirmation;
+use crate::target::{Access, Sources};
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
 use control_api::mirror::{MirrorChange, MirrorDefinition, MirrorFilter};
@@ -154,11 +155,12 @@ impl SourceArgs {
     }
 }
 
-pub(super) fn run(command: Command) -> Result<ExitCode> {
+pub(super) fn run(command: Command, sources: &Sources) -> Result<ExitCode> {
+    let change = |target: &mut Target| check_target(&mut target.ask, sources, Access::Change);
     let answer = match command {
         Command::Check { source, json } => mirror_check::run(&source.definition(None)?, form(json)),
         Command::Create {
-            target,
+            mut target,
             source,
             replicas,
             limits,
@@ -168,57 +170,77 @@ pub(super) fn run(command: Command) -> Result<ExitCode> {
                 bytes_per_second: limits.rate.unwrap_or(0),
                 skips_expired: limits.skip_expired.unwrap_or(false),
             };
+            change(&mut target)?;
             with_mirrors(target.ask, async |it| {
                 it.create(&target.name, creation).await
             })
         }
-        Command::Status { name, ask } => {
+        Command::Status { name, mut ask } => {
+            check_target(&mut ask, sources, Access::Read)?;
             with_mirrors(ask, async |it| it.status(name.as_deref()).await)
         }
         Command::Promote {
-            target,
+            mut target,
             topic,
             force: true,
             confirmation,
             ..
-        } => with_mirrors(target.ask, async |it| {
-            it.force_promote(&target.name, &topic, |risk| confirmation.ask(risk))
+        } => {
+            let cluster = change(&mut target)?;
+            with_mirrors(target.ask, async |it| {
+                it.force_promote(&target.name, &topic, |risk| {
+                    confirmation.ask(&cluster, risk)
+                })
                 .await
-        }),
+            })
+        }
         Command::Promote {
-            target,
+            mut target,
             topic,
             ignore_groups,
             timeout,
             ..
-        } => with_mirrors(target.ask, async |it| {
-            it.promote(
-                &target.name,
-                &topic,
-                ignore_groups,
-                Duration::from_secs(timeout),
+        } => {
+            change(&mut target)?;
+            with_mirrors(target.ask, async |it| {
+                it.promote(
+                    &target.name,
+                    &topic,
+                    ignore_groups,
+                    Duration::from_secs(timeout),
+                )
+                .await
+            })
+        }
+        Command::Pause(mut target) => {
+            change(&mut target)?;
+            apply(target, MirrorChange::Pause, "paused")
+        }
+        Command::Resume { mut target, limits } => {
+            change(&mut target)?;
+            apply(
+                target,
+                MirrorChange::Resume {
+                    bytes_per_second: limits.rate,
+                    skips_expired: limits.skip_expired,
+                },
+                "resumed",
             )
-            .await
-        }),
-        Command::Pause(target) => apply(target, MirrorChange::Pause, "paused"),
-        Command::Resume { target, limits } => apply(
-            target,
-            MirrorChange::Resume {
-                bytes_per_second: limits.rate,
-                skips_expired: limits.skip_expired,
-            },
-            "resumed",
-        ),
+        }
         Command::Delete {
-            target,
+            mut target,
             delete_topics,
             confirmation,
         } => {
+            let cluster = change(&mut target)?;
             if delete_topics {
-                confirmation.ask(&format!(
-                    "deletes the topics of mirror {} that are not promoted",
-                    target.name
-                ))?;
+                confirmation.ask(
+                    &cluster,
+                    &format!(
+                        "deletes the topics of mirror {} that are not promoted",
+                        target.name
+                    ),
+                )?;
             }
             apply(
                 target,

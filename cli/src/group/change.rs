@@ -3,7 +3,7 @@
 use crate::output::{self, Format};
 use anyhow::{Context, Result, ensure};
 use clap::{Args, value_parser};
-use controlplane::operator::{Table, Target, TargetArgs};
+use controlplane::operator::{Table, Target, TargetArgs, format_time};
 use kafka_client::Client;
 use kafka_client::offsets::Offsets;
 use kafka_client::share_groups::SHARE;
@@ -23,7 +23,7 @@ pub(super) struct Reset {
     target: TargetArgs,
     /// Commit the new offsets
     #[arg(long)]
-    execute: bool,
+    pub(super) execute: bool,
 }
 
 pub(super) async fn delete(client: &mut Client, groups: &[String], format: Format) -> Result<()> {
@@ -62,8 +62,10 @@ pub(super) async fn reset(client: &mut Client, options: &Reset, format: Format) 
     );
     let ranges = client.log_ranges(&partitions).await?;
     let at_time = match target {
-        // ListOffsets gives negative timestamps other meanings.
-        Target::Time(ms) => client.offsets_at(&partitions, ms.max(0)).await?,
+        Target::Time(ms) => {
+            output::note(&format!("--to-time is {}", format_time(ms)));
+            client.offsets_at(&partitions, ms).await?
+        }
         _ => Offsets::new(),
     };
     let mut table = Table::new(&["topic", "partition", "committed", "new"]);

@@ -5,6 +5,7 @@ mod inspect;
 
 use crate::client_options::ClientOptions;
 use crate::configs::{self, ConfigOptions};
+use crate::target::{Access, Sources};
 use clap::{Args, Subcommand};
 use kafka_client::configs::Resource;
 
@@ -43,9 +44,15 @@ enum Command {
     },
 }
 
-pub(crate) fn run(arguments: Arguments) -> anyhow::Result<()> {
+pub(crate) fn run(arguments: Arguments, sources: &Sources) -> anyhow::Result<()> {
     let Arguments { command, client } = arguments;
-    client.run(async |client, format| match &command {
+    let access = match &command {
+        Command::List | Command::Describe { .. } => Access::Read,
+        Command::Delete { .. } => Access::Change,
+        Command::ResetOffsets(options) => Access::change_if(options.execute),
+        Command::Config { options, .. } => options.access(),
+    };
+    client.run(sources, access, async |client, _, format| match &command {
         Command::List => inspect::list(client, format).await,
         Command::Describe { group } => inspect::describe(client, group, format).await,
         Command::Delete { groups } => change::delete(client, groups, format).await,

@@ -6,8 +6,11 @@ mod view;
 
 use crate::client_options::BrokerOptions;
 use crate::controller::CredentialArgs;
+use crate::target::{self, Access, Sources};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use control_api::client::ControlClient;
+use control_api::handshake::{Party, Role};
 use process_support::parse::{self, Addresses, MILLISECONDS};
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
@@ -37,23 +40,34 @@ pub(crate) struct Arguments {
     interval: u64,
 }
 
-pub(crate) fn run(arguments: Arguments) -> Result<()> {
+pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
     ensure!(
         stdin().is_terminal() && stdout().is_terminal(),
         "top needs a terminal; scripts can use `millrace cluster status --json`"
     );
     let interval = Duration::from_millis(arguments.interval);
+    let brokers = arguments.brokers.load()?;
+    let controllers = Addresses::concat(&arguments.controllers);
+    let has_controllers = !controllers.is_empty();
+    let credentials = has_controllers
+        .then(|| arguments.credentials.load_for(&controllers))
+        .transpose()?;
     // A wrong address or password is an ordinary error, before the screen is taken over.
-    kafka_client::block_on(async { arguments.brokers.connect().await.map(drop) })?;
+    let cluster = kafka_client::block_on(async {
+        let connecting =
+            target::connect_brokers(sources, &brokers, credentials.as_ref(), Access::Read);
+        Ok(connecting.await?.cluster)
+    })?;
     let (sender, updates) = sync_channel(2);
-    let has_controllers = !arguments.controllers.is_empty();
-    if has_controllers {
-        let client = arguments.credentials.client(&arguments.controllers)?;
+    if let Some(credentials) = credentials {
+        // The controllers of another cluster refuse this id, so the view never mixes two.
+        let party = Party::client(credentials, cluster.id.unwrap_or_default());
+        let client = ControlClient::new(controllers, party, Role::Operator);
         let sender = sender.clone();
         thread::Builder::new()
             .spawn(move || sample::watch_controllers(&client, interval, &sender))?;
     }
-    let (brokers, inputs) = (arguments.brokers, sender.clone());
+    let inputs = sender.clone();
     thread::Builder::new().spawn(move || sample::watch_brokers(&brokers, interval, &sender))?;
 
     let stop = Arc::new(AtomicBool::new(false));

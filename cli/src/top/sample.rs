@@ -1,6 +1,6 @@
 //! Takes the samples that `top` shows: topics, groups and moves from the brokers, and shards from the controllers.
 
-use crate::client_options::BrokerOptions;
+use crate::target::Brokers;
 use anyhow::Result;
 use control_api::balancing::BalancerStatus;
 use control_api::calls::DescribeBalancer;
@@ -52,15 +52,11 @@ pub(super) struct Group {
 type Logs = BTreeMap<TopicPartition, Range<i64>>;
 
 /// Runs until the receiver is dropped.
-pub(super) fn watch_brokers(
-    options: &BrokerOptions,
-    interval: Duration,
-    updates: &SyncSender<Update>,
-) {
+pub(super) fn watch_brokers(brokers: &Brokers, interval: Duration, updates: &SyncSender<Update>) {
     let send = |sample| updates.send(Update::Brokers(sample)).is_ok();
     loop {
         let watched = kafka_client::block_on(async {
-            let (mut client, mut previous) = (options.connect().await?, None);
+            let (mut client, mut previous) = (brokers.connect().await?, None);
             let mut groups = BTreeMap::new();
             while send(take(&mut client, &mut previous, &mut groups).await) {
                 monoio::time::sleep(interval).await;

@@ -5,10 +5,10 @@ use super::parse_separator;
 use super::printer::Printer;
 use super::progress::{GroupProgress, NEW_PARTITION, Positions};
 use crate::output::{self, Format};
-use crate::values::parse_time;
 use anyhow::{Context, Result, ensure};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, value_parser};
+use controlplane::operator::parse_time;
 use kafka_client::clock::now;
 use kafka_client::error::check;
 use kafka_client::metadata::Metadata;
@@ -35,8 +35,8 @@ pub(super) struct Consume {
     /// Where to begin in each partition: `start`, `end`, an offset, or -N for the last N offsets. A group's committed offset takes precedence
     #[arg(short, long, default_value = "start", allow_negative_numbers = true, value_parser = parse_start)]
     offset: Start,
-    /// Begin at the first record at or after this time: 2030-01-31T12:00:00Z, an age such as 15m, or Unix milliseconds
-    #[arg(long, conflicts_with = "offset", value_name = "TIME", value_parser = parse_time)]
+    /// Begin at the first record at or after this time: a date in UTC, 2026-01-31T12:00:00Z, an age such as 15m, or Unix milliseconds
+    #[arg(long, conflicts_with = "offset", value_name = "TIME", allow_hyphen_values = true, value_parser = parse_time)]
     start_time: Option<i64>,
     /// Skip aborted transactions, and wait for open ones. With --until-end, stop before the first open one
     #[arg(long)]
@@ -53,7 +53,7 @@ pub(super) struct Consume {
     /// Join this consumer group, share the partitions with its members, and commit what is printed. With --partition, use the group's
     /// offsets without joining; it must then have no members
     #[arg(short, long, value_parser = NonEmptyStringValueParser::new())]
-    group: Option<String>,
+    pub(super) group: Option<String>,
     /// Print the key and SEPARATOR before each value; `\t` is a tab
     #[arg(short = 'K', long, value_name = "SEPARATOR", value_parser = parse_separator)]
     key_separator: Option<String>,

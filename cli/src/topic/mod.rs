@@ -13,6 +13,7 @@ mod progress;
 mod trim;
 
 use crate::client_options::ClientOptions;
+use crate::target::{Access, Sources};
 use clap::{Args, Subcommand};
 
 #[derive(Args)]
@@ -50,18 +51,30 @@ enum Command {
     Consume(consume::Consume),
 }
 
-pub(crate) fn run(arguments: Arguments) -> anyhow::Result<()> {
+pub(crate) fn run(arguments: Arguments, sources: &Sources) -> anyhow::Result<()> {
     let Arguments { command, client } = arguments;
-    client.run(async |client, format| match &command {
-        Command::Create(options) => admin::create(client, options, format).await,
-        Command::List => inspect::list(client, format).await,
-        Command::Describe(options) => inspect::describe(client, options, format).await,
-        Command::Alter(options) => admin::alter(client, options, format).await,
-        Command::Delete { topics } => admin::delete(client, topics, format).await,
-        Command::Trim(options) => trim::run(client, options, format).await,
-        Command::Produce(options) => produce::run(client, options, format).await,
-        Command::Consume(options) => consume::run(client, options, format).await,
-    })
+    let access = match &command {
+        Command::List | Command::Describe(_) => Access::Read,
+        Command::Consume(options) if options.group.is_none() => Access::Read,
+        Command::Consume(_) | Command::Produce(_) => Access::Stream,
+        Command::Create(_) | Command::Alter(_) | Command::Delete { .. } | Command::Trim(_) => {
+            Access::Change
+        }
+    };
+    client.run(
+        sources,
+        access,
+        async |client, cluster, format| match &command {
+            Command::Create(options) => admin::create(client, options, format).await,
+            Command::List => inspect::list(client, format).await,
+            Command::Describe(options) => inspect::describe(client, options, format).await,
+            Command::Alter(options) => admin::alter(client, options, format).await,
+            Command::Delete { topics } => admin::delete(client, topics, format).await,
+            Command::Trim(options) => trim::run(client, cluster, options, format).await,
+            Command::Produce(options) => produce::run(client, options, format).await,
+            Command::Consume(options) => consume::run(client, options, format).await,
+        },
+    )
 }
 
 /// A tab is hard to type in a shell, so `\t` stands for one, as in kcat.

@@ -1,11 +1,11 @@
 //! `millrace topic trim`: deletes the records before an offset or a time.
 
 use crate::confirm::Confirmation;
-use crate::output::Format;
-use crate::values::parse_time;
+use crate::output::{self, Format};
+use crate::target::Identity;
 use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args, value_parser};
-use controlplane::operator::Table;
+use controlplane::operator::{Table, format_time, parse_past_time};
 use kafka_client::error::check;
 use kafka_client::offsets::{Offsets, TopicPartition};
 use kafka_client::{Client, REQUEST_TIMEOUT_MS, retry};
@@ -26,8 +26,8 @@ pub(super) struct Trim {
     /// Delete the records before this offset
     #[arg(long, group = "bound", value_name = "OFFSET", value_parser = value_parser!(i64).range(0..))]
     before: Option<i64>,
-    /// Delete the records before the first one at or after this time: 2030-01-31T12:00:00Z, an age such as 15m, or Unix milliseconds
-    #[arg(long, group = "bound", value_name = "TIME", value_parser = parse_time)]
+    /// Delete the records before the first one at or after this past time: a date in UTC, 2026-01-31T12:00:00Z, an age such as 15m, or Unix milliseconds
+    #[arg(long, group = "bound", value_name = "TIME", allow_hyphen_values = true, value_parser = parse_past_time)]
     before_time: Option<i64>,
     /// Delete all records that exist now
     #[arg(long, group = "bound")]
@@ -36,13 +36,21 @@ pub(super) struct Trim {
     confirmation: Confirmation,
 }
 
-pub(super) async fn run(client: &mut Client, options: &Trim, format: Format) -> Result<()> {
+pub(super) async fn run(
+    client: &mut Client,
+    cluster: &Identity,
+    options: &Trim,
+    format: Format,
+) -> Result<()> {
     let topic = options.topic.as_str();
     let partitions = client.partitions(&[topic], &options.partition).await?;
     // In this order: a record that arrives between the two lookups is after the end that counts.
     let ranges = client.log_ranges(&partitions).await?;
     let at_time = match options.before_time {
-        Some(ms) => client.offsets_at(&partitions, ms).await?,
+        Some(ms) => {
+            output::note(&format!("--before-time is {}", format_time(ms)));
+            client.offsets_at(&partitions, ms).await?
+        }
         None => Offsets::new(),
     };
     let (mut bounds, mut count) = (Offsets::new(), 0_i64);
@@ -67,11 +75,14 @@ pub(super) async fn run(client: &mut Client, options: &Trim, format: Format) -> 
         count = count.saturating_add((bound - log.start).max(0));
         bounds.insert(key, bound.max(log.start));
     }
-    let effect = format!(
+    let mut effect = format!(
         "deletes up to {count} records from {} partitions of topic {topic}",
         bounds.len()
     );
-    options.confirmation.ask(&effect)?;
+    if bounds.iter().all(|(key, bound)| *bound == ranges[key].end) {
+        effect.push_str(", which leaves them empty");
+    }
+    options.confirmation.ask(cluster, &effect)?;
     let (mut table, mut failures) = (
         Table::new(&["topic", "partition", "start_offset"]),
         Vec::new(),

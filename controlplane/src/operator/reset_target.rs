@@ -1,6 +1,7 @@
 //! The flags of `groups reset-offsets` that choose the new offsets.
 
 use super::groups::Target;
+use super::time::parse_past_time;
 use clap::Args;
 
 #[derive(Args)]
@@ -13,10 +14,10 @@ pub struct TargetArgs {
     #[arg(long)]
     to_latest: bool,
     /// Reset to this offset, clamped to each partition's range
-    #[arg(long, value_name = "OFFSET")]
+    #[arg(long, value_name = "OFFSET", allow_negative_numbers = true, value_parser = parse_offset)]
     to_offset: Option<i64>,
-    /// Reset to the first record at or after this Unix time in milliseconds (`date +%s%3N`)
-    #[arg(long, value_name = "MS")]
+    /// Reset to the first record at or after this past time: a date in UTC, 2026-01-31T12:00:00Z, an age such as 15m, or Unix milliseconds
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = parse_past_time)]
     to_time: Option<i64>,
     /// Move the committed offset by this many records; a negative number moves it back
     #[arg(long, value_name = "RECORDS", allow_hyphen_values = true)]
@@ -36,5 +37,14 @@ impl TargetArgs {
             false => Target::Latest,
         };
         of_number.into_iter().flatten().next().unwrap_or(plain)
+    }
+}
+
+/// Kafka's protocol writes the latest offset as -1, which clamping would turn into the earliest.
+fn parse_offset(text: &str) -> Result<i64, &'static str> {
+    match text.parse() {
+        Ok(offset @ 0..) => Ok(offset),
+        Ok(_) => Err("an offset cannot be negative; use --to-latest, --to-earliest or --shift-by"),
+        Err(_) => Err("expected a whole number"),
     }
 }

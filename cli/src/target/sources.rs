@@ -1,0 +1,160 @@
+//! The places that can name a cluster: flags, variables and a profile. Nothing here connects.
+
+use crate::profile::{self, KEYS, Profile};
+use anyhow::Result;
+use clap::ArgMatches;
+use clap::builder::TypedValueParser;
+use clap::parser::ValueSource;
+use process_support::parse;
+use std::path::PathBuf;
+
+/// The highest rank that names a cluster chooses it. Sources of one rank must agree.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rank {
+    CurrentProfile,
+    Environment,
+    CommandLine,
+}
+
+#[derive(PartialEq)]
+pub(super) enum Kind {
+    Flags,
+    Variables,
+    Profile(String),
+}
+
+pub(super) struct Source {
+    pub(super) kind: Kind,
+    pub(super) rank: Rank,
+    pub(super) values: Profile,
+}
+
+impl Source {
+    /// Names the place of a value, for messages.
+    pub(super) fn origin(&self, key: &str) -> String {
+        match &self.kind {
+            Kind::Flags => format!("--{}", key.replace('_', "-")),
+            Kind::Variables => variable_name(key),
+            Kind::Profile(name) => format!("profile {name}"),
+        }
+    }
+
+    pub(super) fn path(&self, key: &str) -> Option<PathBuf> {
+        let text = self.values.get(key)?;
+        let expanded = parse::path().parse_ref(&clap::Command::default(), None, text.as_ref());
+        Some(expanded.unwrap_or_else(|_| text.into()))
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Sources {
+    /// In the order of precedence.
+    pub(super) applied: Vec<Source>,
+    /// The variables beside `MILLRACE_CLIENT_PROFILE`. They supply no value, but must agree.
+    pub(super) overridden: Option<Source>,
+    /// Why the current profile does not apply, if there is one.
+    pub(crate) ignored_profile: Option<String>,
+}
+
+impl Sources {
+    /// Reads all variables, also those of flags that the subcommand does not have.
+    pub(crate) fn read(matches: &ArgMatches) -> Result<Sources> {
+        let mut sources = Sources::default();
+        if matches!(
+            matches.subcommand_name(),
+            None | Some("profile" | "dev" | "backup" | "restore" | "generate" | "completions")
+        ) {
+            return Ok(sources);
+        }
+        sources.applied.push(Source {
+            kind: Kind::Flags,
+            rank: Rank::CommandLine,
+            values: Profile::from_lookup(|key| flag(matches, key)),
+        });
+        let variables = Source {
+            kind: Kind::Variables,
+            rank: Rank::Environment,
+            values: Profile::from_lookup(variable),
+        };
+        match (flag(matches, "profile"), variable("client_profile")) {
+            (Some(name), _) if !name.is_empty() => sources.add_profile(name, Rank::CommandLine)?,
+            (None, Some(name)) => {
+                sources.add_profile(name, Rank::Environment)?;
+                sources.overridden = Some(variables);
+            }
+            _ => {
+                sources.applied.push(variables);
+                sources.add_current_profile()?;
+            }
+        }
+        Ok(sources)
+    }
+
+    /// Makes the profile's values the defaults of the flags of a command and its subcommands.
+    pub(crate) fn apply(&self, command: clap::Command) -> clap::Command {
+        let Some(profile) = self.profile() else {
+            return command;
+        };
+        let command = command.mut_args(|mut arg| {
+            if profile.rank != Rank::CurrentProfile && KEYS.contains(&arg.get_id().as_str()) {
+                arg = arg.env(None);
+            }
+            match profile.values.get(arg.get_id().as_str()) {
+                Some(value) => arg.required(false).default_value(&*value.to_owned().leak()),
+                None => arg,
+            }
+        });
+        command.mut_subcommands(|it| self.apply(it))
+    }
+
+    /// The source whose value of `key` is in effect.
+    pub(super) fn of(&self, key: &str) -> Option<&Source> {
+        self.applied.iter().find(|it| it.values.get(key).is_some())
+    }
+
+    pub(super) fn profile(&self) -> Option<&Source> {
+        let is_profile = |it: &&Source| matches!(it.kind, Kind::Profile(_));
+        self.applied.iter().find(is_profile)
+    }
+
+    fn add_profile(&mut self, name: String, rank: Rank) -> Result<()> {
+        self.applied.push(Source {
+            values: Profile::named(&name)?,
+            kind: Kind::Profile(name),
+            rank,
+        });
+        Ok(())
+    }
+
+    fn add_current_profile(&mut self) -> Result<()> {
+        let origin = |it: &Source| Some(it.origin(it.values.cluster_key()?));
+        if let Some(origin) = self.applied.iter().find_map(origin) {
+            // A profile that does not apply need not be readable.
+            self.ignored_profile = profile::current().ok().flatten().map(|name| {
+                format!("the current profile {name} is ignored because {origin} is set")
+            });
+        } else if let Some(name) = profile::current()? {
+            self.add_profile(name, Rank::CurrentProfile)?;
+        }
+        Ok(())
+    }
+}
+
+/// The values of a flag on the command line, separated by commas.
+fn flag(matches: &ArgMatches, key: &str) -> Option<String> {
+    let inner = matches.subcommand().and_then(|(_, it)| flag(it, key));
+    inner.or_else(|| {
+        let values = matches.try_get_raw(key).ok()??;
+        let values: Vec<_> = values.map(|it| it.to_string_lossy()).collect();
+        (matches.value_source(key) == Some(ValueSource::CommandLine)).then(|| values.join(","))
+    })
+}
+
+fn variable(key: &str) -> Option<String> {
+    let value = std::env::var_os(variable_name(key)).filter(|it| !it.is_empty())?;
+    Some(value.to_string_lossy().into_owned())
+}
+
+fn variable_name(key: &str) -> String {
+    format!("MILLRACE_{}", key.to_uppercase())
+}
