@@ -64,9 +64,9 @@ class Site(Launcher):
         assert done.returncode == 0, done
         return done.stdout
 
-    def restore(self, number, **overrides):
+    def restore(self, number, yes=True, **overrides):
         flags = self.store | {"data": self.data / f"controller-{number}", "secret_file": self.secret_file} | overrides
-        return run("restore", "--from-bucket", "--yes", *as_flags(flags))
+        return run("restore", "--from-bucket", *(["--yes"] if yes else []), *as_flags(flags))
 
     def create_topic(self, name, partitions, configs=TIERED):
         flags = {"bootstrap": self.bootstrap, "partitions": partitions, "replicas": self.brokers, "config": configs}
@@ -200,6 +200,7 @@ def test_a_restore_is_refused_while_the_cluster_runs_and_then_locks_it_out(site)
     assert b"still running" in new.restore(1).stderr
     old.stop()
     assert b"has been in use" in old.restore(1).stderr
+    assert re.search(rb"on cluster \S+, this takes .*--yes", new.restore(1, yes=False).stderr)
     assert new.restore(1).returncode == 0
     new.start()
 
