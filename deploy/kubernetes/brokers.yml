@@ -39,7 +39,10 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: millrace-broker
-  labels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: broker}
+  labels:
+    app.kubernetes.io/component: broker
+    app.kubernetes.io/name: millrace
+    app.kubernetes.io/version: 0.4.0
 spec:
   serviceName: millrace-broker
   replicas: 3

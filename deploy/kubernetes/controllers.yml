@@ -28,7 +28,10 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: millrace-controller
-  labels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: controller}
+  labels:
+    app.kubernetes.io/component: controller
+    app.kubernetes.io/name: millrace
+    app.kubernetes.io/version: 0.4.0
 spec:
   serviceName: millrace-controller
   replicas: 3

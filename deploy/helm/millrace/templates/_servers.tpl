@@ -64,7 +64,8 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
-  labels: {{ $labels }}
+  labels:
+    {{- set (fromYaml $labels) "app.kubernetes.io/version" $root.Chart.AppVersion | toYaml | nindent 4 }}
 spec:
   serviceName: {{ $name }}
   replicas: {{ $values.replicas }}
