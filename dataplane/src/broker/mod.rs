@@ -10,6 +10,7 @@ pub mod http;
 mod kept_tails;
 mod listeners;
 mod lock_guard;
+mod moved_fields;
 pub mod object_store;
 mod reserve;
 pub mod restore;
