@@ -14,7 +14,7 @@ numbers = itertools.count(1)
 # A file's tests run one after the other. Begun last, these would run alone in the end.
 LONGEST = [
     "test_tiered_s3", "test_tiered_faults", "test_tiered_restore", "test_tiered_s3_faults",
-    "test_share_clients", "test_chaos_share",
+    "test_share_clients", "test_chaos_share", "test_release_level_10",
     "test_balancing", "test_runbooks", "test_security_clients", "test_large_groups", "test_release_data", "test_cluster_operations", "test_deployment",
     "test_coordinators", "test_group_protocols", "test_group_libraries", "test_group_java", "test_hostile", "test_crash",
     "test_consumer_groups", "test_conformance", "test_real_input", "test_chaos_records", "test_file_systems", "test_soak",

@@ -60,3 +60,14 @@ class ReleaseCluster(Launcher):
 def current_programs() -> Path:
     """The directory of the programs under test. scripts/test sets the variable."""
     return Path(os.environ.get("MILLRACE_BIN", ROOT / "target/debug"))
+
+
+def recorded(release: str, *kinds: str) -> set[str]:
+    """The lines of a release's list of names that start with one of these words."""
+    return {name for name in (RECORDINGS / f"{release}.txt").read_text().splitlines() if name.split()[0] in kinds}
+
+
+def unpack(archive: str, directory: Path) -> Any:
+    """Returns the archive's description of its contents."""
+    subprocess.run(["tar", "-xzf", RECORDINGS / f"{archive}.tar.gz", "-C", directory], check=True)
+    return json.loads((directory / "expected.json").read_text())

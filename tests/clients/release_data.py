@@ -114,6 +114,8 @@ def record(cluster: ReleaseCluster, archive: Path) -> None:
         settings = {key.replace("_", "."): value for key, value in configs.items()}
         return admin.create_topics([NewTopic(name, partitions, config={"retention.ms": "-1", "segment.bytes": "1048576", **settings})])
 
+    # Replicas must stay where they were recorded. Releases before d2308648 lack this command.
+    cluster.run("controller", "balancer", "mode", "off")
     set_default(cluster, "num.partitions", "3")
     set_default(cluster, "log.retention.bytes", "123456789012")
     finish(alter(admin, "broker", "2", (SET, "log.roll.jitter.ms", "5")))
@@ -128,7 +130,9 @@ def record(cluster: ReleaseCluster, archive: Path) -> None:
     # A release may log a request that it rejects.
     wait((create("default_count", 1) | create("too-small", 1, segment_bytes="5") | create("empty", 9)).values())
     wait(alter(admin, "topic", "empty", (SET, "flush.ms", "7"), (SET, "segment.ms", "0")).values())
-    wait(admin.create_topics([NewTopic("replicated", 1, 2, config={"retention.ms": "-1", "segment.bytes": "1048576"})]).values())
+    # From level 10 on, an unclean election after one of the kills would be stored as a loss.
+    configs = {"retention.ms": "-1", "segment.bytes": "1048576", "unclean.leader.election.enable": "false"}
+    wait(admin.create_topics([NewTopic("replicated", 1, 2, config=configs)]).values())
     produce(bootstrap, "segments", 2, 80, 16_000)
     commit(bootstrap, GROUPS[0], TopicPartition("segments", 0, 7, "note"), TopicPartition("deleted", 0, 0))
     finish(admin.delete_topics(["deleted"]))

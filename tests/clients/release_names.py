@@ -1,5 +1,6 @@
 """Collects the public names of a set of programs by running them. Each name is one line, such as `flag millrace-bench sink --runtime`."""
 
+import hashlib
 import json
 import re
 import subprocess
@@ -25,6 +26,23 @@ TOPIC = "names"
 def output_of(*command: object) -> str:
     done = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=SECONDS_MAX)
     return done.stdout + done.stderr
+
+
+def version(programs: Path, program: str = "millrace") -> str:
+    return output_of(programs / program, "--version").split()[1]
+
+
+def newest_level(source: Path) -> int:
+    (level,) = re.findall(r"const NEWEST: Level = Level\((\d+)\)", (source / "controlplane/api/src/level.rs").read_text())
+    return int(level)
+
+
+def formats(source: Path) -> Iterator[str]:
+    """The golden file of each stored or sent format, with its hash."""
+    golden = source / "tests/golden"
+    for file in golden.rglob("*"):
+        if file.is_file() and file.parent.name != "releases":
+            yield f"format {file.relative_to(golden)} {hashlib.sha256(file.read_bytes()).hexdigest()[:16]}"
 
 
 def command_line(programs: Path, *command: str) -> Iterator[str]:

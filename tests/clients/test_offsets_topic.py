@@ -10,8 +10,8 @@ import pytest
 
 import java_clients
 from cluster import ROOT, running_cluster, wait_until
-from release_cluster import ReleaseCluster, current_programs
-from test_release_data import unpack, wait_healthy
+from release_cluster import ReleaseCluster, current_programs, unpack
+from test_release_data import wait_healthy
 
 sys.path += [str(ROOT / "tests"), str(ROOT / "tests" / "conformance")]
 

@@ -1,7 +1,6 @@
 """Data that a release wrote opens, also when the migration is interrupted. `release_data.record` describes the archives."""
 
 import itertools
-import json
 import shutil
 import signal
 import socket
@@ -11,7 +10,7 @@ import pytest
 
 from cluster import wait_until
 from launcher import as_peers
-from release_cluster import BROKERS, CONTROLLERS, RECORDINGS, RELEASES, ReleaseCluster, current_programs
+from release_cluster import BROKERS, CONTROLLERS, RELEASES, ReleaseCluster, current_programs, unpack
 from release_data import RESERVED, contents, produce
 from wire import NONE, Connection, batch
 
@@ -20,11 +19,6 @@ MIGRATED = "475ee4b"
 INVALID_TOPIC, INVALID_REQUEST = 17, 42
 # System calls, in the syntax of strace.
 STEPS = ["/^mkdir", "/^rename", "fsync", "fdatasync"]
-
-
-def unpack(release, directory):
-    subprocess.run(["tar", "-xzf", RECORDINGS / f"{release}.tar.gz", "-C", directory], check=True)
-    return json.loads((directory / "expected.json").read_text())
 
 
 def wait_healthy(cluster):

@@ -7,8 +7,8 @@ import signal
 
 from cluster import wait_until
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
-from release_cluster import SECONDS_MAX, ReleaseCluster, current_programs
-from test_release_data import unpack, wait_healthy
+from release_cluster import SECONDS_MAX, ReleaseCluster, current_programs, unpack
+from test_release_data import wait_healthy
 
 
 def read_logs(cluster, expected, isolation):
@@ -26,18 +26,23 @@ def read_logs(cluster, expected, isolation):
             logs[topic][number].append([message.offset(), *(it and it.decode("latin-1") for it in (message.key(), message.value()))])
             continue
         assert message.error().code() == KafkaError._PARTITION_EOF
-        if message.offset() > expected["logs"][topic][number][-1][0]:
+        rows = expected["logs"][topic][number]
+        if not rows or message.offset() > rows[-1][0]:
             unread.discard((topic, number))
     consumer.close()
     return logs
 
 
-def check(cluster, expected):
+def check_logs(cluster, expected):
     for isolation in ("read_uncommitted", "read_committed"):
         found = read_logs(cluster, expected, isolation)
         for topic, partitions in expected["logs"].items():
             visible = [[record for *record, committed in rows if committed or isolation == "read_uncommitted"] for rows in partitions]
             assert found[topic] == visible, (topic, isolation)
+
+
+def check(cluster, expected):
+    check_logs(cluster, expected)
     for group, offset in expected["offsets"].items():
         consumer = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": group})
         assert consumer.committed([TopicPartition("ledger", 0)], SECONDS_MAX)[0].offset == offset, group

@@ -6,12 +6,8 @@ import pytest
 
 import release_names
 from cluster import SCRIPTS, wait_until
-from release_cluster import RECORDINGS, RELEASES, ReleaseCluster, current_programs
+from release_cluster import RELEASES, ReleaseCluster, current_programs, recorded
 from release_data import meta_leader
-
-
-def recorded(release, *kinds):
-    return {name for name in (RECORDINGS / f"{release}.txt").read_text().splitlines() if name.split()[0] in kinds}
 
 
 @pytest.fixture(scope="module")

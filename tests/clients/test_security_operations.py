@@ -6,10 +6,10 @@ import pytest
 
 from cluster import wait_until
 from millrace_command import error, output, result, run
-from release_cluster import ReleaseCluster, current_programs
+from release_cluster import ReleaseCluster, current_programs, unpack
 from secure import SecureCluster
 from secure_keys import write_private
-from test_release_data import unpack, wait_healthy
+from test_release_data import wait_healthy
 
 
 @pytest.fixture(scope="module")

@@ -13,8 +13,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from cluster import ROOT, running_cluster, wait_until
 from metrics_reference import samples
-from release_cluster import ReleaseCluster, current_programs
-from test_release_data import unpack, wait_healthy
+from release_cluster import ReleaseCluster, current_programs, unpack
+from test_release_data import wait_healthy
 
 sys.path.append(str(ROOT / "tests/conformance"))
 

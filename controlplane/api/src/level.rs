@@ -3,6 +3,8 @@
 //! A level stands for the commands that may be in the logs, the form of everything that is stored or sent, and the rules by which
 //! commands are applied. A program supports a range of them. The cluster is at one, which all of its controllers and brokers
 //! support; it is raised by a command and never lowered, so that until then every program can be replaced by the one before.
+//!
+//! Levels 1 to 10 are released and frozen. A new format, command or rule needs level 11.
 
 use rkyv::{Archive, Deserialize, Serialize};
 use std::fmt;
