@@ -99,6 +99,7 @@ pub struct Metrics {
     pub tiering: TieringMetrics,
     pub mirror: MirrorMetrics,
     pub share: ShareMetrics,
+    pub(crate) oversized_dead_letters: IntCounter,
     pub writes: WriteFamilies,
     pub resources: resources::ResourceMetrics,
     pub sends: SendFamilies,
@@ -114,6 +115,7 @@ pub struct Metrics {
     pub shard_busy: GaugeVec,
     pub ring_enters: IntCounterVec,
     pub shard_allocations: IntCounterVec,
+    pub(crate) shard_allocated_bytes: IntCounterVec,
     pub spare_segments: IntGaugeVec,
     pub segments_recycled: IntCounterVec,
     pub tail_bytes: IntGaugeVec,
@@ -257,6 +259,7 @@ impl Metrics {
                 &registry,
             )?,
             unauthenticated_closes,
+            oversized_dead_letters: counters("millrace_share_oversized_dead_letters_total", "Dead letters written without their key and value, which did not fit the topic.", &[])?.with_label_values::<&str>(&[]),
             unsupported_requests: counters(
                 "millrace_unsupported_requests_total",
                 "Connections closed because the client sent an API or a version that is not served.",
@@ -301,6 +304,11 @@ impl Metrics {
             acked_unflushed_bytes: gauges(
                 "millrace_acked_unflushed_bytes",
                 "Estimated bytes acknowledged under acks=1 or write.caching and not yet flushed. A power failure would remove them from this broker.",
+                &["shard"],
+            )?,
+            shard_allocated_bytes: counters(
+                "millrace_shard_allocated_bytes_total",
+                "Total size of the heap allocations by the shard's thread.",
                 &["shard"],
             )?,
             shard_allocations: counters(

@@ -5,10 +5,11 @@
 use crate::connection::frame_memory::{FrameMemory, Lent, SharedRecords};
 use crate::io::{Io, Slice};
 use crate::limits::INSPECTED_BYTES_AT_ONCE;
-use crate::log::compress::Compressor;
 use crate::log::decompress::Decompressor;
 use crate::log::with_payload;
+use crate::partition::inspection::contiguous;
 use crate::task::pace;
+use compression::Encoder;
 use config_tables::topic_config::CompressionType;
 use std::io;
 use std::rc::Rc;
@@ -68,10 +69,7 @@ impl Recompression {
     }
 
     async fn batch(&self) -> Result<Vec<u8>, ErrorCode> {
-        let mut records = Vec::with_capacity(self.records.bytes());
-        for slice in self.records.slices() {
-            records.extend_from_slice(slice);
-        }
+        let records = contiguous(self.records.slices());
         let codec = self.header.attributes.compression();
         let codec = codec.map_err(|_| ErrorCode::InvalidRecord)?;
         let payload = self.payload(codec, &records).await;
@@ -86,7 +84,7 @@ impl Recompression {
         let payload_max = self.bytes_max.saturating_sub(BATCH_HEADER_BYTES);
         let mut decompressor = Decompressor::default();
         let mut decompression = decompressor.begin(codec, records)?;
-        let mut compressor = Compressor::new(self.codec)?;
+        let mut compressor = Encoder::new(self.codec)?;
         let mut turn_ends = INSPECTED_BYTES_AT_ONCE;
         while let Some(bytes) = decompression.step()? {
             compressor.write(bytes)?;
