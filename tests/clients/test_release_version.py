@@ -29,7 +29,8 @@ def test_the_programs_the_chart_and_the_upgrade_page_have_the_same_version():
         assert release_names.version(current_programs(), program) == VERSION
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     assert chart["version"] == chart["appVersion"] == VERSION
-    assert f"The current version is {VERSION}" in (ROOT / "docs/upgrades.md").read_text()
+    page = (ROOT / "docs/upgrades.md").read_text()
+    assert f"The current version is {VERSION}, and its newest feature level is {release_names.newest_level(ROOT)}." in page
 
 
 def test_the_formats_of_released_levels_are_frozen():
