@@ -34,10 +34,17 @@ def connect(cluster, number=1):
 
 def stored(cluster, topic, leader=1):
     """The batches of partition 0, or None while that broker does not serve it."""
-    topics = [{"topic": topic, "partitions": [{"partition": 0, "fetch_offset": 0, "partition_max_bytes": 50 * MIB}]}]
+    batches = []
+    wanted = {"partition": 0, "fetch_offset": 0, "partition_max_bytes": MIB}
     with connect(cluster, leader) as broker:
-        partition = broker.do("Fetch", topics=topics)["responses"][0]["partitions"][0]
-    return None if partition["error_code"] else records.read_batches(partition["records"] or b"")
+        while True:
+            partition = broker.do("Fetch", topics=[{"topic": topic, "partitions": [wanted]}])["responses"][0]["partitions"][0]
+            if partition["error_code"]:
+                return None
+            if not partition["records"]:
+                return batches
+            batches += records.read_batches(partition["records"])
+            wanted["fetch_offset"] = batches[-1]["base_offset"] + batches[-1]["count"]
 
 
 def values(batches):

@@ -62,12 +62,13 @@ def test_beyond_the_limit_a_batch_names_no_record_instead_of_some(broker):
 
 
 def test_librdkafka_blames_only_the_records_without_keys(cluster, broker):
+    """It needs two. With a single bad record it gives all the same code, also with Kafka."""
     topic = broker.topic(cleanup_policy="compact")
     producer = Producer({"bootstrap.servers": cluster.bootstrap, "linger.ms": 60_000, "batch.num.messages": 3})
     producer.produce(topic, b"v", b"k")
     assert producer.flush(60) == 0
     errors = []
-    for key in [b"k", None, b"k"]:
+    for key in [None, b"k", None]:
         producer.produce(topic, b"v", key, on_delivery=lambda error, _: errors.append(error.code()))
     assert producer.flush(60) == 0
-    assert [error == INVALID_RECORD for error in errors] == [False, True, False]
+    assert [error == INVALID_RECORD for error in errors] == [True, False, True]
