@@ -16,6 +16,8 @@ mod compaction;
 mod idle_partition;
 #[path = "cluster_simulated/incoming_replicas.rs"]
 mod incoming_replicas;
+#[path = "cluster_simulated/late_retries.rs"]
+mod late_retries;
 #[path = "cluster_simulated/log_start.rs"]
 mod log_start;
 #[path = "cluster_simulated/paused_leader.rs"]

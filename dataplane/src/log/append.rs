@@ -147,7 +147,7 @@ impl<I: Io> Log<I> {
         self.0.checkpointer.note_appended(bytes);
         let log_append_time_ms = log_append_time.unwrap_or(-1);
         if header.producer_id >= 0 || header.records_count == 0 {
-            self.note_producer(batch, base_offset, log_append_time_ms, active_ms);
+            self.note_producer(batch, base_offset, epoch, log_append_time_ms, active_ms);
         }
         Ok(Appended {
             base_offset,
@@ -163,10 +163,12 @@ impl<I: Io> Log<I> {
         &self,
         batch: &Batch<'_>,
         offset: Offset,
+        epoch: LeaderEpoch,
         log_append_time_ms: i64,
         active_ms: i64,
     ) {
         let mut producers = self.0.producers.borrow_mut();
+        producers.failover.note_leader_epoch(epoch, offset);
         let mut noted = Noted {
             offset,
             marker: None,

@@ -257,6 +257,7 @@ fn decode_producers(decoder: &mut Decoder<'_>, version: u16) -> Result<Producers
         let batches: VecDeque<ProducerBatch> = (0..batches)
             .map(|_| {
                 Ok(ProducerBatch {
+                    fingerprint: Default::default(),
                     first_sequence: decoder.i32()?,
                     last_sequence: decoder.i32()?,
                     base_offset: Offset(decoder.i64()?),
@@ -292,6 +293,7 @@ mod tests {
         let mut producers = Producers::default();
         for number in 0..8 {
             let batch = Sequenced {
+                fingerprint: Default::default(),
                 producer_id: 5 + i64::from(number % 2),
                 epoch: 1,
                 first_sequence: number,

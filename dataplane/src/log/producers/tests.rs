@@ -8,6 +8,7 @@ const ID: i64 = 7;
 
 fn batch(epoch: i16, first_sequence: i32, records: i32) -> Sequenced {
     Sequenced {
+        fingerprint: Default::default(),
         producer_id: ID,
         epoch,
         first_sequence,
