@@ -104,7 +104,12 @@ impl Frame {
             }
         };
         let count = match count {
-            Some(0) => return Err(invalid("empty LZ4 block")),
+            // Kafka and earlier releases accept an empty last block, also in place of the end mark.
+            Some(0) if input.is_empty() => {
+                self.has_ended = true;
+                0
+            }
+            Some(0) if !input.starts_with(&[0; 4]) => return Err(invalid("empty LZ4 block")),
             Some(count) => count,
             None if bytes_max == self.declared_block_bytes => return Err(oversized_block()),
             None => return Err(io::ErrorKind::ResourceBusy.into()),

@@ -122,3 +122,18 @@ fn a_damaged_lz4_frame_is_accepted_only_if_the_library_reads_the_same() {
         }
     }
 }
+
+#[test]
+fn only_the_last_lz4_block_may_be_empty() {
+    let payload = compress(Lz4, b"content").unwrap();
+    let (blocks, end_mark) = payload.split_at(payload.len() - 4);
+    for empty in [&[0, 0, 0, 0x80][..], &[1, 0, 0, 0, 0]] {
+        for end in [end_mark, &[]] {
+            assert_eq!(
+                decode(Lz4, &[blocks, empty, end].concat()).unwrap(),
+                b"content"
+            );
+            assert!(decode(Lz4, &[blocks, empty, empty, end].concat()).is_err());
+        }
+    }
+}
