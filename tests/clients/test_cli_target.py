@@ -126,6 +126,7 @@ def test_a_mixed_profile_permits_only_reads(shell):
         (f"MILLRACE_BOOTSTRAP={LOCAL} {UNCORDON}", "profile remote is ignored because MILLRACE_BOOTSTRAP is set"),
         (f"MILLRACE_CONTROLLERS=127.0.0.1:1 {TRIM}", "may belong to another cluster"),
         (f"{TRIM} --command-config bare.properties", "names no broker"),
+        (f"MILLRACE_CLIENT_PROFILE=remote MILLRACE_CONTROLLERS=127.0.0.1:12092 {TRIM}", "have another cluster secret"),
         (f"{TRIM} --profile bare", "names no broker"),
         (f"{TRIM} --profile partial --command-config login.properties", "the login is not sent"),
     ],

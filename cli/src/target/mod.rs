@@ -179,6 +179,7 @@ pub(crate) fn check_controllers(
         );
         // The command retries its own controllers, and reports their errors.
         survey.gaps.clear();
+        survey.foreign = None;
         survey.ask_all(&others, access.wait());
     }
     if access != Access::Read {
@@ -246,6 +247,12 @@ fn conclude(survey: &Survey, cluster: &Identity, access: Access) -> Result<()> {
         return Ok(());
     }
     survey.cluster_id()?;
+    if let Some(origin) = &survey.foreign {
+        bail!(
+            "the target mixes two clusters: the controllers of {origin} have another cluster \
+             secret; give the addresses and the secret of one cluster, or choose a --profile"
+        );
+    }
     for gap in &survey.gaps {
         output::note(&format!("warning: {gap}"));
     }

@@ -3,6 +3,7 @@
 use super::endpoints::Endpoint;
 use super::servers::Servers;
 use anyhow::{Result, anyhow, bail};
+use control_api::handshake::HandshakeError;
 use std::fmt::{self, Display};
 use std::time::Duration;
 
@@ -29,6 +30,8 @@ pub(super) struct Survey {
     found: Vec<Identity>,
     /// One message for each list of servers whose cluster id is unknown.
     pub(super) gaps: Vec<String>,
+    /// The origin of controllers that have another secret, and so belong to another cluster.
+    pub(super) foreign: Option<String>,
 }
 
 impl Survey {
@@ -46,9 +49,14 @@ impl Survey {
                 address: it.address,
                 origin: origin.to_owned(),
             })),
-            Err(error) => self.gaps.push(format!(
-                "cannot check the cluster id of {origin}: {error:#}"
-            )),
+            Err(error) => {
+                if matches!(error.downcast_ref(), Some(HandshakeError::Secret)) {
+                    self.foreign = Some(origin.to_owned());
+                }
+                self.gaps.push(format!(
+                    "cannot check the cluster id of {origin}: {error:#}"
+                ));
+            }
         }
     }
 
