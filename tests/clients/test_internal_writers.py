@@ -117,9 +117,11 @@ def test_the_offsets_topic_follows_its_codec_and_size_limit():
         offsets.enable()
         wait_until(lambda: stored(cluster, OFFSETS_TOPIC) == [], "the topic")
         alter_topic(cluster.bootstrap, OFFSETS_TOPIC, max_message_bytes=500, compression_type="zstd")
+        offsets.commit("a-long-one", "input", 0, 1, "metadata" * 100)
         for number in range(30):
             offsets.commit(f"group-{number}", "input", 0, number)
         wait_until(lambda: len(values(stored(cluster, OFFSETS_TOPIC))) == 30, "the offsets")
+        assert cluster.metric("millrace_offsets_topic_failures_total") >= 1
 
         # A new writer reads the compressed batches, and so repeats none of them.
         cluster.restart("broker")

@@ -21,6 +21,8 @@ pub(crate) struct RecordInfo {
     pub(crate) timestamp: i64,
     pub(crate) has_key: bool,
     pub(crate) is_tombstone: bool,
+    /// Of its key and its value.
+    pub(crate) payload_bytes: u64,
 }
 
 pub(crate) struct RecordStream<'a> {
@@ -111,6 +113,7 @@ impl<'a> RecordStream<'a> {
             },
             has_key: key_length >= 0,
             is_tombstone: value_length < 0,
+            payload_bytes: key_length.max(0) as u64 + value_length.max(0) as u64,
         }))
     }
 

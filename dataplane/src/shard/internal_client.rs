@@ -20,6 +20,8 @@ use std::collections::BTreeMap;
 use wire::{BATCH_HEADER_BYTES, ErrorCode, Records};
 
 const APPEND_MS_MAX: u64 = 10_000;
+/// A large batch gets the time that it takes at 0.8 Mbit/s, because a retry would duplicate it.
+const APPEND_BYTES_PER_MS_MIN: u64 = 100;
 const LIST_MS_MAX: u64 = 5_000;
 /// A caller waits this much longer than the leader, so that the more precise error arrives first.
 const HOP_MS_MAX: u64 = 2_000;
@@ -44,8 +46,10 @@ pub(crate) async fn append<I: Io>(
     if leader == shard.broker {
         return append_here(shard, key_of(partition), Author::Client, batch).await;
     }
+    // The batch travels to the leader, and from there to its followers.
+    let wait_ms = APPEND_MS_MAX + 2 * transfer_ms(batch.len());
     let request = BrokerRequest::Append { partition, batch };
-    match call(shard, leader, &request, APPEND_MS_MAX).await? {
+    match call(shard, leader, &request, wait_ms).await? {
         BrokerResponse::Appended => Ok(()),
         _ => Err(ErrorCode::BrokerNotAvailable),
     }
@@ -62,7 +66,10 @@ pub(crate) async fn append_here<I: Io>(
     let mut buffer = Buffer::allocate(bytes.len()).ok_or(ErrorCode::RequestTimedOut)?;
     buffer.extend_from_slice(&bytes);
     drop(bytes);
-    let deadline = shard.io.now().after_ms(APPEND_MS_MAX);
+    let deadline = shard
+        .io
+        .now()
+        .after_ms(APPEND_MS_MAX + transfer_ms(buffer.len()));
     let admitting = select::until(&shard.io, deadline, admit(shard, key, author, buffer));
     let request = ForeignRequest {
         batches: vec![admitting.await.ok_or(ErrorCode::RequestTimedOut)??],
@@ -251,6 +258,10 @@ async fn call<I: Io>(
             Err(ErrorCode::BrokerNotAvailable)
         }
     }
+}
+
+fn transfer_ms(bytes: usize) -> u64 {
+    bytes as u64 / APPEND_BYTES_PER_MS_MIN
 }
 
 fn known(code: i16) -> ErrorCode {

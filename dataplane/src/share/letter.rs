@@ -181,7 +181,11 @@ impl<'a> LetterBatch<'a> {
             if record_bytes > SMALL_BYTES_MAX && !self.builder.records().is_empty() {
                 return Ok(false);
             }
-            if record_bytes > BATCH_BYTES_MAX {
+            if record_bytes > BATCH_BYTES_MAX || found.payload_bytes > self.limits.bytes_max as u64
+            {
+                if !self.add_below(pending, found.offset.0 + 1) {
+                    return Ok(false);
+                }
                 self.oversized += 1;
                 continue;
             }

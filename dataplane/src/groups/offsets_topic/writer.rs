@@ -11,6 +11,7 @@ use crate::partition::batch_admission::{Author, batch_fill_bytes};
 use crate::partition::read::{self, PartitionRead, ReadLimit};
 use crate::partition::routes::{PartitionKey, Readable};
 use crate::shard::{Shard, internal_client};
+use crate::task::log_limit::LogLimit;
 use crate::task::pace::Pace;
 use compression::Decoder;
 use config_tables::topic_config::BATCH_BYTES_MAX;
@@ -48,6 +49,7 @@ pub(super) struct Writer<'a, I: Io> {
     /// Whether the metadata is known to have every topic of the offsets at hand.
     is_metadata_current: bool,
     pace: Pace,
+    size_warnings: LogLimit,
 }
 
 impl<'a, I: Io> Writer<'a, I> {
@@ -66,6 +68,7 @@ impl<'a, I: Io> Writer<'a, I> {
             batch: None,
             is_metadata_current: false,
             pace: Pace::default(),
+            size_warnings: LogLimit::default(),
         };
         let mut offset = partition.earliest_offset().0;
         while offset < end.0 {
@@ -250,13 +253,40 @@ impl<'a, I: Io> Writer<'a, I> {
         let used_bytes =
             BATCH_HEADER_BYTES + self.batch.as_ref().map_or(0, |it| it.records().len());
         let record_bytes = RECORD_OVERHEAD_BYTES + key.len() + value.map_or(0, <[u8]>::len);
+        // One group's long metadata must not stop the copy for all others.
+        if BATCH_HEADER_BYTES + record_bytes > fill_bytes {
+            self.flush().await?;
+            self.add(&key, value);
+            return match self.flush().await {
+                Err(WriteError::Log(ErrorCode::MessageTooLarge)) => {
+                    self.report_oversized(record_bytes);
+                    Ok(())
+                }
+                result => result,
+            };
+        }
         if used_bytes + record_bytes > fill_bytes {
             self.flush().await?;
         }
+        self.add(&key, value);
+        Ok(())
+    }
+
+    fn report_oversized(&self, bytes: usize) {
+        (self.shard.metrics.families.share.offsets_topic_failures).inc();
+        if let Some(suppressed) = self.size_warnings.allow(self.shard.io.now()) {
+            tracing::warn!(
+                bytes,
+                suppressed,
+                "skipped an offset that exceeds the offsets topic's max.message.bytes"
+            );
+        }
+    }
+
+    fn add(&mut self, key: &[u8], value: Option<&[u8]>) {
         let now_ms = self.shard.io.wall_clock_ms();
         let batch = self.batch.get_or_insert_with(|| BatchBuilder::new(now_ms));
-        batch.record(now_ms, Some(&key), value, &[]);
-        Ok(())
+        batch.record(now_ms, Some(key), value, &[]);
     }
 
     async fn flush(&mut self) -> Result<(), WriteError> {
