@@ -131,7 +131,7 @@ pub(crate) mod tests {
             Compression::None => records.to_vec(),
             Compression::Gzip => {
                 let mut encoder =
-                    flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+                    flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
                 encoder.write_all(records).unwrap();
                 encoder.finish().unwrap()
             }

@@ -24,7 +24,7 @@ use self::eviction::{Activity, Class, Counts, EvictionOrder};
 use self::failover::FailoverBatches;
 use self::id_map::IdMap;
 pub(crate) use self::sequences::{Producer, ProducerBatch, Repeated, Sequenced};
-use self::sequences::{ROW_MAX, SEQUENCES};
+use self::sequences::{ROW_MAX, SEQUENCES, next_sequence};
 use crate::io::prefetch;
 use crate::log::format::filler::is_filler;
 use crate::log::limits::{PRODUCER_BATCHES, PRODUCERS_MAX};
@@ -528,10 +528,6 @@ impl Producers {
             is_in_transaction: self.transactions.open().contains_key(&id),
         }
     }
-}
-
-fn next_sequence(last: i32) -> i32 {
-    if last == i32::MAX { 0 } else { last + 1 }
 }
 
 fn expect_sequence(expected: i32, found: i32) -> Result<Option<Repeated>, AppendError> {

@@ -11,9 +11,8 @@
 use std::collections::VecDeque;
 
 use control_api::ids::LeaderEpoch;
-use wire::BatchHeader;
 
-use super::{ProducerBatch, Sequenced};
+use super::sequences::{Fingerprint, ProducerBatch, Sequenced};
 use crate::log::limits::PRODUCER_BATCHES;
 use crate::log::types::Offset;
 
@@ -21,24 +20,6 @@ use crate::log::types::Offset;
 const BATCHES_MAX: usize = 256 * PRODUCER_BATCHES;
 /// librdkafka's `message.timeout.ms`, and ten times Java's `request.timeout.ms`.
 const RETENTION_MS: i64 = 300_000;
-
-/// Header fields that a retry repeats and that an append does not change, as it may the CRC.
-/// The default matches no batch.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Fingerprint {
-    /// The low bits.
-    base_timestamp: u32,
-    batch_length: i32,
-}
-
-impl Fingerprint {
-    pub(super) fn of(header: &BatchHeader) -> Self {
-        Fingerprint {
-            base_timestamp: header.base_timestamp as u32,
-            batch_length: header.batch_length,
-        }
-    }
-}
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FailoverBatches {

@@ -2,8 +2,6 @@
 
 use std::collections::VecDeque;
 
-use super::failover::Fingerprint;
-use super::next_sequence;
 use crate::log::types::Offset;
 
 /// One batch as its producer numbers it.
@@ -160,4 +158,26 @@ impl Producer {
             (before_oldest - i64::from(is_empty)).max(before_last) < i64::from(self.in_row);
         (is_older && is_in_row).then_some(*oldest)
     }
+}
+
+/// Header fields that a retry repeats and that an append does not change, as it may the CRC.
+/// The default matches no batch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Fingerprint {
+    /// The low bits.
+    base_timestamp: u32,
+    batch_length: i32,
+}
+
+impl Fingerprint {
+    fn of(header: &wire::BatchHeader) -> Self {
+        Fingerprint {
+            base_timestamp: header.base_timestamp as u32,
+            batch_length: header.batch_length,
+        }
+    }
+}
+
+pub(super) fn next_sequence(last: i32) -> i32 {
+    if last == i32::MAX { 0 } else { last + 1 }
 }
