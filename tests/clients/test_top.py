@@ -5,6 +5,7 @@ import re
 import shlex
 import signal
 import subprocess
+import threading
 from pathlib import Path
 
 import pytest
@@ -105,3 +106,17 @@ def test_top_notices_a_silent_broker_and_ends_with_its_terminal(terminal, tmp_pa
                 return True
 
         wait_until(has_ended, "top to end")
+
+
+def test_top_reads_keys_that_arrive_with_a_resize(terminal, tmp_path):
+    with running_cluster(controllers=1, brokers=1) as cluster:
+        command = shlex.join(map(str, [program(), "top", "--profile", cluster.data / "profile.toml"]))
+        terminal.tmux("new-window", f"echo $$ > {tmp_path}/pid; exec {command}")
+        terminal.wait_for("1 Brokers")
+        pid = int((tmp_path / "pid").read_text())
+        for key, title in [("3", "3 Topics"), ("4", "4 Groups")] * 10:
+            pressing = threading.Thread(target=terminal.press, args=[key])
+            pressing.start()
+            while pressing.is_alive():
+                os.kill(pid, signal.SIGWINCH)
+            terminal.wait_for(f"\n┌ {title}[^┌]*$")

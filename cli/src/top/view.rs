@@ -3,11 +3,11 @@
 use super::sample::Sample;
 use anyhow::Result;
 use control_api::balancing::{BalancerStatus, MoveStatus};
+use crossterm::event::KeyCode;
 use kafka_client::clock::now;
 use kafka_client::metadata::Reassignment;
 use process_support::printable::Printable;
 use ratatui::Frame;
-use ratatui::crossterm::event::KeyCode;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::Stylize;
 use ratatui::text::Line;
