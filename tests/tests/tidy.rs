@@ -58,7 +58,7 @@ const IMPORT_RULES: [ImportRule; 7] = [
         krate: "ring",
         among: &["dataplane/src", "dataplane/wire", "controlplane", "bench"],
         allowed: &[
-            "dataplane/src/io/",
+            "dataplane/base/src/io/",
             "dataplane/src/broker/check.rs",
             "dataplane/src/broker/config.rs",
             "dataplane/src/broker/kept_tails.rs",
@@ -81,7 +81,7 @@ const IMPORT_RULES: [ImportRule; 7] = [
             "dataplane/src/control/",
             "dataplane/src/broker/http.rs",
             "dataplane/src/broker/mod.rs",
-            "dataplane/src/io/objects/client.rs",
+            "dataplane/base/src/io/objects/client.rs",
             // It speaks to the control link's handshake, over a stream of its own making.
             "tests/fuzz/fuzz_targets/control_handshake.rs",
         ],

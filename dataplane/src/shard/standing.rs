@@ -30,7 +30,8 @@ pub(crate) fn publish<I: Io>(shard: &Shard<I>) {
             && let Some(record) = route.record.partitions.get(key.partition as usize)
         {
             let wanted = shard.partitions.min_isr.size(*key, record, &route.config);
-            counts.add_led(
+            count_led(
+                &mut counts,
                 wanted,
                 record,
                 partition.adding_replicas().adding_replica_count(),
@@ -45,14 +46,12 @@ pub(crate) fn publish<I: Io>(shard: &Shard<I>) {
     shard.metrics.replicas.set(families, counts);
 }
 
-impl ReplicaCounts {
-    fn add_led(&mut self, wanted: usize, record: &PartitionRecord, adding: usize) {
-        let in_sync = record.in_sync.len();
-        self.led += 1;
-        self.under_replicated += i64::from(in_sync + adding < record.replicas.len());
-        self.under_min_in_sync += i64::from(in_sync < wanted);
-        self.at_min_in_sync += i64::from(in_sync == wanted);
-    }
+fn count_led(counts: &mut ReplicaCounts, wanted: usize, record: &PartitionRecord, adding: usize) {
+    let in_sync = record.in_sync.len();
+    counts.led += 1;
+    counts.under_replicated += i64::from(in_sync + adding < record.replicas.len());
+    counts.under_min_in_sync += i64::from(in_sync < wanted);
+    counts.at_min_in_sync += i64::from(in_sync == wanted);
 }
 
 /// Logs and counts the ISR changes of partitions that this shard leads now, also across a change of leader.

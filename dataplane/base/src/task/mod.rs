@@ -1,0 +1,14 @@
+//! What the tasks of a shard wait with.
+
+pub mod abandon;
+pub mod bounded;
+pub mod boxed;
+pub mod calls;
+pub mod event;
+pub mod lasting;
+pub mod line;
+pub mod log_limit;
+pub mod owner;
+pub mod pace;
+pub mod select;
+pub mod turns;

@@ -1,0 +1,241 @@
+//! Appends: gives a batch its offsets and leader epoch, checks its producer's sequence, and hands it to the writer.
+
+use control_api::ids::LeaderEpoch;
+use wire::{BATCH_HEADER_BYTES, Batch, TimestampType};
+
+use crate::io::Io;
+use crate::log::format::stamp::{Stamp, stamped_header};
+use crate::log::handle::Log;
+use crate::log::limits::{BATCH_BYTES_MAX, SEGMENT_BYTES_MAX};
+use crate::log::producers::{Noted, Repeated, Sequenced};
+use crate::log::transactions::state::marker_of;
+use crate::log::types::{Acknowledgement, AppendError, Appended, Offset};
+
+/// A producer of copied batches stays for at least this fraction of its expiration time, because its timestamps may be back-dated.
+const GRACE_DIVISOR: i64 = 100;
+
+impl<I: Io> Log<I> {
+    /// As the leader in `epoch`: takes a batch that was validated, gives it the next offsets and copies it once. Nothing changes on an
+    /// error; after [`AppendError::Busy`], await [`Log::room`] and try again.
+    pub fn append_as_leader(
+        &self,
+        batch: &Batch<'_>,
+        epoch: LeaderEpoch,
+    ) -> Result<Appended, AppendError> {
+        self.append_produced(batch, epoch, Acknowledgement::FromMemory)
+    }
+
+    /// As [`Log::append_as_leader`].
+    #[inline]
+    pub fn append_produced(
+        &self,
+        batch: &Batch<'_>,
+        epoch: LeaderEpoch,
+        acknowledgement: Acknowledgement,
+    ) -> Result<Appended, AppendError> {
+        let state = &*self.0.state;
+        state.may_append()?;
+        if let Some(known) = self.appended_before(batch)? {
+            return Ok(known);
+        }
+        self.0.producers.borrow().check_transaction(&batch.header)?;
+        let now_ms = state.io.wall_clock_ms();
+        let stamp = Stamp {
+            base_offset: state.progress.log_end(),
+            epoch,
+            log_append_time: state.config.get().log_append_time.then_some(now_ms),
+        };
+        self.append_stamped(batch, stamp, acknowledgement, now_ms, now_ms)
+    }
+
+    /// As a follower: takes a batch of the leader's log as it is, with its offsets and epoch, and copies it once. It begins at the log's
+    /// end.
+    pub fn append_as_follower(&self, batch: &Batch<'_>) -> Result<Appended, AppendError> {
+        self.append_replicated(batch, Acknowledgement::AfterFlush)
+    }
+
+    /// As [`Self::append_as_follower`].
+    pub fn append_replicated(
+        &self,
+        batch: &Batch<'_>,
+        acknowledgement: Acknowledgement,
+    ) -> Result<Appended, AppendError> {
+        let state = &*self.0.state;
+        state.may_append()?;
+        let header = &batch.header;
+        let stamp = Stamp {
+            base_offset: Offset(header.base_offset),
+            epoch: LeaderEpoch(header.partition_leader_epoch),
+            log_append_time: (header.attributes.timestamp_type() == TimestampType::LogAppendTime)
+                .then_some(header.max_timestamp),
+        };
+        let newest = state.epochs.borrow().latest();
+        let due = state.progress.log_end();
+        if stamp.base_offset != due || newest.is_some_and(|newest| stamp.epoch < newest) {
+            return Err(AppendError::OutOfOrder);
+        }
+        let now_ms = state.io.wall_clock_ms();
+        let active_ms = self.active_ms(header, now_ms);
+        let taken = self.append_stamped(batch, stamp, acknowledgement, now_ms, active_ms)?;
+        state
+            .epochs
+            .borrow_mut()
+            .begin(stamp.epoch, stamp.base_offset);
+        Ok(taken)
+    }
+
+    /// As a follower: the batches below this offset were committed before they were sent, possibly long ago.
+    pub fn expect_history_until(&self, leader_high_watermark: Offset) {
+        self.0.leader_high_watermark.set(leader_high_watermark);
+    }
+
+    /// Estimates when the leader appended a batch, so that copying a log does not renew its producers.
+    fn active_ms(&self, header: &wire::BatchHeader, now_ms: i64) -> i64 {
+        if header.base_offset >= self.0.leader_high_watermark.get().0 || header.max_timestamp < 0 {
+            return now_ms;
+        }
+        let expiration_ms = self.config().producer_expiration_ms;
+        let earliest_ms = now_ms.saturating_sub(expiration_ms - expiration_ms / GRACE_DIVISOR);
+        header.max_timestamp.max(earliest_ms).min(now_ms)
+    }
+
+    #[inline]
+    fn append_stamped(
+        &self,
+        batch: &Batch<'_>,
+        stamp: Stamp,
+        acknowledgement: Acknowledgement,
+        now_ms: i64,
+        active_ms: i64,
+    ) -> Result<Appended, AppendError> {
+        let state = &*self.0.state;
+        let header = &batch.header;
+        let bytes = batch.bytes.len();
+        if bytes > BATCH_BYTES_MAX {
+            return Err(AppendError::TooLarge);
+        }
+        if bytes < BATCH_HEADER_BYTES || header.last_offset_delta < 0 {
+            return Err(AppendError::Invalid);
+        }
+        let Stamp {
+            base_offset,
+            epoch,
+            log_append_time,
+        } = stamp;
+        let next_offset = base_offset
+            .0
+            .checked_add(i64::from(header.last_offset_delta) + 1);
+        let next_offset = Offset(next_offset.ok_or(AppendError::Invalid)?);
+        let max_timestamp = log_append_time.unwrap_or(batch.max_timestamp);
+        let rolls = self.must_roll(bytes, next_offset, max_timestamp, now_ms);
+        let stamped = stamped_header(batch, &stamp);
+        let parts = std::iter::once(&stamped[..]).chain(batch.records.pieces());
+        let active = self
+            .0
+            .writer
+            .append(parts, bytes, next_offset, rolls, acknowledgement)?;
+
+        // Nothing below can fail.
+        let interval = state.config.get().index_interval_bytes;
+        (active.segment).add_batch(
+            base_offset..next_offset,
+            bytes,
+            max_timestamp,
+            now_ms,
+            interval,
+        );
+        self.0.checkpointer.note_appended(bytes);
+        let log_append_time_ms = log_append_time.unwrap_or(-1);
+        if header.producer_id >= 0 || header.records_count == 0 {
+            self.note_producer(batch, base_offset, epoch, log_append_time_ms, active_ms);
+        }
+        Ok(Appended {
+            base_offset,
+            next_offset,
+            leader_epoch: epoch,
+            log_append_time_ms,
+            duplicate: false,
+            forgotten: false,
+        })
+    }
+
+    fn note_producer(
+        &self,
+        batch: &Batch<'_>,
+        offset: Offset,
+        epoch: LeaderEpoch,
+        log_append_time_ms: i64,
+        active_ms: i64,
+    ) {
+        let mut producers = self.0.producers.borrow_mut();
+        producers.failover.note_leader_epoch(epoch, offset);
+        let mut noted = Noted {
+            offset,
+            marker: None,
+            log_append_time_ms,
+            active_ms,
+            is_compacted: false,
+        };
+        if batch.header.attributes.is_transactional() {
+            producers.transactions.settle(self.high_watermark());
+            noted.marker = marker_of(batch);
+            noted.is_compacted = self.config().compaction.is_some();
+        }
+        if producers.note(&batch.header, noted) {
+            drop(producers);
+            self.0.producer_account.update();
+        }
+    }
+
+    /// Whether the batch would be accepted although its producer's previous sequence is unknown.
+    #[inline]
+    pub fn is_unchecked(&self, batch: &Batch<'_>) -> bool {
+        Sequenced::of(&batch.header).is_some_and(|it| self.0.producers.borrow().is_unchecked(&it))
+    }
+
+    pub fn knows_next_sequence(&self, producer_id: i64) -> bool {
+        self.0.producers.borrow().is_current(producer_id)
+    }
+
+    /// Where a batch stands that an idempotent producer sends again (KIP-98).
+    pub fn appended_before(&self, batch: &Batch<'_>) -> Result<Option<Appended>, AppendError> {
+        let Some(batch) = Sequenced::of(&batch.header) else {
+            return Ok(None);
+        };
+        let repeated = self.0.producers.borrow().check(&batch)?;
+        Ok(repeated.map(|repeated| {
+            let (known, next_offset, forgotten) = match repeated {
+                Repeated::This(known) => (known, Offset(known.last_offset.0 + 1), false),
+                Repeated::Before(known) => (known, known.base_offset, true),
+            };
+            Appended {
+                base_offset: known.base_offset,
+                next_offset,
+                // Of one that was deleted since, nobody needs to know.
+                leader_epoch: self.epoch_at(known.base_offset).unwrap_or_default(),
+                log_append_time_ms: known.log_append_time_ms,
+                duplicate: true,
+                forgotten,
+            }
+        }))
+    }
+
+    /// Waits until there may be memory for a batch of `bytes` bytes, or until the log takes no more batches.
+    pub async fn room(&self, bytes: usize) {
+        self.0.writer.room(bytes).await;
+    }
+
+    fn must_roll(
+        &self,
+        bytes: usize,
+        next_offset: Offset,
+        max_timestamp: i64,
+        now_ms: i64,
+    ) -> bool {
+        let (config, active) = (self.config(), self.0.state.segments.active());
+        active.bytes() > 0
+            && (active.bytes() + bytes as u64 > config.segment_bytes.min(SEGMENT_BYTES_MAX)
+                || next_offset.0 - active.segment.base.0 > i64::from(i32::MAX)
+                || (active.segment).is_past_segment_ms(config.roll_ms(), max_timestamp, now_ms))
+    }
+}

@@ -1,0 +1,215 @@
+//! A shard's requests to the object store, with timeouts, rate limits, metrics and a log line for failures.
+
+use std::cell::Cell;
+use std::fmt::Display;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use crate::io::objects::{Cause, Encode, ObjectStore, StoreError, StoreFuture};
+use crate::io::{Instant, Io, Slice};
+use crate::metrics::tiering::TieringMetrics;
+use crate::task::log_limit::LogLimit;
+use crate::task::select;
+
+/// For a request with all the retries of its client.
+const TIMEOUT_MS: u64 = 60_000;
+/// A listing takes one request for each thousand objects.
+const LIST_TIMEOUT_MS: u64 = 600_000;
+/// A request that waits for its rate notices a new one after this long.
+const RATE_REVIEW_MS: u64 = 1_000;
+
+pub struct Store<I: Io> {
+    io: I,
+    objects: Option<Rc<dyn ObjectStore>>,
+    pub metrics: TieringMetrics,
+    pub upload_rate: Rate,
+    pub read_rate: Rate,
+    failure_lines: LogLimit,
+    last_failure: Cell<Option<StoreError>>,
+}
+
+/// A limit in bytes per second. A request may start once those before it are paid for.
+#[derive(Default)]
+pub struct Rate {
+    /// 0 for no limit.
+    bytes_per_second: Cell<u64>,
+    paid_at: Cell<Instant>,
+}
+
+impl Rate {
+    /// What is not paid for yet is paid at the new rate.
+    pub fn set(&self, now: Instant, bytes_per_second: u64) {
+        let before = self.bytes_per_second.replace(bytes_per_second);
+        let owed = u128::from(self.paid_at.get().max(now).nanos_since(now)) * u128::from(before);
+        let nanos = owed.checked_div(bytes_per_second.into()).unwrap_or(0);
+        self.paid_at
+            .set(now.after_nanos(nanos.try_into().unwrap_or(u64::MAX)));
+    }
+
+    pub(crate) fn bytes_per_second(&self) -> usize {
+        match self.bytes_per_second.get() {
+            0 => usize::MAX,
+            rate => rate as usize,
+        }
+    }
+
+    /// Whether a request would have to wait now.
+    pub(crate) fn is_exhausted(&self, now: Instant) -> bool {
+        now < self.paid_at.get()
+    }
+
+    pub(crate) async fn admit<I: Io>(&self, io: &I, bytes: usize) {
+        while self.is_exhausted(io.now()) {
+            let review = io.now().after_ms(RATE_REVIEW_MS);
+            io.sleep_until(review.min(self.paid_at.get())).await;
+        }
+        self.charge(io.now(), bytes);
+    }
+
+    pub(crate) fn charge(&self, now: Instant, bytes: usize) {
+        let nanos = (bytes as u64 * 1_000_000_000).checked_div(self.bytes_per_second.get());
+        (self.paid_at).update(|at| at.max(now).after_nanos(nanos.unwrap_or(0)));
+    }
+}
+
+impl<I: Io> Store<I> {
+    pub(crate) fn new(
+        io: I,
+        objects: Option<Rc<dyn ObjectStore>>,
+        metrics: TieringMetrics,
+    ) -> Self {
+        Store {
+            io,
+            objects,
+            metrics,
+            upload_rate: Rate::default(),
+            read_rate: Rate::default(),
+            failure_lines: LogLimit::default(),
+            last_failure: Cell::default(),
+        }
+    }
+
+    pub fn is_configured(&self) -> bool {
+        self.objects.is_some()
+    }
+
+    /// The last failure since the previous call.
+    pub fn take_failure(&self) -> Option<StoreError> {
+        self.last_failure.take()
+    }
+
+    pub(crate) async fn put(
+        &self,
+        name: String,
+        bytes: impl Into<Arc<Vec<u8>>>,
+    ) -> Result<(), StoreError> {
+        let bytes = bytes.into();
+        let length = bytes.len() as u64;
+        let put = self.send("put", TIMEOUT_MS, |store| store.put(name, bytes));
+        put.await?;
+        self.metrics.uploaded_bytes.inc_by(length);
+        Ok(())
+    }
+
+    pub async fn put_encoded(&self, name: String, encode: Encode) -> Result<(), StoreError> {
+        let put = self.send("put", TIMEOUT_MS, |store| store.put_encoded(name, encode));
+        self.metrics.uploaded_bytes.inc_by(put.await? as u64);
+        Ok(())
+    }
+
+    pub async fn create(&self, name: String, bytes: Vec<u8>) -> Result<(), StoreError> {
+        self.send("put", TIMEOUT_MS, |store| store.create(name, bytes))
+            .await
+    }
+
+    /// As [`Store::get`], where a missing object is no failure.
+    pub async fn find<T, E: Display>(
+        &self,
+        name: String,
+        decode: impl FnOnce(&[u8]) -> Result<T, E>,
+    ) -> Result<Option<T>, StoreError> {
+        let find = self.send("get", TIMEOUT_MS, |store| {
+            let get = store.get(name.clone(), None);
+            Box::pin(async move {
+                match get.await {
+                    Err(error) if error.cause == Cause::NotFound => Ok(None),
+                    found => found.map(Some),
+                }
+            })
+        });
+        let decoded = find.await?.map(|bytes| decode(&bytes)).transpose();
+        decoded.map_err(|error| self.report("get", corrupt(&name, error)))
+    }
+
+    /// Reads an object or a range of it. `decode` must check what it gets.
+    pub async fn get<T, E: Display>(
+        &self,
+        name: String,
+        range: Option<Range<u64>>,
+        decode: impl FnOnce(Slice) -> Result<T, E>,
+    ) -> Result<T, StoreError> {
+        let get = self.send("get", TIMEOUT_MS, |store| store.get(name.clone(), range));
+        let bytes = get.await?;
+        self.metrics.downloaded_bytes.inc_by(bytes.len() as u64);
+        decode(bytes).map_err(|error| self.report("get", corrupt(&name, error)))
+    }
+
+    pub async fn list(&self, directory: String) -> Result<Vec<String>, StoreError> {
+        self.send("list", LIST_TIMEOUT_MS, |store| store.list(directory))
+            .await
+    }
+
+    pub async fn delete(&self, names: Vec<String>) -> Result<(), StoreError> {
+        let count = names.len() as u64;
+        let delete = self.send("delete", TIMEOUT_MS, |store| store.delete(names));
+        delete.await?;
+        self.metrics.deleted_objects.inc_by(count);
+        Ok(())
+    }
+
+    async fn send<T>(
+        &self,
+        operation: &'static str,
+        timeout_ms: u64,
+        request: impl FnOnce(&dyn ObjectStore) -> StoreFuture<T>,
+    ) -> Result<T, StoreError> {
+        let Some(objects) = &self.objects else {
+            let text = "this broker was started without --tiered-store";
+            return Err(self.report(operation, Cause::NotConfigured.error(text)));
+        };
+        self.metrics.requests.with_label_values(&[operation]).inc();
+        let deadline = self.io.now().after_ms(timeout_ms);
+        let result = select::until(&self.io, deadline, request(&**objects)).await;
+        let late = || Err(Cause::Unavailable.error(format!("no response in {timeout_ms} ms")));
+        (result.unwrap_or_else(late)).map_err(|error| self.report(operation, error))
+    }
+
+    pub fn report(&self, operation: &str, error: StoreError) -> StoreError {
+        let cause = error.cause.name();
+        self.metrics.errors.with_label_values(&[cause]).inc();
+        if let Some(suppressed) = self.failure_lines.allow(self.io.now()) {
+            tracing::warn!(operation, cause, %error, suppressed, "a request to the object store failed");
+        }
+        self.last_failure.set(Some(error.clone()));
+        error
+    }
+}
+
+pub fn corrupt(name: &str, error: impl Display) -> StoreError {
+    Cause::Corrupt.error(format!("cannot read {name}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_rate_applies_to_what_is_still_owed() {
+        let (rate, at) = (Rate::default(), |ms| Instant(0).after_ms(ms));
+        rate.set(at(0), 1_000);
+        rate.charge(at(0), 3_000);
+        rate.set(at(1_000), 4_000);
+        assert!(rate.is_exhausted(at(1_499)) && !rate.is_exhausted(at(1_500)));
+    }
+}

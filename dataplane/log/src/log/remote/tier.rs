@@ -1,0 +1,232 @@
+//! What the tiered logs of a shard share: the store, the caches and the memory for uploads.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use control_api::tiering::ObjectId;
+use futures_intrusive::sync::LocalSemaphore;
+
+use super::cache::{Cache, Item, Miss, Waiter};
+use super::format::{Block, Directory, Entry, Kind, Manifest, ObjectIndex};
+use super::store::Store;
+use crate::io::objects::{Cause, ObjectStore, StoreError};
+use crate::io::{BLOCK_BYTES, Instant, Io, Slice};
+use crate::limits::Budgets;
+use crate::metrics::tiering::TieringMetrics;
+use crate::task::event::Event;
+use crate::task::select;
+
+/// The estimate for a manifest, whose size is not known before it is read. It is that of a full page.
+const MANIFEST_BYTES: usize = 16 << 10;
+/// The part of the cache's memory for manifests, and the same for indexes.
+const METADATA_SHARE: usize = 8;
+/// Room for the index, so that appending it rarely moves the batches.
+const INDEX_BYTES: usize = 4 << 10;
+const SPARE_UPLOAD_MS: u64 = 10_000;
+
+/// The sizes of what is uploaded. Readers do not depend on them, and the simulator's are small.
+#[derive(Clone, Copy, Debug)]
+pub struct ObjectSizes {
+    pub block_bytes: usize,
+    /// It is far below S3's limit for a single request, so there are no multipart uploads.
+    pub object_bytes: usize,
+    pub page_objects: usize,
+}
+
+impl Default for ObjectSizes {
+    fn default() -> Self {
+        ObjectSizes {
+            block_bytes: 1 << 20,
+            object_bytes: 8 << 20,
+            page_objects: 256,
+        }
+    }
+}
+
+/// A shard's access to the object store.
+#[derive(Clone, Default)]
+pub struct StoreAccess {
+    pub store: Option<Rc<dyn ObjectStore>>,
+    pub sizes: ObjectSizes,
+}
+
+pub struct RemoteTier<I: Io> {
+    pub(super) io: I,
+    pub store: Rc<Store<I>>,
+    pub(super) sizes: ObjectSizes,
+    /// One permit for each byte.
+    pub(super) upload_memory: LocalSemaphore,
+    /// The memory of the last large upload, and when that ended. Faulting in new memory would cost more than filling it.
+    spare_upload: Cell<Option<(Vec<u8>, Instant)>>,
+    pub(super) blocks: Cache<I, Slice>,
+    manifests: Cache<I, Rc<Manifest>>,
+    indexes: Cache<I, Rc<ObjectIndex>>,
+}
+
+impl Item for Slice {
+    fn memory_bytes(&self) -> usize {
+        self.len().next_multiple_of(BLOCK_BYTES)
+    }
+}
+
+impl Item for Rc<Manifest> {
+    fn memory_bytes(&self) -> usize {
+        let entries = self.pages.capacity() + self.objects.capacity();
+        entries * size_of::<Entry>() + size_of_val(self.epochs.entries())
+    }
+}
+
+impl Item for Rc<ObjectIndex> {
+    fn memory_bytes(&self) -> usize {
+        size_of_val(&self.blocks[..]) + size_of_val(&self.aborts[..])
+    }
+}
+
+impl<I: Io> RemoteTier<I> {
+    pub fn new(io: I, access: StoreAccess, budgets: &Budgets, metrics: TieringMetrics) -> Self {
+        let metadata_bytes = budgets.remote_reads / METADATA_SHARE;
+        let upload_bytes = budgets.remote_uploads.max(access.sizes.object_bytes);
+        RemoteTier {
+            store: Rc::new(Store::new(io.clone(), access.store, metrics)),
+            sizes: access.sizes,
+            upload_memory: LocalSemaphore::new(true, upload_bytes),
+            spare_upload: Cell::default(),
+            blocks: Cache::new(io.clone(), budgets.remote_reads - 2 * metadata_bytes, true),
+            manifests: Cache::new(io.clone(), metadata_bytes, false),
+            indexes: Cache::new(io.clone(), metadata_bytes, false),
+            io,
+        }
+    }
+
+    /// An empty buffer for an object with up to `bytes_max` of batches.
+    pub(super) fn upload_buffer(&self, bytes_max: usize) -> Vec<u8> {
+        if bytes_max < self.sizes.object_bytes / 2 {
+            return Vec::with_capacity(bytes_max + INDEX_BYTES);
+        }
+        let new = || Vec::with_capacity(self.sizes.object_bytes + INDEX_BYTES);
+        self.spare_upload
+            .take()
+            .map_or_else(new, |(spare, _)| spare)
+    }
+
+    pub(super) fn return_upload_buffer(&self, mut buffer: Vec<u8>) {
+        if buffer.capacity() == self.sizes.object_bytes + INDEX_BYTES {
+            buffer.clear();
+            self.spare_upload.set(Some((buffer, self.io.now())));
+        }
+    }
+
+    pub fn free_idle_upload_buffer(&self) {
+        let is_recent = |(_, at): &(_, Instant)| self.io.now() < at.after_ms(SPARE_UPLOAD_MS);
+        (self.spare_upload).set(self.spare_upload.take().filter(is_recent));
+    }
+
+    pub fn new_id(&self, sequence: u64) -> ObjectId {
+        let random = self.io.random_u64();
+        ObjectId { sequence, random }
+    }
+
+    /// A manifest or a page. The one with sequence number 0 is empty.
+    pub(crate) fn manifest(
+        &self,
+        directory: &Directory,
+        id: ObjectId,
+        waiter: Option<&Rc<dyn Waiter>>,
+    ) -> Result<Rc<Manifest>, Miss> {
+        if id.sequence == 0 {
+            return Ok(Rc::default());
+        }
+        self.manifests.get((id, 0), MANIFEST_BYTES, waiter, || {
+            let (store, name) = (self.store.clone(), directory.object(id, Kind::Manifest));
+            let decode = |bytes: Slice| Manifest::decode(&bytes).map(Rc::new);
+            async move { store.get(name, None, decode).await }
+        })
+    }
+
+    pub async fn load_manifest(
+        &self,
+        directory: &Directory,
+        id: ObjectId,
+    ) -> Result<Rc<Manifest>, StoreError> {
+        self.wait_for(|waiter| self.manifest(directory, id, Some(waiter)))
+            .await
+    }
+
+    pub(super) async fn store_manifest(
+        &self,
+        directory: &Directory,
+        id: ObjectId,
+        manifest: Manifest,
+    ) -> Result<(), StoreError> {
+        let (name, bytes) = (directory.object(id, Kind::Manifest), manifest.encode());
+        self.store.put(name, bytes).await?;
+        self.manifests.insert((id, 0), Rc::new(manifest));
+        Ok(())
+    }
+
+    pub(super) fn index(
+        &self,
+        directory: &Directory,
+        object: &Entry,
+        waiter: Option<&Rc<dyn Waiter>>,
+    ) -> Result<Rc<ObjectIndex>, Miss> {
+        let bytes = object.index_bytes as usize;
+        self.indexes.get((object.id, 0), bytes, waiter, || {
+            let (store, name) = (self.store.clone(), directory.object(object.id, Kind::Data));
+            let range = object.extent.bytes..object.extent.bytes + bytes as u64;
+            let decode = |bytes: Slice| ObjectIndex::decode(&bytes).map(Rc::new);
+            async move { store.get(name, Some(range), decode).await }
+        })
+    }
+
+    pub(super) fn block(
+        &self,
+        directory: &Directory,
+        id: ObjectId,
+        (position, block): (u64, Block),
+        waiter: Option<&Rc<dyn Waiter>>,
+    ) -> Result<Slice, Miss> {
+        let bytes = block.bytes as usize;
+        self.blocks.get((id, position), bytes, waiter, || {
+            let (io, store) = (self.io.clone(), self.store.clone());
+            let name = directory.object(id, Kind::Data);
+            let check = move |found: Slice| {
+                let is_intact = found.len() == bytes && crc32c::crc32c(&found) == block.crc;
+                is_intact.then_some(found).ok_or("checksum mismatch")
+            };
+            async move {
+                store.read_rate.admit(&io, bytes).await;
+                let range = position..position + bytes as u64;
+                store.get(name, Some(range), check).await
+            }
+        })
+    }
+
+    /// Repeats a lookup until it has a result or the store fails.
+    pub(crate) async fn wait_for<T>(
+        &self,
+        lookup: impl Fn(&Rc<dyn Waiter>) -> Result<T, Miss>,
+    ) -> Result<T, StoreError> {
+        const WAIT_MS_MAX: u64 = 20_000;
+        let loaded = Rc::new(Event::default());
+        let waiter: Rc<dyn Waiter> = loaded.clone();
+        let looking = async {
+            loop {
+                match lookup(&waiter) {
+                    Ok(found) => return Ok(found),
+                    Err(Miss::Failed(error)) => return Err(error),
+                    Err(Miss::Loading | Miss::Full) => {
+                        loaded.changed_since(loaded.generation()).await
+                    }
+                }
+            }
+        };
+        let deadline = self.io.now().after_ms(WAIT_MS_MAX);
+        let late = || {
+            Err(self
+                .store
+                .report("get", Cause::Unavailable.error("a lookup takes too long")))
+        };
+        (select::until(&self.io, deadline, looking).await).unwrap_or_else(late)
+    }
+}

@@ -1,0 +1,10 @@
+//! One replica of a partition: [`partition::Partition`] adds roles, admission and
+//! acknowledgements to a log.
+//!
+//! This crate is internal. Only what `millrace-dataplane` re-exports is stable.
+
+pub mod partition;
+
+use dataplane_base::{io, limits, metrics, task};
+use dataplane_log::log;
+use dataplane_net::connection;

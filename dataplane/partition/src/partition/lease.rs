@@ -1,0 +1,110 @@
+//! Until when this process may take itself for registered, whatever happens to it meanwhile.
+//!
+//! The control link extends the lease; shards look at it before they append and again before they acknowledge. A process that was
+//! stopped, or whose machine slept, finds it run out, because time went on: another process may have its partitions by now. Until a
+//! controller confirms its registration, it acknowledges only what its followers have stored too ([`LeaseState::Expired`]).
+//!
+//! It goes on while no controller answers, so it does not say that the metadata is current. [`Lease::confirmed_at`] does.
+
+use crate::io::Instant;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Clones are the same lease; a new one is revoked.
+#[derive(Clone, Default)]
+pub struct Lease(Arc<Times>);
+
+#[derive(Default)]
+struct Times {
+    /// 0 while it is revoked.
+    end: AtomicU64,
+    /// 0 before it was ever missed.
+    missed: AtomicU64,
+    confirmed: AtomicU64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseState {
+    Held,
+    /// The process was paused, and may have been deposed. A batch that the whole ISR has stored is safe regardless: the next leader is
+    /// one of those replicas, and it stores nothing more of this leader epoch once it leads.
+    Expired,
+    /// The process is unregistered, superseded, halted, or has a stuck shard.
+    Revoked,
+}
+
+impl LeaseState {
+    pub(crate) fn may_acknowledge(self, is_replicated: bool) -> bool {
+        match self {
+            LeaseState::Held => true,
+            LeaseState::Expired => is_replicated,
+            LeaseState::Revoked => false,
+        }
+    }
+
+    /// The `acks` level that a batch must reach.
+    pub fn required_acks(self, acks: i16) -> i16 {
+        if self == LeaseState::Expired && acks == 1 {
+            -1
+        } else {
+            acks
+        }
+    }
+}
+
+impl Lease {
+    pub fn state(&self, now: Instant) -> LeaseState {
+        match self.0.end.load(Ordering::Relaxed) {
+            end if now.0 < end => LeaseState::Held,
+            0 => LeaseState::Revoked,
+            _ => LeaseState::Expired,
+        }
+    }
+
+    pub fn is_revoked(&self) -> bool {
+        self.0.end.load(Ordering::Relaxed) == 0
+    }
+
+    /// Whether a batch may be appended although the lease is not held. A refusal counts as a miss.
+    #[cold]
+    pub fn allows_replicated(&self, is_replicated: bool, now: Instant) -> bool {
+        let is_allowed = is_replicated && !self.is_revoked();
+        if !is_allowed {
+            self.0.missed.fetch_max(now.0, Ordering::Relaxed);
+        }
+        is_allowed
+    }
+
+    pub fn holds(&self, now: Instant) -> bool {
+        let holds = now.0 < self.0.end.load(Ordering::Relaxed);
+        if !holds {
+            self.0.missed.fetch_max(now.0, Ordering::Relaxed);
+        }
+        holds
+    }
+
+    /// When somebody last wanted it who did not have it.
+    pub fn missed_at(&self) -> Option<Instant> {
+        let missed = self.0.missed.load(Ordering::Relaxed);
+        (missed > 0).then_some(Instant(missed))
+    }
+
+    /// How long it has left.
+    pub fn nanos_left(&self, now: Instant) -> u64 {
+        self.0.end.load(Ordering::Relaxed).saturating_sub(now.0)
+    }
+
+    /// The shards have all that the controllers had at this moment.
+    pub fn confirmed_at(&self) -> Instant {
+        Instant(self.0.confirmed.load(Ordering::Relaxed))
+    }
+
+    pub fn confirm(&self, at: Instant) {
+        self.0.confirmed.store(at.0, Ordering::Relaxed);
+    }
+
+    /// It ends at this moment, which may be earlier than was said before.
+    pub fn set_end(&self, end: Instant) {
+        self.0.end.store(end.0, Ordering::Relaxed);
+    }
+}
