@@ -136,11 +136,13 @@ pub mod limits {
 pub mod log {
     pub(crate) use dataplane_log::log::*;
     pub use dataplane_log::log::{
-        AbortedTransaction, ActiveProducer, AppendError, Appended, Bound, BulkRead, CleanError,
-        CleanerLimits, CleaningNeed, EpochStart, FoundRecord, KeptMemory, Level, Log, LogConfig,
-        LogError, LogOffsets, LogOwner, LogShared, Loss, Offset, OpenTransaction, PassStats,
-        ProducerTransaction, Read, ReadError, Remains, RepairError, ScrubCursor, SpareSegments,
-        Supply, SyncedSegments, WaitError, WriteCounts, is_shortage, trim_filler,
+        AbortIndex, AbortedTransaction, ActiveProducer, AppendError, Appended, Appender, Bound,
+        BulkRead, Checkpoints, CleanError, Cleaner, CleanerLimits, CleaningNeed, Corruption,
+        EpochStart, FoundRecord, KeptMemory, Level, Log, LogConfig, LogError, LogOffsets, LogOwner,
+        LogReader, LogShared, Loss, Offset, OpenTransaction, PassStats, ProducerTable,
+        ProducerTransaction, Read, ReadError, Remains, RepairError, Retention, ScrubCursor,
+        SpareSegments, Supply, SyncedSegments, Truncation, WaitError, WriteCounts, is_shortage,
+        trim_filler,
     };
     pub mod decompress {
         pub(crate) use dataplane_log::log::decompress::*;

@@ -70,12 +70,12 @@ async fn open(io: &RingIo, path: &Path, config: LogConfig) -> Log<RingIo> {
 
 async fn append(log: &Log<RingIo>, bytes: &[u8]) -> Appended {
     loop {
-        match log.append_as_leader(
+        match log.appender().append_as_leader(
             &Batch::first(&Records::from_slice(bytes)).unwrap(),
             log.latest_epoch().unwrap(),
         ) {
             Ok(appended) => return appended,
-            Err(AppendError::Busy) => log.room(bytes.len()).await,
+            Err(AppendError::Busy) => log.appender().room(bytes.len()).await,
             Err(error) => panic!("{error}"),
         }
     }
@@ -87,6 +87,7 @@ async fn check(log: &Log<RingIo>, count: usize) {
     let mut next = log.log_start();
     while next < log.high_watermark() {
         let read = log
+            .reader()
             .read(next, 500_000, true, Bound::HighWatermark)
             .await
             .unwrap();
@@ -130,7 +131,7 @@ fn round_trip(name: &str, config: LogConfig) {
         assert!(log.segments() > 3);
         check(&log, 200).await;
         // As after a kill: the old handle goes on living, but nothing of it is used.
-        log.checkpoint().await.unwrap();
+        log.checkpoints().checkpoint().await.unwrap();
         drop(log);
         let log = open().await;
         assert!(!log.opened_clean());
@@ -223,7 +224,7 @@ fn a_freed_segment_is_written_again_unless_a_backup_has_a_link_to_it() {
                 std::fs::hard_link(&segment, directory.0.join("backup")).unwrap();
             }
             let (held, file) = (std::fs::read(&segment), std::fs::File::open(&segment));
-            log.enforce_retention(0).await.unwrap();
+            log.retention().enforce_retention(0).await.unwrap();
             fill(20 << 20).await;
             log.close().await.unwrap();
             (held.unwrap(), file.unwrap())

@@ -159,14 +159,15 @@ fn try_append(log: &Log<SimIo>, bytes: &[u8]) -> Result<Appended, AppendError> {
         true => batch.check_crc().unwrap(),
         false => drop(batch.validate().unwrap()),
     }
-    log.append_as_leader(&batch, log.latest_epoch().unwrap())
+    log.appender()
+        .append_as_leader(&batch, log.latest_epoch().unwrap())
 }
 
 async fn append(log: &Log<SimIo>, bytes: &[u8]) -> Appended {
     loop {
         match try_append(log, bytes) {
             Ok(appended) => return appended,
-            Err(AppendError::Busy) => log.room(bytes.len()).await,
+            Err(AppendError::Busy) => log.appender().room(bytes.len()).await,
             Err(error) => panic!("{error}"),
         }
     }
@@ -178,6 +179,7 @@ async fn read_from(log: &Log<SimIo>, from: Offset, bytes_max: usize) -> Vec<(i64
     let mut found = Vec::new();
     loop {
         let read = log
+            .reader()
             .read(next, bytes_max, true, Bound::HighWatermark)
             .await
             .unwrap();

@@ -6,4 +6,5 @@
 pub mod io;
 pub mod limits;
 pub mod metrics;
+mod moved;
 pub mod task;

@@ -95,7 +95,7 @@ async fn producers<I: Io>(
         partition,
     };
     match route.replica(partition, &Readable::any())? {
-        Place::Here(partition) => Ok(partition.log().producers()),
+        Place::Here(partition) => Ok(partition.log().producer_table().producers()),
         Place::There(other) => {
             let ask = |call| Question::Producers(call, key);
             shard.peers.ask(other, ask).await.flatten()

@@ -96,7 +96,9 @@ impl<I: Io> Followed<I> {
         follower.end_compacted_transactions(high_watermark);
         follower.hear_high_watermark(high_watermark);
         match follower.has_finished_copy(high_watermark) {
-            true => self.stored_copy(Box::pin(self.partition.log().end_copy(high_watermark)).await),
+            true => self.stored_copy(
+                Box::pin(self.partition.log().cleaner().end_copy(high_watermark)).await,
+            ),
             false => Ok(()),
         }
     }
@@ -134,7 +136,11 @@ impl<I: Io> Followed<I> {
         // The replica must not join the ISR while it would show the deleted records.
         self.is_silent.set(true);
         let base = Offset(batch.header.base_offset);
-        let producers = self.partition.log().producer_snapshot(log_start);
+        let producers = self
+            .partition
+            .log()
+            .producer_table()
+            .producer_snapshot(log_start);
         self.done(
             self.partition
                 .follower()
@@ -193,7 +199,7 @@ impl<I: Io> Followed<I> {
         if !self.reports_cleaned.get() || self.check_append().is_err() {
             return None;
         }
-        let cleaned = Some(self.partition.log().cleaned());
+        let cleaned = Some(self.partition.log().cleaner().cleaned());
         cleaned.filter(|_| self.told_cleaned.replace(cleaned) != cleaned)
     }
 

@@ -181,6 +181,7 @@ impl<I: Io> Receiver<I> {
                 followed
                     .partition
                     .log()
+                    .appender()
                     .expect_history_until(high_watermark);
                 followed.append(&records, acknowledgement).await?;
                 followed.hear_high_watermark(high_watermark).await

@@ -24,10 +24,10 @@ pub(super) struct Repair {
 impl Repair {
     /// The offset to ask the peer for now, if any.
     pub(super) fn request<I: Io>(&self, partition: &Partition<I>, io: &I) -> Option<Offset> {
-        if let Some(from) = partition.log().take_repair_request() {
+        if let Some(from) = partition.log().corruption().take_repair_request() {
             return Some(from);
         }
-        let ranges = partition.log().corrupt_ranges();
+        let ranges = partition.log().corruption().corrupt_ranges();
         if ranges.is_empty() || io.now() < self.next_request.get() {
             return None;
         }
@@ -42,7 +42,7 @@ impl Repair {
         partition: &Partition<I>,
         records: &Records<'_>,
     ) -> Result<(), RepairError> {
-        if partition.log().repair(records).await? > 0 {
+        if partition.log().corruption().repair(records).await? > 0 {
             self.next_request.take();
             partition.follower().request_repair();
         }

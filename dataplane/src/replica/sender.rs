@@ -420,7 +420,8 @@ impl<I: Io> Sender<I> {
                     return 0;
                 }
                 let slot = fed.slot.get();
-                let bulk = (rates != Rates::default()).then(|| partition.log().begin_bulk_read());
+                let bulk =
+                    (rates != Rates::default()).then(|| partition.log().reader().begin_bulk_read());
                 let read = partition.read(from, rates.read_bytes_max(), true, Bound::LogEnd);
                 let read = read.await;
                 drop(bulk);

@@ -39,7 +39,7 @@ pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
         let mut totals = Totals::default();
         let visit = |_, partition: Rc<Partition<I>>| {
             partition.publish_metrics();
-            partition.log().trim_producers();
+            partition.log().producer_table().trim_producers();
             totals.add(shard, &partition);
             indexes.note_changed(&partition);
         };
@@ -96,7 +96,7 @@ async fn keep_files<I: Io>(shard: Rc<Shard<I>>) {
             if fills_segments {
                 busy.push(Rc::downgrade(&partition));
             }
-            if fills_segments || partition.log().wants_checkpoint() {
+            if fills_segments || partition.log().checkpoints().wants_checkpoint() {
                 partition.worklists().join(Task::Files);
                 due.extend(is_checkpoint_due(&partition, first_turn + tick).then_some(partition));
             }
@@ -185,7 +185,9 @@ async fn checkpoint<I: Io>(shard: &Shard<I>, mut due: Vec<Rc<Partition<I>>>, end
 
 fn is_checkpoint_due<I: Io>(partition: &Partition<I>, tick: u64) -> bool {
     match is_turn_of(partition.identity(), tick) {
-        true if !partition.log().checkpoints_at_write_back() => partition.log().wants_checkpoint(),
+        true if !partition.log().checkpoints().checkpoints_at_write_back() => {
+            partition.log().checkpoints().wants_checkpoint()
+        }
         _ => tick.is_multiple_of(GROWN_TICKS) && partition.upkeep().has_outgrown_checkpoint(),
     }
 }
@@ -207,7 +209,7 @@ async fn enforce_retention<I: Io>(shard: &Shard<I>, mut due: Vec<Weak<Partition<
         if shard.stopping.get() {
             return;
         }
-        if let Err(error) = partition.log().enforce_retention(now_ms).await {
+        if let Err(error) = partition.log().retention().enforce_retention(now_ms).await {
             tracing::error!(partition = %partition.identity(), %error, "cannot delete old segments");
         }
         pace.steps(1 + partition.upkeep().producer_expiry_steps())

@@ -67,7 +67,10 @@ impl<I: Io> Cleaner<I> {
         let (shard, now) = (&self.shard, self.shard.io.now());
         let (backoff_ms, limits) = self.settings();
         if let Some(partition) = self.current.borrow().upgrade() {
-            partition.log().set_cleaning_rate(limits.bytes_per_second);
+            partition
+                .log()
+                .cleaner()
+                .set_cleaning_rate(limits.bytes_per_second);
         }
         let is_due = self.expects_work.get() || now >= self.last_run.get().after_ms(backoff_ms);
         if is_due && !self.is_running.get() && self.may_clean() {
@@ -141,8 +144,8 @@ impl<I: Io> Cleaner<I> {
         let (mut max_ratio, mut waiting, mut has_rolled) = (0.0f64, 0, false);
         for (key, partition) in self.compacted() {
             partition.compaction().review_tombstone_floor();
-            has_rolled |= partition.log().roll_for_cleaning();
-            let need = partition.log().cleaning_need();
+            has_rolled |= partition.log().cleaner().roll_for_cleaning();
+            let need = partition.log().cleaner().cleaning_need();
             max_ratio = max_ratio.max(need.dirty_ratio);
             waiting += i64::from(need.waits_for_replicas && partition.leads());
             if need.is_due {
@@ -174,7 +177,12 @@ impl<I: Io> Cleaner<I> {
     ) -> bool {
         let io = &self.shard.io;
         // Retention skips a log while it is being cleaned, which could otherwise be always.
-        if let Err(error) = partition.log().enforce_retention(io.wall_clock_ms()).await {
+        if let Err(error) = partition
+            .log()
+            .retention()
+            .enforce_retention(io.wall_clock_ms())
+            .await
+        {
             tracing::error!(partition = %partition.identity(), %error, "cannot delete old segments");
         }
         let began = io.now();
@@ -207,7 +215,7 @@ impl<I: Io> Cleaner<I> {
         metrics.passes.inc();
         if let Some(suppressed) = self.pass_lines.allow(self.shard.io.now()) {
             tracing::info!(
-                partition = %partition.identity(), cleaned = %partition.log().cleaned(), removed_records = stats.removed_records,
+                partition = %partition.identity(), cleaned = %partition.log().cleaner().cleaned(), removed_records = stats.removed_records,
                 read_bytes = stats.read_bytes, written_bytes = stats.written_bytes, ms, suppressed,
                 "compacted the log"
             );

@@ -359,7 +359,7 @@ fn epoch_without_leader<I: Io>(shard: &Shard<I>, key: PartitionKey) -> Option<Le
 
 /// Has the streams ask for the corrupt batches. Once there are none left, the log scans what recovery had skipped.
 fn repair<I: Io>(shard: &Shard<I>, partition: &Rc<Partition<I>>) {
-    if !partition.log().corrupt_ranges().is_empty() {
+    if !partition.log().corruption().corrupt_ranges().is_empty() {
         partition.follower().request_repair();
     } else if !partition.is_being_cut() && !partition.is_poisoned() {
         shard.io.spawn(partition.clone().rescan());
@@ -377,7 +377,8 @@ fn condition_of<I: Io>(partition: &Partition<I>, now: Instant) -> ReplicaConditi
     ReplicaCondition {
         stalled: partition.log().is_io_hung(now) || partition.is_stalled(),
         disk_full: false,
-        corrupt: !partition.log().corrupt_ranges().is_empty() || partition.log().needs_rescan(),
+        corrupt: !partition.log().corruption().corrupt_ranges().is_empty()
+            || partition.log().truncation().needs_rescan(),
         diverged: partition.truncation_guard().is_diverged(),
         uncleanable: partition.compaction().is_uncleanable(),
     }

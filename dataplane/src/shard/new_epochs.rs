@@ -153,7 +153,7 @@ impl<I: Io> NewEpochs<I> {
     /// Waits for a truncation that is under way, removes the superseded records from `to` on, and asks again.
     async fn truncate(self: Rc<Self>, elected: Elected<I>, to: Option<Offset>) {
         let partition = &elected.partition;
-        partition.log().cut_has_ended().await;
+        partition.log().truncation().cut_has_ended().await;
         if let Some(to) = to.filter(|_| elected.is_waiting()) {
             tracing::info!(partition = %partition.identity(), %to, log_end = %partition.log_end(), "the new leader truncates uncommitted records of an earlier epoch");
             // The log reports its own failure.
@@ -161,7 +161,10 @@ impl<I: Io> NewEpochs<I> {
             // A high watermark at the log start may lie inside a batch.
             let expected = if to > log.log_start() { to } else { Offset(0) };
             let truncated = partition.follower().truncate(to).await;
-            if truncated.and_then(|_| log.check_reaches(expected)).is_err() {
+            if truncated
+                .and_then(|_| log.truncation().check_reaches(expected))
+                .is_err()
+            {
                 self.io.sleep_until(self.io.now().after_ms(RETRY_MS)).await;
             }
         }

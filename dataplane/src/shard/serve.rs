@@ -59,7 +59,7 @@ pub(crate) fn serve<I: Io>(shard: &Rc<Shard<I>>, from: ShardId, question: Questi
         }
         Question::Producers(call, key) => answer(shard, from, call, async move |shard| {
             let partition = shard.partitions.readable_here(key, &Readable::any());
-            partition.map(|partition| partition.log().producers())
+            partition.map(|partition| partition.log().producer_table().producers())
         }),
         Question::LogSizes(call) => {
             answer(shard, from, call, async |shard| {

@@ -239,7 +239,7 @@ impl<I: Io> Task<I> {
         // The log may have been opened again since.
         let (generation, end) = tracked.released.get();
         if generation == now.generation {
-            partition.log().set_uploaded_end(end);
+            partition.log().retention().set_uploaded_end(end);
         }
         if (generation, end.0) != (now.generation, now.end()) {
             tracked.unstored.set(Some(Unstored {

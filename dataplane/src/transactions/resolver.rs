@@ -127,7 +127,7 @@ async fn ask<I: Io>(
 /// Followers report too: once a transaction's batches are deleted, the leader may not know it.
 async fn report<I: Io>(shard: Rc<Shard<I>>, open: Open, owner: ReservationOwner) {
     let partition = shard.open_partition(open.key);
-    let state = partition.and_then(|it| it.log().transaction_of(open.producer.id));
+    let state = partition.and_then(|it| it.log().producer_table().transaction_of(open.producer.id));
     if state.and_then(|it| it.first_offset) != Some(open.first_offset) {
         return;
     }

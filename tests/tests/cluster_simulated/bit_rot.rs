@@ -150,5 +150,5 @@ fn a_bad_header_among_deleted_records_costs_no_producer_state() {
     rig.flip_bit(1, 0, 16);
     rig.start(1);
     let replica = stored::replica(&rig.cluster, BrokerId(1), &rig.place).unwrap();
-    assert!(replica.log().knows_producer(7));
+    assert!(replica.log().producer_table().knows_producer(7));
 }

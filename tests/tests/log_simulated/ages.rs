@@ -18,9 +18,12 @@ async fn append_checked(log: &Log<SimIo>, bytes: &[u8]) {
     loop {
         let mut batch = Batch::first(&Records::from_slice(bytes)).unwrap();
         batch.set_times(&batch.validate().unwrap().unwrap());
-        match log.append_as_leader(&batch, log.latest_epoch().unwrap()) {
+        match log
+            .appender()
+            .append_as_leader(&batch, log.latest_epoch().unwrap())
+        {
             Ok(_) => return,
-            Err(AppendError::Busy) => log.room(bytes.len()).await,
+            Err(AppendError::Busy) => log.appender().room(bytes.len()).await,
             Err(error) => panic!("{error}"),
         }
     }
@@ -29,7 +32,10 @@ async fn append_checked(log: &Log<SimIo>, bytes: &[u8]) {
 /// Lets retention run until it has nothing more to do; returns where the log starts then.
 async fn after_retention(io: &SimIo, log: &Log<SimIo>) -> i64 {
     for _ in 0..5 {
-        log.enforce_retention(io.wall_clock_ms()).await.unwrap();
+        log.retention()
+            .enforce_retention(io.wall_clock_ms())
+            .await
+            .unwrap();
         io.sleep_until(io.now().after_ms(2_000)).await;
     }
     log.log_start().0
@@ -53,6 +59,7 @@ fn a_false_claim_is_replaced_and_the_crc_holds() {
         // This checks the CRC of every batch.
         assert_eq!(values(&log).await.len(), 5);
         let read = log
+            .reader()
             .read(Offset(0), 1 << 20, true, Bound::HighWatermark)
             .await
             .unwrap();
@@ -64,9 +71,17 @@ fn a_false_claim_is_replaced_and_the_crc_holds() {
         for batch in Records::from_slice(&bytes).batches() {
             assert_eq!(batch.unwrap().header.max_timestamp, now);
         }
-        let found = log.offset_for_timestamp(now).await.unwrap().unwrap();
+        let found = log
+            .reader()
+            .offset_for_timestamp(now)
+            .await
+            .unwrap()
+            .unwrap();
         assert_eq!((found.offset, found.timestamp), (Offset(0), now));
-        assert_eq!(log.offset_for_timestamp(now + 1).await.unwrap(), None);
+        assert_eq!(
+            log.reader().offset_for_timestamp(now + 1).await.unwrap(),
+            None
+        );
     });
 }
 
@@ -82,6 +97,7 @@ fn the_bit_of_the_append_time_is_cleared_where_producers_set_the_time() {
         log.flush().await.unwrap();
         assert_eq!(values(&log).await.len(), 1);
         let read = log
+            .reader()
             .read(Offset(0), 1 << 20, true, Bound::HighWatermark)
             .await
             .unwrap();
@@ -100,11 +116,11 @@ fn records_without_times_have_no_largest_one() {
         let log = open(io, durable()).await;
         append_checked(&log, &timed(-1, -1, 10)).await;
         log.flush().await.unwrap();
-        assert_eq!(log.max_timestamp().await.unwrap(), None);
-        assert_eq!(log.offset_for_timestamp(0).await.unwrap(), None);
+        assert_eq!(log.reader().max_timestamp().await.unwrap(), None);
+        assert_eq!(log.reader().offset_for_timestamp(0).await.unwrap(), None);
         append_checked(&log, &timed(5, -1, 10)).await;
         log.flush().await.unwrap();
-        let newest = log.max_timestamp().await.unwrap().unwrap();
+        let newest = log.reader().max_timestamp().await.unwrap().unwrap();
         assert_eq!((newest.offset, newest.timestamp), (Offset(1), 5));
     });
 }

@@ -57,7 +57,7 @@ fn written(seed: u64) -> (Simulation, SimIo) {
     io.run(async {
         let log = open(&io, small_segments()).await;
         follow(&log, &batches(0..BATCHES)).await.unwrap();
-        log.checkpoint().await.unwrap();
+        log.checkpoints().checkpoint().await.unwrap();
         log.close().await.unwrap();
     })
     .unwrap();
@@ -90,7 +90,10 @@ fn flip(world: &Simulation, number: usize, byte: u64, bit: u8) {
 }
 
 async fn read(log: &Log<SimIo>, from: Offset, bytes_max: usize) -> Result<Vec<u8>, ReadError> {
-    let read = log.read(from, bytes_max, true, Bound::LogEnd).await?;
+    let read = log
+        .reader()
+        .read(from, bytes_max, true, Bound::LogEnd)
+        .await?;
     Ok(read.slices.iter().flat_map(|it| it.to_vec()).collect())
 }
 
@@ -123,20 +126,26 @@ async fn check_reads(log: &Log<SimIo>, corrupt: Range<usize>) {
 async fn scrub_all(log: &Log<SimIo>) -> u64 {
     let (mut cursor, mut bytes) = (ScrubCursor::new(Offset(0)..log.log_end()), 0);
     while !cursor.is_done() {
-        bytes += log.scrub(&mut cursor, 10_000).await.unwrap_or(0);
+        bytes += log
+            .corruption()
+            .scrub(&mut cursor, 10_000)
+            .await
+            .unwrap_or(0);
     }
     bytes
 }
 
 async fn repair(log: &Log<SimIo>, numbers: Range<usize>) -> Result<u64, RepairError> {
-    log.repair(&Records::from_slice(&batches(numbers))).await
+    log.corruption()
+        .repair(&Records::from_slice(&batches(numbers)))
+        .await
 }
 
 async fn check_intact(log: &Log<SimIo>, count: usize) {
     assert!(stored(log).await == batches(0..count));
     log.flush().await.unwrap();
     assert_eq!(scrub_all(log).await, batches(0..count).len() as u64);
-    assert_eq!(log.corrupt_ranges(), []);
+    assert_eq!(log.corruption().corrupt_ranges(), []);
 }
 
 async fn sleep(io: &SimIo, ms: u64) {
@@ -158,19 +167,22 @@ fn a_flipped_bit_in_any_field_costs_one_batch_until_it_is_repaired() {
             if seed % 4 == 1 {
                 scrub_all(&log).await;
                 assert_eq!(
-                    log.corrupt_ranges(),
+                    log.corruption().corrupt_ranges(),
                     [offsets(number..number + 1)],
                     "seed {seed}"
                 );
             }
             check_reads(&log, number..number + 1).await;
             assert_eq!(
-                log.corrupt_ranges(),
+                log.corruption().corrupt_ranges(),
                 [offsets(number..number + 1)],
                 "seed {seed}"
             );
-            assert_eq!(log.take_corruptions_found(), 1);
-            let found = log.offset_for_timestamp(TIME + number as i64).await;
+            assert_eq!(log.corruption().take_corruptions_found(), 1);
+            let found = log
+                .reader()
+                .offset_for_timestamp(TIME + number as i64)
+                .await;
             assert!(matches!(found, Err(ReadError::Damaged(_))), "seed {seed}");
             let repaired = repair(&log, number..BATCHES).await.unwrap();
             assert_eq!(repaired, batch(number).len() as u64);
@@ -203,7 +215,10 @@ fn a_missing_or_short_file_is_restored_batch_by_batch() {
             }
             check_reads(&log, lost.clone()).await;
             for number in lost.clone() {
-                assert_eq!(log.corrupt_ranges(), [offsets(number..lost.end)]);
+                assert_eq!(
+                    log.corruption().corrupt_ranges(),
+                    [offsets(number..lost.end)]
+                );
                 repair(&log, number..number + 1).await.unwrap();
             }
             check_intact(&log, BATCHES).await;
@@ -227,7 +242,10 @@ fn lasting_read_errors_are_corruption_and_passing_ones_and_shortages_are_not() {
         }
         world.fail_once(FileFault::ReadError, FIRST_SEGMENT, 0);
         scrub_all(&log).await;
-        assert_eq!((world.aimed_faults(), log.corrupt_ranges()), (0, vec![]));
+        assert_eq!(
+            (world.aimed_faults(), log.corruption().corrupt_ranges()),
+            (0, vec![])
+        );
         world.set_faults(FaultPlan {
             read_errors: 1_000_000,
             ..FaultPlan::default()
@@ -236,10 +254,19 @@ fn lasting_read_errors_are_corruption_and_passing_ones_and_shortages_are_not() {
             read(&log, offset(0), 1).await,
             Err(ReadError::Damaged(_))
         ));
-        log.recheck_corrupt_ranges(u64::MAX).await.unwrap();
-        assert_eq!(log.corrupt_ranges(), [offsets(place(&world, 0).2)]);
+        log.corruption()
+            .recheck_corrupt_ranges(u64::MAX)
+            .await
+            .unwrap();
+        assert_eq!(
+            log.corruption().corrupt_ranges(),
+            [offsets(place(&world, 0).2)]
+        );
         world.set_faults(FaultPlan::default());
-        log.recheck_corrupt_ranges(u64::MAX).await.unwrap();
+        log.corruption()
+            .recheck_corrupt_ranges(u64::MAX)
+            .await
+            .unwrap();
         check_intact(&log, BATCHES).await;
     })
     .unwrap();
@@ -264,8 +291,13 @@ fn repair_refuses_batches_that_are_not_the_lost_ones() {
             batch(4),
             batch(3)[..99].to_vec(),
         ] {
-            assert!(log.repair(&Records::from_slice(&bytes)).await.is_err());
-            assert_eq!(log.corrupt_ranges(), [offsets(3..5)]);
+            assert!(
+                log.corruption()
+                    .repair(&Records::from_slice(&bytes))
+                    .await
+                    .is_err()
+            );
+            assert_eq!(log.corruption().corrupt_ranges(), [offsets(3..5)]);
         }
         check_reads(&log, 3..5).await;
     })
@@ -290,7 +322,8 @@ fn a_crash_during_a_repair_leaves_the_neighbours_intact() {
             let log = reopen(&io).await;
             scrub_all(&log).await;
             assert!(
-                log.corrupt_ranges()
+                log.corruption()
+                    .corrupt_ranges()
                     .iter()
                     .all(|range| *range == offsets(3..4))
             );
@@ -334,14 +367,17 @@ fn ranges_go_away_with_their_records_and_are_repaired_from_the_log_start() {
         assert!(world.remove_path(HOST, path));
         scrub_all(&log).await;
         assert_eq!(
-            log.corrupt_ranges(),
+            log.corruption().corrupt_ranges(),
             [2..3, lost.clone(), 55..56].map(offsets)
         );
-        log.delete_before(offset(lost.start + 2)).await.unwrap();
+        log.retention()
+            .delete_before(offset(lost.start + 2))
+            .await
+            .unwrap();
         repair(&log, lost.start + 2..BATCHES.min(lost.end + 1))
             .await
             .unwrap();
-        assert_eq!(log.corrupt_ranges(), [offsets(55..56)]);
+        assert_eq!(log.corruption().corrupt_ranges(), [offsets(55..56)]);
         assert!(read(&log, log.log_start(), 1).await.unwrap() == batch(lost.start + 2));
     })
     .unwrap();
@@ -350,7 +386,10 @@ fn ranges_go_away_with_their_records_and_are_repaired_from_the_log_start() {
         let log = reopen(&io).await;
         flip(&world, 55, 8, 1);
         scrub_all(&log).await;
-        assert_eq!(log.truncate(offset(55)).await.unwrap(), offset(55));
+        assert_eq!(
+            log.truncation().truncate(offset(55)).await.unwrap(),
+            offset(55)
+        );
         follow(&log, &batches(55..BATCHES)).await.unwrap();
         check_intact(&log, BATCHES).await;
     })
@@ -370,6 +409,7 @@ fn truncation_and_retention_are_not_taken_for_corruption() {
                         let from = Offset((reader.random_u64() % 120) as i64);
                         let result = match scrubs {
                             true => log
+                                .corruption()
                                 .scrub(&mut ScrubCursor::new(from..Offset(120)), 1 << 20)
                                 .await
                                 .err(),
@@ -385,13 +425,16 @@ fn truncation_and_retention_are_not_taken_for_corruption() {
             }
             for round in 1..5 {
                 let kept = 45 + io.random_u64() as usize % 10;
-                log.truncate(offset(kept)).await.unwrap();
+                log.truncation().truncate(offset(kept)).await.unwrap();
                 follow(&log, &batches(kept..BATCHES)).await.unwrap();
                 log.flush().await.unwrap();
-                log.delete_before(offset(round * 10)).await.unwrap();
-                log.enforce_retention(TIME).await.unwrap();
+                log.retention()
+                    .delete_before(offset(round * 10))
+                    .await
+                    .unwrap();
+                log.retention().enforce_retention(TIME).await.unwrap();
             }
-            assert_eq!(log.take_corruptions_found(), 0, "seed {seed}");
+            assert_eq!(log.corruption().take_corruptions_found(), 0, "seed {seed}");
         })
         .unwrap();
     }

@@ -53,7 +53,7 @@ fn crash_and_recover_in(
                 });
                 checkpoint_due += 1;
                 if checkpoint_due % 10 == 0 {
-                    log.checkpoint().await.unwrap();
+                    log.checkpoints().checkpoint().await.unwrap();
                 }
                 if io.random_u64().is_multiple_of(3) {
                     log.wait(appended.next_offset, level).await.unwrap();
@@ -184,7 +184,7 @@ fn an_idempotent_producer_is_recognised_after_a_kill() {
             for sequence in 0..10 {
                 append(&log, &batch(sequence)).await;
                 if checkpointed && sequence == 6 {
-                    log.checkpoint().await.unwrap();
+                    log.checkpoints().checkpoint().await.unwrap();
                 }
             }
             log.wait(Offset(10), Level::Kept).await.unwrap();

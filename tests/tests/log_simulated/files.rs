@@ -16,7 +16,7 @@ fn killed_log(simulation: &Simulation, values: &[Vec<u8>], checkpointed: bool) -
         }
         log.wait(log.log_end(), Level::Flushed).await.unwrap();
         if checkpointed {
-            log.checkpoint().await.unwrap();
+            log.checkpoints().checkpoint().await.unwrap();
         }
     })
     .unwrap();
@@ -279,7 +279,7 @@ fn several_segments(world: &Simulation, close: bool) -> Vec<Vec<u8>> {
         }
         log.flush().await.unwrap();
         io.sleep_until(io.now().after_ms(1000)).await;
-        log.checkpoint().await.unwrap();
+        log.checkpoints().checkpoint().await.unwrap();
         if close {
             log.close().await.unwrap();
         }
@@ -369,7 +369,7 @@ fn an_index_of_a_later_version_is_refused_and_named_by_whoever_reads_there() {
     let io = world.boot(HOST);
     io.run(async {
         let log = open(&io, durable()).await;
-        let read = log.read(Offset(1), 1, true, Bound::LogEnd).await;
+        let read = log.reader().read(Offset(1), 1, true, Bound::LogEnd).await;
         let refused = read.map(|_| ()).unwrap_err().to_string();
         assert!(
             refused.contains(&format!(

@@ -29,10 +29,10 @@ fn killed(durable: usize) -> Simulation {
         let log = open_allowed(&io).await;
         append_numbered(&log, 0..durable).await;
         if durable > 0 {
-            log.checkpoint().await.unwrap();
+            log.checkpoints().checkpoint().await.unwrap();
         }
         append_numbered(&log, durable..1_000).await;
-        log.advance_recovery_point().await.unwrap();
+        log.checkpoints().advance_recovery_point().await.unwrap();
     };
     io.run(writing).unwrap();
     assert_eq!(exists(&simulation, CHECKPOINT), durable > 0);
@@ -50,10 +50,13 @@ fn recover(simulation: &Simulation) -> u64 {
         assert_eq!((log.log_end(), log.loss()), (Offset(1_000), None));
         assert!(try_append(&log, &numbered(999, 1)).unwrap().duplicate);
         assert!(try_append(&log, &numbered(1_001, 1)).is_err());
-        let newest = log.max_timestamp().await.unwrap().unwrap();
+        let newest = log.reader().max_timestamp().await.unwrap().unwrap();
         assert_eq!(newest.offset, Offset(999));
         for offset in (0..1_000).step_by(37) {
-            let found = log.offset_for_timestamp(1_700_000_000_000 + offset).await;
+            let found = log
+                .reader()
+                .offset_for_timestamp(1_700_000_000_000 + offset)
+                .await;
             assert_eq!(found.unwrap().unwrap().offset, Offset(offset));
         }
         assert_eq!(values(&log).await.len(), 1_000);
@@ -90,19 +93,19 @@ fn it_costs_one_write_and_no_flush() {
     let storing = async {
         let log = open_allowed(&io).await;
         append_numbered(&log, 0..100).await;
-        log.advance_recovery_point().await.unwrap();
+        log.checkpoints().advance_recovery_point().await.unwrap();
         append_numbered(&log, 100..200).await;
         io.sleep_until(io.now().after_ms(1_000)).await;
-        assert!(log.wants_checkpoint());
+        assert!(log.checkpoints().wants_checkpoint());
         let before = simulation.disk_counters(HOST);
-        log.advance_recovery_point().await.unwrap();
+        log.checkpoints().advance_recovery_point().await.unwrap();
         let after = simulation.disk_counters(HOST);
         assert_eq!(
             (after.writes - before.writes, after.syncs - before.syncs),
             (1, 0)
         );
         assert!(after.cached_bytes > before.cached_bytes);
-        assert!(!log.wants_checkpoint());
+        assert!(!log.checkpoints().wants_checkpoint());
     };
     io.run(storing).unwrap();
 }
@@ -123,13 +126,13 @@ fn a_durable_checkpoint_is_stored_where_an_interim_one_does_not_suffice() {
             append_numbered(&log, 0..300).await;
             if case == "failed write" {
                 simulation.fail_once(FileFault::WriteError, "checkpoint.interim", 0);
-                assert!(log.advance_recovery_point().await.is_err());
+                assert!(log.checkpoints().advance_recovery_point().await.is_err());
             }
             for _ in 0..if case == "long span" { 130 } else { 0 } {
                 append(&log, &one(&[7; 512 << 10])).await;
             }
-            assert!(log.wants_checkpoint(), "{case}");
-            log.advance_recovery_point().await.unwrap();
+            assert!(log.checkpoints().wants_checkpoint(), "{case}");
+            log.checkpoints().advance_recovery_point().await.unwrap();
             assert!(exists(&simulation, CHECKPOINT), "{case}");
         };
         io.run(storing).unwrap();
@@ -158,7 +161,7 @@ fn assert_replacements_survive(simulation: &Simulation, shorten: impl AsyncFn(&L
 fn it_does_not_outlive_a_truncation() {
     for durable in [0, 500, 989] {
         assert_replacements_survive(&killed(durable), async |log| {
-            log.truncate(Offset(990)).await.unwrap();
+            log.truncation().truncate(Offset(990)).await.unwrap();
             assert_eq!(log.loss(), None);
         });
     }
@@ -186,13 +189,17 @@ fn an_index_file_of_lost_batches_is_not_continued() {
             let log = open_allowed(&io).await;
             log.clear_loss().await.unwrap();
             for offset in (0..log.log_end().0).step_by(7).map(Offset) {
-                let read = log.read(offset, 1, true, Bound::LogEnd).await.unwrap();
+                let read = log
+                    .reader()
+                    .read(offset, 1, true, Bound::LogEnd)
+                    .await
+                    .unwrap();
                 assert_eq!(read.next_offset.0, offset.0 + 1);
             }
             for number in 0..batches {
                 append(&log, &one(&value(number, 10_000))).await;
             }
-            log.advance_recovery_point().await.unwrap();
+            log.checkpoints().advance_recovery_point().await.unwrap();
         };
         io.run(regrowing).unwrap();
         simulation.crash(HOST, CrashKind::ProcessKilled);

@@ -243,7 +243,9 @@ fn a_read_gives_the_same_batches_before_and_after_their_write_back() {
                 1 << 20,
             ] {
                 for bound in [Bound::HighWatermark, Bound::Below(Offset(5))] {
-                    let read = log.read(Offset(from), bytes_max, from % 2 == 0, bound);
+                    let read = log
+                        .reader()
+                        .read(Offset(from), bytes_max, from % 2 == 0, bound);
                     let read = shard.io.run(read).unwrap().unwrap();
                     let bytes = Vec::from_iter(read.slices.iter().flat_map(|it| it.to_vec()));
                     assert_eq!(bytes.len(), read.bytes);

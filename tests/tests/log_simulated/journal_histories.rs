@@ -122,12 +122,16 @@ impl Driver {
                     log = self.open().await;
                 }
                 4 if !has_refusals => self.check(&log).await,
-                5 => drop(log.checkpoint().await),
-                8..11 => drop(log.advance_recovery_point().await),
+                5 => drop(log.checkpoints().checkpoint().await),
+                8..11 => drop(log.checkpoints().advance_recovery_point().await),
                 6 | 7 if self.config.retention_bytes >= 0 => {
                     // The crash may come before retention returns.
                     self.model.borrow_mut().start = log.high_watermark().0 as usize;
-                    drop(log.enforce_retention(self.io.wall_clock_ms()).await);
+                    drop(
+                        log.retention()
+                            .enforce_retention(self.io.wall_clock_ms())
+                            .await,
+                    );
                     self.model.borrow_mut().start = log.log_start().0 as usize;
                 }
                 _ => self.produce(&log).await,
@@ -144,7 +148,7 @@ impl Driver {
             let value = value(self.io.random_u64(), self.draw(bytes_max));
             match try_append(log, &one(&value)) {
                 Ok(_) => self.model.borrow_mut().values.push(value),
-                Err(AppendError::Busy) => log.room(value.len() + 100).await,
+                Err(AppendError::Busy) => log.appender().room(value.len() + 100).await,
                 Err(error) => assert_eq!(error, AppendError::Stalled),
             }
         }
@@ -161,7 +165,7 @@ impl Driver {
             (model.kept, model.flushed) =
                 (model.kept.min(to as usize), model.flushed.min(to as usize));
         }
-        if let Ok(end) = log.truncate(Offset(to)).await {
+        if let Ok(end) = log.truncation().truncate(Offset(to)).await {
             self.model.borrow_mut().values.truncate(end.0 as usize);
         }
     }

@@ -14,13 +14,13 @@ fn segments_that_retention_frees_on_a_full_disk_are_no_loss_and_a_removed_one_is
     let expiring = async {
         let log = open(&io, small_segments()).await;
         append_numbered(&log, 0..60).await;
-        log.checkpoint().await.unwrap();
+        log.checkpoints().checkpoint().await.unwrap();
         log.set_config(LogConfig {
             retention_bytes: 150_000,
             ..small_segments()
         });
         simulation.set_disk_bytes(HOST, 0);
-        assert!(log.enforce_retention(0).await.unwrap() > 0);
+        assert!(log.retention().enforce_retention(0).await.unwrap() > 0);
         simulation.set_disk_bytes(HOST, u64::MAX);
         log.close().await.unwrap();
         let log = open(&io, small_segments()).await;
@@ -53,7 +53,7 @@ fn recovery_keeps_what_follows_a_corrupt_batch_that_was_flushed() {
                 (log.log_end(), log.loss().is_some()),
                 (Offset(end), end == 0)
             );
-            let first = log.read(Offset(0), 1, true, Bound::LogEnd).await;
+            let first = log.reader().read(Offset(0), 1, true, Bound::LogEnd).await;
             assert_eq!(first.is_err(), end > 0);
         };
         io.run(reopening).unwrap();
@@ -72,7 +72,7 @@ fn shared_memory_shows_after_a_kill_whether_a_log_has_lost_its_newest_records() 
             let log = open(&io, LogConfig::default()).await;
             append_numbered(&log, 0..30).await;
             // What a truncation removes is no loss.
-            log.truncate(Offset(10)).await.unwrap();
+            log.truncation().truncate(Offset(10)).await.unwrap();
             let copy = simulation.file_bytes(HOST, FIRST_SEGMENT).unwrap();
             append_numbered(&log, 10..20).await;
             (log, copy)
@@ -101,7 +101,7 @@ fn a_log_start_inside_a_removed_segment_does_not_hide_the_loss() {
             let log = open(&io, LogConfig::default()).await;
             append_numbered(&log, 0..10).await;
             log.raise_high_watermark(Offset(10));
-            log.delete_before(Offset(10)).await.unwrap();
+            log.retention().delete_before(Offset(10)).await.unwrap();
             assert_eq!(log.log_start(), Offset(10));
             append_numbered(&log, 10..20).await;
             log
@@ -152,8 +152,8 @@ fn a_log_keeps_its_start_and_its_next_offset_without_its_checkpoint() {
             let log = open(&io, small_segments()).await;
             append_numbered(&log, 0..60).await;
             log.raise_high_watermark(Offset(60));
-            log.delete_before(Offset(start)).await.unwrap();
-            assert!(log.enforce_retention(0).await.unwrap() > 0);
+            log.retention().delete_before(Offset(start)).await.unwrap();
+            assert!(log.retention().enforce_retention(0).await.unwrap() > 0);
             log.close().await.unwrap();
             assert!(simulation.remove_path(HOST, format!("{DIRECTORY}/checkpoint")));
             let log = open(&io, small_segments()).await;

@@ -51,7 +51,7 @@ impl Busy {
     /// Appends up to three batches, and returns the log's end once they are as safe as that.
     async fn step(&self, level: Level) -> Offset {
         let log = &self.log;
-        log.enforce_retention(0).await.unwrap();
+        log.retention().enforce_retention(0).await.unwrap();
         for _ in 0..=self.io.random_u64() % 3 {
             append(log, &self.batch(log.log_end())).await;
         }
@@ -143,7 +143,9 @@ fn files_are_given_back_once_the_log_slows_down_or_the_disk_gets_full() {
         let busy = Busy::boot(&simulation, 4_000, false);
         let Busy { io, log, .. } = &busy;
         busy.have_a_file_wait(&simulation);
-        io.run(log.enforce_retention(0)).unwrap().unwrap();
+        io.run(log.retention().enforce_retention(0))
+            .unwrap()
+            .unwrap();
         assert!(waiting(&simulation) > 0);
         let later = io.now().after_ms(RECYCLING_TWO_SEGMENTS_MS);
         match is_full {
@@ -151,7 +153,9 @@ fn files_are_given_back_once_the_log_slows_down_or_the_disk_gets_full() {
             false => io.run(io.sleep_until(later)).unwrap(),
         }
         io.run(io.sleep_until(io.now().after_ms(1_000))).unwrap();
-        io.run(log.enforce_retention(0)).unwrap().unwrap();
+        io.run(log.retention().enforce_retention(0))
+            .unwrap()
+            .unwrap();
         assert_eq!(waiting(&simulation), 0);
     }
 }
@@ -172,7 +176,9 @@ fn no_file_waits_beyond_a_cut_and_the_log_goes_on_without() {
     let busy = Busy::boot(&simulation, 4_000, false);
     let Busy { io, log, .. } = &busy;
     busy.have_a_file_wait(&simulation);
-    io.run(log.truncate(log.log_start())).unwrap().unwrap();
+    io.run(log.truncation().truncate(log.log_start()))
+        .unwrap()
+        .unwrap();
     assert_eq!(waiting(&simulation), 0);
     log.begin_epoch(LeaderEpoch(2));
     busy.shared.take_recycled_count();

@@ -32,7 +32,11 @@ pub(super) async fn stored(log: &Log<SimIo>) -> Vec<u8> {
     let mut next = log.log_start();
     let mut bytes = Vec::new();
     while next < log.log_end() {
-        let read = log.read(next, 100_000, true, Bound::LogEnd).await.unwrap();
+        let read = log
+            .reader()
+            .read(next, 100_000, true, Bound::LogEnd)
+            .await
+            .unwrap();
         read.slices
             .iter()
             .for_each(|slice| bytes.extend_from_slice(slice));
@@ -45,9 +49,9 @@ pub(super) async fn follow(log: &Log<SimIo>, bytes: &[u8]) -> Result<(), AppendE
     for batch in Records::from_slice(bytes).batches() {
         let batch = batch.unwrap();
         loop {
-            match log.append_as_follower(&batch) {
+            match log.appender().append_as_follower(&batch) {
                 Ok(_) => break,
-                Err(AppendError::Busy) => log.room(batch.bytes.len()).await,
+                Err(AppendError::Busy) => log.appender().room(batch.bytes.len()).await,
                 Err(error) => return Err(error),
             }
         }
@@ -78,10 +82,15 @@ async fn knows(log: &Log<SimIo>) -> Known {
     let repeats = (0..40).map(|number| {
         let bytes = numbered(number, 1);
         let batch = Batch::first(&Records::from_slice(&bytes)).unwrap();
-        log.appended_before(&batch)
+        log.appender()
+            .appended_before(&batch)
             .is_ok_and(|known| known.is_some())
     });
-    let found = log.offset_for_timestamp(1_700_000_000_011).await.unwrap();
+    let found = log
+        .reader()
+        .offset_for_timestamp(1_700_000_000_011)
+        .await
+        .unwrap();
     (epochs.collect(), found, repeats.collect())
 }
 
@@ -231,16 +240,19 @@ fn cut_and_crash(seed: u64, to: usize, operations: Option<u64>, kind: CrashKind)
         log.flush().await.unwrap();
         match seed % 3 {
             0 => {}
-            1 => log.checkpoint().await.unwrap(),
+            1 => log.checkpoints().checkpoint().await.unwrap(),
             _ => {
-                let read = log.read(Offset(0), 1 << 20, true, Bound::LogEnd).await;
+                let read = log
+                    .reader()
+                    .read(Offset(0), 1 << 20, true, Bound::LogEnd)
+                    .await;
                 drop(read.unwrap());
             }
         }
         if let Some(operations) = operations {
             simulation.crash_after(HOST, operations, kind);
         }
-        let end = log.truncate(Offset(to as i64)).await.unwrap();
+        let end = log.truncation().truncate(Offset(to as i64)).await.unwrap();
         assert_eq!(end, Offset(to as i64), "{context}");
         told.set(true);
         assert!(stored(&log).await == kept, "{context}");
@@ -248,7 +260,7 @@ fn cut_and_crash(seed: u64, to: usize, operations: Option<u64>, kind: CrashKind)
         if operations.is_some() {
             loop {
                 io.sleep_until(io.now().after_ms(1)).await;
-                log.checkpoint().await.unwrap();
+                log.checkpoints().checkpoint().await.unwrap();
                 append(&log, &one(b"goes on after the cut")).await;
                 log.flush().await.unwrap();
             }
@@ -334,15 +346,18 @@ fn an_index_of_what_was_cut_is_not_believed_once_the_log_is_that_long_again() {
         for number in 0..30 {
             append(&log, &of_size(number, 1_000 + number % 2 * 3_000)).await;
         }
-        log.checkpoint().await.unwrap();
+        log.checkpoints().checkpoint().await.unwrap();
         log.set_config(durable());
-        assert_eq!(log.truncate(Offset(14)).await.unwrap(), Offset(14));
+        assert_eq!(
+            log.truncation().truncate(Offset(14)).await.unwrap(),
+            Offset(14)
+        );
         // Those that it covers end where they ended, and begin elsewhere.
         for number in 14..50 {
             let bytes = if number < 22 { 4_000 } else { 1_000 };
             append(&log, &of_size(number, bytes)).await;
         }
-        log.checkpoint().await.unwrap();
+        log.checkpoints().checkpoint().await.unwrap();
     })
     .unwrap();
     simulation.crash(HOST, CrashKind::ProcessKilled);
@@ -351,7 +366,10 @@ fn an_index_of_what_was_cut_is_not_believed_once_the_log_is_that_long_again() {
         let log = open(&io, durable()).await;
         // Backwards, or each read would begin where the one before ended.
         for offset in (10..50).rev() {
-            let read = log.read(Offset(offset), 1, true, Bound::LogEnd).await;
+            let read = log
+                .reader()
+                .read(Offset(offset), 1, true, Bound::LogEnd)
+                .await;
             assert_eq!(read.unwrap().next_offset, Offset(offset + 1));
         }
     })
@@ -388,13 +406,16 @@ fn a_log_begins_anew_beyond_its_end_wherever_it_crashes() {
                 forty(&log).await;
                 log.flush().await.unwrap();
                 simulation.crash_after(HOST, operations, kind);
-                assert_eq!(log.begin_at(Offset(1000)).await.unwrap(), Offset(1000));
+                assert_eq!(
+                    log.truncation().begin_at(Offset(1000)).await.unwrap(),
+                    Offset(1000)
+                );
                 assert_eq!((log.log_start(), log.bytes()), (Offset(1000), 0));
                 done.set(true);
                 log.begin_epoch(LeaderEpoch(60));
                 loop {
                     io.sleep_until(io.now().after_ms(1)).await;
-                    log.checkpoint().await.unwrap();
+                    log.checkpoints().checkpoint().await.unwrap();
                     append(&log, &one(b"goes on from there")).await;
                     log.flush().await.unwrap();
                 }
@@ -435,7 +456,7 @@ fn there_is_room_only_once_a_batch_fits_behind_the_logs_last_block() {
         let fills_a_buffer = one(&vec![2; io.buffer_bytes() - 5_000]);
         for fits in [false, true] {
             taken.pop();
-            let room = pace::with_waits(log.room(fills_a_buffer.len()));
+            let room = pace::with_waits(log.appender().room(fills_a_buffer.len()));
             let room = select::until(&io, io.now().after_ms(1_000), room).await;
             assert_eq!(try_append(&log, &fills_a_buffer).is_ok(), fits);
             assert_eq!(room.is_some(), fits, "whether it was told of room");

@@ -38,7 +38,10 @@ fn a_segment_that_is_being_sealed_is_not_deleted() {
             for round in 0..3 {
                 append(&log, &one(&value(round, 3000))).await;
                 log.flush().await.unwrap();
-                log.enforce_retention(io.wall_clock_ms()).await.unwrap();
+                log.retention()
+                    .enforce_retention(io.wall_clock_ms())
+                    .await
+                    .unwrap();
             }
             io.sleep_until(io.now().after_ms(500)).await;
             log.set_config(keeps_all());
@@ -46,7 +49,7 @@ fn a_segment_that_is_being_sealed_is_not_deleted() {
                 append(&log, &one(&value(round, 3000))).await;
                 log.flush().await.unwrap();
             }
-            log.checkpoint().await.unwrap();
+            log.checkpoints().checkpoint().await.unwrap();
             log.log_start()
         });
         let left = bases(&simulation, DIRECTORY);
@@ -75,7 +78,10 @@ fn a_log_that_can_store_no_checkpoint_keeps_the_file_that_knows_its_end() {
             log.flush().await.unwrap();
             let full = FileFault::Refused(Shortage::Space);
             simulation.fail_once(full, "checkpoint.tmp", 0);
-            log.enforce_retention(io.wall_clock_ms()).await.unwrap();
+            log.retention()
+                .enforce_retention(io.wall_clock_ms())
+                .await
+                .unwrap();
             assert_eq!((log.log_start(), log.log_end()), (Offset(1), Offset(1)));
         });
         run.unwrap();
@@ -85,7 +91,10 @@ fn a_log_that_can_store_no_checkpoint_keeps_the_file_that_knows_its_end() {
         let run = io.run(async {
             let log = open(&io, config).await;
             assert_eq!(log.log_end(), Offset(1));
-            log.enforce_retention(io.wall_clock_ms()).await.unwrap();
+            log.retention()
+                .enforce_retention(io.wall_clock_ms())
+                .await
+                .unwrap();
         });
         run.unwrap();
         assert_eq!(bases(&simulation, DIRECTORY), [0; 0], "now it can go");
@@ -117,7 +126,10 @@ fn a_power_loss_while_segments_are_deleted_loses_none_of_the_others() {
             });
             // Twice: what was rolled for its age is sealed by then.
             for _ in 0..2 {
-                log.enforce_retention(io.wall_clock_ms()).await.unwrap();
+                log.retention()
+                    .enforce_retention(io.wall_clock_ms())
+                    .await
+                    .unwrap();
                 io.sleep_until(io.now().after_ms(100)).await;
             }
             (log.log_start(), log.log_end())
@@ -155,7 +167,7 @@ fn a_checkpoint_beside_a_seal_stores_the_index_after_it_or_before() {
                 // Just before the segment is full.
                 if number % 34 == 30 + seed % 4 {
                     let log = log.clone();
-                    io.spawn(async move { log.checkpoint().await.unwrap() });
+                    io.spawn(async move { log.checkpoints().checkpoint().await.unwrap() });
                 }
             }
             log.flush().await.unwrap();
@@ -188,9 +200,9 @@ fn what_was_deleted_by_who_did_not_wait_is_gone_for_good_once_somebody_does() {
         }
         log.flush().await.unwrap();
         let soon = Instant(io.now().0 + 1_000);
-        let left = select::until(&io, soon, log.delete_before(Offset(1))).await;
+        let left = select::until(&io, soon, log.retention().delete_before(Offset(1))).await;
         assert!(left.is_none());
-        log.delete_before(Offset(1)).await.unwrap();
+        log.retention().delete_before(Offset(1)).await.unwrap();
     })
     .unwrap();
     io.crash(CrashKind::PowerLost);

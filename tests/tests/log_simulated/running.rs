@@ -134,7 +134,9 @@ fn a_read_carries_every_whole_batch_that_fits_and_no_other() {
                 let from = io.random_u64() as usize % BATCHES;
                 let bytes_max = io.random_u64() as usize % 300_000;
                 let from_offset = Offset(from as i64);
-                let read = log.read(from_offset, bytes_max, true, Bound::HighWatermark);
+                let read = log
+                    .reader()
+                    .read(from_offset, bytes_max, true, Bound::HighWatermark);
                 let read = read.await.unwrap();
                 let to = read.next_offset.0 as usize;
                 assert!(to > from);
@@ -196,11 +198,13 @@ fn a_read_is_cut_at_a_batch_and_the_first_is_whole_if_asked_for() {
             append(&log, &bytes).await;
         }
         let unseen = log
+            .reader()
             .read(Offset(0), 1 << 20, true, Bound::HighWatermark)
             .await
             .unwrap();
         assert_eq!(unseen.bytes, 0, "nothing is flushed yet");
         let early = log
+            .reader()
             .read(Offset(0), 1 << 20, true, Bound::LogEnd)
             .await
             .unwrap();
@@ -216,6 +220,7 @@ fn a_read_is_cut_at_a_batch_and_the_first_is_whole_if_asked_for() {
             (bytes.len() * 10, false, 10),
         ] {
             let read = log
+                .reader()
                 .read(Offset(0), bytes_max, at_least_one, Bound::HighWatermark)
                 .await
                 .unwrap();
@@ -223,11 +228,11 @@ fn a_read_is_cut_at_a_batch_and_the_first_is_whole_if_asked_for() {
             assert_eq!(read.next_offset, Offset(batches as i64));
         }
         assert!(matches!(
-            log.read(Offset(11), 1, true, Bound::LogEnd).await,
+            log.reader().read(Offset(11), 1, true, Bound::LogEnd).await,
             Err(ReadError::OffsetOutOfRange { .. })
         ));
         assert!(matches!(
-            log.read(Offset(-1), 1, true, Bound::LogEnd).await,
+            log.reader().read(Offset(-1), 1, true, Bound::LogEnd).await,
             Err(ReadError::OffsetOutOfRange { .. })
         ));
     });
@@ -257,7 +262,7 @@ fn a_failed_write_or_sync_ends_the_log_and_keeps_what_could_be_read() {
                 match try_append(&log, &bytes) {
                     Ok(appended) => next = appended,
                     Err(AppendError::Poisoned) => break,
-                    Err(AppendError::Busy) => log.room(bytes.len()).await,
+                    Err(AppendError::Busy) => log.appender().room(bytes.len()).await,
                     Err(error) => panic!("{error}"),
                 }
             }
@@ -274,6 +279,7 @@ fn a_failed_write_or_sync_ends_the_log_and_keeps_what_could_be_read() {
             assert!(log.flush().await.is_err());
             assert!(log.close().await.is_err());
             let read = log
+                .reader()
                 .read(Offset(0), 100, true, Bound::HighWatermark)
                 .await
                 .unwrap();
@@ -299,14 +305,14 @@ fn a_pool_that_runs_dry_answers_busy_and_then_has_room() {
             while let Err(error) = try_append(&log, &bytes) {
                 assert_eq!(error, AppendError::Busy);
                 busy += 1;
-                log.room(bytes.len()).await;
+                log.appender().room(bytes.len()).await;
             }
         }
         assert!(busy > 0);
         log.flush().await.unwrap();
         // A producer that has gone away while it waited keeps nothing.
         while try_append(&log, &bytes).is_ok() {}
-        let mut gone = Box::pin(log.room(bytes.len()));
+        let mut gone = Box::pin(log.appender().room(bytes.len()));
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         assert!(gone.as_mut().poll(&mut context).is_pending());
         drop(gone);
@@ -324,7 +330,7 @@ fn records_are_found_by_time() {
     let io = simulation.boot(HOST);
     let run = io.run(async {
         let log = open(&io, durable()).await;
-        assert_eq!(log.max_timestamp().await.unwrap(), None);
+        assert_eq!(log.reader().max_timestamp().await.unwrap(), None);
         for number in 0..200i64 {
             let mut builder = BatchBuilder::new(1000 + number * 10);
             // The fifth record of the 77th batch is far ahead of its time.
@@ -338,7 +344,7 @@ fn records_are_found_by_time() {
         log.flush().await.unwrap();
         assert!(log.segments() > 1);
         let find = async |timestamp| {
-            let found = log.offset_for_timestamp(timestamp).await.unwrap();
+            let found = log.reader().offset_for_timestamp(timestamp).await.unwrap();
             found.map(|found| (found.offset.0, found.timestamp, found.leader_epoch.0))
         };
         assert_eq!(find(0).await, Some((0, 1000, 1)));
@@ -351,7 +357,7 @@ fn records_are_found_by_time() {
             "the first that is late enough"
         );
         assert_eq!(find(200_000).await, None);
-        let newest = log.max_timestamp().await.unwrap().unwrap();
+        let newest = log.reader().max_timestamp().await.unwrap().unwrap();
         assert_eq!((newest.offset, newest.timestamp), (Offset(389), 101_774));
     });
     run.unwrap();
@@ -374,7 +380,7 @@ fn log_append_time_replaces_the_producers_time_and_the_crc_holds() {
         assert!(appended.log_append_time_ms > 1_700_000_000_000);
         log.flush().await.unwrap();
         assert_eq!(values(&log).await.len(), 1);
-        let found = log.max_timestamp().await.unwrap().unwrap();
+        let found = log.reader().max_timestamp().await.unwrap().unwrap();
         assert_eq!(found.timestamp, appended.log_append_time_ms);
     });
     run.unwrap();
@@ -398,13 +404,20 @@ fn retention_deletes_the_oldest_closed_segments_and_the_start_lasts() {
             append(&log, &one(&value(number, 50_000))).await;
         }
         log.flush().await.unwrap();
-        let deleted = log.enforce_retention(io.wall_clock_ms()).await.unwrap();
+        let deleted = log
+            .retention()
+            .enforce_retention(io.wall_clock_ms())
+            .await
+            .unwrap();
         assert!(deleted > 0);
         assert!(log.bytes() >= 2 << 20, "no more than the excess is deleted");
         assert!(log.bytes() < 3 << 20);
         let start = log.log_start();
         assert!(start > Offset(0));
-        let gone = log.read(Offset(0), 1, true, Bound::HighWatermark).await;
+        let gone = log
+            .reader()
+            .read(Offset(0), 1, true, Bound::HighWatermark)
+            .await;
         assert!(matches!(gone, Err(ReadError::OffsetOutOfRange { .. })));
         assert_eq!(values(&log).await.len() as i64, 100 - start.0);
         // By age everything is due, the active segment too.
@@ -412,7 +425,10 @@ fn retention_deletes_the_oldest_closed_segments_and_the_start_lasts() {
             retention_ms: 1000,
             ..durable()
         });
-        log.enforce_retention(io.wall_clock_ms()).await.unwrap();
+        log.retention()
+            .enforce_retention(io.wall_clock_ms())
+            .await
+            .unwrap();
         assert_eq!(
             (log.log_start(), log.log_end(), log.bytes()),
             (Offset(100), Offset(100), 0)
@@ -435,7 +451,7 @@ fn a_deleted_log_leaves_no_file() {
         for number in 0..50 {
             append(&log, &one(&value(number, 50_000))).await;
         }
-        log.checkpoint().await.unwrap();
+        log.checkpoints().checkpoint().await.unwrap();
         log.delete().await.unwrap();
         assert_eq!(
             try_append(&log, &one(b"late value")),

@@ -30,7 +30,7 @@ async fn fill(io: &SimIo, log: &Log<SimIo>, first: u64) -> Vec<Vec<u8>> {
                 Ok(_) => break appended.push(value),
                 Err(AppendError::Busy) => {
                     let patience = io.now().after_ms(60_000);
-                    let room = select::until(io, patience, log.room(bytes.len()));
+                    let room = select::until(io, patience, log.appender().room(bytes.len()));
                     assert_eq!(room.await, Some(()), "it goes on or it stalls");
                 }
                 Err(AppendError::Stalled) => return appended,
@@ -65,7 +65,7 @@ fn refuse_one(shortage: Shortage, path: &str, skip: u64, wanted: usize) -> bool 
             assert_eq!(flushed.await, Ok(()), "{context}");
             if number % 4 == 0 {
                 // May be what is refused; the next one goes well.
-                let _ = log.checkpoint().await;
+                let _ = log.checkpoints().checkpoint().await;
             }
         }
         while shared.spares.ready() < wanted {
@@ -122,7 +122,13 @@ fn segments_that_no_index_can_be_stored_for_are_closed_and_deleted_and_read() {
         }
         log.flush().await.unwrap();
         pause(&io, 1000).await;
-        assert!(log.enforce_retention(io.wall_clock_ms()).await.unwrap() > 0);
+        assert!(
+            log.retention()
+                .enforce_retention(io.wall_clock_ms())
+                .await
+                .unwrap()
+                > 0
+        );
         log.log_start()
     });
     simulation.crash(HOST, CrashKind::PowerLost);
@@ -235,7 +241,7 @@ fn a_log_without_descriptors_stalls_and_goes_on_when_there_are_some() {
             let end = log.log_end();
             assert_eq!(end.0 as usize, all.len());
             assert_eq!(log.wait(end, Level::Kept).await, Err(WaitError::Stalled));
-            assert!(log.checkpoint().await.is_err());
+            assert!(log.checkpoints().checkpoint().await.is_err());
             answered.set(log.flushed().0 as usize);
             assert!(answered.get() > 4 && answered.get() < all.len());
             if crash {
@@ -294,7 +300,11 @@ fn a_full_disk_is_full_until_retention_has_made_room() {
                 pause(&io, 5000).await;
                 assert!(log.is_stalled() && other.is_stalled());
                 log.set_config(kept);
-                let deleted = log.enforce_retention(io.wall_clock_ms()).await.unwrap();
+                let deleted = log
+                    .retention()
+                    .enforce_retention(io.wall_clock_ms())
+                    .await
+                    .unwrap();
                 assert!(deleted > 4, "{deleted}");
                 pause(&io, 1000).await;
                 assert!(!log.is_stalled() && !other.is_stalled());
@@ -333,7 +343,7 @@ fn a_poisoned_log_deletes_what_is_due() {
                 for number in 0..80 {
                     append(&log, &one(&value(number, 30_000))).await;
                     if number == 10 {
-                        log.checkpoint().await.unwrap();
+                        log.checkpoints().checkpoint().await.unwrap();
                     }
                 }
                 log.flush().await.unwrap();
@@ -487,7 +497,13 @@ fn a_freed_segment_goes_although_it_cannot_be_kept_for_reuse() {
             append(&log, &one(&value(number, 30_000))).await;
         }
         log.flush().await.unwrap();
-        assert!(log.enforce_retention(io.wall_clock_ms()).await.unwrap() > 0);
+        assert!(
+            log.retention()
+                .enforce_retention(io.wall_clock_ms())
+                .await
+                .unwrap()
+                > 0
+        );
         let first = format!("{DIRECTORY}/{:020}.log", log.log_start().0);
         let names = simulation.paths(HOST);
         let log_files = names
@@ -530,15 +546,15 @@ fn refuse_one_of_a_cut(shortage: Shortage, path: &str, skip: u64) -> bool {
             append(&log, &one(value)).await;
         }
         log.flush().await.unwrap();
-        log.checkpoint().await.unwrap();
+        log.checkpoints().checkpoint().await.unwrap();
         simulation.fail_once(FileFault::Refused(shortage), path, skip);
-        let cut = log.truncate(Offset(3)).await;
+        let cut = log.truncation().truncate(Offset(3)).await;
         assert_eq!(cut.unwrap(), Offset(3), "{context}");
         // A read may be what is refused, and says so.
         if simulation.aimed_faults() == 0 {
             assert!(values(&log).await == appended[..3], "{context}");
         }
-        let begun = log.begin_at(Offset(50)).await;
+        let begun = log.truncation().begin_at(Offset(50)).await;
         assert_eq!(begun.unwrap(), Offset(50), "{context}");
         log.begin_epoch(LeaderEpoch(1));
         append(&log, &one(b"next")).await;

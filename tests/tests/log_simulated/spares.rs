@@ -79,7 +79,7 @@ fn lives(seed: u64, kind: CrashKind) -> usize {
                         let mut answered = answered[number as usize].borrow_mut();
                         answered.insert(appended.base_offset.0, value);
                     }
-                    log.enforce_retention(0).await.unwrap();
+                    log.retention().enforce_retention(0).await.unwrap();
                 }
             }
         });
@@ -230,7 +230,7 @@ fn a_file_that_was_not_zeroed_to_its_end_is_not_taken() {
         while !names.iter().any(|name: &String| name.ends_with(".raw")) {
             append(&log, &one(&value(1, 20_000))).await;
             log.flush().await.unwrap();
-            log.enforce_retention(0).await.unwrap();
+            log.retention().enforce_retention(0).await.unwrap();
             names = io
                 .list(Path::new(SPARE_DIRECTORY))
                 .await

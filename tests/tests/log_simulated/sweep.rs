@@ -104,7 +104,7 @@ async fn produce(io: SimIo, log: Log<SimIo>, answered: Rc<RefCell<Answered>>) {
         let appended = match try_append(&log, &bytes) {
             Ok(appended) => appended,
             Err(AppendError::Busy) => {
-                log.room(bytes.len()).await;
+                log.appender().room(bytes.len()).await;
                 continue;
             }
             Err(AppendError::Stalled) => {
@@ -131,12 +131,16 @@ async fn keep_house(io: SimIo, log: Log<SimIo>) {
         io.sleep_until(io.now().after_ms(io.random_u64() % 20))
             .await;
         match io.random_u64() % 4 {
-            0 => drop(log.enforce_retention(io.wall_clock_ms()).await),
-            1 => drop(log.checkpoint().await),
-            2 => drop(log.advance_recovery_point().await),
+            0 => drop(log.retention().enforce_retention(io.wall_clock_ms()).await),
+            1 => drop(log.checkpoints().checkpoint().await),
+            2 => drop(log.checkpoints().advance_recovery_point().await),
             _ => {
                 let from = log.log_start();
-                drop(log.read(from, 1000, true, Bound::HighWatermark).await);
+                drop(
+                    log.reader()
+                        .read(from, 1000, true, Bound::HighWatermark)
+                        .await,
+                );
             }
         }
     }
@@ -246,7 +250,10 @@ fn run(seed: u64) -> u64 {
             for round in 0..4 {
                 append(&log, &one(&value(round, 3_000))).await;
                 log.flush().await.unwrap();
-                log.enforce_retention(io.wall_clock_ms()).await.unwrap();
+                log.retention()
+                    .enforce_retention(io.wall_clock_ms())
+                    .await
+                    .unwrap();
             }
             // Once what was begun has ended, no file is left or back of what was deleted.
             io.sleep_until(io.now().after_ms(1_000)).await;

@@ -160,13 +160,16 @@ impl Model {
     }
 
     fn compare_producers(&self, log: &Log<SimIo>) {
-        let open = log.open_transactions().into_iter();
+        let open = log.producer_table().open_transactions().into_iter();
         let open = BTreeMap::from_iter(open.map(|it| (it.producer_id, it.first_offset)));
         let wanted = (self.producers.iter()).filter_map(|(id, it)| Some((*id, it.first_offset?)));
         assert_eq!(open, wanted.collect(), "open transactions");
-        assert_eq!(log.has_open_transactions(), !open.is_empty());
+        assert_eq!(
+            log.producer_table().has_open_transactions(),
+            !open.is_empty()
+        );
         for id in 0..PRODUCERS as i64 {
-            let found = log.transaction_of(id);
+            let found = log.producer_table().transaction_of(id);
             let wanted = self.producers.get(&id);
             assert_eq!(
                 found.map(|it| (it.epoch, it.first_offset, it.last_marker)),
@@ -180,10 +183,14 @@ impl Model {
     async fn compare_aborts(&self, log: &Log<SimIo>, mut from: Offset, to: Offset) -> usize {
         let mut searches = 0;
         while from < to {
-            let (found, end) = log.aborted_transactions(from, to).await.unwrap();
+            let (found, end) = log
+                .abort_index()
+                .aborted_transactions(from, to)
+                .await
+                .unwrap();
             assert!(from < end && end <= to);
             assert!(found.len() <= 2 * ABORTS_PER_READ);
-            assert!(found.is_empty() || log.may_have_aborts(from));
+            assert!(found.is_empty() || log.abort_index().may_have_aborts(from));
             let wanted = self.aborts.iter().copied();
             let wanted = wanted.filter(|it| it.marker_offset >= from && it.first_offset < end);
             assert_eq!(found, wanted.collect::<Vec<_>>(), "{from} to {end}");
@@ -198,7 +205,7 @@ impl Model {
         self.compare_producers(log);
         for high_watermark in (log.high_watermark().0..=end.0).map(Offset) {
             assert_eq!(
-                log.last_stable_offset(high_watermark),
+                log.producer_table().last_stable_offset(high_watermark),
                 self.last_stable_offset(high_watermark).max(start),
                 "last stable offset at {high_watermark}"
             );
@@ -274,7 +281,7 @@ async fn step(io: &SimIo, replica: &Replica, model: &mut Model, history: History
     let (start, committed, end) = (log.log_start(), log.high_watermark(), log.log_end());
     let (producer, bytes) = (random(PRODUCERS) as i64, 50 + random(900) as usize);
     match (random(35), history) {
-        (32.., _) => log.advance_recovery_point().await.unwrap(),
+        (32.., _) => log.checkpoints().advance_recovery_point().await.unwrap(),
         (0..12, _) => model.append(log, model.data(producer), bytes).await,
         (12..20, _) => {
             let marker = model.marker(producer, random(2) == 0);
@@ -282,20 +289,25 @@ async fn step(io: &SimIo, replica: &Replica, model: &mut Model, history: History
         }
         (20..23, _) => model.append(log, Event::Plain, bytes).await,
         (23..26, _) => replica.commit(between(io, committed, end)).await,
-        (26..28, _) => log.checkpoint().await.unwrap(),
+        (26..28, _) => log.checkpoints().checkpoint().await.unwrap(),
         (28, _) | (29, History::Rebuilding) => {
             let lowest = match history {
                 History::Deleting => committed,
                 History::Rebuilding => Offset((committed.0 - 5).max(0)),
             };
-            model.truncate(log.truncate(between(io, lowest, end)).await.unwrap());
+            model.truncate(
+                log.truncation()
+                    .truncate(between(io, lowest, end))
+                    .await
+                    .unwrap(),
+            );
             log.begin_epoch(LeaderEpoch(1));
         }
         (29, History::Deleting) => {
             let to = between(io, start, committed);
-            log.delete_before(to).await.unwrap();
+            log.retention().delete_before(to).await.unwrap();
         }
-        (_, History::Deleting) => drop(log.enforce_retention(TIMESTAMP).await.unwrap()),
+        (_, History::Deleting) => drop(log.retention().enforce_retention(TIMESTAMP).await.unwrap()),
         (_, History::Rebuilding) => log.flush().await.unwrap(),
     }
 }
@@ -351,12 +363,19 @@ fn a_follower_that_starts_at_the_log_start_knows_what_its_leader_knows() {
                 step(&io, &leader, &mut model, History::Deleting).await;
             }
             let (log, start) = (&leader.log, leader.log.log_start());
-            (start, log.producer_snapshot(start), stored(log).await)
+            (
+                start,
+                log.producer_table().producer_snapshot(start),
+                stored(log).await,
+            )
         };
         let (start, snapshot, batches) = io.run(leading).unwrap();
         let following = async {
             let log = Replica::open(&other, tiny_segments()).await.log;
-            log.begin_with_producers(start, &snapshot).await.unwrap();
+            log.truncation()
+                .begin_with_producers(start, &snapshot)
+                .await
+                .unwrap();
             follow(&log, &batches).await.unwrap();
             log.flush().await.unwrap();
         };
@@ -365,7 +384,11 @@ fn a_follower_that_starts_at_the_log_start_knows_what_its_leader_knows() {
         let other = simulation.boot("follower");
         let taking_over = async {
             let log = Replica::open(&other, tiny_segments()).await.log;
-            let (aborts, end) = (log.aborted_transactions(start, log.log_end()).await).unwrap();
+            let (aborts, end) = (log
+                .abort_index()
+                .aborted_transactions(start, log.log_end())
+                .await)
+                .unwrap();
             for offset in (start.0..end.0).map(Offset) {
                 if let Event::Data { producer, .. } = model.events[offset.0 as usize] {
                     let covers = |it: &AbortedTransaction| {
@@ -406,7 +429,7 @@ async fn abort_many(io: &SimIo, model: &mut Model) -> Replica {
         }
     }
     replica.commit(log.log_end()).await;
-    log.checkpoint().await.unwrap();
+    log.checkpoints().checkpoint().await.unwrap();
     replica
 }
 
@@ -419,9 +442,9 @@ fn many_aborts_are_stored_in_files_searched_in_parts_and_deleted_with_their_reco
         assert_eq!(abort_files(&simulation).len(), 3);
         assert!(model.compare_aborts(&log, Offset(0), log.log_end()).await > 1);
         let in_second_file = model.aborts[ABORTS_PER_FILE + 5].marker_offset;
-        log.delete_before(in_second_file).await.unwrap();
+        log.retention().delete_before(in_second_file).await.unwrap();
         model.append(&log, Event::Plain, 10).await;
-        log.checkpoint().await.unwrap();
+        log.checkpoints().checkpoint().await.unwrap();
         assert_eq!(abort_files(&simulation).len(), 2);
         model.compare(&io, &log).await;
     };
@@ -459,8 +482,8 @@ fn a_producer_continues_after_a_transaction_whose_batches_were_deleted_and_trunc
         model.append(log, model.data(0), 10).await;
         model.append(log, model.data(0), 10).await;
         replica.commit(Offset(1)).await;
-        log.delete_before(Offset(1)).await.unwrap();
-        model.truncate(log.truncate(Offset(1)).await.unwrap());
+        log.retention().delete_before(Offset(1)).await.unwrap();
+        model.truncate(log.truncation().truncate(Offset(1)).await.unwrap());
         log.begin_epoch(LeaderEpoch(1));
         model.append(log, model.marker(0, true), 0).await;
         model.append(log, model.data(0), 10).await;
@@ -476,12 +499,12 @@ fn a_truncation_into_a_file_of_aborts_reopens_the_transactions_there() {
     let truncating = async {
         let log = abort_many(&io, &mut model).await.log;
         let in_second_file = model.aborts[ABORTS_PER_FILE + 5].marker_offset;
-        model.truncate(log.truncate(in_second_file).await.unwrap());
+        model.truncate(log.truncation().truncate(in_second_file).await.unwrap());
         model.compare(&io, &log).await;
         for producer in 0..3 {
             model.append(&log, model.marker(producer, true), 0).await;
         }
-        log.checkpoint().await.unwrap();
+        log.checkpoints().checkpoint().await.unwrap();
         assert_eq!(abort_files(&simulation).len(), 1);
         model.compare(&io, &log).await;
     };
@@ -504,9 +527,9 @@ fn a_truncation_of_committed_markers_keeps_the_state_from_deleted_segments() {
         replica.commit(log.log_end()).await;
         // From here on the marker cannot be rewound.
         model.append(log, model.data(1), 10).await;
-        log.delete_before(Offset(25)).await.unwrap();
-        log.checkpoint().await.unwrap();
-        model.truncate(log.truncate(Offset(32)).await.unwrap());
+        log.retention().delete_before(Offset(25)).await.unwrap();
+        log.checkpoints().checkpoint().await.unwrap();
+        model.truncate(log.truncation().truncate(Offset(32)).await.unwrap());
         model.compare(&io, log).await;
     };
     io.run(truncating).unwrap();
@@ -527,10 +550,13 @@ fn retention_that_cannot_store_a_checkpoint_loses_no_marker() {
             }
             replica.commit(log.log_end()).await;
             if is_checkpointed {
-                log.checkpoint().await.unwrap();
+                log.checkpoints().checkpoint().await.unwrap();
             }
             simulation.set_disk_bytes(HOST, 0);
-            assert_eq!(log.enforce_retention(0).await.is_ok(), is_checkpointed);
+            assert_eq!(
+                log.retention().enforce_retention(0).await.is_ok(),
+                is_checkpointed
+            );
         };
         io.run(expiring).unwrap();
         simulation.crash(HOST, CrashKind::ProcessKilled);
@@ -538,7 +564,10 @@ fn retention_that_cannot_store_a_checkpoint_loses_no_marker() {
         let io = simulation.boot(HOST);
         let reopening = async {
             let log = Replica::open(&io, tiny_segments()).await.log;
-            let marker = log.transaction_of(0).and_then(|it| it.last_marker);
+            let marker = log
+                .producer_table()
+                .transaction_of(0)
+                .and_then(|it| it.last_marker);
             assert_eq!(marker, model.producer(0).last_marker);
             assert_eq!(log.log_start() > Offset(0), is_checkpointed);
         };
@@ -560,7 +589,7 @@ fn a_lost_checkpoint_does_not_lose_the_markers_of_deleted_segments() {
                 model.append(log, Event::Plain, 900).await;
             }
             replica.commit(log.log_end()).await;
-            assert!(log.enforce_retention(0).await.unwrap() > 0);
+            assert!(log.retention().enforce_retention(0).await.unwrap() > 0);
         }
         model.append(log, model.data(0), 10).await;
         log.close().await.unwrap();

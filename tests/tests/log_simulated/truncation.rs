@@ -19,12 +19,15 @@ fn a_truncation_reads_little_of_what_stays() {
     let truncating = async {
         let log = open(&io, LogConfig::default()).await;
         append_numbered(&log, 0..3_000).await;
-        log.checkpoint().await.unwrap();
+        log.checkpoints().checkpoint().await.unwrap();
         let before = simulation.disk_counters(HOST).read_bytes;
-        assert_eq!(log.truncate(Offset(2_950)).await.unwrap(), Offset(2_950));
+        assert_eq!(
+            log.truncation().truncate(Offset(2_950)).await.unwrap(),
+            Offset(2_950)
+        );
         let read = simulation.disk_counters(HOST).read_bytes - before;
         assert!(read < log.bytes() / 5, "{read} of {} bytes", log.bytes());
-        let newest = log.max_timestamp().await.unwrap().unwrap();
+        let newest = log.reader().max_timestamp().await.unwrap().unwrap();
         assert_eq!(newest.offset, Offset(2_949));
         // The producer lost all of its remembered batches, and still goes on where it is.
         assert!(try_append(&log, &numbered(2_951, 2)).is_err());
@@ -53,7 +56,7 @@ fn retention_beside_a_truncation_does_not_fail_the_log() {
                 let now_ms = timer.wall_clock_ms();
                 expiring.enforce_retention(now_ms).await.unwrap();
             });
-            let end = log.truncate(Offset(30)).await.unwrap();
+            let end = log.truncation().truncate(Offset(30)).await.unwrap();
             io.sleep_until(io.now().after_ms(2_000)).await;
             assert!(!log.is_poisoned());
             assert_eq!(append(&log, &one(b"next")).await.base_offset, end);
@@ -73,8 +76,8 @@ fn a_truncation_keeps_a_log_start_that_lies_inside_a_segment() {
     let truncating = async {
         let log = open(&io, small_segments()).await;
         append_numbered(&log, 0..40).await;
-        log.delete_before(Offset(3)).await.unwrap();
-        log.truncate(Offset(20)).await.unwrap();
+        log.retention().delete_before(Offset(3)).await.unwrap();
+        log.truncation().truncate(Offset(20)).await.unwrap();
         assert_eq!((log.log_start(), log.log_end()), (Offset(3), Offset(20)));
     };
     io.run(truncating).unwrap();
@@ -88,8 +91,11 @@ fn a_log_can_start_again_before_its_start() {
         let log = open(&io, small_segments()).await;
         append_numbered(&log, 0..40).await;
         let all = stored(&log).await;
-        log.delete_before(Offset(30)).await.unwrap();
-        assert_eq!(log.begin_at(Offset(0)).await.unwrap(), Offset(0));
+        log.retention().delete_before(Offset(30)).await.unwrap();
+        assert_eq!(
+            log.truncation().begin_at(Offset(0)).await.unwrap(),
+            Offset(0)
+        );
         follow(&log, &all).await.unwrap();
         log.close().await.unwrap();
         assert!(stored(&open(&io, small_segments()).await).await == all);

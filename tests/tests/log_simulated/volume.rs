@@ -86,10 +86,13 @@ fn free_until_the_power_lasts(seed: u64) {
             for _ in 0..=batches {
                 append(&log, &batch).await;
             }
-            log.checkpoint().await.unwrap();
+            log.checkpoints().checkpoint().await.unwrap();
             io.sleep_until(io.now().after_ms(1_000)).await;
             simulation.crash_after(HOST, operations, CrashKind::PowerLost);
-            log.enforce_retention(io.wall_clock_ms()).await.unwrap()
+            log.retention()
+                .enforce_retention(io.wall_clock_ms())
+                .await
+                .unwrap()
         });
         let left = simulation.file_bytes(HOST, FIRST_SEGMENT);
         assert!(left.is_none_or(|left| left.len() as u64 == config.segment_bytes));
@@ -124,7 +127,10 @@ fn a_slow_log_has_no_more_space_ahead_than_its_next_process_keeps() {
 fn after_a_kill_little_is_read_of_what_a_checkpoint_covers() {
     let simulation = simulation(1);
     let log = fill(&simulation, durable(), 100, BATCH_BYTES);
-    simulation.run(log.checkpoint()).unwrap().unwrap();
+    simulation
+        .run(log.checkpoints().checkpoint())
+        .unwrap()
+        .unwrap();
     let io = simulation.boot(HOST);
     let again = io.run(open(&io, in_one_segment(durable()))).unwrap();
     assert_eq!(again.log_end(), Offset(100));

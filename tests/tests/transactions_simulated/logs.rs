@@ -50,7 +50,7 @@ fn a_follower_that_restarts_at_the_log_start_knows_the_open_transaction() {
         rig.start(follower);
         rig.wait_for_replicas();
         let open = |rig: &Rig, broker| -> Vec<_> {
-            let producers = rig.replica(broker).log().producers();
+            let producers = rig.replica(broker).log().producer_table().producers();
             producers
                 .iter()
                 .map(|it| (it.id, it.first_offset))
@@ -80,7 +80,7 @@ fn an_open_transaction_survives_a_restart_after_all_its_records_were_deleted() {
 
         rig.restart_all(|_| {});
         for broker in rig.cluster.brokers() {
-            let producers = rig.replica(broker).log().producers();
+            let producers = rig.replica(broker).log().producer_table().producers();
             let open = producers.iter().filter(|it| it.first_offset.is_some());
             assert_eq!(open.count(), 1, "on broker {broker}");
         }
@@ -107,7 +107,7 @@ fn compaction_removes_aborted_records_and_waits_for_open_ones() {
         rig.cluster.pass(5_000);
         for broker in rig.cluster.brokers() {
             assert_eq!(stored_transactions(rig, broker), transactions);
-            assert!(rig.replica(broker).log().cleaned().0 <= rig.last_stable_offset());
+            assert!(rig.replica(broker).log().cleaner().cleaned().0 <= rig.last_stable_offset());
         }
 
         rig.run(instance.abort()).unwrap();

@@ -1,22 +1,44 @@
 //! Appends: gives a batch its offsets and leader epoch, checks its producer's sequence, and hands it to the writer.
 
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
 use control_api::ids::LeaderEpoch;
 use wire::{BATCH_HEADER_BYTES, Batch, TimestampType};
 
 use crate::io::Io;
+use crate::log::checkpointer::Checkpointer;
 use crate::log::format::stamp::{Stamp, stamped_header};
-use crate::log::handle::Log;
 use crate::log::limits::{BATCH_BYTES_MAX, SEGMENT_BYTES_MAX};
-use crate::log::producers::{Noted, Repeated, Sequenced};
+use crate::log::producer_budget::ProducerAccount;
+use crate::log::producers::{Noted, Producers, Repeated, Sequenced};
+use crate::log::state::LogState;
 use crate::log::transactions::state::marker_of;
 use crate::log::types::{Acknowledgement, AppendError, Appended, Offset};
+use crate::log::write::writer::Writer;
 
 /// A producer of copied batches stays for at least this fraction of its expiration time, because its timestamps may be back-dated.
 const GRACE_DIVISOR: i64 = 100;
 
-impl<I: Io> Log<I> {
+#[derive(Default)]
+pub(crate) struct AppendState {
+    /// As a follower: the leader's high watermark when it sent the current batches.
+    leader_high_watermark: Cell<Offset>,
+}
+
+/// Appends batches as a leader or a follower.
+pub struct Appender<'a, I: Io> {
+    pub(crate) state: &'a LogState<I>,
+    pub(crate) writer: &'a Rc<Writer<I>>,
+    pub(crate) producers: &'a RefCell<Producers>,
+    pub(crate) checkpointer: &'a Checkpointer<I>,
+    pub(crate) producer_account: &'a ProducerAccount,
+    pub(crate) own: &'a AppendState,
+}
+
+impl<I: Io> Appender<'_, I> {
     /// As the leader in `epoch`: takes a batch that was validated, gives it the next offsets and copies it once. Nothing changes on an
-    /// error; after [`AppendError::Busy`], await [`Log::room`] and try again.
+    /// error; after [`AppendError::Busy`], await [`Self::room`] and try again.
     pub fn append_as_leader(
         &self,
         batch: &Batch<'_>,
@@ -25,7 +47,7 @@ impl<I: Io> Log<I> {
         self.append_produced(batch, epoch, Acknowledgement::FromMemory)
     }
 
-    /// As [`Log::append_as_leader`].
+    /// As [`Self::append_as_leader`].
     #[inline]
     pub fn append_produced(
         &self,
@@ -33,12 +55,12 @@ impl<I: Io> Log<I> {
         epoch: LeaderEpoch,
         acknowledgement: Acknowledgement,
     ) -> Result<Appended, AppendError> {
-        let state = &*self.0.state;
+        let state = self.state;
         state.may_append()?;
         if let Some(known) = self.appended_before(batch)? {
             return Ok(known);
         }
-        self.0.producers.borrow().check_transaction(&batch.header)?;
+        self.producers.borrow().check_transaction(&batch.header)?;
         let now_ms = state.io.wall_clock_ms();
         let stamp = Stamp {
             base_offset: state.progress.log_end(),
@@ -60,7 +82,7 @@ impl<I: Io> Log<I> {
         batch: &Batch<'_>,
         acknowledgement: Acknowledgement,
     ) -> Result<Appended, AppendError> {
-        let state = &*self.0.state;
+        let state = self.state;
         state.may_append()?;
         let header = &batch.header;
         let stamp = Stamp {
@@ -86,15 +108,16 @@ impl<I: Io> Log<I> {
 
     /// As a follower: the batches below this offset were committed before they were sent, possibly long ago.
     pub fn expect_history_until(&self, leader_high_watermark: Offset) {
-        self.0.leader_high_watermark.set(leader_high_watermark);
+        self.own.leader_high_watermark.set(leader_high_watermark);
     }
 
     /// Estimates when the leader appended a batch, so that copying a log does not renew its producers.
     fn active_ms(&self, header: &wire::BatchHeader, now_ms: i64) -> i64 {
-        if header.base_offset >= self.0.leader_high_watermark.get().0 || header.max_timestamp < 0 {
+        if header.base_offset >= self.own.leader_high_watermark.get().0 || header.max_timestamp < 0
+        {
             return now_ms;
         }
-        let expiration_ms = self.config().producer_expiration_ms;
+        let expiration_ms = self.state.config.get().producer_expiration_ms;
         let earliest_ms = now_ms.saturating_sub(expiration_ms - expiration_ms / GRACE_DIVISOR);
         header.max_timestamp.max(earliest_ms).min(now_ms)
     }
@@ -108,7 +131,7 @@ impl<I: Io> Log<I> {
         now_ms: i64,
         active_ms: i64,
     ) -> Result<Appended, AppendError> {
-        let state = &*self.0.state;
+        let state = self.state;
         let header = &batch.header;
         let bytes = batch.bytes.len();
         if bytes > BATCH_BYTES_MAX {
@@ -131,7 +154,6 @@ impl<I: Io> Log<I> {
         let stamped = stamped_header(batch, &stamp);
         let parts = std::iter::once(&stamped[..]).chain(batch.records.pieces());
         let active = self
-            .0
             .writer
             .append(parts, bytes, next_offset, rolls, acknowledgement)?;
 
@@ -144,7 +166,7 @@ impl<I: Io> Log<I> {
             now_ms,
             interval,
         );
-        self.0.checkpointer.note_appended(bytes);
+        self.checkpointer.note_appended(bytes);
         let log_append_time_ms = log_append_time.unwrap_or(-1);
         if header.producer_id >= 0 || header.records_count == 0 {
             self.note_producer(batch, base_offset, epoch, log_append_time_ms, active_ms);
@@ -167,7 +189,7 @@ impl<I: Io> Log<I> {
         log_append_time_ms: i64,
         active_ms: i64,
     ) {
-        let mut producers = self.0.producers.borrow_mut();
+        let mut producers = self.producers.borrow_mut();
         producers.failover.note_leader_epoch(epoch, offset);
         let mut noted = Noted {
             offset,
@@ -177,24 +199,22 @@ impl<I: Io> Log<I> {
             is_compacted: false,
         };
         if batch.header.attributes.is_transactional() {
-            producers.transactions.settle(self.high_watermark());
+            producers
+                .transactions
+                .settle(self.state.progress.high_watermark());
             noted.marker = marker_of(batch);
-            noted.is_compacted = self.config().compaction.is_some();
+            noted.is_compacted = self.state.config.get().compaction.is_some();
         }
         if producers.note(&batch.header, noted) {
             drop(producers);
-            self.0.producer_account.update();
+            self.producer_account.update();
         }
     }
 
     /// Whether the batch would be accepted although its producer's previous sequence is unknown.
     #[inline]
     pub fn is_unchecked(&self, batch: &Batch<'_>) -> bool {
-        Sequenced::of(&batch.header).is_some_and(|it| self.0.producers.borrow().is_unchecked(&it))
-    }
-
-    pub fn knows_next_sequence(&self, producer_id: i64) -> bool {
-        self.0.producers.borrow().is_current(producer_id)
+        Sequenced::of(&batch.header).is_some_and(|it| self.producers.borrow().is_unchecked(&it))
     }
 
     /// Where a batch stands that an idempotent producer sends again (KIP-98).
@@ -202,7 +222,7 @@ impl<I: Io> Log<I> {
         let Some(batch) = Sequenced::of(&batch.header) else {
             return Ok(None);
         };
-        let repeated = self.0.producers.borrow().check(&batch)?;
+        let repeated = self.producers.borrow().check(&batch)?;
         Ok(repeated.map(|repeated| {
             let (known, next_offset, forgotten) = match repeated {
                 Repeated::This(known) => (known, Offset(known.last_offset.0 + 1), false),
@@ -212,7 +232,12 @@ impl<I: Io> Log<I> {
                 base_offset: known.base_offset,
                 next_offset,
                 // Of one that was deleted since, nobody needs to know.
-                leader_epoch: self.epoch_at(known.base_offset).unwrap_or_default(),
+                leader_epoch: self
+                    .state
+                    .epochs
+                    .borrow()
+                    .at(known.base_offset)
+                    .unwrap_or_default(),
                 log_append_time_ms: known.log_append_time_ms,
                 duplicate: true,
                 forgotten,
@@ -222,7 +247,7 @@ impl<I: Io> Log<I> {
 
     /// Waits until there may be memory for a batch of `bytes` bytes, or until the log takes no more batches.
     pub async fn room(&self, bytes: usize) {
-        self.0.writer.room(bytes).await;
+        self.writer.room(bytes).await;
     }
 
     fn must_roll(
@@ -232,7 +257,7 @@ impl<I: Io> Log<I> {
         max_timestamp: i64,
         now_ms: i64,
     ) -> bool {
-        let (config, active) = (self.config(), self.0.state.segments.active());
+        let (config, active) = (self.state.config.get(), self.state.segments.active());
         active.bytes() > 0
             && (active.bytes() + bytes as u64 > config.segment_bytes.min(SEGMENT_BYTES_MAX)
                 || next_offset.0 - active.segment.base.0 > i64::from(i32::MAX)

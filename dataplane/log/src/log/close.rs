@@ -13,8 +13,8 @@ impl<I: Io> Log<I> {
     pub async fn close(&self) -> Result<(), LogError> {
         let (state, writer) = (&*self.0.state, &self.0.writer);
         state.close();
-        self.cut_has_ended().await;
-        self.cleaner_has_stopped().await;
+        self.truncation().cut_has_ended().await;
+        self.cleaner().cleaner_has_stopped().await;
         let flushed = self.flush().await;
         writer.quiesce().await;
         writer.leave_journal().await;
@@ -24,7 +24,7 @@ impl<I: Io> Log<I> {
         state.check_not_poisoned()?;
         let active = state.segments.active();
         let unindexed = active.bytes() - active.segment.index_stored_bytes.get();
-        let read_at_open = self.bytes_since_checkpoint().max(unindexed);
+        let read_at_open = self.checkpoints().bytes_since_checkpoint().max(unindexed);
         let needs_checkpoint = self.0.checkpointer.is_wanted(read_at_open);
         // Recovery truncates a longer file too, so this need not be durable.
         if active.allocated.get() > active.bytes() + KEPT_ZEROS_MAX {
@@ -36,7 +36,7 @@ impl<I: Io> Log<I> {
         }
         active.file.replace(None);
         match needs_checkpoint {
-            true => self.store_checkpoint_with_reserve(true).await,
+            true => self.checkpoints().store_checkpoint_with_reserve(true).await,
             false => Ok(()),
         }
     }
@@ -54,8 +54,8 @@ impl<I: Io> Log<I> {
     pub async fn delete(&self) -> Result<(), LogError> {
         let (state, writer, allocator) = (&*self.0.state, &self.0.writer, &self.0.allocator);
         state.close();
-        self.cut_has_ended().await;
-        self.cleaner_has_stopped().await;
+        self.truncation().cut_has_ended().await;
+        self.cleaner().cleaner_has_stopped().await;
         let _permit = state.shared.deletions.take(&state.io).await;
         writer.quiesce().await;
         let _pass = state.file_lock.enter().await;

@@ -1,36 +1,35 @@
 //! [`Log`]: puts the parts of a log together, and is their interface to the rest of the broker.
 
 use std::cell::{Cell, RefCell};
-use std::io;
-use std::ops::Range;
 use std::path::Path;
 use std::rc::{Rc, Weak};
 
 use control_api::ids::LeaderEpoch;
 
 use crate::io::{Instant, Io};
+use crate::log::append::{AppendState, Appender};
 use crate::log::checkpointer::Checkpointer;
+use crate::log::checkpoints::Checkpoints;
 use crate::log::cleaner::status::CleanerStatus;
 use crate::log::epochs::EpochStart;
 use crate::log::io_watch::IoWatch;
-use crate::log::limits::{ABORTS_PER_FILE, CHECKPOINT_ABORTS_MAX};
+use crate::log::missing_producers::{TieredProducers, TieredProducersState};
 use crate::log::producer_budget::ProducerAccount;
-use crate::log::producers::{ActiveProducer, Producers};
+use crate::log::producers::Producers;
 use crate::log::progress::{LogOwner, Progress, Supply};
-use crate::log::read::batches::Read;
-use crate::log::read::corruption::scrub::ScrubCursor;
-use crate::log::read::lookup::FoundRecord;
+use crate::log::read::api::LogReader;
 use crate::log::read::reader::Reader;
 use crate::log::recovery::loss::{self, Loss};
 use crate::log::recovery::open::recover;
+use crate::log::retention::{Retention, RetentionState};
 use crate::log::segments::allocator::SegmentAllocator;
 use crate::log::segments::set::SegmentSet;
 use crate::log::shared::LogShared;
 use crate::log::state::{Lifecycle, LogState};
-use crate::log::transactions::state::PageCache;
-use crate::log::types::{Bound, Level, LogConfig, LogError, Offset, ReadError, WaitError};
+use crate::log::transactions::abort_index::{AbortIndex, AbortIndexState};
+use crate::log::transactions::api::ProducerTable;
+use crate::log::types::{Level, LogConfig, LogError, Offset, WaitError};
 use crate::log::write::writer::{WriteBackObserver, Writer};
-use crate::task::boxed::boxed;
 
 /// Clones are the same log.
 pub struct Log<I: Io>(pub(super) Rc<Parts<I>>);
@@ -47,18 +46,17 @@ pub(super) struct Parts<I: Io> {
     pub(super) writer: Rc<Writer<I>>,
     pub(super) producers: Rc<RefCell<Producers>>,
     pub(super) reader: Rc<Reader<I>>,
-    /// As a follower: the leader's high watermark when it sent the batches that are being appended.
-    pub(super) leader_high_watermark: Cell<Offset>,
+    appender: AppendState,
     pub(super) checkpointer: Checkpointer<I>,
 
     // An append to the journal uses none of the following.
     pub(super) allocator: Rc<SegmentAllocator<I>>,
     pub(super) cleaner: CleanerStatus,
     pub(super) producer_account: ProducerAccount,
-    pub(super) abort_page: PageCache,
+    abort_index: AbortIndexState,
     pub(super) loss: Cell<Option<Loss>>,
-    pub(super) uploaded_end: Cell<Offset>,
-    pub(super) lacks_producers: Cell<bool>,
+    retention: RetentionState,
+    tiered_producers: TieredProducersState,
     opened_clean: bool,
     checkpoint_epoch: Option<LeaderEpoch>,
 }
@@ -129,18 +127,20 @@ impl<I: Io> Log<I> {
             checkpointer,
             cleaner: CleanerStatus::new(found.cleaner),
             producers,
-            leader_high_watermark: Cell::default(),
-            abort_page: PageCache::default(),
+            appender: AppendState::default(),
+            abort_index: AbortIndexState::default(),
             loss: Cell::new(found.loss),
-            uploaded_end: Cell::default(),
-            lacks_producers: Cell::new(found.lacks_producers),
+            retention: RetentionState::default(),
+            tiered_producers: TieredProducersState::default(),
             opened_clean: found.clean,
             checkpoint_epoch: found.checkpoint_epoch,
         });
         parts.reader.record_skipped(found.skipped);
         let observer: Weak<Parts<I>> = Rc::downgrade(&parts);
         parts.writer.observe_write_backs(observer);
-        Ok(Log(parts))
+        let log = Log(parts);
+        log.tiered_producers().note_recovery(found.lacks_producers);
+        Ok(log)
     }
 
     /// Whether the log ends where an orderly close recorded that it does. A log that is quick to read is closed without that record.
@@ -161,6 +161,88 @@ impl<I: Io> Log<I> {
             ..config
         });
         self.0.writer.settle_durability();
+    }
+
+    // Parts. The cleaner, corruption repair and truncation use the others, and have their
+    // accessors beside them.
+
+    #[inline]
+    pub fn appender(&self) -> Appender<'_, I> {
+        Appender {
+            state: &self.0.state,
+            writer: &self.0.writer,
+            producers: &self.0.producers,
+            checkpointer: &self.0.checkpointer,
+            producer_account: &self.0.producer_account,
+            own: &self.0.appender,
+        }
+    }
+
+    #[inline]
+    pub fn reader(&self) -> LogReader<'_, I> {
+        LogReader {
+            reader: &self.0.reader,
+        }
+    }
+
+    #[inline]
+    pub fn checkpoints(&self) -> Checkpoints<'_, I> {
+        Checkpoints {
+            state: &self.0.state,
+            writer: &self.0.writer,
+            producers: &self.0.producers,
+            checkpointer: &self.0.checkpointer,
+            abort_index: self.abort_index(),
+        }
+    }
+
+    #[inline]
+    pub fn abort_index(&self) -> AbortIndex<'_, I> {
+        AbortIndex {
+            state: &self.0.state,
+            producers: &self.0.producers,
+            checkpointer: &self.0.checkpointer,
+            reader: self.reader(),
+            own: &self.0.abort_index,
+        }
+    }
+
+    #[inline]
+    pub fn producer_table(&self) -> ProducerTable<'_, I> {
+        ProducerTable {
+            state: &self.0.state,
+            producers: &self.0.producers,
+            checkpointer: &self.0.checkpointer,
+            producer_account: &self.0.producer_account,
+            cleaner: &self.0.cleaner,
+        }
+    }
+
+    #[inline]
+    pub fn tiered_producers(&self) -> TieredProducers<'_, I> {
+        TieredProducers {
+            state: &self.0.state,
+            producers: &self.0.producers,
+            checkpointer: &self.0.checkpointer,
+            producer_account: &self.0.producer_account,
+            checkpoints: self.checkpoints(),
+            own: &self.0.tiered_producers,
+        }
+    }
+
+    #[inline]
+    pub fn retention(&self) -> Retention<'_, I> {
+        Retention {
+            state: &self.0.state,
+            writer: &self.0.writer,
+            producers: &self.0.producers,
+            checkpointer: &self.0.checkpointer,
+            allocator: &self.0.allocator,
+            cleaner: &self.0.cleaner,
+            checkpoints: self.checkpoints(),
+            producer_table: self.producer_table(),
+            own: &self.0.retention,
+        }
     }
 
     // Offsets.
@@ -253,70 +335,6 @@ impl<I: Io> Log<I> {
         is_due
     }
 
-    /// Stores what recovery would otherwise have to read. Does nothing if nothing changed.
-    pub async fn checkpoint(&self) -> Result<(), LogError> {
-        if self.0.checkpointer.is_current() {
-            return Ok(());
-        }
-        self.store_checkpoint(false).await
-    }
-
-    /// As [`Log::checkpoint`], with an interim checkpoint where that suffices. It is much cheaper, and a power loss may undo it.
-    pub async fn advance_recovery_point(&self) -> Result<(), LogError> {
-        if !self.suffices_interim() {
-            return self.checkpoint().await;
-        }
-        self.0.checkpointer.store_interim(&self.0.producers).await
-    }
-
-    /// Whether a coming write-back will store a checkpoint if one is needed.
-    pub fn checkpoints_at_write_back(&self) -> bool {
-        !self.0.writer.staged().is_empty() && self.suffices_interim()
-    }
-
-    fn suffices_interim(&self) -> bool {
-        self.0.checkpointer.suffices_interim() && !self.has_full_abort_page()
-    }
-
-    /// Only a durable checkpoint moves aborted transactions to their files.
-    fn has_full_abort_page(&self) -> bool {
-        self.0.producers.borrow().transactions.aborts.len() >= ABORTS_PER_FILE
-    }
-
-    pub(super) async fn store_checkpoint(&self, clean: bool) -> Result<(), LogError> {
-        if !self.needs_rescan()
-            && let Err(error) = Box::pin(self.store_abort_pages()).await
-        {
-            if self.0.producers.borrow().transactions.aborts.len() > CHECKPOINT_ABORTS_MAX {
-                return Err(error.into());
-            }
-            let directory = self.0.state.directory.display();
-            tracing::warn!(%directory, %error, "cannot update the index of aborted transactions; the checkpoint keeps its new entries");
-        }
-        self.0.checkpointer.store(&self.0.producers, clean).await
-    }
-
-    /// Whether another checkpoint is worth its flushes: opening would have to read much, or could not tell where the log starts.
-    pub fn wants_checkpoint(&self) -> bool {
-        let checkpointer = &self.0.checkpointer;
-        checkpointer.is_wanted(self.bytes_since_checkpoint())
-            || checkpointer.has_outgrown_durable()
-            || self.has_full_abort_page()
-    }
-
-    pub fn bytes_since_checkpoint(&self) -> u64 {
-        self.0.checkpointer.uncovered_bytes()
-    }
-
-    /// A job ends soon after the log was closed or a truncation began.
-    pub(super) async fn cleaner_has_stopped(&self) {
-        let is_running = &self.0.cleaner.is_running;
-        if is_running.get() {
-            self.0.state.changed.notify();
-            self.0.state.until(|| !is_running.get()).await;
-        }
-    }
-
     // Health.
 
     pub fn is_poisoned(&self) -> bool {
@@ -325,7 +343,7 @@ impl<I: Io> Log<I> {
 
     /// Whether the log waits for disk space, memory or file descriptors, and takes nothing until then.
     pub fn is_stalled(&self) -> bool {
-        self.progress().supply() == Supply::Stalled
+        self.0.state.is_stalled()
     }
 
     /// Whether a file operation that the log depends on makes no progress. Must be called at least once a second.
@@ -354,13 +372,13 @@ impl<I: Io> Log<I> {
             return Ok(());
         }
         // The stored checkpoint may describe the records that were lost.
-        self.store_checkpoint(false).await?;
+        self.checkpoints().store_checkpoint(false).await?;
         loss::clear(&self.0.state.io, &self.0.state.directory).await?;
         self.0.loss.set(None);
         Ok(())
     }
 
-    // Leader epochs and producers.
+    // Leader epochs.
 
     pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
         self.0.state.epochs.borrow().latest()
@@ -395,15 +413,6 @@ impl<I: Io> Log<I> {
         self.0.state.epochs.borrow().at(offset)
     }
 
-    pub fn knows_producer(&self, id: i64) -> bool {
-        self.0.producers.borrow().knows(id)
-    }
-
-    /// The idempotent producers that it remembers.
-    pub fn producers(&self) -> Vec<ActiveProducer> {
-        self.0.producers.borrow().active()
-    }
-
     // Segments.
 
     pub fn segments(&self) -> usize {
@@ -430,66 +439,8 @@ impl<I: Io> Log<I> {
         self.0.allocator.fills_segments()
     }
 
-    // Reading. `Reader` documents these.
-
-    pub fn begin_bulk_read(&self) -> super::BulkRead<'_> {
-        self.0.reader.begin_bulk_read()
-    }
-
-    pub async fn read(
-        &self,
-        from: Offset,
-        bytes_max: usize,
-        at_least_one: bool,
-        bound: Bound,
-    ) -> Result<Read, ReadError> {
-        let reader = &self.0.reader;
-        match reader.read_staged(from, bytes_max, bound) {
-            Some(read) => Ok(read),
-            // Boxed, so that the callers' futures stay small.
-            None => boxed(|| reader.read(from, bytes_max, at_least_one, bound)).await,
-        }
-    }
-
-    pub async fn offset_for_timestamp(
-        &self,
-        timestamp: i64,
-    ) -> Result<Option<FoundRecord>, ReadError> {
-        let reader = &self.0.reader;
-        (reader.despite_swaps(|| reader.offset_for_timestamp(timestamp))).await
-    }
-
-    pub async fn max_timestamp(&self) -> Result<Option<FoundRecord>, ReadError> {
-        let reader = &self.0.reader;
-        reader.despite_swaps(|| reader.max_timestamp()).await
-    }
-
-    pub async fn max_timestamp_to_log_end(&self) -> Result<Option<FoundRecord>, ReadError> {
-        let reader = &self.0.reader;
-        (reader.despite_swaps(|| reader.max_timestamp_to_log_end())).await
-    }
-
+    /// Sets the name that messages about corruption use.
     pub fn set_name(&self, name: String) {
         self.0.reader.set_name(name);
-    }
-
-    pub fn corrupt_ranges(&self) -> Vec<Range<Offset>> {
-        self.0.reader.corrupt_ranges()
-    }
-
-    pub fn take_corruptions_found(&self) -> u64 {
-        self.0.reader.take_corruptions_found()
-    }
-
-    pub fn forget_deleted_corruption(&self) {
-        self.0.reader.forget_deleted_corruption();
-    }
-
-    pub async fn scrub(&self, cursor: &mut ScrubCursor, bytes_max: u64) -> Result<u64, ReadError> {
-        self.0.reader.scrub(cursor, bytes_max).await
-    }
-
-    pub async fn recheck_corrupt_ranges(&self, bytes_max: u64) -> io::Result<()> {
-        self.0.reader.recheck_corrupt_ranges(bytes_max).await
     }
 }

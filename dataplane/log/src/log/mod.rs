@@ -4,7 +4,10 @@
 //! The owner ([`LogOwner`]) sets the high watermark; the log stores it and deletes nothing beyond it.
 //!
 //! ```text
-//! Log (handle.rs)    appends, retention, truncation, closing
+//! Log (handle.rs)    opening, closing, offsets and epochs; it hands out these parts:
+//!   Truncation, Cleaner, Corruption      rewrite segments, and use the other parts
+//!   Appender, LogReader, Retention, Checkpoints, ProducerTable, AbortIndex, TieredProducers
+//!                    borrow only what they need of the following
 //!   remote/          the tier in the object store
 //!   cleaner/         compaction, and the repair of compacted segments
 //!   transactions/    open and aborted transactions, and the last stable offset
@@ -24,6 +27,7 @@
 
 mod append;
 mod checkpointer;
+mod checkpoints;
 mod cleaner;
 mod close;
 pub mod decompress;
@@ -37,6 +41,7 @@ pub mod journal;
 pub mod limits;
 mod memory;
 pub mod missing_producers;
+mod moved;
 pub mod prefetch;
 mod producer_budget;
 pub mod producers;
@@ -55,14 +60,20 @@ mod truncate;
 mod types;
 mod write;
 
+pub use self::append::Appender;
+pub use self::checkpoints::Checkpoints;
+pub use self::cleaner::api::Cleaner;
+pub use self::cleaner::rebuild::Corruption;
 pub use self::cleaner::types::{CleanError, CleanerLimits, CleaningNeed, PassStats};
 pub use self::epochs::EpochStart;
 pub use self::format::filler::trim_filler;
 pub use self::format::filler::{filler_with_sequence, with_payload};
 pub use self::handle::Log;
 pub use self::memory::notes;
+pub use self::missing_producers::TieredProducers;
 pub use self::producers::ActiveProducer;
 pub use self::progress::{LogOffsets, LogOwner, Supply};
+pub use self::read::api::LogReader;
 pub use self::read::batches::Read;
 pub use self::read::corruption::repair::RepairError;
 pub use self::read::corruption::scrub::ScrubCursor;
@@ -72,12 +83,16 @@ pub use self::recovery::loss::Loss;
 pub use self::recovery::replay;
 pub use self::recovery::shared_memory::Remains;
 pub use self::recovery::synced::SyncedSegments;
+pub use self::retention::Retention;
 pub use self::segments::disk_space::is_out_of_space;
 pub use self::segments::reserve;
 pub use self::segments::segment::ignore_missing;
 pub use self::segments::spare::{self, SpareSegments};
 pub use self::shared::{KeptMemory, LogShared, WriteCounts};
+pub use self::transactions::abort_index::AbortIndex;
+pub use self::transactions::api::ProducerTable;
 pub use self::transactions::state::{AbortedTransaction, OpenTransaction, ProducerTransaction};
+pub use self::truncate::Truncation;
 pub use self::types::Acknowledgement;
 pub use self::types::{
     AppendError, Appended, Bound, Level, LogConfig, LogError, Offset, ReadError, WaitError,

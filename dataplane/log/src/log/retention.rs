@@ -1,43 +1,67 @@
 //! Deletes whole closed segments by age and by size (`retention.ms`, `retention.bytes`), and moves the log start where it is told to
 //! (DeleteRecords): single records are never taken out of a file.
 
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use crate::io::Io;
+use crate::log::checkpointer::Checkpointer;
+use crate::log::checkpoints::Checkpoints;
+use crate::log::cleaner::status::CleanerStatus;
 use crate::log::format::start_marker;
-use crate::log::handle::Log;
-use crate::log::segments::disk_space::is_out_of_space;
+use crate::log::producers::Producers;
+use crate::log::segments::allocator::SegmentAllocator;
 use crate::log::segments::segment::Segment;
 use crate::log::segments::set::Segments;
+use crate::log::state::LogState;
+use crate::log::transactions::api::ProducerTable;
 use crate::log::types::{LogConfig, LogError, Offset};
+use crate::log::write::writer::Writer;
 use crate::task::select::until;
 
 const SEAL_WAIT_MS: u64 = 1000;
 /// On a full disk, an active segment of this size is rolled so that it can be compacted.
 const COMPACTED_ROLL_BYTES_MIN: u64 = 64 * 1024;
-/// What the reserve gives after each attempt to write a checkpoint and an index.
-const CHECKPOINT_RELEASES: [u64; 4] = [32 << 10, 256 << 10, 2 << 20, 16 << 20];
 
-impl<I: Io> Log<I> {
+#[derive(Default)]
+pub(crate) struct RetentionState {
+    /// The object store has every record before this offset.
+    uploaded_end: Cell<Offset>,
+}
+
+/// Deletes records from the start of the log.
+pub struct Retention<'a, I: Io> {
+    pub(crate) state: &'a LogState<I>,
+    pub(crate) writer: &'a Rc<Writer<I>>,
+    pub(crate) producers: &'a RefCell<Producers>,
+    pub(crate) checkpointer: &'a Checkpointer<I>,
+    pub(crate) allocator: &'a Rc<SegmentAllocator<I>>,
+    pub(crate) cleaner: &'a CleanerStatus,
+    pub(crate) checkpoints: Checkpoints<'a, I>,
+    pub(crate) producer_table: ProducerTable<'a, I>,
+    pub(crate) own: &'a RetentionState,
+}
+
+impl<I: Io> Retention<'_, I> {
     /// Gives up what is due and forgets silent producers; returns how many segments went. A log that was poisoned or is stalled does so
     /// too: it may be the one whose segments fill the disk.
     pub async fn enforce_retention(&self, now_ms: i64) -> Result<usize, LogError> {
-        let config = self.config();
-        self.0
-            .producers
+        let config = self.state.config.get();
+        self.producers
             .borrow_mut()
             .expire(now_ms, config.producer_expiration_ms);
-        self.trim_producers();
+        self.producer_table.trim_producers();
         // A truncation or the cleaner replaces the segments, and may begin at any await.
-        let must_wait =
-            || self.0.state.is_closed() || self.is_being_cut() || self.0.cleaner.is_running.get();
+        let must_wait = || {
+            self.state.is_closed() || self.state.is_truncating() || self.cleaner.is_running.get()
+        };
         if must_wait() {
             return Ok(0);
         }
-        self.0.allocator.give_back_unwanted().await;
+        self.allocator.give_back_unwanted().await;
         if config.retention_ms >= 0 || config.compaction.is_some() {
-            for segment in self.0.state.segments.snapshot() {
-                segment.load_changed_ms(&self.0.state.io).await;
+            for segment in self.state.segments.snapshot() {
+                segment.load_changed_ms(&self.state.io).await;
             }
         }
         if !must_wait()
@@ -48,9 +72,9 @@ impl<I: Io> Log<I> {
         if must_wait() {
             return Ok(0);
         }
-        let closed = self.segments() - 1;
+        let closed = self.state.segments.count() - 1;
         let due = self.count_due(now_ms, closed).min(self.count_sealed());
-        let due = match self.config().is_tiered {
+        let due = match self.state.config.get().is_tiered {
             true => self.count_due_in_tiered(due).min(self.count_sealed()),
             false => due,
         };
@@ -63,62 +87,47 @@ impl<I: Io> Log<I> {
 
     /// In a tiered log, retention removes no record from this offset on.
     pub fn set_uploaded_end(&self, end: Offset) {
-        self.0.uploaded_end.set(end);
+        self.own.uploaded_end.set(end);
     }
 
     /// Of the `due` oldest segments, those that are uploaded or deleted. On a full disk it is all uploaded ones.
     fn count_due_in_tiered(&self, due: usize) -> usize {
-        let end = self.0.uploaded_end.get().min(self.high_watermark());
-        let end = end.max(self.log_start());
-        let segments = &self.0.state.segments;
+        let end = self
+            .own
+            .uploaded_end
+            .get()
+            .min(self.state.progress.high_watermark());
+        let end = end.max(self.state.progress.log_start());
+        let segments = &self.state.segments;
         let uploaded = segments.with_live(|live| live.partition_point(|it| it.next.get() <= end));
-        match self.0.state.shared.disk.is_full() {
-            true => uploaded.min(self.segments() - 1),
+        match self.state.shared.disk.is_full() {
+            true => uploaded.min(self.state.segments.count() - 1),
             false => uploaded.min(due),
         }
     }
 
     /// Gives up what lies before `to`, for good once this returns. Files that hold nothing else go when retention comes by.
     pub async fn delete_before(&self, to: Offset) -> Result<(), LogError> {
-        self.cut_has_ended().await;
-        self.0.state.check_not_poisoned()?;
-        let to = to.min(self.high_watermark());
-        if to > self.log_start() {
+        self.state.truncation_ended().await;
+        self.state.check_not_poisoned()?;
+        let to = to.min(self.state.progress.high_watermark());
+        if to > self.state.progress.log_start() {
             self.advance_log_start(to);
         }
         // Whoever asked before may not have waited for this.
-        if to <= self.0.checkpointer.stored_start().max(Offset(0)) {
+        if to <= self.checkpointer.stored_start().max(Offset(0)) {
             return Ok(());
         }
-        self.store_checkpoint_with_reserve(false).await
-    }
-
-    /// Stores a checkpoint, with space from the reserve if the disk has no other.
-    pub(super) async fn store_checkpoint_with_reserve(&self, clean: bool) -> Result<(), LogError> {
-        let state = &*self.0.state;
-        for bytes in CHECKPOINT_RELEASES {
-            let stored = self.store_checkpoint(clean).await;
-            let needs_space = matches!(&stored, Err(LogError::Io(error)) if is_out_of_space(error));
-            if !needs_space
-                || !state
-                    .shared
-                    .disk
-                    .release_for_checkpoint(&state.io, bytes)
-                    .await
-            {
-                return stored;
-            }
-        }
-        self.store_checkpoint(clean).await
+        self.checkpoints.store_checkpoint_with_reserve(false).await
     }
 
     /// Moves the log start behind the oldest segments. No reader finds them any more.
     fn expire(&self, due: usize) {
-        self.advance_log_start(self.0.state.segments.expire(due));
+        self.advance_log_start(self.state.segments.expire(due));
     }
 
     fn advance_log_start(&self, log_start: Offset) {
-        let state = &self.0.state;
+        let state = self.state;
         state.progress.advance_log_start(log_start);
         state.epochs.borrow_mut().forget_before(log_start);
         state.owner.range_changed();
@@ -129,14 +138,14 @@ impl<I: Io> Log<I> {
     /// go one by one from the oldest on, each for good before the next; but not the last one of all, which alone says then what offset
     /// comes next. Nor does a segment go that would take transaction state with it.
     async fn free_expired(&self) -> Result<(), LogError> {
-        let segments = &self.0.state.segments;
+        let segments = &self.state.segments;
         let oldest = || segments.with_expired(|expired| expired.front().cloned());
         loop {
             let Some(segment) = oldest() else {
                 return Ok(());
             };
             if !self.start_is_stored(&segment)
-                && let stored @ Err(_) = self.store_checkpoint_with_reserve(false).await
+                && let stored @ Err(_) = self.checkpoints.store_checkpoint_with_reserve(false).await
             {
                 if segments.with_expired(Segments::len) == 1 && self.is_empty_on_disk() {
                     return Ok(());
@@ -146,8 +155,8 @@ impl<I: Io> Log<I> {
                 }
                 tracing::debug!(segment = %segment.base, "cannot write the checkpoint; deleting the segment without it");
             }
-            let _pass = self.0.state.file_lock.enter().await;
-            if self.0.state.is_deleted() {
+            let _pass = self.state.file_lock.enter().await;
+            if self.state.is_deleted() {
                 return Ok(());
             }
             // After a truncation its file is gone, and its name may belong to a new segment.
@@ -155,7 +164,7 @@ impl<I: Io> Log<I> {
                 continue;
             }
             // An empty file needs no block. If even that cannot be made before the segment is freed, it can afterwards.
-            let (io, directory) = (&self.0.state.io, &self.0.state.directory);
+            let (io, directory) = (&self.state.io, &self.state.directory);
             let mark = async || {
                 let created = start_marker::create(io, directory, segment.next.get());
                 created.await.is_ok()
@@ -166,11 +175,7 @@ impl<I: Io> Log<I> {
                 mark().await;
             }
             if !self.start_is_stored(&segment) {
-                self.0
-                    .state
-                    .io
-                    .sync_directory(&self.0.state.directory)
-                    .await?;
+                self.state.io.sync_directory(&self.state.directory).await?;
             }
             segments.forget_expired(&segment);
         }
@@ -179,58 +184,58 @@ impl<I: Io> Log<I> {
     async fn free(&self, segment: &Rc<Segment<I>>) -> Result<(), LogError> {
         // The caller's, and the one in the list of expired segments.
         const HANDLES: usize = 2;
-        if self.start_is_stored(segment) && self.0.allocator.recycle(segment, HANDLES).await {
+        if self.start_is_stored(segment) && self.allocator.recycle(segment, HANDLES).await {
             return Ok(());
         }
-        Ok(self.0.allocator.free(segment, HANDLES).await?)
+        Ok(self.allocator.free(segment, HANDLES).await?)
     }
 
     /// Whether recovery needs this segment to find the producers' last markers. Without one of those, a repeated commit marker would
     /// commit the producer's next transaction.
     fn holds_unstored_transactions(&self, segment: &Segment<I>) -> bool {
-        self.0.checkpointer.stored_end() <= segment.next.get()
-            && !self.0.producers.borrow().transactions.is_empty()
+        self.checkpointer.stored_end() <= segment.next.get()
+            && !self.producers.borrow().transactions.is_empty()
     }
 
     /// Whether nothing lies on the disk for good that comes behind the log start.
     fn is_empty_on_disk(&self) -> bool {
-        self.synced() <= self.log_start()
+        self.state.progress.synced() <= self.state.progress.log_start()
     }
 
     /// Whether recovery would know that the log begins behind this segment.
     fn start_is_stored(&self, segment: &Segment<I>) -> bool {
-        segment.next.get() <= self.0.checkpointer.stored_start()
+        segment.next.get() <= self.checkpointer.stored_start()
     }
 
     /// Where everything is due, the active segment is closed first, so that it can go with the others, as in Kafka. On a full disk it is
     /// also closed for the cleaner, because no append will do that.
     fn roll_if_all_is_due(&self, now_ms: i64) -> Option<Rc<Segment<I>>> {
-        let active = self.0.state.segments.active();
-        let may_roll = !self.is_poisoned() && !self.is_stalled() && active.bytes() > 0;
-        let all = self.segments();
-        let must_compact = self.0.state.shared.disk.is_full()
-            && self.config().compaction.is_some()
+        let active = self.state.segments.active();
+        let may_roll =
+            !self.state.progress.is_poisoned() && !self.state.is_stalled() && active.bytes() > 0;
+        let all = self.state.segments.count();
+        let must_compact = self.state.shared.disk.is_full()
+            && self.state.config.get().compaction.is_some()
             && active.bytes() >= COMPACTED_ROLL_BYTES_MIN;
         if !may_roll || !must_compact && self.count_due(now_ms, all) < all {
             return None;
         }
-        self.0.writer.roll_and_seal();
+        self.writer.roll_and_seal();
         Some(Rc::clone(&active.segment))
     }
 
     /// Waits for a sealing that was begun; one that takes its time is left to the next pass.
     async fn sealed_soon(&self, segment: &Segment<I>) {
-        let io = &self.0.state.io;
+        let io = &self.state.io;
         let sealed = self
-            .0
             .state
-            .until(|| segment.sealed.get() || self.is_poisoned());
+            .until(|| segment.sealed.get() || self.state.progress.is_poisoned());
         let _ = until(io, io.now().after_ms(SEAL_WAIT_MS), sealed).await;
     }
 
     /// The oldest segments that nobody writes any more.
     fn count_sealed(&self) -> usize {
-        let segments = &self.0.state.segments;
+        let segments = &self.state.segments;
         segments.with_live(|live| live.iter().take_while(|it| it.sealed.get()).count())
     }
 
@@ -240,12 +245,12 @@ impl<I: Io> Log<I> {
             retention_bytes,
             retention_ms,
             ..
-        } = self.config();
+        } = self.state.config.get();
         let is_aged =
             |newest_ms: i64| retention_ms >= 0 && now_ms.saturating_sub(newest_ms) > retention_ms;
-        let segments = self.0.state.segments.snapshot();
+        let segments = self.state.segments.snapshot();
         let mut excess = match u64::try_from(retention_bytes) {
-            Ok(kept) => self.bytes().saturating_sub(kept),
+            Ok(kept) => self.state.segments.bytes().saturating_sub(kept),
             Err(_) => 0,
         };
         segments
@@ -255,8 +260,8 @@ impl<I: Io> Log<I> {
                 let bytes = segment.bytes.get();
                 let too_large = excess >= bytes && bytes > 0;
                 excess = excess.saturating_sub(bytes);
-                let is_deleted = segment.next.get() <= self.log_start();
-                segment.next.get() <= self.high_watermark()
+                let is_deleted = segment.next.get() <= self.state.progress.log_start();
+                segment.next.get() <= self.state.progress.high_watermark()
                     && (too_large || is_deleted || segment.newest_ms().is_some_and(is_aged))
             })
             .count()

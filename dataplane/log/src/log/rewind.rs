@@ -6,28 +6,28 @@ use std::rc::Rc;
 
 use crate::io::Io;
 use crate::log::format::checkpoint::{Checkpoint, RecoveryPoint};
-use crate::log::handle::Log;
 use crate::log::limits::SEGMENTS_MAX;
 use crate::log::producers::{Producers, Sequenced};
 use crate::log::segments::scan::Scanner;
 use crate::log::segments::segment::Segment;
+use crate::log::truncate::Truncation;
 use crate::log::types::Offset;
 
-impl<I: Io> Log<I> {
+impl<I: Io> Truncation<'_, I> {
     /// The checkpoint of the log without the batches from `point` on. Everything is flushed, and nothing is appended meanwhile.
     pub(super) async fn checkpoint_at(&self, point: RecoveryPoint) -> io::Result<Checkpoint> {
-        let segments = self.0.state.segments.snapshot();
+        let segments = self.state.segments.snapshot();
         let (closed, removed): (Vec<_>, Vec<_>) =
             (segments.into_iter()).partition(|segment| segment.base < point.segment);
-        let mut epochs = self.0.state.epochs.borrow().clone();
+        let mut epochs = self.state.epochs.borrow().clone();
         epochs.truncate(point.offset);
-        let mut producers = self.0.producers.borrow().clone();
+        let mut producers = self.log.0.producers.borrow().clone();
         let first_removed = self.first_removed(&producers, &removed, point).await?;
         producers.rewind(point.offset, &first_removed);
         Ok(Checkpoint {
             clean: false,
-            log_start: self.log_start(),
-            high_watermark: self.high_watermark().min(point.offset),
+            log_start: self.log.log_start(),
+            high_watermark: self.log.high_watermark().min(point.offset),
             recovery: point,
             epochs,
             segments: (closed.iter().take(SEGMENTS_MAX))
@@ -51,7 +51,7 @@ impl<I: Io> Log<I> {
             if wanted.is_empty() {
                 break;
             }
-            let mut scanner = Scanner::open(&self.0.state.io, segment.path()).await?;
+            let mut scanner = Scanner::open(&self.state.io, segment.path()).await?;
             while !wanted.is_empty()
                 && let Some(header) = scanner.header(position, next..=next).await?
                 && let Ok(bytes) = header.batch_bytes()

@@ -65,6 +65,14 @@ impl<I: Io> LogState<I> {
         )
     }
 
+    pub(crate) async fn truncation_ended(&self) {
+        self.until(|| !self.is_truncating()).await;
+    }
+
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.progress.supply() == Supply::Stalled
+    }
+
     pub(crate) fn is_deleted(&self) -> bool {
         self.lifecycle.get() == Lifecycle::Deleted
     }

@@ -23,19 +23,35 @@ use crate::log::producers::Producers;
 use crate::log::recovery::open::recover;
 use crate::log::recovery::witness;
 use crate::log::segments::segment::{Segment, ignore_missing};
-use crate::log::state::Lifecycle;
+use crate::log::state::{Lifecycle, LogState};
 use crate::log::types::{LogError, Offset, ReadError, is_shortage, never_passes};
 
+/// Removes records from the end of the log, and reloads the other parts.
+pub struct Truncation<'a, I: Io> {
+    pub(super) log: &'a Log<I>,
+    pub(super) state: &'a LogState<I>,
+}
+
 impl<I: Io> Log<I> {
+    #[inline]
+    pub fn truncation(&self) -> Truncation<'_, I> {
+        Truncation {
+            log: self,
+            state: &self.0.state,
+        }
+    }
+}
+
+impl<I: Io> Truncation<'_, I> {
     /// Removes every batch that ends behind `to`; returns where the log ends then: at `to`, before the batch that `to` lies in, or at the log
     /// start if `to` lies in the cleaned part.
     /// Nothing is appended meanwhile. What fails between poisons the log, whose files recovery then finds in order. To be awaited to its end,
-    /// as is [`Log::begin_at`]: a log that is half cut takes nothing more.
+    /// as is [`Self::begin_at`]: a log that is half cut takes nothing more.
     pub async fn truncate(&self, to: Offset) -> Result<Offset, LogError> {
-        if to >= self.log_end() {
+        if to >= self.log.log_end() {
             // Nothing was appended in an epoch that begins here, and the leader may have batches of older ones.
-            self.0.state.epochs.borrow_mut().truncate(self.log_end());
-            return Ok(self.log_end());
+            self.state.epochs.borrow_mut().truncate(self.log.log_end());
+            return Ok(self.log.log_end());
         }
         self.alone(self.truncate_quiet(to)).await
     }
@@ -46,7 +62,7 @@ impl<I: Io> Log<I> {
         self.begin_with_producers(at, &[]).await
     }
 
-    /// As [`Log::begin_at`], with the producer state of [`Log::producer_snapshot`].
+    /// As [`Self::begin_at`], with the producer state of `ProducerTable::producer_snapshot`.
     pub async fn begin_with_producers(
         &self,
         at: Offset,
@@ -70,17 +86,17 @@ impl<I: Io> Log<I> {
     /// Whether recovery has skipped a corrupt range, so that the producer state lacks its batches.
     #[inline]
     pub fn needs_rescan(&self) -> bool {
-        self.0.checkpointer.is_held()
+        self.log.0.checkpointer.is_held()
     }
 
     /// Recovers the log again from its checkpoint, once the skipped ranges are repaired. Nothing is appended meanwhile.
     pub async fn rescan(&self) -> Result<Offset, LogError> {
         self.alone(async {
             let _guard = self.exclude_writers().await?;
-            self.0.state.segments.active().file.replace(None);
-            let end = self.log_end();
+            self.state.segments.active().file.replace(None);
+            let end = self.log.log_end();
             let reopen = async || self.open_again(end).await;
-            self.0.state.despite_shortage(reopen).await?;
+            self.state.despite_shortage(reopen).await?;
             self.check_reaches(end)
         })
         .await
@@ -88,28 +104,28 @@ impl<I: Io> Log<I> {
 
     /// Takes the log offline if recovery has found corruption and ended it before `end`. The next start then reports the loss.
     pub fn check_reaches(&self, end: Offset) -> Result<Offset, LogError> {
-        let found = self.log_end();
+        let found = self.log.log_end();
         if found >= end {
             return Ok(found);
         }
         let error = io::Error::other(format!("the records from offset {found} on are corrupt"));
-        self.0.writer.poison("recover the log", &error);
+        self.log.0.writer.poison("recover the log", &error);
         Err(error.into())
     }
 
-    /// Whether [`Log::truncate`] at this batch boundary removes every batch.
+    /// Whether [`Self::truncate`] at this batch boundary removes every batch.
     pub fn is_emptied_by_truncation(&self, to: Offset) -> bool {
-        to <= self.log_start() || to < self.0.cleaner.planned_end()
+        to <= self.log.log_start() || to < self.log.0.cleaner.planned_end()
     }
 
     /// Whether batches are being removed from its end.
     pub fn is_being_cut(&self) -> bool {
-        self.0.state.is_truncating()
+        self.state.is_truncating()
     }
 
     /// For who cuts it next, closes it, or removes its files.
     pub async fn cut_has_ended(&self) {
-        self.0.state.until(|| !self.is_being_cut()).await;
+        self.state.truncation_ended().await;
     }
 
     /// Nothing is appended while the log's files are changed.
@@ -117,82 +133,81 @@ impl<I: Io> Log<I> {
         &self,
         change: impl Future<Output = Result<Offset, LogError>>,
     ) -> Result<Offset, LogError> {
-        if self.0.state.is_closed() {
+        if self.state.is_closed() {
             return Err(LogError::Closed);
         }
-        self.0.state.lifecycle.set(Lifecycle::Truncating);
+        self.state.lifecycle.set(Lifecycle::Truncating);
         let changed = change.await;
-        self.0.reader.forget_truncated_corruption();
-        self.0.state.end_truncation();
-        self.tell_owner();
+        self.log.0.reader.forget_truncated_corruption();
+        self.state.end_truncation();
+        self.log.tell_owner();
         if let Err(LogError::Io(error)) = &changed {
-            self.0.writer.poison("truncate the log", error);
+            self.log.0.writer.poison("truncate the log", error);
         }
-        self.0.state.owner.hindered();
-        self.0.state.changed.notify();
+        self.state.owner.hindered();
+        self.state.changed.notify();
         changed
     }
 
     /// Waits until nothing is on its way to the files, and keeps checkpoints and retention out.
     async fn exclude_writers(&self) -> Result<Pass, LogError> {
-        self.cleaner_has_stopped().await;
-        self.flush().await?;
-        self.0.writer.quiesce().await;
-        let guard = self.0.state.file_lock.enter().await;
-        self.0.state.check_not_poisoned()?;
+        self.log.cleaner().cleaner_has_stopped().await;
+        self.log.flush().await?;
+        self.log.0.writer.quiesce().await;
+        let guard = self.state.file_lock.enter().await;
+        self.state.check_not_poisoned()?;
         // Everything is synced. After a crash, what the truncation removes must neither come back nor count as lost.
-        let cancel = async || self.0.writer.cancel_replay().await;
-        self.0.state.despite_shortage(cancel).await?;
-        let (io, directory) = (&self.0.state.io, &self.0.state.directory);
+        let cancel = async || self.log.0.writer.cancel_replay().await;
+        self.state.despite_shortage(cancel).await?;
+        let (io, directory) = (&self.state.io, &self.state.directory);
         let forget = async || {
             let names = io.list(directory).await?;
-            self.0.checkpointer.remove_interim(&names).await?;
+            self.log.0.checkpointer.remove_interim(&names).await?;
             witness::remove_except(io, directory, &names, None).await
         };
-        self.0.state.despite_shortage(forget).await?;
+        self.state.despite_shortage(forget).await?;
         Ok(guard)
     }
 
     /// All segments are gone before the new start is stored: recovery would take one behind it for a part of the log.
     async fn restart_at(&self, at: Offset, producers: Producers) -> Result<Offset, LogError> {
         let forget = async || self.forget_all_but_the_start().await;
-        self.0.state.despite_shortage(forget).await?;
+        self.state.despite_shortage(forget).await?;
         let remove = async || self.remove_behind(None).await;
-        self.0.state.despite_shortage(remove).await?;
+        self.state.despite_shortage(remove).await?;
         let start = Checkpoint {
             producers,
             ..Checkpoint::of_start(at, at)
         };
-        let store = async || self.0.checkpointer.replace(&start).await;
-        self.0.state.despite_shortage(store).await?;
-        self.0
-            .state
+        let store = async || self.log.0.checkpointer.replace(&start).await;
+        self.state.despite_shortage(store).await?;
+        self.state
             .despite_shortage(async || self.open_again(Offset(0)).await)
             .await?;
-        Ok(self.log_end())
+        Ok(self.log.log_end())
     }
 
     /// A transaction whose batches were deleted stays open, and markers that were deleted still fence their producers.
     async fn remove_all(&self) -> Result<Offset, LogError> {
-        let producers =
-            (self.0.producers.borrow()).before(self.log_start(), self.config().is_tiered);
-        self.restart_at(self.log_start(), producers).await
+        let producers = (self.log.0.producers.borrow())
+            .before(self.log.log_start(), self.log.config().is_tiered);
+        self.restart_at(self.log.log_start(), producers).await
     }
 
     async fn truncate_quiet(&self, to: Offset) -> Result<Offset, LogError> {
         let _guard = self.exclude_writers().await?;
-        if to <= self.log_start() {
+        if to <= self.log.log_start() {
             return self.remove_all().await;
         }
         // The records that the removed ones superseded are gone, so only another replica can supply what is left.
-        if to < self.0.cleaner.planned_end() {
-            let directory = self.0.state.directory.display();
+        if to < self.log.0.cleaner.planned_end() {
+            let directory = self.state.directory.display();
             tracing::warn!(%directory, %to, "the truncation reaches into compacted records; discarding the log");
             return self.remove_all().await;
         }
         let locate = async || self.first_removed_batch(to).await.map_err(unreadable);
-        let (segment, point) = self.0.state.despite_shortage(locate).await?;
-        if point.offset <= self.log_start() {
+        let (segment, point) = self.state.despite_shortage(locate).await?;
+        if point.offset <= self.log.log_start() {
             return self.remove_all().await;
         }
         let index = segment
@@ -201,25 +216,23 @@ impl<I: Io> Log<I> {
             .as_ref()
             .map(|it| it.prefix(point.position));
         let rewind = async || self.rewind_checkpoint(point).await;
-        self.0.state.despite_shortage(rewind).await?;
+        self.state.despite_shortage(rewind).await?;
         let remove = async || self.remove_behind(Some(&segment)).await;
-        self.0.state.despite_shortage(remove).await?;
+        self.state.despite_shortage(remove).await?;
         let cut = async || self.cut_segment(&segment, point.position).await;
-        self.0.state.despite_shortage(cut).await?;
+        self.state.despite_shortage(cut).await?;
         if let Some(index) = index.filter(|it| it.covered_bytes() > READ_AT_OPEN_BYTES_MAX) {
             // Without it recovery walks the whole segment, and finds the same.
             let _ = (self
-                .0
                 .state
                 .io
                 .replace_file(&segment.index_path(), index.encode()))
             .await;
         }
-        self.0
-            .state
+        self.state
             .despite_shortage(async || self.open_again(point.offset).await)
             .await?;
-        Ok(self.log_end())
+        Ok(self.log.log_end())
     }
 
     /// The place of the batch that holds `to`, with that segment's index loaded.
@@ -227,31 +240,31 @@ impl<I: Io> Log<I> {
         &self,
         to: Offset,
     ) -> Result<(Rc<Segment<I>>, RecoveryPoint), ReadError> {
-        let place = self.0.reader.locate(to).await?;
+        let place = self.log.0.reader.locate(to).await?;
         let (segment, position) = (place.segment, place.position);
         let point = RecoveryPoint {
             offset: place.offset,
             segment: segment.base,
             position,
         };
-        self.0.reader.load_index(&segment).await?;
+        self.log.0.reader.load_index(&segment).await?;
         Ok((segment, point))
     }
 
     /// A checkpoint behind the cut must go: it would be believed once the log is that long again. One before it is replaced only to
     /// spare recovery work, so a full disk does not hold up that truncation.
     async fn rewind_checkpoint(&self, point: RecoveryPoint) -> io::Result<()> {
-        if !(self.0.producers.borrow().transactions).can_rewind(point.offset) {
+        if !(self.log.0.producers.borrow().transactions).can_rewind(point.offset) {
             // Markers below the high watermark go, as after an unclean election. Reopening reads the whole log.
             return self.forget_all_but_the_start().await;
         }
-        let must_go = self.0.checkpointer.stored_end() > point.offset;
-        if !must_go && (!self.wants_checkpoint() || self.needs_rescan()) {
+        let must_go = self.log.0.checkpointer.stored_end() > point.offset;
+        if !must_go && (!self.log.checkpoints().wants_checkpoint() || self.needs_rescan()) {
             return Ok(());
         }
         // After a recovery without a checkpoint, no aborted transaction is in a file yet.
         if self.needs_rescan()
-            || self.0.producers.borrow().transactions.aborts.len() > CHECKPOINT_ABORTS_MAX
+            || self.log.0.producers.borrow().transactions.aborts.len() > CHECKPOINT_ABORTS_MAX
         {
             return match must_go {
                 true => self.forget_all_but_the_start().await,
@@ -259,36 +272,40 @@ impl<I: Io> Log<I> {
             };
         }
         let checkpoint = self.checkpoint_at(point).await?;
-        match self.0.checkpointer.replace(&checkpoint).await {
+        match self.log.0.checkpointer.replace(&checkpoint).await {
             Err(error) if !must_go && is_shortage(&error) => Ok(()),
             stored => stored,
         }
     }
 
     async fn forget_all_but_the_start(&self) -> io::Result<()> {
-        let start = self.0.checkpointer.of_start(&self.0.producers.borrow());
-        self.0.checkpointer.replace(&start).await
+        let start = self
+            .log
+            .0
+            .checkpointer
+            .of_start(&self.log.0.producers.borrow());
+        self.log.0.checkpointer.replace(&start).await
     }
 
     async fn remove_behind(&self, kept: Option<&Rc<Segment<I>>>) -> io::Result<()> {
-        let io = &self.0.state.io;
-        self.0.state.segments.active().file.replace(None);
-        let segments = self.0.state.segments.snapshot();
-        let deleted = self.0.state.segments.with_expired(Clone::clone);
+        let io = &self.state.io;
+        self.state.segments.active().file.replace(None);
+        let segments = self.state.segments.snapshot();
+        let deleted = self.state.segments.with_expired(Clone::clone);
         let behind = deleted.iter().chain(&segments).rev();
         let is_kept = |segment: &Rc<Segment<I>>| kept.is_some_and(|kept| Rc::ptr_eq(segment, kept));
         for segment in behind.take_while(|segment| !is_kept(segment)) {
             ignore_missing(io.remove_file(&segment.index_path()).await)?;
             ignore_missing(io.remove_file(segment.path()).await)?;
-            io.sync_directory(&self.0.state.directory).await?;
+            io.sync_directory(&self.state.directory).await?;
         }
         Ok(())
     }
 
     async fn cut_segment(&self, segment: &Segment<I>, position: u64) -> io::Result<()> {
-        let io = &self.0.state.io;
+        let io = &self.state.io;
         ignore_missing(io.remove_file(&segment.index_path()).await)?;
-        io.sync_directory(&self.0.state.directory).await?;
+        io.sync_directory(&self.state.directory).await?;
         let file = match io.open(segment.path(), OpenMode::Direct).await {
             // Its first write never began.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -300,16 +317,19 @@ impl<I: Io> Log<I> {
 
     /// The batches before `flushed` are on disk, so recovery takes an invalid one there for corrupt and not for torn.
     async fn open_again(&self, flushed: Offset) -> io::Result<()> {
-        let (parts, state) = (&*self.0, &*self.0.state);
+        let (parts, state) = (&*self.log.0, self.state);
         parts.allocator.forget_recycled().await;
-        let mut config = self.config();
+        let mut config = self.log.config();
         config.flushed_before = if config.skips_corruption {
             flushed
         } else {
             Offset(0)
         };
         let found = recover(&state.io, &state.directory, config, None).await?;
-        found.active.segment.start_clock(&state.io, &self.config());
+        found
+            .active
+            .segment
+            .start_clock(&state.io, &self.log.config());
         state.segments.reset(found.segments, found.active);
         state.epochs.replace(found.epochs);
         state.progress.cut_to(found.log_start, found.log_end);
@@ -319,10 +339,12 @@ impl<I: Io> Log<I> {
         (parts.checkpointer.unreliable_from).set(found.unreliable_from);
         parts.reader.record_skipped(found.skipped);
         parts.producers.replace(found.producers);
-        parts.abort_page.take();
+        self.log.abort_index().clear_cache();
         parts.cleaner.state.replace(found.cleaner);
         parts.loss.set(found.loss);
-        (parts.lacks_producers).update(|it| it || found.lacks_producers);
+        self.log
+            .tiered_producers()
+            .note_recovery(found.lacks_producers);
         state.owner.range_changed();
         Ok(())
     }

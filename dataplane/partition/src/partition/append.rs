@@ -116,7 +116,7 @@ pub fn append<I: Io>(
         return Err(Refused::Code(ErrorCode::NotEnoughReplicas));
     }
     // A corrupt range hides its batches from the check for duplicates.
-    if batch.header.producer_id >= 0 && partition.log.needs_rescan() {
+    if batch.header.producer_id >= 0 && partition.log.truncation().needs_rescan() {
         let refusal = ErrorCode::KafkaStorageError;
         partition.interruption.over(refusal, partitions.io.now());
         return Err(Refused::Code(refusal));
@@ -134,7 +134,7 @@ pub fn append<I: Io>(
             .filter(|it| !it.forgotten)
             .ok_or(Refused::Code(refusal));
     }
-    let is_unknown = batch.header.base_sequence > 0 && partition.log.is_unchecked(batch);
+    let is_unknown = batch.header.base_sequence > 0 && partition.log.appender().is_unchecked(batch);
     if is_unknown && let Some(refusal) = partitions.expects_earlier(route, partition, batch) {
         return Err(Refused::Code(refusal));
     }

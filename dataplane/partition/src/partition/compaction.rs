@@ -42,7 +42,7 @@ impl<I: Io> Compaction<'_, I> {
     pub async fn clean(&self, limits: CleanerLimits) -> Result<PassStats, CleanError> {
         // A replica may have been added since the pass was scheduled.
         self.review_tombstone_floor();
-        let stats = self.log.clean(limits).await?;
+        let stats = self.log.cleaner().clean(limits).await?;
         self.review_tombstone_floor();
         self.leadership.tell_streams();
         Ok(stats)
@@ -50,9 +50,9 @@ impl<I: Io> Compaction<'_, I> {
 
     /// As a leader. `None` if nothing was ever cleaned, which is always so below the feature level of compaction.
     pub fn cleaning_progress(&self) -> Option<CleaningProgress> {
-        self.log.was_cleaned().then(|| CleaningProgress {
-            floor: self.log.tombstone_floor(),
-            cleaned: self.log.cleaned(),
+        self.log.cleaner().was_cleaned().then(|| CleaningProgress {
+            floor: self.log.cleaner().tombstone_floor(),
+            cleaned: self.log.cleaner().cleaned(),
         })
     }
 
@@ -65,28 +65,33 @@ impl<I: Io> Compaction<'_, I> {
     }
 
     pub fn review_tombstone_floor(&self) {
-        if !self.leadership.is_serving() || self.log.is_being_cut() || !self.log.was_cleaned() {
+        if !self.leadership.is_serving()
+            || self.log.truncation().is_being_cut()
+            || !self.log.cleaner().was_cleaned()
+        {
             return;
         }
         let followers = self.leader.followers().into_iter();
         let cleaned =
             followers.map(|follower| self.state.followers.get(self.leadership.epoch(), follower));
-        let floor = cleaned.fold(self.log.cleaned(), Offset::min);
-        if floor > self.log.tombstone_floor() {
-            self.log.raise_tombstone_floor(floor);
+        let floor = cleaned.fold(self.log.cleaner().cleaned(), Offset::min);
+        if floor > self.log.cleaner().tombstone_floor() {
+            self.log.cleaner().raise_tombstone_floor(floor);
             self.leadership.tell_streams();
         }
-        self.log.set_replicas_cleaned(floor);
+        self.log.cleaner().set_replicas_cleaned(floor);
     }
 
     /// As a new leader, whose log is the partition's history whatever it lacks.
     pub(super) fn lead_cleaning(&self) {
-        self.log.forget_cleaning_from(self.log.high_watermark());
+        self.log
+            .cleaner()
+            .forget_cleaning_from(self.log.high_watermark());
         let (log, end) = (self.log.clone(), self.log.log_end());
-        if log.copy_depending_on(end).is_some() {
+        if log.cleaner().copy_depending_on(end).is_some() {
             let partition = self.identity.clone();
             self.io.spawn(async move {
-                if let Err(LogError::Io(error)) = log.end_copy(end).await {
+                if let Err(LogError::Io(error)) = log.cleaner().end_copy(end).await {
                     tracing::warn!(%partition, %error, "cannot store the cleaner's state; as a follower, this replica may copy its log again");
                 }
             });

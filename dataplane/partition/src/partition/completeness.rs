@@ -78,9 +78,9 @@ impl<I: Io> Completeness<'_, I> {
         let Some(EpochStart { start, .. }) = self.log.epochs().pop() else {
             return false;
         };
-        let first = self.log.read(start, 1, true, Bound::LogEnd).await;
+        let first = self.log.reader().read(start, 1, true, Bound::LogEnd).await;
         let is_last = first.is_ok_and(|first| first.next_offset == self.log.log_end());
-        let is_removed = is_last && self.log.truncate(start).await.is_ok();
+        let is_removed = is_last && self.log.truncation().truncate(start).await.is_ok();
         (self.leadership).reset_epoch(self.log.latest_epoch().unwrap_or_default());
         is_removed
     }

@@ -47,7 +47,7 @@ impl<I: Io> Deletion<'_, I> {
         before: i64,
         deadline: Instant,
     ) -> Result<Offset, ErrorCode> {
-        if self.log.is_being_cut() || !self.leadership.is_serving() {
+        if self.log.truncation().is_being_cut() || !self.leadership.is_serving() {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
         let high_watermark = self.log.high_watermark();
@@ -114,7 +114,7 @@ impl<I: Io> Deletion<'_, I> {
 
     /// Gives up what lies before an offset in this replica's log; returns where that starts then.
     pub async fn delete_before(&self, to: Offset) -> Result<Offset, LogError> {
-        self.log.delete_before(to).await?;
+        self.log.retention().delete_before(to).await?;
         Ok(self.log.log_start())
     }
 

@@ -43,7 +43,10 @@ impl<I: Io> FollowerRole<'_, I> {
         if self.leadership.leads() {
             return Err(AppendError::Closed);
         }
-        let appended = self.log.append_replicated(batch, acknowledgement);
+        let appended = self
+            .log
+            .appender()
+            .append_replicated(batch, acknowledgement);
         if batch.header.attributes.is_control() {
             flush_markers(self.io, self.log, self.leadership);
         }
@@ -68,18 +71,20 @@ impl<I: Io> FollowerRole<'_, I> {
 
     /// Has the streams look at this partition, and so ask again for what needs repair.
     pub fn request_repair(&self) {
-        (self.leadership.needs_repair).set(!self.log.corrupt_ranges().is_empty());
+        (self.leadership.needs_repair).set(!self.log.corruption().corrupt_ranges().is_empty());
         self.leadership.tell_streams();
     }
 
     /// Removes what ends behind `to`, which the leader's log does not have; returns where the log ends then.
     pub async fn truncate(&self, to: Offset) -> Result<Offset, LogError> {
-        self.cut(async move |log| log.truncate(to).await).await
+        self.cut(async move |log| log.truncation().truncate(to).await)
+            .await
     }
 
     /// Removes everything and begins at `at`, since the leader has nothing of what is missing before it.
     pub async fn begin_at(&self, at: Offset) -> Result<Offset, LogError> {
-        self.cut(async move |log| log.begin_at(at).await).await
+        self.cut(async move |log| log.truncation().begin_at(at).await)
+            .await
     }
 
     /// As [`Self::begin_at`], with the leader's producer state at that offset.
@@ -88,7 +93,7 @@ impl<I: Io> FollowerRole<'_, I> {
         at: Offset,
         snapshot: Vec<u8>,
     ) -> Result<Offset, LogError> {
-        self.cut(async move |log| log.begin_with_producers(at, &snapshot).await)
+        self.cut(async move |log| log.truncation().begin_with_producers(at, &snapshot).await)
             .await
     }
 
@@ -101,7 +106,7 @@ impl<I: Io> FollowerRole<'_, I> {
         let (log, leadership) = (self.log.clone(), Rc::clone(self.leadership));
         let epoch = leadership.epoch();
         let cutting = async move {
-            log.cut_has_ended().await;
+            log.truncation().cut_has_ended().await;
             if leadership.leads() || leadership.epoch() != epoch {
                 return Ok(log.log_end());
             }
@@ -140,14 +145,14 @@ impl<I: Io> FollowerRole<'_, I> {
     pub async fn follow_cleaning(&self, progress: CleaningProgress) -> Result<bool, LogError> {
         let CleaningProgress { floor, cleaned } = progress;
         let partition = self.identity;
-        if self.log.may_miss_tombstones(floor) {
+        if self.log.cleaner().may_miss_tombstones(floor) {
             tracing::warn!(
                 %partition, log_end = %self.log.log_end(), %floor,
                 "the other replicas may have removed tombstones that this one never got; discarding its log and replicating from scratch"
             );
             return self.begin_at(Offset(0)).await.map(|_| false);
         }
-        if let Err(LogError::Io(error)) = self.log.follow_cleaning(floor, cleaned).await {
+        if let Err(LogError::Io(error)) = self.log.cleaner().follow_cleaning(floor, cleaned).await {
             tracing::warn!(%partition, %error, "cannot store the tombstone floor; a restart may copy the log again");
         }
         Ok(true)
@@ -155,32 +160,35 @@ impl<I: Io> FollowerRole<'_, I> {
 
     /// For a follower whose log was reconciled: what earlier leaders said about offsets beyond it no longer holds.
     pub async fn forget_earlier_leaders(&self) -> Result<(), LogError> {
-        self.log.forget_cleaning_from(self.log.log_end());
+        self.log.cleaner().forget_cleaning_from(self.log.log_end());
         let is_empty = self.log.log_start() == self.log.log_end();
-        match is_empty && self.log.copy_depending_on(Offset(0)).is_some() {
-            true => self.log.end_copy(Offset(0)).await,
+        match is_empty && self.log.cleaner().copy_depending_on(Offset(0)).is_some() {
+            true => self.log.cleaner().end_copy(Offset(0)).await,
             false => Ok(()),
         }
     }
 
     /// Before it appends a batch that has lost records.
     pub async fn begin_copy(&self) -> Result<(), LogError> {
-        match self.log.is_copying() {
+        match self.log.cleaner().is_copying() {
             true => Ok(()),
-            false => self.log.begin_copy(self.leadership.epoch()).await,
+            false => self.log.cleaner().begin_copy(self.leadership.epoch()).await,
         }
     }
 
     /// Whether it was copying cleaned batches, and now has all that they can depend on.
     #[inline]
     pub fn has_finished_copy(&self, leader_high_watermark: Offset) -> bool {
-        self.log.is_copying() && self.log.log_end() >= leader_high_watermark
+        self.log.cleaner().is_copying() && self.log.log_end() >= leader_high_watermark
     }
 
-    /// See [`crate::log::Log::end_compacted_transactions`].
+    /// See [`crate::log::ProducerTable::end_compacted_transactions`].
     #[inline]
     pub fn end_compacted_transactions(&self, leader_high_watermark: Offset) {
-        let transactions = self.log.end_compacted_transactions(leader_high_watermark);
+        let transactions = self
+            .log
+            .producer_table()
+            .end_compacted_transactions(leader_high_watermark);
         if transactions > 0 {
             tracing::info!(partition = %self.identity, transactions, "ended transactions whose commit markers were compacted during the copy");
         }

@@ -389,6 +389,7 @@ impl<I: Io> Partition<I> {
         }
         let appended = self
             .log
+            .appender()
             .append_produced(batch, self.epoch(), acknowledgement);
         if let Err(AppendError::Stalled) = appended {
             let refused = ErrorCode::KafkaStorageError;
@@ -414,6 +415,7 @@ impl<I: Io> Partition<I> {
         }
         let appended = self
             .log
+            .appender()
             .append_replicated(batch, Acknowledgement::AfterFlush)?;
         if !self.leadership.is_alone() {
             self.leadership.tell_streams();
@@ -424,12 +426,16 @@ impl<I: Io> Partition<I> {
     /// Where a batch stands that was appended before.
     pub fn appended_before(&self, batch: &Batch<'_>) -> Option<Appended> {
         let takes = self.leads() && !self.is_being_cut();
-        self.log.appended_before(batch).ok()?.filter(|_| takes)
+        self.log
+            .appender()
+            .appended_before(batch)
+            .ok()?
+            .filter(|_| takes)
     }
 
     /// Waits until there may be memory for a batch of `bytes` bytes.
     pub async fn room(&self, bytes: usize) {
-        self.log.room(bytes).await;
+        self.log.appender().room(bytes).await;
     }
 
     /// Whole batches from `from` on, up to `bound`.
@@ -443,7 +449,11 @@ impl<I: Io> Partition<I> {
         if self.is_being_cut() {
             return Err(ReadError::NotKnownYet);
         }
-        let read = self.log.read(from, bytes_max, at_least_one, bound).await;
+        let read = self
+            .log
+            .reader()
+            .read(from, bytes_max, at_least_one, bound)
+            .await;
         read.map_err(|error| match error {
             // Only a leader knows that there is no such offset: this log may lack what others have.
             ReadError::OffsetOutOfRange { from, log_end, .. }
@@ -497,7 +507,7 @@ impl<I: Io> Partition<I> {
 
     /// Whether an earlier leader's order to cut the log is still being carried out. Whoever was elected meanwhile does not know yet what it has.
     pub fn is_being_cut(&self) -> bool {
-        self.log.is_being_cut()
+        self.log.truncation().is_being_cut()
     }
 
     /// Notifies `event` when the high watermark moves past `beyond`, and when the partition stops, until the waiter is dropped.
@@ -521,7 +531,9 @@ impl<I: Io> Partition<I> {
 
     /// `read_committed` consumers read below this offset.
     pub fn last_stable_offset(&self) -> Offset {
-        self.log.last_stable_offset(self.high_watermark())
+        self.log
+            .producer_table()
+            .last_stable_offset(self.high_watermark())
     }
 
     /// The start of the local log.
@@ -544,9 +556,12 @@ impl<I: Io> Partition<I> {
 
     /// Runs [`Log::rescan`] if it is needed. A leader serves nothing meanwhile.
     pub async fn rescan(self: Rc<Self>) {
-        self.log.cut_has_ended().await;
+        self.log.truncation().cut_has_ended().await;
         // The log reports its own failure.
-        if self.log.needs_rescan() && self.log.rescan().await.is_ok() && self.leadership.leads() {
+        if self.log.truncation().needs_rescan()
+            && self.log.truncation().rescan().await.is_ok()
+            && self.leadership.leads()
+        {
             // The reloaded epochs lack one without records.
             self.log.begin_epoch(self.epoch());
         }

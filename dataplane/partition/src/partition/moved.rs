@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch};
 use control_api::replica_health::{LogPosition, LogSummary};
+use dataplane_base::moved_to;
 use wire::{Batch, ErrorCode, Records};
 
 use super::watermark::{Stored, Watermark};
@@ -15,27 +16,6 @@ use crate::log::{
     AppendError, Appended, CleanError, CleanerLimits, CleaningNeed, Level, LogError, Offset,
     PassStats, ReadError, RepairError, WaitError,
 };
-
-/// Defines methods that call those of the same name on a part.
-macro_rules! moved_to {
-    ($part:ident:) => {};
-    ($part:ident: fn $name:ident($($arg:ident: $type:ty),*) $(-> $output:ty)?; $($rest:tt)*) => {
-        #[deprecated(note = "use the method of the partition's part")]
-        #[doc = concat!("Moved to [`Partition::", stringify!($part), "`].")]
-        pub fn $name(&self, $($arg: $type),*) $(-> $output)? {
-            self.$part().$name($($arg),*)
-        }
-        moved_to! { $part: $($rest)* }
-    };
-    ($part:ident: async fn $name:ident($($arg:ident: $type:ty),*) -> $output:ty; $($rest:tt)*) => {
-        #[deprecated(note = "use the method of the partition's part")]
-        #[doc = concat!("Moved to [`Partition::", stringify!($part), "`].")]
-        pub async fn $name(&self, $($arg: $type),*) -> $output {
-            self.$part().$name($($arg),*).await
-        }
-        moved_to! { $part: $($rest)* }
-    };
-}
 
 impl<I: Io> Partition<I> {
     moved_to! {
@@ -57,23 +37,43 @@ impl<I: Io> Partition<I> {
     }
 
     moved_to! {
-        log:
+        log.cleaner:
         fn cleaning_need() -> CleaningNeed;
         fn roll_for_cleaning() -> bool;
         fn set_cleaning_rate(bytes_per_second: u64);
         fn cleaned() -> Offset;
         fn tombstone_floor() -> Offset;
+        async fn end_copy(leader_high_watermark: Offset) -> Result<(), LogError>;
+    }
+
+    moved_to! {
+        log.corruption:
         fn take_repair_request() -> Option<Offset>;
         fn corrupt_ranges() -> Vec<Range<Offset>>;
+        async fn repair(records: &Records<'_>) -> Result<u64, RepairError>;
+    }
+
+    moved_to! {
+        log:
         fn is_io_hung(now: Instant) -> bool;
         fn bytes_from(offset: Offset) -> u64;
-        fn producers() -> Vec<ActiveProducer>;
-        fn wants_checkpoint() -> bool;
         fn fills_segments() -> bool;
-        fn producer_snapshot(offset: Offset) -> Vec<u8>;
-        async fn end_copy(leader_high_watermark: Offset) -> Result<(), LogError>;
         async fn clear_loss() -> Result<(), LogError>;
-        async fn repair(records: &Records<'_>) -> Result<u64, RepairError>;
+    }
+
+    moved_to! {
+        log.producer_table:
+        fn producers() -> Vec<ActiveProducer>;
+        fn producer_snapshot(offset: Offset) -> Vec<u8>;
+    }
+
+    moved_to! {
+        log.checkpoints:
+        fn wants_checkpoint() -> bool;
+    }
+
+    moved_to! {
+        log.retention:
         async fn enforce_retention(now_ms: i64) -> Result<usize, LogError>;
     }
 

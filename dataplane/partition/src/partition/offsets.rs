@@ -90,7 +90,7 @@ pub struct OffsetQueries<'a, I: Io> {
 impl<I: Io> OffsetQueries<'_, I> {
     /// Answers one partition of ListOffsets.
     pub async fn list_offset(&self, query: OffsetQuery) -> Result<ListedOffset, ReadError> {
-        if self.log.is_being_cut() {
+        if self.log.truncation().is_being_cut() {
             return Err(ReadError::NotKnownYet);
         }
         let end = |offset: Offset| ListedOffset {
@@ -123,7 +123,10 @@ impl<I: Io> OffsetQueries<'_, I> {
     fn readable_end(&self, isolation: Isolation) -> Offset {
         match isolation {
             Isolation::ReadUncommitted => self.log.high_watermark(),
-            Isolation::ReadCommitted => self.log.last_stable_offset(self.log.high_watermark()),
+            Isolation::ReadCommitted => self
+                .log
+                .producer_table()
+                .last_stable_offset(self.log.high_watermark()),
         }
     }
 
@@ -140,18 +143,18 @@ impl<I: Io> OffsetQueries<'_, I> {
     async fn first_visible_since(&self, timestamp: i64) -> Result<Option<FoundRecord>, ReadError> {
         let may_be_hidden =
             self.leadership.is_alone() && self.log.high_watermark() < self.log.kept();
-        let found = self.log.offset_for_timestamp(timestamp).await?;
+        let found = self.log.reader().offset_for_timestamp(timestamp).await?;
         if found.is_some() || !may_be_hidden {
             return Ok(found);
         }
         self.show_what_was_answered().await;
-        self.log.offset_for_timestamp(timestamp).await
+        self.log.reader().offset_for_timestamp(timestamp).await
     }
 
     /// The record with the largest timestamp is usually the newest one, so this waits briefly for the high watermark to pass it.
     async fn visible_max_timestamp(&self) -> Result<Option<FoundRecord>, ReadError> {
         let epoch = self.leadership.epoch();
-        let Some(found) = self.log.max_timestamp_to_log_end().await? else {
+        let Some(found) = self.log.reader().max_timestamp_to_log_end().await? else {
             return Ok(None);
         };
         if found.offset >= self.log.high_watermark() && self.leadership.has_enough_in_sync() {

@@ -91,7 +91,7 @@ impl<I: Io> Partitions<I> {
     ) -> Option<ErrorCode> {
         let latest = self.latest_interruption(route, partition);
         let begins = (batch.header.producer_id, batch.header.base_sequence);
-        let is_known = |producer| partition.log.knows_next_sequence(producer);
+        let is_known = |producer| partition.log.producer_table().knows_next_sequence(producer);
         (partition.interruption).refusal_of_stranger(begins, latest, is_known, self.io.now())
     }
 

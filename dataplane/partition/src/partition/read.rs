@@ -280,7 +280,8 @@ async fn read_records<I: Io>(
         // Listed before the read: retention or the cleaner may remove a transaction between the two, and the records must not outlast
         // their entry. Boxed, so that other reads do not carry this future.
         Isolation::ReadCommitted if permit.is_some() && has_aborts(partition, from) => {
-            let listed = Box::pin(partition.log.aborted_transactions(from, end)).await;
+            let listed =
+                Box::pin(partition.log.abort_index().aborted_transactions(from, end)).await;
             listed.map(|(transactions, end)| {
                 aborted = transactions;
                 Bound::Below(end)
@@ -345,7 +346,7 @@ fn keep(
 
 /// False also where the read itself is going to fail.
 fn has_aborts<I: Io>(partition: &Partition<I>, from: Offset) -> bool {
-    partition.log.may_have_aborts(from)
+    partition.log.abort_index().may_have_aborts(from)
         && from >= partition.log_start()
         && !partition.is_being_cut()
 }

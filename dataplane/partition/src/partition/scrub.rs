@@ -73,8 +73,8 @@ impl<I: Io> Scrub<I> {
             let mut corrupt = Vec::new();
             for partition in self.host.changed_partitions() {
                 let log = &partition.log;
-                log.forget_deleted_corruption();
-                let count = log.corrupt_ranges().len();
+                log.corruption().forget_deleted_corruption();
+                let count = log.corruption().corrupt_ranges().len();
                 if count > 0 {
                     ranges += count as i64;
                     partition.worklists().join(Task::Corruption);
@@ -82,7 +82,7 @@ impl<I: Io> Scrub<I> {
                 }
                 self.metrics
                     .ranges_found
-                    .inc_by(log.take_corruptions_found());
+                    .inc_by(log.corruption().take_corruptions_found());
             }
             self.metrics.ranges.set(ranges);
             self.corrupt.replace(corrupt);
@@ -96,6 +96,7 @@ impl<I: Io> Scrub<I> {
             for partition in corrupt.iter().filter_map(Weak::upgrade) {
                 let rechecked = partition
                     .log
+                    .corruption()
                     .recheck_corrupt_ranges(RECHECK_BYTES_MAX)
                     .await;
                 self.metrics
@@ -156,7 +157,12 @@ impl<I: Io> Scrub<I> {
             };
             let step_bytes = self.host.bytes_per_second() / STEPS_PER_SECOND;
             let step_bytes = step_bytes.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
-            match partition.log.scrub(&mut cursor, step_bytes).await {
+            match partition
+                .log
+                .corruption()
+                .scrub(&mut cursor, step_bytes)
+                .await
+            {
                 Ok(bytes) => {
                     failures = 0;
                     self.metrics.scrubbed_bytes.inc_by(bytes);

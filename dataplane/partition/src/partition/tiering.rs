@@ -99,7 +99,7 @@ impl<I: Io> Tiering<'_, I> {
             return false;
         }
         if before.map(|it| it.generation) != remote.map(|it| it.generation) {
-            self.log.set_uploaded_end(Offset(0));
+            self.log.retention().set_uploaded_end(Offset(0));
         }
         let located = remote.map(|it| Box::new((it, directory(&it))));
         self.state.remote.replace(located);
@@ -129,7 +129,7 @@ impl<I: Io> Tiering<'_, I> {
     pub fn may_lead(&self, epoch: LeaderEpoch) -> bool {
         let may_lead = self
             .remote()
-            .is_none_or(|it| self.continues(&it) && !self.log.lacks_producers());
+            .is_none_or(|it| self.continues(&it) && !self.log.tiered_producers().lacks_producers());
         (self.state.misaligned_in).set((!may_lead).then_some(epoch));
         may_lead
     }
@@ -140,9 +140,9 @@ impl<I: Io> Tiering<'_, I> {
 
     /// Makes the local log start where the remote tier ends. It removes only records whose offsets the remote tier has.
     pub async fn align(&self) -> Result<(), LogError> {
-        self.log.cut_has_ended().await;
+        self.log.truncation().cut_has_ended().await;
         self.log.flush().await?;
-        self.log.mark_lacking_producers().await?;
+        self.log.tiered_producers().mark_lacking_producers().await?;
         let Some(remote) = self
             .remote()
             .filter(|it| self.needs_alignment() && !self.continues(it))
@@ -154,13 +154,13 @@ impl<I: Io> Tiering<'_, I> {
             return self.follower.begin_at(end).await.map(drop);
         }
         self.log.raise_high_watermark(end);
-        self.log.delete_before(end).await
+        self.log.retention().delete_before(end).await
     }
 
     /// Whether the log lacks producer state that the remote tier can supply. A follower's metadata may not show the last upload yet.
     pub fn can_load_producers(&self) -> bool {
         let reaches_log = |remote: RemoteLog| remote.end() >= self.log.log_start().0;
-        self.log.lacks_producers()
+        self.log.tiered_producers().lacks_producers()
             && (self.remote()).is_some_and(|it| self.needs_alignment() || reaches_log(it))
     }
 

@@ -34,7 +34,10 @@ pub(super) fn redeem<I: Io>(
         return Ok(Some(known));
     }
     let (header, now) = (&batch.header, partitions.io.now());
-    let state = partition.log.transaction_of(header.producer_id);
+    let state = partition
+        .log
+        .producer_table()
+        .transaction_of(header.producer_id);
     let deferred = &partition.deferred;
     let checked = match verdict.refusal {
         _ if (state.as_ref()).is_some_and(|it| header.producer_epoch < it.epoch) => {
@@ -61,8 +64,11 @@ pub(super) fn redeem<I: Io>(
         partitions.transaction_metrics.count_refusal(error);
         return Err(Refused::Code(error));
     }
-    let is_unchecked =
-        || state.is_none_or(|it| it.first_offset.is_none() && partition.log.is_unchecked(batch));
+    let is_unchecked = || {
+        state.is_none_or(|it| {
+            it.first_offset.is_none() && partition.log.appender().is_unchecked(batch)
+        })
+    };
     match state {
         _ if matches!(verdict.ticket, Ticket::Added(_))
             && header.base_sequence != 0

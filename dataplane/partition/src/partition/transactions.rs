@@ -61,9 +61,9 @@ impl<I: Io> Partition<I> {
 impl<I: Io> Transactions<'_, I> {
     /// The first offset of the transaction that the producer has open in this epoch, if this broker leads.
     pub fn open_transaction(&self, producer: Producer) -> Option<Offset> {
-        let state = self.log.transaction_of(producer.id)?;
+        let state = self.log.producer_table().transaction_of(producer.id)?;
         let is_current = self.leadership.is_serving()
-            && !self.log.is_being_cut()
+            && !self.log.truncation().is_being_cut()
             && state.epoch == producer.epoch;
         state.first_offset.filter(|_| is_current)
     }
@@ -71,16 +71,21 @@ impl<I: Io> Transactions<'_, I> {
     /// Those that this replica may have to end by itself. For a follower, they are the ones whose batches were all deleted: a leader that
     /// has rebuilt its state from its segments does not know them, and writes no marker.
     pub fn open_transactions(&self) -> Vec<OpenTransaction> {
-        let mut open = self.log.open_transactions();
+        let mut open = self.log.producer_table().open_transactions();
         open.retain(|it| {
-            self.leadership.is_serving() || self.log.has_deleted_batches_of(it.producer_id)
+            self.leadership.is_serving()
+                || self
+                    .log
+                    .producer_table()
+                    .has_deleted_batches_of(it.producer_id)
         });
         open
     }
 
-    /// See [`crate::log::Log::forget_transaction`].
+    /// See [`crate::log::ProducerTable::forget_transaction`].
     pub fn forget_transaction(&self, producer_id: i64) -> bool {
-        !self.log.is_being_cut() && self.log.forget_transaction(producer_id)
+        !self.log.truncation().is_being_cut()
+            && self.log.producer_table().forget_transaction(producer_id)
     }
 
     /// Aborts the producer's open transaction. The marker keeps the last number, so the coordinator's markers are not affected.
@@ -191,7 +196,10 @@ pub async fn write_marker<I: Io>(
         return Err(ErrorCode::InvalidRequest);
     }
     let write = |partition: &Partition<I>| {
-        let state = partition.log.transaction_of(marker.producer.id);
+        let state = partition
+            .log
+            .producer_table()
+            .transaction_of(marker.producer.id);
         if let Some((number, offset)) = state.as_ref().and_then(last_marker)
             && !is_after(marker.number, number)
         {
@@ -214,18 +222,21 @@ pub async fn abort_open<I: Io>(
     first_offset: Option<Offset>,
     deadline: Instant,
 ) -> Result<(), ErrorCode> {
-    let write = |partition: &Partition<I>| match partition.log.transaction_of(producer.id) {
-        Some(state) if first_offset.is_none() && producer.epoch < state.epoch => {
-            Err(Refused::Code(ErrorCode::InvalidProducerEpoch))
-        }
-        Some(state)
-            if (state.first_offset).is_some_and(|open| first_offset.unwrap_or(open) == open) =>
+    let write =
+        |partition: &Partition<I>| match partition.log.producer_table().transaction_of(producer.id)
         {
-            partition.transactions().append_abort(producer.id, &state)
-        }
-        // The marker of an earlier attempt may not be visible yet.
-        Some(_) | None => Ok(partition.log_end()),
-    };
+            Some(state) if first_offset.is_none() && producer.epoch < state.epoch => {
+                Err(Refused::Code(ErrorCode::InvalidProducerEpoch))
+            }
+            Some(state)
+                if (state.first_offset)
+                    .is_some_and(|open| first_offset.unwrap_or(open) == open) =>
+            {
+                partition.transactions().append_abort(producer.id, &state)
+            }
+            // The marker of an earlier attempt may not be visible yet.
+            Some(_) | None => Ok(partition.log_end()),
+        };
     let written = write_and_wait(partitions, key, MarkerSafety::Visible, deadline, write);
     written.await.map(drop)
 }

@@ -85,7 +85,7 @@ impl<I: Io> TruncationGuard<'_, I> {
     /// that later records superseded, and after an unclean election the leader may have the values instead of those records.
     pub fn must_copy_again(&self, to: Offset) -> Permission {
         let kept = to.min(self.log.log_end());
-        let copied_in = self.log.copy_depending_on(kept);
+        let copied_in = self.log.cleaner().copy_depending_on(kept);
         if self.log.log_start() >= kept
             || copied_in.is_none_or(|epoch| epoch >= self.leadership.epoch())
         {
@@ -143,7 +143,7 @@ impl<I: Io> TruncationGuard<'_, I> {
     /// has been. Otherwise a crash just after the truncation would look like a loss of records.
     pub fn lower_stored_watermark(&self, to: Offset) -> bool {
         let keeps_nothing =
-            self.completeness.lacks_prefix() || self.log.is_emptied_by_truncation(to);
+            self.completeness.lacks_prefix() || self.log.truncation().is_emptied_by_truncation(to);
         let committed =
             self.completeness
                 .committed_before(if keeps_nothing { Offset(0) } else { to });
@@ -160,7 +160,9 @@ impl<I: Io> TruncationGuard<'_, I> {
 
     pub fn watermark_cap(&self) -> Option<WatermarkCap> {
         let cap = self.state.cap.get();
-        cap.filter(|it| it.leader_epoch == self.leadership.epoch() || self.log.is_being_cut())
+        cap.filter(|it| {
+            it.leader_epoch == self.leadership.epoch() || self.log.truncation().is_being_cut()
+        })
     }
 
     pub fn confirm_watermark_cap(&self, mut cap: WatermarkCap) {

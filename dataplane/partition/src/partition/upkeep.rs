@@ -23,24 +23,24 @@ impl<I: Io> Upkeep<'_, I> {
 
     /// Whether recovery would have to read so much that a checkpoint should not wait for its turn.
     pub fn has_outgrown_checkpoint(&self) -> bool {
-        self.log.bytes_since_checkpoint() >= CHECKPOINT_BYTES_MIN
+        self.log.checkpoints().bytes_since_checkpoint() >= CHECKPOINT_BYTES_MIN
     }
 
     /// Stores how far recovery need not read, if that is wanted.
     pub async fn checkpoint(&self) -> Result<(), LogError> {
-        if !self.log.wants_checkpoint() {
+        if !self.log.checkpoints().wants_checkpoint() {
             return Ok(());
         }
-        self.log.advance_recovery_point().await
+        self.log.checkpoints().advance_recovery_point().await
     }
 
     /// The first of [`Log::corrupt_ranges`].
     pub fn corrupt_range(&self) -> Option<Range<Offset>> {
-        self.log.corrupt_ranges().into_iter().next()
+        self.log.corruption().corrupt_ranges().into_iter().next()
     }
 
     /// The pacing steps that one scan for expired producers takes.
     pub fn producer_expiry_steps(&self) -> usize {
-        self.log.producer_count() / 16
+        self.log.producer_table().producer_count() / 16
     }
 }

@@ -42,7 +42,7 @@ impl<I: Io> Verification<'_, I> {
     /// Whether what its log does not have is nowhere. A replica that follows, or did when this process began, may be behind; one that is being
     /// cut has more than there is.
     pub fn knows_its_end(&self) -> bool {
-        self.leadership.leads() && !self.log.is_being_cut() && !self.may_be_replaced()
+        self.leadership.leads() && !self.log.truncation().is_being_cut() && !self.may_be_replaced()
     }
 
     /// Whether this leader has compared its log with no other since its process started, and has appended nothing. During a

@@ -107,7 +107,7 @@ impl<I: Io> Sender<I> {
         let at = resume.unwrap_or(ours.log_start);
         let producers = &match divergence::lacks_producers(resume, theirs, in_sync) {
             true if self.shard.image().feature_level >= Level::TRANSACTIONS => {
-                partition.log().producer_snapshot(at)
+                partition.log().producer_table().producer_snapshot(at)
             }
             true | false => Vec::new(),
         };

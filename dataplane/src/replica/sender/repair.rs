@@ -35,14 +35,14 @@ impl<I: Io> Sender<I> {
     /// Asks a follower whose log was reconciled for a corrupt range. A compacted segment is rebuilt only on a follower.
     pub(super) fn request_repair(&self, fed: &Fed<I>, message: &mut Outbound) {
         let log = fed.partition.log();
-        if log.corrupt_ranges().is_empty() {
+        if log.corruption().corrupt_ranges().is_empty() {
             // This clears the partition's flag.
             return fed.partition.follower().request_repair();
         }
         if fed.feed.get().is_reconciled()
             && self.shard.image().feature_level >= Level::RECOVERY
             && log.config().compaction.is_none()
-            && !log.was_cleaned()
+            && !log.cleaner().was_cleaned()
             && let Some(from) = fed.repair.request(&fed.partition, &self.io)
         {
             let slot = fed.slot.get();
@@ -61,7 +61,7 @@ impl<I: Io> Sender<I> {
             let repaired = fed.repair.apply(&fed.partition, &records).await;
             fed.is_repairing.set(false);
             // Another follower's answer may have come first.
-            if let Err(error) = repaired && !fed.partition.log().corrupt_ranges().is_empty() {
+            if let Err(error) = repaired && !fed.partition.log().corruption().corrupt_ranges().is_empty() {
                 (shard.metrics.families.replicas.health).count(ReplicaEvent::RepairFailed);
                 tracing::warn!(partition = %fed.partition.identity(), %follower, %error, "cannot repair corrupt batches; retrying");
             }

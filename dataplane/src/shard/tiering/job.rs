@@ -131,7 +131,11 @@ impl<'a, I: Io> Job<'a, I> {
             failure => failure,
         };
         if editor.end().0 > self.remote.manifest.all.end {
-            let producers = self.partition.log().encode_producers(editor.end());
+            let producers = self
+                .partition
+                .log()
+                .tiered_producers()
+                .encode_producers(editor.end());
             editor.replace_producers(producers).await?;
         }
         let stored = editor.store().await?;

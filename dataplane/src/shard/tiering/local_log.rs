@@ -43,11 +43,15 @@ pub(super) async fn update<I: Io>(
         let producers = load_producers(shard, ownership, partition, failed_loads).await?;
         // Otherwise the state may end before the log starts.
         if log.log_start() == start {
-            log.add_earlier_producers(&producers).await?;
+            log.tiered_producers()
+                .add_earlier_producers(&producers)
+                .await?;
         }
     }
     if partition.leads() {
-        log.delete_before(partition.earliest_offset()).await?;
+        log.retention()
+            .delete_before(partition.earliest_offset())
+            .await?;
     }
     Ok(())
 }

@@ -78,7 +78,10 @@ pub fn check_running(cluster: &Cluster, work: &Work, is_undamaged: bool) {
             };
             snapshot.check(cluster, work, broker, &place);
             let replica = stored::replica(cluster, broker, &place).unwrap();
-            let (cleaned, committed) = (replica.log().cleaned().0, replica.high_watermark().0);
+            let (cleaned, committed) = (
+                replica.log().cleaner().cleaned().0,
+                replica.high_watermark().0,
+            );
             assert!(
                 cleaned <= committed,
                 "broker {broker} has cleaned {place} up to {cleaned}, but its high watermark is {committed}"
@@ -200,6 +203,7 @@ fn compare_cleaned(cluster: &Cluster, work: &Work, place: &Place, replicas: &[Br
         let active = stored::replica(cluster, broker, place)
             .unwrap()
             .log()
+            .producer_table()
             .producers();
         let active = active.iter();
         active
@@ -227,8 +231,8 @@ fn describe(cluster: &Cluster, place: &Place) -> String {
         text += &format!(
             "\nbroker {broker}: start {}, floor {}, cleaned {}, high watermark {}, end {}, clean: {}",
             it.log_start(),
-            it.log().tombstone_floor(),
-            it.log().cleaned(),
+            it.log().cleaner().tombstone_floor(),
+            it.log().cleaner().cleaned(),
             it.high_watermark(),
             it.log_end(),
             is_fully_cleaned(cluster, broker, place)

@@ -51,7 +51,7 @@ pub fn check_in_sync(cluster: &Cluster, work: &Work) {
                 continue;
             }
             // Until a corrupt range is repaired and scanned, the replica holds its last stable offset before that range.
-            if replica.log().needs_rescan() {
+            if replica.log().truncation().needs_rescan() {
                 continue;
             }
             let (other, expected) = *seen.entry(end).or_insert((broker, stable));
@@ -145,7 +145,7 @@ fn find_unstable(cluster: &Cluster) -> Option<String> {
             let replica = stored::replica(cluster, broker, place)?;
             let (stable, end) = (replica.last_stable_offset(), replica.log_end());
             // The last stable offset does not show a transaction that began before the log start.
-            let mut open = replica.log().producers();
+            let mut open = replica.log().producer_table().producers();
             open.retain(|producer| producer.first_offset.is_some());
             (stable < end || !open.is_empty()).then(|| {
                 format!("{place} on broker {broker} is stable up to {stable} of {end}: {open:?}")

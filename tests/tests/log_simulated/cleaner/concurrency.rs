@@ -8,7 +8,7 @@ use super::*;
 
 fn start_pass(it: &Prepared) -> Started<Result<PassStats, CleanError>> {
     let log = it.log.clone();
-    Started::new(&it.io, async move { log.clean(LIMITS).await })
+    Started::new(&it.io, async move { log.cleaner().clean(LIMITS).await })
 }
 
 /// Runs the test at evenly spaced moments of a pass. Some of them must cancel it.
@@ -52,7 +52,11 @@ async fn read_anywhere(io: &SimIo, log: &Log<SimIo>, history: &History, survivor
         any.offset
     );
 
-    let found = log.offset_for_timestamp(any.timestamp).await.unwrap();
+    let found = log
+        .reader()
+        .offset_for_timestamp(any.timestamp)
+        .await
+        .unwrap();
     if let Some(found) = found {
         assert_eq!(
             found.timestamp,
@@ -66,7 +70,7 @@ async fn read_anywhere(io: &SimIo, log: &Log<SimIo>, history: &History, survivor
             "{found:?}"
         );
     }
-    assert!(log.max_timestamp().await.unwrap().is_some());
+    assert!(log.reader().max_timestamp().await.unwrap().is_some());
 }
 
 #[test]
@@ -75,12 +79,12 @@ fn reads_and_lookups_in_flight_finish_during_a_swap() {
         let mut it = Prepared::new(seed);
         if seed % 3 > 0 {
             // Nothing is in memory, and no file is open. The floor was not stored.
-            let floor = it.log.tombstone_floor();
+            let floor = it.log.cleaner().tombstone_floor();
             it.restart(CrashKind::PowerLost);
-            it.log.raise_tombstone_floor(floor);
+            it.log.cleaner().raise_tombstone_floor(floor);
         }
         let held = it
-            .run(it.log.read(Offset(0), 2_000, true, Bound::LogEnd))
+            .run(it.log.reader().read(Offset(0), 2_000, true, Bound::LogEnd))
             .unwrap();
         let bytes = || Vec::from_iter(held.slices.iter().flat_map(|it| it.to_vec()));
         let (before, is_over) = (bytes(), Rc::new(Cell::new(false)));
@@ -105,7 +109,7 @@ fn reads_and_lookups_in_flight_finish_during_a_swap() {
             assert_holds(&it.log, &it.survivors).await;
         });
         assert_eq!(bytes(), before);
-        assert_eq!(it.log.take_corruptions_found(), 0);
+        assert_eq!(it.log.corruption().take_corruptions_found(), 0);
     });
 }
 
@@ -133,7 +137,7 @@ fn appends_go_on_during_a_pass() {
 fn a_truncation_cancels_the_pass_and_keeps_the_cleaned_part() {
     during_a_pass(|it| {
         let end = active_base(&it.world);
-        assert_eq!(it.run(it.log.truncate(end)).unwrap(), end);
+        assert_eq!(it.run(it.log.truncation().truncate(end)).unwrap(), end);
         it.history.0.truncate(end.0 as usize);
         it.history.assert_replays(&it.run(records(&it.log)));
         assert_no_leftovers(&it.world);
@@ -146,8 +150,8 @@ fn a_truncation_into_what_a_pass_has_used_empties_the_log() {
     let emptied = Cell::new(0);
     during_a_pass(|it| {
         let to = Offset(active_base(&it.world).0 - 1);
-        let end = it.run(it.log.truncate(to)).unwrap();
-        assert!(it.log.cleaned() <= end);
+        let end = it.run(it.log.truncation().truncate(to)).unwrap();
+        assert!(it.log.cleaner().cleaned() <= end);
         emptied.set(emptied.get() + usize::from(end == Offset(0)));
         it.history.0.truncate(end.0 as usize);
         it.history.assert_replays(&it.run(records(&it.log)));

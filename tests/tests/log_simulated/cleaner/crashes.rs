@@ -42,12 +42,12 @@ fn a_failed_file_operation_ends_the_pass_and_loses_nothing() {
         for skipped in 0.. {
             let mut it = Prepared::new(0);
             it.world.fail_once(fault, "", skipped);
-            let result = it.run(it.log.clean(LIMITS));
+            let result = it.run(it.log.cleaner().clean(LIMITS));
             if it.world.aimed_faults() > 0 {
                 assert!(result.is_ok() && skipped > 0);
                 break;
             }
-            assert_eq!(it.log.corrupt_ranges(), []);
+            assert_eq!(it.log.corruption().corrupt_ranges(), []);
             // Only a failed sync may take the log offline.
             if it.log.is_poisoned() {
                 assert_eq!(fault, FileFault::SyncError);
@@ -66,7 +66,7 @@ fn a_full_disk_pauses_cleaning_until_there_is_space() {
         it.world.set_disk_bytes(HOST, PLENTY);
         let volume = it.run(it.io.volume_bytes(Path::new(DATA))).unwrap();
         it.world.set_disk_bytes(HOST, PLENTY - volume.usable + free);
-        match it.run(it.log.clean(LIMITS)) {
+        match it.run(it.log.cleaner().clean(LIMITS)) {
             Err(CleanError::Io(error)) => assert_eq!(error.kind(), std::io::ErrorKind::StorageFull),
             result => assert!(result.is_ok() && free > 0, "{result:?}"),
         }
@@ -149,8 +149,8 @@ fn a_replay_after_a_swap_does_not_bring_the_old_segments_back() {
             }
             clean(&log).await;
             assert!(shared.take_write_counts().journal_writes > 20);
-            assert!(shared.journal.occupancy().0 > 0 && log.cleaned() > Offset(30));
-            history.cleaned(log.cleaned(), Offset(0))
+            assert!(shared.journal.occupancy().0 > 0 && log.cleaner().cleaned() > Offset(30));
+            history.cleaned(log.cleaner().cleaned(), Offset(0))
         };
         let expected = io.run(writing).unwrap();
         let segments = files(&world, CLEANED, "log");

@@ -152,14 +152,14 @@ async fn settle(io: &SimIo, log: &Log<SimIo>) {
 }
 
 async fn clean(log: &Log<SimIo>) -> PassStats {
-    log.clean(LIMITS).await.unwrap()
+    log.cleaner().clean(LIMITS).await.unwrap()
 }
 
 /// Lets the tombstones expire that the passes so far have kept. Returns the offset below which they lie.
 fn expire_tombstones(world: &Simulation, log: &Log<SimIo>) -> Offset {
     world.move_wall_clock(DELETE_RETENTION_MS);
-    log.raise_tombstone_floor(log.cleaned());
-    log.cleaned()
+    log.cleaner().raise_tombstone_floor(log.cleaner().cleaned());
+    log.cleaner().cleaned()
 }
 
 /// All records. The batches must cover every offset, each with the leader epoch that the log knows for it.
@@ -182,7 +182,9 @@ async fn records(log: &Log<SimIo>) -> Vec<Record> {
 
 /// What a consumer gets from one fetch, and where it goes on.
 async fn fetch(log: &Log<SimIo>, from: i64, bytes_max: usize) -> (Vec<Record>, i64) {
-    let read = log.read(Offset(from), bytes_max, true, Bound::HighWatermark);
+    let read = log
+        .reader()
+        .read(Offset(from), bytes_max, true, Bound::HighWatermark);
     let read = read.await.unwrap();
     let bytes: Vec<u8> = read.slices.iter().flat_map(|it| it.to_vec()).collect();
     let mut records = batches::decode_all(&bytes);
@@ -203,13 +205,13 @@ async fn assert_holds(log: &Log<SimIo>, expected: &[Record]) {
     let newest = expected.iter().map(|it| it.timestamp).max().unwrap();
     let timestamps = expected.iter().step_by(3).map(|it| it.timestamp - 1);
     for timestamp in timestamps.chain([0, newest, newest + 1]) {
-        let found = log.offset_for_timestamp(timestamp).await.unwrap();
+        let found = log.reader().offset_for_timestamp(timestamp).await.unwrap();
         let found = found.map(|it| (it.offset.0, it.timestamp, it.leader_epoch.0));
         let first = expected.iter().find(|it| it.timestamp >= timestamp);
         let first = first.map(|it| (it.offset, it.timestamp, it.leader_epoch));
         assert_eq!(found, first, "a lookup of {timestamp}");
     }
-    let found = log.max_timestamp().await.unwrap().unwrap();
+    let found = log.reader().max_timestamp().await.unwrap().unwrap();
     let first = expected.iter().find(|it| it.timestamp == newest).unwrap();
     assert_eq!((found.offset.0, found.timestamp), (first.offset, newest));
 }

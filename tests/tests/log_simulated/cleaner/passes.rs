@@ -13,7 +13,7 @@ fn random_histories_leave_what_the_model_leaves_with_every_codec() {
                 let log = open(&io, compacted()).await;
                 assert_eq!(
                     records(&log).await,
-                    history.cleaned(log.cleaned(), tombstones_end)
+                    history.cleaned(log.cleaner().cleaned(), tombstones_end)
                 );
                 if round == 2 {
                     tombstones_end = expire_tombstones(&world, &log);
@@ -21,8 +21,8 @@ fn random_histories_leave_what_the_model_leaves_with_every_codec() {
                 history.write(&io, &log, 25, codec).await;
                 let before = records(&log).await.len();
                 let stats = clean(&log).await;
-                assert_eq!(log.cleaned(), active_base(&world));
-                let expected = history.cleaned(log.cleaned(), tombstones_end);
+                assert_eq!(log.cleaner().cleaned(), active_base(&world));
+                let expected = history.cleaned(log.cleaner().cleaned(), tombstones_end);
                 assert_eq!(stats.removed_records as usize, before - expected.len());
                 assert_holds(&log, &expected).await;
                 for batch in Records::from_slice(&stored(&log).await).batches() {
@@ -59,18 +59,18 @@ fn a_small_map_takes_more_passes_also_within_one_batch() {
             history.append(&log, batches::build(&batch, codec)).await;
             history.write(&io, &log, 20, codec).await;
             let mut ends = vec![Offset(0)];
-            while log.cleaned() < active_base(&world) {
-                assert!(ends.len() == 1 || log.cleaning_need().is_due);
-                log.clean(limits).await.unwrap();
-                assert!(log.cleaned() > ends[ends.len() - 1]);
-                ends.push(log.cleaned());
+            while log.cleaner().cleaned() < active_base(&world) {
+                assert!(ends.len() == 1 || log.cleaner().cleaning_need().is_due);
+                log.cleaner().clean(limits).await.unwrap();
+                assert!(log.cleaner().cleaned() > ends[ends.len() - 1]);
+                ends.push(log.cleaner().cleaned());
                 assert_eq!(
                     records(&log).await,
-                    history.cleaned(log.cleaned(), Offset(0))
+                    history.cleaned(log.cleaner().cleaned(), Offset(0))
                 );
             }
             assert_eq!(ends[..4], [0, 3, 6, 9].map(Offset));
-            assert!(!log.cleaning_need().is_due);
+            assert!(!log.cleaner().cleaning_need().is_due);
         })
         .unwrap();
     }
@@ -121,12 +121,12 @@ fn a_fetch_into_a_gap_returns_the_next_record() {
         }
         settle(&io, &log).await;
         clean(&log).await;
-        let last = log.cleaned().0 - 1;
+        let last = log.cleaner().cleaned().0 - 1;
         for from in 0..=last {
             let (found, _) = fetch(&log, from, 1).await;
             assert_eq!(found, [history.0[last as usize].clone()]);
         }
-        assert_holds(&log, &history.cleaned(log.cleaned(), Offset(0))).await;
+        assert_holds(&log, &history.cleaned(log.cleaner().cleaned(), Offset(0))).await;
     })
     .unwrap();
 }
@@ -143,14 +143,14 @@ fn a_change_of_the_policy_removes_records_without_a_key_and_can_be_undone() {
         let log = open(&io, plain).await;
         history.append(&log, one(b"no key")).await;
         history.write(&io, &log, 30, Compression::None).await;
-        assert!(!log.cleaning_need().is_due);
+        assert!(!log.cleaner().cleaning_need().is_due);
         assert!(matches!(
-            log.clean(LIMITS).await,
+            log.cleaner().clean(LIMITS).await,
             Err(CleanError::Cancelled)
         ));
         log.set_config(compacted());
         clean(&log).await;
-        history.cleaned(log.cleaned(), Offset(0))
+        history.cleaned(log.cleaner().cleaned(), Offset(0))
     });
     let expected = expected.unwrap();
     assert!(expected[0].offset > 0);
@@ -171,9 +171,10 @@ fn delete_records_and_retention_work_across_gaps() {
             if seed % 2 == 0 {
                 clean(&it.log).await;
             }
-            it.log.delete_before(start).await.unwrap();
+            it.log.retention().delete_before(start).await.unwrap();
             clean(&it.log).await;
             it.log
+                .retention()
                 .enforce_retention(it.io.wall_clock_ms())
                 .await
                 .unwrap();
@@ -188,7 +189,11 @@ fn delete_records_and_retention_work_across_gaps() {
                 ..compacted()
             });
             let later_ms = it.io.wall_clock_ms() + 60_000;
-            it.log.enforce_retention(later_ms).await.unwrap();
+            it.log
+                .retention()
+                .enforce_retention(later_ms)
+                .await
+                .unwrap();
         });
         assert_eq!(it.log.log_start(), it.log.log_end());
     });
@@ -247,7 +252,7 @@ fn a_producer_whose_records_are_all_gone_is_known_after_a_restart_and_to_a_new_r
 
         // The empty batches of an expired producer merge into one filler.
         let expired_ms = io.wall_clock_ms() + compacted().producer_expiration_ms;
-        log.enforce_retention(expired_ms).await.unwrap();
+        log.retention().enforce_retention(expired_ms).await.unwrap();
         clean(&log).await;
         let bytes = stored(&log).await;
         let first = Batch::first(&Records::from_slice(&bytes)).unwrap().header;

@@ -27,15 +27,15 @@ fn a_pass_is_due_once_the_dirty_ratio_is_exceeded() {
         let log = open(&io, compacted()).await;
         fill_segments(&io, &log, [0]).await;
         assert!(
-            !log.cleaning_need().is_due,
+            !log.cleaner().cleaning_need().is_due,
             "the active segment is not dirty"
         );
         fill_segments(&io, &log, 1..4).await;
-        assert!(log.cleaning_need().is_due);
+        assert!(log.cleaner().cleaning_need().is_due);
         clean(&log).await;
         for (dirty, is_due) in [(1, false), (2, false), (3, false), (4, true)] {
             fill_segments(&io, &log, [0]).await;
-            let need = log.cleaning_need();
+            let need = log.cleaner().cleaning_need();
             assert_eq!(need.dirty_ratio, f64::from(dirty) / f64::from(3 + dirty));
             assert_eq!(need.is_due, is_due);
         }
@@ -54,7 +54,7 @@ fn records_within_the_minimum_lag_stay_and_supersede_nothing() {
     io.run(async {
         let log = open(&io, config).await;
         fill_segments(&io, &log, [1, 1]).await;
-        assert!(!log.cleaning_need().is_due);
+        assert!(!log.cleaner().cleaning_need().is_due);
         world.move_wall_clock(40_000);
         fill_segments(&io, &log, [1, 1, 1]).await;
         for expected in [&[0, 1, 2, 3, 4][..], &[1, 2, 3, 4], &[3, 4]] {
@@ -79,13 +79,13 @@ fn the_maximum_lag_overrides_the_dirty_ratio_and_rolls_an_idle_segment() {
         let log = open(&io, config).await;
         fill_segments(&io, &log, [1, 1, 1]).await;
         world.move_wall_clock(50_000);
-        assert!(!log.roll_for_cleaning() && !log.cleaning_need().is_due);
+        assert!(!log.cleaner().roll_for_cleaning() && !log.cleaner().cleaning_need().is_due);
         world.move_wall_clock(10_000);
-        assert!(log.cleaning_need().is_due && log.roll_for_cleaning());
+        assert!(log.cleaner().cleaning_need().is_due && log.cleaner().roll_for_cleaning());
         settle(&io, &log).await;
         clean(&log).await;
         assert_eq!(offsets(&log).await, [2]);
-        assert!(!log.roll_for_cleaning() && !log.cleaning_need().is_due);
+        assert!(!log.cleaner().roll_for_cleaning() && !log.cleaner().cleaning_need().is_due);
     })
     .unwrap();
 }
@@ -103,9 +103,9 @@ fn back_dated_records_roll_a_segment_only_every_five_minutes() {
         for _ in 0..2 {
             let batch = keyed(io.wall_clock_ms() - 86_400_000, [1], Some(&[7]));
             append(&log, &batch.build()).await;
-            assert!(!log.roll_for_cleaning());
+            assert!(!log.cleaner().roll_for_cleaning());
             world.move_wall_clock(300_000);
-            assert!(log.roll_for_cleaning());
+            assert!(log.cleaner().roll_for_cleaning());
             settle(&io, &log).await;
         }
     })
@@ -124,7 +124,8 @@ fn a_tombstone_waits_for_its_retention_and_for_the_floor_across_restarts() {
             fill_segments(&io, &log, [2]).await;
             // The retention counts from the first pass, however old the tombstone is by then.
             world.move_wall_clock(5 * DELETE_RETENTION_MS);
-            log.raise_tombstone_floor(Offset(1 + i64::from(is_floor_first)));
+            log.cleaner()
+                .raise_tombstone_floor(Offset(1 + i64::from(is_floor_first)));
             clean(&log).await;
         })
         .unwrap();
@@ -133,7 +134,7 @@ fn a_tombstone_waits_for_its_retention_and_for_the_floor_across_restarts() {
         let io = world.boot(HOST);
         io.run(async {
             let log = open(&io, compacted()).await;
-            let need = log.cleaning_need();
+            let need = log.cleaner().cleaning_need();
             assert_eq!(
                 (need.is_due, need.waits_for_replicas),
                 (false, !is_floor_first)
@@ -142,12 +143,12 @@ fn a_tombstone_waits_for_its_retention_and_for_the_floor_across_restarts() {
             assert_eq!(offsets(&log).await, [1, 2]);
             match is_floor_first {
                 true => world.move_wall_clock(DELETE_RETENTION_MS / 2),
-                false => log.raise_tombstone_floor(Offset(2)),
+                false => log.cleaner().raise_tombstone_floor(Offset(2)),
             }
-            assert!(log.cleaning_need().is_due);
+            assert!(log.cleaner().cleaning_need().is_due);
             assert_eq!(clean(&log).await.removed_tombstones, 1);
             assert_eq!(offsets(&log).await, [2]);
-            assert!(!log.cleaning_need().is_due);
+            assert!(!log.cleaner().cleaning_need().is_due);
         })
         .unwrap();
     }
@@ -176,7 +177,10 @@ fn an_uncommitted_record_supersedes_nothing() {
         fill_segments(&io, &log, [1; 5]).await;
         clean(&log).await;
         assert_eq!(offsets(&log).await, [1, 2, 3, 4]);
-        assert_eq!(log.truncate(Offset(2)).await.unwrap(), Offset(2));
+        assert_eq!(
+            log.truncation().truncate(Offset(2)).await.unwrap(),
+            Offset(2)
+        );
         assert_eq!(offsets(&log).await, [1]);
     })
     .unwrap();
@@ -191,7 +195,7 @@ fn the_throttle_bounds_reads_and_writes_together() {
         ..LIMITS
     };
     let began = it.io.now();
-    let stats = it.run(it.log.clean(limits)).unwrap();
+    let stats = it.run(it.log.cleaner().clean(limits)).unwrap();
     let ms = it.io.now().nanos_since(began) / 1_000_000;
     let least_ms = (stats.read_bytes + stats.written_bytes) * 1_000 / RATE;
     assert!(

@@ -20,16 +20,22 @@ fn corrupt_any_batch(world: &Simulation, io: &SimIo) -> Offset {
 /// Does what the replication stream does. The leader's responses are short, so a repair takes several.
 async fn repair(io: &SimIo, log: &Log<SimIo>, leader: &Log<SimIo>) {
     for _ in 0..200 {
-        let Some(range) = log.corrupt_ranges().into_iter().next() else {
+        let Some(range) = log.corruption().corrupt_ranges().into_iter().next() else {
             return sleep(io, 500).await;
         };
-        let from = log.take_repair_request().unwrap_or(range.start);
+        let from = log
+            .corruption()
+            .take_repair_request()
+            .unwrap_or(range.start);
         let read = leader.read(from, 300, true, Bound::LogEnd).await.unwrap();
         let bytes: Vec<u8> = read.slices.iter().flat_map(|it| it.to_vec()).collect();
-        log.repair(&Records::from_slice(&bytes)).await.unwrap();
+        log.corruption()
+            .repair(&Records::from_slice(&bytes))
+            .await
+            .unwrap();
         sleep(io, 50).await;
     }
-    panic!("{:?} is not repaired", log.corrupt_ranges());
+    panic!("{:?} is not repaired", log.corruption().corrupt_ranges());
 }
 
 #[test]
@@ -57,7 +63,7 @@ fn a_corrupt_batch_is_repaired_whichever_replica_has_cleaned() {
             }
             let offset = corrupt_any_batch(&world, &io);
             for _ in 0..2 {
-                let result = log.clean(LIMITS).await;
+                let result = log.cleaner().clean(LIMITS).await;
                 let is_reported =
                     matches!(&result, Err(CleanError::Corrupt(it)) if it.start == offset);
                 assert!(is_reported, "{result:?} for {offset}");

@@ -121,7 +121,10 @@ fn a_commit_marker_goes_after_its_batches_unless_it_is_the_last_of_its_producer(
         expire_tombstones(&world, &log);
         clean(&log).await;
         assert_eq!(marker_offsets(&log).await, markers[1..]);
-        assert_eq!(log.last_stable_offset(log.log_end()), log.log_end());
+        assert_eq!(
+            log.producer_table().last_stable_offset(log.log_end()),
+            log.log_end()
+        );
     })
     .unwrap();
 }
@@ -151,7 +154,10 @@ fn a_follower_ends_a_transaction_whose_marker_was_compacted_during_the_copy() {
         follow(&follower, &first_part).await.unwrap();
 
         world.move_wall_clock(compacted().producer_expiration_ms);
-        log.enforce_retention(io.wall_clock_ms()).await.unwrap();
+        log.retention()
+            .enforce_retention(io.wall_clock_ms())
+            .await
+            .unwrap();
         clean(&log).await;
         clean(&log).await;
         assert!(marker_offsets(&log).await.is_empty());

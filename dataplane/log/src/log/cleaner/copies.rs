@@ -5,17 +5,17 @@
 use control_api::ids::LeaderEpoch;
 
 use crate::io::Io;
-use crate::log::handle::Log;
+use crate::log::cleaner::api::Cleaner;
 use crate::log::types::{LogError, Offset};
 
 /// The copied end until the follower has caught up. It saves a write each time that the leader's high watermark rises.
 const UNKNOWN_END: Offset = Offset(i64::MAX);
 
-impl<I: Io> Log<I> {
-    /// Whether [`Log::begin_copy`] was called since the last [`Log::end_copy`].
+impl<I: Io> Cleaner<'_, I> {
+    /// Whether [`Self::begin_copy`] was called since the last [`Self::end_copy`].
     #[inline]
     pub fn is_copying(&self) -> bool {
-        self.0.cleaner.state.borrow().copied_end == UNKNOWN_END
+        self.status.state.borrow().copied_end == UNKNOWN_END
     }
 
     /// Must succeed before a cleaned batch from this leader is appended.
@@ -34,7 +34,7 @@ impl<I: Io> Log<I> {
 
     /// The epoch of the leader that cleaned batches were copied from, if they may depend on records from `offset` on.
     pub fn copy_depending_on(&self, offset: Offset) -> Option<LeaderEpoch> {
-        let state = self.0.cleaner.state.borrow();
+        let state = self.status.state.borrow();
         (offset < state.copied_end).then_some(state.copied_epoch)
     }
 }

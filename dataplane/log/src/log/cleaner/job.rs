@@ -5,11 +5,9 @@ use std::path::PathBuf;
 
 use crate::io::{Instant, Io};
 use crate::log::cleaner::types::{CleanError, PassStats};
-use crate::log::format::cleaner_state::{CLEANER_FILE, CleanerState};
 use crate::log::handle::Log;
 use crate::log::segments::segment::remove_segment_file;
 use crate::log::state::{Lifecycle, LogState};
-use crate::log::types::LogError;
 
 /// A throttled job checks this often whether it was cancelled or its rate has changed.
 const THROTTLE_SLICES_PER_SECOND: u64 = 10;
@@ -144,25 +142,5 @@ impl<I: Io> Drop for Job<I> {
     fn drop(&mut self) {
         self.log.0.cleaner.is_running.set(false);
         self.state().changed.notify();
-    }
-}
-
-impl<I: Io> Log<I> {
-    /// Changes the cleaner's state on disk, and then in memory.
-    pub(super) async fn store_cleaner_state(
-        &self,
-        change: impl Fn(&mut CleanerState),
-    ) -> Result<(), LogError> {
-        let (state, current) = (&*self.0.state, &self.0.cleaner.state);
-        let _pass = state.file_lock.enter().await;
-        if state.is_closed() {
-            return Err(LogError::Closed);
-        }
-        let mut changed = current.borrow().clone();
-        change(&mut changed);
-        let path = state.directory.join(CLEANER_FILE);
-        state.io.replace_file(&path, changed.encode()).await?;
-        change(&mut current.borrow_mut());
-        Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! Log compaction: removes the records that a later record with the same key supersedes. docs/internals/compaction.md has the design.
 //!
 //! ```text
-//! api.rs, rebuild.rs    what a Log offers
+//! api.rs, rebuild.rs    the parts Cleaner and Corruption
 //!   plan.rs             what is cleanable, and whether a pass is due
 //!   pass.rs             maps the dirty keys, then rewrites and merges segments
 //!     filter.rs         decides about the records of one batch, by key_map.rs
@@ -11,7 +11,7 @@
 //!   status.rs           the state that a log keeps between passes
 //! ```
 
-mod api;
+pub(crate) mod api;
 mod copies;
 mod filter;
 mod input;
@@ -20,7 +20,7 @@ mod key_map;
 mod output;
 mod pass;
 mod plan;
-mod rebuild;
+pub(crate) mod rebuild;
 pub(crate) mod status;
 mod swap;
 mod transactions;

@@ -33,7 +33,9 @@ pub(super) async fn run<I: Io>(
     map_bytes: usize,
 ) -> Result<(), CleanError> {
     let (log, dirty, log_start) = (&job.log, &plan.dirty, job.log.log_start());
-    if let Some(corrupt) = (log.corrupt_ranges().into_iter()).find(|it| it.start < dirty.end) {
+    if let Some(corrupt) =
+        (log.corruption().corrupt_ranges().into_iter()).find(|it| it.start < dirty.end)
+    {
         return Err(CleanError::Corrupt(corrupt));
     }
     (job.yields).set(plan.need.dirty_ratio <= YIELDING_DIRTY_RATIO_MAX);
@@ -70,7 +72,7 @@ pub(super) async fn run<I: Io>(
     let (cleaned, first_tombstone) = result?;
     let now_ms = job.state().io.wall_clock_ms();
     job.check()?;
-    let stored = log.store_cleaner_state(|state| {
+    let stored = log.cleaner().store_cleaner_state(|state| {
         state.planned_end = state.planned_end.max(dirty.end);
         state.first_tombstone = first_tombstone;
         state.record_pass(cleaned, now_ms, plan.delete_retention_ms);
@@ -81,7 +83,7 @@ pub(super) async fn run<I: Io>(
 /// The pass relies on markers that may lie beyond its end. If an unclean election takes one back, this replica must copy its log again.
 async fn depend_on_markers<I: Io>(log: &Log<I>) -> Result<(), CleanError> {
     let (end, epoch) = (log.high_watermark(), log.latest_epoch().unwrap_or_default());
-    let stored = log.store_cleaner_state(|state| {
+    let stored = log.cleaner().store_cleaner_state(|state| {
         state.copied_end = state.copied_end.max(end);
         state.copied_epoch = state.copied_epoch.max(epoch);
     });

@@ -24,7 +24,11 @@ impl Plan {
         let (cleaner, now_ms) = (&log.0.cleaner, log.0.state.io.wall_clock_ms());
         let stored = cleaner.state.borrow();
         // A record of an open transaction must not supersede another.
-        let (start, committed) = (log.cleaned(), log.last_stable_offset(log.high_watermark()));
+        let (start, committed) = (
+            log.cleaner().cleaned(),
+            log.producer_table()
+                .last_stable_offset(log.high_watermark()),
+        );
         let is_old_enough = |segment: &Segment<I>| {
             let deadline = now_ms.saturating_sub_unsigned(config.min_lag_ms);
             config.min_lag_ms == 0
@@ -61,7 +65,7 @@ impl Plan {
         let has_tombstone_below = |end| stored.first_tombstone.is_some_and(|first| first < end);
         // A replica that has cleaned less may still have those batches, and may not have copied their marker yet.
         let all_cleaned = cleaner.replicas_cleaned.get().unwrap_or(stored.floor);
-        let markers_end = match all_cleaned >= start && !log.is_copying() {
+        let markers_end = match all_cleaned >= start && !log.cleaner().is_copying() {
             true => tombstones_end,
             false => Offset(0),
         };

@@ -11,37 +11,78 @@ use crate::io::Io;
 use crate::log::cleaner::input::Input;
 use crate::log::cleaner::job::{Job, Purpose};
 use crate::log::cleaner::output::Output;
+use crate::log::cleaner::status::CleanerStatus;
 use crate::log::cleaner::types::CleanError;
 use crate::log::format::filler::is_filler;
 use crate::log::handle::Log;
 use crate::log::read::corruption::repair::RepairError;
+use crate::log::read::corruption::scrub::ScrubCursor;
 use crate::log::segments::segment::Segment;
-use crate::log::types::Offset;
+use crate::log::state::LogState;
+use crate::log::types::{Offset, ReadError};
 use crate::task::select;
 
 /// The leader is asked again after this long, and the rebuild fails after so many requests in a row that bring nothing.
 const REQUEST_MS: u64 = 1_000;
 const REQUESTS_MAX: u32 = 10;
 
+/// Finds corrupt ranges, and repairs them from another replica.
+pub struct Corruption<'a, I: Io> {
+    log: &'a Log<I>,
+    state: &'a LogState<I>,
+    status: &'a CleanerStatus,
+}
+
 impl<I: Io> Log<I> {
+    #[inline]
+    pub fn corruption(&self) -> Corruption<'_, I> {
+        Corruption {
+            log: self,
+            state: &self.0.state,
+            status: &self.0.cleaner,
+        }
+    }
+}
+
+impl<I: Io> Corruption<'_, I> {
+    pub fn corrupt_ranges(&self) -> Vec<Range<Offset>> {
+        self.log.0.reader.corrupt_ranges()
+    }
+
+    pub fn take_corruptions_found(&self) -> u64 {
+        self.log.0.reader.take_corruptions_found()
+    }
+
+    pub fn forget_deleted_corruption(&self) {
+        self.log.0.reader.forget_deleted_corruption();
+    }
+
+    pub async fn scrub(&self, cursor: &mut ScrubCursor, bytes_max: u64) -> Result<u64, ReadError> {
+        self.log.0.reader.scrub(cursor, bytes_max).await
+    }
+
+    pub async fn recheck_corrupt_ranges(&self, bytes_max: u64) -> io::Result<()> {
+        self.log.0.reader.recheck_corrupt_ranges(bytes_max).await
+    }
+
     /// Repairs corrupt ranges with another replica's batches, and returns the bytes that it wrote in place. `Reader::repair` has the
     /// rules. Where they do not fit because of compaction, a rebuild runs in the background and asks for more.
     pub async fn repair(&self, records: &Records<'_>) -> Result<u64, RepairError> {
-        let (cleaner, exchange) = (&self.0.cleaner, &self.0.cleaner.repair);
-        if self.config().compaction.is_none() && !self.was_cleaned() {
-            return self.0.reader.repair(records).await;
+        let (cleaner, exchange) = (self.status, &self.status.repair);
+        if self.log.config().compaction.is_none() && !self.log.cleaner().was_cleaned() {
+            return self.log.0.reader.repair(records).await;
         }
         if exchange.is_waiting.get() {
             let bytes = records.pieces().collect::<Vec<_>>().concat();
             exchange.response.replace(Some(bytes));
-            self.0.state.changed.notify();
+            self.state.changed.notify();
             return Ok(0);
         }
         if let Some(error) = exchange.error.take() {
             return Err(io::Error::other(error).into());
         }
         let Ok(Batch { header, .. }) = Batch::first(records) else {
-            return self.0.reader.repair(records).await;
+            return self.log.0.reader.repair(records).await;
         };
         let overlaps = |it: &Range<Offset>| {
             it.start.0 <= header.last_offset() && header.base_offset < it.end.0
@@ -51,31 +92,31 @@ impl<I: Io> Log<I> {
         };
         // Below the planned end, the leader's batches could bring back values that count as removed.
         if range.start >= cleaner.planned_end() {
-            match self.0.reader.repair(records).await {
+            match self.log.0.reader.repair(records).await {
                 Ok(0) | Err(RepairError::Mismatch(_) | RepairError::NotAtRangeStart) => {}
                 result => return result,
             }
         }
-        self.start_rebuild(self.0.state.segments.containing(range.start));
+        self.start_rebuild(self.state.segments.containing(range.start));
         Ok(0)
     }
 
     /// The offset from which a rebuild needs the leader's batches, once.
     pub fn take_repair_request(&self) -> Option<Offset> {
-        self.0.cleaner.repair.request.take()
+        self.status.repair.request.take()
     }
 
     /// If the segment is not ready, the next response of the leader tries again.
     fn start_rebuild(&self, segment: Rc<Segment<I>>) {
-        let state = &*self.0.state;
+        let state = self.state;
         if state.segments.active().is(&segment) && state.may_append().is_ok() {
-            return self.0.writer.roll_and_seal();
+            return self.log.0.writer.roll_and_seal();
         }
         // A rewritten segment cannot be truncated, so all of it must be committed.
-        if !segment.sealed.get() || segment.next.get() > self.high_watermark() {
+        if !segment.sealed.get() || segment.next.get() > self.log.high_watermark() {
             return;
         }
-        let Ok(job) = Job::begin(self, Purpose::Repair, u64::MAX) else {
+        let Ok(job) = Job::begin(self.log, Purpose::Repair, u64::MAX) else {
             return;
         };
         state.io.spawn(async move {
@@ -118,12 +159,13 @@ async fn rebuild<I: Io>(job: &Job<I>, segment: &Rc<Segment<I>>) -> Result<(), Cl
     let log = &job.log;
     let (end, epoch) = (log.log_end(), log.latest_epoch().unwrap_or_default());
     // The leader may have cleaned less, or more.
-    log.store_cleaner_state(|state| {
-        state.cleaned = state.cleaned.min(first_copied);
-        state.copied_end = state.copied_end.max(end);
-        state.copied_epoch = state.copied_epoch.max(epoch);
-    })
-    .await?;
+    log.cleaner()
+        .store_cleaner_state(|state| {
+            state.cleaned = state.cleaned.min(first_copied);
+            state.copied_end = state.copied_end.max(end);
+            state.copied_epoch = state.copied_epoch.max(epoch);
+        })
+        .await?;
     job.swap(written).await
 }
 

@@ -27,10 +27,11 @@ impl<I: Io> Job<I> {
     /// Must precede the swaps of segments that end by `end`, or that lose records in favour of records below it.
     pub(super) async fn prepare_swaps(&self, end: Offset) -> Result<(), CleanError> {
         // The recovery point is a position in a segment, so that segment must not be rewritten.
-        self.log.store_checkpoint(false).await?;
+        self.log.checkpoints().store_checkpoint(false).await?;
         let log = &self.log;
-        let stored =
-            log.store_cleaner_state(|state| state.planned_end = state.planned_end.max(end));
+        let stored = log
+            .cleaner()
+            .store_cleaner_state(|state| state.planned_end = state.planned_end.max(end));
         Ok(stored.await?)
     }
 

@@ -38,7 +38,11 @@ impl<'a, I: Io> AbortedBatches<'a, I> {
         // The log start may lie inside the batch.
         let offset = Offset(header.last_offset());
         if !self.window.contains(&offset) {
-            let (aborted, end) = self.log.aborted_transactions(offset, self.end).await?;
+            let (aborted, end) = self
+                .log
+                .abort_index()
+                .aborted_transactions(offset, self.end)
+                .await?;
             let aborted = aborted.into_iter();
             self.first_offsets = aborted
                 .map(|it| ((it.producer_id, it.marker_offset), it.first_offset))
@@ -91,7 +95,10 @@ impl Markers {
         }
         // A new replica learns the producer's epoch and transaction number from its last marker.
         let is_last = || {
-            let last = log.transaction_of(producer).and_then(|it| it.last_marker);
+            let last = log
+                .producer_table()
+                .transaction_of(producer)
+                .and_then(|it| it.last_marker);
             last.is_some_and(|(_, last)| last <= offset)
         };
         let keeps_records = self.in_transaction.remove(&producer);

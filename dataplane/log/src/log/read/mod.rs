@@ -1,5 +1,6 @@
 //! The read path. [`reader::Reader`] holds its state, and the other files add one operation each.
 
+pub(crate) mod api;
 pub(crate) mod batches;
 pub(crate) mod corruption;
 pub(crate) mod lookup;

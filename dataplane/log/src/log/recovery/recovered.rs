@@ -20,7 +20,7 @@ pub(crate) struct Recovered<I: Io> {
     pub(crate) clean: bool,
     /// Found now, or by an earlier recovery.
     pub(crate) loss: Option<Loss>,
-    /// See [`crate::log::Log::lacks_producers`].
+    /// See [`crate::log::TieredProducers::lacks_producers`].
     pub(crate) lacks_producers: bool,
     pub(crate) skipped: Vec<SkippedRange>,
     /// The first skipped offset, or the start of a transaction that was open there.

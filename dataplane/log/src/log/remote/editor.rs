@@ -107,7 +107,7 @@ impl<'a, I: Io> ManifestEditor<'a, I> {
         self.manifest.objects.push(object);
     }
 
-    /// Stores the producer state at the end of the last object, from [`crate::log::Log::encode_producers`].
+    /// Stores the producer state at the end of the last object, from [`crate::log::TieredProducers::encode_producers`].
     pub async fn replace_producers(&mut self, bytes: Option<Vec<u8>>) -> Result<(), StoreError> {
         let name = |id| self.directory.object(id, Kind::Producers);
         self.garbage.extend(self.summary.producers.take().map(name));

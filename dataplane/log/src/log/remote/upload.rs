@@ -34,7 +34,10 @@ pub enum UploadError {
 /// Where uploads must stop: at the active segment, and at the last stable offset.
 pub fn upload_end<I: Io>(log: &Log<I>) -> Offset {
     let closed_end = log.0.state.segments.with_active(|it| it.segment.base);
-    closed_end.min(log.last_stable_offset(log.high_watermark()))
+    closed_end.min(
+        log.producer_table()
+            .last_stable_offset(log.high_watermark()),
+    )
 }
 
 /// As [`upload_end`], without the segments from `from` on that the copy lag holds back. A full disk does not wait for that.
@@ -111,7 +114,10 @@ async fn build<I: Io>(
     bytes_max: usize,
 ) -> Result<(Entry, Vec<u8>), ReadError> {
     let block_bytes = tier.sizes.block_bytes;
-    let (aborts, end) = log.aborted_transactions(offsets.start, offsets.end).await?;
+    let (aborts, end) = log
+        .abort_index()
+        .aborted_transactions(offsets.start, offsets.end)
+        .await?;
     let mut index = ObjectIndex {
         blocks: Vec::new(),
         aborts,
@@ -159,13 +165,15 @@ async fn read_block<I: Io>(
     let (start, mut next) = (object.len(), offsets.start);
     // A read ends at the end of a segment.
     while next < offsets.end {
-        if log.is_being_cut() {
+        if log.truncation().is_being_cut() {
             return Err(ReadError::NotKnownYet);
         }
         let filled = object.len() - start;
         let bytes_max = block_bytes.min(room).saturating_sub(filled);
-        let bulk = log.begin_bulk_read();
-        let reading = log.read(next, bytes_max, filled == 0, Bound::Below(offsets.end));
+        let bulk = log.reader().begin_bulk_read();
+        let reading = log
+            .reader()
+            .read(next, bytes_max, filled == 0, Bound::Below(offsets.end));
         let read = reading.await?;
         drop(bulk);
         if read.bytes == 0 || filled + read.bytes > room && start > 0 {

@@ -1,26 +1,47 @@
 //! The index of aborted transactions. The newest entries are in memory and in the checkpoint. Older ones are in files that never change,
 //! and that are rebuilt from the segments if they are lost or corrupt.
 
+use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 
 use wire::Records;
 
 use crate::io::Io;
+use crate::log::checkpointer::Checkpointer;
 use crate::log::format::transactions::{
     ABORT_FILE_BYTES_MAX, ABORT_FILE_SUFFIX, abort_file_name, decode_aborts, encode_aborts,
 };
-use crate::log::handle::Log;
 use crate::log::limits::{ABORTS_PER_FILE, ABORTS_PER_READ, SCAN_BYTES};
+use crate::log::producers::Producers;
+use crate::log::read::api::LogReader;
 use crate::log::segments::segment::ignore_missing;
-use crate::log::transactions::state::{AbortPage, AbortedTransaction, Transactions, marker_of};
+use crate::log::state::LogState;
+use crate::log::transactions::state::{
+    AbortPage, AbortedTransaction, PageCache, Transactions, marker_of,
+};
 use crate::log::types::{Bound, Offset, ReadError, is_shortage};
 use crate::task::pace::give_way;
 
-impl<I: Io> Log<I> {
-    /// Whether [`Log::aborted_transactions`] can find anything from this offset on.
+#[derive(Default)]
+pub(crate) struct AbortIndexState {
+    /// The page that was read last.
+    abort_page: PageCache,
+}
+
+/// Finds the aborted transactions in a range of offsets.
+pub struct AbortIndex<'a, I: Io> {
+    pub(crate) state: &'a LogState<I>,
+    pub(crate) producers: &'a RefCell<Producers>,
+    pub(crate) checkpointer: &'a Checkpointer<I>,
+    pub(crate) reader: LogReader<'a, I>,
+    pub(crate) own: &'a AbortIndexState,
+}
+
+impl<I: Io> AbortIndex<'_, I> {
+    /// Whether [`Self::aborted_transactions`] can find anything from this offset on.
     pub fn may_have_aborts(&self, from: Offset) -> bool {
-        self.0.producers.borrow().transactions.last_abort() >= Some(from)
+        self.producers.borrow().transactions.last_abort() >= Some(from)
     }
 
     /// The aborted transactions that overlap `from..end`, in the order of their markers, and that `end`. It is `to`, or lower if the list
@@ -38,7 +59,7 @@ impl<I: Io> Log<I> {
         };
         loop {
             let page = {
-                let transactions = &self.0.producers.borrow().transactions;
+                let transactions = &self.producers.borrow().transactions;
                 let pages = &transactions.abort_pages;
                 let mut later =
                     pages.range(pages.partition_point(|it| it.last_marker < found.next_marker)..);
@@ -56,12 +77,16 @@ impl<I: Io> Log<I> {
         }
     }
 
+    pub(crate) fn clear_cache(&self) {
+        self.own.abort_page.take();
+    }
+
     async fn load_abort_page(
         &self,
         page: AbortPage,
     ) -> Result<Rc<[AbortedTransaction]>, ReadError> {
         if let Some((_, aborts)) = self
-            .0
+            .own
             .abort_page
             .borrow()
             .as_ref()
@@ -69,7 +94,7 @@ impl<I: Io> Log<I> {
         {
             return Ok(Rc::clone(aborts));
         }
-        let state = &*self.0.state;
+        let state = self.state;
         let path = state.directory.join(abort_file_name(page));
         let stored = match state.io.read_file(&path, ABORT_FILE_BYTES_MAX).await {
             Err(error) if is_shortage(&error) => return Err(error.into()),
@@ -93,15 +118,16 @@ impl<I: Io> Log<I> {
         };
         let aborts = Rc::<[_]>::from(aborts);
         if self.lists_abort_page(page) {
-            self.0.abort_page.replace(Some((page, Rc::clone(&aborts))));
+            self.own
+                .abort_page
+                .replace(Some((page, Rc::clone(&aborts))));
         }
         Ok(aborts)
     }
 
     fn lists_abort_page(&self, page: AbortPage) -> bool {
-        !self.is_being_cut()
+        !self.state.is_truncating()
             && self
-                .0
                 .producers
                 .borrow()
                 .transactions
@@ -111,10 +137,16 @@ impl<I: Io> Log<I> {
 
     async fn derive_aborts(&self, page: AbortPage) -> Result<Vec<AbortedTransaction>, ReadError> {
         let (mut derived, mut next) = (Transactions::default(), page.first_offset_min);
-        let is_compacted = self.config().compaction.is_some();
-        while next.max(self.log_start()) <= page.last_marker {
+        let is_compacted = self.state.config.get().compaction.is_some();
+        while next.max(self.state.progress.log_start()) <= page.last_marker {
             let read = self
-                .read(next.max(self.log_start()), SCAN_BYTES, true, Bound::LogEnd)
+                .reader
+                .read(
+                    next.max(self.state.progress.log_start()),
+                    SCAN_BYTES,
+                    true,
+                    Bound::LogEnd,
+                )
                 .await?;
             if read.bytes == 0 {
                 return Err(ReadError::NotKnownYet);
@@ -145,15 +177,8 @@ impl<I: Io> Log<I> {
 
     /// Moves full pages of entries into files, and removes the files that are obsolete. It precedes the checkpoint that lists them.
     pub(in crate::log) async fn store_abort_pages(&self) -> io::Result<()> {
-        let state = &*self.0.state;
-        if self
-            .0
-            .producers
-            .borrow()
-            .transactions
-            .last_abort()
-            .is_none()
-        {
+        let state = self.state;
+        if self.producers.borrow().transactions.last_abort().is_none() {
             return Ok(());
         }
         let _pass = state.file_lock.enter().await;
@@ -161,9 +186,9 @@ impl<I: Io> Log<I> {
             return Ok(());
         }
         let mut has_changed = {
-            let transactions = &mut self.0.producers.borrow_mut().transactions;
-            transactions.settle(self.high_watermark());
-            transactions.forget_before(self.0.checkpointer.stored_start())
+            let transactions = &mut self.producers.borrow_mut().transactions;
+            transactions.settle(self.state.progress.high_watermark());
+            transactions.forget_before(self.checkpointer.stored_start())
         };
         while let Some((page, aborts)) = self.full_abort_page() {
             let path = state.directory.join(abort_file_name(page));
@@ -171,13 +196,13 @@ impl<I: Io> Log<I> {
                 .io
                 .replace_file(&path, encode_aborts(page, &aborts))
                 .await?;
-            let transactions = &mut self.0.producers.borrow_mut().transactions;
+            let transactions = &mut self.producers.borrow_mut().transactions;
             transactions.aborts.drain(..aborts.len());
             transactions.abort_pages.push_back(page);
             has_changed = true;
         }
         if has_changed {
-            let pages = self.0.producers.borrow().transactions.abort_pages.clone();
+            let pages = self.producers.borrow().transactions.abort_pages.clone();
             let mut listed: Vec<String> = pages.into_iter().map(abort_file_name).collect();
             listed.sort();
             for name in state.io.list(&state.directory).await? {
@@ -191,7 +216,7 @@ impl<I: Io> Log<I> {
 
     /// Only entries that no truncation rewinds go into a file.
     fn full_abort_page(&self) -> Option<(AbortPage, Vec<AbortedTransaction>)> {
-        let transactions = &self.0.producers.borrow().transactions;
+        let transactions = &self.producers.borrow().transactions;
         let last = transactions.aborts.get(ABORTS_PER_FILE - 1)?;
         let aborts: Vec<_> = transactions
             .aborts

@@ -1,43 +1,70 @@
-//! What a log tells its partition about transactions.
+//! Queries and upkeep of a log's producers and their transactions.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 
 use crate::io::Io;
+use crate::log::checkpointer::Checkpointer;
+use crate::log::cleaner::status::CleanerStatus;
 use crate::log::format::checkpoint::Checkpoint;
-use crate::log::handle::Log;
+use crate::log::producer_budget::ProducerAccount;
+use crate::log::producers::{ActiveProducer, Producers};
+use crate::log::state::LogState;
 use crate::log::transactions::state::{OpenTransaction, ProducerTransaction};
 use crate::log::types::Offset;
 
 /// An idle log keeps this many committed markers that a truncation can undo.
 const IDLE_MARKERS_MAX: usize = 16;
 
-impl<I: Io> Log<I> {
+/// The log's producers and their open transactions.
+pub struct ProducerTable<'a, I: Io> {
+    pub(crate) state: &'a LogState<I>,
+    pub(crate) producers: &'a RefCell<Producers>,
+    pub(crate) checkpointer: &'a Checkpointer<I>,
+    pub(crate) producer_account: &'a ProducerAccount,
+    pub(crate) cleaner: &'a CleanerStatus,
+}
+
+impl<I: Io> ProducerTable<'_, I> {
+    pub fn knows_producer(&self, id: i64) -> bool {
+        self.producers.borrow().knows(id)
+    }
+
+    /// The idempotent producers that it remembers.
+    pub fn producers(&self) -> Vec<ActiveProducer> {
+        self.producers.borrow().active()
+    }
+
+    pub fn knows_next_sequence(&self, producer_id: i64) -> bool {
+        self.producers.borrow().is_current(producer_id)
+    }
+
     /// The high watermark, or the first offset of the oldest transaction whose marker is not below it. Never below the log start.
     #[inline]
     pub fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
-        let stable = (self.0.producers.borrow().transactions).last_stable_offset(high_watermark);
-        let unreliable_from = self.0.checkpointer.unreliable_from.get();
+        let stable = (self.producers.borrow().transactions).last_stable_offset(high_watermark);
+        let unreliable_from = self.checkpointer.unreliable_from.get();
         let stable = unreliable_from.map_or(stable, |offset| offset.min(stable));
-        stable.max(self.log_start().min(high_watermark))
+        stable.max(self.state.progress.log_start().min(high_watermark))
     }
 
     /// `None` if the producer is unknown.
     pub fn transaction_of(&self, producer_id: i64) -> Option<ProducerTransaction> {
-        self.0.producers.borrow().transaction_of(producer_id)
+        self.producers.borrow().transaction_of(producer_id)
     }
 
     pub fn open_transactions(&self) -> Vec<OpenTransaction> {
-        let producers = self.0.producers.borrow();
+        let producers = self.producers.borrow();
         producers.transactions.open().values().copied().collect()
     }
 
     /// Whether all batches of the producer lie before the log start.
     pub fn has_deleted_batches_of(&self, producer_id: i64) -> bool {
-        self.last_offset_of(producer_id) < Some(self.log_start())
+        self.last_offset_of(producer_id) < Some(self.state.progress.log_start())
     }
 
     fn last_offset_of(&self, producer_id: i64) -> Option<Offset> {
-        let producers = self.0.producers.borrow();
+        let producers = self.producers.borrow();
         let open = producers.transactions.open().get(&producer_id);
         producers
             .last_offset_of(producer_id)
@@ -47,7 +74,7 @@ impl<I: Io> Log<I> {
     /// Ends an open transaction without a marker, if all its batches were deleted. Returns whether it did.
     pub fn forget_transaction(&self, producer_id: i64) -> bool {
         self.has_deleted_batches_of(producer_id)
-            && self.0.producers.borrow_mut().end_transaction(producer_id)
+            && self.producers.borrow_mut().end_transaction(producer_id)
     }
 
     /// As a follower: ends the transactions whose commit markers were compacted before it copied them. Returns how many there were.
@@ -56,12 +83,11 @@ impl<I: Io> Log<I> {
     /// offset. Abort markers are never compacted.
     #[inline]
     pub fn end_compacted_transactions(&self, leader_high_watermark: Offset) -> usize {
-        let decided = self.log_start()..self.0.cleaner.decided_end();
-        if decided.is_empty() || self.log_end() < leader_high_watermark {
+        let decided = self.state.progress.log_start()..self.cleaner.decided_end();
+        if decided.is_empty() || self.state.progress.log_end() < leader_high_watermark {
             return 0;
         }
         let mut ended: Vec<i64> = self
-            .0
             .producers
             .borrow()
             .transactions
@@ -73,40 +99,40 @@ impl<I: Io> Log<I> {
                 .is_some_and(|last| decided.contains(&last))
         });
         for id in &ended {
-            self.0.producers.borrow_mut().end_transaction(*id);
-            self.0.state.owner.range_changed();
+            self.producers.borrow_mut().end_transaction(*id);
+            self.state.owner.range_changed();
         }
         ended.len()
     }
 
     pub fn producer_count(&self) -> usize {
-        self.0.producers.borrow().len()
+        self.producers.borrow().len()
     }
 
     /// Frees the memory that a burst of markers has left, and updates the shard's budget after an expiry or a truncation.
     pub fn trim_producers(&self) {
-        if self.is_being_cut() {
+        if self.state.is_truncating() {
             return;
         }
-        let mut producers = self.0.producers.borrow_mut();
+        let mut producers = self.producers.borrow_mut();
         let transactions = &mut producers.transactions;
         if transactions.recent.len() > IDLE_MARKERS_MAX {
-            transactions.settle(self.high_watermark());
+            transactions.settle(self.state.progress.high_watermark());
         }
         release_spare_capacity(&mut transactions.recent);
         release_spare_capacity(&mut transactions.aborts);
         drop(producers);
-        self.0.producer_account.update();
+        self.producer_account.update();
     }
 
     pub fn has_open_transactions(&self) -> bool {
-        !self.0.producers.borrow().transactions.open().is_empty()
+        !self.producers.borrow().transactions.open().is_empty()
     }
 
-    /// What a follower that starts at `offset` cannot derive about transactional producers, for [`Log::begin_with_producers`]. A tiered
+    /// What a follower that starts at `offset` cannot derive about transactional producers, for `Truncation::begin_with_producers`. A tiered
     /// log adds the idempotent ones. Empty if there is nothing.
     pub fn producer_snapshot(&self, offset: Offset) -> Vec<u8> {
-        let producers = (self.0.producers.borrow()).before(offset, self.config().is_tiered);
+        let producers = (self.producers.borrow()).before(offset, self.state.config.get().is_tiered);
         if producers == Default::default() {
             return Vec::new();
         }

@@ -1,5 +1,5 @@
 //! Transactions in a log: which are open, each producer's last marker, and which were aborted. All of it is derived from the batches.
 
-mod abort_index;
-mod api;
+pub(crate) mod abort_index;
+pub(crate) mod api;
 pub(crate) mod state;
