@@ -10,6 +10,7 @@
 //! groups      the consumer groups that this broker coordinates
 //! share       delivery for share groups
 //! mirror      copies of another cluster's topics
+//! tiering     uploads to the object store, and deletes from it
 //! replica     streams of batches between brokers
 //! shard       what the tasks of a thread share, and what threads ask each other
 //! messages    requests to the group and transaction coordinators
@@ -33,6 +34,7 @@ pub mod server;
 pub mod settings;
 pub mod shard;
 mod share;
+mod tiering;
 pub mod transactions;
 
 pub use released::{connection, io, limits, log, metrics, partition, security, task};

@@ -7,7 +7,7 @@ use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::security::acl::{Operation, ResourceType};
 use control_api::transactions::Producer;
 use control_api::transactions::calls::{AdmitMode, AdmitRequest};
@@ -18,12 +18,12 @@ use wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxn
 pub(crate) const VERSIONS: Versions = 0..=4;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &AddOffsetsToTxnRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let error = add(shard, context, request).await.err();
+    let error = add(services, context, request).await.err();
     let error = error.unwrap_or(ErrorCode::None);
     let response = AddOffsetsToTxnResponse {
         error_code: error as i16,
@@ -35,7 +35,7 @@ pub(crate) async fn handle<I: Io>(
 }
 
 async fn add<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &AddOffsetsToTxnRequest<'_>,
 ) -> Result<(), ErrorCode> {
@@ -52,6 +52,6 @@ async fn add<I: Io>(
         partitions: Vec::new(),
         mode: AdmitMode::Add,
     };
-    transactions::admit(shard, admit, Some(context.peer.number)).await?;
+    transactions::admit(services, admit, Some(context.peer.number)).await?;
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use control_api::transactions::Producer;
@@ -32,13 +32,13 @@ type Results<'a> = Vec<(&'a str, Vec<AddPartitionsToTxnPartitionResult>)>;
 pub(crate) const VERSIONS: Versions = 0..=5;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &AddPartitionsToTxnRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     if context.version() >= BROKER_VERSION {
-        return handle_batch(shard, context, request, answer).await;
+        return handle_batch(services, context, request, answer).await;
     }
     let transaction = AddPartitionsToTxnTransaction {
         transactional_id: request.v3_and_below_transactional_id,
@@ -47,7 +47,7 @@ pub(crate) async fn handle<I: Io>(
         verify_only: false,
         topics: request.v3_and_below_topics.clone(),
     };
-    let results = add(shard, context, &transaction, &mut Pace::default()).await;
+    let results = add(services, context, &transaction, &mut Pace::default()).await;
     let topics = topic_results(&results);
     let response = AddPartitionsToTxnResponse {
         results_by_topic_v3_and_below: Array::from(&topics),
@@ -60,7 +60,7 @@ pub(crate) async fn handle<I: Io>(
 }
 
 async fn handle_batch<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &AddPartitionsToTxnRequest<'_>,
     answer: &mut Gather,
@@ -75,7 +75,7 @@ async fn handle_batch<I: Io>(
         let mut pace = Pace::default();
         for transaction in &request.transactions {
             pace.step().await;
-            let added = add(shard, context, &transaction, &mut pace).await;
+            let added = add(services, context, &transaction, &mut pace).await;
             results.push((transaction.transactional_id, added));
         }
         ErrorCode::None
@@ -103,7 +103,7 @@ async fn handle_batch<I: Io>(
 }
 
 async fn add<'a, I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     transaction: &AddPartitionsToTxnTransaction<'a>,
     pace: &mut Pace,
@@ -113,8 +113,8 @@ async fn add<'a, I: Io>(
         true => transactions::authorize(&context.access, transaction.transactional_id),
         false => Ok(()),
     };
-    let enabled = transactions::check_enabled(shard);
-    let image = shard.image();
+    let enabled = transactions::check_enabled(services);
+    let image = services.image();
     let mut topics = Vec::with_capacity(transaction.topics.len());
     let (mut valid, mut is_valid) = (BTreeSet::new(), allowed.and(enabled).is_ok());
     for topic in &transaction.topics {
@@ -141,7 +141,7 @@ async fn add<'a, I: Io>(
         topics.push((topic.name, checked));
     }
     let missing = match is_valid {
-        true => admit(shard, context, transaction, valid).await,
+        true => admit(services, context, transaction, valid).await,
         false => Err(ErrorCode::OperationNotAttempted),
     };
     let mut results = Vec::with_capacity(topics.len());
@@ -160,7 +160,7 @@ async fn add<'a, I: Io>(
 
 /// Returns the partitions that a verification did not find in the transaction.
 async fn admit<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     transaction: &AddPartitionsToTxnTransaction<'_>,
     partitions: BTreeSet<PartitionId>,
@@ -180,7 +180,7 @@ async fn admit<I: Io>(
         },
     };
     let connection = is_producer.then_some(context.peer.number);
-    match transactions::admit(shard, request, connection).await {
+    match transactions::admit(services, request, connection).await {
         Ok(admitted) => Ok(admitted.missing.into_iter().collect()),
         Err(ErrorCode::InvalidTxnState) if transaction.verify_only => {
             Err(ErrorCode::TransactionAbortable)

@@ -6,7 +6,7 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::errors::control_error_code;
 use crate::request::respond::respond;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::message::{ControlError, QuorumChange};
 use wire::ErrorCode;
 use wire::messages::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
@@ -18,12 +18,12 @@ const TIME_MS_MAX: u64 = 60_000;
 pub(crate) const VERSIONS: Versions = 0..=1;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &AddRaftVoterRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let (error_code, message) = match add(shard, context, request).await {
+    let (error_code, message) = match add(services, context, request).await {
         Ok(()) => (ErrorCode::None, None),
         Err((code, message)) => (code, Some(message)),
     };
@@ -38,12 +38,12 @@ pub(crate) async fn handle<I: Io>(
 }
 
 async fn add<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &AddRaftVoterRequest<'_>,
 ) -> Result<(), (ErrorCode, String)> {
-    quorum::authorize_voter_change(shard, &context.access)?;
-    quorum::check_cluster(shard, request.cluster_id)?;
+    quorum::authorize_voter_change(services, &context.access)?;
+    quorum::check_cluster(services, request.cluster_id)?;
     let invalid = |text: &str| (ErrorCode::InvalidRequest, text.to_owned());
     let node = u64::try_from(request.voter_id)
         .map_err(|_| invalid("The voter id must not be negative."))?;
@@ -57,7 +57,7 @@ async fn add<I: Io>(
         false => format!("{}:{}", listener.host, listener.port),
     };
     let told = |error: ControlError| (control_error_code(&error), error.to_string());
-    let votes = quorum::votes(shard, node, disk).await.map_err(told)?;
+    let votes = quorum::votes(services, node, disk).await.map_err(told)?;
     if votes == [true; 2] {
         let text = format!("Controller {node} is already a voter.");
         return Err((ErrorCode::DuplicateVoter, text));
@@ -68,6 +68,6 @@ async fn add<I: Io>(
         disk,
         address,
     };
-    let changed = quorum::change(shard, change, time_ms.min(TIME_MS_MAX)).await;
+    let changed = quorum::change(services, change, time_ms.min(TIME_MS_MAX)).await;
     changed.map_err(told)
 }

@@ -6,7 +6,7 @@ use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::access::Access;
 use crate::request::errors::control_error_code;
 use crate::shard::Shard;
-use crate::shard::ready;
+use crate::shard::services::Services;
 use crate::task::select;
 use config_tables::topic_config::enables_tiering;
 use control_api::calls::{Call, TopicResults};
@@ -165,59 +165,62 @@ pub(super) fn merge<T, E: Into<Refusal>>(
 }
 
 /// Waits until the control plane counts on this broker, or a moment if it does not.
-pub(super) async fn wait_for_service<I: Io>(shard: &Shard<I>) {
-    let deadline = shard.io.now().after_ms(SERVICE_WAIT_MS);
-    shard
+pub(super) async fn wait_for_service<I: Io>(services: &Services<I>) {
+    let deadline = services.io.now().after_ms(SERVICE_WAIT_MS);
+    services
         .metadata
-        .wait_until(deadline, || shard.metadata.is_registered())
+        .wait_until(deadline, || services.metadata.is_registered())
         .await;
 }
 
 /// Changes `items` topics, but gives up after the request's `timeout_ms`, if that is positive. The change may still be made then.
 pub(super) async fn ask_topics_within<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     call: impl Call<Reply = TopicResults>,
     items: usize,
     timeout_ms: i32,
 ) -> TopicResults {
-    let asking = shard.peers.call_controller_batch(call);
+    let asking = services.peers.call_controller_batch(call);
     let Ok(timeout_ms @ 1..) = u64::try_from(timeout_ms) else {
         return asking.await;
     };
-    let deadline = shard
+    let deadline = services
         .io
         .now()
         .after_ms(timeout_ms.max(CONTROLLER_WAIT_MS_MIN));
-    let results = select::until(&shard.io, deadline, asking).await;
+    let results = select::until(&services.io, deadline, asking).await;
     results.unwrap_or_else(|| vec![Err(ControlError::Unavailable); items])
 }
 
 /// Waits until this broker has seen a change that was made, at most about as long as the client waits.
 pub(super) async fn catch_up<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     wait_ms: u64,
     seen: impl Fn(&MetadataImage) -> bool,
 ) {
     let wait_ms = wait_ms.clamp(CATCH_UP_MS_MIN, CATCH_UP_MS_MAX);
-    shard.metadata.wait_for_image(wait_ms, seen).await;
+    services.metadata.wait_for_image(wait_ms, seen).await;
 }
 
 /// Waits until every shard has seen what this one has, and serves what it is to lead of these topics: a client hears of the leader
 /// as soon as a topic exists and goes there at once, while logs are still being made.
 pub(super) async fn wait_until_ready<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     topics: impl Iterator<Item = TopicId>,
 ) {
-    ready::on_every_shard(shard, topics, READY_WAIT_MS).await;
+    services
+        .readiness
+        .on_every_shard(topics, READY_WAIT_MS)
+        .await;
 }
 
 /// Waits a moment for topics that this broker does not know yet.
-pub(super) async fn wait_for_topics<I: Io>(shard: &Shard<I>, names: &[&str]) {
+pub(super) async fn wait_for_topics<I: Io>(services: &Services<I>, names: &[&str]) {
     let known = |image: &MetadataImage| {
         let mut names = names.iter();
         names.all(|name| image.topic_ids.contains_key(*name))
     };
-    shard
+    services
         .metadata
         .wait_for_image(UNKNOWN_TOPIC_WAIT_MS, known)
         .await;
@@ -225,14 +228,14 @@ pub(super) async fn wait_for_topics<I: Io>(shard: &Shard<I>, names: &[&str]) {
 
 /// As [`wait_for_topics`], for those on which the client may do `operation`. To wait for others would reveal that they do not exist.
 pub(super) async fn wait_for_permitted_topics<'a, I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     access: &Access<'_>,
     operation: Operation,
     names: impl Iterator<Item = &'a str>,
 ) {
     let names = names.take(ADMIN_ITEMS_MAX);
     let names = names.filter(|name| access.may_silently(operation, ResourceType::Topic, name));
-    wait_for_topics(shard, &names.collect::<Vec<_>>()).await;
+    wait_for_topics(services, &names.collect::<Vec<_>>()).await;
 }
 
 /// Rejects `remote.storage.enable=true` on a broker without an object store, as Kafka does.

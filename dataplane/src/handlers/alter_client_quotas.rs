@@ -6,7 +6,7 @@ use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::calls::AlterQuotas;
 use control_api::security::SecurityImage;
@@ -33,13 +33,13 @@ type Names<'a> = BTreeMap<&'a str, Option<&'a str>>;
 type Altered<'a> = (Vec<EntityData<'a>>, Result<(), Refusal>);
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &AlterClientQuotasRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let altered = match context.access.allows_cluster() {
-        true => alter(shard, request).await,
+        true => alter(services, request).await,
         false => Err(Refusal::denied(ResourceType::Cluster)),
     };
     let (mut entries, mut pace) = (Vec::new(), Pace::default());
@@ -81,7 +81,7 @@ fn entry_result<'a, T>(
 
 /// As in Kafka, an entity that is named twice gets one result, an error, although its first entry is applied.
 async fn alter<'a, I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     request: &AlterClientQuotasRequest<'a>,
 ) -> Result<Vec<Altered<'a>>, Refusal> {
     check_item_count(request.entries.len())?;
@@ -110,8 +110,8 @@ async fn alter<'a, I: Io>(
         validate_only,
     };
     let results = match validate_only {
-        true => security_admin::submit(shard, &planned, to_request).await?,
-        false => security_admin::commit(shard, planned, to_request).await?,
+        true => security_admin::submit(services, &planned, to_request).await?,
+        false => security_admin::commit(services, planned, to_request).await?,
     };
     let mut altered = Vec::with_capacity(entities.len());
     for (names, (index, is_repeated)) in entities {

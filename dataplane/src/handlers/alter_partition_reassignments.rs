@@ -10,7 +10,7 @@ use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::calls::ReassignPartitions;
 use control_api::cordon;
 use control_api::ids::BrokerId;
@@ -30,7 +30,7 @@ pub(crate) const VERSIONS: Versions = 0..=1;
 type Named<'a> = (&'a str, ReassignablePartition<'a>);
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &AlterPartitionReassignmentsRequest<'_>,
     answer: &mut Gather,
@@ -43,15 +43,15 @@ pub(crate) async fn handle<I: Io>(
     let named: Vec<Named<'_>> = named.collect();
     let allowed = admin::check_cluster(&context.access);
     if allowed.is_ok() {
-        admin::wait_for_topics(shard, &topics).await;
+        admin::wait_for_topics(services, &topics).await;
     }
 
-    let image = shard.image();
+    let image = services.image();
     let factor_may_change = request.allow_replication_factor_change;
     let (whole, results) = match &allowed {
         // Kafka repeats a denial for every partition.
         Err(_) => (allowed.clone(), vec![allowed.clone(); named.len()]),
-        Ok(()) => match begin(shard, &image, &named, factor_may_change).await {
+        Ok(()) => match begin(services, &image, &named, factor_may_change).await {
             Ok(results) => (Ok(()), results),
             Err(refusal) => (Err(refusal), Vec::new()),
         },
@@ -65,8 +65,8 @@ pub(crate) async fn handle<I: Io>(
             .filter(|(_, result)| result.is_ok())
     };
     let seen = |later: &MetadataImage| done().all(|(one, _)| shows(later, &image, one));
-    admin::catch_up(shard, context.ms_left(shard.io.now()), seen).await;
-    admin::wait_until_ready(shard, std::iter::empty()).await;
+    admin::catch_up(services, context.ms_left(services.io.now()), seen).await;
+    admin::wait_until_ready(services, std::iter::empty()).await;
 
     let answers = named.iter().zip(results).map(|((_, partition), result)| {
         let (error_code, error_message) = outcome(result);
@@ -102,19 +102,19 @@ pub(crate) async fn handle<I: Io>(
 
 /// One result for each partition, or what is wrong with the whole request.
 async fn begin<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     image: &MetadataImage,
     named: &[Named<'_>],
     factor_may_change: bool,
 ) -> Result<Vec<Result<(), Refusal>>, Refusal> {
-    Staleness::of(shard).check_admin()?;
+    Staleness::of(services).check_admin()?;
     if named.len() > ADMIN_ITEMS_MAX {
         return Err(Refusal::too_many_items());
     }
     // What another operator changes between this look and the proposal is not seen.
     let under_way = match factor_may_change {
         true => None,
-        false => Some(ongoing(shard).await?),
+        false => Some(ongoing(services).await?),
     };
     let planned = named.iter().map(|(topic, partition)| {
         let wanted = reassignment(image, topic, partition)?;
@@ -129,7 +129,7 @@ async fn begin<I: Io>(
     let request = ReassignPartitions {
         partitions: partitions.clone(),
     };
-    let answers = shard.peers.call_controller(request).await?;
+    let answers = services.peers.call_controller(request).await?;
     let answers = partitions.iter().zip(answers);
     let answers = answers
         .map(|(wanted, answer)| answer.map_err(|refusal| in_kafkas_words(image, wanted, refusal)));

@@ -7,7 +7,7 @@ use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::security::acl::{Operation, ResourceType};
 use control_api::share::{NO_START, ShareReset};
@@ -22,13 +22,13 @@ use wire::{ErrorCode, Uuid};
 pub(crate) const VERSIONS: Versions = 0..=0;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &AlterShareGroupOffsetsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let arena = Arena::default();
-    let result = alter(shard, context, request, &arena)
+    let result = alter(services, context, request, &arena)
         .await
         .map_err(|error| rosters::offsets_refusal(request.group_id, error));
     let response = match &result {
@@ -49,14 +49,14 @@ pub(crate) async fn handle<I: Io>(
 }
 
 async fn alter<'a, I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &AlterShareGroupOffsetsRequest<'a>,
     arena: &'a Arena,
 ) -> Result<Vec<Topic<'a>>, ErrorCode> {
     groups::authorize(&context.access, request.group_id)?;
-    Staleness::of(shard).check_coordinator()?;
-    let (image, mut pace) = (shard.image(), Pace::default());
+    Staleness::of(services).check_coordinator()?;
+    let (image, mut pace) = (services.image(), Pace::default());
     let (mut topics, mut starts) = (Vec::new(), BTreeMap::new());
     for topic in request.topics.iter() {
         pace.steps(1 + topic.partitions.len()).await;
@@ -95,14 +95,14 @@ async fn alter<'a, I: Io>(
     }
     if starts.is_empty() {
         // This creates no group, but an existing one must allow a reset.
-        match rosters::require_empty_share_group(shard, request.group_id).await {
+        match rosters::require_empty_share_group(services, request.group_id).await {
             Ok(()) | Err(ErrorCode::GroupIdNotFound) => {}
             Err(error) => return Err(error),
         }
     }
     for starts in groups::portions(Vec::from_iter(starts), |_| 0) {
         rosters::reset_shares(
-            shard,
+            services,
             request.group_id,
             ShareReset {
                 starts,

@@ -8,7 +8,7 @@ use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::calls::AlterUsers;
 use control_api::message::ControlError;
@@ -39,13 +39,13 @@ struct Alteration<'a> {
 }
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &AlterUserScramCredentialsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let users = by_user(request).await;
-    let altered = alter(shard, context, &users).await;
+    let altered = alter(services, context, &users).await;
     let (mut results, mut pace) = (Vec::with_capacity(users.len()), Pace::default());
     for (index, user) in users.into_keys().enumerate() {
         let (error_code, error_message) = outcome_at(&altered, index);
@@ -87,19 +87,19 @@ async fn by_user<'a>(
 }
 
 async fn alter<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     users: &BTreeMap<&str, Alteration<'_>>,
 ) -> Results<()> {
     check_cluster(&context.access)?;
     check_item_count(users.len())?;
-    let image = shard.image();
+    let image = services.image();
     let (mut planned, mut pace) = (Vec::new(), Pace::default());
     for (name, alteration) in users {
         planned.push(plan(&image.security, name, alteration));
         pace.steps(DERIVATION_STEPS).await;
     }
-    let mut results = security_admin::submit(shard, &planned, AlterUsers).await?;
+    let mut results = security_admin::submit(services, &planned, AlterUsers).await?;
     // The controller client repeats a slow request, and the second attempt misses what the first one deleted.
     for (change, result) in planned.iter().zip(&mut results) {
         let is_missing = matches!(result, Err(it) if it.code == ErrorCode::ResourceNotFound);
@@ -112,7 +112,7 @@ async fn alter<I: Io>(
         }
         pace.step().await;
     }
-    security_admin::wait_for_changes(shard, planned, &results).await;
+    security_admin::wait_for_changes(services, planned, &results).await;
     Ok(results)
 }
 

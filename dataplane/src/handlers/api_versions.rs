@@ -5,7 +5,7 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::AnswerTo;
 use crate::request::respond::respond;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::level::{FEATURE_NAME, Level, Levels};
 use wire::messages::api_versions::{
     ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
@@ -23,7 +23,7 @@ const FEATURE_ZERO_VERSION: i16 = 4;
 pub(crate) const VERSIONS: Versions = 0..=5;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     served: &[(ApiKey, Versions)],
     context: &RequestContext<'_>,
     request: &ApiVersionsRequest<'_>,
@@ -44,11 +44,11 @@ pub(crate) async fn handle<I: Io>(
         context.peer.set_software(name, version);
     }
     // What the controllers last said; the epoch is where in their log (KIP-584).
-    let (level, epoch) = (shard.image().feature_level, shard.image().index);
+    let (level, epoch) = (services.image().feature_level, services.image().index);
     let (supported, finalized) = features(level, context.version());
     let refusal = match context.version() >= 3 && !named {
         true => Some(ErrorCode::InvalidRequest),
-        false => misrouted(&shard.image().cluster_id, shard.broker.0, request),
+        false => misrouted(&services.image().cluster_id, services.broker.0, request),
     };
     let response = if refusal.is_none() {
         ApiVersionsResponse {

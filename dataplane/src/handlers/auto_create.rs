@@ -5,6 +5,7 @@ use crate::io::Io;
 use crate::security::quota::MutationQuota;
 use crate::shard::Shard;
 use crate::shard::reconcile::configs_of_broker;
+use crate::shard::services::Services;
 use crate::task::lasting::lasting;
 use crate::task::pace::Pace;
 use crate::task::select;
@@ -35,14 +36,14 @@ const TOPICS_PER_CALL_MAX: usize = 100;
 pub(crate) type UnderWay = Rc<RefCell<HashSet<String>>>;
 
 /// `auto.create.topics.enable`.
-pub(super) fn is_enabled<I: Io>(shard: &Shard<I>) -> bool {
-    let configs = configs_of_broker(&shard.image(), shard.broker);
+pub(super) fn is_enabled<I: Io>(services: &Services<I>) -> bool {
+    let configs = configs_of_broker(&services.image(), services.broker);
     broker_value(&configs, "auto.create.topics.enable") == "true"
 }
 
 /// Creates topics with the defaults of the cluster, and says what to answer for each of those that are still unknown then.
 pub(super) async fn create<'a, I: Io>(
-    shard: &Rc<Shard<I>>,
+    services: &Rc<Services<I>>,
     under_way: &UnderWay,
     quota: Option<MutationQuota>,
     names: &[&'a str],
@@ -65,17 +66,17 @@ pub(super) async fn create<'a, I: Io>(
         return errors;
     }
     let asking = async {
-        admin::wait_for_service(shard).await;
+        admin::wait_for_service(services).await;
         let asked = ask(
-            shard.clone(),
+            services.clone(),
             under_way.clone(),
             quota,
             claim(under_way, &awaited),
         );
-        lasting(&shard.io, asked).await
+        lasting(&services.io, asked).await
     };
-    let deadline = shard.io.now().after_ms(CREATE_WAIT_MS);
-    let Some(failed) = select::until(&shard.io, deadline, asking).await else {
+    let deadline = services.io.now().after_ms(CREATE_WAIT_MS);
+    let Some(failed) = select::until(&services.io, deadline, asking).await else {
         return errors;
     };
     errors.extend((awaited.iter()).filter_map(|name| Some((*name, *failed.get(*name)?))));
@@ -84,7 +85,10 @@ pub(super) async fn create<'a, I: Io>(
         let mut awaited = awaited.iter();
         awaited.all(|name| image.topic_ids.contains_key(*name))
     };
-    shard.metadata.wait_for_image(CREATED_WAIT_MS, known).await;
+    services
+        .metadata
+        .wait_for_image(CREATED_WAIT_MS, known)
+        .await;
     errors
 }
 
@@ -110,7 +114,8 @@ async fn ask<I: Io>(
         let replication_factor =
             new_topics::default_replication_factor(&shard.image(), shard.broker);
         let mutations = u64::try_from(partitions).unwrap_or(0);
-        let is_allowed = |_: &&String| mutation_quota::try_charge(&shard, quota, mutations);
+        let is_allowed =
+            |_: &&String| mutation_quota::try_charge(&shard.services, quota, mutations);
         let (names, throttled) = names.split_at(names.iter().take_while(is_allowed).count());
         for name in throttled {
             shard
@@ -138,7 +143,7 @@ async fn ask<I: Io>(
         let results = shard.peers.call_controller_batch(request).await;
         for (name, result) in names.iter().zip(results) {
             under_way.borrow_mut().remove(name);
-            mutation_quota::refund_if_refused(&shard, quota, mutations, &result);
+            mutation_quota::refund_if_refused(&shard.services, quota, mutations, &result);
             let code = result.err().as_ref().and_then(failure);
             failed.extend(code.map(|code| (name.clone(), code)));
         }

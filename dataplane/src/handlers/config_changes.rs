@@ -57,9 +57,10 @@ pub(super) async fn alter<I: Io>(
     let is_topic = |wanted: &&Wanted<'_>| wanted.resource_type == config_resources::TOPIC;
     let topics = wanted.iter().filter(is_topic);
     let topics = topics.map(|wanted| wanted.resource_name);
-    admin::wait_for_permitted_topics(shard, access, Operation::AlterConfigs, topics).await;
+    admin::wait_for_permitted_topics(&shard.services, access, Operation::AlterConfigs, topics)
+        .await;
 
-    let stale = Staleness::of(shard);
+    let stale = Staleness::of(&shard.services);
     let image = shard.image();
     let repeated = repeated_resources(wanted);
     let planned = wanted.iter().map(|wanted| {
@@ -116,8 +117,8 @@ pub(super) async fn alter<I: Io>(
             .map(|(change, _)| change)
             .collect();
         let seen = |image: &MetadataImage| made.iter().all(|change| shows(image, change));
-        admin::catch_up(shard, CATCH_UP_MS, seen).await;
-        admin::wait_until_ready(shard, std::iter::empty()).await;
+        admin::catch_up(&shard.services, CATCH_UP_MS, seen).await;
+        admin::wait_until_ready(&shard.services, std::iter::empty()).await;
     }
     let answers = answers.into_iter().zip(&changes);
     let answers =

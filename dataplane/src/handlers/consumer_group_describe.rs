@@ -11,7 +11,7 @@ use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
@@ -41,20 +41,20 @@ struct Shares<'a> {
 }
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &ConsumerGroupDescribeRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let (access, asked) = (&context.access, request.include_authorized_operations);
-    let image = shard.image();
+    let image = services.image();
     let (names, denied) = groups::split_by_permission(access, request.group_ids.iter()).await;
     let mut found: Vec<_> = match names.len() > ADMIN_ITEMS_MAX {
         true => {
             let refused = names.iter().map(|_| Err(ErrorCode::PolicyViolation));
             refused.collect()
         }
-        false => find(shard, &names).await,
+        false => find(services, &names).await,
     };
     if access.has_authorizer() {
         refuse_groups_with_hidden_topics(&image, access, &mut found).await;
@@ -135,15 +135,15 @@ async fn refuse_groups_with_hidden_topics(
 
 /// Only the control plane knows whether a group without members exists, and which type it has.
 async fn find<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     names: &[&str],
 ) -> Vec<Result<ConsumerDescription, ErrorCode>> {
-    let mut found = groups::describe_consumers(shard, names).await;
+    let mut found = groups::describe_consumers(services, names).await;
     let is_empty = |group: &ConsumerDescription| group.members.is_empty();
     let places = (0..names.len()).filter(|place| found[*place].as_ref().is_ok_and(is_empty));
     let places: Vec<usize> = places.collect();
     let empty = places.iter().map(|place| names[*place].to_owned());
-    let stored = groups::stored(shard, empty.collect()).await;
+    let stored = groups::stored(services, empty.collect()).await;
     for (place, stored) in places.into_iter().zip(stored) {
         match stored {
             _ if names[place].is_empty() => found[place] = Err(ErrorCode::InvalidGroupId),

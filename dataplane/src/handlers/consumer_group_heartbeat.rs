@@ -10,7 +10,7 @@ use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::{respond, respond_in_turns};
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::ids::TopicId;
 use control_api::level::Level;
@@ -38,7 +38,7 @@ pub(crate) const VERSIONS: Versions = 0..=1;
 type Refusal = (ErrorCode, &'static str);
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &ConsumerGroupHeartbeatRequest<'_>,
     answer: &mut Gather,
@@ -53,13 +53,13 @@ pub(crate) async fn handle<I: Io>(
         });
     }
     let id = match request.member_id {
-        "" => new_id(shard),
+        "" => new_id(services),
         own => Name::from(own),
     };
     let beaten = match check(context.version(), request) {
         Ok(()) => {
             let fault = regex_fault(request);
-            let beaten = ask(shard, context, request, &id, fault.is_some()).await;
+            let beaten = ask(services, context, request, &id, fault.is_some()).await;
             beaten.map_err(|error| match error {
                 ErrorCode::InvalidRegularExpression => (error, fault),
                 _ => (error, explanation(error, request.member_epoch == 0)),
@@ -152,8 +152,8 @@ fn explanation(error: ErrorCode, joins: bool) -> Option<&'static str> {
     }
 }
 
-fn new_id<I: Io>(shard: &Shard<I>) -> Name {
-    let random = [shard.io.random_u64(), shard.io.random_u64()];
+fn new_id<I: Io>(services: &Services<I>) -> Name {
+    let random = [services.io.random_u64(), services.io.random_u64()];
     let bytes = (u128::from(random[0]) << 64) | u128::from(random[1]);
     Name::from(Uuid(bytes.to_be_bytes()).to_string())
 }
@@ -218,15 +218,15 @@ fn regex_fault(request: &ConsumerGroupHeartbeatRequest<'_>) -> Option<&'static s
 }
 
 async fn ask<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &ConsumerGroupHeartbeatRequest<'_>,
     id: &Name,
     is_regex_invalid: bool,
 ) -> BeatAnswer {
-    Staleness::of(shard).check_coordinator()?;
+    Staleness::of(services).check_coordinator()?;
     // Before that nobody keeps who owns what.
-    if shard.image().feature_level < Level::GROUPS {
+    if services.image().feature_level < Level::GROUPS {
         return Err(ErrorCode::UnsupportedVersion);
     }
     let instance_id = request.instance_id.map(Name::from);
@@ -238,7 +238,7 @@ async fn ask<I: Io>(
                 returns: request.member_epoch == RETURNS,
             };
             let question = |call, group| GroupQuestion::Depart(call, group, departure);
-            ask_about_members(shard, request.group_id, question).await
+            ask_about_members(services, request.group_id, question).await
         }
         _ => {
             let beat = Box::new(Beat {
@@ -260,7 +260,7 @@ async fn ask<I: Io>(
                 owned: owned(request).await,
             });
             let question = |call, group| GroupQuestion::Beat(call, group, beat);
-            ask_about_members(shard, request.group_id, question).await
+            ask_about_members(services, request.group_id, question).await
         }
     };
     asked.flatten()

@@ -7,7 +7,7 @@ use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::calls::CreateAcls;
 use control_api::security::SecurityImage;
@@ -23,7 +23,7 @@ use wire::{Array, ErrorCode};
 pub(crate) const VERSIONS: Versions = 1..=3;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &CreateAclsRequest<'_>,
     answer: &mut Gather,
@@ -33,7 +33,7 @@ pub(crate) async fn handle<I: Io>(
         reject_unknown(codes(&creation))?;
         pace.step().await;
     }
-    let created = create(shard, context, request).await;
+    let created = create(services, context, request).await;
     let mut results = Vec::with_capacity(request.creations.len());
     for index in 0..request.creations.len() {
         let (error_code, error_message) = outcome_at(&created, index);
@@ -58,7 +58,7 @@ pub(crate) async fn handle<I: Io>(
 }
 
 async fn create<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &CreateAclsRequest<'_>,
 ) -> Results<()> {
@@ -75,7 +75,7 @@ async fn create<I: Io>(
         planned.push(parse(&creation));
         pace.step().await;
     }
-    security_admin::commit(shard, planned, CreateAcls).await
+    security_admin::commit(services, planned, CreateAcls).await
 }
 
 fn codes(creation: &AclCreation<'_>) -> [i8; 4] {

@@ -8,7 +8,7 @@ use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::calls::CreatePartitions;
 use control_api::ids::BrokerId;
 use control_api::image::{MetadataImage, TopicRecord};
@@ -25,7 +25,7 @@ use wire::{Array, ErrorCode};
 pub(crate) const VERSIONS: Versions = 0..=3;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &CreatePartitionsRequest<'_>,
     answer: &mut Gather,
@@ -34,11 +34,11 @@ pub(crate) async fn handle<I: Io>(
         &context.access,
         request.topics.iter().map(|topic| topic.name),
     );
-    admin::wait_for_service(shard).await;
-    admin::wait_for_permitted_topics(shard, access, Operation::Alter, names).await;
+    admin::wait_for_service(services).await;
+    admin::wait_for_permitted_topics(services, access, Operation::Alter, names).await;
 
-    let stale = Staleness::of(shard);
-    let image = shard.image();
+    let stale = Staleness::of(services);
+    let image = services.image();
     let planned = plan(&image, request, |name| access.allows(name));
     let (names, planned): (Vec<&str>, Vec<_>) = planned.into_iter().unzip();
     let planned = planned.into_iter().map(|it| stale.check_admin().and(it));
@@ -50,23 +50,23 @@ pub(crate) async fn handle<I: Io>(
         }
         Some(_) | None => 0,
     };
-    let charged = mutation_quota::charge(shard, context, &mut planned, mutations).await;
+    let charged = mutation_quota::charge(services, context, &mut planned, mutations).await;
     let (topics, verdicts) = admin::split(planned);
     let asked = topics.len();
     let question = CreatePartitions {
         topics,
         validate_only: request.validate_only,
     };
-    let answers = admin::ask_topics_within(shard, question, asked, request.timeout_ms).await;
-    charged.refund_refused(shard, &answers);
+    let answers = admin::ask_topics_within(services, question, asked, request.timeout_ms).await;
+    charged.refund_refused(services, &answers);
     let results = admin::merge(verdicts, answers);
     if !request.validate_only {
         let extended = || results.iter().flatten();
         let seen =
             |image: &MetadataImage| extended().all(|topic| knows_partitions_of(image, topic));
-        let wait_ms = context.ms_left(shard.io.now());
-        admin::catch_up(shard, wait_ms, seen).await;
-        admin::wait_until_ready(shard, extended().map(|topic| topic.id)).await;
+        let wait_ms = context.ms_left(services.io.now());
+        admin::catch_up(services, wait_ms, seen).await;
+        admin::wait_until_ready(services, extended().map(|topic| topic.id)).await;
     }
 
     let results: Vec<CreatePartitionsTopicResult<'_>> = names

@@ -12,6 +12,7 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::calls::CreateTopics;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, TopicRecord};
@@ -34,22 +35,23 @@ pub(crate) async fn handle<I: Io>(
     request: &CreateTopicsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    admin::wait_for_service(shard).await;
+    admin::wait_for_service(&shard.services).await;
     let (names, mut planned) = plan(shard, &context.access, request);
     let mutations = |new: &NewTopic| match new.assignment.len() {
         _ if request.validate_only || shard.image().topic(&new.name).is_some() => 0,
         0 => u64::try_from(new.partitions).unwrap_or(0),
         assigned => assigned as u64,
     };
-    let charged = mutation_quota::charge(shard, context, &mut planned, mutations).await;
+    let charged = mutation_quota::charge(&shard.services, context, &mut planned, mutations).await;
     let (topics, verdicts) = admin::split(planned);
     let asked = topics.len();
     let question = CreateTopics {
         topics,
         validate_only: request.validate_only,
     };
-    let answers = admin::ask_topics_within(shard, question, asked, request.timeout_ms).await;
-    charged.refund_refused(shard, &answers);
+    let answers =
+        admin::ask_topics_within(&shard.services, question, asked, request.timeout_ms).await;
+    charged.refund_refused(&shard.services, &answers);
     let results = admin::merge(verdicts, answers);
     if !request.validate_only {
         let created = || results.iter().flatten();
@@ -57,11 +59,11 @@ pub(crate) async fn handle<I: Io>(
             created().all(|topic: &TopicRecord| image.topics.contains_key(&topic.id))
         };
         let wait_ms = context.ms_left(shard.io.now());
-        admin::catch_up(shard, wait_ms, seen).await;
-        admin::wait_until_ready(shard, created().map(|topic| topic.id)).await;
+        admin::catch_up(&shard.services, wait_ms, seen).await;
+        admin::wait_until_ready(&shard.services, created().map(|topic| topic.id)).await;
     }
     encode(
-        shard,
+        &shard.services,
         context,
         &names,
         &name_existing(&names, results),
@@ -202,17 +204,17 @@ fn name_existing(
 }
 
 async fn encode<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     names: &[&str],
     results: &[Result<TopicRecord, Refusal>],
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let image = shard.image();
+    let image = services.image();
     let configs: Vec<Vec<ConfigEntry<'_>>> = results
         .iter()
         .map(|result| match result {
-            Ok(topic) => config_entries::of_topic(&image, shard.broker, &topic.configs),
+            Ok(topic) => config_entries::of_topic(&image, services.broker, &topic.configs),
             Err(_) => Vec::new(),
         })
         .collect();

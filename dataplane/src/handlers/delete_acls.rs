@@ -7,7 +7,7 @@ use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::calls::DeleteAcls;
 use control_api::message::ControlError;
@@ -27,7 +27,7 @@ const SEARCH_BYTES_MAX: usize = 32 << 20;
 const COMPARISON_BYTES: usize = 8;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &DeleteAclsRequest<'_>,
     answer: &mut Gather,
@@ -37,7 +37,7 @@ pub(crate) async fn handle<I: Io>(
         reject_unknown(filter_codes(&filter))?;
         pace.step().await;
     }
-    let deleted = delete(shard, context, request).await;
+    let deleted = delete(services, context, request).await;
     let mut matching = Vec::new();
     for result in deleted.iter().flatten() {
         let mut described = Vec::new();
@@ -72,7 +72,7 @@ pub(crate) async fn handle<I: Io>(
 }
 
 async fn delete<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &DeleteAclsRequest<'_>,
 ) -> Results<Vec<Acl>> {
@@ -83,9 +83,9 @@ async fn delete<I: Io>(
         planned.push(parse_filter(&filter));
         pace.step().await;
     }
-    let filters = security_admin::valid_items(shard, &planned).await?;
-    let before = shard.image();
-    let responses = ask_controllers(shard, filters).await?;
+    let filters = security_admin::valid_items(services, &planned).await?;
+    let before = services.image();
+    let responses = ask_controllers(services, filters).await?;
     let mut results = admin::merge(security_admin::verdicts(&planned), responses);
     let mut budget = SEARCH_BYTES_MAX;
     for (filter, result) in planned.iter().zip(&mut results) {
@@ -97,7 +97,7 @@ async fn delete<I: Io>(
         pace.step().await;
     }
     let is_gone = |acl: &Acl, image: &SecurityImage| !image.has_acl(acl);
-    security_admin::wait_until_visible(shard, results.iter().flatten().flatten(), is_gone).await;
+    security_admin::wait_until_visible(services, results.iter().flatten().flatten(), is_gone).await;
     pace.let_go(planned, 1).await;
     Ok(results)
 }
@@ -133,13 +133,13 @@ async fn list_vanished(
 }
 
 async fn ask_controllers<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     filters: Vec<AclFilter>,
 ) -> Result<Vec<Result<Vec<Acl>, ControlError>>, ControlError> {
     if filters.is_empty() {
         return Ok(Vec::new());
     }
-    shard.peers.call_controller(DeleteAcls(filters)).await
+    services.peers.call_controller(DeleteAcls(filters)).await
 }
 
 fn describe(acl: &Acl) -> DeleteAclsMatchingAcl<'_> {

@@ -7,7 +7,7 @@ use crate::messages::group::Change;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use std::collections::HashSet;
 use wire::messages::delete_groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
@@ -18,7 +18,7 @@ use wire::{Array, ErrorCode};
 pub(crate) const VERSIONS: Versions = 0..=3;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &DeleteGroupsRequest<'_>,
     answer: &mut Gather,
@@ -28,7 +28,7 @@ pub(crate) async fn handle<I: Io>(
     let names = request.groups_names.iter();
     let names = names.filter(|name| seen.insert(*name));
     let (mut names, denied) = groups::split_by_permission(&context.access, names).await;
-    let mut results = delete(shard, &names).await;
+    let mut results = delete(services, &names).await;
     names.extend(denied);
     results.resize(names.len(), ErrorCode::GroupAuthorizationFailed);
     let results: Vec<DeletableGroupResult<'_>> = names
@@ -51,13 +51,13 @@ pub(crate) async fn handle<I: Io>(
 }
 
 /// One result per name. A group that has members stays.
-async fn delete<I: Io>(shard: &Shard<I>, names: &[&str]) -> Vec<ErrorCode> {
+async fn delete<I: Io>(services: &Services<I>, names: &[&str]) -> Vec<ErrorCode> {
     if names.len() > ADMIN_ITEMS_MAX {
         return vec![ErrorCode::PolicyViolation; names.len()];
     }
     let mut results = Vec::with_capacity(names.len());
     for name in names {
-        let deleted = groups::change(shard, name, Change::Delete).await;
+        let deleted = groups::change(services, name, Change::Delete).await;
         results.push(deleted.err().unwrap_or(ErrorCode::None));
     }
     results

@@ -39,7 +39,7 @@ pub(crate) async fn handle<I: Io>(
     // All partitions delete before any waits, so that their followers work at the same time and a slow one delays no other.
     for topic in &request.topics {
         pace.step().await;
-        let stale = Staleness::of(shard);
+        let stale = Staleness::of(&shard.services);
         let route = shard.partitions.topic_named(topic.name);
         let is_allowed = context.access.allows(topic.name);
         // Of one that is named twice the last offset counts, as in Kafka.

@@ -5,7 +5,7 @@ use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::security::acl::{Operation, ResourceType};
 use control_api::share::ShareReset;
@@ -19,12 +19,12 @@ use wire::{ErrorCode, Uuid};
 pub(crate) const VERSIONS: Versions = 0..=0;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &DeleteShareGroupOffsetsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let result = delete(shard, context, request)
+    let result = delete(services, context, request)
         .await
         .map_err(|error| rosters::offsets_refusal(request.group_id, error));
     let response = match &result {
@@ -45,20 +45,20 @@ pub(crate) async fn handle<I: Io>(
 }
 
 async fn delete<'a, I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &DeleteShareGroupOffsetsRequest<'a>,
 ) -> Result<Vec<Topic<'a>>, ErrorCode> {
     let group = request.group_id;
     groups::authorize(&context.access, group)?;
-    rosters::require_empty_share_group(shard, group).await?;
+    rosters::require_empty_share_group(services, group).await?;
     let known = BTreeSet::from_iter(
-        rosters::share_summaries(shard, group)
+        rosters::share_summaries(services, group)
             .await?
             .into_keys()
             .map(|(topic, _)| topic),
     );
-    let (image, mut pace) = (shard.image(), Pace::default());
+    let (image, mut pace) = (services.image(), Pace::default());
     let (mut topics, mut deleted) = (Vec::new(), BTreeSet::new());
     for topic_name in request.topics.iter().map(|topic| topic.topic_name) {
         pace.step().await;
@@ -92,7 +92,7 @@ async fn delete<'a, I: Io>(
     }
     for deleted_topics in groups::portions(Vec::from_iter(deleted), |_| 0) {
         rosters::reset_shares(
-            shard,
+            services,
             group,
             ShareReset {
                 deleted_topics,

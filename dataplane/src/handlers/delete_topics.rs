@@ -9,8 +9,8 @@ use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
-use crate::shard::Shard;
 use crate::shard::reconcile::configs_of_broker;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use config_tables::topic_config::{DELETE_TOPIC_ENABLE, broker_value};
 use control_api::calls::DeleteTopics;
@@ -29,7 +29,7 @@ pub(crate) const VERSIONS: Versions = 1..=6;
 pub(crate) const SMOKE_TOPIC_PREFIX: &str = kafka_client::smoke::TOPIC_PREFIX;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &DeleteTopicsRequest<'_>,
     answer: &mut Gather,
@@ -45,15 +45,15 @@ pub(crate) async fn handle<I: Io>(
     if topics.len() <= ADMIN_ITEMS_MAX {
         let names = topics.iter().filter_map(|topic| topic.name);
         match may_delete_any {
-            true => admin::wait_for_topics(shard, &names.collect::<Vec<_>>()).await,
+            true => admin::wait_for_topics(services, &names.collect::<Vec<_>>()).await,
             false => {
-                admin::wait_for_permitted_topics(shard, access, Operation::Describe, names).await
+                admin::wait_for_permitted_topics(services, access, Operation::Describe, names).await
             }
         }
     }
 
-    let stale = Staleness::of(shard);
-    let image = shard.image();
+    let stale = Staleness::of(services);
+    let image = services.image();
     let (topics, denied) = match may_delete_any {
         true => (topics, Vec::new()),
         false => split_by_permission(&image, access, topics).await,
@@ -61,7 +61,7 @@ pub(crate) async fn handle<I: Io>(
     let twice = named_twice(&image, &topics);
     let mut planned = plan(&image, &topics);
     if broker_value(
-        &configs_of_broker(&image, shard.broker),
+        &configs_of_broker(&image, services.broker),
         DELETE_TOPIC_ENABLE,
     ) == "false"
     {
@@ -75,20 +75,20 @@ pub(crate) async fn handle<I: Io>(
             .get(id)
             .map_or(0, |it| it.partitions.len() as u64)
     };
-    let charged = mutation_quota::charge(shard, context, &mut planned, mutations).await;
+    let charged = mutation_quota::charge(services, context, &mut planned, mutations).await;
     let (ids, verdicts) = admin::split(planned);
     let asked = ids.len();
     let deletion = DeleteTopics { topics: ids };
-    let answers = admin::ask_topics_within(shard, deletion, asked, request.timeout_ms).await;
-    charged.refund_refused(shard, &answers);
+    let answers = admin::ask_topics_within(services, deletion, asked, request.timeout_ms).await;
+    charged.refund_refused(services, &answers);
     let results = admin::merge(verdicts, answers);
     let deleted = || results.iter().flatten();
     let seen = |image: &MetadataImage| {
         deleted().all(|topic: &TopicRecord| !image.topics.contains_key(&topic.id))
     };
-    let wait_ms = context.ms_left(shard.io.now());
-    admin::catch_up(shard, wait_ms, seen).await;
-    admin::wait_until_ready(shard, std::iter::empty()).await;
+    let wait_ms = context.ms_left(services.io.now());
+    admin::catch_up(services, wait_ms, seen).await;
+    admin::wait_until_ready(services, std::iter::empty()).await;
 
     let mut responses: Vec<DeletableTopicResult<'_>> = topics
         .iter()

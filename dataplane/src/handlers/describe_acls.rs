@@ -7,7 +7,7 @@ use crate::limits::STEPS_PER_TURN_MAX;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::security::SecurityImage;
 use control_api::security::acl::{AclFilter, ResourcePattern};
@@ -32,8 +32,8 @@ struct Matches<'a> {
 }
 
 /// How many ACLs a response may list, for the request's memory reservation.
-pub(crate) fn response_elements<I: Io>(shard: &Shard<I>) -> usize {
-    let image = shard.image();
+pub(crate) fn response_elements<I: Io>(services: &Services<I>) -> usize {
+    let image = services.image();
     let acls = &image.security.acls;
     match acls.len() <= STEPS_PER_TURN_MAX {
         true => acls.values().map(|entries| entries.len()).sum(),
@@ -42,7 +42,7 @@ pub(crate) fn response_elements<I: Io>(shard: &Shard<I>) -> usize {
 }
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &DescribeAclsRequest<'_>,
     answer: &mut Gather,
@@ -64,7 +64,7 @@ pub(crate) async fn handle<I: Io>(
             "No Authorizer is configured on the broker",
         )),
     };
-    let image = shard.image();
+    let image = services.image();
     // As in Kafka, a filter with an unknown number is no error here. It matches nothing.
     let filter = parse_filter(&filter);
     let matches = match (&allowed, &filter) {

@@ -6,7 +6,7 @@ use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::security::quota::{CLIENT_ID, IP, QuotaEntity, USER};
 use wire::messages::describe_client_quotas::{
@@ -31,18 +31,18 @@ struct Filter<'a> {
 }
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &DescribeClientQuotasRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let filter = match context.access.allows_cluster() {
-        true => (Staleness::of(shard).check_admin()).and_then(|()| Filter::parse(request)),
+        true => (Staleness::of(services).check_admin()).and_then(|()| Filter::parse(request)),
         false => Err(Refusal::without_words(
             ErrorCode::ClusterAuthorizationFailed,
         )),
     };
-    let image = shard.image();
+    let image = services.image();
     let mut parts: Vec<EntityData<'_>> = Vec::new();
     let mut values: Vec<ValueData<'_>> = Vec::new();
     let (mut ranges, mut pace) = (Vec::new(), Pace::default());

@@ -8,7 +8,7 @@ use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::image::MetadataImage;
 use wire::messages::describe_cluster::{
     DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
@@ -26,7 +26,7 @@ const BROKER_WAIT_MS: u64 = 5000;
 pub(crate) const VERSIONS: Versions = 0..=2;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &DescribeClusterRequest,
     answer: &mut Gather,
@@ -34,7 +34,7 @@ pub(crate) async fn handle<I: Io>(
     let listener = &*context.peer.listener.name;
     let checked = match wrong_endpoint(request.endpoint_type) {
         Some((code, message)) => Err(Refusal::new(code, message)),
-        None => check_brokers_are_known(shard, listener).await,
+        None => check_brokers_are_known(services, listener).await,
     };
     if checked.is_err() {
         let (error_code, error_message) = outcome(&checked);
@@ -47,7 +47,7 @@ pub(crate) async fn handle<I: Io>(
             response.encode(writer, version)
         });
     }
-    let image = shard.image();
+    let image = services.image();
     let brokers: Vec<DescribeClusterBroker<'_>> = image
         .brokers
         .values()
@@ -69,18 +69,21 @@ pub(crate) async fn handle<I: Io>(
 }
 
 /// Stale metadata without any broker does not mean that the cluster has none.
-async fn check_brokers_are_known<I: Io>(shard: &Shard<I>, listener: &str) -> Result<(), Refusal> {
-    match wait_for_a_broker(shard, listener).await {
+async fn check_brokers_are_known<I: Io>(
+    services: &Services<I>,
+    listener: &str,
+) -> Result<(), Refusal> {
+    match wait_for_a_broker(services, listener).await {
         true => Ok(()),
-        false => Staleness::of(shard).check_admin(),
+        false => Staleness::of(services).check_admin(),
     }
 }
 
 /// A broker that has just been started may be the only one, and not be in service yet: told of no broker at all, librdkafka asks again only
 /// after minutes.
-pub(super) async fn wait_for_a_broker<I: Io>(shard: &Shard<I>, listener: &str) -> bool {
+pub(super) async fn wait_for_a_broker<I: Io>(services: &Services<I>, listener: &str) -> bool {
     let is_there = |image: &MetadataImage| live_nodes(image, listener).next().is_some();
-    shard
+    services
         .metadata
         .wait_for_image(BROKER_WAIT_MS, is_there)
         .await

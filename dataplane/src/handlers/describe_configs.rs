@@ -59,7 +59,7 @@ pub(crate) async fn handle<I: Io>(
         log_directory: log_directory.to_string_lossy().into_owned(),
         in_force,
     };
-    let stale = Staleness::of(shard);
+    let stale = Staleness::of(&shard.services);
     let too_many = request.resources.len() > ADMIN_ITEMS_MAX;
     let mut pace = Pace::default();
     let mut described: Vec<Described<'_>> = Vec::with_capacity(request.resources.len());

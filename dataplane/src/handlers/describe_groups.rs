@@ -9,7 +9,7 @@ use crate::messages::group::{Description, Name};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use wire::messages::describe_groups::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
 };
@@ -22,14 +22,14 @@ const NOT_FOUND_VERSION: i16 = 6;
 pub(crate) const VERSIONS: Versions = 0..=6;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &DescribeGroupsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let (access, asked) = (&context.access, request.include_authorized_operations);
     let (names, denied) = groups::split_by_permission(access, request.groups.iter()).await;
-    let found = find(shard, &names).await;
+    let found = find(services, &names).await;
     let texts: Vec<String> = names.iter().map(|name| not_found(name)).collect();
     let members: Vec<_> = found.iter().map(members_of).collect();
     let groups = names.iter().zip(&found).zip(texts.iter().zip(&members));
@@ -108,15 +108,18 @@ fn members_of(found: &Result<Description, ErrorCode>) -> Vec<DescribedGroupMembe
 }
 
 /// Groups with members are known to their coordinators, others to the control plane.
-async fn find<I: Io>(shard: &Shard<I>, names: &[&str]) -> Vec<Result<Description, ErrorCode>> {
+async fn find<I: Io>(
+    services: &Services<I>,
+    names: &[&str],
+) -> Vec<Result<Description, ErrorCode>> {
     if names.len() > ADMIN_ITEMS_MAX {
         let refused = names.iter().map(|_| Err(ErrorCode::PolicyViolation));
         return refused.collect();
     }
-    let image = shard.image();
-    let mut found = groups::describe(shard, names).await;
+    let image = services.image();
+    let mut found = groups::describe(services, names).await;
     for (place, name) in names.iter().enumerate() {
-        if let Err(error) = check_coordinator(&image, shard.broker, name) {
+        if let Err(error) = check_coordinator(&image, services.broker, name) {
             found[place] = Err(error);
         }
     }
@@ -128,7 +131,7 @@ async fn find<I: Io>(shard: &Shard<I>, names: &[&str]) -> Vec<Result<Description
     let places = (0..names.len()).filter(|place| found[*place].as_ref().is_ok_and(lacks_type));
     let places: Vec<usize> = places.collect();
     let unknown = places.iter().map(|place| names[*place].to_owned());
-    let stored = groups::stored(shard, unknown.collect()).await;
+    let stored = groups::stored(services, unknown.collect()).await;
     for (place, stored) in places.into_iter().zip(stored) {
         match stored {
             Ok(group) if !group.is_consumer => found[place] = Ok(Some(empty(group.protocol_type))),

@@ -37,7 +37,9 @@ pub(crate) async fn handle<I: Io>(
             response.encode(writer, version)
         });
     }
-    let is_current = Staleness::of(shard).check_admin().map_err(|it| it.code);
+    let is_current = Staleness::of(&shard.services)
+        .check_admin()
+        .map_err(|it| it.code);
     let image = shard.image();
     let mut pace = Pace::default();
     let wanted = wanted(request, &mut pace).await;

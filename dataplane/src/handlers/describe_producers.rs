@@ -11,6 +11,7 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::shard::question::Question;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::security::acl::ResourceType;
 use wire::messages::describe_producers::{
@@ -39,7 +40,7 @@ pub(crate) async fn handle<I: Io>(
     let mut described = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
         pace.step().await;
-        let stale = Staleness::of(shard);
+        let stale = Staleness::of(&shard.services);
         let route = shard.partitions.topic_named(topic.name);
         let refusal = if !is_topic_name(topic.name) {
             Some((ErrorCode::InvalidTopicException, "Topic name is invalid."))
@@ -55,7 +56,7 @@ pub(crate) async fn handle<I: Io>(
         let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
         for partition in topic.partition_indexes {
             let producers = match error.map_or(stale.check_leader(), Err) {
-                Ok(()) => producers(shard, route.as_deref(), partition).await,
+                Ok(()) => producers(&shard.services, route.as_deref(), partition).await,
                 Err(error) => Err(error),
             };
             pace.steps(1 + producers.as_ref().map_or(0, Vec::len)).await;
@@ -85,7 +86,7 @@ pub(crate) async fn handle<I: Io>(
 }
 
 async fn producers<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     route: Option<&TopicRoute<I>>,
     partition: i32,
 ) -> Result<Vec<ActiveProducer>, ErrorCode> {
@@ -98,7 +99,7 @@ async fn producers<I: Io>(
         Place::Here(partition) => Ok(partition.log().producer_table().producers()),
         Place::There(other) => {
             let ask = |call| Question::Producers(call, key);
-            shard.peers.ask(other, ask).await.flatten()
+            services.peers.ask(other, ask).await.flatten()
         }
     }
 }

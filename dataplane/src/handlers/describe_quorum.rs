@@ -9,7 +9,7 @@ use crate::request::errors::RequestError;
 use crate::request::errors::control_error_code;
 use crate::request::respond::AnswerTo;
 use crate::request::respond::respond;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::frame::META_GROUP;
 use control_api::message::{QuorumMember, QuorumStatus};
 use control_api::security::acl::ResourceType;
@@ -29,7 +29,7 @@ const DIRECTORIES_VERSION: i16 = 2;
 pub(crate) const VERSIONS: Versions = 0..=2;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &DescribeQuorumRequest<'_>,
     answer: &mut Gather,
@@ -41,14 +41,14 @@ pub(crate) async fn handle<I: Io>(
     if !asks_for_metadata(request) {
         return unknown_partitions(context.to, request, answer);
     }
-    let quorum = match quorum::describe(shard, META_GROUP).await {
+    let quorum = match quorum::describe(services, META_GROUP).await {
         Ok(quorum) => quorum,
         Err(error) => {
             let code = control_error_code(&error);
             return refuse(context.to, code, &error.to_string(), answer);
         }
     };
-    let now_ms = shard.io.wall_clock_ms();
+    let now_ms = services.io.wall_clock_ms();
     let has_directories = context.version() >= DIRECTORIES_VERSION;
     let states = |vote: bool| -> Vec<ReplicaState> {
         let members = quorum.members.iter();

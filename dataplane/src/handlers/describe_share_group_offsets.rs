@@ -42,7 +42,11 @@ pub(crate) async fn handle<I: Io>(
     request: &DescribeShareGroupOffsetsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let (stale, image, arena) = (Staleness::of(shard), shard.image(), Arena::default());
+    let (stale, image, arena) = (
+        Staleness::of(&shard.services),
+        shard.image(),
+        Arena::default(),
+    );
     let (mut groups, mut count, mut pace) = (Vec::new(), 0, Pace::default());
     for wanted in request.groups.iter() {
         pace.step().await;
@@ -62,7 +66,7 @@ pub(crate) async fn handle<I: Io>(
             (count < PARTITIONS_MAX)
                 .then_some(())
                 .ok_or(ErrorCode::PolicyViolation)?;
-            let summaries = rosters::share_summaries(shard, wanted.group_id).await?;
+            let summaries = rosters::share_summaries(&shard.services, wanted.group_id).await?;
             count += summaries.len() + 1;
             let topics = wanted_topics(&context.access, &image, &wanted, &summaries);
             Ok(describe(shard, &arena, &topics, &summaries).await)

@@ -9,7 +9,7 @@ use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::calls::FindEligibleReplicas;
 use control_api::ids::{BrokerId, TopicId};
@@ -48,13 +48,13 @@ struct Topic<'a> {
 }
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &DescribeTopicPartitionsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let stale = Staleness::of(shard);
-    let image = shard.image();
+    let stale = Staleness::of(services);
+    let image = services.image();
     let mut pace = Pace::default();
     let access = &context.access;
     let may_describe = |name: &str| match request.topics.is_empty() {
@@ -63,7 +63,7 @@ pub(crate) async fn handle<I: Io>(
     };
     let listener = &context.peer.listener.name;
     let page = page(&image, request, listener, may_describe, &mut pace).await;
-    let eligible = eligible(shard, &image, &page).await;
+    let eligible = eligible(services, &image, &page).await;
     let mut partitions = Vec::with_capacity(page.topics.len());
     for topic in &page.topics {
         pace.steps(1 + topic.partitions.len()).await;
@@ -104,7 +104,7 @@ pub(crate) async fn handle<I: Io>(
 /// The eligible leader replicas. Below feature level 10 only the controllers know them. If they do not respond, the lists are empty,
 /// because Kafka's own client fails on a null list.
 async fn eligible<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     image: &MetadataImage,
     page: &Page<'_>,
 ) -> BTreeMap<PartitionId, Vec<i32>> {
@@ -126,7 +126,11 @@ async fn eligible<I: Io>(
         }
         false => {
             let call = FindEligibleReplicas(partitions.clone());
-            shard.peers.call_controller(call).await.unwrap_or_default()
+            services
+                .peers
+                .call_controller(call)
+                .await
+                .unwrap_or_default()
         }
     };
     let ids = |brokers: Vec<BrokerId>| brokers.iter().map(|id| id.0).collect();

@@ -10,7 +10,7 @@ use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
@@ -32,12 +32,12 @@ type Topics<'a> = Vec<(&'a str, Vec<i32>)>;
 pub(crate) const VERSIONS: Versions = 0..=0;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &DescribeTransactionsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let image = shard.image();
+    let image = services.image();
     let mut pace = Pace::default();
     let mut described = Vec::with_capacity(request.transactional_ids.len());
     let mut partitions = 0;
@@ -47,7 +47,7 @@ pub(crate) async fn handle<I: Io>(
         } else if described.len() >= ADMIN_ITEMS_MAX || partitions >= RESPONSE_PARTITIONS_MAX {
             Err(ErrorCode::CoordinatorLoadInProgress)
         } else {
-            describe(shard, id).await
+            describe(services, id).await
         };
         let own = description
             .as_mut()
@@ -82,9 +82,13 @@ pub(crate) async fn handle<I: Io>(
     .await
 }
 
-async fn describe<I: Io>(shard: &Shard<I>, id: &str) -> Result<TransactionDescription, ErrorCode> {
+async fn describe<I: Io>(
+    services: &Services<I>,
+    id: &str,
+) -> Result<TransactionDescription, ErrorCode> {
     let request = CoordinatorRequest::Describe(id.to_owned());
-    let CoordinatorResponse::Described(description) = transactions::ask(shard, id, request).await?
+    let CoordinatorResponse::Described(description) =
+        transactions::ask(services, id, request).await?
     else {
         return Err(UNEXPECTED_RESPONSE);
     };

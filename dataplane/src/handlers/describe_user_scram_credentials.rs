@@ -6,7 +6,7 @@ use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::security::SecurityImage;
 use control_api::security::scram::{ScramCredential, ScramMechanism};
@@ -23,18 +23,18 @@ pub(crate) const VERSIONS: Versions = 0..=0;
 type Described<'a> = (&'a str, Result<Vec<CredentialInfo>, Refusal>);
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &DescribeUserScramCredentialsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let allowed = match context.access.allows_cluster() {
-        true => Staleness::of(shard).check_admin(),
+        true => Staleness::of(services).check_admin(),
         false => Err(Refusal::without_words(
             ErrorCode::ClusterAuthorizationFailed,
         )),
     };
-    let image = shard.image();
+    let image = services.image();
     let named = request.users.clone().unwrap_or_default();
     let described = match allowed {
         Ok(()) => describe(&image.security, &named).await,

@@ -8,7 +8,7 @@ use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::calls::ElectLeaders;
 use control_api::image::MetadataImage;
 use control_api::partitions::ElectionRefusal;
@@ -31,7 +31,7 @@ const UNCLEAN: i8 = 1;
 type Elected<'a> = (&'a str, i32, Result<(), Refusal>);
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &ElectLeadersRequest<'_>,
     answer: &mut Gather,
@@ -40,15 +40,15 @@ pub(crate) async fn handle<I: Io>(
     let allowed = admin::check_cluster(&context.access);
     if allowed.is_ok() {
         let topics = named.iter().flatten().map(|(topic, _)| *topic);
-        admin::wait_for_topics(shard, &topics.collect::<Vec<_>>()).await;
+        admin::wait_for_topics(services, &topics.collect::<Vec<_>>()).await;
     }
 
-    let image = shard.image();
-    let checked = allowed.and(Staleness::of(shard).check_admin());
+    let image = services.image();
+    let checked = allowed.and(Staleness::of(services).check_admin());
     let elected = match (&named, checked.and(is_unclean(request.election_type))) {
         (_, Err(refusal)) => Err(refusal),
-        (Some(named), Ok(unclean)) => elect(shard, &image, named, unclean).await,
-        (None, Ok(unclean)) => elect_everywhere(shard, &image, unclean).await,
+        (Some(named), Ok(unclean)) => elect(services, &image, named, unclean).await,
+        (None, Ok(unclean)) => elect_everywhere(services, &image, unclean).await,
     };
     let (error, elected) = match elected {
         Ok(elected) => (ErrorCode::None, elected),
@@ -64,8 +64,8 @@ pub(crate) async fn handle<I: Io>(
             leader_epoch(later, topic, *number) != leader_epoch(&image, topic, *number)
         })
     };
-    admin::catch_up(shard, context.ms_left(shard.io.now()), seen).await;
-    admin::wait_until_ready(shard, std::iter::empty()).await;
+    admin::catch_up(services, context.ms_left(services.io.now()), seen).await;
+    admin::wait_until_ready(services, std::iter::empty()).await;
 
     let by_topic = || elected.chunk_by(|(one, _, _), (other, _, _)| one == other);
     let results = by_topic().map(|partitions| partitions.iter().map(partition_result).collect());
@@ -117,7 +117,7 @@ fn is_unclean(election_type: i8) -> Result<bool, Refusal> {
 }
 
 async fn elect<'a, I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     image: &MetadataImage,
     named: &[(&'a str, i32)],
     unclean: bool,
@@ -131,7 +131,7 @@ async fn elect<'a, I: Io>(
     let (known, verdicts) = admin::split(found);
     let answers = match known.is_empty() {
         true => Vec::new(),
-        false => ask(shard, Some(known), unclean).await?,
+        false => ask(services, Some(known), unclean).await?,
     };
     let answers = answers.into_iter().map(|(_, answer)| answer).collect();
     let results = admin::merge(verdicts, answers);
@@ -142,11 +142,11 @@ async fn elect<'a, I: Io>(
 
 /// In all partitions that are not led as they should be.
 async fn elect_everywhere<'a, I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     image: &'a MetadataImage,
     unclean: bool,
 ) -> Result<Vec<Elected<'a>>, Refusal> {
-    let answers = ask(shard, None, unclean).await?;
+    let answers = ask(services, None, unclean).await?;
     let elected = answers.into_iter().filter_map(|((topic, number), answer)| {
         let topic = image.topics.get(&topic)?;
         let result = answer.map_err(Refusal::from);
@@ -157,7 +157,7 @@ async fn elect_everywhere<'a, I: Io>(
 
 /// One answer for each partition that is named.
 async fn ask<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     partitions: Option<Vec<PartitionId>>,
     unclean: bool,
 ) -> Result<Vec<(PartitionId, Result<(), ElectionRefusal>)>, Refusal> {
@@ -165,7 +165,7 @@ async fn ask<I: Io>(
         partitions,
         unclean,
     };
-    let results = shard.peers.call_controller(request).await?.into_iter();
+    let results = services.peers.call_controller(request).await?.into_iter();
     Ok(results
         .map(|(topic, number, result)| ((topic, number), result))
         .collect())

@@ -6,7 +6,7 @@ use crate::messages::transaction::{CoordinatorAnswer, CoordinatorRequest, Coordi
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::transactions::Producer;
 use wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 
@@ -17,7 +17,7 @@ const EPOCH_BUMP_VERSION: i16 = 5;
 pub(crate) const VERSIONS: Versions = 0..=5;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &EndTxnRequest<'_>,
     answer: &mut Gather,
@@ -26,7 +26,7 @@ pub(crate) async fn handle<I: Io>(
         error_code: error as i16,
         ..Default::default()
     };
-    let response = match end(shard, context, request).await {
+    let response = match end(services, context, request).await {
         Ok(CoordinatorResponse::Producer(producer)) => EndTxnResponse {
             producer_id: producer.id,
             producer_epoch: producer.epoch,
@@ -46,7 +46,7 @@ pub(crate) async fn handle<I: Io>(
 }
 
 async fn end<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &EndTxnRequest<'_>,
 ) -> CoordinatorAnswer {
@@ -61,5 +61,5 @@ async fn end<I: Io>(
         bumps_epoch: context.version() >= EPOCH_BUMP_VERSION,
         connection: context.peer.number,
     };
-    transactions::ask(shard, request.transactional_id, end).await
+    transactions::ask(services, request.transactional_id, end).await
 }

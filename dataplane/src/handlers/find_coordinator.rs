@@ -8,7 +8,7 @@ use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::{respond, respond_in_turns};
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::image::MetadataImage;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
@@ -39,15 +39,15 @@ const SHARE_VERSION: i16 = 6;
 pub(crate) const VERSIONS: Versions = 0..=6;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &FindCoordinatorRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let image = shard.image();
+    let image = services.image();
     let (version, key_type) = (context.version(), request.key_type);
     let listener = &*context.peer.listener.name;
-    let is_disabled = transactions::check_enabled(shard) == Err(ErrorCode::UnsupportedVersion);
+    let is_disabled = transactions::check_enabled(services) == Err(ErrorCode::UnsupportedVersion);
     let find = |key| {
         let denied = denial(&context.access, version, key_type, key);
         denied.unwrap_or_else(|| match key_type {

@@ -11,8 +11,8 @@ use crate::messages::group::{
 use crate::partition::routes::ShardId;
 use crate::request::access::Access;
 use crate::request::errors::control_error_code;
-use crate::shard::Shard;
 use crate::shard::question::Answer;
+use crate::shard::services::Services;
 use crate::task::calls::CallId;
 use crate::task::pace::Pace;
 use control_api::calls::{FindGroups, SummarizeGroups};
@@ -62,37 +62,37 @@ pub(super) async fn split_by_permission<'a>(
 
 /// Asks the shard that coordinates a group, if this broker does.
 pub(super) async fn ask_coordinator<I: Io, A: Answer>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     group: &str,
     question: impl FnOnce(CallId<A>, String) -> GroupQuestion,
 ) -> Result<A, ErrorCode> {
-    Staleness::of(shard).check_coordinator()?;
-    check_coordinator(&shard.image(), shard.broker, group)?;
-    let home = home_of(group, shard.peers.count());
+    Staleness::of(services).check_coordinator()?;
+    check_coordinator(&services.image(), services.broker, group)?;
+    let home = home_of(group, services.peers.count());
     let question = |call| question(call, group.to_owned());
-    shard.peers.ask_coordinator(home, question).await
+    services.peers.ask_coordinator(home, question).await
 }
 
 /// As [`ask_coordinator`], for what only groups with members are asked: none of them has an empty name, or one that the control plane
 /// does not take.
 pub(super) async fn ask_about_members<I: Io, A: Answer>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     group: &str,
     question: impl FnOnce(CallId<A>, String) -> GroupQuestion,
 ) -> Result<A, ErrorCode> {
     match (1..=NAME_BYTES_MAX).contains(&group.len()) {
-        true => ask_coordinator(shard, group, question).await,
+        true => ask_coordinator(services, group, question).await,
         false => Err(ErrorCode::InvalidGroupId),
     }
 }
 
 /// Has the group's coordinator change what the group has committed.
 pub(super) async fn change<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     group: &str,
     change: Change,
 ) -> Result<(), ErrorCode> {
-    let changed: ChangeAnswer = ask_coordinator(shard, group, |call, group| {
+    let changed: ChangeAnswer = ask_coordinator(services, group, |call, group| {
         GroupQuestion::Change(call, group, Box::new(change))
     })
     .await?;
@@ -113,41 +113,41 @@ pub(super) fn sender(member_id: &str, instance_id: Option<&str>, generation: i32
 
 /// What the groups' coordinators know of them, in order: `None` of one that is not in memory.
 pub(super) async fn describe<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     names: &[&str],
 ) -> Vec<Result<Option<Description>, ErrorCode>> {
     let of = |Descriptions(described)| described;
-    ask_coordinators(shard, names, GroupQuestion::Describe, of).await
+    ask_coordinators(services, names, GroupQuestion::Describe, of).await
 }
 
 /// The same for groups of the consumer protocol. A classic group is not found, and one that is not in memory is empty.
 pub(super) async fn describe_consumers<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     names: &[&str],
 ) -> Vec<Result<ConsumerDescription, ErrorCode>> {
     let of = |ConsumerDescriptions(described)| described;
-    ask_coordinators(shard, names, GroupQuestion::DescribeConsumers, of).await
+    ask_coordinators(services, names, GroupQuestion::DescribeConsumers, of).await
 }
 
 /// What the control plane has of these groups, in order.
 pub(super) async fn stored<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     names: Vec<String>,
 ) -> Vec<Result<GroupSummary, ErrorCode>> {
     let mut found = Vec::with_capacity(names.len());
     for part in portions(names, String::len) {
-        found.extend(summarize(shard, part).await);
+        found.extend(summarize(services, part).await);
     }
     found
 }
 
 async fn summarize<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     names: Vec<String>,
 ) -> Vec<Result<GroupSummary, ErrorCode>> {
     let (count, groups) = (names.len(), names.clone());
-    if shard.image().feature_level < Level::GROUPS {
-        let known = shard
+    if services.image().feature_level < Level::GROUPS {
+        let known = services
             .peers
             .call_controller_batch(FindGroups { groups })
             .await;
@@ -166,7 +166,7 @@ async fn summarize<I: Io>(
             .map(|(known, name)| known.map(|()| summary(name)))
             .collect();
     }
-    let known = match shard
+    let known = match services
         .peers
         .call_controller(SummarizeGroups { groups })
         .await
@@ -193,15 +193,15 @@ pub(super) fn not_found(name: &str) -> String {
 
 /// Asks each shard of this broker about the groups that it coordinates; whether the broker does, they say.
 pub(super) async fn ask_coordinators<I: Io, A: Answer, T>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     names: &[&str],
     question: impl Fn(CallId<A>, Vec<String>) -> GroupQuestion,
     of: impl Fn(A) -> Vec<Result<T, ErrorCode>>,
 ) -> Vec<Result<T, ErrorCode>> {
-    if let Err(error) = Staleness::of(shard).check_coordinator() {
+    if let Err(error) = Staleness::of(services).check_coordinator() {
         return names.iter().map(|_| Err(error)).collect();
     }
-    let shards = shard.peers.count();
+    let shards = services.peers.count();
     let unknown = names
         .iter()
         .map(|_| Err(ErrorCode::CoordinatorNotAvailable));
@@ -217,7 +217,7 @@ pub(super) async fn ask_coordinators<I: Io, A: Answer, T>(
             .map(|place| names[*place].to_owned())
             .collect();
         let question = |call| question(call, own);
-        match shard.peers.ask_coordinator(home, question).await {
+        match services.peers.ask_coordinator(home, question).await {
             Ok(answer) => {
                 let own = places.into_iter().zip(of(answer));
                 own.for_each(|(place, one)| found[place] = one);

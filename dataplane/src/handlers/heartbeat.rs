@@ -6,7 +6,7 @@ use crate::messages::group::{GroupAnswer, GroupQuestion};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use wire::ErrorCode;
 use wire::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 
@@ -14,7 +14,7 @@ use wire::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 pub(crate) const VERSIONS: Versions = 0..=4;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &HeartbeatRequest<'_>,
     answer: &mut Gather,
@@ -27,7 +27,7 @@ pub(crate) async fn handle<I: Io>(
     let question = |call, group| GroupQuestion::Heartbeat(call, group, sender);
     let beaten: Result<GroupAnswer, ErrorCode> = match authorize(&context.access, request.group_id)
     {
-        Ok(()) => ask_about_members(shard, request.group_id, question).await,
+        Ok(()) => ask_about_members(services, request.group_id, question).await,
         Err(error) => Err(error),
     };
     let error = beaten.flatten().err().unwrap_or(ErrorCode::None);

@@ -12,7 +12,7 @@ use crate::request::errors::RequestError;
 use crate::request::later::{Handled, Later};
 use crate::request::respond::AnswerTo;
 use crate::request::respond::respond;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::transactions::producer_ids::{ProducerIds, producer_id};
 use control_api::security::acl::{Operation, ResourceType};
 use control_api::transactions::Producer;
@@ -29,7 +29,7 @@ const NO_PRODUCER_EPOCH: i16 = -1;
 pub(crate) const VERSIONS: Versions = 0..=5;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Rc<Shard<I>>,
+    services: &Rc<Services<I>>,
     ids: &Rc<RefCell<ProducerIds>>,
     context: &RequestContext<'_>,
     request: &InitProducerIdRequest<'_>,
@@ -38,12 +38,12 @@ pub(crate) async fn handle<I: Io>(
     let allowed = authorize(&context.access, request).await;
     let checked = allowed.and(check(request));
     if let (Ok(()), Some(id)) = (checked, request.transactional_id) {
-        let producer = init_transactional(shard, context, request, id).await;
+        let producer = init_transactional(services, context, request, id).await;
         encode(context.to, producer, answer)?;
         return Ok(Handled::Answered);
     }
     let at_once = match checked {
-        Ok(()) if shard.metadata.is_complete() => ids.borrow_mut().take().map(Ok),
+        Ok(()) if services.metadata.is_complete() => ids.borrow_mut().take().map(Ok),
         Ok(()) => None,
         Err(error) => Some(Err(error)),
     };
@@ -52,14 +52,20 @@ pub(crate) async fn handle<I: Io>(
         return Ok(Handled::Answered);
     }
     // What the client sends behind this does not wait for the control plane.
-    let (shard, ids, to) = (shard.clone(), ids.clone(), context.to);
+    let (services, ids, to) = (services.clone(), ids.clone(), context.to);
     Ok(Handled::Later(Later::new(async move {
         let mut answer = Gather::default();
         encode(
             to,
-            producer_id(&shard.io, shard.broker, &shard.metadata, &shard.peers, &ids)
-                .await
-                .map(idempotent),
+            producer_id(
+                &services.io,
+                services.broker,
+                &services.metadata,
+                &services.peers,
+                &ids,
+            )
+            .await
+            .map(idempotent),
             &mut answer,
         )?;
         Ok(answer)
@@ -122,7 +128,7 @@ fn check(request: &InitProducerIdRequest<'_>) -> Result<(), ErrorCode> {
 
 /// Fences earlier instances of the producer, and aborts their open transaction.
 async fn init_transactional<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &InitProducerIdRequest<'_>,
     transactional_id: &str,
@@ -136,7 +142,7 @@ async fn init_transactional<I: Io>(
         }),
         connection: context.peer.number,
     };
-    let response = transactions::ask(shard, transactional_id, init).await?;
+    let response = transactions::ask(services, transactional_id, init).await?;
     let CoordinatorResponse::Producer(producer) = response else {
         return Err(UNEXPECTED_RESPONSE);
     };

@@ -9,7 +9,7 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::later::{Handled, Later};
 use crate::request::respond::{AnswerTo, respond_in_turns};
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use std::collections::HashSet;
 use std::rc::Rc;
 use wire::messages::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
@@ -30,7 +30,7 @@ pub(crate) const VERSIONS: Versions = 0..=9;
 
 /// The wait for the other members is deferred, so that it holds none of the memory in which their requests are read.
 pub(crate) async fn handle<I: Io>(
-    shard: &Rc<Shard<I>>,
+    services: &Rc<Services<I>>,
     context: &RequestContext<'_>,
     request: &JoinGroupRequest<'_>,
     answer: &mut Gather,
@@ -39,14 +39,14 @@ pub(crate) async fn handle<I: Io>(
         encode(context.to, Err(JoinRefusal::nameless(error)), answer).await?;
         return Ok(Handled::Answered);
     }
-    let id = new_id(shard, context, request);
+    let id = new_id(services, context, request);
     let join = Box::new(owned(context, request, id));
-    let (shard, group, to) = (shard.clone(), request.group_id.to_owned(), context.to);
+    let (services, group, to) = (services.clone(), request.group_id.to_owned(), context.to);
     Ok(Handled::Later(Later::new(async move {
         let member_id = join.member_id.clone();
         let question = |call, group| GroupQuestion::Join(call, group, join);
         let joined: Result<JoinAnswer, ErrorCode> =
-            ask_about_members(&shard, &group, question).await;
+            ask_about_members(&services, &group, question).await;
         let joined = joined.unwrap_or_else(|error| Err(JoinRefusal::new(error, &member_id)));
         let mut answer = Gather::default();
         encode(to, joined, &mut answer).await?;
@@ -93,11 +93,11 @@ async fn encode(to: AnswerTo, joined: JoinAnswer, answer: &mut Gather) -> Result
 
 /// What a member is called that has no id yet: as its client or its instance, and unlike any other.
 fn new_id<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &JoinGroupRequest<'_>,
 ) -> Name {
-    let random = [shard.io.random_u64(), shard.io.random_u64()];
+    let random = [services.io.random_u64(), services.io.random_u64()];
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&random[0].to_be_bytes());
     bytes[8..].copy_from_slice(&random[1].to_be_bytes());

@@ -6,7 +6,7 @@ use crate::messages::group::{GroupQuestion, LeaveAnswer, Leaving, Name};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use wire::messages::leave_group::{
     LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse,
 };
@@ -19,7 +19,7 @@ const BATCHED_VERSION: i16 = 3;
 pub(crate) const VERSIONS: Versions = 0..=5;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &LeaveGroupRequest<'_>,
     answer: &mut Gather,
@@ -39,7 +39,7 @@ pub(crate) async fn handle<I: Io>(
     let leaving = leaving.collect();
     let question = |call, group| GroupQuestion::Leave(call, group, leaving);
     let left: Result<LeaveAnswer, ErrorCode> = match authorize(&context.access, request.group_id) {
-        Ok(()) => ask_about_members(shard, request.group_id, question).await,
+        Ok(()) => ask_about_members(services, request.group_id, question).await,
         Err(error) => Err(error),
     };
     let (error, results) = match left.flatten() {

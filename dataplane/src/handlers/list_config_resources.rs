@@ -6,7 +6,7 @@ use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::image::MetadataImage;
 use wire::messages::list_config_resources::{
@@ -18,13 +18,13 @@ use wire::{Array, ErrorCode};
 pub(crate) const VERSIONS: Versions = 0..=1;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &ListConfigResourcesRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let image = shard.image();
-    let is_current = Staleness::of(shard).check_admin().map_err(|it| it.code);
+    let image = services.image();
+    let is_current = Staleness::of(services).check_admin().map_err(|it| it.code);
     let wanted = match context.access.allows_cluster() {
         true => is_current.and(wanted(request, context.version())),
         false => Err(ErrorCode::ClusterAuthorizationFailed),

@@ -12,7 +12,7 @@ use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::calls::ListGroups;
 use control_api::groups::{GroupSummaries, GroupSummary};
@@ -26,12 +26,12 @@ use wire::{Array, ErrorCode};
 pub(crate) const VERSIONS: Versions = 0..=5;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &ListGroupsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let (groups, error) = match coordinated(shard, &shard.image()).await {
+    let (groups, error) = match coordinated(services, &services.image()).await {
         Ok(groups) => (visible(&context.access, groups).await, ErrorCode::None),
         Err(error) => (BTreeMap::new(), error),
     };
@@ -87,25 +87,26 @@ fn asks_for(filter: &Array<'_, &str>, value: &str) -> bool {
 
 /// By name.
 async fn coordinated<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     image: &MetadataImage,
 ) -> Result<BTreeMap<String, LiveGroup>, ErrorCode> {
-    Staleness::of(shard).check_coordinator()?;
+    Staleness::of(services).check_coordinator()?;
     let mut groups: BTreeMap<String, LiveGroup> = BTreeMap::new();
     let mut after = None;
     loop {
-        let page = shard.peers.call_controller(ListGroups { after }).await;
+        let page = services.peers.call_controller(ListGroups { after }).await;
         let GroupSummaries(known) = page.map_err(|error| error_code(&error))?;
         let Some(last) = known.last() else {
             break;
         };
         after = Some(last.name.clone());
         let own = known.into_iter();
-        let own = own.filter(|group| check_coordinator(image, shard.broker, &group.name).is_ok());
+        let own =
+            own.filter(|group| check_coordinator(image, services.broker, &group.name).is_ok());
         groups.extend(own.map(|group| (group.name.clone(), without_members(group))));
     }
     for home in (0..shard.peers.count()).map(ShardId) {
-        let ListedGroups(live) = shard
+        let ListedGroups(live) = services
             .peers
             .ask_coordinator(home, GroupQuestion::List)
             .await?;

@@ -42,7 +42,7 @@ pub(crate) async fn handle<I: Io>(
         let topic_number = repeated.topics[topic.name];
         pace.step().await;
         let is_allowed = context.access.allows(topic.name);
-        let stale = Staleness::of(shard);
+        let stale = Staleness::of(&shard.services);
         let route = shard.partitions.topic_named(topic.name);
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for partition in &topic.partitions {

@@ -6,7 +6,7 @@ use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::calls::ListReassignments;
 use control_api::ids::BrokerId;
@@ -26,7 +26,7 @@ pub(crate) const VERSIONS: Versions = 0..=0;
 type Brokers = [Vec<i32>; 3];
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &ListPartitionReassignmentsRequest<'_>,
     answer: &mut Gather,
@@ -35,10 +35,10 @@ pub(crate) async fn handle<I: Io>(
         return deny(context, request, &refusal, answer).await;
     }
     let wanted = wanted(request).await;
-    let ongoing = ongoing(shard).await.map_err(Refusal::from);
-    let ongoing = Staleness::of(shard).check_admin().and(ongoing);
+    let ongoing = ongoing(services).await.map_err(Refusal::from);
+    let ongoing = Staleness::of(services).check_admin().and(ongoing);
     let (error_code, error_message) = outcome(&ongoing);
-    let image = shard.image();
+    let image = services.image();
     let partitions = ongoing.iter().flatten().filter_map(|one| {
         let topic = image.topics.get(&one.topic)?;
         let number = i32::try_from(one.partition).ok()?;
@@ -104,9 +104,9 @@ async fn deny(
 
 /// All that are under way, as the control plane knows it now. Those of a topic stand together.
 pub(super) async fn ongoing<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
 ) -> Result<Vec<OngoingReassignment>, ControlError> {
-    shard.peers.call_controller(ListReassignments).await
+    services.peers.call_controller(ListReassignments).await
 }
 
 /// The partitions that the request names; `None` asks for all.

@@ -12,7 +12,7 @@ use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::security::acl::{Operation, ResourceType};
 use std::collections::BTreeSet;
@@ -62,15 +62,15 @@ struct Filter<'a> {
 pub(crate) const VERSIONS: Versions = 0..=2;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &ListTransactionsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let mut pace = Pace::default();
     let listing = async {
-        let filter = Filter::new(request, shard.io.wall_clock_ms(), &mut pace).await?;
-        let entries = list(shard, &context.access, &filter, &mut pace).await?;
+        let filter = Filter::new(request, services.io.wall_clock_ms(), &mut pace).await?;
+        let entries = list(services, &context.access, &filter, &mut pace).await?;
         let states = filter.states.into_iter();
         Ok((entries, states.filter(|it| !STATES.contains(it)).collect()))
     };
@@ -99,13 +99,13 @@ pub(crate) async fn handle<I: Io>(
 }
 
 async fn list<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     access: &Access<'_>,
     filter: &Filter<'_>,
     pace: &mut Pace,
 ) -> Result<Vec<Entry>, ErrorCode> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
-    match transactions::check_enabled(shard) {
+    match transactions::check_enabled(services) {
         // Below the feature level there are no transactional ids.
         Err(ErrorCode::UnsupportedVersion) => return Ok(entries),
         enabled => enabled?,
@@ -118,7 +118,7 @@ async fn list<I: Io>(
                 true => CoordinatorRequest::List { after },
                 false => CoordinatorRequest::ListActive { after },
             };
-            let CoordinatorResponse::Listed(page) = shard
+            let CoordinatorResponse::Listed(page) = services
                 .transaction_router
                 .ask_coordinator(home, request)
                 .await?

@@ -10,8 +10,7 @@ use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
-use crate::shard::ready;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
@@ -91,26 +90,26 @@ impl TopicAnswer<'_> {
 pub(crate) const VERSIONS: Versions = 0..=13;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Rc<Shard<I>>,
+    services: &Rc<Services<I>>,
     under_way: &UnderWay,
     context: &RequestContext<'_>,
     request: &MetadataRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let (access, listener) = (&context.access, &*context.peer.listener.name);
-    wait_for_a_broker(shard, listener).await;
+    wait_for_a_broker(services, listener).await;
     let mut pace = Pace::default();
     let wanted = wanted(request, context.version(), &mut pace).await;
     let errors = match &wanted {
         Wanted::Named(names) if request.allow_auto_topic_creation => {
-            create_missing(shard, context, under_way, names, &mut pace).await
+            create_missing(services, context, under_way, names, &mut pace).await
         }
         Wanted::All | Wanted::Named(_) | Wanted::Identified(_) | Wanted::Invalid(_) => {
             HashMap::new()
         }
     };
-    let stale = Staleness::of(shard);
-    let image = shard.image();
+    let stale = Staleness::of(services);
+    let image = services.image();
     let view = View {
         listener,
         version: context.version(),
@@ -120,9 +119,12 @@ pub(crate) async fn handle<I: Io>(
         Wanted::Named(_) | Wanted::Identified(_) | Wanted::Invalid(_) => access.allows(name),
     };
     let topics = topic_answers(&image, &wanted, &errors, view, may_describe, &mut pace).await;
-    let led = |topic: &&TopicAnswer<'_>| topic.is_led_by(shard.broker);
+    let led = |topic: &&TopicAnswer<'_>| topic.is_led_by(services.broker);
     let led_here = topics.iter().filter(led).map(|topic| topic.id);
-    ready::on_every_shard(shard, led_here, READY_WAIT_MS).await;
+    services
+        .readiness
+        .on_every_shard(led_here, READY_WAIT_MS)
+        .await;
     let mut partitions: Vec<Vec<MetadataResponsePartition<'_>>> = Vec::with_capacity(topics.len());
     for topic in &topics {
         pace.steps(1 + topic.partitions.len()).await;
@@ -213,13 +215,13 @@ async fn each_once<T: Copy + Eq + Hash>(items: impl Iterator<Item = T>, pace: &m
 
 /// Creates the topics that do not exist, if the configuration and the ACLs allow it.
 async fn create_missing<'a, I: Io>(
-    shard: &Rc<Shard<I>>,
+    services: &Rc<Services<I>>,
     context: &RequestContext<'_>,
     under_way: &UnderWay,
     names: &[&'a str],
     pace: &mut Pace,
 ) -> HashMap<&'a str, ErrorCode> {
-    let image = shard.image();
+    let image = services.image();
     let access = &context.access;
     let mut missing: Vec<&str> = Vec::new();
     for name in names.iter().copied() {
@@ -230,12 +232,12 @@ async fn create_missing<'a, I: Io>(
             missing.push(name);
         }
     }
-    if missing.is_empty() || !auto_create::is_enabled(shard) {
+    if missing.is_empty() || !auto_create::is_enabled(services) {
         return HashMap::new();
     }
-    let quota = mutation_quota::of_client(shard, context);
+    let quota = mutation_quota::of_client(services, context);
     if access.may_silently(Operation::Create, ResourceType::Cluster, CLUSTER_NAME) {
-        return auto_create::create(shard, under_way, quota, &missing, pace).await;
+        return auto_create::create(services, under_way, quota, &missing, pace).await;
     }
     let (mut allowed, mut errors) = (Vec::new(), HashMap::new());
     for name in missing {
@@ -246,7 +248,7 @@ async fn create_missing<'a, I: Io>(
             errors.insert(name, ErrorCode::TopicAuthorizationFailed);
         }
     }
-    errors.extend(auto_create::create(shard, under_way, quota, &allowed, pace).await);
+    errors.extend(auto_create::create(services, under_way, quota, &allowed, pace).await);
     errors
 }
 

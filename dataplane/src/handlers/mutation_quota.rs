@@ -6,7 +6,7 @@ use super::admin::Refusal;
 use crate::io::Io;
 use crate::request::context::RequestContext;
 use crate::security::quota::MutationQuota;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::message::ControlError;
 use wire::ErrorCode;
 
@@ -22,30 +22,30 @@ pub(super) struct Charged {
 }
 
 pub(super) fn of_client<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
 ) -> Option<MutationQuota> {
     let client = context.peer.quota_client(context.client_id);
-    shard.with_image(|image| shard.security.quotas.mutation_quota(image, client))
+    services.with_image(|image| services.security.quotas.mutation_quota(image, client))
 }
 
 /// Charges each planned topic, or replaces it with a refusal if the quota is exhausted.
 pub(super) async fn charge<I: Io, T>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     planned: &mut [Result<T, Refusal>],
     partitions_of: impl Fn(&T) -> u64,
 ) -> Charged {
     let mut charged = Charged::default();
-    let Some(quota) = of_client(shard, context) else {
+    let Some(quota) = of_client(services, context) else {
         return charged;
     };
     charged.quota = Some(quota);
-    let (quotas, metrics) = (&shard.security.quotas, &shard.metrics.families.quotas);
+    let (quotas, metrics) = (&services.security.quotas, &services.metrics.families.quotas);
     let exceeded = ErrorCode::ThrottlingQuotaExceeded;
     // Older clients do not retry single topics. Their request waits for the quota, and is then accepted as a whole.
     let is_strict = exceeded.for_version(context.to.api, context.version()) == exceeded;
-    let now = shard.io.now();
+    let now = services.io.now();
     let mut wait_ms_max = match is_strict {
         true => 0,
         false => context.ms_left(now).min(WAIT_MS_MAX),
@@ -76,7 +76,7 @@ pub(super) async fn charge<I: Io, T>(
         context.peer.quota.throttle_for_mutations();
     }
     if let Some(turn) = first_turn.filter(|turn| *turn > now) {
-        shard.io.sleep_until(turn).await;
+        services.io.sleep_until(turn).await;
     }
     charged
 }
@@ -85,29 +85,30 @@ impl Charged {
     /// Takes the controllers' result for each topic.
     pub(super) fn refund_refused<I: Io, T>(
         self,
-        shard: &Shard<I>,
+        services: &Services<I>,
         results: &[Result<T, ControlError>],
     ) {
         for (partitions, result) in self.partitions.into_iter().zip(results) {
-            refund_if_refused(shard, self.quota, partitions, result);
+            refund_if_refused(services, self.quota, partitions, result);
         }
     }
 }
 
 /// Charges one topic, unless the quota is exhausted.
 pub(super) fn try_charge<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     quota: Option<MutationQuota>,
     partitions: u64,
 ) -> bool {
-    let (quotas, metrics) = (&shard.security.quotas, &shard.metrics.families.quotas);
-    let reserve = |quota| quotas.reserve_mutations(quota, partitions, 0, shard.io.now(), metrics);
+    let (quotas, metrics) = (&services.security.quotas, &services.metrics.families.quotas);
+    let reserve =
+        |quota| quotas.reserve_mutations(quota, partitions, 0, services.io.now(), metrics);
     quota.is_none_or(|quota| reserve(quota).is_some())
 }
 
 /// A change without a response stays charged, because it may still be made.
 pub(super) fn refund_if_refused<I: Io, T>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     quota: Option<MutationQuota>,
     partitions: u64,
     result: &Result<T, ControlError>,
@@ -115,7 +116,7 @@ pub(super) fn refund_if_refused<I: Io, T>(
     if let Some(quota) = quota
         && !matches!(result, Ok(_) | Err(ControlError::Unavailable))
     {
-        let (quotas, metrics) = (&shard.security.quotas, &shard.metrics.families.quotas);
-        quotas.refund_mutations(quota, partitions, shard.io.now(), metrics);
+        let (quotas, metrics) = (&services.security.quotas, &services.metrics.families.quotas);
+        quotas.refund_mutations(quota, partitions, services.io.now(), metrics);
     }
 }

@@ -11,7 +11,7 @@ use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::groups::PartitionOffset;
 use control_api::ids::TopicId;
@@ -42,15 +42,15 @@ pub(super) type ResultSlot = (usize, usize);
 pub(crate) const VERSIONS: Versions = 2..=10;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &OffsetCommitRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let may_commit = authorize(&context.access, request.group_id);
-    let stale = Staleness::of(shard);
-    let image = shard.image();
-    let now_ms = shard.io.wall_clock_ms();
+    let stale = Staleness::of(services);
+    let image = services.image();
+    let now_ms = services.io.wall_clock_ms();
     let mut commits: Vec<(ResultSlot, PartitionOffset)> = Vec::new();
     let mut topics: Vec<(&str, Uuid, Vec<OffsetCommitResponsePartition>)> = Vec::new();
     let mut pace = Pace::default();
@@ -85,7 +85,7 @@ pub(crate) async fn handle<I: Io>(
             topics.push((topic.name, topic.topic_id, partitions));
         }
     }
-    for ((topic, partition), error) in store(shard, context.version(), request, commits).await {
+    for ((topic, partition), error) in store(services, context.version(), request, commits).await {
         topics[topic].2[partition].error_code = error as i16;
     }
     let topics: Vec<OffsetCommitResponseTopic<'_>> = topics
@@ -157,7 +157,7 @@ pub(super) fn commit(
 /// A reader that assigns partitions to itself names no generation. It may still name itself (the Java client sends
 /// `group.instance.id` either way), which Kafka overlooks in a group without members, and so does the coordinator.
 async fn store<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     version: i16,
     request: &OffsetCommitRequest<'_>,
     commits: Vec<(ResultSlot, PartitionOffset)>,
@@ -176,7 +176,7 @@ async fn store<I: Io>(
             transaction: None,
         });
         // All of them or none.
-        if let Err(error) = change(shard, request.group_id, commit).await {
+        if let Err(error) = change(services, request.group_id, commit).await {
             failed.extend(places.into_iter().map(|place| (place, error)));
         }
     }

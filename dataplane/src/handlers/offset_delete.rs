@@ -10,7 +10,7 @@ use crate::messages::roster::RosterDescription;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::{Pace, give_way};
 use control_api::groups::topology::Subtopology;
 use control_api::ids::TopicId;
@@ -28,13 +28,13 @@ use wire::{Array, ErrorCode};
 pub(crate) const VERSIONS: Versions = 0..=0;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &OffsetDeleteRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let stale = Staleness::of(shard);
-    let image = shard.image();
+    let stale = Staleness::of(services);
+    let image = services.image();
     let access = &context.access;
     let may_delete = groups::authorize(access, request.group_id);
     let mut topics = Vec::new();
@@ -46,7 +46,7 @@ pub(crate) async fn handle<I: Io>(
     }
     topics.retain(|topic| !topic.partitions.is_empty());
     let error = match may_delete.and(stale.check_coordinator()) {
-        Ok(()) => delete(shard, request.group_id, &mut topics).await,
+        Ok(()) => delete(services, request.group_id, &mut topics).await,
         Err(error) => Err(error),
     };
     let named: Vec<OffsetDeleteResponseTopic<'_>> = topics
@@ -114,7 +114,7 @@ fn checked<'a>(
 
 /// Deletes what no member reads on from; of the rest it notes that in the topics' answers.
 async fn delete<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     group: &str,
     topics: &mut [Checked<'_>],
 ) -> Result<(), ErrorCode> {
@@ -122,12 +122,12 @@ async fn delete<I: Io>(
     if group.is_empty() {
         return Err(ErrorCode::InvalidGroupId);
     }
-    for live in groups::describe(shard, &[group]).await {
+    for live in groups::describe(services, &[group]).await {
         match live {
             Ok(Some(live)) if live.state != EMPTY => keep_subscribed(&live, topics).await?,
             Ok(_) => {}
             // Its members speak the consumer protocol.
-            Err(ErrorCode::GroupIdNotFound) => keep_read(shard, group, topics).await?,
+            Err(ErrorCode::GroupIdNotFound) => keep_read(services, group, topics).await?,
             Err(error) => return Err(error),
         }
     }
@@ -138,7 +138,7 @@ async fn delete<I: Io>(
         portions.push(Vec::new());
     }
     for partitions in portions {
-        groups::change(shard, group, Change::DeleteOffsets(partitions)).await?;
+        groups::change(services, group, Change::DeleteOffsets(partitions)).await?;
     }
     Ok(())
 }
@@ -164,11 +164,12 @@ async fn keep_subscribed(live: &Description, topics: &mut [Checked<'_>]) -> Resu
 }
 
 async fn keep_read<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     group: &str,
     topics: &mut [Checked<'_>],
 ) -> Result<(), ErrorCode> {
-    if let Some(Ok(RosterDescription { roster, .. })) = rosters::ask(shard, &[group]).await.pop() {
+    if let Some(Ok(RosterDescription { roster, .. })) = rosters::ask(services, &[group]).await.pop()
+    {
         let topology = roster
             .topology
             .iter()
@@ -180,7 +181,7 @@ async fn keep_read<I: Io>(
         keep(topics, |name| inputs.contains(name));
         return Ok(());
     }
-    for live in groups::describe_consumers(shard, &[group]).await {
+    for live in groups::describe_consumers(services, &[group]).await {
         let mut patterns = BTreeSet::new();
         for member in live?.members {
             give_way().await;

@@ -12,7 +12,7 @@ use crate::messages::group::{GroupQuestion, Sender};
 use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::calls::{FetchOffsets, FetchStableOffsets, MetadataIndex};
 use control_api::ids::TopicId;
@@ -78,7 +78,7 @@ struct PartitionAnswer {
 pub(crate) const VERSIONS: Versions = 1..=10;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &OffsetFetchRequest<'_>,
     answer: &mut Gather,
@@ -92,14 +92,14 @@ pub(crate) async fn handle<I: Io>(
     };
     let mut groups = Vec::with_capacity(request.groups.len().max(1));
     let all = wanted(request, context.version(), &mut pace).await;
-    let is_current = confirm_unknown_topics(shard, &context.access, &all, &mut pace).await;
-    let image = shard.image();
+    let is_current = confirm_unknown_topics(services, &context.access, &all, &mut pace).await;
+    let image = services.image();
     for wanted in all {
         let group = wanted.group;
         pace.step().await;
         let committed = match authorize(&context.access, group).and(is_current) {
             _ if too_many => Err(ErrorCode::InvalidRequest),
-            Ok(()) => fetch(shard, &image, &wanted, request.require_stable, &mut pace).await,
+            Ok(()) => fetch(services, &image, &wanted, request.require_stable, &mut pace).await,
             Err(error) => Err(error),
         };
         // librdkafka does not retry this request after COORDINATOR_NOT_AVAILABLE.
@@ -136,13 +136,13 @@ pub(crate) async fn handle<I: Io>(
 /// "No offset" for a topic that this broker does not know is right only if its metadata is current. A broker that was paused or cut off
 /// may be behind without knowing it, so it asks the controllers.
 async fn confirm_unknown_topics<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     access: &Access<'_>,
     all: &[Wanted<'_>],
     pace: &mut Pace,
 ) -> Result<(), ErrorCode> {
-    Staleness::of(shard).check_coordinator()?;
-    let image = shard.image();
+    Staleness::of(services).check_coordinator()?;
+    let image = services.image();
     for (topic, _) in all.iter().flat_map(|wanted| wanted.topics.iter().flatten()) {
         pace.step().await;
         // The delay must not reveal that a hidden topic does not exist.
@@ -153,10 +153,10 @@ async fn confirm_unknown_topics<I: Io>(
         if topic.find(&image).is_some() || is_hidden() {
             continue;
         }
-        let Ok(index) = shard.peers.call_controller(MetadataIndex).await else {
+        let Ok(index) = services.peers.call_controller(MetadataIndex).await else {
             return Err(ErrorCode::CoordinatorLoadInProgress);
         };
-        let is_current = shard
+        let is_current = services
             .metadata
             .wait_for_image(METADATA_WAIT_MS, |it| it.index >= index)
             .await;
@@ -234,32 +234,32 @@ async fn numbers<'a>(
 }
 
 async fn fetch<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     image: &MetadataImage,
     wanted: &Wanted<'_>,
     require_stable: bool,
     pace: &mut Pace,
 ) -> Result<StableOffsets, ErrorCode> {
-    check_coordinator(image, shard.broker, wanted.group)?;
+    check_coordinator(image, services.broker, wanted.group)?;
     if let Some(reader) = &wanted.reader {
         let question = |call, group| GroupQuestion::CheckReader(call, group, reader.clone());
         let may_know: Result<(), ErrorCode> =
-            ask_coordinator(shard, wanted.group, question).await?;
+            ask_coordinator(services, wanted.group, question).await?;
         may_know?;
     }
     let (group, which) = (wanted.group, selection(image, wanted, pace).await);
     if require_stable && image.feature_level >= Level::TRANSACTIONS {
-        return fetch_stable(shard, group, which, pace).await;
+        return fetch_stable(services, group, which, pace).await;
     }
     Ok(StableOffsets {
-        offsets: fetch_committed(shard, group, which).await?,
+        offsets: fetch_committed(services, group, which).await?,
         unstable: Vec::new(),
     })
 }
 
 /// Also returns the partitions for which an open transaction has staged an offset (KIP-447).
 async fn fetch_stable<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     group: &str,
     which: OffsetSelection,
     pace: &mut Pace,
@@ -269,12 +269,12 @@ async fn fetch_stable<I: Io>(
         group: group.to_owned(),
         which,
     };
-    let stable = shard.peers.call_controller(request).await;
+    let stable = services.peers.call_controller(request).await;
     let mut stable = stable.map_err(|error| error_code(&error))?;
     if is_all && !stable.unstable.is_empty() {
         // Kafka lists an unstable partition only if it also has a committed offset.
         let which = OffsetSelection::Partitions(stable.unstable.clone());
-        let committed = fetch_committed(shard, group, which).await?;
+        let committed = fetch_committed(services, group, which).await?;
         pace.steps(stable.offsets.len() + committed.len()).await;
         stable.offsets.extend(committed);
         stable.offsets.sort_by_key(|it| (it.topic, it.partition));
@@ -306,13 +306,13 @@ async fn withhold_unstable(
 }
 
 async fn fetch_committed<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     group: &str,
     which: OffsetSelection,
 ) -> Result<Vec<CommittedOffset>, ErrorCode> {
     let group = group.to_owned();
     let request = FetchOffsets { group, which };
-    let committed = shard.peers.call_controller(request).await;
+    let committed = services.peers.call_controller(request).await;
     committed.map_err(|error| error_code(&error))
 }
 

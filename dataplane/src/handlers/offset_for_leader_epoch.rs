@@ -38,7 +38,7 @@ pub(crate) async fn handle<I: Io>(
     for topic in &request.topics {
         let is_allowed = may_see_all || access.allows(topic.topic);
         // Looked up once: the name may be as long as all of its partitions together.
-        let stale = Staleness::of(shard);
+        let stale = Staleness::of(&shard.services);
         let route = shard.partitions.topic_named(topic.topic);
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         pace.step().await;

@@ -4,7 +4,7 @@
 use super::admin::{self, Refusal};
 use crate::io::Io;
 use crate::request::access::Access;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::calls::{ChangeQuorum, DescribeQuorum, QuorumProgress};
 use control_api::message::{ControlError, QUORUM_GROUPS, QuorumChange, QuorumStatus};
 use control_api::security::acl::ResourceType;
@@ -17,8 +17,8 @@ const DISK_BITS: u32 = 48;
 const DIRECTORY_ID: u128 = 0x4000_8000_0000_0000_0000;
 
 /// Refuses a change of the quorum, the feature level or the registered brokers if this broker is set to take none from Kafka clients.
-pub(super) fn check_changes_are_enabled<I: Io>(shard: &Shard<I>) -> Result<(), Refusal> {
-    match shard.security.allows_quorum_changes {
+pub(super) fn check_changes_are_enabled<I: Io>(services: &Services<I>) -> Result<(), Refusal> {
+    match services.security.allows_quorum_changes {
         true => Ok(()),
         false => Err(Refusal::new(
             ErrorCode::ClusterAuthorizationFailed,
@@ -29,23 +29,23 @@ pub(super) fn check_changes_are_enabled<I: Io>(shard: &Shard<I>) -> Result<(), R
 
 /// Whether the client may add or remove a voter.
 pub(super) fn authorize_voter_change<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     access: &Access<'_>,
 ) -> Result<(), (ErrorCode, String)> {
     if !access.allows_cluster() {
         let (code, message) = admin::denial(ResourceType::Cluster);
         return Err((code, message.to_owned()));
     }
-    check_changes_are_enabled(shard).map_err(|refusal| (refusal.code, refusal.message))
+    check_changes_are_enabled(services).map_err(|refusal| (refusal.code, refusal.message))
 }
 
 /// What the leader of a group says of its members.
 pub(super) async fn describe<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     group: u8,
 ) -> Result<QuorumStatus, ControlError> {
     let by_leader = true;
-    shard
+    services
         .peers
         .call_controller(DescribeQuorum { group, by_leader })
         .await
@@ -53,22 +53,24 @@ pub(super) async fn describe<I: Io>(
 
 /// Changes the members of both groups, one after the other, and waits for so long until it is done.
 pub(super) async fn change<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     change: QuorumChange,
     time_ms: u64,
 ) -> Result<(), ControlError> {
-    let deadline = shard.io.now().after_ms(time_ms);
+    let deadline = services.io.now().after_ms(time_ms);
     for group in QUORUM_GROUPS {
         loop {
             let change = change.clone();
-            let asked = shard.peers.call_controller(ChangeQuorum { group, change });
+            let asked = services
+                .peers
+                .call_controller(ChangeQuorum { group, change });
             match asked.await? {
                 QuorumProgress::Done => break,
-                QuorumProgress::Pending(_) if shard.io.now() < deadline => {}
+                QuorumProgress::Pending(_) if services.io.now() < deadline => {}
                 QuorumProgress::Pending(_) => return Err(ControlError::Unavailable),
             }
-            let pause = shard.io.now().after_ms(PENDING_PAUSE_MS);
-            shard.io.sleep_until(pause).await;
+            let pause = services.io.now().after_ms(PENDING_PAUSE_MS);
+            services.io.sleep_until(pause).await;
         }
     }
     Ok(())
@@ -76,13 +78,13 @@ pub(super) async fn change<I: Io>(
 
 /// Whether a controller votes in both groups, or in one of them, with this disk or any.
 pub(super) async fn votes<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     node: u64,
     disk: Option<u64>,
 ) -> Result<[bool; 2], ControlError> {
     let mut votes = [false; 2];
     for (group, votes) in QUORUM_GROUPS.into_iter().zip(&mut votes) {
-        let quorum = describe(shard, group).await?;
+        let quorum = describe(services, group).await?;
         *votes = quorum.members.iter().any(|member| {
             member.votes && member.node == node && disk.is_none_or(|disk| disk == member.disk)
         });
@@ -92,10 +94,10 @@ pub(super) async fn votes<I: Io>(
 
 /// A client may name the cluster that it means.
 pub(super) fn check_cluster<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     named: Option<&str>,
 ) -> Result<(), (ErrorCode, String)> {
-    let image = shard.image();
+    let image = services.image();
     let own = &image.cluster_id;
     match named {
         Some(named) if named != own => Err((

@@ -6,7 +6,7 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::errors::control_error_code;
 use crate::request::respond::respond;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::message::{ControlError, QuorumChange};
 use wire::ErrorCode;
 use wire::messages::remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
@@ -18,12 +18,12 @@ const TIME_MS: u64 = 10_000;
 pub(crate) const VERSIONS: Versions = 0..=0;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &RemoveRaftVoterRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let (error_code, message) = match remove(shard, context, request).await {
+    let (error_code, message) = match remove(services, context, request).await {
         Ok(()) => (ErrorCode::None, None),
         Err((code, message)) => (code, Some(message)),
     };
@@ -38,12 +38,12 @@ pub(crate) async fn handle<I: Io>(
 }
 
 async fn remove<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &RemoveRaftVoterRequest<'_>,
 ) -> Result<(), (ErrorCode, String)> {
-    quorum::authorize_voter_change(shard, &context.access)?;
-    quorum::check_cluster(shard, request.cluster_id)?;
+    quorum::authorize_voter_change(services, &context.access)?;
+    quorum::check_cluster(services, request.cluster_id)?;
     let told = |error: ControlError| (control_error_code(&error), error.to_string());
     let unknown = || {
         let text = format!(
@@ -54,10 +54,12 @@ async fn remove<I: Io>(
     };
     let node = u64::try_from(request.voter_id).map_err(|_| unknown())?;
     let disk = quorum::disk_of(request.voter_directory_id).map_err(|()| unknown())?;
-    let votes = quorum::votes(shard, node, disk).await.map_err(told)?;
+    let votes = quorum::votes(services, node, disk).await.map_err(told)?;
     if votes == [false; 2] {
         return Err(unknown());
     }
     let change = QuorumChange::Remove { node, disk };
-    quorum::change(shard, change, TIME_MS).await.map_err(told)
+    quorum::change(services, change, TIME_MS)
+        .await
+        .map_err(told)
 }

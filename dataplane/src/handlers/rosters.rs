@@ -10,7 +10,7 @@ use crate::messages::roster::{
 };
 use crate::request::access::Access;
 use crate::request::context::RequestContext;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::calls::DescribeShares;
 use control_api::groups::roster::{Roster, RosterKind};
@@ -43,7 +43,7 @@ impl Sender<'_> {
 
     pub(super) async fn send<I: Io>(
         &self,
-        shard: &Shard<I>,
+        services: &Services<I>,
         context: &RequestContext<'_>,
         body: HeartbeatBody,
     ) -> RosterAnswer {
@@ -55,7 +55,7 @@ impl Sender<'_> {
             client_host: format!("/{}", context.peer.address.ip()),
             body,
         });
-        ask_about_members(shard, self.group, |call, group| {
+        ask_about_members(services, self.group, |call, group| {
             GroupQuestion::RosterHeartbeat(call, group, heartbeat)
         })
         .await?
@@ -91,11 +91,11 @@ pub(super) async fn authorize_topics(
 
 /// What the coordinators have of these groups, of either type.
 pub(super) async fn ask<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     names: &[&str],
 ) -> Vec<Result<RosterDescription, ErrorCode>> {
     ask_coordinators(
-        shard,
+        services,
         names,
         GroupQuestion::DescribeRosters,
         |RosterDescriptions(all)| all,
@@ -105,7 +105,7 @@ pub(super) async fn ask<I: Io>(
 
 /// A repeated name is described once. `topics_of` lists the topics that a description names.
 pub(super) async fn describe<'a, I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     access: &Access<'_>,
     names: impl Iterator<Item = &'a str>,
     kind: RosterKind,
@@ -124,7 +124,7 @@ pub(super) async fn describe<'a, I: Io>(
         groups::split_by_permission(access, names.filter(|name| seen.insert(*name))).await;
     let found = match names.len() > ADMIN_ITEMS_MAX {
         true => vec![Err(ErrorCode::PolicyViolation); names.len()],
-        false => ask(shard, &names).await,
+        false => ask(services, &names).await,
     };
     let mut described = Vec::from_iter(
         denied
@@ -153,10 +153,10 @@ pub(super) async fn describe<'a, I: Io>(
 
 /// The stored state of each partition of a share group.
 pub(super) async fn share_summaries<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     group: &str,
 ) -> Result<BTreeMap<PartitionId, ShareSummary>, ErrorCode> {
-    if shard.with_image(|image| image.feature_level) < Level::SHARE_GROUPS {
+    if services.with_image(|image| image.feature_level) < Level::SHARE_GROUPS {
         return Err(ErrorCode::UnsupportedVersion);
     }
     let mut summaries = BTreeMap::new();
@@ -165,7 +165,7 @@ pub(super) async fn share_summaries<I: Io>(
             group: group.to_owned(),
             after: summaries.keys().next_back().copied(),
         };
-        let page = shard
+        let page = services
             .peers
             .call_controller(call)
             .await
@@ -179,10 +179,10 @@ pub(super) async fn share_summaries<I: Io>(
 }
 
 pub(super) async fn require_empty_share_group<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     group: &str,
 ) -> Result<(), ErrorCode> {
-    match ask(shard, &[group]).await.pop() {
+    match ask(services, &[group]).await.pop() {
         _ if group.is_empty() => Err(ErrorCode::InvalidGroupId),
         Some(Err(error)) => Err(error),
         Some(Ok(found)) if found.roster.kind == RosterKind::Share => found
@@ -197,12 +197,12 @@ pub(super) async fn require_empty_share_group<I: Io>(
 
 /// Changes the offsets of an empty share group.
 pub(super) async fn reset_shares<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     group: &str,
     reset: ShareReset,
 ) -> Result<(), ErrorCode> {
     let question = |call, group| GroupQuestion::ResetShares(call, group, Box::new(reset));
-    ask_about_members::<I, GroupAnswer>(shard, group, question).await?
+    ask_about_members::<I, GroupAnswer>(services, group, question).await?
 }
 
 /// Kafka's message for an error of the requests about a share group's offsets.

@@ -4,7 +4,7 @@ use super::admin::{self, Refusal};
 use super::staleness::Staleness;
 use crate::io::Io;
 use crate::limits::ADMIN_ITEMS_MAX;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::calls::{self, Call};
 use control_api::frame::REQUEST_BYTES_MAX;
@@ -50,11 +50,11 @@ pub(super) fn outcome_at<T>(results: &Results<T>, index: usize) -> (i16, Option<
 
 /// Copies the valid items for a controller request, unless the controllers could not decode it.
 pub(super) async fn valid_items<I: Io, T: Item>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     planned: &[Result<T, Refusal>],
 ) -> Result<Vec<T>, Refusal> {
-    if shard.image().feature_level < Level::SECURITY {
-        Staleness::of(shard).check_admin()?;
+    if services.image().feature_level < Level::SECURITY {
+        Staleness::of(services).check_admin()?;
         return Err(ControlError::UnsupportedVersion.into());
     }
     let (mut items, mut bytes, mut pace) = (Vec::new(), ITEM_OVERHEAD_BYTES, Pace::default());
@@ -71,36 +71,36 @@ pub(super) async fn valid_items<I: Io, T: Item>(
 
 /// Sends the valid changes to the controllers, and waits until every shard of this broker enforces those that were made.
 pub(super) async fn commit<I: Io, T: Change, C: Call<Reply = calls::Results>>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     planned: Vec<Result<T, Refusal>>,
     request: impl FnOnce(Vec<T>) -> C,
 ) -> Results<()> {
-    let results = submit(shard, &planned, request).await?;
-    wait_for_changes(shard, planned, &results).await;
+    let results = submit(services, &planned, request).await?;
+    wait_for_changes(services, planned, &results).await;
     Ok(results)
 }
 
 /// Waits until every shard has the planned changes whose result is a success.
 pub(super) async fn wait_for_changes<I: Io, T: Change>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     planned: Vec<Result<T, Refusal>>,
     results: &[Result<(), Refusal>],
 ) {
     let changes = planned.iter().zip(results);
     let made =
         changes.filter_map(|(change, result)| change.as_ref().ok().filter(|_| result.is_ok()));
-    wait_until_visible(shard, made, T::is_visible).await;
+    wait_until_visible(services, made, T::is_visible).await;
     Pace::default().let_go(planned, 1).await;
 }
 
 /// Sends the valid items to the controllers, and returns a result for every planned item.
 pub(super) async fn submit<I: Io, T: Item, C: Call<Reply = calls::Results>>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     planned: &[Result<T, Refusal>],
     request: impl FnOnce(Vec<T>) -> C,
 ) -> Results<()> {
-    let items = valid_items(shard, planned).await?;
-    let responses = shard.peers.call_controller_batch(request(items)).await;
+    let items = valid_items(services, planned).await?;
+    let responses = services.peers.call_controller_batch(request(items)).await;
     Ok(admin::merge(verdicts(planned), responses))
 }
 
@@ -112,7 +112,7 @@ pub(super) fn verdicts<T>(planned: &[Result<T, Refusal>]) -> Vec<Result<(), Refu
 
 /// Waits until every shard has the changes of one controller request. They arrive in order, so it watches only the last missing one.
 pub(super) async fn wait_until_visible<'a, I: Io, T: 'a>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     changes: impl DoubleEndedIterator<Item = &'a T>,
     is_visible: impl Fn(&T, &SecurityImage) -> bool,
 ) {
@@ -123,11 +123,11 @@ pub(super) async fn wait_until_visible<'a, I: Io, T: 'a>(
     let mut pace = Pace::default();
     for change in changes {
         let has_arrived = |image: &MetadataImage| is_visible(change, &image.security);
-        if !has_arrived(&shard.image()) {
-            admin::catch_up(shard, VISIBLE_WAIT_MS, has_arrived).await;
+        if !has_arrived(&services.image()) {
+            admin::catch_up(services, VISIBLE_WAIT_MS, has_arrived).await;
             break;
         }
         pace.step().await;
     }
-    admin::wait_until_ready(shard, std::iter::empty()).await;
+    admin::wait_until_ready(services, std::iter::empty()).await;
 }

@@ -32,18 +32,22 @@ impl<I: Io> Call<'_, I> {
     }
 }
 
+/// A handler gets the shard's `Services`, or the whole shard if its row says `on shard`.
+///
 /// The options of a row:
 /// - `with`: state that the handler takes;
 /// - `timeout`: the field that sets the request's deadline;
 /// - `unnamed`: how many elements the request means without naming them, which count against the request memory;
 /// - `limit`: a function that lowers what the request asks for.
 macro_rules! apis {
+    (@context $shard:ident) => { &$shard.services };
+    (@context $shard:ident shard) => { $shard };
     (@rule nothing) => { Rule::Open };
     (@rule $operation:ident on $resource:ident) => { Rule::Needs(Operation::$operation, ResourceType::$resource) };
     (
         |$call:ident|
         Produce needs [$($produce_rule:tt)+];
-        $($api:ident needs [$($rule:tt)+]: $module:ident :: $request:ident $({
+        $($api:ident needs [$($rule:tt)+]: $module:ident :: $request:ident $(on $scope:ident)? $({
             $(with: $state:expr,)? $(timeout: $timeout_ms:ident,)? $(unnamed: $unnamed:expr,)? $(limit: $limit:ident,)?
         })?;)*
     ) => {
@@ -83,7 +87,7 @@ macro_rules! apis {
                     let bytes = elements.saturating_mul(element_bytes(api));
                     let _charge = $call.request_memory.charge(&shard.io, bytes).await;
                     $($(let request = $limit(request, shard, &context, [$call.copied, _charge.as_ref()]);)?)?
-                    let handled = $module::handle(shard, $($($state,)?)? &context, &request, answer).await?;
+                    let handled = $module::handle(apis!(@context shard $($scope)?), $($($state,)?)? &context, &request, answer).await?;
                     Ok(Handled::from(handled))
                 })*
             }
@@ -94,12 +98,12 @@ macro_rules! apis {
 apis! {
     |call|
     Produce needs [Write on Topic];
-    Fetch needs [Read on Topic]: fetch::FetchRequest {
+    Fetch needs [Read on Topic]: fetch::FetchRequest on shard {
         with: &call.state.fetch_sessions,
         unnamed: |request| call.state.fetch_sessions.borrow().partitions_of(request.session_id),
         limit: limit_fetch,
     };
-    ListOffsets needs [Describe on Topic]: list_offsets::ListOffsetsRequest;
+    ListOffsets needs [Describe on Topic]: list_offsets::ListOffsetsRequest on shard;
     Metadata needs [Describe on Topic]: metadata::MetadataRequest {
         with: &call.state.new_topics,
         unnamed: |request| if request.topics.is_none() { call.topics() } else { 0 },
@@ -113,29 +117,29 @@ apis! {
     SyncGroup needs [Read on Group]: sync_group::SyncGroupRequest;
     DescribeGroups needs [Describe on Group]: describe_groups::DescribeGroupsRequest;
     ListGroups needs [Describe on Group]: list_groups::ListGroupsRequest;
-    SaslHandshake needs [nothing]: sasl_handshake::SaslHandshakeRequest;
+    SaslHandshake needs [nothing]: sasl_handshake::SaslHandshakeRequest on shard;
     ApiVersions needs [nothing]: api_versions::ApiVersionsRequest { with: &told(), };
-    CreateTopics needs [Create on Topic]: create_topics::CreateTopicsRequest { timeout: timeout_ms, };
+    CreateTopics needs [Create on Topic]: create_topics::CreateTopicsRequest on shard { timeout: timeout_ms, };
     DeleteTopics needs [Delete on Topic]: delete_topics::DeleteTopicsRequest { timeout: timeout_ms, };
-    DeleteRecords needs [Delete on Topic]: delete_records::DeleteRecordsRequest { timeout: timeout_ms, };
+    DeleteRecords needs [Delete on Topic]: delete_records::DeleteRecordsRequest on shard { timeout: timeout_ms, };
     InitProducerId needs [IdempotentWrite on Cluster]: init_producer_id::InitProducerIdRequest { with: &call.state.producer_ids, };
-    OffsetForLeaderEpoch needs [Describe on Topic]: offset_for_leader_epoch::OffsetForLeaderEpochRequest;
+    OffsetForLeaderEpoch needs [Describe on Topic]: offset_for_leader_epoch::OffsetForLeaderEpochRequest on shard;
     AddPartitionsToTxn needs [Write on TransactionalId]: add_partitions_to_txn::AddPartitionsToTxnRequest;
     AddOffsetsToTxn needs [Write on TransactionalId]: add_offsets_to_txn::AddOffsetsToTxnRequest;
     EndTxn needs [Write on TransactionalId]: end_txn::EndTxnRequest;
     WriteTxnMarkers needs [ClusterAction on Cluster]: write_txn_markers::WriteTxnMarkersRequest;
     TxnOffsetCommit needs [Write on TransactionalId]: txn_offset_commit::TxnOffsetCommitRequest;
-    DescribeAcls needs [Describe on Cluster]: describe_acls::DescribeAclsRequest { unnamed: |_| describe_acls::response_elements(call.shard), };
+    DescribeAcls needs [Describe on Cluster]: describe_acls::DescribeAclsRequest { unnamed: |_| describe_acls::response_elements(&call.shard.services), };
     CreateAcls needs [Alter on Cluster]: create_acls::CreateAclsRequest;
-    DeleteAcls needs [Alter on Cluster]: delete_acls::DeleteAclsRequest { unnamed: |_| describe_acls::response_elements(call.shard), };
-    DescribeConfigs needs [DescribeConfigs on Topic]: describe_configs::DescribeConfigsRequest;
-    AlterConfigs needs [AlterConfigs on Topic]: alter_configs::AlterConfigsRequest;
-    DescribeLogDirs needs [Describe on Cluster]: describe_log_dirs::DescribeLogDirsRequest;
-    SaslAuthenticate needs [nothing]: sasl_authenticate::SaslAuthenticateRequest;
+    DeleteAcls needs [Alter on Cluster]: delete_acls::DeleteAclsRequest { unnamed: |_| describe_acls::response_elements(&call.shard.services), };
+    DescribeConfigs needs [DescribeConfigs on Topic]: describe_configs::DescribeConfigsRequest on shard;
+    AlterConfigs needs [AlterConfigs on Topic]: alter_configs::AlterConfigsRequest on shard;
+    DescribeLogDirs needs [Describe on Cluster]: describe_log_dirs::DescribeLogDirsRequest on shard;
+    SaslAuthenticate needs [nothing]: sasl_authenticate::SaslAuthenticateRequest on shard;
     CreatePartitions needs [Alter on Topic]: create_partitions::CreatePartitionsRequest { timeout: timeout_ms, };
     DeleteGroups needs [Delete on Group]: delete_groups::DeleteGroupsRequest;
     ElectLeaders needs [Alter on Cluster]: elect_leaders::ElectLeadersRequest { timeout: timeout_ms, };
-    IncrementalAlterConfigs needs [AlterConfigs on Topic]: incremental_alter_configs::IncrementalAlterConfigsRequest;
+    IncrementalAlterConfigs needs [AlterConfigs on Topic]: incremental_alter_configs::IncrementalAlterConfigsRequest on shard;
     AlterPartitionReassignments needs [Alter on Cluster]: alter_partition_reassignments::AlterPartitionReassignmentsRequest { timeout: timeout_ms, };
     ListPartitionReassignments needs [Describe on Cluster]: list_partition_reassignments::ListPartitionReassignmentsRequest;
     OffsetDelete needs [Delete on Group]: offset_delete::OffsetDeleteRequest;
@@ -150,7 +154,7 @@ apis! {
     DescribeQuorum needs [Describe on Cluster]: describe_quorum::DescribeQuorumRequest;
     UpdateFeatures needs [Alter on Cluster]: update_features::UpdateFeaturesRequest { timeout: timeout_ms, };
     DescribeCluster needs [nothing]: describe_cluster::DescribeClusterRequest;
-    DescribeProducers needs [Read on Topic]: describe_producers::DescribeProducersRequest;
+    DescribeProducers needs [Read on Topic]: describe_producers::DescribeProducersRequest on shard;
     UnregisterBroker needs [Alter on Cluster]: unregister_broker::UnregisterBrokerRequest;
     DescribeTransactions needs [Describe on TransactionalId]: describe_transactions::DescribeTransactionsRequest {
         unnamed: |_| describe_transactions::RESPONSE_PARTITIONS_MAX,
@@ -164,13 +168,13 @@ apis! {
     DescribeTopicPartitions needs [Describe on Topic]: describe_topic_partitions::DescribeTopicPartitionsRequest;
     ShareGroupHeartbeat needs [Read on Group]: share_group_heartbeat::ShareGroupHeartbeatRequest;
     ShareGroupDescribe needs [Describe on Group]: share_group_describe::ShareGroupDescribeRequest;
-    ShareFetch needs [Read on Group]: share_fetch::ShareFetchRequest { with: &call.state.share_sessions, limit: limit_share_fetch, };
-    ShareAcknowledge needs [Read on Group]: share_acknowledge::ShareAcknowledgeRequest { with: &call.state.share_sessions, };
+    ShareFetch needs [Read on Group]: share_fetch::ShareFetchRequest on shard { with: &call.state.share_sessions, limit: limit_share_fetch, };
+    ShareAcknowledge needs [Read on Group]: share_acknowledge::ShareAcknowledgeRequest on shard { with: &call.state.share_sessions, };
     AddRaftVoter needs [Alter on Cluster]: add_raft_voter::AddRaftVoterRequest;
     RemoveRaftVoter needs [Alter on Cluster]: remove_raft_voter::RemoveRaftVoterRequest;
-    StreamsGroupHeartbeat needs [Read on Group]: streams_group_heartbeat::StreamsGroupHeartbeatRequest { with: &call.state.new_topics, };
+    StreamsGroupHeartbeat needs [Read on Group]: streams_group_heartbeat::StreamsGroupHeartbeatRequest on shard { with: &call.state.new_topics, };
     StreamsGroupDescribe needs [Describe on Group]: streams_group_describe::StreamsGroupDescribeRequest;
-    DescribeShareGroupOffsets needs [Describe on Group]: describe_share_group_offsets::DescribeShareGroupOffsetsRequest;
+    DescribeShareGroupOffsets needs [Describe on Group]: describe_share_group_offsets::DescribeShareGroupOffsetsRequest on shard;
     AlterShareGroupOffsets needs [Read on Group]: alter_share_group_offsets::AlterShareGroupOffsetsRequest;
     DeleteShareGroupOffsets needs [Delete on Group]: delete_share_group_offsets::DeleteShareGroupOffsetsRequest;
 }

@@ -7,7 +7,7 @@ use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::groups::roster::{Roster, RosterKind, RosterMember, ShareMember};
 use control_api::image::MetadataImage;
 use std::collections::BTreeSet;
@@ -20,12 +20,12 @@ use wire::messages::share_group_describe::{
 pub(crate) const VERSIONS: Versions = 1..=1;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &ShareGroupDescribeRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let (access, image, arena) = (&context.access, shard.image(), Arena::default());
+    let (access, image, arena) = (&context.access, services.image(), Arena::default());
     let topics_of = |roster: &Roster| {
         let ids = BTreeSet::from_iter(
             members(roster)
@@ -37,7 +37,7 @@ pub(crate) async fn handle<I: Io>(
             .collect()
     };
     let described = rosters::describe(
-        shard,
+        services,
         access,
         request.group_ids.iter(),
         RosterKind::Share,

@@ -10,7 +10,7 @@ use crate::messages::roster::{HeartbeatBody, JOINING, LEAVING, Refusal, RosterAn
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use wire::Uuid;
 use wire::messages::share_group_heartbeat::{
     Assignment, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, TopicPartitions,
@@ -19,12 +19,15 @@ use wire::messages::share_group_heartbeat::{
 pub(crate) const VERSIONS: Versions = 1..=1;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &ShareGroupHeartbeatRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let (result, arena) = (heartbeat(shard, context, request).await, Arena::default());
+    let (result, arena) = (
+        heartbeat(services, context, request).await,
+        Arena::default(),
+    );
     let response = match &result {
         Ok(reply) => ShareGroupHeartbeatResponse {
             member_id: Some(request.member_id),
@@ -55,7 +58,7 @@ pub(crate) async fn handle<I: Io>(
 }
 
 async fn heartbeat<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &ShareGroupHeartbeatRequest<'_>,
 ) -> RosterAnswer {
@@ -89,6 +92,6 @@ async fn heartbeat<I: Io>(
     }
     let topics = topics.map(|names| names.iter().map(str::to_owned).collect());
     sender
-        .send(shard, context, HeartbeatBody::Share { topics })
+        .send(services, context, HeartbeatBody::Share { topics })
         .await
 }

@@ -6,6 +6,7 @@
 use super::admin::Refusal;
 use crate::io::Io;
 use crate::shard::Shard;
+use crate::shard::services::Services;
 use wire::{ApiKey, ErrorCode};
 
 /// Requests wait until this long after the start. If the controllers are away for longer, stored partitions are served without delay.
@@ -31,8 +32,8 @@ pub(crate) async fn wait_for_current_metadata<I: Io>(shard: &Shard<I>, api: ApiK
 pub(super) struct Staleness(bool);
 
 impl Staleness {
-    pub(super) fn of<I: Io>(shard: &Shard<I>) -> Staleness {
-        Staleness(!shard.metadata.is_complete())
+    pub(super) fn of<I: Io>(services: &Services<I>) -> Staleness {
+        Staleness(!services.metadata.is_complete())
     }
 
     fn replace(self, error: ErrorCode, retriable: ErrorCode) -> ErrorCode {

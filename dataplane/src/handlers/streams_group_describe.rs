@@ -7,7 +7,7 @@ use crate::messages::roster::{RosterDescription, TaskProgress, name_tasks};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::groups::roster::{Roster, RosterKind, RosterMember, StreamsMember, Task};
 use control_api::groups::topology::{self as stored, InternalTopic};
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ pub(crate) const VERSIONS: Versions = 0..=1;
 const NOT_STORED: i8 = 1;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &StreamsGroupDescribeRequest<'_>,
     answer: &mut Gather,
@@ -38,7 +38,7 @@ pub(crate) async fn handle<I: Io>(
             .collect()
     };
     let described = rosters::describe(
-        shard,
+        services,
         access,
         request.group_ids.iter(),
         RosterKind::Streams,

@@ -15,6 +15,7 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
+use crate::shard::services::Services;
 use std::rc::Rc;
 use wire::Array;
 use wire::messages::streams_group_heartbeat::{
@@ -35,7 +36,7 @@ pub(crate) async fn handle<I: Io>(
     request: &StreamsGroupHeartbeatRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let mut result = heartbeat(shard, context, request).await;
+    let mut result = heartbeat(&shard.services, context, request).await;
     if let Ok(HeartbeatReply { streams, .. }) = &mut result {
         let missing = std::mem::take(&mut streams.missing_topics);
         if !missing.is_empty()
@@ -68,7 +69,7 @@ pub(crate) async fn handle<I: Io>(
 }
 
 async fn heartbeat<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &StreamsGroupHeartbeatRequest<'_>,
 ) -> RosterAnswer {
@@ -90,7 +91,7 @@ async fn heartbeat<I: Io>(
     check(request)?;
     sender
         .send(
-            shard,
+            services,
             context,
             HeartbeatBody::Streams(Box::new(convert(request)?)),
         )

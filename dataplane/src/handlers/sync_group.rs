@@ -6,7 +6,7 @@ use crate::messages::group::{GroupQuestion, Name, Opaque, Sync, SyncAnswer};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use wire::ErrorCode;
 use wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
@@ -18,12 +18,12 @@ const PROTOCOL_VERSION: i16 = 5;
 pub(crate) const VERSIONS: Versions = 0..=5;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &SyncGroupRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let synced = sync(shard, context, request).await;
+    let synced = sync(services, context, request).await;
     let response = match &synced {
         Ok(synced) => SyncGroupResponse {
             protocol_type: synced.protocol_type.as_deref(),
@@ -42,7 +42,7 @@ pub(crate) async fn handle<I: Io>(
 }
 
 async fn sync<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &SyncGroupRequest<'_>,
 ) -> SyncAnswer {
@@ -68,7 +68,7 @@ async fn sync<I: Io>(
         assignments,
     };
     let sync = Box::new(sync);
-    ask_about_members(shard, request.group_id, |call, group| {
+    ask_about_members(services, request.group_id, |call, group| {
         GroupQuestion::Sync(call, group, sync)
     })
     .await?

@@ -5,7 +5,7 @@ use crate::coordination::ownership::{check_coordinator, home_of};
 use crate::io::Io;
 use crate::messages::transaction::{CoordinatorAnswer, CoordinatorRequest, CoordinatorResponse};
 use crate::request::access::Access;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::level::Level;
 use control_api::security::acl::{Operation, ResourceType};
 use control_api::transactions::calls::{AdmitRequest, Admitted};
@@ -24,9 +24,9 @@ pub(super) fn authorize(access: &Access<'_>, transactional_id: &str) -> Result<(
 }
 
 /// Checks that the cluster's feature level includes transactions.
-pub(super) fn check_enabled<I: Io>(shard: &Shard<I>) -> Result<(), ErrorCode> {
-    Staleness::of(shard).check_coordinator()?;
-    check_level(shard.with_image(|image| image.feature_level))
+pub(super) fn check_enabled<I: Io>(services: &Services<I>) -> Result<(), ErrorCode> {
+    Staleness::of(services).check_coordinator()?;
+    check_level(services.with_image(|image| image.feature_level))
 }
 
 fn check_level(level: Level) -> Result<(), ErrorCode> {
@@ -42,17 +42,17 @@ fn check_level(level: Level) -> Result<(), ErrorCode> {
 
 /// Sends a request to the shard that coordinates the transactional id, if this broker does.
 pub(super) async fn ask<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     transactional_id: &str,
     request: CoordinatorRequest,
 ) -> CoordinatorAnswer {
     if transactional_id.is_empty() {
         return Err(ErrorCode::InvalidRequest);
     }
-    check_enabled(shard)?;
-    shard.with_image(|image| check_coordinator(image, shard.broker, transactional_id))?;
-    let home = home_of(transactional_id, shard.peers.count());
-    shard
+    check_enabled(services)?;
+    services.with_image(|image| check_coordinator(image, services.broker, transactional_id))?;
+    let home = home_of(transactional_id, services.peers.count());
+    services
         .transaction_router
         .ask_coordinator(home, request)
         .await
@@ -60,7 +60,7 @@ pub(super) async fn ask<I: Io>(
 
 /// Adds to or verifies a transaction that this broker coordinates. `connection` is the producer's, if it sent the request itself.
 pub(super) async fn admit<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     request: AdmitRequest,
     connection: Option<u64>,
 ) -> Result<Admitted, ErrorCode> {
@@ -69,7 +69,7 @@ pub(super) async fn admit<I: Io>(
         request,
         connection,
     };
-    let CoordinatorResponse::Admitted(admitted) = ask(shard, &transactional_id, request).await?
+    let CoordinatorResponse::Admitted(admitted) = ask(services, &transactional_id, request).await?
     else {
         return Err(UNEXPECTED_RESPONSE);
     };

@@ -12,7 +12,7 @@ use crate::messages::group::{Change, Commit, Transaction};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::groups::PartitionOffset;
 use control_api::security::acl::{Operation, ResourceType};
@@ -35,15 +35,15 @@ const TOPIC_ID_VERSION: i16 = 6;
 pub(crate) const VERSIONS: Versions = 0..=6;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &TxnOffsetCommitRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let version = context.version();
-    let allowed = authorize(context, request).and_then(|()| transactions::check_enabled(shard));
-    let image = shard.image();
-    let timestamp_ms = shard.io.wall_clock_ms();
+    let allowed = authorize(context, request).and_then(|()| transactions::check_enabled(services));
+    let image = services.image();
+    let timestamp_ms = services.io.wall_clock_ms();
     let (mut commits, mut topics) = (Vec::new(), Vec::new());
     let mut pace = Pace::default();
     for topic in &request.topics {
@@ -77,7 +77,7 @@ pub(crate) async fn handle<I: Io>(
             topics.push((topic.name, topic.topic_id, partitions));
         }
     }
-    for ((topic, partition), error) in stage(shard, version, request, commits).await {
+    for ((topic, partition), error) in stage(services, version, request, commits).await {
         topics[topic].2[partition].error_code = error as i16;
     }
     let topics: Vec<_> = topics
@@ -113,7 +113,7 @@ fn authorize(
 
 /// Stages the offsets and returns those that failed.
 async fn stage<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     version: i16,
     request: &TxnOffsetCommitRequest<'_>,
     commits: Vec<(ResultSlot, PartitionOffset)>,
@@ -121,7 +121,7 @@ async fn stage<I: Io>(
     if commits.is_empty() {
         return Vec::new();
     }
-    let transaction = match admit(shard, version, request).await {
+    let transaction = match admit(services, version, request).await {
         Ok(transaction) => transaction,
         Err(error) => return commits.iter().map(|(slot, _)| (*slot, error)).collect(),
     };
@@ -138,7 +138,7 @@ async fn stage<I: Io>(
             knows_member_epochs: version >= TOPIC_ID_VERSION,
             transaction: Some(Box::new(transaction.clone())),
         });
-        if let Err(error) = change(shard, request.group_id, commit).await {
+        if let Err(error) = change(services, request.group_id, commit).await {
             failed.extend(slots.into_iter().map(|slot| (slot, error)));
         }
     }
@@ -147,14 +147,14 @@ async fn stage<I: Io>(
 
 /// The producer's open transaction.
 async fn admit<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     version: i16,
     request: &TxnOffsetCommitRequest<'_>,
 ) -> Result<Transaction, ErrorCode> {
     if request.group_id.is_empty() {
         return Err(ErrorCode::InvalidGroupId);
     }
-    shard.with_image(|image| check_coordinator(image, shard.broker, request.group_id))?;
+    services.with_image(|image| check_coordinator(image, services.broker, request.group_id))?;
     if request.transactional_id.is_empty() {
         return Err(ErrorCode::InvalidRequest);
     }
@@ -171,7 +171,7 @@ async fn admit<I: Io>(
             _ => AdmitMode::Verify,
         },
     };
-    let admitted = shard.transaction_router.admit(admit).await;
+    let admitted = services.transaction_router.admit(admit).await;
     Ok(Transaction {
         transactional_id: request.transactional_id.to_owned(),
         producer,

@@ -6,7 +6,7 @@ use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::calls::UnregisterBroker;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
@@ -16,12 +16,12 @@ use wire::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBroke
 pub(crate) const VERSIONS: Versions = 0..=0;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &UnregisterBrokerRequest,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let result = unregister(shard, context, BrokerId(request.broker_id)).await;
+    let result = unregister(services, context, BrokerId(request.broker_id)).await;
     let (error_code, error_message) = outcome(&result);
     let response = UnregisterBrokerResponse {
         error_code,
@@ -34,18 +34,18 @@ pub(crate) async fn handle<I: Io>(
 }
 
 async fn unregister<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     broker: BrokerId,
 ) -> Result<(), Refusal> {
     admin::check_cluster(&context.access)?;
-    quorum::check_changes_are_enabled(shard)?;
-    shard
+    quorum::check_changes_are_enabled(services)?;
+    services
         .peers
         .call_controller(UnregisterBroker { broker })
         .await?;
     let forgotten = |image: &MetadataImage| !image.brokers.contains_key(&broker);
     // The request names no time.
-    admin::catch_up(shard, 0, forgotten).await;
+    admin::catch_up(services, 0, forgotten).await;
     Ok(())
 }

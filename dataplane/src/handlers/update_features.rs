@@ -8,7 +8,7 @@ use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::calls::RaiseFeatureLevel;
 use control_api::level::{FEATURE_NAME, Level};
 use wire::messages::update_features::{
@@ -23,13 +23,13 @@ const UPGRADE: i8 = 1;
 pub(crate) const VERSIONS: Versions = 0..=2;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &UpdateFeaturesRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let allowed =
-        admin::check_cluster(&context.access).and(quorum::check_changes_are_enabled(shard));
+        admin::check_cluster(&context.access).and(quorum::check_changes_are_enabled(services));
     if allowed.is_err() {
         let (error_code, error_message) = outcome(&allowed);
         let response = UpdateFeaturesResponse {
@@ -43,8 +43,8 @@ pub(crate) async fn handle<I: Io>(
     }
     let mut results = Vec::new();
     for update in request.feature_updates.iter().take(ADMIN_ITEMS_MAX) {
-        let result = match wanted(shard.image().feature_level, &update, context.version()) {
-            Ok(level) => raise(shard, level, context, request).await,
+        let result = match wanted(services.image().feature_level, &update, context.version()) {
+            Ok(level) => raise(services, level, context, request).await,
             Err(refusal) => Err(refusal),
         };
         results.push((update.feature, result));
@@ -126,7 +126,7 @@ fn wanted(current: Level, update: &FeatureUpdateKey<'_>, version: i16) -> Result
 }
 
 async fn raise<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     level: Level,
     context: &RequestContext<'_>,
     request: &UpdateFeaturesRequest<'_>,
@@ -135,11 +135,11 @@ async fn raise<I: Io>(
         level,
         validate_only: request.validate_only,
     };
-    shard.peers.call_controller(ask).await?;
+    services.peers.call_controller(ask).await?;
     if !request.validate_only {
         let raised = |image: &control_api::image::MetadataImage| image.feature_level >= level;
-        let wait_ms = context.ms_left(shard.io.now());
-        admin::catch_up(shard, wait_ms, raised).await;
+        let wait_ms = context.ms_left(services.io.now());
+        admin::catch_up(services, wait_ms, raised).await;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::partition::routes::PartitionKey;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use control_api::transactions::Producer;
@@ -27,7 +27,7 @@ const REQUEST_MS_MAX: u64 = 30_000;
 pub(crate) const VERSIONS: Versions = 1..=2;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &WriteTxnMarkersRequest<'_>,
     answer: &mut Gather,
@@ -35,7 +35,7 @@ pub(crate) async fn handle<I: Io>(
     let access = &context.access;
     let is_allowed = access.may_silently(Operation::Alter, ResourceType::Cluster, CLUSTER_NAME)
         || access.allows_cluster();
-    let deadline = shard.io.now().after_ms(REQUEST_MS_MAX);
+    let deadline = services.io.now().after_ms(REQUEST_MS_MAX);
     let mut pace = Pace::default();
     let mut results = Vec::with_capacity(request.markers.len());
     for marker in &request.markers {
@@ -48,7 +48,7 @@ pub(crate) async fn handle<I: Io>(
                 pace.step().await;
                 let partition = (topic.name, partition_index);
                 let result = match is_allowed {
-                    true => abort(shard, context, &marker, partition, deadline).await,
+                    true => abort(services, context, &marker, partition, deadline).await,
                     false => Err(ErrorCode::ClusterAuthorizationFailed),
                 };
                 partitions.push(WritableTxnMarkerPartitionResult {
@@ -87,26 +87,26 @@ pub(crate) async fn handle<I: Io>(
 }
 
 async fn abort<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     marker: &WritableTxnMarker<'_>,
     (name, partition): (&str, i32),
     deadline: Instant,
 ) -> Result<(), ErrorCode> {
-    Staleness::of(shard).check_leader()?;
-    let found = shard.with_image(|image| partitions::find(image, name, partition));
+    Staleness::of(services).check_leader()?;
+    let found = services.with_image(|image| partitions::find(image, name, partition));
     let (topic, _) = found.ok_or(ErrorCode::UnknownTopicOrPartition)?;
     if marker.transaction_result {
         return Err(ErrorCode::InvalidRequest);
     }
-    if shard.io.now() > deadline {
+    if services.io.now() > deadline {
         return Err(ErrorCode::RequestTimedOut);
     }
     let producer = Producer {
         id: marker.producer_id,
         epoch: marker.producer_epoch,
     };
-    shard
+    services
         .transaction_router
         .abort_by_operator(PartitionKey { topic, partition }, producer)
         .await?;

@@ -31,10 +31,10 @@ use crate::replica::{caller, streams};
 use crate::shard::mesh::Receiver;
 use crate::shard::message::{ControlMessage, Message};
 use crate::shard::{
-    Shard, ShardParts, health, load_report, reconcile, report, serve, slots, tiering, unverified,
-    watermarks,
+    Shard, ShardParts, health, load_report, reconcile, report, serve, slots, unverified, watermarks,
 };
 use crate::share::Shares;
+use crate::tiering;
 use crate::transactions::{Coordinator as TransactionCoordinator, CoordinatorParts, resolver};
 use std::rc::Rc;
 use std::sync::Arc;

@@ -24,10 +24,10 @@ pub mod ready;
 pub mod reconcile;
 pub mod report;
 pub mod serve;
+pub(crate) mod services;
 pub(crate) mod slots;
 pub(crate) mod standing;
 pub mod strays;
-pub(crate) mod tiering;
 pub(crate) mod transaction_router;
 pub mod unverified;
 pub(crate) mod watermarks;
@@ -49,7 +49,9 @@ use self::new_epochs::NewEpochs;
 use self::opening_turns::OpeningTurns;
 use self::peers::Peers;
 use self::placement::Placement;
+use self::ready::Readiness;
 use self::report::Openings;
+use self::services::Services;
 use self::transaction_router::TransactionRouter;
 use crate::connection::frame_memory::FrameMemory;
 use crate::io::{Instant, Io};
@@ -69,7 +71,7 @@ use crate::security::Security;
 use crate::settings::ShardSettings;
 use crate::task::event::Event;
 use crate::task::pace::Pace;
-use control_api::ids::{BrokerId, TopicId};
+use control_api::ids::{BrokerEpoch, BrokerId, TopicId};
 use control_api::image::MetadataImage;
 use control_api::secured::SecretSource;
 use std::cell::{Cell, RefCell};
@@ -129,6 +131,7 @@ pub struct Shard<I: Io> {
     pub log_shared: Rc<LogShared>,
     pub partitions: Rc<Partitions<I>>,
     foreign_appends: Rc<ForeignAppends<I>>,
+    pub(crate) services: Rc<Services<I>>,
     pub(crate) peers: Rc<Peers<I>>,
     pub(crate) transaction_router: Rc<TransactionRouter<I>>,
     pub(crate) placement: Placement,
@@ -197,7 +200,27 @@ impl<I: Io> Shard<I> {
             peers: peers.clone(),
             broker_calls: BrokerCalls::new(parts.metrics.replicas.call_failures.clone()),
         });
+        let metrics = Rc::new(ShardMetrics::new(parts.metrics));
+        let services = Rc::new(Services {
+            broker: parts.broker,
+            io: parts.io.clone(),
+            metadata: metadata.clone(),
+            peers: peers.clone(),
+            transaction_router: transaction_router.clone(),
+            readiness: Readiness {
+                id: parts.id,
+                io: parts.io.clone(),
+                metadata: metadata.clone(),
+                partitions: partitions.clone(),
+                peers: peers.clone(),
+                reached: parts.reached.clone(),
+                opening: parts.opening.clone(),
+            },
+            security: parts.security.clone(),
+            metrics: metrics.clone(),
+        });
         Rc::new(Shard {
+            services,
             metadata,
             peers,
             transaction_router,
@@ -206,7 +229,7 @@ impl<I: Io> Shard<I> {
             data: parts.data,
             budgets: parts.budgets,
             settings: parts.settings,
-            metrics: Rc::new(ShardMetrics::new(parts.metrics)),
+            metrics,
             replica_frame_memory: Rc::new(frame_memory.for_replication()),
             frame_memory,
             log_shared: parts.log_shared,
@@ -261,7 +284,17 @@ impl<I: Io> Shard<I> {
         self.routing_generation.set(self.routing_generation() + 1);
     }
 
-    fn stored_index(&self) -> u64 {
+    /// The epoch of this process's registration with the controllers, if it has one.
+    pub(crate) fn registration(&self) -> Option<BrokerEpoch> {
+        self.health.registration.get()
+    }
+
+    /// The partitions that this shard has, open or not.
+    pub(crate) fn held_keys(&self) -> Vec<PartitionKey> {
+        self.held.borrow().keys().copied().collect()
+    }
+
+    pub(crate) fn stored_index(&self) -> u64 {
         self.stored_index.load(Ordering::Acquire)
     }
 
@@ -273,13 +306,6 @@ impl<I: Io> Shard<I> {
     #[inline]
     pub fn with_image<R>(&self, look: impl FnOnce(&MetadataImage) -> R) -> R {
         self.metadata.with_image(look)
-    }
-
-    /// Whether every shard's metadata has come to `index`, and no log is being opened.
-    pub(crate) fn all_have_reached(&self, index: u64) -> bool {
-        let mut reached = self.reached.iter();
-        reached.all(|reached| reached.load(Ordering::Acquire) >= index)
-            && self.opening.load(Ordering::Acquire) == 0
     }
 
     /// Fetches that wait for what comes next in partitions of this shard, each as often as it names one.

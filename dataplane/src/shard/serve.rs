@@ -6,7 +6,7 @@ use crate::partition::read;
 use crate::partition::routes::{Readable, ShardId};
 use crate::partition::transactions::abort_open;
 use crate::shard::question::{Answer, DataArrived, NotReady, Question};
-use crate::shard::{Shard, log_sizes, ready};
+use crate::shard::{Shard, log_sizes};
 use crate::task::calls::CallId;
 use crate::task::select;
 use std::rc::Rc;
@@ -100,7 +100,13 @@ pub(crate) fn serve<I: Io>(shard: &Rc<Shard<I>>, from: ShardId, question: Questi
             index,
             wait_ms_max,
         } => answer(shard, from, call, async move |shard| {
-            NotReady(ready::on_this_shard(shard, &topics, index, wait_ms_max).await)
+            NotReady(
+                shard
+                    .services
+                    .readiness
+                    .on_this_shard(&topics, index, wait_ms_max)
+                    .await,
+            )
         }),
     }
 }

@@ -5,7 +5,7 @@
 //!      |---- objects ------|-----------------|
 //!                          |---------- local log -----------|
 //! ```
-//! `shard/tiering.rs` does the uploads and commits.
+//! `tiering.rs` does the uploads and commits.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

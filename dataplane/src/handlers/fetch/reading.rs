@@ -87,7 +87,7 @@ impl<I: Io> Reading<'_, I> {
             let (key, holder) = match locate(shard, route, slot.partition, &self.readable) {
                 Ok(located) => located,
                 Err(error) => {
-                    let error = Staleness::of(shard).of_partition(error);
+                    let error = Staleness::of(&shard.services).of_partition(error);
                     visits.push((number, ReadOutcome::refused(error)));
                     continue;
                 }
@@ -172,7 +172,7 @@ pub(super) async fn refuse_replica<I: Io>(
         let route = routes.get(slot.topic, || route_of(shard, slots.topic(slot.topic)));
         let error = match locate(shard, route, slot.partition, &Readable::Leader) {
             _ if !is_allowed => ErrorCode::TopicAuthorizationFailed,
-            Err(error) if is_unknown(error) => Staleness::of(shard).of_partition(error),
+            Err(error) if is_unknown(error) => Staleness::of(&shard.services).of_partition(error),
             Ok(_) | Err(_) => ErrorCode::NotLeaderOrFollower,
         };
         visits.push((number, ReadOutcome::refused(error)));

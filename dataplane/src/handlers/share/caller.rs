@@ -91,5 +91,5 @@ pub(crate) fn locate<I: Io>(
         }
         Some(_) => internal_client::owner_of(shard, key),
     };
-    located.map_err(|error| Staleness::of(shard).of_partition(error))
+    located.map_err(|error| Staleness::of(&shard.services).of_partition(error))
 }

@@ -6,6 +6,7 @@ use crate::handlers::{mutation_quota, new_topics};
 use crate::io::Io;
 use crate::request::context::RequestContext;
 use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::lasting::lasting;
 use crate::task::select;
 use control_api::calls::CreateTopics;
@@ -28,7 +29,10 @@ pub(crate) async fn create<I: Io>(
     context: &RequestContext<'_>,
     missing: Vec<InternalTopic>,
 ) -> Option<String> {
-    let (access, quota) = (&context.access, mutation_quota::of_client(shard, context));
+    let (access, quota) = (
+        &context.access,
+        mutation_quota::of_client(&shard.services, context),
+    );
     let may_create_any =
         access.may_silently(Operation::Create, ResourceType::Cluster, CLUSTER_NAME);
     let (mut denied, mut failures, mut topics) = (Vec::new(), Vec::new(), Vec::new());
@@ -44,9 +48,9 @@ pub(crate) async fn create<I: Io>(
             .try_for_each(|(name, value)| admin::check_store(shard, name, value))
         {
             failures.push(format!("{} ({})", topic.name, refusal.message));
-        } else if mutation_quota::try_charge(shard, quota, mutations(topic.partitions)) {
+        } else if mutation_quota::try_charge(&shard.services, quota, mutations(topic.partitions)) {
             under_way.borrow_mut().insert(topic.name.clone());
-            topics.push(new_topic(shard, topic));
+            topics.push(new_topic(&shard.services, topic));
         } else {
             failures.push(format!(
                 "{} (The throttling quota has been exceeded.)",
@@ -97,13 +101,13 @@ fn mutations(partitions: i32) -> u64 {
     u64::try_from(partitions).unwrap_or(0)
 }
 
-fn new_topic<I: Io>(shard: &Shard<I>, topic: InternalTopic) -> NewTopic {
+fn new_topic<I: Io>(services: &Services<I>, topic: InternalTopic) -> NewTopic {
     NewTopic {
         name: topic.name,
-        id: TopicId::random(|| shard.io.random_u64()),
+        id: TopicId::random(|| services.io.random_u64()),
         partitions: topic.partitions,
         replication_factor: match topic.replication_factor {
-            0 | -1 => new_topics::default_replication_factor(&shard.image(), shard.broker),
+            0 | -1 => new_topics::default_replication_factor(&services.image(), services.broker),
             factor => factor,
         },
         assignment: Vec::new(),

@@ -222,7 +222,7 @@ impl<I: Io> Task<I> {
     /// Lets local retention remove what was uploaded. A broker that restarts, and controllers that are restored, begin with the stored
     /// metadata, which must lead to every record.
     fn release_uploaded(&self, partition: &Rc<Partition<I>>, tracked: &Tracked, now: RemoteLog) {
-        let registration = self.shard.health.registration.get();
+        let registration = self.shard.registration();
         let is_current = |it: &Unstored| {
             it.registration == registration && it.remote.generation == now.generation
         };

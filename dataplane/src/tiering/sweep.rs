@@ -60,7 +60,7 @@ impl<I: Io> Sweeper<I> {
         while !shard.stopping.get() {
             io.sleep_until(io.now().after_ms(REVIEW_MS)).await;
             if self.garbage.take_dropped() {
-                let keys = Vec::from_iter(shard.held.borrow().keys().copied());
+                let keys = shard.held_keys();
                 keys.into_iter().for_each(|key| self.schedule(key));
             }
             let (now, mut due) = (io.now(), Vec::new());
@@ -91,7 +91,7 @@ impl<I: Io> Sweeper<I> {
         else {
             return Ok(None);
         };
-        let registration = shard.health.registration.get();
+        let registration = shard.registration();
         let id = remote.manifest.id;
         let root = tier.load_manifest(&directory, id).await?;
         let mut live = BTreeSet::from([id]);
@@ -112,7 +112,7 @@ impl<I: Io> Sweeper<I> {
             }
             pace.step().await;
         }
-        if registration != shard.health.registration.get() {
+        if registration != shard.registration() {
             return Ok(Some(1));
         }
         self.garbage.add(dead);
@@ -134,7 +134,7 @@ impl<I: Io> Sweeper<I> {
 
     async fn sweep_cluster(&self) -> Result<(), StoreError> {
         let (shard, store) = (&self.shard, &self.shard.partitions.remote.store);
-        let (registration, image) = (shard.health.registration.get(), shard.image());
+        let (registration, image) = (shard.registration(), shard.image());
         let (cluster, mut pace) = (&image.cluster_id, Pace::default());
         let states = image.replica_states.iter();
         let current = states.map(|((_, partition), state)| (*partition, state.remote));
@@ -160,7 +160,7 @@ impl<I: Io> Sweeper<I> {
             let names = objects
                 .iter()
                 .map(|(id, kind)| directory.object(*id, *kind));
-            if registration == shard.health.registration.get() {
+            if registration == shard.registration() {
                 self.garbage.add(names.collect());
             }
         }

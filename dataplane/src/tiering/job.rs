@@ -217,7 +217,7 @@ pub(super) async fn commit<I: Io>(
     shard: &Shard<I>,
     changes: Vec<TierChange>,
 ) -> Vec<Result<(), ControlError>> {
-    let Some(epoch) = shard.health.registration.get() else {
+    let Some(epoch) = shard.registration() else {
         return Vec::new();
     };
     let id = shard.broker;

@@ -52,7 +52,7 @@ impl<I: Io> Garbage<I> {
     pub(super) fn add(&self, names: Vec<String>) {
         let (shard, mut queue) = (&self.shard, self.queue.borrow_mut());
         let due = (shard.io.now()).after_ms(shard.settings.tiered_delete_delay);
-        let (index, registration) = (shard.image().index, shard.health.registration.get());
+        let (index, registration) = (shard.image().index, shard.registration());
         let room = NAMES_MAX.saturating_sub(queue.len());
         self.has_dropped.update(|it| it || names.len() > room);
         queue.extend(names.into_iter().take(room).map(|name| Dead {
@@ -112,7 +112,7 @@ impl<I: Io> Garbage<I> {
         let count = self.count_due(newest.claim);
         let mut queue = self.queue.borrow_mut();
         let mut due = Vec::from_iter(queue.drain(..count));
-        due.retain(|it| it.registration == shard.health.registration.get());
+        due.retain(|it| it.registration == shard.registration());
         self.has_dropped.update(|it| it || due.len() < count);
         due
     }
