@@ -6,6 +6,7 @@ use std::rc::Rc;
 use wire::{Batch, Records};
 
 use super::follower::{Following, Standing};
+use super::invariants;
 use super::protocol::Refusal;
 use super::repair::Repair;
 use crate::io::Io;
@@ -181,7 +182,10 @@ impl<I: Io> Followed<I> {
                 .follower()
                 .append_replicated(batch, acknowledgement)
             {
-                Ok(_) => return Ok(()),
+                Ok(appended) => {
+                    invariants::appended(&self.partition, &appended);
+                    return Ok(());
+                }
                 Err(AppendError::Busy) => Box::pin(self.partition.room(batch.bytes.len())).await,
                 // The broker is stopping, or the replica is leaving it.
                 Err(AppendError::Closed) => return Err(Refusal::NotYet),
@@ -210,6 +214,9 @@ impl<I: Io> Followed<I> {
         }
         let mut following = self.following.get();
         let news = following.report(Some(standing(&self.partition)), self.partition.stored());
+        if let Some(stored) = news {
+            invariants::acknowledging(&self.partition, stored);
+        }
         self.following.set(following);
         news
     }

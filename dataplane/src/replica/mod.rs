@@ -26,6 +26,7 @@ mod followed;
 pub mod follower;
 pub mod handshake;
 pub mod inbound;
+mod invariants;
 pub mod leader;
 pub mod link;
 mod outbound;

@@ -16,6 +16,7 @@ use wire::{Reader, Scratch};
 
 use super::followed::{Followed, standing};
 use super::follower::Following;
+use super::invariants;
 use super::link::Link;
 use super::protocol::{Frames, ProtocolError, Refusal, STORED_MAX, Slot, ToFollower, ToLeader};
 use super::repair::read_for_repair;
@@ -362,6 +363,7 @@ impl<I: Io> Receiver<I> {
         let mut following = followed.following.get();
         following.check(Some(standing(&followed.partition)))?;
         let stored = followed.partition.stored();
+        invariants::acknowledging(&followed.partition, stored);
         following.agree(stored);
         followed.partition.follower().agreed_with_leader();
         if self.shard.image().feature_level >= Level::RECOVERY {

@@ -19,6 +19,7 @@ use wire::{Reader, Records, Scratch};
 
 use super::divergence::History;
 use super::eligibility::Eligibility;
+use super::invariants;
 use super::leader::{Feed, REFUSED_PAUSE_MS, Step};
 use super::link::Link;
 use super::outbound::Outbound;
@@ -436,6 +437,7 @@ impl<I: Io> Sender<I> {
                 }
                 return match read {
                     Ok(mut read) if read.bytes > 0 => {
+                        invariants::sending(partition, from..read.next_offset);
                         let high_watermark = partition.high_watermark();
                         fed.change(|feed| feed.sent(Some(read.next_offset), high_watermark));
                         let append = ToFollower::Append {

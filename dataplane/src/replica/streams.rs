@@ -20,6 +20,7 @@ use super::connect;
 use super::dial::AddressCache;
 use super::failures::{Cause, FailureHistory, FailureLog};
 use super::handshake::{HandshakeError, Purpose};
+use super::invariants;
 use super::leader::{Lags, Standing};
 use super::link::{Link, Role, STABLE_MS};
 use super::protocol::ProtocolError;
@@ -323,6 +324,7 @@ impl<I: Io> Streams<I> {
                 }
                 continue;
             };
+            invariants::proposing(partition, standing, &wanted);
             let topic = self.shard.partitions.topic_with_id(key.topic);
             let is_pressing = !topic
                 .is_some_and(|topic| self.shard.partitions.min_isr.is_met(&topic, key.partition));

@@ -150,6 +150,10 @@ impl<I: Io> Appender<'_, I> {
             .checked_add(i64::from(header.last_offset_delta) + 1);
         let next_offset = Offset(next_offset.ok_or(AppendError::Invalid)?);
         let max_timestamp = log_append_time.unwrap_or(batch.max_timestamp);
+        debug_assert!(
+            base_offset == state.segments.active().segment.next.get(),
+            "a batch must follow the last one of the active segment"
+        );
         let rolls = self.must_roll(bytes, next_offset, max_timestamp, now_ms);
         let stamped = stamped_header(batch, &stamp);
         let parts = std::iter::once(&stamped[..]).chain(batch.records.pieces());
@@ -165,6 +169,14 @@ impl<I: Io> Appender<'_, I> {
             max_timestamp,
             now_ms,
             interval,
+        );
+        debug_assert!(
+            state.progress.log_end() == next_offset,
+            "the log must end with the new batch"
+        );
+        debug_assert!(
+            active.segment.base <= base_offset,
+            "a batch must not precede its segment"
         );
         self.checkpointer.note_appended(bytes);
         let log_append_time_ms = log_append_time.unwrap_or(-1);

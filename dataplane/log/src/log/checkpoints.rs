@@ -57,6 +57,7 @@ impl<I: Io> Checkpoints<'_, I> {
     }
 
     pub(super) async fn store_checkpoint(&self, clean: bool) -> Result<(), LogError> {
+        self.state.assert_invariants();
         if !self.checkpointer.is_held()
             && let Err(error) = Box::pin(self.abort_index.store_abort_pages()).await
         {

@@ -117,6 +117,7 @@ impl<I: Io> Log<I> {
         checkpointer.reset(found.checkpointed, found.bytes_since_checkpoint);
         checkpointer.unreliable_from.set(found.unreliable_from);
         state.tell_owner();
+        state.assert_invariants();
         let producers = Rc::new(RefCell::new(found.producers));
         let parts = Rc::new(Parts {
             producer_account: state.shared.producers.open(&producers),

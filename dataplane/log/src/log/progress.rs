@@ -176,10 +176,17 @@ impl Progress {
 
     /// The journal holds these offsets durably. They count as flushed once all earlier ones do.
     pub(crate) fn journaled(&self, offsets: Range<Offset>) {
+        debug_assert!(!offsets.is_empty(), "a journaled batch must have an offset");
         if offsets.start <= self.flushed() {
             return self.advance_flushed(offsets.end);
         }
         let mut journaled = self.journaled.borrow_mut();
+        assert!(
+            journaled
+                .back()
+                .is_none_or(|last| last.end <= offsets.start),
+            "batches must become durable in offset order"
+        );
         match journaled.back_mut() {
             Some(last) if last.end == offsets.start => last.end = offsets.end,
             _ => journaled.push_back(offsets),
@@ -193,6 +200,10 @@ impl Progress {
             flushed = flushed.max(next.end);
             journaled.pop_front();
         }
+        assert!(
+            flushed <= self.log_end(),
+            "the flushed offset exceeds the log end offset"
+        );
         self.flushed.set(flushed);
     }
 

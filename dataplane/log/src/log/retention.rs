@@ -130,6 +130,7 @@ impl<I: Io> Retention<'_, I> {
         let state = self.state;
         state.progress.advance_log_start(log_start);
         state.epochs.borrow_mut().forget_before(log_start);
+        state.assert_invariants();
         state.owner.range_changed();
     }
 

@@ -65,6 +65,37 @@ impl<I: Io> LogState<I> {
         )
     }
 
+    /// Checks that offsets, epochs and segments agree. It walks them all, so only builds with debug
+    /// assertions do it.
+    pub(crate) fn assert_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        let progress = &self.progress;
+        let end = progress.log_end();
+        let visible = [progress.log_start(), progress.high_watermark(), end];
+        assert!(
+            visible.is_sorted(),
+            "start, high watermark, end: {visible:?}"
+        );
+        let stored = [progress.synced(), progress.flushed(), progress.kept(), end];
+        assert!(stored.is_sorted(), "synced, flushed, kept, end: {stored:?}");
+        let epochs = self.epochs.borrow();
+        let epochs = epochs.entries();
+        assert!(
+            epochs.is_sorted_by(|a, b| a.epoch < b.epoch && a.start <= b.start),
+            "leader epochs are out of order: {epochs:?}"
+        );
+        assert!(
+            epochs.last().is_none_or(|last| last.start <= end),
+            "a leader epoch starts after the log end offset {end}: {epochs:?}"
+        );
+        let is_ordered = self
+            .segments
+            .with_live(|live| live.iter().is_sorted_by_key(|it| it.base));
+        assert!(is_ordered, "segments must be in offset order");
+    }
+
     pub(crate) async fn truncation_ended(&self) {
         self.until(|| !self.is_truncating()).await;
     }

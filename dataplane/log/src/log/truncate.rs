@@ -136,6 +136,7 @@ impl<I: Io> Truncation<'_, I> {
         if self.state.is_closed() {
             return Err(LogError::Closed);
         }
+        debug_assert!(!self.state.is_truncating(), "truncations must not overlap");
         self.state.lifecycle.set(Lifecycle::Truncating);
         let changed = change.await;
         self.log.0.reader.forget_truncated_corruption();
@@ -156,6 +157,10 @@ impl<I: Io> Truncation<'_, I> {
         self.log.0.writer.quiesce().await;
         let guard = self.state.file_lock.enter().await;
         self.state.check_not_poisoned()?;
+        debug_assert!(
+            self.log.synced() == self.log.log_end(),
+            "the segments must have everything before the journal forgets it"
+        );
         // Everything is synced. After a crash, what the truncation removes must neither come back nor count as lost.
         let cancel = async || self.log.0.writer.cancel_replay().await;
         self.state.despite_shortage(cancel).await?;
@@ -333,6 +338,7 @@ impl<I: Io> Truncation<'_, I> {
         state.segments.reset(found.segments, found.active);
         state.epochs.replace(found.epochs);
         state.progress.cut_to(found.log_start, found.log_end);
+        state.assert_invariants();
         parts.writer.reset(found.partial);
         parts.reader.forget_positions();
         (parts.checkpointer).reset(found.checkpointed, found.bytes_since_checkpoint);

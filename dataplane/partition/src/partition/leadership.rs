@@ -421,6 +421,10 @@ impl LogOwner for Leadership {
         self.worklists.join_for_offsets();
         let before = offsets.high_watermark;
         let high_watermark = self.visible(offsets).map_or(before, |end| end.max(before));
+        debug_assert!(
+            high_watermark <= before.max(offsets.kept),
+            "the high watermark must not rise above what this replica has stored"
+        );
         let mut answers = self.answers.borrow_mut();
         for (_, _, waker) in answers.extract_if(.., |(end, level, _)| match level {
             Level::Kept => *end <= offsets.kept,

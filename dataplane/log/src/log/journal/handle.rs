@@ -283,6 +283,14 @@ impl Journal {
         reserved: &RefCell<Vec<Buffer>>,
         batch: Option<(Weak<dyn JournalUser>, Range<Offset>)>,
     ) -> (u64, Slice) {
+        debug_assert!(
+            self.mode.get() == Mode::Open,
+            "only an open journal takes entries"
+        );
+        debug_assert!(
+            batch.is_none() == (bytes == 0),
+            "a void has no bytes, and a batch has some"
+        );
         let fresh = || {
             // The slot before this one is full, and may be worth a write.
             self.has_work.notify();
@@ -338,6 +346,10 @@ impl Journal {
     }
 
     pub(crate) fn pin(&self, user: Weak<dyn JournalUser>, entry: u64, now: Instant) -> Rc<Pin> {
+        assert!(
+            entry >= self.ring().durable(),
+            "an entry must be pinned before it can be reclaimed"
+        );
         let due = now.after_ms(self.config.get().map_or(0, |config| config.staged_ms_max));
         self.pins
             .borrow_mut()

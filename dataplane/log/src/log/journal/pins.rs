@@ -57,6 +57,7 @@ impl Pin {
 
     /// Its batches, which end at this offset, are leaving the journal's buffers. Later ones need another pin.
     pub(crate) fn close(&self, end: Offset) {
+        assert!(!self.is_closed(), "a pin is closed only once");
         self.end.set(Some(end));
     }
 
@@ -85,6 +86,10 @@ impl Pins {
         head: u64,
         due: Instant,
     ) -> Rc<Pin> {
+        assert!(
+            self.all.back().is_none_or(|last| last.entry < entry),
+            "pins must be in the order of their entries"
+        );
         let pin = Rc::new(Pin {
             user,
             entry,
@@ -113,6 +118,10 @@ impl Pins {
     }
 
     fn set_phase(&mut self, pin: &Pin, phase: Phase) {
+        assert!(
+            pin.phase.get() != Phase::Released,
+            "a released pin must not be used"
+        );
         self.writing += usize::from(phase == Phase::Writing);
         self.writing -= usize::from(pin.phase.replace(phase) == Phase::Writing);
     }

@@ -83,6 +83,10 @@ impl Ring {
 
     /// The file has grown to this many slots.
     pub(super) fn extend_to(&mut self, file_slots: usize) {
+        assert!(
+            file_slots >= self.file_slots(),
+            "the journal file must not shrink"
+        );
         self.free.extend(self.file_slots()..file_slots);
     }
 
@@ -146,6 +150,11 @@ impl Ring {
         if !self.fits(entry_bytes(place.log, bytes)) {
             let in_file = (self.free.pop_front()).expect("the journal should have a free slot");
             let buffer = fresh();
+            debug_assert!(buffer.is_empty(), "a slot must start empty");
+            debug_assert!(
+                buffer.capacity() == self.header.slot_bytes,
+                "a buffer must be as large as a slot"
+            );
             if let Some(name) = &self.name {
                 name.begin_buffer(buffer.notes(), Offset(0));
             }
@@ -215,6 +224,10 @@ impl Ring {
 
     /// The position and the memory of a write, which may be tried more than once.
     pub(super) fn lease(&mut self, write: &Write) -> (FilePosition, WriteLeases) {
+        assert!(
+            write.first_slot >= self.first_slot,
+            "a slot was reclaimed before it was written"
+        );
         let first = self.index_of(write.first_slot);
         let slots = self.slots.range_mut(first..).zip(&write.parts);
         let mut leases = slots.map(|(slot, part)| slot.buffer.write_lease(part.clone()));
@@ -222,11 +235,27 @@ impl Ring {
         let leases = leases.fold(head, WriteLeases::followed_by);
         let slot = self.slots[first].in_file;
         let position = BLOCK_BYTES + slot * self.header.slot_bytes + write.parts[0].start;
+        assert!(
+            position.is_multiple_of(BLOCK_BYTES),
+            "a write must not share a block with durable entries"
+        );
+        assert!(
+            slot + write.parts.len() <= self.file_slots(),
+            "a write must end within the journal file"
+        );
         (FilePosition(position as u64), leases)
     }
 
     /// Returns how many entries became durable.
     pub(super) fn complete(&mut self, write: &Write) -> usize {
+        assert!(
+            write.end_entry > self.durable,
+            "writes must complete once, and in order"
+        );
+        assert!(
+            write.end_entry <= self.next_entry,
+            "a write covers entries that were never appended"
+        );
         (write.end_entry - std::mem::replace(&mut self.durable, write.end_entry)) as usize
     }
 
@@ -246,11 +275,43 @@ impl Ring {
 
     /// The stored header now names `first_entry`, so earlier slots can be overwritten.
     pub(super) fn reclaim(&mut self, first_entry: u64) {
+        assert!(
+            first_entry >= self.header.first_entry,
+            "the first live entry must not move back"
+        );
+        assert!(
+            first_entry <= self.durable,
+            "only durable entries may be reclaimed"
+        );
         let count = self.slots_before(first_entry);
         (self.free).extend(self.slots.drain(..count).map(|slot| slot.in_file));
         self.draining_slots = self.draining_slots.saturating_sub(count);
         self.first_slot += count as u64;
         self.header.first_entry = first_entry;
+        if cfg!(debug_assertions) {
+            self.assert_slots();
+        }
+    }
+
+    fn assert_slots(&self) {
+        let live = self.slots.iter().map(|slot| slot.in_file);
+        let mut all: Vec<usize> = live.chain(self.free.iter().copied()).collect();
+        all.sort_unstable();
+        assert!(
+            all.into_iter().eq(0..self.file_slots()),
+            "each slot must be either free or live"
+        );
+        assert!(
+            self.slots
+                .iter()
+                .is_sorted_by(|a, b| a.end_entry < b.end_entry),
+            "slots must be in the order of their entries"
+        );
+        let end = self
+            .slots
+            .back()
+            .map_or(self.header.first_entry, |slot| slot.end_entry);
+        assert_eq!(end, self.next_entry, "every live entry must be in a slot");
     }
 
     fn index_of(&self, slot: u64) -> usize {

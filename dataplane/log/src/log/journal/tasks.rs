@@ -161,6 +161,10 @@ impl<I: Io> Tasks<I> {
                 let batch_bytes = journal.ring().batch_slots() * self.io.buffer_bytes();
                 (journal.pins.borrow_mut()).note_filled(bytes as f64 / batch_bytes as f64);
                 journal.set_mode(Mode::Open);
+                assert!(
+                    entries <= journal.unwritten.borrow().len(),
+                    "an entry was settled before it was durable"
+                );
                 self.settle_unwritten(entries, true);
                 journal.written.notify();
                 if self.needs_maintenance(durable_before) {
@@ -352,6 +356,11 @@ impl<I: Io> Tasks<I> {
             .attempt(self.files.write_header(&self.io, header), BLOCK_BYTES)
             .await
         {
+            let pinned = journal.pins.borrow().first_entry();
+            assert!(
+                pinned.is_none_or(|entry| entry >= first_entry),
+                "a segment still needs a reclaimed entry"
+            );
             journal.ring_mut().reclaim(first_entry);
             if !journal.ring().has_unwritten() {
                 journal.set_mode(Mode::Open);
