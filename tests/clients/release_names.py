@@ -194,7 +194,7 @@ def bench_json(cluster: ReleaseCluster) -> Iterator[str]:
 
 
 def limits_json(cluster: ReleaseCluster) -> Iterator[str]:
-    """Takes long, so cli/tests/bench/limits.rs checks these names in the run that it makes anyway."""
+    """Takes long, so cli/tests/programs/bench/limits.rs checks these names in the run that it makes anyway."""
     file = cluster.data / "limits.json"
     done = cluster.run("bench", "limits", "--quick", "--data", cluster.data, "--json", file)
     assert done.returncode == 0, done

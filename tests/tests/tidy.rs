@@ -56,7 +56,17 @@ const IMPORT_RULES: [ImportRule; 7] = [
     // Shards see the world through the Io trait; the ring is behind it, and at the process's start.
     ImportRule {
         krate: "ring",
-        among: &["dataplane/src", "dataplane/wire", "controlplane", "bench"],
+        among: &[
+            "dataplane/src",
+            "dataplane/base",
+            "dataplane/groups",
+            "dataplane/log",
+            "dataplane/net",
+            "dataplane/partition",
+            "dataplane/wire",
+            "controlplane",
+            "bench",
+        ],
         allowed: &[
             "dataplane/base/src/io/",
             "dataplane/src/broker/check.rs",
@@ -70,7 +80,17 @@ const IMPORT_RULES: [ImportRule; 7] = [
     },
     ImportRule {
         krate: "io_uring",
-        among: &["dataplane/src", "dataplane/wire", "controlplane", "tests"],
+        among: &[
+            "dataplane/src",
+            "dataplane/base",
+            "dataplane/groups",
+            "dataplane/log",
+            "dataplane/net",
+            "dataplane/partition",
+            "dataplane/wire",
+            "controlplane",
+            "tests",
+        ],
         allowed: &[],
     },
     // tokio runs the control link's thread, the metrics endpoint and the object store's threads, never a shard.

@@ -3,5 +3,7 @@
 //! This crate is internal. Only what `millrace-dataplane` re-exports is stable.
 
 pub mod log;
+#[cfg(test)]
+mod test_codecs;
 
 use dataplane_base::{io, limits, metrics, task};

@@ -4,6 +4,9 @@
 //! This crate is internal. Only what `millrace-dataplane` re-exports is stable.
 
 pub mod partition;
+#[cfg(test)]
+#[path = "../../log/src/test_codecs.rs"]
+mod test_codecs;
 
 use dataplane_base::{io, limits, metrics, task};
 use dataplane_log::log;

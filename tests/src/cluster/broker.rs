@@ -31,11 +31,11 @@ use super::door::{SimDoor, load_image, open_disk};
 use super::object_store::{Bucket, DELETE_DELAY_MS, RESTORE_WINDOW_MS, SNAPSHOT_INTERVAL_MS};
 use crate::sim::{CrashKind, SimIo, SimListener};
 
+pub use sim_io::journal::{DATA, JournalOptions};
+
 /// The first broker, and where it listens.
 pub const BROKER: BrokerId = BrokerId(1);
 pub const PORT: u16 = 9092;
-/// Where a broker keeps its data on its host.
-pub const DATA: &str = "/data";
 /// Append buffers of each shard where nothing else is said, beside those that hold old bytes.
 pub const TAIL_BUFFERS: usize = 32;
 pub const OLD_BUFFERS: usize = 16;
@@ -70,44 +70,6 @@ pub struct BrokerOptions {
     pub journal: Option<JournalOptions>,
     /// Whether a shard has other things to do at times.
     pub is_busy: bool,
-}
-
-/// A journal that is small and eager, so that a short history fills it and writes it back many times.
-#[derive(Clone, Copy, Debug)]
-pub struct JournalOptions {
-    pub slots: usize,
-    pub active_logs_min: usize,
-    pub staged_ms_max: u64,
-}
-
-impl JournalOptions {
-    pub fn config(self) -> JournalConfig {
-        JournalConfig {
-            data: DATA.into(),
-            directory: Path::new(DATA).join("journal"),
-            prefix: "disk".to_owned(),
-            shard: 0,
-            slots: self.slots,
-            active_logs_min: self.active_logs_min,
-            staged_ms_max: self.staged_ms_max,
-        }
-    }
-
-    /// What a journal starts with that [`JournalOptions::resize_at_random`] grows.
-    pub fn initial(self) -> JournalOptions {
-        let slots = (self.slots / 2).max(2);
-        JournalOptions { slots, ..self }
-    }
-
-    /// Grows and shrinks a journal between its initial slots and these, as the broker does with its load and its memory.
-    pub async fn resize_at_random(self, io: SimIo, shared: Rc<LogShared>, pause_ms_max: u64) {
-        let extra_max = (self.slots - self.initial().slots) as u64;
-        loop {
-            (io.sleep_until(io.now().after_ms(1 + io.random_u64() % pause_ms_max))).await;
-            let extra = io.random_u64() % (extra_max + 1);
-            shared.journal.set_extra_buffers(extra as usize);
-        }
-    }
 }
 
 /// The shards of one process, once they have been started, and the inbox of each.

@@ -14,7 +14,7 @@ struct Floors {
     whole: &'static [&'static str],
 }
 
-const FLOORS: [Floors; 2] = [
+const FLOORS: [Floors; 7] = [
     Floors {
         source: "dataplane/src",
         order: &[
@@ -27,20 +27,39 @@ const FLOORS: [Floors; 2] = [
             "groups",
             "share",
             "mirror",
+            "tiering",
             "coordination",
             "replica",
             "shard",
             "messages",
-            "partition",
-            "connection",
-            "security",
             "settings",
-            "log",
-            "metrics",
-            "task",
-            "limits",
-            "io",
+            "released",
         ],
+        whole: &[],
+    },
+    Floors {
+        source: "dataplane/groups/src",
+        order: &["groups", "messages"],
+        whole: &[],
+    },
+    Floors {
+        source: "dataplane/partition/src",
+        order: &["partition"],
+        whole: &[],
+    },
+    Floors {
+        source: "dataplane/net/src",
+        order: &["connection", "security"],
+        whole: &[],
+    },
+    Floors {
+        source: "dataplane/log/src",
+        order: &["log", "test_codecs"],
+        whole: &[],
+    },
+    Floors {
+        source: "dataplane/base/src",
+        order: &["metrics", "task", "limits", "io", "moved"],
         whole: &[],
     },
     Floors {

@@ -114,36 +114,10 @@ fn decompressed_bytes_max(compressed: usize) -> u64 {
 }
 
 #[cfg(test)]
-pub mod tests {
+mod tests {
     use crate::log::decompress::*;
+    use crate::test_codecs::{CODECS, compress};
     use std::io::Write;
-
-    pub(crate) const CODECS: [Compression; 5] = [
-        Compression::None,
-        Compression::Gzip,
-        Compression::Snappy,
-        Compression::Lz4,
-        Compression::Zstd,
-    ];
-
-    pub(crate) fn compress(codec: Compression, records: &[u8]) -> Vec<u8> {
-        match codec {
-            Compression::None => records.to_vec(),
-            Compression::Gzip => {
-                let mut encoder =
-                    flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
-                encoder.write_all(records).unwrap();
-                encoder.finish().unwrap()
-            }
-            Compression::Snappy => snap::raw::Encoder::new().compress_vec(records).unwrap(),
-            Compression::Lz4 => {
-                let mut encoder = lz4_flex::frame::FrameEncoder::new(Vec::new());
-                encoder.write_all(records).unwrap();
-                encoder.finish().unwrap()
-            }
-            Compression::Zstd => zstd::encode_all(records, 1).unwrap(),
-        }
-    }
 
     /// As snappy-java frames it.
     fn framed(records: &[u8]) -> Vec<u8> {

@@ -163,7 +163,7 @@ async fn at_length(header: &BatchHeader, records: &[u8]) -> Result<RecordTimes, 
 mod tests {
     use super::*;
     use crate::io::Buffer;
-    use crate::log::decompress::tests::{CODECS, compress};
+    use crate::test_codecs::{CODECS, compress};
     use std::pin::pin;
     use std::task::{Context, Poll, Waker};
     use wire::{BatchBuilder, RecordIter, Records};

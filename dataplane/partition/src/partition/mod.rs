@@ -554,7 +554,7 @@ impl<I: Io> Partition<I> {
         self.log.log_end()
     }
 
-    /// Runs [`Log::rescan`] if it is needed. A leader serves nothing meanwhile.
+    /// Runs [`crate::log::Truncation::rescan`] if it is needed. A leader serves nothing meanwhile.
     pub async fn rescan(self: Rc<Self>) {
         self.log.truncation().cut_has_ended().await;
         // The log reports its own failure.

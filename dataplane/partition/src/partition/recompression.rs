@@ -112,7 +112,7 @@ fn whole_batch(header: BatchHeader, codec: Compression, payload: &[u8]) -> Vec<u
 mod tests {
     use super::*;
     use crate::io::Buffer;
-    use crate::log::decompress::tests::{CODECS, compress};
+    use crate::test_codecs::{CODECS, compress};
     use std::pin::pin;
     use std::task::{Context, Poll, Waker};
     use wire::{Batch, BatchBuilder, Records};

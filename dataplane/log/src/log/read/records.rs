@@ -51,7 +51,7 @@ mod tests {
     use wire::{Batch, BatchBuilder, Compression, Records};
 
     use super::*;
-    use crate::log::decompress::tests::{CODECS, compress};
+    use crate::test_codecs::{CODECS, compress};
 
     fn builder() -> BatchBuilder {
         let mut builder = BatchBuilder::new(1000);

@@ -1,0 +1,5 @@
+//! Tests of the built programs.
+
+mod bench;
+mod controllers;
+mod server_references;

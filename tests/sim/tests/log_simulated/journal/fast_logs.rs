@@ -1,0 +1,119 @@
+//! A log with a high append rate bypasses the journal only if its direct writes are large.
+
+use std::ops::Range;
+
+use dataplane_log::log::limits::{BYPASS_RETRY_MS, JOURNAL_BYPASS_BYTES, STAGED_BYTES_MAX};
+
+use super::*;
+
+/// The default batch size of the Java producer.
+const VALUE_BYTES: usize = 16_000;
+const FAST_LOGS: Range<usize> = 0..4;
+
+struct Writes {
+    /// The journal's bytes as a percentage of the appended ones.
+    journaled_percent: u64,
+    mean_segment_write_bytes: u64,
+}
+
+/// A roll would start a write-back early.
+fn large_segments() -> LogConfig {
+    LogConfig {
+        segment_bytes: 1 << 30,
+        ..durable()
+    }
+}
+
+fn start() -> (Simulation, Shard) {
+    let simulation = Simulation::new(SimOptions {
+        buffers: 400,
+        buffer_bytes: 256 * 1024,
+        ..SimOptions::seeded(1)
+    });
+    let options = JournalOptions {
+        slots: 64,
+        ..OPTIONS
+    };
+    let shard = Shard::prepare_journal(Shard::boot_with(&simulation, large_segments(), options));
+    // The write-backs of the idle logs would lower the mean size.
+    for log in &shard.logs {
+        shard.io.run(log.flush()).unwrap().unwrap();
+    }
+    (simulation, shard)
+}
+
+/// In each round every fast log gets `batches` batches at once, and is then flushed.
+fn produce(shard: &Shard, ms: u64, batches: usize) -> Writes {
+    shard.shared.take_write_counts();
+    let (logs, batch) = (&shard.logs[FAST_LOGS], one(&value(0, VALUE_BYTES)));
+    let end = shard.io.now().after_ms(ms);
+    let producing = async {
+        while shard.io.now() < end {
+            let next_round = shard.io.now().after_ms(2 * batches as u64);
+            for log in logs {
+                for _ in 0..batches {
+                    append(log, &batch).await;
+                }
+            }
+            for log in logs {
+                log.wait(log.log_end(), Level::Flushed).await.unwrap();
+            }
+            shard.io.sleep_until(next_round).await;
+        }
+    };
+    shard.io.run(producing).unwrap();
+    let counts = shard.shared.take_write_counts();
+    let per_interval = counts.appended_bytes * JOURNAL_INTERVAL_MS / ms / logs.len() as u64;
+    assert!(
+        per_interval > JOURNAL_BYPASS_BYTES as u64,
+        "at {per_interval} bytes the logs are not fast"
+    );
+    Writes {
+        journaled_percent: 100 * counts.journal_bytes / counts.appended_bytes,
+        mean_segment_write_bytes: counts.segment_bytes / counts.segment_writes,
+    }
+}
+
+#[test]
+fn fast_logs_with_small_writes_use_the_journal_and_are_written_back_in_large_pieces() {
+    let (simulation, shard) = start();
+    produce(&shard, 600, 1);
+    let writes = produce(&shard, 400, 1);
+    assert!(
+        writes.journaled_percent >= 100,
+        "{}",
+        writes.journaled_percent
+    );
+    let bytes = writes.mean_segment_write_bytes;
+    assert!(bytes > 2 * STAGED_BYTES_MAX as u64, "{bytes}");
+
+    let contents = |shard: &Shard| {
+        let logs = shard.logs[FAST_LOGS].iter();
+        Vec::from_iter(logs.map(|log| shard.io.run(values(log)).unwrap()))
+    };
+    let acknowledged = contents(&shard);
+    assert!(
+        shard.logs[FAST_LOGS]
+            .iter()
+            .any(|log| log.synced() < log.flushed())
+    );
+    simulation.crash(HOST, CrashKind::PowerLost);
+    assert!(contents(&Shard::boot(&simulation, large_segments())) == acknowledged);
+}
+
+#[test]
+fn fast_logs_with_large_writes_bypass_the_journal() {
+    let (_simulation, shard) = start();
+    produce(&shard, 600, 4);
+    assert_eq!(produce(&shard, 400, 4).journaled_percent, 0);
+}
+
+#[test]
+fn a_fast_log_tries_direct_writes_again() {
+    let (_simulation, shard) = start();
+    produce(&shard, 600, 1);
+    assert!(produce(&shard, 200, 4).journaled_percent >= 100);
+    shard.pass(BYPASS_RETRY_MS);
+    produce(&shard, 300, 4);
+    assert_eq!(produce(&shard, 300, 4).journaled_percent, 0);
+}

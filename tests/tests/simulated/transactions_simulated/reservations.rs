@@ -1,0 +1,178 @@
+//! Transactions that open on a reservation, which the controllers learn of only afterwards.
+
+use control_api::message::ConfigResource;
+use millrace_tests::cluster::transactional::calls::Protocol;
+use millrace_tests::cluster::transactional::producer::Instance;
+use millrace_tests::cluster::transactional::workload::input;
+
+use crate::transactions_simulated::rig::{
+    LONG_TIMEOUT_MS, Rig, SHORT_TIMEOUT_MS, in_both_protocols,
+};
+
+/// Commits until the controllers hold a reservation. Returns the transactions.
+fn reserve(rig: &Rig, instance: &mut Instance) -> Vec<usize> {
+    let mut committed = Vec::new();
+    while rig.record().reservation().is_none() {
+        assert!(committed.len() < 10, "no reservation");
+        committed.push(rig.commit_one(instance));
+    }
+    committed
+}
+
+/// Opens a transaction that only its coordinator knows, and restarts all brokers. Returns the committed ones and the open one.
+fn open_and_restart(rig: &mut Rig, instance: &mut Instance) -> (Vec<usize>, usize) {
+    let committed = reserve(rig, instance);
+    let open = rig.open(instance);
+    rig.restart_all(|rig| assert!(rig.record().reservation().is_some()));
+    (committed, open)
+}
+
+fn changes(rig: &Rig) -> u64 {
+    rig.record().by.number
+}
+
+#[test]
+fn a_busy_producer_needs_one_change_per_transaction() {
+    in_both_protocols(&[], |rig, protocol| {
+        let mut instance = rig.instance(protocol, LONG_TIMEOUT_MS);
+        let mut committed = reserve(rig, &mut instance);
+        let before = changes(rig);
+        committed.extend((0..20).map(|_| rig.commit_one(&mut instance)));
+        assert_eq!(changes(rig) - before, 20);
+
+        rig.open(&mut instance);
+        rig.run(instance.abort()).unwrap();
+        assert_eq!(changes(rig) - before, 21);
+        rig.assert_committed(&committed);
+    });
+}
+
+#[test]
+fn a_reservation_ends_when_the_producer_pauses() {
+    in_both_protocols(&[], |rig, protocol| {
+        let mut instance = rig.instance(protocol, LONG_TIMEOUT_MS);
+        let mut committed = reserve(rig, &mut instance);
+        rig.cluster.pass(2_000);
+        assert!(rig.record().open.is_none() && rig.record().is_idle());
+
+        committed.extend(reserve(rig, &mut instance));
+        committed.push(rig.open(&mut instance));
+        assert!(rig.record().ongoing().is_none());
+        rig.cluster.pass(2_000);
+        assert!(rig.record().ongoing().is_some());
+        rig.run(instance.commit()).unwrap();
+        rig.assert_committed(&committed);
+    });
+}
+
+#[test]
+fn markers_go_only_to_the_partitions_that_were_used() {
+    in_both_protocols(&[], |rig, protocol| {
+        let other = [rig.create_unreplicated(2)];
+        let mut instance = rig.instance(protocol, LONG_TIMEOUT_MS);
+        let mut committed = Vec::new();
+        while rig.record().reservation().is_none_or(|it| it.len() < 2) {
+            assert!(committed.len() < 10, "no reservation");
+            committed.push(rig.open(&mut instance));
+            rig.run(instance.produce(&other, 1)).unwrap();
+            rig.run(instance.commit()).unwrap();
+        }
+        committed.push(rig.commit_one(&mut instance));
+        assert_eq!(rig.record().unfinished.last().unwrap().partitions.len(), 1);
+
+        // The next one leaves its reservation.
+        committed.push(rig.open(&mut instance));
+        rig.run(instance.produce(&other, 1)).unwrap();
+        assert_eq!(rig.record().ongoing().unwrap().partitions.len(), 2);
+        rig.run(instance.commit()).unwrap();
+        rig.assert_committed(&committed);
+    });
+}
+
+#[test]
+fn offsets_commit_with_a_transaction_that_opened_on_a_reservation() {
+    in_both_protocols(&[], |rig, protocol| {
+        let mut instance = rig.instance(protocol, LONG_TIMEOUT_MS);
+        let mut committed = reserve(rig, &mut instance);
+        committed.push(rig.open(&mut instance));
+        rig.run(instance.send_offsets(&input(), 0..5)).unwrap();
+        assert_eq!(rig.record().ongoing().unwrap().partitions.len(), 1);
+        rig.run(instance.commit()).unwrap();
+        rig.assert_committed(&committed);
+    });
+}
+
+#[test]
+fn a_new_coordinator_commits_a_transaction_that_it_never_heard_of() {
+    for writes_elsewhere in [false, true] {
+        in_both_protocols(&[], |rig, protocol| {
+            let other = rig.create_unreplicated(2);
+            let mut instance = rig.instance(protocol, LONG_TIMEOUT_MS);
+            let (mut committed, open) = open_and_restart(rig, &mut instance);
+            if writes_elsewhere {
+                rig.run(instance.produce(&[other], 1)).unwrap();
+            }
+            rig.run(instance.commit()).unwrap();
+            committed.push(open);
+            rig.assert_committed(&committed);
+        });
+    }
+}
+
+#[test]
+fn a_new_instance_aborts_a_transaction_that_no_coordinator_heard_of() {
+    in_both_protocols(&[], |rig, protocol| {
+        let mut zombie = rig.instance(protocol, LONG_TIMEOUT_MS);
+        let (mut committed, _) = open_and_restart(rig, &mut zombie);
+        let mut successor = zombie.successor(Protocol::V1);
+        rig.run(successor.init()).unwrap();
+        assert_eq!(
+            rig.last_stable_offset(),
+            rig.replica(rig.leader()).log_end().0
+        );
+        committed.push(rig.commit_one(&mut successor));
+        rig.run(zombie.commit()).unwrap_err();
+        rig.assert_committed(&committed);
+    });
+}
+
+#[test]
+fn a_leader_reports_an_abandoned_transaction_so_that_it_times_out() {
+    in_both_protocols(&[], |rig, protocol| {
+        let mut abandoned = rig.instance(protocol, SHORT_TIMEOUT_MS);
+        let (committed, _) = open_and_restart(rig, &mut abandoned);
+        rig.wait_until("the transaction ends", |rig| rig.record().open.is_none());
+        rig.run(abandoned.commit()).unwrap_err();
+        rig.assert_committed(&committed);
+    });
+}
+
+#[test]
+fn an_id_does_not_expire_before_a_leader_could_report_its_transaction() {
+    in_both_protocols(&[], |rig, protocol| {
+        let configs = [("transactional.id.expiration.ms", "3000")];
+        (rig.cluster).set_configs(ConfigResource::Broker(None), &configs);
+        let mut instance = rig.instance(protocol, LONG_TIMEOUT_MS);
+        let (mut committed, open) = open_and_restart(rig, &mut instance);
+        rig.cluster.pass(60_000);
+        rig.run(instance.commit()).unwrap();
+        committed.push(open);
+        rig.assert_committed(&committed);
+    });
+}
+
+#[test]
+fn an_unused_reservation_never_fences_its_producer() {
+    in_both_protocols(&[], |rig, protocol| {
+        let mut instance = rig.instance(protocol, SHORT_TIMEOUT_MS);
+        let mut committed = reserve(rig, &mut instance);
+        rig.restart_all(|_| {});
+        rig.cluster.pass(60_000);
+        let record = rig.record();
+        assert!(record.reservation().is_some() && record.is_idle());
+        assert_eq!(record.producer, instance.producer);
+
+        committed.push(rig.commit_one(&mut instance));
+        rig.assert_committed(&committed);
+    });
+}
