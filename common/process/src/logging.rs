@@ -24,6 +24,20 @@ const CRATES: [&str; 8] = [
     "ring",
 ];
 
+/// The modules of `dataplane` that an internal crate has now, wholly or in part.
+const MOVED_MODULES: [&str; 10] = [
+    "dataplane_base::io",
+    "dataplane_base::limits",
+    "dataplane_base::metrics",
+    "dataplane_base::task",
+    "dataplane_groups::groups",
+    "dataplane_groups::messages",
+    "dataplane_log::log",
+    "dataplane_net::connection",
+    "dataplane_net::security",
+    "dataplane_partition::partition",
+];
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum LogFormat {
     #[default]
@@ -74,6 +88,8 @@ fn filter(value: &str, default: &str) -> (String, Option<String>) {
     if !directives.iter().any(|it| is_understood(it)) {
         directives.insert(0, default.to_owned());
     }
+    let moved: Vec<String> = directives.iter().filter_map(|it| after_move(it)).collect();
+    directives.extend(moved);
     let filter = directives.join(",");
     match EnvFilter::try_new(&filter) {
         Ok(_) => (filter, problem),
@@ -82,6 +98,18 @@ fn filter(value: &str, default: &str) -> (String, Option<String>) {
             (default.to_owned(), Some(problem))
         }
     }
+}
+
+/// The same directive for the present path of a module that releases had elsewhere.
+fn after_move(directive: &str) -> Option<String> {
+    let path = directive.strip_prefix("dataplane::")?;
+    if let Some(rest) = path.strip_prefix("shard::tiering") {
+        return Some(format!("dataplane::tiering{rest}"));
+    }
+    MOVED_MODULES.iter().find_map(|moved| {
+        let (name, module) = moved.split_once("::")?;
+        path.starts_with(module).then(|| format!("{name}::{path}"))
+    })
 }
 
 /// Translates the level names of Log4j, Python and syslog.
@@ -99,7 +127,10 @@ fn level_name(word: &str) -> &str {
 fn is_understood(directive: &str) -> bool {
     directive.contains(['=', '[', ':'])
         || directive.parse::<LevelFilter>().is_ok()
-        || CRATES.iter().any(|name| name.starts_with(directive))
+        || CRATES
+            .iter()
+            .chain(&MOVED_MODULES)
+            .any(|name| name.starts_with(directive))
 }
 
 struct EscapedFields;
@@ -149,6 +180,17 @@ mod tests {
             ("WARNING", "warn", false),
             ("warn, dataplane = Warning", "warn,dataplane=warn", false),
             ("dataplane", "dataplane", false),
+            (
+                "dataplane::log::journal=debug",
+                "dataplane::log::journal=debug,dataplane_log::log::journal=debug",
+                false,
+            ),
+            (
+                "dataplane::shard::tiering=off",
+                "dataplane::shard::tiering=off,dataplane::tiering=off",
+                false,
+            ),
+            ("dataplane_net", "dataplane_net", false),
             ("inf0", "info,inf0", true),
             ("debug,other", "debug,other", true),
             ("dataplane=loud", "info", true),
