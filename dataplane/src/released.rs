@@ -1,104 +1,83 @@
 //! The public paths of the items that live in the internal crates.
 //!
-//! A `pub use` is a promise to users. The globs give the rest of a crate's interface to the broker
-//! alone, under the same paths.
+//! A `pub use` here is a promise to users. A glob gives the rest of a module to the broker alone,
+//! under the same path: add one when the broker needs a new item.
 
 pub mod connection {
-    pub(crate) use dataplane_net::connection::*;
     pub mod frame {
-        pub(crate) use dataplane_net::connection::frame::*;
         pub use dataplane_net::connection::frame::{Frame, FrameError, FrameMemory, FrameReader};
     }
     pub mod frame_memory {
-        pub(crate) use dataplane_net::connection::frame_memory::*;
         pub use dataplane_net::connection::frame_memory::{FrameMemory, Lent, SharedRecords};
     }
     pub mod outbox {
         pub use dataplane_net::connection::outbox::Outbox;
-        pub(crate) use dataplane_net::connection::outbox::*;
     }
     pub mod peer {
-        pub(crate) use dataplane_net::connection::peer::*;
         pub use dataplane_net::connection::peer::{Peer, Software};
     }
     pub mod stream {
-        pub(crate) use dataplane_net::connection::stream::*;
         pub use dataplane_net::connection::stream::{Stream, StreamHandoff, TlsError};
     }
 }
 
-pub mod groups {
+pub(crate) mod groups {
     pub(crate) use dataplane_groups::groups::*;
     pub mod classic {
-        pub(crate) use dataplane_groups::groups::classic::*;
         pub use dataplane_groups::groups::classic::{ClassicGroup, Effect, GroupConfig, NEVER};
     }
     pub mod consumer {
-        pub(crate) use dataplane_groups::groups::consumer::*;
         pub use dataplane_groups::groups::consumer::{
             ConsumerConfig, ConsumerGroup, Effect, Migration, NEVER_STORED,
         };
         pub mod assignors {
-            pub(crate) use dataplane_groups::groups::consumer::assignors::*;
             pub use dataplane_groups::groups::consumer::assignors::{Assignor, Candidate, Topics};
         }
         pub mod members {
-            pub(crate) use dataplane_groups::groups::consumer::members::*;
             pub use dataplane_groups::groups::consumer::members::{Member, Members};
         }
     }
     pub mod group {
-        pub(crate) use dataplane_groups::groups::group::*;
         pub use dataplane_groups::groups::group::{Effect, Group};
     }
     pub mod members {
-        pub(crate) use dataplane_groups::groups::members::*;
         pub use dataplane_groups::groups::members::{Member, Members};
     }
     pub mod roster {
-        pub(crate) use dataplane_groups::groups::roster::*;
         pub use dataplane_groups::groups::roster::{Configs, Effect, RosterGroup};
     }
     pub mod stored {
-        pub(crate) use dataplane_groups::groups::stored::*;
         pub use dataplane_groups::groups::stored::{from_store, parts, to_store};
     }
 }
 
 pub mod io {
-    pub(crate) use dataplane_base::io::*;
     pub use dataplane_base::io::{
         BLOCK_BYTES, Buffer, Charge, FilePosition, Gather, GatherPart, Instant, Io, MemoryBudget,
         OpenMode, Pool, SendCounters, Slice, VolumeBytes, WriteDurability, WriteLease, WriteLeases,
     };
     pub mod budget {
-        pub(crate) use dataplane_base::io::budget::*;
         pub use dataplane_base::io::budget::{Charge, MemoryBudget, ReleaseSignal};
     }
     pub mod objects {
-        pub(crate) use dataplane_base::io::objects::*;
         pub use dataplane_base::io::objects::{
             Cause, Encode, ObjectStore, StoreError, StoreFuture,
         };
         pub mod client {
-            pub(crate) use dataplane_base::io::objects::client::*;
             pub use dataplane_base::io::objects::client::{
                 AccessKeys, StoreClient, StoreConfig, StoreThreads,
             };
         }
     }
     pub mod ring {
-        pub(crate) use dataplane_base::io::ring::*;
         pub use dataplane_base::io::ring::{RingHandoff, RingIo, now};
     }
     pub mod workers {
         pub use dataplane_base::io::workers::start;
-        pub(crate) use dataplane_base::io::workers::*;
     }
 }
 
 pub mod limits {
-    pub(crate) use dataplane_base::limits::*;
     pub use dataplane_base::limits::{
         ADMIN_ITEMS_MAX, APPEND_CALLS_MAX, ASSIGNMENT_INTERVAL_MS, Budgets, CALLS_MAX,
         CLOSES_AT_ONCE, CONNECTIONS_MAX, COPIED_BYTES_MAX, COPYING_ANSWERS,
@@ -145,19 +124,15 @@ pub mod log {
         trim_filler,
     };
     pub mod decompress {
-        pub(crate) use dataplane_log::log::decompress::*;
         pub use dataplane_log::log::decompress::{Decompression, Decompressor, STEP_BYTES};
     }
     pub mod index_memory {
         pub use dataplane_log::log::index_memory::trim;
-        pub(crate) use dataplane_log::log::index_memory::*;
     }
     pub mod journal {
-        pub(crate) use dataplane_log::log::journal::*;
         pub use dataplane_log::log::journal::{JournalConfig, remove_unused, start, stop};
     }
     pub mod limits {
-        pub(crate) use dataplane_log::log::limits::*;
         pub use dataplane_log::log::limits::{
             ABORTS_PER_FILE, ABORTS_PER_READ, BATCH_BYTES_MAX, BATCH_BYTES_MIN, BYPASS_RETRY_MS,
             BYPASS_SAMPLE_WRITES, BYPASS_WRITE_BYTES_MIN, CHECKPOINT_ABORTS_MAX,
@@ -191,7 +166,6 @@ pub mod log {
     }
     pub mod notes {
         pub use dataplane_log::log::notes::words_of;
-        pub(crate) use dataplane_log::log::notes::*;
     }
     pub mod remote {
         pub(crate) use dataplane_log::log::remote::*;
@@ -201,26 +175,21 @@ pub mod log {
         }
     }
     pub mod replay {
-        pub(crate) use dataplane_log::log::replay::*;
         pub use dataplane_log::log::replay::{TOPICS, replay, replay_recording};
     }
     pub mod spare {
-        pub(crate) use dataplane_log::log::spare::*;
         pub use dataplane_log::log::spare::{SpareSegments, remove_unused, replenish};
     }
 }
 
-pub mod messages {
-    pub(crate) use dataplane_groups::messages::*;
+pub(crate) mod messages {
     pub mod consumer_group {
-        pub(crate) use dataplane_groups::messages::consumer_group::*;
         pub use dataplane_groups::messages::consumer_group::{
             Beat, BeatAnswer, Beaten, ConsumerDescription, ConsumerDescriptions, Departure,
             DescribedConsumer, Partitions,
         };
     }
     pub mod group {
-        pub(crate) use dataplane_groups::messages::group::*;
         pub use dataplane_groups::messages::group::{
             Change, ChangeAnswer, ChangeRefusal, Commit, DescribedMember, Description,
             Descriptions, Generation, GenerationMember, GroupAnswer, GroupQuestion, Join,
@@ -244,73 +213,56 @@ pub mod metrics {
     pub use dataplane_base::metrics::{LocalCounter, Metrics, ShardMetrics, Stage, TopicMetrics};
     pub mod authorization {
         pub use dataplane_base::metrics::authorization::AuthorizationMetrics;
-        pub(crate) use dataplane_base::metrics::authorization::*;
     }
     pub mod cleaner {
-        pub(crate) use dataplane_base::metrics::cleaner::*;
         pub use dataplane_base::metrics::cleaner::{CleanerFamilies, CleanerMetrics};
     }
     pub mod corruption {
-        pub(crate) use dataplane_base::metrics::corruption::*;
         pub use dataplane_base::metrics::corruption::{CorruptionFamilies, CorruptionMetrics};
     }
     pub mod health {
-        pub(crate) use dataplane_base::metrics::health::*;
         pub use dataplane_base::metrics::health::{HealthFamilies, IsrRemoval, ReplicaEvent};
     }
     pub mod mirror {
         pub use dataplane_base::metrics::mirror::MirrorMetrics;
-        pub(crate) use dataplane_base::metrics::mirror::*;
     }
     pub mod partitions {
-        pub(crate) use dataplane_base::metrics::partitions::*;
         pub use dataplane_base::metrics::partitions::{
             PartitionFamilies, PartitionMetrics, PartitionOffsets,
         };
     }
     pub mod quotas {
-        pub(crate) use dataplane_base::metrics::quotas::*;
         pub use dataplane_base::metrics::quotas::{QuotaMetrics, RefusalMetrics, ThrottleMetrics};
     }
     pub mod replicas {
-        pub(crate) use dataplane_base::metrics::replicas::*;
         pub use dataplane_base::metrics::replicas::{ReplicaCounts, ReplicaFamilies, ReplicaShare};
     }
     pub mod requests {
         pub use dataplane_base::metrics::requests::RequestCounts;
-        pub(crate) use dataplane_base::metrics::requests::*;
     }
     pub mod resources {
         pub use dataplane_base::metrics::resources::ResourceMetrics;
-        pub(crate) use dataplane_base::metrics::resources::*;
     }
     pub mod sasl {
-        pub(crate) use dataplane_base::metrics::sasl::*;
         pub use dataplane_base::metrics::sasl::{LoginResult, SaslMetrics};
     }
     pub mod sends {
-        pub(crate) use dataplane_base::metrics::sends::*;
         pub use dataplane_base::metrics::sends::{SendFamilies, SendReporter};
     }
     pub mod share {
         pub use dataplane_base::metrics::share::ShareMetrics;
-        pub(crate) use dataplane_base::metrics::share::*;
     }
     pub mod tiering {
         pub use dataplane_base::metrics::tiering::TieringMetrics;
-        pub(crate) use dataplane_base::metrics::tiering::*;
     }
     pub mod tls {
         pub use dataplane_base::metrics::tls::TlsMetrics;
-        pub(crate) use dataplane_base::metrics::tls::*;
     }
     pub mod transaction_coordinator {
         pub use dataplane_base::metrics::transaction_coordinator::TransactionCoordinatorMetrics;
-        pub(crate) use dataplane_base::metrics::transaction_coordinator::*;
     }
     pub mod transactions {
         pub use dataplane_base::metrics::transactions::TransactionMetrics;
-        pub(crate) use dataplane_base::metrics::transactions::*;
     }
 }
 
@@ -323,7 +275,6 @@ pub mod partition {
         Permission, TruncationGuard, Upkeep, Verification,
     };
     pub mod answer_memory {
-        pub(crate) use dataplane_partition::partition::answer_memory::*;
         pub use dataplane_partition::partition::answer_memory::{
             AnswerMemory, KeptRecords, ReadPermit,
         };
@@ -334,14 +285,12 @@ pub mod partition {
     }
     pub mod batch_checks {
         pub use dataplane_partition::partition::batch_checks::Verdict;
-        pub(crate) use dataplane_partition::partition::batch_checks::*;
     }
     pub mod fetch_watch {
         pub use dataplane_partition::partition::fetch_watch::Watch;
         pub(crate) use dataplane_partition::partition::fetch_watch::*;
     }
     pub mod foreign_appends {
-        pub(crate) use dataplane_partition::partition::foreign_appends::*;
         pub use dataplane_partition::partition::foreign_appends::{
             ForeignAppends, ForeignBatch, ForeignRequest,
         };
@@ -352,14 +301,12 @@ pub mod partition {
     }
     pub mod interruption {
         pub use dataplane_partition::partition::interruption::EarlyBatches;
-        pub(crate) use dataplane_partition::partition::interruption::*;
     }
     pub mod lease {
         pub use dataplane_partition::partition::lease::Lease;
         pub(crate) use dataplane_partition::partition::lease::*;
     }
     pub mod news {
-        pub(crate) use dataplane_partition::partition::news::*;
         pub use dataplane_partition::partition::news::{News, Subscription};
     }
     pub mod partitions {
@@ -373,14 +320,12 @@ pub mod partition {
         };
     }
     pub mod routes {
-        pub(crate) use dataplane_partition::partition::routes::*;
         pub use dataplane_partition::partition::routes::{
             PartitionKey, PartitionSlot, Place, Readable, Routes, ShardId, TopicRoute, in_sync_min,
             shard_of,
         };
     }
     pub mod scrub {
-        pub(crate) use dataplane_partition::partition::scrub::*;
         pub use dataplane_partition::partition::scrub::{ScrubHost, start};
     }
     pub mod tickets {
@@ -388,16 +333,13 @@ pub mod partition {
         pub(crate) use dataplane_partition::partition::tickets::*;
     }
     pub mod watermark {
-        pub(crate) use dataplane_partition::partition::watermark::*;
         pub use dataplane_partition::partition::watermark::{Follower, Stored, Watermark};
     }
 }
 
 pub mod security {
-    pub(crate) use dataplane_net::security::*;
     pub use dataplane_net::security::{DEFAULT_LISTENER, Listener, Principal, Security};
     pub mod authorizer {
-        pub(crate) use dataplane_net::security::authorizer::*;
         pub use dataplane_net::security::authorizer::{
             Acls, Authorizer, AuthorizerSettings, Denial, GrantCache, Grants, Requester,
             STANDARD_AUTHORIZER, TopicViewer,
@@ -408,7 +350,6 @@ pub mod security {
         pub use dataplane_net::security::overrides::{VARIABLE_PREFIX, flag_name};
     }
     pub mod quota {
-        pub(crate) use dataplane_net::security::quota::*;
         pub use dataplane_net::security::quota::{
             Admission, ConnectionLimits, ConnectionPermit, MutationQuota, QuotaCache, QuotaClient,
             Quotas, Transfer, Usage,
@@ -422,23 +363,18 @@ pub mod security {
         };
         pub mod bearer {
             pub use dataplane_net::security::sasl::bearer::BearerMessage;
-            pub(crate) use dataplane_net::security::sasl::bearer::*;
         }
         pub mod credentials {
-            pub(crate) use dataplane_net::security::sasl::credentials::*;
             pub use dataplane_net::security::sasl::credentials::{Credential, Users};
         }
         pub mod plain {
-            pub(crate) use dataplane_net::security::sasl::plain::*;
             pub use dataplane_net::security::sasl::plain::{PlainMessage, verify};
         }
         pub mod scram {
-            pub(crate) use dataplane_net::security::sasl::scram::*;
             pub use dataplane_net::security::sasl::scram::{ClientFinal, ClientFirst, Exchange};
         }
     }
     pub mod tls {
-        pub(crate) use dataplane_net::security::tls::*;
         pub use dataplane_net::security::tls::{
             AnyHostName, ClientAuth, ClientTls, Password, ServerTls, TlsError, TlsSettings,
             load_inter_broker, reload_in_background,
@@ -449,43 +385,33 @@ pub mod security {
 pub mod task {
     pub(crate) use dataplane_base::task::*;
     pub mod abandon {
-        pub(crate) use dataplane_base::task::abandon::*;
         pub use dataplane_base::task::abandon::{Asked, Asking, question};
     }
     pub mod bounded {
         pub use dataplane_base::task::bounded::BoundedTasks;
-        pub(crate) use dataplane_base::task::bounded::*;
     }
     pub mod calls {
-        pub(crate) use dataplane_base::task::calls::*;
         pub use dataplane_base::task::calls::{Call, CallId, Calls, OpenCount};
     }
     pub mod event {
         pub use dataplane_base::task::event::Event;
-        pub(crate) use dataplane_base::task::event::*;
     }
     pub mod lasting {
-        pub(crate) use dataplane_base::task::lasting::*;
         pub use dataplane_base::task::lasting::{Started, lasting};
     }
     pub mod line {
         pub use dataplane_base::task::line::Line;
-        pub(crate) use dataplane_base::task::line::*;
     }
     pub mod owner {
         pub use dataplane_base::task::owner::TaskOwner;
-        pub(crate) use dataplane_base::task::owner::*;
     }
     pub mod pace {
-        pub(crate) use dataplane_base::task::pace::*;
         pub use dataplane_base::task::pace::{Pace, give_way, with_waits};
     }
     pub mod select {
-        pub(crate) use dataplane_base::task::select::*;
         pub use dataplane_base::task::select::{either, first, until};
     }
     pub mod turns {
-        pub(crate) use dataplane_base::task::turns::*;
         pub use dataplane_base::task::turns::{Turn, Turns};
     }
 }

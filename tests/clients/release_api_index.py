@@ -103,7 +103,9 @@ class Index:
                 if it["crate_id"] == 0 and (key := identity(crate, it["id"])):
                     self.definitions[key] = Item(crate, it)
         for name, crate in self.crates.items():
-            self.add_module(name, Item(crate, crate["index"][str(crate["root"])]))
+            # Internal crates count only through the re-exports of `dataplane`.
+            if not name.startswith("dataplane_"):
+                self.add_module(name, Item(crate, crate["index"][str(crate["root"])]))
 
     def add_module(self, path: str, module: Item) -> None:
         for item in module.children(module.details["items"]):

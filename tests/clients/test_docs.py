@@ -8,6 +8,7 @@ from cluster import ROOT
 
 README = ROOT / "README.md"
 README_WORDS_MAX = 700
+SOURCES = [ROOT, *(ROOT / "dataplane" / crate / "src" for crate in ["", "base", "groups", "log", "net", "partition"])]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("deploy/**/*.md")])
 
 
@@ -50,7 +51,7 @@ def test_source_files_named_in_the_internals_exist():
         f"{page.name}: {path}"
         for page in ROOT.glob("docs/internals/*.md")
         for path in re.findall(r"[\w/]+\.rs\b", page.read_text())
-        if not (ROOT / path).exists() and not (ROOT / "dataplane/src" / path).exists()
+        if not any((source / path).exists() for source in SOURCES)
     ]
     assert missing == []
 

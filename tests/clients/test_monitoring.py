@@ -213,7 +213,7 @@ def test_every_metric_that_is_defined_or_queried_is_in_the_reference():
     named = set()
     for file in [RULES / "alerts.yml", ROOT / "deploy/grafana/millrace.json", ROOT / "docs/troubleshooting.md"]:
         named |= {it.removesuffix("_bucket") for it in re.findall(rf"\b{name}\b", file.read_text())}
-    for folder in ["dataplane/src", "controlplane/src", "controlplane/api/src", "common"]:
+    for folder in ["dataplane", "controlplane/src", "controlplane/api/src", "common"]:
         for file in (ROOT / folder).rglob("*.rs"):
             # A name followed by its help text.
             named |= set(re.findall(rf'"({name})",\s*"[A-Z0-9][^"]* ', file.read_text()))

@@ -12,10 +12,10 @@ macro_rules! moved_to {
         }
         $crate::moved_to! { $($part).+: $($rest)* }
     };
-    ($($part:ident).+: async fn $name:ident($($arg:ident: $type:ty),*) -> $output:ty; $($rest:tt)*) => {
+    ($($part:ident).+: async fn $name:ident($($arg:ident: $type:ty),*) $(-> $output:ty)?; $($rest:tt)*) => {
         #[deprecated(note = "use the method of the part")]
         #[doc = concat!("Moved to `self", $(".", stringify!($part), "()",)+ "`.")]
-        pub async fn $name(&self, $($arg: $type),*) -> $output {
+        pub async fn $name(&self, $($arg: $type),*) $(-> $output)? {
             self$(.$part())+.$name($($arg),*).await
         }
         $crate::moved_to! { $($part).+: $($rest)* }

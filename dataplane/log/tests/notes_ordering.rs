@@ -21,7 +21,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
-use dataplane_log::io::{self, BLOCK_BYTES};
+use dataplane_base::io::{self, BLOCK_BYTES};
 
 use self::log::types::{Note, Offset};
 use self::notes::{LogName, Unwritten};

@@ -3,7 +3,6 @@
 use super::{admin, mutation_quota, new_topics};
 use crate::io::Io;
 use crate::security::quota::MutationQuota;
-use crate::shard::Shard;
 use crate::shard::reconcile::configs_of_broker;
 use crate::shard::services::Services;
 use crate::task::lasting::lasting;
@@ -103,22 +102,21 @@ fn claim(under_way: &UnderWay, names: &[&str]) -> Vec<String> {
 
 /// Returns those that could not be created.
 async fn ask<I: Io>(
-    shard: Rc<Shard<I>>,
+    services: Rc<Services<I>>,
     under_way: UnderWay,
     quota: Option<MutationQuota>,
     names: Vec<String>,
 ) -> HashMap<String, ErrorCode> {
     let mut failed = HashMap::new();
     for names in names.chunks(TOPICS_PER_CALL_MAX) {
-        let partitions = new_topics::default_partitions(&shard.image(), shard.broker);
+        let partitions = new_topics::default_partitions(&services.image(), services.broker);
         let replication_factor =
-            new_topics::default_replication_factor(&shard.image(), shard.broker);
+            new_topics::default_replication_factor(&services.image(), services.broker);
         let mutations = u64::try_from(partitions).unwrap_or(0);
-        let is_allowed =
-            |_: &&String| mutation_quota::try_charge(&shard.services, quota, mutations);
+        let is_allowed = |_: &&String| mutation_quota::try_charge(&services, quota, mutations);
         let (names, throttled) = names.split_at(names.iter().take_while(is_allowed).count());
         for name in throttled {
-            shard
+            services
                 .metrics
                 .families
                 .quotas
@@ -130,7 +128,7 @@ async fn ask<I: Io>(
         }
         let topics = names.iter().map(|name| NewTopic {
             name: name.clone(),
-            id: TopicId::random(|| shard.io.random_u64()),
+            id: TopicId::random(|| services.io.random_u64()),
             partitions,
             replication_factor,
             assignment: Vec::new(),
@@ -140,10 +138,10 @@ async fn ask<I: Io>(
             topics: topics.collect(),
             validate_only: false,
         };
-        let results = shard.peers.call_controller_batch(request).await;
+        let results = services.peers.call_controller_batch(request).await;
         for (name, result) in names.iter().zip(results) {
             under_way.borrow_mut().remove(name);
-            mutation_quota::refund_if_refused(&shard.services, quota, mutations, &result);
+            mutation_quota::refund_if_refused(&services, quota, mutations, &result);
             let code = result.err().as_ref().and_then(failure);
             failed.extend(code.map(|code| (name.clone(), code)));
         }

@@ -105,7 +105,7 @@ async fn coordinated<I: Io>(
             own.filter(|group| check_coordinator(image, services.broker, &group.name).is_ok());
         groups.extend(own.map(|group| (group.name.clone(), without_members(group))));
     }
-    for home in (0..shard.peers.count()).map(ShardId) {
+    for home in (0..services.peers.count()).map(ShardId) {
         let ListedGroups(live) = services
             .peers
             .ask_coordinator(home, GroupQuestion::List)

@@ -111,7 +111,7 @@ async fn list<I: Io>(
         enabled => enabled?,
     }
     let kind = ResourceType::TransactionalId;
-    for home in (0..shard.peers.count()).map(ShardId) {
+    for home in (0..services.peers.count()).map(ShardId) {
         let mut after = None;
         loop {
             let request = match filter.may_match_idle_ids() {

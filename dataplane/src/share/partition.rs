@@ -141,7 +141,7 @@ impl<I: Io> SharePartition<I> {
     /// The group may read below this offset.
     pub(super) fn visible_end(log: &Partition<I>, config: &ShareConfig) -> i64 {
         match config.is_read_committed {
-            true => log.producer_table().last_stable_offset().0,
+            true => log.last_stable_offset().0,
             false => log.high_watermark().0,
         }
     }

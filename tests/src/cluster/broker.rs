@@ -17,8 +17,6 @@ use dataplane::broker::assembly::{Assembly, Shape};
 use dataplane::control::{Link, LinkMetrics};
 use dataplane::io::Io;
 use dataplane::limits::CONNECTIONS_MAX;
-use dataplane::log::LogShared;
-use dataplane::log::journal::JournalConfig;
 use dataplane::metrics::Metrics;
 use dataplane::security::{Listener, Security};
 use dataplane::settings::ShardSettings;

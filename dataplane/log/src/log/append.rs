@@ -49,6 +49,7 @@ impl<I: Io> Appender<'_, I> {
 
     /// As [`Self::append_as_leader`].
     #[inline]
+    #[doc(hidden)]
     pub fn append_produced(
         &self,
         batch: &Batch<'_>,
@@ -77,6 +78,7 @@ impl<I: Io> Appender<'_, I> {
     }
 
     /// As [`Self::append_as_follower`].
+    #[doc(hidden)]
     pub fn append_replicated(
         &self,
         batch: &Batch<'_>,
@@ -225,6 +227,7 @@ impl<I: Io> Appender<'_, I> {
 
     /// Whether the batch would be accepted although its producer's previous sequence is unknown.
     #[inline]
+    #[doc(hidden)]
     pub fn is_unchecked(&self, batch: &Batch<'_>) -> bool {
         Sequenced::of(&batch.header).is_some_and(|it| self.producers.borrow().is_unchecked(&it))
     }
@@ -258,7 +261,7 @@ impl<I: Io> Appender<'_, I> {
     }
 
     /// Waits until there may be memory for a batch of `bytes` bytes, or until the log takes no more batches.
-    pub async fn room(&self, bytes: usize) {
+    pub async fn room(self, bytes: usize) {
         self.writer.room(bytes).await;
     }
 

@@ -27,7 +27,7 @@ use crate::log::write::writer::Writer;
 const INTERIM_BUFFER_BYTES: usize = 64 * 1024;
 
 #[repr(C)]
-pub(super) struct Checkpointer<I: Io> {
+pub(crate) struct Checkpointer<I: Io> {
     /// Bytes appended after the newest recovery point.
     uncovered_bytes: Cell<u64>,
     /// The producer state may be wrong from this offset on, so it must not be stored (`recovery/skipped.rs`).

@@ -27,7 +27,7 @@ pub struct Checkpoints<'a, I: Io> {
 
 impl<I: Io> Checkpoints<'_, I> {
     /// Stores what recovery would otherwise have to read. Does nothing if nothing changed.
-    pub async fn checkpoint(&self) -> Result<(), LogError> {
+    pub async fn checkpoint(self) -> Result<(), LogError> {
         if self.checkpointer.is_current() {
             return Ok(());
         }
@@ -35,7 +35,7 @@ impl<I: Io> Checkpoints<'_, I> {
     }
 
     /// As [`Self::checkpoint`], with an interim checkpoint where that suffices. It is much cheaper, and a power loss may undo it.
-    pub async fn advance_recovery_point(&self) -> Result<(), LogError> {
+    pub async fn advance_recovery_point(self) -> Result<(), LogError> {
         if !self.suffices_interim() {
             return self.checkpoint().await;
         }
@@ -43,6 +43,7 @@ impl<I: Io> Checkpoints<'_, I> {
     }
 
     /// Whether a coming write-back will store a checkpoint if one is needed.
+    #[doc(hidden)]
     pub fn checkpoints_at_write_back(&self) -> bool {
         !self.writer.staged().is_empty() && self.suffices_interim()
     }

@@ -12,7 +12,7 @@ pub struct Gate {
 }
 
 impl Gate {
-    pub(crate) fn is_held(&self) -> bool {
+    pub fn is_held(&self) -> bool {
         self.held.get()
     }
 

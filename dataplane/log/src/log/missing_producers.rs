@@ -50,7 +50,7 @@ impl<I: Io> TieredProducers<'_, I> {
     }
 
     /// Call it before the log start moves past batches that the log never had.
-    pub async fn mark_lacking_producers(&self) -> io::Result<()> {
+    pub async fn mark_lacking_producers(self) -> io::Result<()> {
         self.own.lacks_producers.set(true);
         mark_missing_producers(&self.state.io, &self.state.directory).await
     }
@@ -65,7 +65,7 @@ impl<I: Io> TieredProducers<'_, I> {
     }
 
     /// Takes what `stored` has about the batches before the log start. After an error the state is complete only in memory.
-    pub async fn add_earlier_producers(&self, stored: &Producers) -> Result<(), LogError> {
+    pub async fn add_earlier_producers(self, stored: &Producers) -> Result<(), LogError> {
         self.state.truncation_ended().await;
         let (state, mut earlier) = (
             self.state,

@@ -45,7 +45,7 @@ pub struct Retention<'a, I: Io> {
 impl<I: Io> Retention<'_, I> {
     /// Gives up what is due and forgets silent producers; returns how many segments went. A log that was poisoned or is stalled does so
     /// too: it may be the one whose segments fill the disk.
-    pub async fn enforce_retention(&self, now_ms: i64) -> Result<usize, LogError> {
+    pub async fn enforce_retention(self, now_ms: i64) -> Result<usize, LogError> {
         let config = self.state.config.get();
         self.producers
             .borrow_mut()
@@ -107,7 +107,7 @@ impl<I: Io> Retention<'_, I> {
     }
 
     /// Gives up what lies before `to`, for good once this returns. Files that hold nothing else go when retention comes by.
-    pub async fn delete_before(&self, to: Offset) -> Result<(), LogError> {
+    pub async fn delete_before(self, to: Offset) -> Result<(), LogError> {
         self.state.truncation_ended().await;
         self.state.check_not_poisoned()?;
         let to = to.min(self.state.progress.high_watermark());

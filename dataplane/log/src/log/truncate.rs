@@ -47,7 +47,7 @@ impl<I: Io> Truncation<'_, I> {
     /// start if `to` lies in the cleaned part.
     /// Nothing is appended meanwhile. What fails between poisons the log, whose files recovery then finds in order. To be awaited to its end,
     /// as is [`Self::begin_at`]: a log that is half cut takes nothing more.
-    pub async fn truncate(&self, to: Offset) -> Result<Offset, LogError> {
+    pub async fn truncate(self, to: Offset) -> Result<Offset, LogError> {
         if to >= self.log.log_end() {
             // Nothing was appended in an epoch that begins here, and the leader may have batches of older ones.
             self.state.epochs.borrow_mut().truncate(self.log.log_end());
@@ -58,13 +58,13 @@ impl<I: Io> Truncation<'_, I> {
 
     /// Removes every batch, and starts the log at `at`, which may lie before its present start or behind its end. After a crash at any
     /// step the log is what it was up to some batch, or empty, there or here.
-    pub async fn begin_at(&self, at: Offset) -> Result<Offset, LogError> {
+    pub async fn begin_at(self, at: Offset) -> Result<Offset, LogError> {
         self.begin_with_producers(at, &[]).await
     }
 
     /// As [`Self::begin_at`], with the producer state of `ProducerTable::producer_snapshot`.
     pub async fn begin_with_producers(
-        &self,
+        self,
         at: Offset,
         snapshot: &[u8],
     ) -> Result<Offset, LogError> {
@@ -90,7 +90,7 @@ impl<I: Io> Truncation<'_, I> {
     }
 
     /// Recovers the log again from its checkpoint, once the skipped ranges are repaired. Nothing is appended meanwhile.
-    pub async fn rescan(&self) -> Result<Offset, LogError> {
+    pub async fn rescan(self) -> Result<Offset, LogError> {
         self.alone(async {
             let _guard = self.exclude_writers().await?;
             self.state.segments.active().file.replace(None);
@@ -103,6 +103,7 @@ impl<I: Io> Truncation<'_, I> {
     }
 
     /// Takes the log offline if recovery has found corruption and ended it before `end`. The next start then reports the loss.
+    #[doc(hidden)]
     pub fn check_reaches(&self, end: Offset) -> Result<Offset, LogError> {
         let found = self.log.log_end();
         if found >= end {
@@ -124,7 +125,7 @@ impl<I: Io> Truncation<'_, I> {
     }
 
     /// For who cuts it next, closes it, or removes its files.
-    pub async fn cut_has_ended(&self) {
+    pub async fn cut_has_ended(self) {
         self.state.truncation_ended().await;
     }
 

@@ -25,6 +25,7 @@ pub struct ProduceOutcome {
 }
 
 impl ProduceOutcome {
+    #[doc(hidden)]
     pub fn refused(error: ErrorCode) -> Self {
         ProduceOutcome {
             error,
@@ -35,6 +36,7 @@ impl ProduceOutcome {
         }
     }
 
+    #[doc(hidden)]
     pub fn refused_with_log_start<I: Io>(error: ErrorCode, partition: &Partition<I>) -> Self {
         ProduceOutcome {
             log_start_offset: partition.earliest_offset().0,
@@ -44,6 +46,7 @@ impl ProduceOutcome {
 
     /// For an error of [`append`]. It has the log start offset where Kafka's response has.
     #[cold]
+    #[doc(hidden)]
     pub fn not_appended<I: Io>(
         error: ErrorCode,
         partition: &Partition<I>,
@@ -65,6 +68,7 @@ impl ProduceOutcome {
         }
     }
 
+    #[doc(hidden)]
     pub fn unless_superseded(self, lease: LeaseState) -> Self {
         let may_acknowledge = lease.may_acknowledge(self.is_replicated);
         match self.error {

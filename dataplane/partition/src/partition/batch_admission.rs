@@ -32,7 +32,7 @@ pub struct Prepared {
 
 pub struct Admitted<'a> {
     /// As it is to be stored.
-    pub(crate) batch: Batch<'a>,
+    pub batch: Batch<'a>,
     pub verdict: Verdict,
     /// The memory of `batch`, if that is not the writer's.
     pub recompressed: Option<&'a Recompressed>,

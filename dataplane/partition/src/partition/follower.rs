@@ -35,6 +35,7 @@ impl<I: Io> FollowerRole<'_, I> {
     }
 
     /// As [`Self::append_as_follower`].
+    #[doc(hidden)]
     pub fn append_replicated(
         &self,
         batch: &Batch<'_>,
@@ -184,6 +185,7 @@ impl<I: Io> FollowerRole<'_, I> {
 
     /// See [`crate::log::ProducerTable::end_compacted_transactions`].
     #[inline]
+    #[doc(hidden)]
     pub fn end_compacted_transactions(&self, leader_high_watermark: Offset) {
         let transactions = self
             .log

@@ -36,6 +36,7 @@ pub struct ForeignBatch {
 
 impl ForeignBatch {
     /// Stands for a refused batch. The partition's shard only adds the log start offset.
+    #[doc(hidden)]
     pub fn refused(key: PartitionKey, error: ErrorCode) -> Self {
         ForeignBatch {
             key,
@@ -81,6 +82,7 @@ impl<I: Io> ForeignAppends<I> {
     }
 
     /// Appends each batch, or queues it behind those of its partition that wait for memory. Calls `reply` once all have an outcome.
+    #[doc(hidden)]
     pub fn begin(
         self: &Rc<Self>,
         request: ForeignRequest,

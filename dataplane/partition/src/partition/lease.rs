@@ -53,6 +53,7 @@ impl LeaseState {
 }
 
 impl Lease {
+    #[doc(hidden)]
     pub fn state(&self, now: Instant) -> LeaseState {
         match self.0.end.load(Ordering::Relaxed) {
             end if now.0 < end => LeaseState::Held,
@@ -61,12 +62,14 @@ impl Lease {
         }
     }
 
+    #[doc(hidden)]
     pub fn is_revoked(&self) -> bool {
         self.0.end.load(Ordering::Relaxed) == 0
     }
 
     /// Whether a batch may be appended although the lease is not held. A refusal counts as a miss.
     #[cold]
+    #[doc(hidden)]
     pub fn allows_replicated(&self, is_replicated: bool, now: Instant) -> bool {
         let is_allowed = is_replicated && !self.is_revoked();
         if !is_allowed {

@@ -277,6 +277,7 @@ impl<I: Io> Partition<I> {
     }
 
     #[inline]
+    #[doc(hidden)]
     pub fn tiering(&self) -> Tiering<'_, I> {
         Tiering {
             io: &self.io,
@@ -406,6 +407,7 @@ impl<I: Io> Partition<I> {
     }
 
     /// As the leader: appends a mirror's batch, whose header has its final offsets, timestamps and leader epoch.
+    #[doc(hidden)]
     pub fn append_mirrored(&self, batch: &Batch<'_>) -> Result<Appended, AppendError> {
         if !self.leads()
             || batch.header.partition_leader_epoch != self.leader_epoch()
@@ -516,6 +518,7 @@ impl<I: Io> Partition<I> {
     }
 
     /// The watch reports the next change of what consumers may read, and of the leadership.
+    #[doc(hidden)]
     pub fn add_watch(&self, watch: fetch_watch::Watch) {
         self.leadership.watches.add(watch);
     }
@@ -555,6 +558,7 @@ impl<I: Io> Partition<I> {
     }
 
     /// Runs [`crate::log::Truncation::rescan`] if it is needed. A leader serves nothing meanwhile.
+    #[doc(hidden)]
     pub async fn rescan(self: Rc<Self>) {
         self.log.truncation().cut_has_ended().await;
         // The log reports its own failure.
@@ -569,6 +573,7 @@ impl<I: Io> Partition<I> {
 
     /// It may be true for a while after the repair.
     #[inline]
+    #[doc(hidden)]
     pub fn needs_repair(&self) -> bool {
         self.leadership.needs_repair.get()
     }
@@ -581,10 +586,12 @@ impl<I: Io> Partition<I> {
         self.log.is_stalled()
     }
 
+    #[doc(hidden)]
     pub fn metrics(&self) -> &PartitionMetrics {
         &self.metrics
     }
 
+    #[doc(hidden)]
     pub fn worklists(&self) -> &Membership {
         &self.leadership.worklists
     }

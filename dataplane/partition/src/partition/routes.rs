@@ -39,6 +39,7 @@ pub enum Readable {
 
 impl Readable {
     /// Any replica, with none preferred.
+    #[doc(hidden)]
     pub fn any() -> Readable {
         let near = Arc::default();
         Readable::Any { near }
@@ -89,6 +90,7 @@ impl<I: Io> TopicRoute<I> {
     }
 
     /// Whether this shard is to lead the partition, and does not serve it yet.
+    #[doc(hidden)]
     pub fn is_pending(&self, partition: i32) -> bool {
         let slots = self.slots.borrow();
         let slot = usize::try_from(partition).ok().and_then(|it| slots.get(it));
@@ -118,6 +120,7 @@ impl<I: Io> TopicRoute<I> {
     }
 
     /// As [`TopicRoute::replica`], without touching the partition. `None`: this shard holds it.
+    #[doc(hidden)]
     pub fn other_shard(
         &self,
         partition: i32,

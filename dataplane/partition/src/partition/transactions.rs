@@ -46,6 +46,7 @@ pub struct Transactions<'a, I: Io> {
 
 impl<I: Io> Partition<I> {
     #[inline]
+    #[doc(hidden)]
     pub fn transactions(&self) -> Transactions<'_, I> {
         Transactions {
             io: &self.io,

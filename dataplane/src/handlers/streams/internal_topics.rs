@@ -69,7 +69,12 @@ pub(crate) async fn create<I: Io>(
             .await;
         let failures = topics.iter().zip(results).filter_map(|(topic, result)| {
             under_way.borrow_mut().remove(&topic.name);
-            mutation_quota::refund_if_refused(&owner, quota, mutations(topic.partitions), &result);
+            mutation_quota::refund_if_refused(
+                &owner.services,
+                quota,
+                mutations(topic.partitions),
+                &result,
+            );
             let error = result
                 .err()
                 .filter(|error| *error != ControlError::TopicExists)?;

@@ -44,7 +44,7 @@ pub use disk::{DiskCounters, DiskSnapshot};
 pub use executor::speaker;
 pub use faults::{FaultPlan, FileFault, Shortage};
 pub use io::{SimFile, SimIo};
-pub(crate) use random::Random;
+pub use random::Random;
 pub use socket::{SimHandoff, SimListener, SimSocket};
 pub use trace::TraceEvent;
 
@@ -127,7 +127,7 @@ impl Simulation {
     }
 
     /// Another handle to the same world, whose drop ends nothing.
-    pub(crate) fn borrowed(&self) -> Simulation {
+    pub fn borrowed(&self) -> Simulation {
         Simulation {
             shared: self.shared.clone(),
             is_owner: false,

@@ -215,7 +215,13 @@ fn closing_waits_for_it() {
             let log = open_allowed(&io).await;
             append_numbered(&log, 0..3).await;
             let storing = log.clone();
-            io.spawn(async move { storing.advance_recovery_point().await.unwrap() });
+            io.spawn(async move {
+                storing
+                    .checkpoints()
+                    .advance_recovery_point()
+                    .await
+                    .unwrap()
+            });
             io.sleep_until(io.now().after_nanos(seed * 10_000)).await;
             log.close().await.unwrap();
             let at_close = simulation.file_bytes(HOST, INTERIM);

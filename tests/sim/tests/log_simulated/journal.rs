@@ -298,7 +298,10 @@ fn a_journal_that_cannot_shrink_for_a_failed_log_still_takes_voids() {
         rounds += 1;
     }
     shard.shared.journal.set_extra_buffers(0);
-    let truncated = shard.io.run(shard.logs[1].truncate(Offset(1))).unwrap();
+    let truncated = shard
+        .io
+        .run(shard.logs[1].truncation().truncate(Offset(1)))
+        .unwrap();
     assert_eq!(truncated.unwrap(), Offset(1));
     assert!(shard.shared.journal.holds_extra_buffers());
 }

@@ -110,7 +110,7 @@ fn behind_an_epoch_without_batches_a_follower_keeps_those_of_the_one_before() {
             let half = stored(&leader).await;
             follow(&follower, &half).await.unwrap();
             follower.begin_epoch(LeaderEpoch(2));
-            follower.checkpoint().await.unwrap();
+            follower.checkpoints().checkpoint().await.unwrap();
             if reopened {
                 follower.close().await.unwrap();
                 follower = open_beside(io, &shared, FOLLOWER, small_segments()).await;
@@ -119,7 +119,7 @@ fn behind_an_epoch_without_batches_a_follower_keeps_those_of_the_one_before() {
                 append(&leader, &numbered(number, 1)).await;
             }
             let whole = stored(&leader).await;
-            follower.truncate(Offset(10)).await.unwrap();
+            follower.truncation().truncate(Offset(10)).await.unwrap();
             follow(&follower, &whole[half.len()..]).await.unwrap();
             follower.flush().await.unwrap();
             whole

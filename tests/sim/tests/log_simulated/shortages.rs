@@ -359,7 +359,7 @@ fn a_poisoned_log_deletes_what_is_due() {
                 simulation.crash_after(HOST, 1 + seed * 2, CrashKind::PowerLost);
                 let (now_ms, deleting) = (io.wall_clock_ms(), log.clone());
                 io.spawn(async move {
-                    let deleted = deleting.enforce_retention(now_ms).await;
+                    let deleted = deleting.retention().enforce_retention(now_ms).await;
                     assert!(deleted.unwrap() > 5);
                 });
                 let seen = (log.log_start(), log.flushed());

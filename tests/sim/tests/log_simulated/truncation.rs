@@ -54,7 +54,11 @@ fn retention_beside_a_truncation_does_not_fail_the_log() {
                 let begin = timer.now().after_nanos(seed * 50_000);
                 timer.sleep_until(begin).await;
                 let now_ms = timer.wall_clock_ms();
-                expiring.enforce_retention(now_ms).await.unwrap();
+                expiring
+                    .retention()
+                    .enforce_retention(now_ms)
+                    .await
+                    .unwrap();
             });
             let end = log.truncation().truncate(Offset(30)).await.unwrap();
             io.sleep_until(io.now().after_ms(2_000)).await;

@@ -40,7 +40,7 @@ impl<I: Io> Cleaner<'_, I> {
     }
 
     /// Runs one pass, due or not. It must be awaited to its end; closing or truncating the log cancels it.
-    pub async fn clean(&self, limits: CleanerLimits) -> Result<PassStats, CleanError> {
+    pub async fn clean(self, limits: CleanerLimits) -> Result<PassStats, CleanError> {
         let config = self.log.config().compaction.ok_or(CleanError::Cancelled)?;
         let job = Job::begin(self.log, Purpose::Compaction, limits.bytes_per_second)?;
         let result = async {
@@ -104,6 +104,7 @@ impl<I: Io> Cleaner<'_, I> {
     }
 
     /// As a leader: the lowest cleaned offset among the assigned replicas.
+    #[doc(hidden)]
     pub fn set_replicas_cleaned(&self, cleaned: Offset) {
         self.status.replicas_cleaned.set(Some(cleaned));
     }
@@ -123,7 +124,7 @@ impl<I: Io> Cleaner<'_, I> {
     }
 
     /// As a follower: takes the leader's floor and cleaned offset. After an error both still apply until the log is reopened.
-    pub async fn follow_cleaning(&self, floor: Offset, cleaned: Offset) -> Result<(), LogError> {
+    pub async fn follow_cleaning(self, floor: Offset, cleaned: Offset) -> Result<(), LogError> {
         self.status.leader_cleaned.set(cleaned);
         self.raise_tombstone_floor(floor);
         let accepted = self.status.state.borrow().accepted_floor;
@@ -146,7 +147,7 @@ impl<I: Io> Cleaner<'_, I> {
 
     /// Changes the cleaner's state on disk, and then in memory.
     pub(super) async fn store_cleaner_state(
-        &self,
+        self,
         change: impl Fn(&mut CleanerState),
     ) -> Result<(), LogError> {
         let (state, current) = (self.state, &self.status.state);

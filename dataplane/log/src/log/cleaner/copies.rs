@@ -19,7 +19,7 @@ impl<I: Io> Cleaner<'_, I> {
     }
 
     /// Must succeed before a cleaned batch from this leader is appended.
-    pub async fn begin_copy(&self, epoch: LeaderEpoch) -> Result<(), LogError> {
+    pub async fn begin_copy(self, epoch: LeaderEpoch) -> Result<(), LogError> {
         self.store_cleaner_state(|state| {
             (state.copied_end, state.copied_epoch) = (UNKNOWN_END, epoch);
         })
@@ -27,7 +27,7 @@ impl<I: Io> Cleaner<'_, I> {
     }
 
     /// The copied batches depend on no record from `end` on.
-    pub async fn end_copy(&self, end: Offset) -> Result<(), LogError> {
+    pub async fn end_copy(self, end: Offset) -> Result<(), LogError> {
         self.store_cleaner_state(|state| state.copied_end = end)
             .await
     }

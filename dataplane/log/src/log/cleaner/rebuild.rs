@@ -57,17 +57,17 @@ impl<I: Io> Corruption<'_, I> {
         self.log.0.reader.forget_deleted_corruption();
     }
 
-    pub async fn scrub(&self, cursor: &mut ScrubCursor, bytes_max: u64) -> Result<u64, ReadError> {
+    pub async fn scrub(self, cursor: &mut ScrubCursor, bytes_max: u64) -> Result<u64, ReadError> {
         self.log.0.reader.scrub(cursor, bytes_max).await
     }
 
-    pub async fn recheck_corrupt_ranges(&self, bytes_max: u64) -> io::Result<()> {
+    pub async fn recheck_corrupt_ranges(self, bytes_max: u64) -> io::Result<()> {
         self.log.0.reader.recheck_corrupt_ranges(bytes_max).await
     }
 
     /// Repairs corrupt ranges with another replica's batches, and returns the bytes that it wrote in place. `Reader::repair` has the
     /// rules. Where they do not fit because of compaction, a rebuild runs in the background and asks for more.
-    pub async fn repair(&self, records: &Records<'_>) -> Result<u64, RepairError> {
+    pub async fn repair(self, records: &Records<'_>) -> Result<u64, RepairError> {
         let (cleaner, exchange) = (self.status, &self.status.repair);
         if self.log.config().compaction.is_none() && !self.log.cleaner().was_cleaned() {
             return self.log.0.reader.repair(records).await;

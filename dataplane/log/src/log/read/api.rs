@@ -10,6 +10,7 @@ use crate::log::types::{Bound, Offset, ReadError};
 use crate::task::boxed::boxed;
 
 /// Reads batches, and finds offsets by timestamp.
+#[derive(Clone)]
 pub struct LogReader<'a, I: Io> {
     pub(crate) reader: &'a Rc<Reader<I>>,
 }
@@ -20,7 +21,7 @@ impl<'a, I: Io> LogReader<'a, I> {
     }
 
     pub async fn read(
-        &self,
+        self,
         from: Offset,
         bytes_max: usize,
         at_least_one: bool,
@@ -35,19 +36,19 @@ impl<'a, I: Io> LogReader<'a, I> {
     }
 
     pub async fn offset_for_timestamp(
-        &self,
+        self,
         timestamp: i64,
     ) -> Result<Option<FoundRecord>, ReadError> {
         let reader = self.reader;
         (reader.despite_swaps(|| reader.offset_for_timestamp(timestamp))).await
     }
 
-    pub async fn max_timestamp(&self) -> Result<Option<FoundRecord>, ReadError> {
+    pub async fn max_timestamp(self) -> Result<Option<FoundRecord>, ReadError> {
         let reader = self.reader;
         reader.despite_swaps(|| reader.max_timestamp()).await
     }
 
-    pub async fn max_timestamp_to_log_end(&self) -> Result<Option<FoundRecord>, ReadError> {
+    pub async fn max_timestamp_to_log_end(self) -> Result<Option<FoundRecord>, ReadError> {
         let reader = self.reader;
         (reader.despite_swaps(|| reader.max_timestamp_to_log_end())).await
     }

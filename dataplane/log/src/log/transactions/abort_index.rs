@@ -47,7 +47,7 @@ impl<I: Io> AbortIndex<'_, I> {
     /// The aborted transactions that overlap `from..end`, in the order of their markers, and that `end`. It is `to`, or lower if the list
     /// would be too long.
     pub async fn aborted_transactions(
-        &self,
+        self,
         from: Offset,
         to: Offset,
     ) -> Result<(Vec<AbortedTransaction>, Offset), ReadError> {
@@ -141,6 +141,7 @@ impl<I: Io> AbortIndex<'_, I> {
         while next.max(self.state.progress.log_start()) <= page.last_marker {
             let read = self
                 .reader
+                .clone()
                 .read(
                     next.max(self.state.progress.log_start()),
                     SCAN_BYTES,

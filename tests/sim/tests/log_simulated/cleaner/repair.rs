@@ -27,7 +27,11 @@ async fn repair(io: &SimIo, log: &Log<SimIo>, leader: &Log<SimIo>) {
             .corruption()
             .take_repair_request()
             .unwrap_or(range.start);
-        let read = leader.read(from, 300, true, Bound::LogEnd).await.unwrap();
+        let read = leader
+            .reader()
+            .read(from, 300, true, Bound::LogEnd)
+            .await
+            .unwrap();
         let bytes: Vec<u8> = read.slices.iter().flat_map(|it| it.to_vec()).collect();
         log.corruption()
             .repair(&Records::from_slice(&bytes))

@@ -150,7 +150,11 @@ fn a_follower_ends_a_transaction_whose_marker_was_compacted_during_the_copy() {
         roll(&io, &log).await;
         clean(&log).await;
         let floor = expire_tombstones(&world, &log);
-        follower.follow_cleaning(floor, floor).await.unwrap();
+        follower
+            .cleaner()
+            .follow_cleaning(floor, floor)
+            .await
+            .unwrap();
         follow(&follower, &first_part).await.unwrap();
 
         world.move_wall_clock(compacted().producer_expiration_ms);
@@ -164,7 +168,7 @@ fn a_follower_ends_a_transaction_whose_marker_was_compacted_during_the_copy() {
         let stable = log.log_end();
         Writer::new(&io, &log, 2).put(9, b"open").await;
         let end = log.log_end();
-        assert_eq!(follower.end_compacted_transactions(end), 0);
+        assert_eq!(follower.producer_table().end_compacted_transactions(end), 0);
 
         let bytes = stored(&log).await;
         for batch in Records::from_slice(&bytes).batches().skip(2) {
@@ -172,9 +176,9 @@ fn a_follower_ends_a_transaction_whose_marker_was_compacted_during_the_copy() {
                 .await
                 .unwrap();
         }
-        assert_eq!(follower.last_stable_offset(end), Offset(0));
-        assert_eq!(follower.end_compacted_transactions(end), 1);
-        assert_eq!(follower.last_stable_offset(end), stable);
+        assert_eq!(follower.producer_table().last_stable_offset(end), Offset(0));
+        assert_eq!(follower.producer_table().end_compacted_transactions(end), 1);
+        assert_eq!(follower.producer_table().last_stable_offset(end), stable);
     })
     .unwrap();
 }
@@ -191,12 +195,19 @@ fn copying_history_renews_an_expired_producer_only_briefly() {
             append(&log, &keyed(1, [7], None).producer(id, 0, 0).build()).await;
         }
         // The second batch is not committed yet, so it is recent whatever its timestamp says.
-        follower.expect_history_until(Offset(1));
+        follower.appender().expect_history_until(Offset(1));
         follow(&follower, &stored(&log).await).await.unwrap();
         for (minutes, known) in [(10, [true, true]), (20, [false, true])] {
             let later_ms = io.wall_clock_ms() + minutes * 60_000;
-            follower.enforce_retention(later_ms).await.unwrap();
-            assert_eq!([1, 2].map(|id| follower.knows_producer(id)), known);
+            follower
+                .retention()
+                .enforce_retention(later_ms)
+                .await
+                .unwrap();
+            assert_eq!(
+                [1, 2].map(|id| follower.producer_table().knows_producer(id)),
+                known
+            );
         }
     })
     .unwrap();

@@ -14,7 +14,11 @@ fn produce(simulation: &Simulation, allows_interim: bool) -> (u64, u64) {
     let uncovered = (1..ROUNDS).map(|round| {
         shard.produce(round..round + 1);
         shard.pass(1);
-        shard.logs.iter().map(Log::bytes_since_checkpoint).sum()
+        shard
+            .logs
+            .iter()
+            .map(|log| log.checkpoints().bytes_since_checkpoint())
+            .sum()
     });
     let uncovered_max = uncovered.max().unwrap();
     (

@@ -155,7 +155,7 @@ fn one_corrupt_block_does_not_undo_a_truncation() {
         let before = simulation.file_bytes(HOST, JOURNAL).unwrap();
         shard
             .io
-            .run(shard.logs[0].truncate(Offset(1)))
+            .run(shard.logs[0].truncation().truncate(Offset(1)))
             .unwrap()
             .unwrap();
         simulation.crash(HOST, CrashKind::PowerLost);
