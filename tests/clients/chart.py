@@ -7,6 +7,7 @@ from typing import Any
 
 import yaml
 from cluster import ROOT
+from skips import require
 
 CHART, MANIFESTS = ROOT / "deploy/helm/millrace", ROOT / "deploy/kubernetes"
 HELM = ROOT / ".tools/helm/bin/helm"
@@ -18,7 +19,7 @@ Objects = dict[tuple[str, str], Any]
 
 def helm(*arguments: object, values: str = "", kubernetes: str = "1.35.0") -> subprocess.CompletedProcess[str]:
     """Runs a subcommand that needs no cluster. `values` is YAML."""
-    assert HELM.exists(), "scripts/test installs helm"
+    require(HELM)
     command = [str(HELM), *map(str, arguments), f"--namespace={NAMESPACE}", f"--kube-version={kubernetes}", "--values=-"]
     return subprocess.run(command, input=textwrap.dedent(values), capture_output=True, text=True, timeout=120, check=False)
 

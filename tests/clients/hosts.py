@@ -22,6 +22,8 @@ DELAY = str(Path(__file__).with_name("delay.py"))
 
 def missing():
     """Why there can be no hosts here; `None` if there can."""
+    if os.geteuid() != 0:
+        return "needs root"
     for program in ("ip", "nft", "nsenter"):
         if shutil.which(program) is None:
             return f"{program} is not installed"

@@ -6,17 +6,18 @@ import subprocess
 from pathlib import Path
 
 import maven
+import prerequisites
 
 SOURCES = Path(__file__).with_name("java")
 STEPS = Path(__file__).parents[1] / "java"
 FOLDER = Path(__file__).absolute().parents[2] / "target" / "java-clients"
+VERSIONS = ["4.4.0", "3.9.1"]
 SECONDS_MAX = 600
 
 
 def missing():
     """Why Java programs cannot be compiled here; `None` if they can."""
-    absent = [program for program in ("java", "javac", "mvn") if shutil.which(program) is None]
-    return f"{' and '.join(absent)} not installed" if absent else None
+    return prerequisites.missing("java", "javac", "mvn")
 
 
 def jars(version):

@@ -9,11 +9,13 @@ import pytest
 import chaos_records_check
 import hosts
 from cluster import SCRIPTS
+from skips import needs
 
 MINUTES, SEED = 0.5, 7
 
 
 @pytest.mark.skipif(hosts.missing() is not None, reason=str(hosts.missing()))
+@needs("javac", "mvn", "curl", "mkfs.ext4")
 def test_what_brokers_acknowledged_is_kept_while_they_fail():
     command = [str(SCRIPTS / "chaos"), "--minutes", str(MINUTES), "--seed", str(SEED)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, stdin=subprocess.DEVNULL) as run:

@@ -1,12 +1,12 @@
 """A short run of `scripts/chaos share`, and its checker against planted violations."""
 
-import shutil
 
 import chaos_share
 import java_clients
 import pytest
 from chaos_share_check import DeadLetter, History, check
 from share_group import DELIVERY_LIMIT, parse_deliveries
+from skips import needs
 
 POSITION = (0, 7)
 
@@ -66,7 +66,7 @@ def test_the_checker_finds(case):
 
 
 @pytest.mark.skipif(java_clients.missing() is not None, reason=str(java_clients.missing()))
-@pytest.mark.skipif(shutil.which("go") is None, reason="go not installed")
+@needs("go")
 @pytest.mark.timeout(900)
 def test_every_record_is_finished_despite_kills(tmp_path):
     assert chaos_share.run(kills=4, seed=1, directory=tmp_path, say=print, members=3) == []

@@ -16,6 +16,7 @@ from confluent_kafka.admin import AdminClient
 from cluster import ROOT, RUN_SECONDS_MAX, Cluster, free_port, script, wait_until
 from millrace_command import SECONDS_MAX, error, output, program, result, run
 from secure import ADMIN, MECHANISMS, Authority, LoginFailed, SecureCluster, acl, password_of
+from skips import needs
 
 LISTENERS = {"SECURE": "SASL_SSL", "LOGIN": "SASL_PLAINTEXT", "MUTUAL": "SSL", "OPEN": "PLAINTEXT", "SHORT": "SASL_SSL"}
 OVERRIDES = [
@@ -142,6 +143,7 @@ def test_each_mistake_has_its_own_message(secured):
         assert expected in said and said.count("\n") == 1 and "s3cret" not in said, (changes, said)
 
 
+@needs("openssl")
 def test_the_host_name_is_verified_unless_that_is_turned_off(tmp_path):
     # The manual's commands make a certificate for millrace-1.example.com.
     [commands] = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/listeners.md").read_text(), re.DOTALL)

@@ -2,7 +2,6 @@
 
 import contextlib
 import random
-import shutil
 import subprocess
 import sys
 
@@ -12,6 +11,7 @@ import java_clients
 import millrace_command
 from cluster import ROOT, running_cluster, wait_until
 from libraries import LIBRARIES, Record
+from skips import needs
 
 sys.path.append(str(ROOT / "tests" / "conformance"))
 
@@ -19,7 +19,7 @@ import clients  # noqa: E402
 import records  # noqa: E402
 from broker import Broker  # noqa: E402
 
-pytestmark = pytest.mark.skipif(bool(java_clients.missing()) or not shutil.which("go"), reason="needs Java and Go")
+pytestmark = needs("javac", "mvn", "go")
 
 CODECS = ["gzip", "snappy", "lz4", "zstd"]
 CLIENTS = ["java", "confluent-kafka", "franz-go", "sarama", "kafka-python"]

@@ -19,8 +19,12 @@ import yaml
 from cluster import ROOT, wait_until
 from container import USER, WITHOUT_IO_URING, container
 from secure_keys import Authority
+from skips import needs
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+pytestmark = [
+    pytest.mark.skipif(os.geteuid() != 0, reason="needs root"),
+    needs("kcat", "curl"),
+]
 
 FILES = ROOT / "deploy/container"
 CLUSTER_SECRET = {"secret": "a cluster secret that is only for this test"}

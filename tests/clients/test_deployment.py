@@ -11,8 +11,12 @@ import hosts
 import pytest
 import systemd_hosts
 from cluster import ROOT
+from skips import needs
 
-pytestmark = pytest.mark.skipif(systemd_hosts.missing() is not None, reason=str(systemd_hosts.missing()))
+pytestmark = [
+    pytest.mark.skipif(systemd_hosts.missing() is not None, reason=str(systemd_hosts.missing())),
+    needs("kcat", "curl", "jq", "dpkg-shlibdeps"),
+]
 
 VARIABLES = "2. Set the variables"
 HEALTHY = "Wait until the cluster is healthy"

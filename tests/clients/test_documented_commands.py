@@ -12,6 +12,7 @@ import pytest
 import hosts
 from cluster import ROOT, forget_memory
 from millrace_command import program
+from skips import needs
 
 BLOCK = re.compile(r"^(<!-- not run: [^\n]+ -->\n+)?```sh\n(.*?)^```\n(?:\s*^```text\n(.*?)^```\n)?", re.MULTILINE | re.DOTALL)
 END_OF_BLOCK = "--- end of block ---"
@@ -25,6 +26,7 @@ def pattern_of(line):
 
 @pytest.mark.skipif(hosts.missing() is not None, reason=str(hosts.missing()))
 @pytest.mark.parametrize("pages", ["README.md docs/getting-started.md", "docs/security.md"])
+@needs("kcat", "curl", "openssl")
 def test_the_commands_of_pages_work_in_one_directory(pages, tmp_path):
     text = "\n".join((ROOT / page).read_text() for page in pages.split())
     blocks = [(commands, expected) for left_out, commands, expected in BLOCK.findall(text) if not left_out]

@@ -319,7 +319,10 @@ def test_a_request_that_names_more_than_any_cluster_has_is_refused(cluster, requ
 def open_files_at_least(count):
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft < count:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (count, max(count, hard)))
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (count, max(count, hard)))
+        except ValueError:
+            pytest.skip(f"this user may not open {count} files")
 
 
 def test_ten_thousand_silent_connections(cluster):

@@ -1,17 +1,16 @@
 """Kafka's own Java client, in two versions, does what people do with it (`tests/java/Steps.java` prints a table)."""
 
-import shutil
 import subprocess
 
 import pytest
 
 import java_clients
+from skips import needs
 
 
-@pytest.mark.parametrize("version", ["4.4.0", "3.9.1"])
+@pytest.mark.parametrize("version", java_clients.VERSIONS)
+@needs("javac", "mvn")
 def test_the_java_client_gets_through_its_steps(cluster, version):
-    if not (shutil.which("java") and shutil.which("mvn")):
-        pytest.skip("needs a JDK and Maven")
     command = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{java_clients.jars(version)}/*", java_clients.STEPS / "Steps.java", cluster.bootstrap]
     steps = []
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:

@@ -6,8 +6,10 @@ import subprocess
 
 from cluster import SCRIPTS
 from release_cluster import current_programs
+from skips import needs
 
 
+@needs("javac", "mvn")
 def test_topics_of_both_sizes_are_copied_whole(tmp_path):
     sizes = ["--partitions", 20, "--lead-in-megabytes", 10, "--rounds", 1, "--memory", 200]
     command = [SCRIPTS / "bench", "--mirror", "--only", "partitions", "--source", "millrace", *map(str, sizes), "--out", tmp_path]

@@ -12,6 +12,7 @@ import confluent_kafka
 import pytest
 
 from libraries import create_topic
+from skips import needs
 
 CONTROLLERS = 3
 TOPIC = "real-input"
@@ -242,6 +243,7 @@ def check_same(wanted, got, sender, partition):
 
 
 @pytest.mark.timeout(SECONDS_MAX)
+@needs("kcat")
 def test_real_files_survive_crashes_and_come_back_whole(cluster):
     start = time.monotonic()
     sent = Input()

@@ -6,6 +6,9 @@ import subprocess
 
 from cluster import SCRIPTS
 from release_cluster import current_programs
+from skips import needs
+
+pytestmark = needs("go", "openssl")
 
 
 def bench(*arguments):

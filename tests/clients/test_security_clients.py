@@ -17,6 +17,7 @@ import java_clients
 from cluster import wait_until
 from secure import MECHANISMS, SecureCluster, acl, records
 from secure_libraries import Case
+from skips import needs
 
 sys.path.append(str(Path(__file__).parents[1] / "conformance"))
 
@@ -53,6 +54,7 @@ COMMANDS = {
     "system-librdkafka": lambda: [*PYTHON, "librdkafka.so.1"],
     "kafka-python": lambda: [*PYTHON, "kafka-python"],
 }
+TOOLS = {"java": ["javac", "mvn"], "franz-go": ["go"], "system-librdkafka": ["librdkafka"]}
 
 
 @pytest.fixture
@@ -110,7 +112,7 @@ def test_each_listener_has_only_its_tls_version(secured):
 
 # The first run also fetches and compiles the Java and Go programs.
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("library", COMMANDS)
+@pytest.mark.parametrize("library", [pytest.param(name, marks=needs(*TOOLS.get(name, []))) for name in COMMANDS])
 def test_a_library_produces_and_consumes(secured, library, tmp_path):
     command, cases = COMMANDS[library](), prepare(secured)
     given, printed, logged = tmp_path / "cases", tmp_path / "stdout", tmp_path / "stderr"

@@ -6,8 +6,10 @@ import subprocess
 
 from cluster import SCRIPTS
 from release_cluster import current_programs
+from skips import needs
 
 
+@needs("go")
 def test_several_consumers_drain_the_topic_once(tmp_path):
     sizes = ["--consumers", 4, "--records", 100_000, "--rounds", 1, "--seconds", 120, "--settle-seconds", 0]
     command = [SCRIPTS / "bench", "--share", "--server", "millrace", *map(str, sizes), "--out", tmp_path]

@@ -1,7 +1,6 @@
 """The share consumers of Java, franz-go and confluent-kafka, and `kafka-share-groups`, on three brokers with two shards each."""
 
 import contextlib
-import shutil
 import sys
 from collections import Counter, defaultdict
 from functools import partial
@@ -14,6 +13,7 @@ from cluster import running_cluster, wait_until
 from confluent_kafka import Producer
 from secure_client import Client
 from share_group import DELIVERY_LIMIT, LIBRARIES, SECONDS_MAX, ShareGroup, create_replicated_topic
+from skips import needs
 
 sys.path.append(str(Path(__file__).parents[1] / "conformance"))
 
@@ -22,7 +22,7 @@ from keyed_log import latest  # noqa: E402
 
 pytestmark = [
     pytest.mark.skipif(java_clients.missing() is not None, reason=str(java_clients.missing())),
-    pytest.mark.skipif(shutil.which("go") is None, reason="go not installed"),
+    needs("go"),
     pytest.mark.timeout(900),
 ]
 

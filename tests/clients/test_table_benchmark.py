@@ -6,7 +6,11 @@ import signal
 import subprocess
 
 from cluster import SCRIPTS
+from prerequisites import RDKAFKA_HEADER
 from release_cluster import current_programs
+from skips import needs
+
+pytestmark = needs("javac", "mvn", "go", RDKAFKA_HEADER)
 
 
 def start(directory, *arguments):

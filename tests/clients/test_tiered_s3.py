@@ -15,6 +15,7 @@ import seaweedfs
 from launcher import Launcher, as_flags, wait_until
 from millrace_command import output
 from release_cluster import current_programs
+from skips import needs
 from test_full_disk import mount
 
 sys.path.append(str(Path(__file__).parents[1] / "conformance"))
@@ -101,6 +102,7 @@ def local_bytes(cluster):
 
 
 @pytest.mark.timeout(1200)
+@needs("javac", "mvn", "go")
 def test_three_brokers_take_five_times_their_disks_under_kills_and_an_outage(cluster, store, readers):
     configs = ["remote.storage.enable=true", "segment.bytes=1048576", "local.retention.bytes=2097152", "min.insync.replicas=2"]
     output("topic", "create", TOPIC, "-b", cluster.bootstrap, "--partitions", 1, "--replicas", 3, *as_flags({"config": configs}))

@@ -9,7 +9,10 @@ import pytest
 from cluster import ROOT, Cluster, wait_until
 from launcher import Server
 from libraries import LIBRARIES, Record, create_topic
+from skips import needs
 from test_process import broker_command
+
+pytestmark = needs("openssl")
 
 NAMES = ("MILLRACE_TLS_CERT", "MILLRACE_TLS_KEY", "MILLRACE_TLS_CA")
 

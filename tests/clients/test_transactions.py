@@ -14,6 +14,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from cluster import ROOT, running_cluster, wait_until
 from metrics_reference import samples
 from release_cluster import ReleaseCluster, current_programs, unpack
+from skips import needs
 from test_release_data import wait_healthy
 
 sys.path.append(str(ROOT / "tests/conformance"))
@@ -146,6 +147,7 @@ def test_an_abandoned_transaction_times_out(cluster, topic):
         abandoned.commit_transaction(SECONDS)
 
 
+@needs("javac", "mvn")
 def test_kafkas_tool_lists_describes_and_aborts(cluster, topic):
     def tool(*words):
         command = real.java("org.apache.kafka.tools.TransactionsCommand", "--bootstrap-server", cluster.bootstrap, *words)

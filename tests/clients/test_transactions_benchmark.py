@@ -5,9 +5,12 @@ import os
 import subprocess
 
 from cluster import SCRIPTS
+from prerequisites import RDKAFKA_HEADER
 from release_cluster import current_programs
+from skips import needs
 
 
+@needs("javac", "mvn", RDKAFKA_HEADER)
 def test_a_small_run_commits_transactions(tmp_path):
     arguments = ["--only", "librdkafka", "--server", "millrace", "--producers", "2", "--rounds", "1", "--seconds", "3", "--out", tmp_path]
     environment = {**os.environ, "MILLRACE_BIN": str(current_programs())}
