@@ -3,7 +3,8 @@
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 TOOLS=$ROOT/.tools
-export PATH="$PATH:$HOME/.cargo/bin"
+# An ordinary user's PATH often lacks the sbin directories.
+export PATH="$PATH:$HOME/.cargo/bin:/usr/sbin:/sbin"
 
 fail() {
   printf '%s: %s\n' "${0##*/}" "$*" >&2
@@ -12,19 +13,23 @@ fail() {
 
 # --- Installing -------------------------------------------------------------------------------------------------------------
 
-# apt_install PACKAGE...: Debian and Ubuntu only; as root or through sudo.
-apt_install() {
+# try_apt_install PACKAGE...: Debian and Ubuntu only; as root, or through sudo if that needs no password.
+try_apt_install() {
   local as_root=()
-  command -v apt-get >/dev/null || fail "please install: $*"
+  command -v apt-get >/dev/null || return 1
   if ((EUID != 0)); then
-    command -v sudo >/dev/null || fail "please install as root: $*"
-    as_root=(sudo)
+    as_root=(sudo --non-interactive)
+    "${as_root[@]}" true 2>/dev/null || return 1
   fi
   echo "installing $*"
   {
     "${as_root[@]}" apt-get update -qq &&
       "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@"
-  } >/dev/null || fail "could not install: $*"
+  } >/dev/null
+}
+
+apt_install() {
+  try_apt_install "$@" || fail "please install $*. On Debian: sudo apt-get install $*"
 }
 
 # needs COMMAND PACKAGE: installs PACKAGE if COMMAND is absent.
@@ -90,8 +95,24 @@ build() {
   folder=$profile
   if [[ $profile == dev ]]; then folder=debug; fi
   bin=$(cd "$ROOT" && realpath -m -- "${CARGO_TARGET_DIR:-target}/$folder")
-  [[ -d $bin ]] || echo "building $* with profile $profile: this takes several minutes the first time" >&2
+  [[ -x $bin/millrace ]] || echo "building $* with profile $profile: the first release build takes about 15 minutes on two cores" >&2
   (cd "$ROOT" && cargo build --profile "$profile" --locked --bins "${@/#/--package=}")
+}
+
+# make_venv DIRECTORY: creates an empty Python environment with pip.
+make_venv() {
+  needs python3 python3
+  python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' || fail "needs Python 3.11 or newer as python3"
+  if python3 -c 'import ensurepip' 2>/dev/null || try_apt_install python3-venv; then
+    python3 -m venv --clear "$1"
+    return
+  fi
+  # Debian packages ensurepip separately. Any user can download the wheel that it would install.
+  python3 -m venv --clear --without-pip "$1"
+  python3 -m pip --python "$1/bin/python" install --quiet pip 2>/dev/null || (
+    cd "$1" && apt-get download -qq python3-pip-whl && dpkg-deb --extract python3-pip-whl_*.deb bootstrap &&
+      wheel=$(echo bootstrap/usr/share/python-wheels/pip-*.whl) && bin/python "$wheel/pip" install --quiet --no-index "$wheel"
+  ) || fail "please install pip. On Debian: sudo apt-get install python3-venv"
 }
 
 # python_of_tests: sets VENV to a Python that has what the tests import. It is made anew when the pins have changed; the copy inside says
@@ -101,9 +122,8 @@ python_of_tests() {
   VENV=$ROOT/tests/.venv
   needs python3 python3
   cmp -s "$requirements" "$VENV/requirements.txt" && return
-  python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv
-  rm -rf "$VENV"
-  python3 -m venv "$VENV"
+  echo "installing Python packages into $VENV" >&2
+  make_venv "$VENV"
   "$VENV/bin/pip" install --quiet -r "$requirements"
   cp "$requirements" "$VENV/requirements.txt"
 }

@@ -2,7 +2,10 @@
 says so as `CONTROLLERS`."""
 
 import itertools
+import json
+import math
 import os
+from pathlib import Path
 
 import pytest
 
@@ -11,19 +14,11 @@ from skips import pytest_make_collect_report, pytest_runtest_makereport  # noqa:
 
 numbers = itertools.count(1)
 
-# A file's tests run one after the other. Begun last, these would run alone in the end.
-LONGEST = [
-    "test_tiered_s3", "test_tiered_faults", "test_tiered_restore", "test_tiered_s3_faults",
-    "test_share_clients", "test_chaos_share", "test_release_level_10",
-    "test_balancing", "test_runbooks", "test_security_clients", "test_large_groups", "test_release_data", "test_cluster_operations", "test_deployment",
-    "test_coordinators", "test_group_protocols", "test_group_libraries", "test_group_java", "test_hostile", "test_crash",
-    "test_consumer_groups", "test_conformance", "test_real_input", "test_chaos_records", "test_file_systems", "test_soak",
-]
-
 
 def pytest_collection_modifyitems(items):
-    place = {name: number for number, name in enumerate(LONGEST)}
-    items.sort(key=lambda item: place.get(item.module.__name__, len(LONGEST)))
+    """The longest files start first, so that none runs alone at the end. So do those not yet measured."""
+    seconds = json.loads(Path(__file__).with_name("durations.json").read_text())
+    items.sort(key=lambda item: -seconds.get(item.module.__name__, math.inf))
 
 
 @pytest.fixture(scope="module")
