@@ -265,23 +265,16 @@ impl Cluster {
 
     /// Sends a signal by its name.
     pub(crate) fn signal(&self, node: u64, name: &str) {
-        let pid = self.processes[&node].id().to_string();
-        let signal = format!("-{name}");
-        let sent = Command::new("kill").args([&signal, &pid]).status().unwrap();
+        // The shell has `kill` on hosts without procps.
+        let command = format!("kill -s {name} {}", self.pid(node));
+        let sent = Command::new("sh").args(["-c", &command]).status().unwrap();
         assert!(sent.success());
     }
 
     /// SIGTERM; answers with the exit status.
     pub(crate) async fn terminate(&mut self, node: u64) -> Option<i32> {
+        self.signal(node, "TERM");
         let mut child = self.processes.remove(&node).unwrap();
-        let pid = child.id().to_string();
-        assert!(
-            Command::new("kill")
-                .args(["-TERM", &pid])
-                .status()
-                .unwrap()
-                .success()
-        );
         tokio::task::spawn_blocking(move || child.wait().unwrap().code())
             .await
             .unwrap()
