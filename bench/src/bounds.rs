@@ -17,7 +17,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(100);
 const ANSWER_MS_MAX: i32 = 10_000;
 
 /// Questions that ListOffsets answers in place of a timestamp.
-const LATEST: i64 = -1;
+pub(crate) const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 
 /// The first offset of a partition and the one after its last.
@@ -73,7 +73,7 @@ async fn bounds_now(
     bounds.context("the ListOffsets response is missing a partition")
 }
 
-async fn offsets(
+pub(crate) async fn offsets(
     connection: &mut Connection,
     topic: &str,
     partitions: &[i32],

@@ -55,6 +55,20 @@ pub async fn coordinator(connection: &mut Connection, group: &str) -> Result<Str
     }
 }
 
+/// Waits until this connection's broker, which must be the coordinator, serves the group.
+pub(crate) async fn wait_loaded(connection: &mut Connection, group: &str) -> Result<()> {
+    coordinator(connection, group).await?;
+    for _ in 1..COORDINATOR_POLLS_MAX {
+        match committed(connection, group, group, &[0]).await {
+            Err(error) if error.is::<Refusal>() => {
+                monoio::time::sleep(COORDINATOR_POLL_PAUSE).await
+            }
+            ended => return ended.map(drop),
+        }
+    }
+    committed(connection, group, group, &[0]).await.map(drop)
+}
+
 fn is_passing(error: &anyhow::Error) -> bool {
     let code = error.downcast_ref().map(|refusal: &Refusal| refusal.0);
     code == Some(ErrorCode::CoordinatorNotAvailable as i16)

@@ -25,6 +25,8 @@ static long nanoseconds_of(const struct timespec *limit) {
   return limit ? limit->tv_sec * 1000000000L + limit->tv_nsec : FOREVER_NANOSECONDS;
 }
 
+#include "lockstep.h"
+
 /* The io_uring_enter of a sleeping ring, which always passes an extended argument (IORING_ENTER_EXT_ARG). */
 static long enter(system_call real, long ring, long submissions, long flags, long argument, long size) {
   const struct io_uring_getevents_arg *asked = (const void *)argument;
@@ -56,6 +58,17 @@ long syscall(long number, ...) {
   if (number == SYS_io_uring_register && b == IORING_REGISTER_RING_FDS) {
     errno = EINVAL;
     return -1;
+  }
+  if (number == SYS_io_uring_setup) {
+    long ring = real(number, a, b);
+    if (ring >= 0) lockstep_attach(ring, (const void *)b);
+    return ring;
+  }
+  if (number == SYS_io_uring_enter && commands >= 0) {
+    CALLGRIND_TOGGLE_COLLECT;
+    long result = lockstep_enter(real, a, b, c, (const void *)e);
+    CALLGRIND_TOGGLE_COLLECT;
+    return result;
   }
   if (number == SYS_io_uring_enter && c > 0) return enter(real, a, b, d, e, f);
   return real(number, a, b, c, d, e, f);

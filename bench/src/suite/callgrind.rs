@@ -1,4 +1,4 @@
-//! Reads what callgrind wrote: how many instructions a thread ran, and how often it allocated.
+//! Starts callgrind and reads what it wrote: how many instructions a thread ran, and how often it allocated.
 //!
 //! ```text
 //! ob=(3) /usr/lib/libc.so.6       the object whose costs follow; the name stands there the first time only
@@ -10,7 +10,14 @@
 //! ```
 
 use std::collections::HashMap;
+use std::ffi::OsString;
 use std::ops::Sub;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+
+use super::children::Program;
+use super::lab::Lab;
 
 /// Whatever takes memory from the system's allocator.
 const ALLOCATING: [&str; 6] = [
@@ -23,7 +30,10 @@ const ALLOCATING: [&str; 6] = [
 ];
 
 /// The function that every turn of a shard's ring goes through, for which its threads are known.
-const SHARD_FUNCTION: &str = "reactor::Reactor::";
+const SHARD_FUNCTION: &str = "reactor::Reactor";
+
+/// Charged for each `memcmp`, whose real cost depends on the addresses of its arguments.
+const MEMCMP_INSTRUCTIONS: u64 = 20;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Counts {
@@ -51,12 +61,35 @@ impl std::iter::Sum for Counts {
     }
 }
 
+/// The broker under callgrind, whose output goes to `out.*` in `directory`.
+pub(super) fn broker(lab: &Lab, directory: &Path, options: &str) -> Result<Program> {
+    let mut output = OsString::from("--callgrind-out-file=");
+    output.push(directory.join("out"));
+    Ok(Program::new("valgrind")
+        .args("--tool=callgrind --fair-sched=yes --separate-threads=yes")
+        .args(options)
+        .arg(output)
+        .arg(&lab.broker)
+        .with("LD_PRELOAD", preload(lab)?))
+}
+
+pub(super) fn preload_name(lab: &Lab) -> Result<String> {
+    let name = preload(lab)?.file_name().unwrap_or_default();
+    Ok(name.to_string_lossy().into_owned())
+}
+
+fn preload(lab: &Lab) -> Result<&Path> {
+    let path = lab.preload.as_deref();
+    path.context("valgrind needs a preloaded library; set --preload")
+}
+
 /// What a shard's thread did; `None` for any other thread. Objects whose path ends with `left_out` do not count.
 pub(super) fn parse_shard(text: &str, left_out: &str) -> Option<Counts> {
     let mut objects: HashMap<&str, &str> = HashMap::new();
     let mut functions: HashMap<&str, &str> = HashMap::new();
     let mut counts = Counts::default();
     let (mut counted, mut is_shard, mut calls_cost_is_next) = (true, false, false);
+    let mut caller = "";
     let mut called = "";
     for line in text.lines() {
         if let Some(reference) = line.strip_prefix("ob=") {
@@ -64,17 +97,21 @@ pub(super) fn parse_shard(text: &str, left_out: &str) -> Option<Counts> {
         } else if let Some(reference) = line.strip_prefix("cob=") {
             resolve(&mut objects, reference);
         } else if let Some(reference) = line.strip_prefix("fn=") {
-            is_shard |= resolve(&mut functions, reference).contains(SHARD_FUNCTION);
+            caller = resolve(&mut functions, reference);
+            is_shard |= caller.contains(SHARD_FUNCTION);
         } else if let Some(reference) = line.strip_prefix("cfn=") {
             called = resolve(&mut functions, reference);
         } else if let Some(calls) = line.strip_prefix("calls=") {
             calls_cost_is_next = true;
-            if ALLOCATING.contains(&called) {
+            if is_memcmp(called) {
+                counts.instructions += MEMCMP_INSTRUCTIONS * first_number(calls);
+            }
+            if is_allocation(caller, called) {
                 counts.allocations += first_number(calls);
             }
         } else if line.starts_with(|first: char| first.is_ascii_digit() || "+-*".contains(first)) {
             // What a call cost is counted where it was spent.
-            if counted && !calls_cost_is_next {
+            if counted && !calls_cost_is_next && !manages_heap(caller) && !is_memcmp(caller) {
                 let cost = line.split(' ').nth(1).unwrap_or_default();
                 counts.instructions += first_number(cost);
             }
@@ -82,6 +119,31 @@ pub(super) fn parse_shard(text: &str, left_out: &str) -> Option<Counts> {
         }
     }
     is_shard.then_some(counts)
+}
+
+/// Both allocators are C code, which Rust's LTO does not inline, so every build has these calls.
+fn is_allocation(caller: &str, called: &str) -> bool {
+    let enters_mimalloc = is_mimalloc(called) && !is_mimalloc(caller);
+    ALLOCATING.contains(&called) || (enters_mimalloc && called.contains("alloc"))
+}
+
+/// This work depends on the heap's layout, which other threads change, so it is not counted.
+fn manages_heap(function: &str) -> bool {
+    let glibc = [
+        "_int_",
+        "unlink_chunk",
+        "alloc_perturb",
+        "malloc_consolidate",
+    ];
+    is_mimalloc(function) || glibc.iter().any(|name| function.starts_with(name))
+}
+
+fn is_memcmp(function: &str) -> bool {
+    function.starts_with("__memcmp")
+}
+
+fn is_mimalloc(function: &str) -> bool {
+    function.trim_start_matches('_').starts_with("mi_")
 }
 
 /// The name behind `(3) name`, or behind `(3)` once it was given.
@@ -148,6 +210,34 @@ fn=(3)
         assert_eq!(counts.allocations, 7);
         let again = SHARD.replace("cfn=(4) _int_malloc", "cfn=(2)");
         assert_eq!(parse_shard(&again, "x").unwrap().allocations, 14);
+    }
+
+    #[test]
+    fn a_block_from_mimalloc_is_counted_once() {
+        let allocations = |entry| {
+            let text = SHARD.replace("_int_malloc", "_mi_malloc_generic");
+            let text = text.replace("cfn=(2) malloc", &format!("cfn=(2) {entry}"));
+            parse_shard(&text, "preloaded.so").unwrap().allocations
+        };
+        assert_eq!(allocations("mi_wmalloc_small"), 7);
+        assert_eq!(allocations("mi_realloc_aligned"), 7);
+        assert_eq!(allocations("mi_free"), 0);
+    }
+
+    #[test]
+    fn heap_management_is_left_out() {
+        for function in ["mi_malloc", "_int_free"] {
+            let text = SHARD.replace("cfn=(2) malloc", &format!("cfn=(2) {function}"));
+            let counts = parse_shard(&text, "preloaded.so").unwrap();
+            assert_eq!(counts.instructions, 120, "{function}");
+        }
+    }
+
+    #[test]
+    fn memcmp_has_a_fixed_cost() {
+        let text = SHARD.replace("cfn=(2) malloc", "cfn=(2) __memcmp_avx2_movbe");
+        let counts = parse_shard(&text, "preloaded.so").unwrap();
+        assert_eq!(counts.instructions, 120 + 7 * MEMCMP_INSTRUCTIONS);
     }
 
     #[test]

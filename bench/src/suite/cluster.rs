@@ -42,6 +42,14 @@ pub(super) struct Cluster<'a> {
     /// Segment files that they keep prepared.
     prepared: u32,
     pub(super) bootstrap: String,
+    /// The address of the first broker's SSL listener, if it has one.
+    pub(super) tls_address: Option<String>,
+}
+
+#[derive(Default)]
+struct Options {
+    controller_flags: &'static str,
+    tls: bool,
 }
 
 impl<'a> Cluster<'a> {
@@ -77,12 +85,27 @@ impl<'a> Cluster<'a> {
 
     /// `wrapper` is what starts the broker, its path included.
     pub(super) fn start_under(lab: &'a Lab, shards: u32, wrapper: Program) -> Result<Self> {
-        Self::start_with(lab, &[Core::Client], shards, wrapper)
+        Self::start_with(lab, &[Core::Client], shards, wrapper, Options::default())
+    }
+
+    /// One shard with an SSL listener too. It is not fenced while its clock is stopped.
+    pub(super) fn start_for_lockstep(lab: &'a Lab, wrapper: Program) -> Result<Self> {
+        let options = Options {
+            controller_flags: "--session-ms 600000",
+            tls: true,
+        };
+        Self::start_with(lab, &[Core::Client], 1, wrapper, options)
     }
 
     /// With three controllers, which have whatever the broker and its clients leave of both cores.
     pub(super) fn start_with_quorum(lab: &'a Lab) -> Result<Self> {
-        Self::start_with(lab, &[Core::Both; 3], 1, Program::new(&lab.broker))
+        Self::start_with(
+            lab,
+            &[Core::Both; 3],
+            1,
+            Program::new(&lab.broker),
+            Options::default(),
+        )
     }
 
     /// One controller on each of these.
@@ -91,6 +114,7 @@ impl<'a> Cluster<'a> {
         controllers: &[Core],
         shards: u32,
         wrapper: Program,
+        options: Options,
     ) -> Result<Self> {
         let data = lab.scratch.join("cluster");
         remove(&data);
@@ -109,14 +133,19 @@ impl<'a> Cluster<'a> {
             metrics: Vec::new(),
             prepared: 0,
             bootstrap: bootstrap.clone(),
+            tls_address: None,
         };
-        cluster.start_controllers(controllers, &ports)?;
+        if options.tls {
+            let [address, ..] = addresses(free_ports(ports[ports.len() - 1].saturating_add(4))?);
+            cluster.tls_address = Some(address);
+        }
+        cluster.start_controllers(controllers, &ports, options.controller_flags)?;
         cluster.start_broker(wrapper, &bootstrap, metrics, shards)?;
         Ok(cluster)
     }
 
     /// The first start of a quorum needs all of it, so all are started before any is waited for.
-    fn start_controllers(&mut self, cores: &[Core], ports: &[u16]) -> Result<()> {
+    fn start_controllers(&mut self, cores: &[Core], ports: &[u16], flags: &str) -> Result<()> {
         let addresses: Vec<_> = ports.iter().map(|port| addresses(*port)).collect();
         let listen = addresses.iter().map(|[.., listen, _]| &listen[..]);
         self.quorum = listen.collect::<Vec<_>>().join(",");
@@ -126,7 +155,7 @@ impl<'a> Cluster<'a> {
         for ((id, core), [.., listen, metrics]) in (1..).zip(cores).zip(&addresses) {
             let program = Program::new(&self.lab.controller)
                 .args(&format!(
-                    "serve --id {id} --listen {listen} --peers {peers}"
+                    "serve --id {id} --listen {listen} --peers {peers} {flags}"
                 ))
                 .args(&format!("--metrics {metrics} --data"))
                 .arg(self.data.join(format!("controller-{id}")));
@@ -149,8 +178,12 @@ impl<'a> Cluster<'a> {
     ) -> Result<()> {
         let id = self.brokers.len() + 1;
         let controllers = &self.quorum;
+        let listeners = match &self.tls_address {
+            Some(tls) => format!("--listeners PLAINTEXT://{listen},SSL://{tls}"),
+            None => format!("--listen {listen} --advertise {listen}"),
+        };
         let program = wrapper
-            .args(&format!("--id {id} --listen {listen} --advertise {listen}"))
+            .args(&format!("--id {id} {listeners}"))
             .args(&format!("--controllers {controllers} --metrics {metrics}"))
             .args(&format!("--shards {shards} --data"))
             .arg(self.data.join(format!("broker-{id}")));
@@ -363,7 +396,7 @@ fn free_ports(port: u16) -> Result<u16> {
         })
 }
 
-fn entries(directory: &Path) -> Result<Vec<PathBuf>> {
+pub(super) fn entries(directory: &Path) -> Result<Vec<PathBuf>> {
     let read = |directory| -> std::io::Result<Vec<PathBuf>> {
         fs::read_dir(directory)?
             .map(|entry| Ok(entry?.path()))

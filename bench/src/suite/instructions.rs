@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::callgrind::{Counts, parse_shard};
-use super::children::Program;
+use super::callgrind::{self, Counts, parse_shard};
 use super::cluster::Cluster;
 use super::lab::{Lab, Outcome, progress};
 use super::rows::{ALLOCATIONS, Row, SHARDS_HOP, SHARDS_NO_HOP, Sample};
@@ -128,24 +127,13 @@ struct Counted<'a> {
 
 impl<'a> Counted<'a> {
     fn start(lab: &'a Lab, shards: u32) -> Result<Self> {
-        let preload = lab
-            .preload
-            .as_ref()
-            .context("valgrind needs a preloaded library; set --preload")?;
         let directory = lab.scratch.join(format!("callgrind-{shards}"));
         fs::create_dir_all(&directory)?;
-        let mut output = std::ffi::OsString::from("--callgrind-out-file=");
-        output.push(directory.join("out"));
-        let valgrind = Program::new("valgrind")
-            .args("--tool=callgrind --fair-sched=yes --separate-threads=yes")
-            .arg(output)
-            .arg(&lab.broker)
-            .with("LD_PRELOAD", preload);
-        let name = preload.file_name().unwrap_or_default();
+        let valgrind = callgrind::broker(lab, &directory, "")?;
         Ok(Self {
             cluster: Cluster::start_under(lab, shards, valgrind)?,
             directory,
-            preload_name: name.to_string_lossy().into_owned(),
+            preload_name: callgrind::preload_name(lab)?,
             runs: Cell::new(0),
         })
     }

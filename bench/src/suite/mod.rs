@@ -6,6 +6,7 @@
 //! produce  durable  replicated  fetch    against the sink and the disk, in interleaved runs
 //! offsets                     what consumer groups commit, through three controllers
 //! instructions  callgrind     what a request costs, counted and not timed
+//! regression  shapes  lockstep  costs    `--instructions`: many request shapes, in two builds
 //! memory                      what an idle connection and an idle partition cost
 //! stock                       a client library at its defaults, against this program
 //! beside                      what the page shows beside the lines
@@ -18,15 +19,19 @@ mod beside;
 mod callgrind;
 mod children;
 mod cluster;
+mod costs;
 mod durable;
 mod fetch;
 mod instructions;
 mod lab;
+mod lockstep;
 mod memory;
 mod offsets;
 mod produce;
+mod regression;
 mod replicated;
 mod rows;
+mod shapes;
 mod stock;
 mod sustained;
 
@@ -75,6 +80,20 @@ pub struct Arguments {
     /// First of four consecutive ports on 127.0.0.1; if one is in use, the next four free ports are used
     #[arg(long, default_value_t = 29_092, value_parser = clap::value_parser!(u16).range(1024..=65_000))]
     port: u16,
+    /// Only count the broker's instructions and allocations for each request shape, under callgrind
+    #[arg(long, requires = "preload", conflicts_with_all = ["rounds", "seconds", "sustained_seconds"])]
+    instructions: bool,
+    /// Directory with the programs of another build, to compare the counts with
+    #[arg(long, value_name = "DIR", requires = "instructions")]
+    baseline: Option<PathBuf>,
+    /// Fail if a count exceeds the baseline's by more than this percentage
+    #[arg(long, value_name = "PERCENT", requires = "baseline")]
+    #[arg(default_value = "2", value_parser = costs::parse_percent)]
+    threshold: f64,
+    /// Number of requests to count for each shape
+    #[arg(long, value_name = "N", requires = "instructions")]
+    #[arg(default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=2000))]
+    requests: u32,
 }
 
 /// Lines that come from the same runs.
@@ -198,7 +217,12 @@ impl Measurement {
 }
 
 pub fn run(arguments: Arguments) -> Result<()> {
-    check_names(&arguments.only)?;
+    match arguments.instructions {
+        true => check_among(&arguments.only, &shapes::SHAPES.map(|shape| shape.name))?,
+        false => check_names(&arguments.only)?,
+    }
+    let baseline = arguments.baseline.as_deref();
+    let baseline = baseline.map(regression::Baseline::find).transpose()?;
     let broker = require_file(&arguments.broker)?;
     let controller = require_file(&arguments.controller)?;
     let measured = build_of(&broker)?;
@@ -210,6 +234,10 @@ pub fn run(arguments: Arguments) -> Result<()> {
     let out = out.canonicalize()?;
     let _lock = lock(&out)?;
     let scratch = Scratch::new(out.join("data"))?;
+    let runs = match arguments.instructions {
+        true => "instructions",
+        false => "runs",
+    };
     let lab = Lab {
         broker,
         controller,
@@ -220,11 +248,20 @@ pub fn run(arguments: Arguments) -> Result<()> {
         sustained_seconds: arguments.sustained_seconds,
         port: arguments.port,
         children: Children::default(),
-        runs: empty_directory(out.join("runs"))?,
+        runs: empty_directory(out.join(runs))?,
         scratch: scratch.0.clone(),
         stalls: RefCell::default(),
     };
     lab.children.end_on_interrupt(scratch.0.clone())?;
+    if arguments.instructions {
+        return regression::run(
+            lab,
+            baseline,
+            &arguments.only,
+            arguments.requests,
+            arguments.threshold,
+        );
+    }
     let mut rows = Vec::new();
     print(&rows::heading())?;
     let asked_for = MEASUREMENTS
@@ -271,6 +308,10 @@ fn check_names(only: &[String]) -> Result<()> {
         .flat_map(|measurement| measurement.lines)
         .map(|line| line.name)
         .collect();
+    check_among(only, &names)
+}
+
+fn check_among(only: &[String], names: &[&str]) -> Result<()> {
     for name in only {
         if !names.contains(&name.as_str()) {
             bail!(
@@ -319,8 +360,8 @@ fn print(line: &dyn Display) -> Result<()> {
     writeln!(stdout(), "{line}").context("cannot print the results")
 }
 
-fn write(path: &Path, rows: &[Row]) -> Result<()> {
-    let mut text = serde_json::to_string_pretty(rows)?;
+fn write(path: &Path, results: &impl serde::Serialize) -> Result<()> {
+    let mut text = serde_json::to_string_pretty(results)?;
     text.push('\n');
     fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
 }
