@@ -177,7 +177,7 @@ impl<I: Io> AbortIndex<'_, I> {
     }
 
     /// Moves full pages of entries into files, and removes the files that are obsolete. It precedes the checkpoint that lists them.
-    pub(in crate::log) async fn store_abort_pages(&self) -> io::Result<()> {
+    pub(crate) async fn store_abort_pages(&self) -> io::Result<()> {
         let state = self.state;
         if self.producers.borrow().transactions.last_abort().is_none() {
             return Ok(());
