@@ -11,7 +11,7 @@ import hosts
 from chaos_nodes import BROKERS, NODES, Nodes
 from cluster import ROOT, forget_memory, wait_until
 
-PROGRAMS = Path(os.environ.get("MILLRACE_BIN", ROOT / "target" / "quick"))
+PROGRAMS = Path(os.environ.get("MILLRACE_BIN", ROOT / "target" / "release"))
 CUT_OFF = "broker-3"
 BACK_SECONDS_MAX = 30
 

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 from cluster import ROOT, SCRIPTS
 
-PROGRAMS = os.environ.get("MILLRACE_BIN", str(ROOT / "target" / "quick"))
+PROGRAMS = os.environ.get("MILLRACE_BIN", str(ROOT / "target" / "release"))
 
 
 def bench(*arguments):

@@ -15,7 +15,7 @@ from cluster import ROOT, free_port, wait_until
 from launcher import Launcher
 from wire import CREATE_TOPICS, NONE, Connection, array, batch, frame, header, i8, i16, i32, string
 
-PROGRAMS = Path(os.environ.get("MILLRACE_BIN", ROOT / "target" / "quick"))
+PROGRAMS = Path(os.environ.get("MILLRACE_BIN", ROOT / "target" / "release"))
 TOPIC = "t"
 NEW_KEY = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
 

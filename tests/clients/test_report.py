@@ -13,7 +13,7 @@ import pytest
 
 from cluster import ROOT
 
-BENCH = Path(os.environ.get("MILLRACE_BIN", ROOT / "target" / "quick")) / "millrace-bench"
+BENCH = Path(os.environ.get("MILLRACE_BIN", ROOT / "target" / "release")) / "millrace-bench"
 SECONDS_MAX = 120
 PHONE_WIDTH = 400
 

@@ -53,6 +53,7 @@ def test_only_files_that_passed_get_a_new_duration(tmp_path):
         ("dataplane/log/src/lib.rs", "rdeps(=log) + "),
         ("dataplane/log/tests/disk.rs", "package(=log) + "),
         ("tests/clients/durations.json", ""),
+        ("dataplane/log/tests/golden/input.txt", "package(=log) + "),
         ("Cargo.lock", "all()"),
     ],
 )

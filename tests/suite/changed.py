@@ -7,15 +7,17 @@ import sys
 from pathlib import Path
 
 CLIENTS = Path("tests/clients")
-RUST_ALWAYS = "binary(=release_api) + binary(=tidy) + test(golden)"
+RUST_ALWAYS = "binary(=release_api) + binary(=tidy) + test(golden) + test(server_references::)"
 AFFECT_ALL_CRATES = re.compile(r"Cargo\.(toml|lock)$|\.config/nextest|tests/golden/")
 # These lie in the directory of a crate that does not read them.
-AFFECT_NO_CRATE = re.compile(r".*\.(py|md|txt)$|tests/(?!src/|tests/|sim/)[^/]+/|bench/(client|driver|stores)/")
+AFFECT_NO_CRATE = re.compile(r".*\.(py|md)$|tests/\w+\.txt$|tests/(?!src/|tests/|sim/)[^/]+/|bench/(client|driver|stores)/")
 # Test files that depend on paths without importing them.
 TESTS_OF_PATHS = {
     r".*\.md$": "test_doc*.py",
     r"bench/(client|driver)/|scripts/bench$": "test_*benchmark*.py",
     r"deploy/(helm|kubernetes)/": "test_chart.py",
+    r"deploy/|scripts/package$": "test_deployment.py",
+    r"tests/(go|java)/": "test_*clients.py",
     r"scripts/": "test_dev.py",
     r"scripts/|tests/suite/": "test_suite.py",
     r"tests/conformance/": "test_conformance*.py",

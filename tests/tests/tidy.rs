@@ -247,6 +247,22 @@ fn planted_faults_still_apply() {
 }
 
 #[test]
+fn planted_faults_name_tests_that_exist() {
+    let mut sources = rust_files();
+    sources.retain(|file| file.is_in("tests"));
+    let names_no_test = |line: &str| {
+        let name = line.rsplit([' ', ':']).next().unwrap_or_default();
+        let definition = format!("fn {name}()");
+        line.starts_with("Test: ") && !sources.iter().any(|it| it.text.contains(&definition))
+    };
+    let patches = files_ending(&["patch"]);
+    let faults = patches
+        .iter()
+        .flat_map(|it| it.any_lines_where(names_no_test));
+    report("these tests do not exist", faults.collect());
+}
+
+#[test]
 fn the_rules_recognise_what_they_forbid() {
     for line in [
         "use ring::memory;",

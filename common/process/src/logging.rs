@@ -103,7 +103,8 @@ fn filter(value: &str, default: &str) -> (String, Option<String>) {
 /// The same directive for the present path of a module that releases had elsewhere.
 fn after_move(directive: &str) -> Option<String> {
     let path = directive.strip_prefix("dataplane::")?;
-    if let Some(rest) = path.strip_prefix("shard::tiering") {
+    let whole_shard = path.strip_prefix("shard").filter(|it| !it.starts_with(':'));
+    if let Some(rest) = path.strip_prefix("shard::tiering").or(whole_shard) {
         return Some(format!("dataplane::tiering{rest}"));
     }
     MOVED_MODULES.iter().find_map(|moved| {
@@ -188,6 +189,11 @@ mod tests {
             (
                 "dataplane::shard::tiering=off",
                 "dataplane::shard::tiering=off,dataplane::tiering=off",
+                false,
+            ),
+            (
+                "dataplane::shard=off",
+                "dataplane::shard=off,dataplane::tiering=off",
                 false,
             ),
             ("dataplane_net", "dataplane_net", false),
