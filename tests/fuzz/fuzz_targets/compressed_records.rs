@@ -7,11 +7,11 @@
 use std::io::Write;
 use std::path::Path;
 
-use std::rc::Rc;
 use dataplane::log::{Log, LogConfig, LogShared, SpareSegments};
 use dataplane::partition::Leadership;
 use libfuzzer_sys::fuzz_target;
 use millrace_tests::sim::{SimOptions, Simulation};
+use std::rc::Rc;
 use wire::{Batch, BatchBuilder, Compression, Records};
 
 const BASE_TIMESTAMP: i64 = 1_700_000_000_000;
@@ -53,17 +53,28 @@ fn look_up(batch: &[u8], later_ms: i64) -> Option<(i64, i64)> {
     let looked_up = io.run(async {
         let directory = Path::new("/data/topic-0");
         let config = LogConfig::default();
-        let log = Log::open(io.clone(), LogShared::new(Vec::new(), SpareSegments::none(), None), directory, config, Rc::new(Leadership::default()))
-            .await
-            .expect("a new log");
+        let log = Log::open(
+            io.clone(),
+            LogShared::new(Vec::new(), SpareSegments::none(), None),
+            directory,
+            config,
+            Rc::new(Leadership::default()),
+        )
+        .await
+        .expect("a new log");
         log.begin_epoch(log.latest_epoch().unwrap_or_default());
         let batch = Batch::first(&Records::from_slice(batch)).expect("a good batch");
-        log.append_as_leader(&batch, log.latest_epoch().unwrap_or_default()).expect("a good batch");
+        log.appender()
+            .append_as_leader(&batch, log.latest_epoch().unwrap_or_default())
+            .expect("a good batch");
         log.flush().await.expect("a good disk");
-        let found = log.offset_for_timestamp(BASE_TIMESTAMP + later_ms).await;
+        let found = log
+            .reader()
+            .offset_for_timestamp(BASE_TIMESTAMP + later_ms)
+            .await;
         let found = found.expect("a good disk")?;
         assert!((0..RECORDS).contains(&found.offset.0), "one of the batch's");
-        log.max_timestamp().await.expect("a good disk");
+        log.reader().max_timestamp().await.expect("a good disk");
         Some((found.offset.0, found.timestamp))
     });
     looked_up.expect("a lookup ends")

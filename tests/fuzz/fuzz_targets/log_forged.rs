@@ -8,11 +8,11 @@ use std::path::Path;
 
 use control_api::ids::LeaderEpoch;
 use control_api::topic_config::CompactionConfig;
-use std::rc::Rc;
-use dataplane::log::{Bound, CleanerLimits, Log, LogConfig, Offset, LogShared, SpareSegments};
+use dataplane::log::{Bound, CleanerLimits, Log, LogConfig, LogShared, Offset, SpareSegments};
 use dataplane::partition::Leadership;
 use libfuzzer_sys::fuzz_target;
 use millrace_tests::sim::{CrashKind, SimIo, SimOptions, Simulation};
+use std::rc::Rc;
 use wire::{BATCH_HEADER_BYTES, Batch, BatchBuilder, BatchHeader, Records};
 
 const HOST: &str = "broker";
@@ -80,7 +80,13 @@ async fn open(io: &SimIo) -> Option<Log<SimIo>> {
         ..LogConfig::default()
     };
     let directory = Path::new(DIRECTORY);
-    let log = Log::open(io.clone(), LogShared::new(Vec::new(), SpareSegments::none(), None), directory, config, Rc::new(Leadership::default()));
+    let log = Log::open(
+        io.clone(),
+        LogShared::new(Vec::new(), SpareSegments::none(), None),
+        directory,
+        config,
+        Rc::new(Leadership::default()),
+    );
     log.await.ok()
 }
 
@@ -91,10 +97,10 @@ async fn write(io: &SimIo, batches: i64, closed: bool) {
         append(&log, number);
         log.flush().await.expect("a good disk");
         if number == 20 {
-            log.checkpoint().await.expect("a good disk");
+            log.checkpoints().checkpoint().await.expect("a good disk");
         }
         if number == 27 {
-            log.clean(LIMITS).await.expect("a good disk");
+            log.cleaner().clean(LIMITS).await.expect("a good disk");
         }
     }
     assert_eq!(log.log_end(), Offset(batches));
@@ -115,7 +121,9 @@ fn append(log: &Log<SimIo>, number: i64) {
     let bytes = builder.build();
     let batch = Batch::first(&Records::from_slice(&bytes)).expect("a good batch");
     // A log with forged producers may refuse it.
-    let _ = log.append_as_leader(&batch, log.latest_epoch().unwrap_or_default());
+    let _ = log
+        .appender()
+        .append_as_leader(&batch, log.latest_epoch().unwrap_or_default());
 }
 
 async fn use_all(io: &SimIo) {
@@ -125,7 +133,11 @@ async fn use_all(io: &SimIo) {
     log.begin_epoch(log.latest_epoch().unwrap_or_default());
     let mut next = log.log_start();
     for _ in 0..READS_MAX {
-        let Ok(read) = log.read(next, 64 * 1024, true, Bound::LogEnd).await else {
+        let Ok(read) = log
+            .reader()
+            .read(next, 64 * 1024, true, Bound::LogEnd)
+            .await
+        else {
             break;
         };
         if read.bytes == 0 {
@@ -134,22 +146,26 @@ async fn use_all(io: &SimIo) {
         next = read.next_offset;
     }
     for offset in [0, 5, 30, i64::MAX] {
-        let _ = log.read(Offset(offset), 100, true, Bound::LogEnd).await;
+        let _ = log
+            .reader()
+            .read(Offset(offset), 100, true, Bound::LogEnd)
+            .await;
         let _ = log.epoch_at(Offset(offset));
         let _ = log.offset_for_leader_epoch(epoch(offset));
         let _ = log
+            .reader()
             .offset_for_timestamp(TIMESTAMP.saturating_add(offset))
             .await;
     }
-    let _ = log.max_timestamp().await;
-    log.raise_tombstone_floor(log.cleaned());
-    let _ = log.cleaning_need();
-    let _ = log.clean(LIMITS).await;
+    let _ = log.reader().max_timestamp().await;
+    log.cleaner().raise_tombstone_floor(log.cleaner().cleaned());
+    let _ = log.cleaner().cleaning_need();
+    let _ = log.cleaner().clean(LIMITS).await;
     for number in 100..110 {
         append(&log, number);
     }
     let _ = log.flush().await;
-    let _ = log.checkpoint().await;
+    let _ = log.checkpoints().checkpoint().await;
     let _ = log.close().await;
 }
 
