@@ -3,6 +3,7 @@
 import contextlib
 import json
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 import kafka
 import kafka.admin
@@ -17,6 +18,7 @@ DESCRIBE_QUORUM, UNREGISTER_BROKER, ADD_RAFT_VOTER, REMOVE_RAFT_VOTER = 55, 64, 
 CONTROLLERS = 3
 BROKER_ID_NOT_REGISTERED = 102
 UNKNOWN_TOPIC_OR_PARTITION = 3
+REQUEST_TIMED_OUT = 7
 INVALID_REQUEST, INCONSISTENT_CLUSTER_ID, DUPLICATE_VOTER, VOTER_NOT_FOUND = 42, 104, 126, 127
 
 
@@ -64,9 +66,9 @@ def ask(cluster, api, body):
     return code, "" if length == 0 else answer.content[answer.position:answer.position + length - 1].decode()
 
 
-def add(cluster, number, directory, port, cluster_id=None):
+def add(cluster, number, directory, port, cluster_id=None, timeout_ms=30_000):
     listener = compact("CONTROLLER") + compact("127.0.0.1") + wire.i16(port) + bytes([0])
-    body = compact(cluster_id) + wire.i32(30_000) + wire.i32(number) + directory + bytes([2]) + listener
+    body = compact(cluster_id) + wire.i32(timeout_ms) + wire.i32(number) + directory + bytes([2]) + listener
     return ask(cluster, ADD_RAFT_VOTER, body)
 
 
@@ -154,6 +156,24 @@ def test_the_quorum_is_described_and_changed_through_a_broker(cluster, tmp_path,
     assert joining.wait(30) == 1
     assert "was removed from the quorum" in log.read_text().splitlines()[-1]
     admin.close()
+
+
+def test_adding_a_controller_waits_for_it_to_start(cluster, tmp_path, started):
+    port = spare_port(cluster)
+    address = f"127.0.0.1:{port}"
+    flags = {"listen": address, "peers": None, "join": controller_address(cluster, 1), "data": tmp_path / "5"}
+    command = cluster.command("controller", 5, metrics=f"127.0.0.1:{spare_port(cluster, 600)}", **flags)
+    with ThreadPoolExecutor() as pool:
+        adding = pool.submit(quorum, cluster, "add", f"5={address}")
+        code, reason = add(cluster, 5, bytes(16), port, timeout_ms=1000)
+        joining = started(command, tmp_path / "5.log")
+        adding.result()
+    assert code == REQUEST_TIMED_OUT
+    assert f"controller 5 at {address}: Connection refused" in reason
+    rows = json.loads(quorum(cluster, "status", "--json"))
+    assert [row["role"] != "learner" for row in rows if row["controller"] == 5] == [True, True]
+    quorum(cluster, "remove", "5")
+    assert joining.wait(30) == 1
 
 
 def test_a_broker_finds_controllers_that_it_was_not_told_of(cluster, tmp_path, started):

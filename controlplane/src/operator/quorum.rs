@@ -66,17 +66,24 @@ pub async fn change_quorum(
     check(client, &change).await?;
     for group in QUORUM_GROUPS {
         let name = group_name(group);
-        let mut waiting = "no response yet".to_owned();
+        let mut waiting = None;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
+                let waiting = waiting.as_deref().unwrap_or("no response yet");
                 bail!("{name}: the quorum change timed out: {waiting}");
             }
             let change = change.clone();
             match client.call(ChangeQuorum { group, change }, left).await {
                 Ok(QuorumProgress::Done) => break,
-                Ok(QuorumProgress::Pending(why)) => waiting = why,
-                Err(error) => bail!("{name}: {error}"),
+                Ok(QuorumProgress::Pending(why)) => waiting = Some(why),
+                // The deadline can interrupt the last call, which must not hide the reason.
+                Err(error) => match (&error, waiting) {
+                    (ClientError::Unavailable(_), Some(why)) => {
+                        bail!("{name}: the quorum change timed out: {why} (last request: {error})")
+                    }
+                    _ => bail!("{name}: {error}"),
+                },
             }
             sleep(PENDING_PAUSE).await;
         }

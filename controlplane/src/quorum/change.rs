@@ -17,6 +17,7 @@ use control_api::calls::QuorumProgress;
 use control_api::level::Level;
 use control_api::message::{ControlError, QuorumChange};
 use openraft::async_runtime::watch::WatchReceiver;
+use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -64,9 +65,17 @@ async fn add<M: Machine>(
     address: &str,
 ) -> Result<Option<String>, ControlError> {
     check_address(node, id, address)?;
-    let (found, theirs) = introduce(&node.identity, address, group.id)
-        .await
-        .map_err(|error| refused(format!("controller {id} at {address}: {error}")))?;
+    let (found, theirs) = match introduce(&node.identity, address, group.id).await {
+        Ok(introduction) => introduction,
+        Err(error) => {
+            let reason = format!("controller {id} at {address}: {error}");
+            return match error.kind() {
+                // The controller may still be starting.
+                ErrorKind::ConnectionRefused | ErrorKind::TimedOut => Ok(Some(reason)),
+                _ => Err(refused(reason)),
+            };
+        }
+    };
     if node_of(found) != id {
         return Err(refused(format!(
             "the controller at {address} has id {}, not {id}",

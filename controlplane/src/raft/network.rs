@@ -514,7 +514,10 @@ pub(crate) async fn introduce(
     group: u8,
 ) -> io::Result<(u64, WireIntroduction)> {
     let connected = identity.connect(address, 0, CONNECT_TIME_MAX).await;
-    let (stream, server) = connected.map_err(io::Error::other)?;
+    let (stream, server) = connected.map_err(|error| match error {
+        HandshakeError::Io(error) => error,
+        refusal => io::Error::other(refusal),
+    })?;
     let (reader, writer) = stream.split();
     let reader = ControlFrameReader::new(reader, PEER_FRAME_BYTES_MAX);
     let mut link = ProvenConnection {

@@ -69,5 +69,5 @@ async fn add<I: Io>(
         address,
     };
     let changed = quorum::change(services, change, time_ms.min(TIME_MS_MAX)).await;
-    changed.map_err(told)
+    changed.map_err(|refusal| (refusal.code, refusal.message))
 }

@@ -56,7 +56,7 @@ pub(super) async fn change<I: Io>(
     services: &Services<I>,
     change: QuorumChange,
     time_ms: u64,
-) -> Result<(), ControlError> {
+) -> Result<(), Refusal> {
     let deadline = services.io.now().after_ms(time_ms);
     for group in QUORUM_GROUPS {
         loop {
@@ -67,7 +67,10 @@ pub(super) async fn change<I: Io>(
             match asked.await? {
                 QuorumProgress::Done => break,
                 QuorumProgress::Pending(_) if services.io.now() < deadline => {}
-                QuorumProgress::Pending(_) => return Err(ControlError::Unavailable),
+                QuorumProgress::Pending(reason) => {
+                    let message = format!("The quorum change timed out: {reason}");
+                    return Err(Refusal::new(ErrorCode::RequestTimedOut, message));
+                }
             }
             let pause = services.io.now().after_ms(PENDING_PAUSE_MS);
             services.io.sleep_until(pause).await;

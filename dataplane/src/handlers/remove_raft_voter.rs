@@ -61,5 +61,5 @@ async fn remove<I: Io>(
     let change = QuorumChange::Remove { node, disk };
     quorum::change(services, change, TIME_MS)
         .await
-        .map_err(told)
+        .map_err(|refusal| (refusal.code, refusal.message))
 }

@@ -137,7 +137,9 @@ async fn a_dead_controller_is_replaced_by_a_new_machine_and_a_majority_is_never_
     let refused = cluster.operate(&command, leader).await.unwrap_err();
     assert!(refused.contains("no majority"), "{refused}");
     assert_voters(&cluster, leader, &[1, 2, 3]).await;
-    let nobody = cluster.operate("quorum add 4=127.0.0.1:1", leader).await;
+    let nobody = cluster
+        .operate("quorum add 4=127.0.0.1:1 --wait-seconds 5", leader)
+        .await;
     assert!(nobody.unwrap_err().contains("controller 4 at 127.0.0.1:1"));
     cluster.start_joining(4).await;
     let wrong = format!("quorum add 5={}", cluster.addresses[&4]);
