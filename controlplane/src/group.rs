@@ -198,6 +198,7 @@ impl<M: Machine> Group<M> {
     }
 
     /// Whether this node applies, within a moment, everything that the group's leader has committed by now.
+    /// A node with a new disk must also have taken over the previous disk's vote.
     pub(crate) async fn has_caught_up(&self, leader: &ControlClient) -> bool {
         if self.led_term().is_some() {
             return true;
@@ -209,6 +210,11 @@ impl<M: Machine> Group<M> {
         let Ok(quorum) = leader.call(describe, QUORUM_PROBE_TIME_MAX).await else {
             return false;
         };
+        let own = self.metrics().id;
+        let mut voters = quorum.members.iter().filter(|member| member.votes);
+        if voters.any(|voter| voter.node == node_of(own) && voter.disk != disk_of(own)) {
+            return false;
+        }
         let wait = self.raft.wait(Some(QUORUM_PROBE_TIME_MAX));
         let applied = wait.applied_index_at_least(Some(quorum.committed_index), "in-sync probe");
         applied.await.is_ok()

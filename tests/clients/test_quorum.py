@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
@@ -12,6 +13,7 @@ import pytest
 import wire
 from cluster import wait_until
 from launcher import Server, http_get
+from release_cluster import ReleaseCluster, current_programs
 from test_process import broker_command, spare_port
 
 DESCRIBE_QUORUM, UNREGISTER_BROKER, ADD_RAFT_VOTER, REMOVE_RAFT_VOTER = 55, 64, 80, 81
@@ -174,6 +176,30 @@ def test_adding_a_controller_waits_for_it_to_start(cluster, tmp_path, started):
     assert [row["role"] != "learner" for row in rows if row["controller"] == 5] == [True, True]
     quorum(cluster, "remove", "5")
     assert joining.wait(30) == 1
+
+
+@pytest.mark.parametrize("probe", ["status", "/readyz/in-sync"])
+def test_a_controller_with_a_new_disk_is_healthy_only_once_it_votes(tmp_path, probe):
+    with ReleaseCluster(current_programs(), tmp_path, controllers=3, brokers=1) as own:
+        own.start_all()
+        wait_until(lambda: own.run("controller", "status").returncode == 0, "a healthy cluster")
+        replaced = min({1, 2, 3} - {own.raft_leader("meta"), own.raft_leader("offsets")})
+
+        def voting_disks():
+            rows = own.ask("quorum", "status")
+            return {row["disk"] for row in rows if row["controller"] == replaced and row["role"] != "learner"}
+
+        def is_healthy():
+            if probe == "status":
+                return own.run("controller", "status").returncode == 0
+            return own.http("controller", replaced, probe) is not None
+
+        (old,) = voting_disks()
+        own.kill("controller", replaced)
+        shutil.rmtree(own.data / f"controller-{replaced}")
+        own.start("controller", replaced)
+        wait_until(is_healthy, "the controller to be healthy")
+        assert old not in voting_disks()
 
 
 def test_a_broker_finds_controllers_that_it_was_not_told_of(cluster, tmp_path, started):

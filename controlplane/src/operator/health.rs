@@ -24,6 +24,7 @@ pub(super) fn problems(answers: &Answers) -> Vec<String> {
         problems.extend(no_majority(&nodes, group));
         problems.extend(diverged(&nodes, group));
         problems.extend(behind(&nodes, group));
+        problems.extend(rejoining(&nodes, group));
     }
     problems.extend(voters_differ(&nodes));
     problems.extend(non_members(&nodes));
@@ -43,6 +44,9 @@ pub(super) fn lagging(answers: &Answers) -> bool {
         .filter(|group| group.has_majority)
         .flat_map(|group| &group.follower_lag);
     lags.any(|(id, entries)| *entries > 0 && nodes.iter().any(|node| node.node == *id))
+        || GROUPS
+            .iter()
+            .any(|group| !rejoining(&nodes, group).is_empty())
 }
 
 fn known(answers: &Answers) -> impl Iterator<Item = &NodeStatus> {
@@ -110,6 +114,30 @@ fn non_members(nodes: &[&NodeStatus]) -> Vec<String> {
     ids.filter(|id| !voters.is_empty() && !voters.contains(id))
         .map(|id| {
             format!("not a voter: controller {id} is not in the quorum; run `quorum add {id}=HOST:PORT`, or stop it")
+        })
+        .collect()
+}
+
+/// Controllers whose vote still belongs to their previous disk. The leader lists them as voters,
+/// and lists them twice while the vote moves to the new disk.
+fn rejoining(nodes: &[&NodeStatus], group: &str) -> Vec<String> {
+    let Some(leader) = leader(nodes, group) else {
+        return Vec::new();
+    };
+    let is_rejoining = |node: u64, own: &RaftGroupStatus| match leader
+        .voters
+        .iter()
+        .filter(|(id, _)| *id == node)
+        .count()
+    {
+        0 => false,
+        1 => own.role == "learner" || own.voters.is_empty(),
+        _ => true,
+    };
+    of_group(nodes, group)
+        .filter(|(node, own)| is_rejoining(*node, own))
+        .map(|(node, _)| {
+            format!("rejoining: controller {node} does not vote in Raft group {group} yet; stop no other controller")
         })
         .collect()
 }
@@ -269,6 +297,14 @@ mod tests {
             groups.iter_mut().for_each(|group| group.voters.truncate(1));
         };
         assert_eq!(found(one_voter), ["not a voter", "not a voter"]);
+        let emptied = |answers: &mut Answers| status(answers, 2).groups[1].role = "learner".into();
+        assert_eq!(found(emptied), ["rejoining"]);
+        let joint = |answers: &mut Answers| {
+            for group in &mut status(answers, 0).groups {
+                group.voters.push((3, "host:3".into()));
+            }
+        };
+        assert_eq!(found(joint), ["rejoining", "rejoining"]);
         let strange = |answers: &mut Answers| status(answers, 1).image.cluster_id = "d".into();
         assert_eq!(found(strange), ["several clusters"]);
         let new = |answers: &mut Answers| {
