@@ -88,9 +88,11 @@ fn filter(value: &str, default: &str) -> (String, Option<String>) {
     if !directives.iter().any(|it| is_understood(it)) {
         directives.insert(0, default.to_owned());
     }
-    let moved: Vec<String> = directives.iter().filter_map(|it| after_move(it)).collect();
-    directives.extend(moved);
-    let filter = directives.join(",");
+    // Of two directives with one target the last wins, so the less specific origin goes first.
+    let mut origins = directives.clone();
+    origins.sort_by_key(|it| it.find('=').unwrap_or(it.len()));
+    let moved = origins.iter().filter_map(|it| after_move(it));
+    let filter = Vec::from_iter(moved.chain(directives)).join(",");
     match EnvFilter::try_new(&filter) {
         Ok(_) => (filter, problem),
         Err(_) => {
@@ -103,6 +105,9 @@ fn filter(value: &str, default: &str) -> (String, Option<String>) {
 /// The same directive for the present path of a module that releases had elsewhere.
 fn after_move(directive: &str) -> Option<String> {
     let path = directive.strip_prefix("dataplane::")?;
+    if path.is_empty() || path.starts_with(['=', '[']) {
+        return Some(format!("dataplane_{path}"));
+    }
     let whole_shard = path.strip_prefix("shard").filter(|it| !it.starts_with(':'));
     if let Some(rest) = path.strip_prefix("shard::tiering").or(whole_shard) {
         return Some(format!("dataplane::tiering{rest}"));
@@ -183,19 +188,26 @@ mod tests {
             ("dataplane", "dataplane", false),
             (
                 "dataplane::log::journal=debug",
-                "dataplane::log::journal=debug,dataplane_log::log::journal=debug",
+                "dataplane_log::log::journal=debug,dataplane::log::journal=debug",
                 false,
             ),
             (
                 "dataplane::shard::tiering=off",
-                "dataplane::shard::tiering=off,dataplane::tiering=off",
+                "dataplane::tiering=off,dataplane::shard::tiering=off",
                 false,
             ),
             (
                 "dataplane::shard=off",
-                "dataplane::shard=off,dataplane::tiering=off",
+                "dataplane::tiering=off,dataplane::shard=off",
                 false,
             ),
+            (
+                "dataplane::shard::tiering=info,dataplane::shard=off",
+                "dataplane::tiering=off,dataplane::tiering=info,\
+                 dataplane::shard::tiering=info,dataplane::shard=off",
+                false,
+            ),
+            ("dataplane::=off", "dataplane_=off,dataplane::=off", false),
             ("dataplane_net", "dataplane_net", false),
             ("inf0", "info,inf0", true),
             ("debug,other", "debug,other", true),
