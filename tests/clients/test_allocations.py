@@ -1,7 +1,5 @@
 """The shard's heap allocations follow requests, not the batches in them."""
 
-import time
-
 from cluster import running_cluster, wait_until
 from test_journal import metric
 from wire import NONE, PRODUCE, Connection, array, batch, data, header, i16, i32, string
@@ -21,8 +19,10 @@ def produce_to_all(connection, topic):
 
 
 def allocations(cluster):
-    # The shard publishes the counter once a second.
-    time.sleep(2.5)
+    # The shard publishes its counters once a second. The first update may have begun before now.
+    for _ in range(2):
+        enters = metric(cluster, "millrace_ring_enters_total")
+        wait_until(lambda enters=enters: metric(cluster, "millrace_ring_enters_total") > enters, "an update of the counters")
     return metric(cluster, "millrace_shard_allocations_total")
 
 

@@ -49,10 +49,9 @@ def test_what_only_grows_is_a_counter(cluster):
     _, types, values = page(cluster, "broker")
     for name in ("millrace_ring_enters_total", "millrace_shard_allocations_total"):
         assert types[name] == "counter"
-    time.sleep(1.5)
-    _, _, later = page(cluster, "broker")
     enters = [name for name in values if name.startswith("millrace_ring_enters_total{")]
-    assert enters and all(later[name] > values[name] for name in enters)
+    assert enters
+    wait_until(lambda: all(page(cluster, "broker")[2][name] > values[name] for name in enters), "the counters to grow")
 
 
 def test_commits_are_counted_and_timed(cluster, topic):

@@ -69,3 +69,6 @@ def test_a_python_helper_selects_the_tests_that_import_it(tmp_path, monkeypatch)
         (changed.CLIENTS / f"{name}.py").write_text(source)
     selected = changed.python_files(["tests/clients/inner.py", "tests/clients/test_removed.py"])
     assert [file.stem for file in selected] == ["test_a", "test_release_x"]
+    (changed.CLIENTS / "test_b.py").write_text('PAGES = ["docs/one.md", "two"]')
+    for page in ("docs/one.md", "docs/two.md"):
+        assert [file.stem for file in changed.python_files([page])] == ["test_b", "test_release_x"]

@@ -69,6 +69,10 @@ def python_files(paths: list[str]) -> list[Path]:
     sources = [*CLIENTS.glob("*.py"), *Path("tests/conformance").glob("*.py")]
     imports = {source: set(IMPORT.findall(source.read_text())) for source in sources}
     affected = {Path(path).stem for path in paths if re.fullmatch(r"tests/(clients|conformance)/\w+\.py", path)}
+    # A test that reads a page has its name in a string, with or without the extension.
+    for page in (Path(path) for path in paths if path.endswith(".md")):
+        named = re.compile(rf'["/]{re.escape(page.stem)}(\.md|")')
+        affected |= {source.stem for source in sources if named.search(source.read_text())}
     while importers := {source.stem for source in sources if imports[source] & affected} - affected:
         affected |= importers
     patterns = ["test_release_*.py", *(f"{name}.py" for name in affected if name.startswith("test_"))]
