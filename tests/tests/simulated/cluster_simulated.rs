@@ -463,8 +463,8 @@ fn what_followers_had_in_an_earlier_epoch_does_not_count() {
         let unanswered = try_produce(&cluster, &mut customer, &place, leader);
         assert_eq!(unanswered, None);
         set_apart(&cluster, leader, follower, true);
-        let unheard = (leader, Way::ToBroker);
-        cluster.control.borrow_mut().cuts.insert(unheard);
+        // It gets a snapshot later. Single changes would make it a follower in between.
+        cluster.control.borrow_mut().untold = Some(leader);
         let electing = customer.ask(follower, async |client| {
             client.elect(&place, PREFERRED).await
         });
@@ -475,7 +475,7 @@ fn what_followers_had_in_an_earlier_epoch_does_not_count() {
         cluster.pass(100);
         let now = record(&cluster);
         assert_eq!((now.leader, now.in_sync.len()), (Some(leader), 2));
-        cluster.control.borrow_mut().cuts.remove(&unheard);
+        cluster.control.borrow_mut().untold = None;
         cluster.pass(1_000);
         let reading = customer.ask(leader, async |client| {
             client.fetch_from(&place, now.leader_epoch.0, 0).await
