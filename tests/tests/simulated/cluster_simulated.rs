@@ -20,6 +20,8 @@ mod incoming_replicas;
 mod late_retries;
 #[path = "cluster_simulated/log_start.rs"]
 mod log_start;
+#[path = "cluster_simulated/missed_epoch.rs"]
+mod missed_epoch;
 #[path = "cluster_simulated/paused_leader.rs"]
 mod paused_leader;
 #[path = "cluster_simulated/recovery.rs"]
@@ -62,7 +64,6 @@ use millrace_tests::cluster::client::Client;
 use millrace_tests::cluster::control::Way;
 use millrace_tests::cluster::customer::Customer;
 use millrace_tests::cluster::kinds::{Kind, Kinds};
-use millrace_tests::cluster::operator::PREFERRED;
 use millrace_tests::cluster::run::{Length, run};
 use millrace_tests::cluster::{Cluster, host, port, stored};
 use millrace_tests::sim::{CrashKind, FileFault, SimOptions};
@@ -437,56 +438,6 @@ fn a_new_leader_answers_nothing_before_it_has_heard_of_all_in_sync() {
         let answer = try_produce(&cluster, &mut customer, &place, leader);
         assert_eq!(record(&cluster).in_sync.len(), 2);
         assert_eq!(answer, None, "the other one cannot have it");
-    });
-}
-
-/// Between two times that a broker leads another one may have, of which it hears only when that is over; and have had followers cut.
-#[test]
-fn what_followers_had_in_an_earlier_epoch_does_not_count() {
-    for_each_seed(8, |seed| {
-        let (mut cluster, mut customer, place) = begin(seed);
-        cluster.pass(1_000);
-        let preferred = record(&cluster).replicas[0];
-        cluster.crash(preferred, CrashKind::ProcessKilled);
-        cluster.pass(1_000);
-        cluster.boot(preferred);
-        cluster.pass(5_000);
-        let now = record(&cluster);
-        let leader = now.leader.unwrap();
-        assert!(now.in_sync.len() == 3 && leader != preferred, "{now:?}");
-        let follower = cluster
-            .brokers()
-            .find(|id| ![leader, preferred].contains(id))
-            .unwrap();
-        // The follower alone gets a record, and says so.
-        set_apart(&cluster, leader, preferred, true);
-        let unanswered = try_produce(&cluster, &mut customer, &place, leader);
-        assert_eq!(unanswered, None);
-        set_apart(&cluster, leader, follower, true);
-        // It gets a snapshot later. Single changes would make it a follower in between.
-        cluster.control.borrow_mut().untold = Some(leader);
-        let electing = customer.ask(follower, async |client| {
-            client.elect(&place, PREFERRED).await
-        });
-        cluster.run(electing);
-        cluster.pass(500);
-        assert_eq!(record(&cluster).leader, Some(preferred));
-        cluster.crash(preferred, CrashKind::ProcessKilled);
-        cluster.pass(100);
-        let now = record(&cluster);
-        assert_eq!((now.leader, now.in_sync.len()), (Some(leader), 2));
-        cluster.control.borrow_mut().untold = None;
-        cluster.pass(1_000);
-        let reading = customer.ask(leader, async |client| {
-            client.fetch_from(&place, now.leader_epoch.0, 0).await
-        });
-        let read = cluster.run(reading).unwrap();
-        assert_eq!(read.error, ErrorCode::None);
-        assert_eq!(
-            read.records.len(),
-            1,
-            "the follower had to remove the second"
-        );
     });
 }
 
