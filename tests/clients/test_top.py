@@ -39,7 +39,8 @@ class Terminal:
 @pytest.fixture
 def terminal(tmp_path):
     started = Terminal(tmp_path / "tmux")
-    started.tmux("new-session", "-d", "-x", 100, "-y", 30, "sh")
+    # With an argument, tmux starts the program itself. The user's login shell may be nologin.
+    started.tmux("new-session", "-d", "-x", 100, "-y", 30, "sh", "-i")
     yield started
     started.tmux("kill-server")
 

@@ -1,5 +1,6 @@
 """A broker as scenarios see it, Kafka or Millrace alike: what it is asked is written down with its answer."""
 
+import functools
 import itertools
 import socket
 import struct
@@ -17,6 +18,12 @@ PLAIN = {"Metadata": 12, "CreateTopics": 7, "DeleteTopics": 6, "ListOffsets": 6,
 LATEST, EARLIEST = -1, -2
 
 SCENARIOS = {}
+
+
+@functools.cache
+def tools_directory() -> tempfile.TemporaryDirectory[str]:
+    """The working directory of Kafka's tools. It is removed when this process exits."""
+    return tempfile.TemporaryDirectory(prefix="conformance-")
 
 
 def scenario(play):
@@ -203,10 +210,9 @@ class Broker:
         time.sleep(seconds)
 
     def file(self, name, text):
-        """A file for a tool, at the same place whoever is asked."""
-        path = Path(tempfile.gettempdir()) / f"conformance-{name}"
-        path.write_text(text)
-        return path
+        """Writes a file for a tool, and returns its path relative to the tools' directory."""
+        Path(tools_directory().name, name).write_text(text)
+        return Path(name)
 
     def topic_id(self, topic):
         return self.do("Metadata", topics=[{"name": topic}], allow_auto_topic_creation=False)["topics"][0]["topic_id"]

@@ -6,6 +6,7 @@ import subprocess
 from pathlib import Path
 
 import real
+from broker import tools_directory
 
 NAMES = {
     "kafka-topics": "TopicCommand", "kafka-configs": "ConfigCommand", "kafka-get-offsets": "GetOffsetShell",
@@ -37,7 +38,9 @@ class Shell:
     def run(self, tool, arguments, typed=""):
         if self.process is None:
             command = ["java", "-XX:TieredStopAtLevel=1", "-Djava.net.preferIPv4Stack=true", "-cp", f"{real.jars()}/*", Path(__file__).with_name("Tools.java")]
-            self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+            self.process = subprocess.Popen(
+                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, cwd=tools_directory().name
+            )
         line = "\t".join(["org.apache.kafka.tools." + NAMES[tool], *arguments])
         self.process.stdin.write((line + "\n" + typed.replace("\n", "\\n") + "\n").encode())
         self.process.stdin.flush()
