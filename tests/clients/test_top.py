@@ -37,10 +37,11 @@ class Terminal:
 
 
 @pytest.fixture
-def terminal(tmp_path):
+def terminal(tmp_path, monkeypatch):
+    # tmux runs commands with the user's shell, which may be fish or nologin.
+    monkeypatch.setenv("SHELL", "/bin/sh")
     started = Terminal(tmp_path / "tmux")
-    # With an argument, tmux starts the program itself. The user's login shell may be nologin.
-    started.tmux("new-session", "-d", "-x", 100, "-y", 30, "sh", "-i")
+    started.tmux("new-session", "-d", "-x", 100, "-y", 30, "sh")
     yield started
     started.tmux("kill-server")
 

@@ -90,7 +90,6 @@ def throttle_tool(cluster: ThreeBrokers) -> None:
     topic, run = cluster.create("t", *[[1, 2]] * count), typist(cluster)
     plan = {"version": 1, "partitions": [{"topic": topic, "partition": index, "replicas": [1, 3]} for index in range(count)]}
     file = cluster.file("reassignment.json", json.dumps(plan))
-    cluster.cleanup.callback(file.unlink)
     command = f"kafka-reassign-partitions --bootstrap-server BOOTSTRAP --reassignment-json-file {file}"
 
     def describe(case: str) -> None:
