@@ -95,7 +95,7 @@ build() {
   folder=$profile
   if [[ $profile == dev ]]; then folder=debug; fi
   bin=$(cd "$ROOT" && realpath -m -- "${CARGO_TARGET_DIR:-target}/$folder")
-  [[ -x $bin/millrace ]] || echo "building $* with profile $profile: the first release build takes about 15 minutes on two cores, and 35 with LTO" >&2
+  [[ -x $bin/millrace ]] || echo "building $* with profile $profile: the first release build takes about 20 minutes on two cores, and 35 with LTO" >&2
   (cd "$ROOT" && cargo build --profile "$profile" --locked --bins "${@/#/--package=}")
 }
 
