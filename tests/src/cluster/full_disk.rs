@@ -3,27 +3,18 @@
 //! The broker must hand over all its partitions, each partition must take records again while the disk is still full, and the broker must
 //! rejoin once it has space. No acknowledged record may be lost.
 
-use std::cell::{Cell, RefCell};
-use std::rc::Rc;
-
-use control_api::ids::{BrokerId, TopicId};
-use control_api::message::NewTopic;
-use controlplane::command::MetaCommand;
+use control_api::ids::BrokerId;
 use dataplane::io::Io;
-use wire::{BatchBuilder, ErrorCode};
 
-use super::by_id::Place;
 use super::coverage::Effect;
-use super::customer::Customer;
+use super::probes::{self, Producer, RECOVERY_MS_MAX, verify};
 use super::{Cluster, host};
 
-const TOPIC: &str = "full-disk";
 const PARTITIONS: i32 = 18;
 const DISK_BYTES: u64 = 1 << 30;
 /// A broker creates its reserve within this time.
 const RESERVE_MS: u64 = 1_100;
 const FAILOVER_MS_MAX: u64 = 15_000;
-const RECOVERY_MS_MAX: u64 = 30_000;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Fault {
@@ -54,18 +45,13 @@ pub(super) fn limit_disk(cluster: &Cluster, broker: BrokerId) {
     cluster.pass(RESERVE_MS);
 }
 
-struct Producer {
-    place: Place,
-    /// It produces until so many records are acknowledged.
-    wanted: Cell<usize>,
-    acknowledged: RefCell<Vec<(i64, Vec<u8>)>>,
-}
-
 /// Needs brokers 1 to 3 in service, and no other fault.
 pub fn check(cluster: &Cluster, fault: Fault) {
     tracing::debug!(?fault, "drawn");
     let (broker, simulation) = (BrokerId(1), &cluster.simulation);
-    let producers = start_producers(cluster);
+    let places = probes::create_topic(cluster, PARTITIONS).into_iter();
+    // Some batches are small enough for the journal.
+    let producers = Vec::from_iter(places.map(|it| probes::start(cluster, it, 10_000..60_000)));
     let wait = |what: &str, ms, is_done: &dyn Fn(&Producer) -> bool| {
         let deadline = cluster.clients.now().after_ms(ms);
         while let Some(late) = producers.iter().find(|it| !is_done(it)) {
@@ -121,84 +107,5 @@ pub fn check(cluster: &Cluster, fault: Fault) {
     wait("does not resume", RECOVERY_MS_MAX, &is_served);
     for producer in &producers {
         cluster.run(verify(producer, cluster.customer()));
-    }
-}
-
-fn start_producers(cluster: &Cluster) -> Vec<Rc<Producer>> {
-    let id = TopicId([0xfd; 16]);
-    let replicas = |first: i32| (first..first + 3).map(|it| BrokerId(1 + it % 3)).collect();
-    let topic = NewTopic {
-        name: TOPIC.into(),
-        id,
-        partitions: PARTITIONS as _,
-        replication_factor: 3,
-        assignment: (0..PARTITIONS).map(replicas).collect(),
-        configs: [("min.insync.replicas".into(), "2".into())].into(),
-    };
-    let creation = MetaCommand::CreateTopics(vec![topic]);
-    cluster.control.borrow_mut().propose(&creation);
-    let start = |partition| {
-        let topic = TOPIC.into();
-        let producer = Rc::new(Producer {
-            place: Place {
-                id,
-                topic,
-                partition,
-            },
-            wanted: Cell::new(0),
-            acknowledged: RefCell::default(),
-        });
-        cluster
-            .clients
-            .spawn(produce(Rc::clone(&producer), cluster.customer()));
-        producer
-    };
-    (0..PARTITIONS).map(start).collect()
-}
-
-async fn produce(producer: Rc<Producer>, mut customer: Customer) {
-    let place = &producer.place;
-    while Rc::strong_count(&producer) > 1 {
-        customer.pause(50 + customer.draw(200)).await;
-        if producer.acknowledged.borrow().len() >= producer.wanted.get() {
-            continue;
-        }
-        // Some batches are small enough for the journal.
-        let value = vec![customer.draw(256) as u8; 10_000 + customer.draw(50_000) as usize];
-        let now_ms = customer.io.wall_clock_ms();
-        let mut batch = BatchBuilder::new(now_ms);
-        batch.record(now_ms, None, Some(&value), &[]);
-        let batch = batch.build();
-        let response = customer.ask_leader(place, async |client, _| {
-            client.produce_to(place, &batch).await
-        });
-        match response.await {
-            Some((ErrorCode::None, offset)) => {
-                producer.acknowledged.borrow_mut().push((offset, value))
-            }
-            _ => customer.forget(place),
-        }
-    }
-}
-
-async fn verify(producer: &Producer, mut customer: Customer) {
-    let (place, deadline) = (&producer.place, customer.io.now().after_ms(RECOVERY_MS_MAX));
-    producer.wanted.set(0);
-    let mut found = Vec::new();
-    for record in producer.acknowledged.take() {
-        let offset = record.0;
-        while !found.contains(&record) {
-            assert!(
-                customer.io.now() < deadline,
-                "{place} has lost offset {offset}"
-            );
-            let fetched = customer.ask_leader(place, async |client, leader| {
-                client.fetch_from(place, leader.epoch, offset).await
-            });
-            let records = fetched.await.into_iter().flat_map(|it| it.records);
-            found = records.map(|it| (it.offset, it.value)).collect();
-            customer.forget(place);
-            customer.pause(10).await;
-        }
     }
 }

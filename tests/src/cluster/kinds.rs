@@ -36,9 +36,11 @@ pub enum Kind {
     Shares,
     /// A second cluster, with faults of its own, mirrors all topics and is promoted at the end.
     Mirror,
+    /// Parts are slow or half reachable, and the history ends with the availability check.
+    Incident,
 }
 
-const NAMES: [(Kind, &str); 17] = [
+const NAMES: [(Kind, &str); 18] = [
     (Kind::Retention, "retention"),
     (Kind::Recycling, "recycling"),
     (Kind::DeleteRecords, "delete-records"),
@@ -56,6 +58,7 @@ const NAMES: [(Kind, &str); 17] = [
     (Kind::Tiering, "tiering"),
     (Kind::Shares, "shares"),
     (Kind::Mirror, "mirror"),
+    (Kind::Incident, "incident"),
 ];
 
 /// Recycling takes megabytes of records, so fewer seeds draw it.
@@ -66,6 +69,7 @@ const TRANSACTIONS_ONE_IN: u64 = 3;
 const BALANCING_ONE_IN: u64 = 3;
 const TIERING_ONE_IN: u64 = 4;
 const SHARES_ONE_IN: u64 = 3;
+const INCIDENT_ONE_IN: u64 = 4;
 /// It doubles the brokers.
 const MIRROR_ONE_IN: u64 = 10;
 
@@ -130,6 +134,7 @@ impl Kinds {
             Kind::Tiering => random.below(TIERING_ONE_IN) == 0,
             Kind::Shares => random.below(SHARES_ONE_IN) == 0,
             Kind::Mirror => random.below(MIRROR_ONE_IN) == 0,
+            Kind::Incident => random.below(INCIDENT_ONE_IN) == 0,
             _ => random.coin(),
         };
         Kinds::of(&self.iter().filter(is_drawn).collect::<Vec<_>>())

@@ -10,6 +10,7 @@
 //!     ├── troubles.rs  crashes, lost power and disks, cuts, stops, clocks
 //!     │     └── scenarios.rs, damage.rs  unclean elections, restored disks, flipped bits, missing files (kinds.rs says which)
 //!     ├── balancing.rs  decommissions and dead brokers, and what must hold of the balancer
+//!     ├── incident.rs  writes must succeed while partial_faults.rs last
 //!     ├── checks/      what must hold, one file each
 //!     └── Cluster     N hosts, each with the broker that `Assembly` makes (broker.rs)
 //!           ├── object_store.rs  the bucket of tiered topics, and its faults; bucket_restore.rs restores the cluster from it
@@ -31,6 +32,7 @@ pub mod customer;
 mod damage;
 pub mod door;
 pub mod full_disk;
+pub mod incident;
 pub mod keyed;
 pub mod kinds;
 pub mod logged_effects;
@@ -38,6 +40,8 @@ pub mod losses;
 mod mirror;
 pub mod object_store;
 pub mod operator;
+pub mod partial_faults;
+mod probes;
 pub mod run;
 mod scenarios;
 pub mod share;

@@ -40,6 +40,8 @@ pub struct Bucket {
     control: Rc<RefCell<ControlPlane>>,
     pub objects: RefCell<Objects>,
     pub is_faulty: Cell<bool>,
+    /// Every request takes seconds.
+    pub is_slow: Cell<bool>,
     pub down_until: Cell<Instant>,
     /// A put fails unless there are fewer objects.
     pub objects_max: Cell<usize>,
@@ -64,6 +66,7 @@ impl Bucket {
             control,
             objects: RefCell::default(),
             is_faulty: Cell::new(false),
+            is_slow: Cell::new(false),
             down_until: Cell::default(),
             objects_max: Cell::new(usize::MAX),
             coverage: Coverage::default(),
@@ -92,6 +95,7 @@ impl Bucket {
     fn draw_fault(&self) -> Option<Effect> {
         let fault = match self.draw(FAULT_DRAWS) {
             _ if self.io.now() < self.down_until.get() => Effect::StoreRequestFailed,
+            _ if self.is_slow.get() => Effect::StoreRequestSlow,
             _ if !self.is_faulty.get() => return None,
             0 => {
                 let end = self.io.now().after_ms(self.draw(DELAY_MS_MAX));

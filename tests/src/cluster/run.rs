@@ -23,7 +23,7 @@ use super::kinds::{Kind, Kinds};
 use super::mirror::Destination;
 use super::troubles::Troubles;
 use super::workload::{self, Habits, Work, look_through};
-use super::{Cluster, keyed, logged_effects, operator, share, stored, transactional};
+use super::{Cluster, incident, keyed, logged_effects, operator, share, stored, transactional};
 use crate::sim::{CrashKind, FaultPlan, SimOptions};
 
 const PRODUCERS_MAX: u64 = 5;
@@ -201,7 +201,9 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     cluster.coverage.merge(&logged_effects::take());
     // It knows the work, which knows the control plane.
     cluster.control.borrow_mut().witness = None;
-    if kinds.has(Kind::FullDisk) && is_tight && factor > 1 {
+    if kinds.has(Kind::Incident) && factor == 3 {
+        incident::check(&cluster, &incident::draw(&cluster));
+    } else if kinds.has(Kind::FullDisk) && is_tight && factor > 1 {
         full_disk::check(&cluster, full_disk::Fault::draw(&cluster));
     } else if is_tiered {
         bucket_restore::check(&mut cluster);

@@ -10,6 +10,7 @@ use super::coverage::Effect;
 use super::damage::{self, Damage};
 use super::kinds::Kind;
 use super::losses::{Loss, Losses};
+use super::partial_faults::PartialFault;
 use super::workload::Work;
 use super::{CLIENTS, Cluster, balancing, full_disk, host, keyed, scenarios};
 use crate::sim::{CrashKind, FileFault, SimIo};
@@ -73,6 +74,7 @@ enum Lasting {
     HungDisk(BrokerId),
     NoMajority,
     Cut(BrokerId, Peer, Ways),
+    Partial(PartialFault),
 }
 
 #[derive(Default)]
@@ -175,6 +177,12 @@ impl Troubles {
             Kind::Compaction if cluster.draw(2) == 0 => keyed::change_policy(cluster, work, &place),
             Kind::Compaction => scenarios::miss_tombstones(cluster, work, broker),
             Kind::Balancing => balancing::disturb(cluster, work, broker),
+            Kind::Incident => {
+                let fault = PartialFault::draw(cluster);
+                let ms = cluster.draw(LONG_MS);
+                self.last(cluster, ms, Lasting::Partial(fault));
+                cluster.pass(ms / 2);
+            }
             Kind::SilentConnection => silence(cluster, broker),
             Kind::Journal => {
                 let damage = may_lose.then_some(&mut self.damage);
@@ -348,6 +356,10 @@ fn set(cluster: &Cluster, lasting: &Lasting, on: bool) {
             .simulation
             .fill_disk(&host(*broker), on.then_some(0)),
         Lasting::HungDisk(broker) => cluster.simulation.hang_disk(&host(*broker), on),
+        Lasting::Partial(fault) => {
+            drop(control);
+            fault.set(cluster, on);
+        }
         Lasting::NoMajority => control.set_available(!on),
         Lasting::Cut(broker, peer, ways) => {
             let from_broker = *ways != Ways::ToBroker;

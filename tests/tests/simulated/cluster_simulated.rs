@@ -14,6 +14,8 @@ mod catch_up;
 mod compaction;
 #[path = "cluster_simulated/idle_partition.rs"]
 mod idle_partition;
+#[path = "cluster_simulated/incidents.rs"]
+mod incidents;
 #[path = "cluster_simulated/incoming_replicas.rs"]
 mod incoming_replicas;
 #[path = "cluster_simulated/late_retries.rs"]

@@ -230,6 +230,16 @@ impl Simulation {
         }
     }
 
+    /// Each connection from one host to the other delivers at most 32 KiB in about this time.
+    pub fn narrow_link(&self, from: &str, to: &str, delivery_ms: Option<u64>) {
+        let way = [self.host(from), self.host(to)];
+        let links = &mut self.shared.world.borrow_mut().slow_links;
+        match delivery_ms {
+            Some(ms) => links.insert(way, ms * 1_000_000),
+            None => links.remove(&way),
+        };
+    }
+
     /// While a disk hangs, none of its operations finishes. The hang outlasts the host's processes.
     pub fn hang_disk(&self, host: &str, hung: bool) {
         let number = self.host(host);

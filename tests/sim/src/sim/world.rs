@@ -55,6 +55,8 @@ pub(super) struct World {
     pub(super) memory_waiters: Vec<(Pool, Waker)>,
     /// From one host to another: the second hears nothing of the first.
     pub(super) cuts: BTreeSet<[usize; 2]>,
+    /// The usual time of one delivery from the first host to the second, where it is not the default.
+    pub(super) slow_links: std::collections::BTreeMap<[usize; 2], u64>,
     /// Sockets between two shards.
     pub(super) handed_off: Vec<(End, Weak<()>)>,
 }
@@ -227,6 +229,7 @@ impl World {
             wall_clock_ms: options.wall_clock_ms,
             memory_waiters: Vec::new(),
             cuts: BTreeSet::new(),
+            slow_links: Default::default(),
             handed_off: Vec::new(),
         }
     }
@@ -388,7 +391,12 @@ impl World {
     }
 
     fn schedule_delivery(&mut self, end: End) {
-        let at = self.executor.now() + self.random.latency(20_000);
+        let hosts = (!self.slow_links.is_empty()).then(|| self.network.hosts(end.connection));
+        let way = hosts
+            .flatten()
+            .map(|it| [it[end.peer().side], it[end.side]]);
+        let usual = way.and_then(|way| self.slow_links.get(&way).copied());
+        let at = self.executor.now() + self.random.latency(usual.unwrap_or(20_000));
         // A delivery belongs to the network: it happens although the sender may be gone.
         self.executor
             .schedule(at, None, Event::Deliver(end), &mut self.random);

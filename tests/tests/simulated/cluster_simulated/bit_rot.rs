@@ -1,6 +1,9 @@
 //! A bit flips in a closed segment, which recovery does not read.
 
 use control_api::ids::BrokerId;
+use control_api::message::ConfigResource;
+use control_api::partitions::Reassignment;
+use controlplane::command::MetaCommand;
 use millrace_tests::cluster::stored;
 use millrace_tests::sim::SimOptions;
 use millrace_tests::sweep::for_each_seed;
@@ -62,11 +65,15 @@ fn the_scrub_finds_and_repairs_what_nobody_reads() {
 
 /// Kills all brokers, and flips a bit in the header of each listed batch. Recovery reads them, since there is no checkpoint yet.
 fn recovers_with_bad_headers(damaged: [&[i64]; 3]) {
+    recovers_after(|rig| rig.write(20), damaged);
+}
+
+fn recovers_after(write: fn(&mut Rig), damaged: [&[i64]; 3]) {
     for_each_seed(2, |seed| {
         // The offset, the length and the magic byte.
         for at in [7, 10, 16] {
             let mut rig = Rig::new(seed, "2");
-            rig.write(20);
+            write(&mut rig);
             rig.cluster.pass(WATERMARKS_MS);
             [1, 2, 3].into_iter().for_each(|broker| rig.kill(broker));
             for (broker, offsets) in (1..).zip(damaged) {
@@ -151,4 +158,47 @@ fn a_bad_header_among_deleted_records_costs_no_producer_state() {
     rig.start(1);
     let replica = stored::replica(&rig.cluster, BrokerId(1), &rig.place).unwrap();
     assert!(replica.log().producer_table().knows_producer(7));
+}
+
+#[test]
+fn bad_headers_at_the_ends_of_segments_lose_nothing() {
+    recovers_with_bad_headers([&[40], &[90, 100], &[130, 140]]);
+}
+
+/// New leader epochs start at offsets 30, 60, 90 and so on.
+fn write_in_many_epochs(rig: &mut Rig) {
+    for order in [[2, 3, 1], [1, 2, 3]].into_iter().cycle().take(7) {
+        rig.write(3);
+        let reorder = MetaCommand::ReassignPartitions(vec![Reassignment {
+            topic: rig.place.id,
+            partition: 0,
+            replicas: Some(order.map(BrokerId).to_vec()),
+        }]);
+        rig.cluster.control.borrow_mut().propose(&reorder);
+        rig.elect(order[0], false);
+        rig.cluster.pass(300);
+    }
+}
+
+#[test]
+fn bad_headers_at_epoch_changes_lose_nothing() {
+    recovers_after(write_in_many_epochs, [&[180], &[110, 120], &[80, 90, 100]]);
+    recovers_after(
+        write_in_many_epochs,
+        [&[20, 30], &[60, 70, 80], &[170, 180]],
+    );
+}
+
+#[test]
+fn bad_headers_in_a_compacted_log_lose_nothing() {
+    let write = |rig: &mut Rig| {
+        rig.write(20);
+        let configs = [
+            ("min.compaction.lag.ms", "3600000"),
+            ("cleanup.policy", "compact"),
+        ];
+        let topic = ConfigResource::Topic(rig.place.id);
+        rig.cluster.set_configs(topic, &configs);
+    };
+    recovers_after(write, [&[10], &[70], &[120]]);
 }

@@ -5,7 +5,7 @@ use control_api::level::Level;
 use control_api::recovery::PartitionRecovery;
 use controlplane::command::MetaCommand;
 use millrace_tests::cluster::{host, stored};
-use millrace_tests::sim::{DiskSnapshot, SimOptions};
+use millrace_tests::sim::{CrashKind, DiskSnapshot, SimOptions};
 use millrace_tests::sweep::for_each_seed;
 use wire::{BatchBuilder, ErrorCode};
 
@@ -212,4 +212,54 @@ fn a_produce_request_waits_for_the_new_leader_to_begin_its_epoch() {
         client.produce_to(&rig.place, &batch).await
     });
     assert_eq!(rig.cluster.run(producing), Some((ErrorCode::None, 10)));
+}
+
+#[test]
+fn after_a_clean_stop_any_replica_with_all_records_leads() {
+    for first in [1, 2, 3] {
+        let mut rig = Rig::new(first as u64, "2");
+        rig.write(5);
+        for _ in 0..2 {
+            [1, 2, 3].into_iter().for_each(|broker| rig.stop(broker));
+            rig.start(first);
+            rig.wait_for_isr(&[first]);
+            rig.assert_nothing_lost();
+            rig.start(1 + first % 3);
+            rig.write(1);
+            rig.start(1 + (first + 1) % 3);
+            rig.assert_recovers();
+        }
+        assert_eq!(rig.cluster.control.borrow().meta().elections().unclean, 0);
+    }
+}
+
+#[test]
+fn after_a_clean_stop_neither_an_old_disk_nor_a_short_log_leads() {
+    let mut rig = Rig::new(0, "2");
+    rig.write(5);
+    let copy = copy_disk(&rig, 1);
+    rig.stop(2);
+    rig.write(5);
+    [3, 1].into_iter().for_each(|broker| rig.stop(broker));
+    restore_disk(&rig, 1, &copy);
+    [1, 2].into_iter().for_each(|broker| rig.start(broker));
+    rig.cluster.pass(10_000);
+    assert_eq!(rig.record().leader, None);
+    rig.start(3);
+    rig.assert_recovers();
+}
+
+#[test]
+fn after_a_power_loss_of_all_hosts_any_two_serve() {
+    for returning in [[1, 2], [1, 3], [2, 3]] {
+        let mut rig = Rig::new(0, "2");
+        rig.write(5);
+        for id in rig.cluster.brokers() {
+            rig.cluster.crash(id, CrashKind::PowerLost);
+        }
+        rig.cluster.pass(2_000);
+        returning.into_iter().for_each(|broker| rig.start(broker));
+        rig.write(1);
+        rig.assert_nothing_lost();
+    }
 }

@@ -1,0 +1,158 @@
+//! A part of the cluster is slow or half reachable.
+
+use control_api::ids::BrokerId;
+use dataplane::io::Io;
+use millrace_tests::cluster::kinds::Kinds;
+use millrace_tests::cluster::partial_faults::PartialFault;
+use millrace_tests::cluster::run::{Length, run_with};
+use millrace_tests::cluster::{Cluster, incident};
+use millrace_tests::sim::SimOptions;
+use millrace_tests::sweep::for_each_seed;
+use wire::{BatchBuilder, ErrorCode};
+
+use super::rig::Rig;
+
+const LEADER: BrokerId = BrokerId(1);
+
+fn serves_during(fault: PartialFault) {
+    for_each_seed(2, |seed| {
+        let cluster = Cluster::new(SimOptions::seeded(seed), 3, 1 + seed as usize % 2);
+        cluster.pass(1_000);
+        incident::check(&cluster, &[fault]);
+    });
+}
+
+fn slow_disk(broker: i32) -> PartialFault {
+    PartialFault::SlowDisk {
+        broker: BrokerId(broker),
+        write_ms: 200,
+    }
+}
+
+fn write_for(rig: &mut Rig, ms: u64, acks: i16) {
+    let io = rig.cluster.clients.clone();
+    let end = io.now().after_ms(ms);
+    while io.now() < end {
+        let timestamp = SimOptions::seeded(0).wall_clock_ms;
+        let value = io.now().0.to_string().into_bytes();
+        let mut batch = BatchBuilder::new(timestamp);
+        batch.record(timestamp, None, Some(&value), &[]);
+        let batch = batch.build();
+        let offset = rig.retry("a produce request", async |customer, place| {
+            let response = customer.ask_leader(place, async |client, _| {
+                client.acks = acks;
+                client.produce_to(place, &batch).await
+            });
+            let (error, offset) = response.await?;
+            (error == ErrorCode::None).then_some(offset)
+        });
+        rig.acknowledged.push((offset, value));
+        rig.cluster.pass(if acks == 1 { 5 } else { 100 });
+    }
+}
+
+fn started(seed: u64) -> Rig {
+    let mut rig = Rig::new(seed, "2");
+    rig.write(1);
+    rig
+}
+
+#[test]
+fn writes_stay_fast_beside_a_slow_disk() {
+    serves_during(slow_disk(1));
+}
+
+#[test]
+fn writes_stay_fast_beside_narrow_links() {
+    serves_during(PartialFault::NarrowLinks(LEADER));
+}
+
+#[test]
+fn writes_go_on_while_two_brokers_cannot_reach_each_other() {
+    serves_during(PartialFault::PairCut([LEADER, BrokerId(2)]));
+}
+
+#[test]
+fn writes_go_on_while_a_leader_reaches_no_follower() {
+    serves_during(PartialFault::Isolated(LEADER));
+}
+
+#[test]
+fn writes_go_on_while_no_heartbeat_arrives() {
+    serves_during(PartialFault::HeartbeatsLost);
+}
+
+#[test]
+fn a_slow_replica_leaves_once_and_returns_when_it_is_fast() {
+    for (slow, others) in [(1, [2, 3]), (3, [1, 2])] {
+        let mut rig = started(0);
+        slow_disk(slow).set(&rig.cluster, true);
+        write_for(&mut rig, 5_000, -1);
+        let record = rig.record();
+        assert_eq!(record.in_sync, others.map(BrokerId));
+        write_for(&mut rig, 40_000, -1);
+        assert_eq!(rig.record(), record);
+        slow_disk(slow).set(&rig.cluster, false);
+        write_for(&mut rig, 16_000, -1);
+        assert_eq!(rig.record().in_sync.len(), 3);
+        rig.assert_recovers();
+    }
+}
+
+#[test]
+fn a_slow_replica_returns_when_it_is_needed() {
+    let mut rig = started(0);
+    slow_disk(3).set(&rig.cluster, true);
+    write_for(&mut rig, 5_000, -1);
+    assert_eq!(rig.record().in_sync.len(), 2);
+    rig.kill(2);
+    assert!(rig.time(|rig| write_for(rig, 1, -1)) < 8_000);
+}
+
+#[test]
+fn the_isr_stays_if_most_replicas_are_slow_or_all_are_needed() {
+    for (slow, min_isr) in [(&[1, 2, 3][..], "1"), (&[1, 3], "2"), (&[3], "3")] {
+        let mut rig = Rig::new(0, min_isr);
+        rig.write(1);
+        for broker in slow {
+            let write_ms = 80;
+            let broker = BrokerId(*broker);
+            PartialFault::SlowDisk { broker, write_ms }.set(&rig.cluster, true);
+        }
+        let record = rig.record();
+        write_for(&mut rig, 20_000, -1);
+        assert_eq!(rig.record(), record, "{slow:?}");
+    }
+}
+
+#[test]
+fn a_leader_that_is_replaced_while_it_runs_loses_no_record_with_acks_1() {
+    for_each_seed(2, |seed| {
+        for fault in [PartialFault::ControllerCut(LEADER), slow_disk(1)] {
+            let mut rig = started(seed);
+            fault.set(&rig.cluster, true);
+            write_for(&mut rig, 7_000, 1);
+            assert_ne!(rig.record().leader, Some(LEADER), "{fault:?}");
+            fault.set(&rig.cluster, false);
+            rig.assert_recovers();
+        }
+    });
+}
+
+#[test]
+fn a_leader_keeps_its_partition_while_only_it_has_acknowledged_records() {
+    let mut rig = started(1);
+    PartialFault::Isolated(LEADER).set(&rig.cluster, true);
+    write_for(&mut rig, 1_000, 1);
+    rig.cluster.pass(15_000);
+    PartialFault::Isolated(LEADER).set(&rig.cluster, false);
+    rig.assert_recovers();
+}
+
+#[test]
+fn histories_with_all_features_end_available() {
+    let kinds = "incident,balancing,tiering,compaction,transactions,shares";
+    for_each_seed(2, |seed| {
+        run_with(seed, Length::Steps(10), 3, Kinds::parse(kinds).unwrap());
+    });
+}
