@@ -1,6 +1,6 @@
 //! Runs the handlers on this controller's Raft groups.
 
-use crate::command::{MetaCommand, OffsetsCommand};
+use crate::command::{ExtraMetaCommand, MetaCommand, OffsetsCommand};
 use crate::handlers::{Backend, HandlerState, RaftGroup};
 use crate::member::node_of;
 use crate::meta::MetaState;
@@ -55,6 +55,10 @@ impl Backend for Arc<Node> {
     }
 
     async fn propose_meta(&self, command: &MetaCommand) -> Result<Response, ControlError> {
+        self.meta.propose(command).await
+    }
+
+    async fn propose_extra(&self, command: &ExtraMetaCommand) -> Result<Response, ControlError> {
         self.meta.propose(command).await
     }
 

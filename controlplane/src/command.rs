@@ -9,7 +9,7 @@ use control_api::formats;
 use control_api::frame::REQUEST_BYTES_MAX;
 use control_api::groups::{Authority, CoordinatorClaim, GroupChange};
 pub use control_api::ids::RegisteredBroker;
-use control_api::ids::TopicId;
+use control_api::ids::{BrokerId, TopicId};
 use control_api::level::Level;
 use control_api::message::{
     BrokerRegistration, ConfigChange, ConfigResource, ControlError, NewPartitions, NewTopic,
@@ -233,6 +233,36 @@ impl Command for MetaCommand {
             true => COMMAND_BYTES_MAX,
             false => PLAIN_COMMAND_BYTES_MAX,
         }
+    }
+}
+
+/// The commands of `meta` from feature level 11 on. [`MetaCommand`] is released and cannot grow.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum ExtraMetaCommand {
+    /// Nothing can be committed between these fences, so no replica stops being a holder.
+    FenceBrokers(Vec<RegisteredBroker>),
+    /// Replaces the list of brokers that new partitions avoid.
+    AvoidBrokers(Vec<BrokerId>),
+}
+
+formats! {
+    enum ExtraMetaCommand {
+        174 FenceBrokers(Vec<RegisteredBroker>),
+        175 AvoidBrokers(Vec<BrokerId>),
+    }
+}
+
+impl ExtraMetaCommand {
+    /// Whether an entry of the `meta` log has one of these commands.
+    pub(crate) fn is_in(entry: &[u8]) -> bool {
+        Self::KINDS.iter().any(|it| entry.first() == Some(&it.kind))
+    }
+}
+
+impl Command for ExtraMetaCommand {
+    fn level(&self) -> Level {
+        Level::PARTIAL_FAILURES
     }
 }
 

@@ -28,6 +28,7 @@ use values::{
 
 mod balancing;
 mod mirror;
+mod partial_failures;
 mod quorum;
 mod recovery;
 mod replica_health;
@@ -158,6 +159,7 @@ fn every_version_of_everything_is_still_read() {
         .concat(),
         &mut known,
     );
+    check("meta-command", partial_failures::commands(), &mut known);
     let commands = [
         offsets_commands(),
         vec![
@@ -194,6 +196,7 @@ fn every_version_of_everything_is_still_read() {
             share::STATE,
             recovery::STATE,
             balancing::STATE,
+            partial_failures::STATE,
         ]
         .map(str::to_owned),
     );
@@ -266,6 +269,14 @@ fn the_balancing_sections_are_still_read() {
     let stored = golden(balancing::STATE, || bytes.clone());
     assert_eq!(stored, bytes);
     assert_eq!(codec::decode(&stored), Ok(state));
+}
+
+#[test]
+fn the_sections_of_level_11_are_still_read() {
+    let state = partial_failures::state();
+    let bytes = codec::encode_at(Level::PARTIAL_FAILURES, &state);
+    assert_eq!(golden(partial_failures::STATE, || bytes.clone()), bytes);
+    assert_eq!(codec::decode(&bytes), Ok(state));
 }
 
 /// They are of one kind, so one file of that kind does not show them all.

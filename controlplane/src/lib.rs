@@ -37,6 +37,7 @@ pub mod proposal;
 pub mod quorum;
 pub mod raft;
 mod raft_timers;
+mod relay;
 pub mod restore;
 pub mod rules;
 pub mod running;

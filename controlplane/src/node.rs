@@ -9,6 +9,7 @@ use crate::limits::{IMAGES_IN_FLIGHT_MAX, SCANS_MAX};
 use crate::meta::MetaState;
 use crate::metrics::Metrics;
 use crate::offsets::OffsetsState;
+use crate::relay::Relay;
 use crate::sessions::Sessions;
 use control_api::client::ControlClient;
 use control_api::handshake::Role;
@@ -26,6 +27,7 @@ pub struct Node {
     pub handlers: HandlerState,
     /// Calls the leaders of the groups, wherever they are.
     pub client: ControlClient,
+    pub(crate) relay: Relay,
     pub identity: Arc<Identity>,
     /// A place for each image that is on its way to somebody.
     pub images: Semaphore,
@@ -42,8 +44,11 @@ impl Node {
         identity: Arc<Identity>,
         (meta, offsets): (Group<MetaState>, Group<OffsetsState>),
     ) -> anyhow::Result<Self> {
-        let controllers = config.controllers().cloned().collect();
-        let client = ControlClient::new(controllers, identity.party(), Role::Operator);
+        let client = || {
+            let controllers = config.controllers().cloned().collect();
+            ControlClient::new(controllers, identity.party(), Role::Operator)
+                .at(identity.level.clone())
+        };
         let handlers = HandlerState::new(HandlerConfig {
             node: config.id,
             session_timeout: config.times.session,
@@ -56,7 +61,8 @@ impl Node {
             handlers,
             meta,
             offsets,
-            client: client.at(identity.level.clone()),
+            client: client(),
+            relay: Relay::new(client),
             identity,
             images: Semaphore::new(IMAGES_IN_FLIGHT_MAX),
             scans: Semaphore::new(SCANS_MAX),

@@ -114,7 +114,12 @@ pub async fn ask(
                 failures::warnings(client, &newest.image),
                 mirror_status::find(client, &newest.image)
             );
-            findings.warnings.extend(reported);
+            for line in reported {
+                match line.starts_with("silent:") {
+                    true => findings.problems.push(line),
+                    false => findings.warnings.push(line),
+                }
+            }
             findings.problems.extend(mirrors.problems);
             findings.warnings.extend(mirrors.warnings);
             findings.warnings.extend(balancer.warning.clone());

@@ -15,8 +15,8 @@ use crate::node::Node;
 use crate::raft::network::ProvenConnection;
 use crate::{peer, watch};
 use control_api::frame::{
-    self, ControlFrameReader, FRAME_BYTES_MAX, FrameError, FrameMemory, KIND_REQUEST,
-    KIND_RESPONSE, META_GROUP, OFFSETS_GROUP, REQUEST_BYTES_MAX,
+    self, ControlFrameReader, FRAME_BYTES_MAX, FrameError, FrameMemory, KIND_RELAYED_REQUEST,
+    KIND_REQUEST, KIND_RESPONSE, META_GROUP, OFFSETS_GROUP, REQUEST_BYTES_MAX,
 };
 use control_api::handshake::{Client, HandshakeError, Role};
 use control_api::level::Level;
@@ -163,7 +163,7 @@ async fn connection(
         Role::Controller => controller(node, client.member, link).await,
         Role::Broker | Role::Operator => {
             let mut heard = None;
-            let ended = requests(node, link, &mut heard).await;
+            let ended = requests(node, client.role, link, &mut heard).await;
             if let Some(heard) = heard {
                 deaths::look(node, heard, peer.ip()).await;
             }
@@ -175,6 +175,7 @@ async fn connection(
 /// `heard`: the broker whose heartbeats come here, if any do, and that has not said that it leaves.
 async fn requests(
     node: &Arc<Node>,
+    role: Role,
     mut link: ProvenConnection,
     heard: &mut Option<RegisteredBroker>,
 ) -> Result<(), FrameError> {
@@ -184,7 +185,8 @@ async fn requests(
             Ok(Err(FrameError::Closed)) | Err(_) => return Ok(()),
             Ok(frame) => frame?,
         };
-        match frame.body(KIND_REQUEST)? {
+        let is_relayed = frame.kind == KIND_RELAYED_REQUEST;
+        match frame.body(if is_relayed { frame.kind } else { KIND_REQUEST })? {
             Request::WatchMetadata { from } => {
                 return watch::stream(node, from, link).await;
             }
@@ -198,8 +200,16 @@ async fn requests(
                     let (id, epoch) = (beat.id, beat.epoch);
                     let leaves = beat.goodbye || beat.wants_shutdown;
                     *heard = (!leaves).then_some(RegisteredBroker { id, epoch });
+                    // Controllers call each other in the role of an operator.
+                    node.sessions()
+                        .note_route(id, role != Role::Broker, node.now());
                 }
-                let response = request.dispatch(&handlers).await;
+                let response = if is_relayed {
+                    node.handlers.metrics.relayed_requests.inc();
+                    node.relay.forward(request).await
+                } else {
+                    request.dispatch(&handlers).await
+                };
                 // A refusal may be what tells a program that it is too old, so that one reads it.
                 let level = match &response {
                     Response::Error(_) => Level::FIRST,

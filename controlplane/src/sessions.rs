@@ -14,6 +14,10 @@ use std::time::Duration;
 /// Looks for silent brokers that lie further apart than this mean that the leader was held up.
 const LOOKS_APART_MAX: Duration = Duration::from_millis(250);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(100);
+/// While all brokers are silent, none is fenced for this many session timeouts.
+const SILENT_CLUSTER_SESSIONS_MAX: u32 = 30;
+/// Heartbeats are relayed for a moment after each controller failure, which is not reported.
+const RELAYED_TIME_MIN: Duration = Duration::from_secs(3);
 
 #[derive(Clone)]
 pub struct Sessions {
@@ -23,6 +27,12 @@ pub struct Sessions {
     /// The term in which the sessions below were granted.
     term: u64,
     sessions: BTreeMap<BrokerId, BrokerSession>,
+    /// No broker is fenced for its silence before this.
+    grace_end: Duration,
+    /// When a process last tried to register.
+    last_registration: Option<Duration>,
+    /// Since when another controller relays each broker's heartbeats.
+    relayed_since: BTreeMap<BrokerId, Duration>,
 }
 
 #[derive(Clone, Copy)]
@@ -41,6 +51,9 @@ impl Sessions {
             looked: None,
             term: 0,
             sessions: BTreeMap::new(),
+            grace_end: Duration::ZERO,
+            last_registration: None,
+            relayed_since: BTreeMap::new(),
         }
     }
 
@@ -51,6 +64,7 @@ impl Sessions {
         }
         self.term = term;
         self.sessions.clear();
+        self.relayed_since.clear();
         for broker in image.brokers.values().filter(|broker| !broker.fenced) {
             self.renew(broker.id, broker.epoch, broker.incarnation, now);
         }
@@ -174,11 +188,15 @@ impl Sessions {
                 session.last = now.min(session.last + held_up);
             }
         }
+        if self.cluster_silence(image, now).is_some() {
+            // Once one broker is heard again, the others get the time to follow.
+            self.grace_end = now + self.limit;
+        }
         let dead = image.live_brokers().filter(|broker| {
             let session = self.sessions.get(&broker.id);
             let current = session.filter(|session| session.epoch == broker.epoch);
             current.is_none_or(|session| {
-                session.is_deaf || now.saturating_sub(session.last) >= self.limit
+                session.is_deaf || now >= self.grace_end.max(session.last + self.limit)
             })
         });
         dead.map(|broker| RegisteredBroker {
@@ -186,6 +204,39 @@ impl Sessions {
             epoch: broker.epoch,
         })
         .collect()
+    }
+
+    /// For how long all of several brokers have been silent, if fencing is suspended for that.
+    /// The fault is then probably on the controllers' side, and nobody could take over.
+    pub(crate) fn cluster_silence(&self, image: &MetadataImage, now: Duration) -> Option<Duration> {
+        image.live_brokers().nth(1)?;
+        let last = self.sessions.values().map(|it| it.last).max()?;
+        let silence = now.saturating_sub(last);
+        let suspended = self.limit * 3 / 4..self.limit * SILENT_CLUSTER_SESSIONS_MAX;
+        let has_successor = self.last_registration > Some(last);
+        (suspended.contains(&silence) && !has_successor).then_some(silence)
+    }
+
+    /// A new process can register only once its predecessor is fenced.
+    pub(crate) fn note_registration(&mut self, now: Duration) {
+        self.last_registration = Some(now);
+    }
+
+    pub(crate) fn note_route(&mut self, id: BrokerId, is_relayed: bool, now: Duration) {
+        if is_relayed && self.sessions.contains_key(&id) {
+            self.relayed_since.entry(id).or_insert(now);
+        } else {
+            self.relayed_since.remove(&id);
+        }
+    }
+
+    /// The brokers that have long reached this controller only through another one.
+    pub(crate) fn relayed(&self, now: Duration) -> Vec<BrokerId> {
+        let lasting = self.relayed_since.iter().filter(|(id, since)| {
+            let last = self.sessions.get(id).map(|it| it.last);
+            last.is_some_and(|last| last >= **since + RELAYED_TIME_MIN && now < last + self.limit)
+        });
+        lasting.map(|(id, _)| *id).collect()
     }
 
     /// When to call [`Self::dead`] next: as the first session expires, and often enough to detect a pause of this process.

@@ -2,7 +2,7 @@
 
 use crate::admission;
 use crate::clock::wall_clock_ms;
-use crate::command::{Expiry, MetaCommand, OffsetsCommand, RegisteredBroker};
+use crate::command::{Expiry, ExtraMetaCommand, MetaCommand, OffsetsCommand, RegisteredBroker};
 use crate::group::Group;
 use crate::handlers::Handlers;
 use crate::levels;
@@ -86,8 +86,14 @@ pub(crate) async fn lead_brokers(node: Arc<Node>) {
         if !named {
             bootstrap(&node).await;
         }
-        for broker in dead {
-            fence(&node, broker).await;
+        let level = node.meta.shared.read(|state| state.feature_level());
+        let at_once = if level >= Level::PARTIAL_FAILURES {
+            usize::MAX
+        } else {
+            1
+        };
+        for brokers in dead.chunks(at_once) {
+            fence(&node, brokers).await;
         }
         tokio::select! {
             () = sleep(next_check.saturating_sub(node.now())) => {}
@@ -155,17 +161,24 @@ async fn bootstrap(node: &Node) {
     }
 }
 
-async fn fence(node: &Node, broker: RegisteredBroker) {
-    match node.meta.propose(&MetaCommand::FenceBroker(broker)).await {
-        Ok(_) => {
-            node.metrics.fences.with_label_values(&["silent"]).inc();
-            warn!(
-                broker = broker.id.0,
-                epoch = broker.epoch.0,
-                "broker fenced: no heartbeat within the session timeout, or its process exited"
-            );
+async fn fence(node: &Node, brokers: &[RegisteredBroker]) {
+    let proposed = match brokers {
+        [broker] => node.meta.propose(&MetaCommand::FenceBroker(*broker)).await,
+        _ => {
+            let command = ExtraMetaCommand::FenceBrokers(brokers.to_vec());
+            node.meta.propose(&command).await
         }
-        Err(_) => sleep(FAILURE_PAUSE).await,
+    };
+    if proposed.is_err() {
+        return sleep(FAILURE_PAUSE).await;
+    }
+    for broker in brokers {
+        node.metrics.fences.with_label_values(&["silent"]).inc();
+        warn!(
+            broker = broker.id.0,
+            epoch = broker.epoch.0,
+            "broker fenced: no heartbeat within the session timeout, or its process exited"
+        );
     }
 }
 

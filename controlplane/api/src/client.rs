@@ -4,11 +4,14 @@
 //! every request may be repeated. Each call in flight has a connection of its own, taken from a small pool, so a slow one
 //! never delays a heartbeat.
 
+mod reachability;
+
+use self::reachability::Unreachable;
 use crate::calls::Call;
 use crate::frame::{self, ControlFrameReader, FrameError};
 use crate::handshake::{Party, Role};
 use crate::ids::Position;
-use crate::level::ClusterLevel;
+use crate::level::{ClusterLevel, Level};
 use crate::message::{ControlError, Request, Response};
 use crate::metadata_stream::MetadataStream;
 use crate::secured;
@@ -65,6 +68,7 @@ pub struct ControlClient {
     level: ClusterLevel,
     state: Mutex<State>,
     in_flight: Semaphore,
+    unreachable: Unreachable,
 }
 
 #[derive(Default)]
@@ -100,6 +104,7 @@ impl ControlClient {
             level: ClusterLevel::default(),
             state: Mutex::new(state),
             in_flight: Semaphore::new(CALLS_IN_FLIGHT_MAX),
+            unreachable: Unreachable::default(),
         }
     }
 
@@ -157,24 +162,36 @@ impl ControlClient {
         while Instant::now() < deadline {
             let address = self.leader_or_next(group);
             let until = deadline.min(Instant::now() + ATTEMPT_TIME_MAX);
-            let attempt = timeout_at(until, self.ask_around(&address, &bytes)).await;
+            let attempt = timeout_at(until, self.ask_around(&address, &request, &bytes)).await;
             // Whoever of them answered.
             let (address, attempt) = match attempt {
                 Ok((answered, outcome)) => (answered, Ok(outcome)),
                 Err(elapsed) => (address, Err(elapsed)),
             };
             let first = std::mem::replace(&mut is_first, false);
+            match attempt {
+                Ok(Ok(_)) => self.unreachable.remove(&address),
+                Ok(Err(_)) | Err(_) => self.note_unreachable(&address),
+            }
             let pause = match attempt {
                 Ok(Ok(Response::Error(ControlError::NotLeader { leader }))) => {
                     why = format!("{address} is not the leader");
                     let hint = leader.filter(|leader| *leader != address);
-                    let pause = if hint.is_some() {
-                        RETRY_PAUSE / 10
-                    } else {
+                    if hint
+                        .as_ref()
+                        .is_some_and(|it| self.unreachable.contains(it))
+                    {
+                        self.learn_leader(group, Some(address));
                         RETRY_PAUSE
-                    };
-                    self.learn_leader(group, hint);
-                    pause
+                    } else {
+                        let pause = if hint.is_some() {
+                            RETRY_PAUSE / 10
+                        } else {
+                            RETRY_PAUSE
+                        };
+                        self.learn_leader(group, hint);
+                        pause
+                    }
                 }
                 Ok(Ok(Response::Error(ControlError::Unavailable))) => {
                     why = format!("{address} cannot reach a majority of controllers");
@@ -248,9 +265,10 @@ impl ControlClient {
     async fn ask_around(
         &self,
         address: &str,
-        request: &[u8],
+        request: &Request,
+        bytes: &[u8],
     ) -> (String, Result<Response, FrameError>) {
-        let mut first = pin!(self.attempt(address, request));
+        let mut first = pin!(self.attempt_or_relay(address, request, bytes));
         let patience = match self.is_suspect(address) {
             true => Duration::ZERO,
             false => SILENCE_MAX,
@@ -260,10 +278,14 @@ impl ControlClient {
             return (address.to_owned(), outcome);
         }
         self.suspect(address);
+        // Other requests may just be slow, and wait for the attempt to time out.
+        if matches!(request, Request::Heartbeat(_)) && !patience.is_zero() {
+            self.note_unreachable(address);
+        }
         loop {
             let others = self.addresses();
             for other in others.iter().filter(|other| *other != address) {
-                let beside = timeout(SILENCE_MAX, self.attempt(other, request));
+                let beside = timeout(SILENCE_MAX, self.attempt(other, bytes));
                 let outcome = tokio::select! {
                     outcome = &mut first => {
                         self.trust(address);
@@ -273,7 +295,12 @@ impl ControlClient {
                 };
                 match outcome {
                     Ok(Ok(Response::Error(ControlError::NotLeader { leader }))) => {
-                        if leader.as_ref().is_some_and(|leader| leader != address) {
+                        let is_better = |leader: &String| match self.unreachable.contains(leader) {
+                            // `other` can relay, unless `address` is doing so.
+                            true => self.unreachable.contains(address),
+                            false => leader != address,
+                        };
+                        if leader.as_ref().is_some_and(is_better) {
                             let elsewhere = Response::Error(ControlError::NotLeader { leader });
                             return (other.clone(), Ok(elsewhere));
                         }
@@ -291,6 +318,38 @@ impl ControlClient {
                 () = sleep(RETRY_PAUSE) => {}
             }
         }
+    }
+
+    /// Only brokers use relays, so a request is relayed once at most. A broker without metadata
+    /// does not know the feature level; an older controller just closes the connection.
+    fn note_unreachable(&self, address: &str) {
+        let level = self.level.get();
+        if self.role == Role::Broker && (level == Level::FIRST || level >= Level::PARTIAL_FAILURES)
+        {
+            self.unreachable.insert(address);
+        }
+    }
+
+    async fn attempt_or_relay(
+        &self,
+        address: &str,
+        request: &Request,
+        bytes: &[u8],
+    ) -> Result<Response, FrameError> {
+        let response = self.attempt(address, bytes).await?;
+        let Response::Error(ControlError::NotLeader {
+            leader: Some(leader),
+        }) = &response
+        else {
+            return Ok(response);
+        };
+        if leader == address || !self.unreachable.contains(leader) {
+            return Ok(response);
+        }
+        self.unreachable.probe(leader, &self.party);
+        let kind = frame::KIND_RELAYED_REQUEST;
+        let relayed = frame::encode(self.level.get(), kind, request.group(), request);
+        Ok(self.attempt(address, &relayed).await.unwrap_or(response))
     }
 
     async fn attempt(&self, address: &str, request: &[u8]) -> Result<Response, FrameError> {

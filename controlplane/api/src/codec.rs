@@ -33,7 +33,7 @@ const TRIAL_FIELD: [u8; 4] = *b"more";
 /// The ranges of kinds, for error messages. No number is ever reused within a family.
 ///
 /// Requests and responses may also take numbers outside their ranges, because the frame header already identifies them.
-const FAMILIES: [(std::ops::RangeInclusive<u8>, &str); 15] = [
+const FAMILIES: [(std::ops::RangeInclusive<u8>, &str); 16] = [
     (0..=1, "data in an old format without a type tag"),
     (2..=2, "an empty message"),
     (3..=47, "a request"),
@@ -43,7 +43,8 @@ const FAMILIES: [(std::ops::RangeInclusive<u8>, &str); 15] = [
     (120..=123, "a metadata image"),
     (124..=127, "a broker checkpoint"),
     (128..=159, "a metadata command"),
-    (160..=175, "an offsets command"),
+    (160..=173, "an offsets command"),
+    (174..=175, "a metadata command"),
     (176..=183, "a request"),
     (184..=191, "a message between brokers"),
     (192..=223, "a Raft message"),

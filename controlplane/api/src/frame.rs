@@ -32,6 +32,8 @@ pub const KIND_REQUEST: u8 = 1;
 pub const KIND_RESPONSE: u8 = 2;
 /// A [`crate::message::MetadataUpdate`].
 pub const KIND_UPDATE: u8 = 3;
+/// A request that the receiver forwards to the Raft leader, which the sender cannot reach.
+pub const KIND_RELAYED_REQUEST: u8 = 4;
 /// Kinds from here on are spoken among controllers only.
 pub const KIND_PEER_FIRST: u8 = 16;
 

@@ -82,6 +82,9 @@ impl Level {
     pub const INTERNAL_BATCHES: Level = Level(11);
     /// From here on neither writes nor elections wait for a replica that a reassignment is adding.
     pub const INCOMING_REPLICAS: Level = Level(11);
+    /// From here on controllers relay requests and fence brokers together, and a leader may resign
+    /// or report its final log end.
+    pub const PARTIAL_FAILURES: Level = Level(11);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 }

@@ -6,6 +6,9 @@ use rkyv::{Archive, Deserialize, Place, Serialize};
 
 /// A request carries at most this many reports, so that it fits one command.
 pub const REPORTS_MAX: usize = 1_000;
+/// The sequence of the reports that a shard sends after it has closed its logs, in any order.
+/// Each is the [`ReplicaEvent::LogEnd`] of a partition that it led (feature level 11).
+pub const FINAL_SEQUENCE: u64 = u64::MAX;
 
 /// A [`LogSummary`] lists at most this many leader epochs.
 pub const SUMMARY_EPOCHS_MAX: usize = 16;

@@ -1,10 +1,12 @@
 //! Rounds of the balancer on the real state machine, with brokers that exist only as reports.
 
 mod generated;
+mod healing;
+mod loads;
 mod scenarios;
 
 use super::{Monitor, Round};
-use crate::command::MetaCommand;
+use crate::command::{ExtraMetaCommand, MetaCommand};
 use crate::meta::MetaState;
 use control_api::balancing::{
     AutomaticMove, BalancerStatus, DiskUse, MoveReason, Obstacle, ShardReport,
@@ -211,6 +213,11 @@ impl Cluster {
         let round = Round::plan(&self.state, &holders, &seen);
         monitor.finish_round((self.index, self.now), round.progress, round.status.clone());
         self.status = round.status;
+        if self.state.feature_level() >= Level::PARTIAL_FAILURES {
+            let command = ExtraMetaCommand::AvoidBrokers(round.avoided);
+            self.state
+                .apply_extra(self.state.image().position(), &command);
+        }
         round.moves
     }
 
@@ -237,9 +244,10 @@ impl Cluster {
         for moving in self.state.reassignments().into_iter().filter(|_| is_done()) {
             let image = self.state.image();
             let record = &image.topics[&moving.topic].partitions[moving.partition as usize];
+            let failed = self.state.failed_disks();
             let live = image
                 .live_brokers()
-                .filter(|it| record.replicas.contains(&it.id));
+                .filter(|it| record.replicas.contains(&it.id) && !failed.contains(&it.id));
             let changes = vec![InSyncChange {
                 topic: moving.topic,
                 partition: moving.partition,

@@ -3,7 +3,7 @@
 //! Each step lowers the sum of `count² / weight` over the brokers, or leaves that sum alone and lowers the same sum within the topics.
 //! So the steps end.
 
-use super::plan::{BrokerIndex, Movable, PartitionIndex, Plan, TopicIndex};
+use super::plan::{BrokerIndex, Movable, Partition, PartitionIndex, Plan, TopicIndex};
 use control_api::balancing::MoveReason;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -21,6 +21,17 @@ pub(super) struct Budget {
 pub(super) enum Load {
     Replicas,
     Leaders,
+}
+
+impl Load {
+    /// `weighted.rs` evens out the other partitions.
+    fn counts(self, partition: &Partition) -> bool {
+        match self {
+            _ if partition.is_pinned => false,
+            Load::Replicas => !partition.is_heavy(),
+            Load::Leaders => partition.bytes_per_second == 0,
+        }
+    }
 }
 
 /// A broker is even if its count differs from its share by no more than the larger of these.
@@ -76,7 +87,7 @@ impl<'p, 'a> Evener<'p, 'a> {
             Load::Replicas => usize::MAX,
             Load::Leaders => 1,
         };
-        for partition in &plan.partitions {
+        for partition in plan.partitions.iter().filter(|it| load.counts(it)) {
             for &broker in partition.replicas.iter().take(counted) {
                 totals[broker] += 1;
                 by_topic[partition.topic * size + broker] += 1;
@@ -277,7 +288,7 @@ impl<'p, 'a> Evener<'p, 'a> {
     fn position(&self, (index, from, to): Step) -> Option<usize> {
         let partition = &self.plan.partitions[index];
         match self.load {
-            _ if partition.movable != Movable::All => None,
+            _ if partition.movable != Movable::All || !self.load.counts(partition) => None,
             Load::Replicas => self.plan.replaced_position(index, from, to),
             Load::Leaders if partition.replicas[0] == from && self.plan.is_open(to) => {
                 self.plan.position(index, to)
@@ -293,11 +304,7 @@ impl<'p, 'a> Evener<'p, 'a> {
         let (index, from, to) = step;
         match self.load {
             Load::Replicas => self.plan.assign(index, position, to, MoveReason::Replicas),
-            Load::Leaders => {
-                let partition = &mut self.plan.partitions[index];
-                partition.replicas.swap(0, position);
-                partition.reason.get_or_insert(MoveReason::Leaders);
-            }
+            Load::Leaders => self.plan.prefer(index, position),
         }
         let row = self.plan.partitions[index].topic * self.totals.len();
         self.totals[from] -= 1;

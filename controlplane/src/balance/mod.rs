@@ -4,20 +4,24 @@
 //! 1. Each partition has its replication factor, on brokers that may hold it.
 //! 2. A partition's replicas are spread over the racks.
 //! 3. No disk is above the limit.
-//! 4. Brokers have equally many replicas for each shard, overall and then within each topic.
+//! 4. Brokers have equal bytes and traffic for each shard, and equally many small idle replicas.
 //! 5. The same for preferred leaders. This only reorders replicas, so it copies nothing.
 //!
-//! `plan.rs` has the model and the first three goals, and `even.rs` the others. `topics reassign` runs them to the end for one topic.
+//! `plan.rs` has the model and the first three goals, and `weighted.rs` and `even.rs` the others.
+//! `topics reassign` runs them to the end for one topic.
 //! The balancer runs them for the cluster a few moves at a time: `monitor.rs` keeps its reports and timers, and `round.rs` turns these
 //! and the metadata into the next moves.
 
 mod destinations;
 mod even;
+mod headroom;
 mod monitor;
 mod plan;
 mod round;
 mod sizes;
 mod standing;
+mod traffic;
+mod weighted;
 
 pub(crate) use monitor::Monitor;
 pub(crate) use plan::{Access, Broker, Plan};

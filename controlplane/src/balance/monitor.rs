@@ -1,8 +1,11 @@
 //! What the leader of `meta` remembers for the balancer: the brokers' reports, and since when things have been as they are.
 //!
-//! None of it is stored. A new leader waits for reports and restarts every timer, so it never takes all brokers for dead.
+//! None of it is stored. Every controller times the absence of brokers, so a new leader continues
+//! those timers. It restarts the others, and waits for reports.
 
 use super::destinations::Destinations;
+use super::traffic::Traffic;
+use config_tables::balancer::BalancerConfig;
 use control_api::balancing::{BalancerStatus, BrokerState, REPORT_INTERVAL_MS, ShardReport};
 use control_api::ids::{BrokerEpoch, BrokerId, TopicId};
 use control_api::image::MetadataImage;
@@ -16,6 +19,8 @@ pub(super) const REPORT_AGE_MAX: Duration = Duration::from_millis(4 * REPORT_INT
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_INTERVAL: Duration = Duration::from_millis(REPORT_INTERVAL_MS);
 const SHARDS_MAX: u32 = 4096;
+/// Traffic is averaged over this many times `balancer.delay.ms`, and at least three reports.
+const TRAFFIC_WINDOW_DELAYS: u32 = 5;
 
 #[derive(Default)]
 pub(crate) struct Monitor {
@@ -29,6 +34,7 @@ pub(crate) struct Monitor {
     planned: Option<(u64, Duration)>,
     progress: Progress,
     status: Option<BalancerStatus>,
+    traffic: Arc<Traffic>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,6 +49,10 @@ pub(crate) struct Progress {
     /// Once evening out has begun, it goes on to a narrower tolerance.
     pub(super) evens_replicas: bool,
     pub(super) evens_leaders: bool,
+    pub(super) evens_bytes: bool,
+    pub(super) evens_led_traffic: bool,
+    /// Since when each running broker has had replicas on a failed or hung disk.
+    pub(super) bad_disks: BTreeMap<BrokerId, Duration>,
     pub(super) is_busy: bool,
     pub(super) destinations: Destinations,
 }
@@ -55,6 +65,7 @@ pub(crate) struct Observations {
     pub(super) unchanged_for: Duration,
     pub(super) topic_ages: BTreeMap<TopicId, Duration>,
     pub(super) progress: Progress,
+    pub(super) traffic: Arc<Traffic>,
 }
 
 pub(super) struct BrokerView {
@@ -69,13 +80,21 @@ impl Monitor {
     /// This controller leads `term`.
     pub(crate) fn lead(&mut self, term: u64, now: Duration) -> &mut Self {
         if self.term != term {
+            let mut brokers = std::mem::take(&mut self.brokers);
+            brokers.retain(|_, (presence, _)| matches!(presence, Presence::Down(..)));
             *self = Monitor {
                 term,
                 changed_at: now,
+                brokers,
                 ..Monitor::default()
             };
         }
         self
+    }
+
+    /// This controller does not lead.
+    pub(crate) fn follow(&mut self, image: &MetadataImage, now: Duration) {
+        self.time_brokers(image, &BTreeSet::new(), now);
     }
 
     pub(crate) fn record(
@@ -92,6 +111,11 @@ impl Monitor {
             let text = "the report names an invalid shard".to_owned();
             return Err(ControlError::InvalidRequest(text));
         }
+        let delay = BalancerConfig::resolve(image.broker_configs.get(&None)).delay;
+        let window = delay
+            .saturating_mul(TRAFFIC_WINDOW_DELAYS)
+            .max(3 * IDLE_INTERVAL);
+        Arc::make_mut(&mut self.traffic).record(&report, image, now, window);
         let shards = self.reports.entry(report.broker.id).or_default();
         shards.retain(|_, (_, it)| (it.broker, it.shards) == (report.broker, report.shards));
         shards.insert(report.shard, (now, Arc::new(report)));
@@ -114,18 +138,13 @@ impl Monitor {
         now: Duration,
     ) -> Observations {
         self.reports.retain(|id, _| image.brokers.contains_key(id));
-        let before = std::mem::take(&mut self.brokers);
-        for &id in image.brokers.keys().chain(holders) {
-            let state = BrokerState::of(image, id);
-            let presence = match image.brokers.get(&id) {
-                Some(it) if !it.fenced && !it.shutting_down => Presence::Up(it.epoch, state),
-                _ => Presence::Down(state),
-            };
-            let unchanged = before.get(&id).filter(|(known, _)| *known == presence);
-            if unchanged.is_none() {
-                self.changed_at = now;
-            }
-            (self.brokers).insert(id, unchanged.copied().unwrap_or((presence, now)));
+        self.time_brokers(image, holders, now);
+        if self
+            .topics_seen_at
+            .keys()
+            .any(|id| !image.topics.contains_key(id))
+        {
+            Arc::make_mut(&mut self.traffic).forget_deleted(image);
         }
         let seen_at = |id: &TopicId| (*id, self.topics_seen_at.get(id).copied().unwrap_or(now));
         self.topics_seen_at = image.topics.keys().map(seen_at).collect();
@@ -144,6 +163,23 @@ impl Monitor {
             unchanged_for: now.saturating_sub(self.changed_at),
             topic_ages: self.topics_seen_at.iter().map(age).collect(),
             progress: self.progress.clone(),
+            traffic: Arc::clone(&self.traffic),
+        }
+    }
+
+    fn time_brokers(&mut self, image: &MetadataImage, holders: &BTreeSet<BrokerId>, now: Duration) {
+        let before = std::mem::take(&mut self.brokers);
+        for &id in image.brokers.keys().chain(holders) {
+            let state = BrokerState::of(image, id);
+            let presence = match image.brokers.get(&id) {
+                Some(it) if !it.fenced && !it.shutting_down => Presence::Up(it.epoch, state),
+                _ => Presence::Down(state),
+            };
+            let unchanged = before.get(&id).filter(|(known, _)| *known == presence);
+            if unchanged.is_none() {
+                self.changed_at = now;
+            }
+            (self.brokers).insert(id, unchanged.copied().unwrap_or((presence, now)));
         }
     }
 

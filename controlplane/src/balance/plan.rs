@@ -1,15 +1,14 @@
 //! The target replicas of some partitions, and the goals that concern one replica at a time.
 
+use super::headroom::Need;
 use control_api::balancing::{MoveReason, Obstacle};
 use control_api::ids::BrokerId;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// An optional move leaves its destination this many percentage points below the disk limit, so that growth does not reverse it at once.
-const DISK_MARGIN_PERCENT: u64 = 5;
-/// A required move may fill a disk this far if no broker is below the limit.
-const DISK_CRITICAL_PERCENT: u64 = 95;
+/// Idle partitions below this size are evened out by their number.
+const HEAVY_BYTES_MIN: u64 = 1 << 20;
 
 /// Indexes into the brokers, partitions and topics of a [`Plan`].
 pub(super) type BrokerIndex = usize;
@@ -87,6 +86,8 @@ pub(super) enum Movable {
     All,
     /// The only one that is behind or unhealthy, and only to relieve its disk.
     Only(BrokerId),
+    /// Any, but only into a rack that the partition lacks.
+    ToOtherRack,
     Nothing,
 }
 
@@ -100,6 +101,16 @@ pub(super) struct Partition {
     pub(super) movable: Movable,
     /// The first goal that changed it.
     pub(super) reason: Option<MoveReason>,
+    /// 0 unless it is busy.
+    pub(super) bytes_per_second: u64,
+    /// Its topic is manual or new. Only its bytes and traffic affect where others go.
+    pub(super) is_pinned: bool,
+}
+
+impl Partition {
+    pub(super) fn is_heavy(&self) -> bool {
+        self.bytes >= HEAVY_BYTES_MIN || self.bytes_per_second > 0
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -119,6 +130,8 @@ pub(crate) struct Plan<'a> {
     pub(super) topics: Vec<Range<PartitionIndex>>,
     /// The partitions whose target has a replica on each broker.
     pub(super) assigned: Vec<BTreeSet<PartitionIndex>>,
+    /// Their bytes.
+    assigned_bytes: Vec<u128>,
     indexes: BTreeMap<BrokerId, BrokerIndex>,
     /// For each broker, the first broker of its rack.
     racks: Vec<BrokerIndex>,
@@ -142,6 +155,7 @@ impl<'a> Plan<'a> {
             partitions: Vec::new(),
             topics: Vec::new(),
             assigned: Vec::new(),
+            assigned_bytes: Vec::new(),
             indexes: BTreeMap::new(),
             racks: Vec::new(),
             disk_max_percent,
@@ -159,6 +173,7 @@ impl<'a> Plan<'a> {
         self.indexes.insert(broker.id, index);
         self.brokers.push(broker);
         self.assigned.push(BTreeSet::new());
+        self.assigned_bytes.push(0);
         index
     }
 
@@ -186,9 +201,12 @@ impl<'a> Plan<'a> {
             bytes,
             movable,
             reason: None,
+            bytes_per_second: 0,
+            is_pinned: false,
         };
         for &broker in &partition.replicas {
             self.assigned[broker].insert(self.partitions.len());
+            self.assigned_bytes[broker] += u128::from(bytes);
         }
         self.topics[partition.topic].end += 1;
         self.partitions.push(partition);
@@ -210,6 +228,7 @@ impl<'a> Plan<'a> {
         {
             let broker = self.partitions[partition].replicas.remove(position);
             self.assigned[broker].remove(&partition);
+            self.assigned_bytes[broker] -= u128::from(self.partitions[partition].bytes);
         }
         for position in 0..factor {
             let holder = self.partitions[partition].replicas.get(position);
@@ -231,9 +250,10 @@ impl<'a> Plan<'a> {
         partition: PartitionIndex,
         position: usize,
         reason: MoveReason,
+        need: Need,
         is_urgent: bool,
     ) -> Replacement {
-        let percent = self.disk_max_percent.max(DISK_CRITICAL_PERCENT);
+        let percent = need.start_percent(self.disk_max_percent);
         let has_room = |it: BrokerIndex| self.is_open(it) && self.has_room(partition, it, percent);
         let fits = |it: BrokerIndex| has_room(it) && !self.is_avoided(partition, it);
         let Some(best) = self.best_destination(partition, position, fits) else {
@@ -283,10 +303,9 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Whether the replicas that are on their way to a broker would fill its disk further than a move for this reason may.
-    pub(super) fn is_overfilled(&self, broker: BrokerIndex, reason: MoveReason) -> bool {
-        let critical = DISK_CRITICAL_PERCENT * u64::from(reason.is_required());
-        let percent = self.disk_max_percent.max(critical);
+    /// Whether the replicas that are on their way to a broker would fill its disk further than such a move may.
+    pub(super) fn is_overfilled(&self, broker: BrokerIndex, need: Need) -> bool {
+        let percent = need.cancel_percent(self.disk_max_percent);
         let disk = self.brokers[broker].disk;
         disk.is_some_and(|disk| !disk.is_within(disk.peak, percent))
     }
@@ -305,8 +324,10 @@ impl<'a> Plan<'a> {
         let usable = (0..self.brokers.len()).filter(|&it| self.is_open(it));
         let racks: BTreeSet<BrokerIndex> = usable.map(|it| self.racks[it]).collect();
         for partition in 0..self.partitions.len() {
-            while self.partitions[partition].movable == Movable::All
-                && let Some((position, to)) = self.better_rack(partition, &racks)
+            while matches!(
+                self.partitions[partition].movable,
+                Movable::All | Movable::ToOtherRack
+            ) && let Some((position, to)) = self.better_rack(partition, &racks)
             {
                 self.assign(partition, position, to, MoveReason::Racks);
             }
@@ -398,7 +419,11 @@ impl<'a> Plan<'a> {
         let free = (0..self.brokers.len()).filter(|it| !replicas.contains(it) && accepts(*it));
         free.min_by_key(|&index| {
             let broker = &self.brokers[index];
-            let load = ((2 * self.assigned[index].len() + 1) << 10) / broker.weight;
+            let load = match &self.partitions[partition] {
+                it if it.is_heavy() => 2 * self.assigned_bytes[index] + u128::from(it.bytes),
+                _ => (2 * self.assigned[index].len() as u128 + 1) << 10,
+            };
+            let load = load / broker.weight as u128;
             (
                 self.rank(partition, position, index),
                 !holders.contains(&index),
@@ -452,7 +477,7 @@ impl<'a> Plan<'a> {
 
     /// Whether an optional move may put a replica on this broker now.
     fn accepts(&self, partition: PartitionIndex, broker: BrokerIndex) -> bool {
-        let percent = self.disk_max_percent.saturating_sub(DISK_MARGIN_PERCENT);
+        let percent = Need::Optional.start_percent(self.disk_max_percent);
         self.is_open(broker)
             && self.has_slot(partition, broker)
             && !self.is_avoided(partition, broker)
@@ -461,7 +486,7 @@ impl<'a> Plan<'a> {
 
     /// Whether optional moves avoid this broker even for an empty replica.
     pub(super) fn is_too_full(&self, broker: BrokerIndex) -> bool {
-        let percent = self.disk_max_percent.saturating_sub(DISK_MARGIN_PERCENT);
+        let percent = Need::Optional.start_percent(self.disk_max_percent);
         let disk = self.brokers[broker].disk;
         disk.is_some_and(|disk| !disk.is_within(disk.peak, percent))
     }
@@ -486,6 +511,13 @@ impl<'a> Plan<'a> {
         replicas.position(|&replica| replica == broker)
     }
 
+    /// Makes the replica at this position the preferred leader.
+    pub(super) fn prefer(&mut self, index: PartitionIndex, position: usize) {
+        let partition = &mut self.partitions[index];
+        partition.replicas.swap(0, position);
+        partition.reason.get_or_insert(MoveReason::Leaders);
+    }
+
     /// Replaces the replica at this position, or appends one.
     pub(super) fn assign(
         &mut self,
@@ -501,6 +533,7 @@ impl<'a> Plan<'a> {
         match partition.replicas.get(position).copied() {
             Some(from) => {
                 self.assigned[from].remove(&index);
+                self.assigned_bytes[from] -= u128::from(bytes);
                 let source = &mut self.brokers[from];
                 source.slots = source.slots.saturating_add(usize::from(copies(from)));
                 if let Some(disk) = &mut source.disk {
@@ -512,6 +545,7 @@ impl<'a> Plan<'a> {
             None => partition.replicas.push(to),
         }
         self.assigned[to].insert(index);
+        self.assigned_bytes[to] += u128::from(bytes);
         let destination = &mut self.brokers[to];
         destination.slots = destination.slots.saturating_sub(usize::from(copies(to)));
         if let Some(disk) = &mut destination.disk {

@@ -2,10 +2,12 @@
 
 use super::destinations::{Destinations, Received};
 use super::even::{Budget, Evener, Load, Tolerance};
+use super::headroom::Need;
 use super::monitor::{Observations, Progress, REPORT_AGE_MAX};
 use super::plan::{Access, Broker, BrokerIndex, Disk, Movable, Plan, Replacement};
 use super::sizes::{self, Key, PartitionView};
 use super::standing::{self, Standing};
+use super::weighted::WeightedEvener;
 use crate::meta::MetaState;
 use config_tables::balancer::{BalancerConfig, Mode};
 use control_api::balancing::{
@@ -14,8 +16,10 @@ use control_api::balancing::{
 };
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
+use control_api::partitions::in_sync_needed;
 use control_api::replica_health::PartitionHealth;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 const START: Tolerance = Tolerance::percent(10.0);
 const STOP: Tolerance = Tolerance::percent(5.0);
@@ -40,6 +44,8 @@ pub(crate) struct Round {
     pub(crate) moves: Vec<AutomaticMove>,
     pub(crate) progress: Progress,
     pub(crate) status: BalancerStatus,
+    /// The brokers that new partitions should avoid.
+    pub(crate) avoided: Vec<BrokerId>,
 }
 
 impl Round {
@@ -73,12 +79,15 @@ impl Round {
             status.proposed = proposed.collect();
             // Proposals must not narrow the tolerance, because none of them is carried out.
             (shown.progress.evens_replicas, shown.progress.evens_leaders) = (false, false);
+            shown.progress.evens_bytes = false;
+            shown.progress.evens_led_traffic = false;
         }
         shown.progress.is_busy |= !moves.is_empty() || !status.moving.is_empty();
         status.blocked_count = shown.blocked.len() as u64;
         shown.blocked.truncate(BLOCKED_LISTED_MAX);
         (status.blocked, status.notes) = (shown.blocked, shown.notes);
         Round {
+            avoided: cluster.avoided(),
             moves: moves.into_iter().map(|(_, it)| it).collect(),
             progress: shown.progress,
             status,
@@ -108,6 +117,7 @@ struct Cluster<'a> {
     /// Only of the partitions that have a problem.
     health: BTreeMap<Key, PartitionHealth>,
     destinations: Destinations,
+    bad_disks: BTreeMap<BrokerId, Duration>,
 }
 
 impl<'a> Cluster<'a> {
@@ -133,10 +143,62 @@ impl<'a> Cluster<'a> {
             standings: standings.collect(),
             health: health.map(|it| ((it.topic, it.partition), it)).collect(),
             destinations: Destinations::default(),
+            bad_disks: BTreeMap::new(),
         };
+        cluster.close_bad_disks();
         let (received, avoid_for) = (cluster.received(), cluster.config.replace_after);
         cluster.destinations = (seen.progress.destinations).updated(received, seen, avoid_for);
         cluster
+    }
+
+    fn close_bad_disks(&mut self) {
+        let reported = self.health.values().flat_map(standing::on_bad_disks);
+        for id in reported.chain(self.state.failed_disks().iter().copied()) {
+            if let Some(standing @ (Standing::Open | Standing::Closed)) =
+                self.standings.get_mut(&id)
+            {
+                *standing = Standing::Closed;
+                let since = self.seen.progress.bad_disks.get(&id).copied();
+                self.bad_disks.insert(id, since.unwrap_or(self.seen.now));
+            }
+        }
+    }
+
+    /// Whether the replica is to be replaced like that of a dead broker.
+    fn is_lost(&self, view: &PartitionView<'_>, id: BrokerId) -> bool {
+        let bad_for = self
+            .bad_disks
+            .get(&id)
+            .map(|it| self.seen.now.saturating_sub(*it));
+        bad_for >= Some(self.config.replace_after)
+            && BrokerState::of(self.image, id) == BrokerState::Active
+            && !view.record.in_sync.contains(&id)
+            && !view.adding.contains(&id)
+            && (self.health.get(&view.key))
+                .is_some_and(|it| standing::on_bad_disks(it).any(|it| it == id))
+    }
+
+    fn avoided(&self) -> Vec<BrokerId> {
+        let failed = self.destinations.avoided();
+        let is_full = |disk: &Disk| !disk.is_within(disk.peak, self.config.disk_max_percent);
+        self.brokers_where(|id, _| {
+            let is_unfit = self.bad_disks.contains_key(&id)
+                || failed.contains(&id)
+                || self.disks.get(&id).is_some_and(is_full);
+            is_unfit && self.config.mode == Mode::On
+        })
+    }
+
+    fn need(&self, view: &PartitionView<'_>, reason: MoveReason) -> Need {
+        let factor = view.record.replicas.len() - view.adding.len();
+        let needed = in_sync_needed(self.image, &self.image.topics[&view.key.0], factor);
+        if reason == MoveReason::Decommission {
+            Need::Requested
+        } else if reason.is_required() && view.record.in_sync.len() < needed {
+            Need::RestoresWrites
+        } else {
+            Need::Optional
+        }
     }
 
     /// Only moves that nothing else holds up count.
@@ -162,6 +224,7 @@ impl<'a> Cluster<'a> {
             progress: Progress {
                 is_busy: false,
                 destinations: self.destinations.clone(),
+                bad_disks: self.bad_disks.clone(),
                 ..self.seen.progress
             },
             ..Pass::default()
@@ -190,13 +253,13 @@ impl<'a> Cluster<'a> {
         }
         let mut plan = self.model(is_automatic);
         self.redirect_moves(&mut plan, &mut pass);
-        let is_replacing = self.replace_replicas(&mut plan, &mut pass);
+        let is_replacing = self.replace_replicas(&mut plan, is_automatic, &mut pass);
         pass.progress.is_busy |= is_replacing;
         let avoided = pass.progress.destinations.avoided();
         if !avoided.is_empty() {
             let brokers = list(&avoided);
             let note = format!(
-                "brokers {brokers} get no replicas for now, because a move to them has failed"
+                "brokers {brokers} get no replicas for now, because a move to them or their disk has failed"
             );
             pass.notes.push(note);
         }
@@ -242,6 +305,11 @@ impl<'a> Cluster<'a> {
                     || age.is_none_or(|age| *age < self.config.delay);
             }
             let movable = match is_exempt {
+                true if self.state.has_lost_rack(view.key)
+                    && self.movable(view) == Movable::All =>
+                {
+                    Movable::ToOtherRack
+                }
                 true => Movable::Nothing,
                 false => self.movable(view),
             };
@@ -255,6 +323,9 @@ impl<'a> Cluster<'a> {
                 ),
                 false => plan.add_partition(&record.replicas, &record.replicas, bytes, movable),
             }
+            let added = plan.partitions.last_mut().expect("it was just added");
+            added.bytes_per_second = self.seen.traffic.bytes_per_second(view.key);
+            added.is_pinned = is_exempt;
         }
         plan
     }
@@ -305,7 +376,8 @@ impl<'a> Cluster<'a> {
                 plan.brokers[broker].is_avoided = true;
                 (pass.progress.destinations).note_failure(plan.brokers[broker].id, self.seen.now);
                 if !reason.is_required()
-                    || plan.replace(index, position, reason, true) != Replacement::Planned
+                    || plan.replace(index, position, reason, self.need(view, reason), true)
+                        != Replacement::Planned
                 {
                     plan.revert(index, position, view.removing, reason);
                 }
@@ -327,13 +399,13 @@ impl<'a> Cluster<'a> {
         let (seen, rate) = (&self.seen.brokers[&id], self.config.bytes_per_second);
         access == Access::Leaving
             || (!seen.is_up && seen.duration >= self.config.replace_after)
-            || plan.is_overfilled(broker, reason)
+            || plan.is_overfilled(broker, self.need(view, reason))
             || self.destinations.is_stuck(id, self.seen.now, rate)
             || (self.health.get(&view.key)).is_some_and(|it| it.failed.contains(&id))
     }
 
     /// Takes replicas off leaving brokers, those that are down first. Returns whether any such move is planned or can be planned soon.
-    fn replace_replicas(&self, plan: &mut Plan<'_>, pass: &mut Pass) -> bool {
+    fn replace_replicas(&self, plan: &mut Plan<'_>, is_automatic: bool, pass: &mut Pass) -> bool {
         let mut wanted = Vec::new();
         for (index, partition) in plan.partitions.iter().enumerate() {
             for (position, &broker) in partition.replicas.iter().enumerate() {
@@ -344,6 +416,10 @@ impl<'a> Cluster<'a> {
                         _ => MoveReason::DeadBroker,
                     };
                     wanted.push((self.seen.brokers[&id].is_up, index, position, id, reason));
+                } else if is_automatic && self.is_lost(&self.partitions[index], id) {
+                    // A disk that hangs shows no problem once it has no replicas.
+                    pass.progress.destinations.note_failure(id, self.seen.now);
+                    wanted.push((false, index, position, id, MoveReason::DeadBroker));
                 }
             }
         }
@@ -355,7 +431,7 @@ impl<'a> Cluster<'a> {
             let outcome = match self.obstacle(view) {
                 Some(obstacle) => Replacement::Blocked(obstacle),
                 None if view.bytes.is_none() => Replacement::Waiting,
-                None => plan.replace(index, position, reason, !is_up),
+                None => plan.replace(index, position, reason, self.need(view, reason), !is_up),
             };
             match outcome {
                 Replacement::Planned | Replacement::Waiting => is_replacing = true,
@@ -374,8 +450,11 @@ impl<'a> Cluster<'a> {
     fn improve(&self, plan: &mut Plan<'_>, is_ready: bool, pass: &mut Pass) {
         let down = self.brokers_where(|id, it| it == Standing::Down && self.holders.contains(&id));
         let delay_left = self.config.delay.saturating_sub(self.seen.unchanged_for);
-        let is_calm = down.is_empty() && delay_left.is_zero() && is_ready;
-        if is_calm {
+        let is_settled = delay_left.is_zero() && is_ready;
+        let is_calm = down.is_empty() && is_settled;
+        let is_planned =
+            |id: &BrokerId| BrokerState::of(self.image, *id) == BrokerState::Maintenance;
+        if is_settled && down.iter().all(is_planned) {
             plan.spread_over_racks();
         }
         let full = plan.relieve_disks().into_iter();
@@ -404,6 +483,8 @@ impl<'a> Cluster<'a> {
 
     fn even_out(&self, plan: &mut Plan<'_>, pass: &mut Pass) {
         let progress = &mut pass.progress;
+        progress.evens_bytes = WeightedEvener::new(plan, Load::Replicas, REPLICAS_BUDGET)
+            .even_out(progress.evens_bytes);
         let mut replicas = Evener::new(plan, Load::Replicas, REPLICAS_BUDGET);
         // Each change of a leader makes producers back off, so those changes are made together afterwards.
         replicas.spares_leaders = true;
@@ -434,6 +515,11 @@ impl<'a> Cluster<'a> {
         {
             return;
         }
+        progress.evens_led_traffic = WeightedEvener::new(plan, Load::Leaders, LEADERS_BUDGET)
+            .even_out(progress.evens_led_traffic);
+        if progress.evens_led_traffic {
+            return;
+        }
         let mut leaders = Evener::new(plan, Load::Leaders, LEADERS_BUDGET);
         if progress.evens_leaders || !leaders.is_even(None, START) {
             leaders.even_out(None, STOP);
@@ -454,7 +540,7 @@ impl<'a> Cluster<'a> {
                 let reason = plan.partitions[index].reason?;
                 let (record, mut replicas) = (view.record, plan.target(index));
                 // The broker that has taken over from a dead preferred leader keeps the leadership, so no election is needed later.
-                if !self.seen.brokers[&record.replicas[0]].is_up
+                if !record.in_sync.contains(&record.replicas[0])
                     && !replicas.contains(&record.replicas[0])
                     && let Some(position) =
                         replicas.iter().position(|id| Some(*id) == record.leader)

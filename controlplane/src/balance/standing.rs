@@ -5,13 +5,14 @@ use control_api::balancing::BrokerState;
 use control_api::cordon::is_cordoned;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
+use control_api::replica_health::PartitionHealth;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
     Open,
-    /// It is up, and cordoned or in maintenance.
+    /// It is up, but cordoned, in maintenance or on a bad disk.
     Closed,
     /// It is expected to return.
     Down,
@@ -39,6 +40,15 @@ impl Standing {
     }
 }
 
+/// The brokers whose replica has failed, or is on a disk that hangs.
+pub(super) fn on_bad_disks(health: &PartitionHealth) -> impl Iterator<Item = BrokerId> {
+    let hung = health
+        .conditions
+        .iter()
+        .filter(|(_, it)| it.stalled && !it.disk_full);
+    hung.map(|(id, _)| id).chain(&health.failed).copied()
+}
+
 /// Describes a failure that probably has one cause, such as a network partition. Copying would overload the brokers that are left.
 pub(super) fn outage(
     image: &MetadataImage,
@@ -52,7 +62,8 @@ pub(super) fn outage(
         if view.is_up || (holders.contains(id) && standings[id] != Standing::Dismissed) {
             let rack = image.brokers.get(id).and_then(|it| it.rack.as_deref());
             let counts = racks.entry(rack).or_default();
-            *counts = (counts.0 + 1, counts.1 + usize::from(!view.is_up));
+            let has_failed = !view.is_up && BrokerState::of(image, *id) != BrokerState::Maintenance;
+            *counts = (counts.0 + 1, counts.1 + usize::from(has_failed));
         }
     }
     let (all, down) = (racks.values()).fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));

@@ -2,7 +2,7 @@
 
 use super::{Backend, Handlers, RaftGroup};
 use crate::balance::{Monitor, Round};
-use crate::command::MetaCommand;
+use crate::command::{ExtraMetaCommand, MetaCommand};
 use crate::meta::MetaState;
 use control_api::balancing::AutomaticMove;
 use control_api::calls::{DescribeBalancer, Handler, Outcome, ReportLoad, Results, SetManualTopic};
@@ -42,6 +42,11 @@ impl<B: Backend> Handlers<B> {
     pub async fn balance(&self) -> Result<(), ControlError> {
         let term = self.0.require_leader(RaftGroup::Meta).inspect_err(|_| {
             self.metrics().show_balancer(None);
+            self.0.meta(|state| {
+                let monitor = self.0.state().monitor.lock();
+                let mut monitor = monitor.unwrap_or_else(PoisonError::into_inner);
+                monitor.follow(state.image(), self.0.now());
+            });
         })?;
         let (index, now) = (self.0.meta_applied_index(), self.0.now());
         if self.0.meta(MetaState::feature_level) < Level::BALANCING
@@ -67,6 +72,18 @@ impl<B: Backend> Handlers<B> {
             let results: Results = self.change_meta(command).await?;
             for (wanted, result) in moves.iter().zip(results) {
                 self.report_move(&state, wanted, result);
+            }
+        }
+        if state.feature_level() >= Level::PARTIAL_FAILURES
+            && round.avoided != state.avoided_brokers()
+        {
+            let brokers = Vec::from_iter(round.avoided.iter().map(|id| id.0));
+            let command = ExtraMetaCommand::AvoidBrokers(round.avoided);
+            if self.0.propose_extra(&command).await.is_ok() {
+                info!(
+                    ?brokers,
+                    "new partitions avoid brokers with full or bad disks"
+                );
             }
         }
         Ok(())

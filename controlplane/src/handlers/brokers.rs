@@ -15,7 +15,10 @@ use tracing::{error, info, warn};
 
 impl<B: Backend> Handler<RegisterBroker> for Handlers<B> {
     async fn handle(&self, RegisterBroker(broker): RegisterBroker) -> Outcome<RegisterBroker> {
-        let command = with_sessions(&self.0, |sessions, _, now| sessions.register(&broker, now))?;
+        let command = with_sessions(&self.0, |sessions, _, now| {
+            sessions.note_registration(now);
+            sessions.register(&broker, now)
+        })?;
         let known_disk = self.0.meta(|state| state.disk(broker.id));
         let registration: Registration = self.change_meta(command).await?;
         let (id, epoch) = (broker.id, registration.epoch);

@@ -2,9 +2,11 @@
 
 use super::reports::Failures;
 use super::{Backend, Handlers, RaftGroup};
+use crate::meta::MetaState;
 use control_api::calls::{DescribeFailures, Handler, Outcome, ReportFailure};
 use control_api::failures::FailureKind;
 use control_api::message::ControlError;
+use std::collections::BTreeMap;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -27,6 +29,7 @@ impl<B: Backend> Handler<ReportFailure> for Handlers<B> {
 impl<B: Backend> Handler<DescribeFailures> for Handlers<B> {
     async fn handle(&self, _: DescribeFailures) -> Outcome<DescribeFailures> {
         self.0.require_leader(RaftGroup::Meta)?;
+        let of_brokers = self.0.meta(|state| self.broker_findings(state));
         let (now, failures) = (self.0.now(), self.failures());
         let described = failures.iter().map(|((kind, broker), (at, text))| {
             let subject = match kind {
@@ -39,11 +42,32 @@ impl<B: Backend> Handler<DescribeFailures> for Handlers<B> {
             let seconds = now.saturating_sub(*at).as_secs();
             (subject, format!("{seconds} s ago: {text}"))
         });
-        Ok(described.collect())
+        Ok(described.chain(of_brokers).collect())
     }
 }
 
 impl<B: Backend> Handlers<B> {
+    /// What this controller has noticed by itself, by subject.
+    fn broker_findings(&self, state: &MetaState) -> BTreeMap<String, String> {
+        let now = self.0.now();
+        let sessions = self.0.state().sessions();
+        let mut findings = BTreeMap::new();
+        let silence = sessions.cluster_silence(state.image(), now);
+        if let Some(silence) = silence.filter(|it| *it >= self.config().session_timeout) {
+            let text = format!("no broker has sent a heartbeat for {} s", silence.as_secs());
+            findings.insert("silent:".to_owned(), text);
+        }
+        for broker in sessions.relayed(now) {
+            let text = "reaches the active controller only through another controller";
+            findings.insert(format!("relayed: broker {broker}"), text.to_owned());
+        }
+        for broker in state.failed_disks() {
+            let text = "gets no new replicas until it restarts, because a log has failed";
+            findings.insert(format!("failed disk: broker {broker}"), text.to_owned());
+        }
+        findings
+    }
+
     fn failures(&self) -> MutexGuard<'_, Failures> {
         let (now, failures) = (self.0.now(), self.0.state().failures.lock());
         let mut failures = failures.unwrap_or_else(PoisonError::into_inner);

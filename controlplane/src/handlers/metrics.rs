@@ -17,6 +17,7 @@ pub struct HandlerMetrics {
     /// By reason.
     pub(super) balancer_moves: IntCounterVec,
     pub(super) balancer_refusals: IntCounter,
+    pub(crate) relayed_requests: IntCounter,
     moving_partitions: IntGauge,
     blocked_replicas: IntGauge,
 }
@@ -69,6 +70,10 @@ impl HandlerMetrics {
                 "millrace_balancer_refused_moves_total",
                 "Planned moves that were refused, usually because the partition changed meanwhile. The balancer plans them again.",
             )?,
+            relayed_requests: IntCounter::new(
+                "millrace_controller_relayed_requests_total",
+                "Requests that this controller forwarded for brokers that cannot reach the Raft leader.",
+            )?,
             moving_partitions: IntGauge::new(
                 "millrace_balancer_moving_partitions",
                 "Partitions that the balancer or an operator is moving; 0 except on the active controller.",
@@ -89,6 +94,7 @@ impl HandlerMetrics {
         registry.register(Box::new(self.balancer_refusals.clone()))?;
         registry.register(Box::new(self.moving_partitions.clone()))?;
         registry.register(Box::new(self.blocked_replicas.clone()))?;
+        registry.register(Box::new(self.relayed_requests.clone()))?;
         registry.register(Box::new(self.fences.clone()))
     }
 

@@ -20,7 +20,7 @@ mod transactions;
 
 use self::metrics::HandlerMetrics;
 use crate::balance::Monitor;
-use crate::command::{MetaCommand, OffsetsCommand};
+use crate::command::{ExtraMetaCommand, MetaCommand, OffsetsCommand};
 use crate::lags::LogEnds;
 use crate::limits::{GROUP_PAGE_BYTES, GROUPS_PER_ANSWER_MAX, TRANSACTION_PAGE_BYTES};
 use crate::meta::MetaState;
@@ -59,6 +59,12 @@ pub trait Backend {
         &self,
         command: &MetaCommand,
     ) -> impl Future<Output = Result<Response, ControlError>>;
+    fn propose_extra(
+        &self,
+        _command: &ExtraMetaCommand,
+    ) -> impl Future<Output = Result<Response, ControlError>> {
+        async { Err(ControlError::UnsupportedVersion) }
+    }
     fn propose_offsets(
         &self,
         command: &OffsetsCommand,

@@ -1,6 +1,6 @@
 //! ISRs, elections, reassignments, and what brokers report about their replicas and disks.
 
-use super::{Backend, Handlers};
+use super::{Backend, Handlers, RaftGroup};
 use crate::admission;
 use crate::command::MetaCommand;
 use crate::limits::IN_SYNC_CHANGES_PER_COMMAND;
@@ -10,7 +10,9 @@ use control_api::calls::{
     DescribeStorage, DiskCheck, ElectLeaders, FindEligibleReplicas, Handler, ListReassignments,
     Outcome, PartitionsFailed, ReassignPartitions, ReportDiskGeneration, ReportReplicas,
 };
-use control_api::message::ControlError;
+use control_api::ids::BrokerId;
+use control_api::message::{BROKER_HEARTBEAT, ControlError};
+use control_api::partitions::{InSyncChange, InSyncRefusal};
 use control_api::replica_health::{REPORTS_MAX, ReplicaEvent};
 use control_api::storage_health::StorageChange;
 use tracing::{info, warn};
@@ -20,13 +22,48 @@ const DESCRIBED_MAX: usize = 100_000;
 
 impl<B: Backend> Handler<AlterPartitions> for Handlers<B> {
     async fn handle(&self, call: AlterPartitions) -> Outcome<AlterPartitions> {
-        let mut results = Vec::with_capacity(call.changes.len());
-        for changes in call.changes.chunks(IN_SYNC_CHANGES_PER_COMMAND) {
+        let verdicts = call
+            .changes
+            .iter()
+            .map(|it| self.has_silent_successor(call.broker.id, it));
+        let refused = Vec::from_iter(verdicts);
+        let accepted = call
+            .changes
+            .into_iter()
+            .zip(&refused)
+            .filter(|(_, is_refused)| !**is_refused);
+        let accepted = Vec::from_iter(accepted.map(|(change, _)| change));
+        let mut results = Vec::with_capacity(refused.len());
+        for changes in accepted.chunks(IN_SYNC_CHANGES_PER_COMMAND) {
             let (broker, changes) = (call.broker, changes.to_vec());
             let command = MetaCommand::AlterPartitions { broker, changes };
             results.append(&mut self.change_meta(command).await?);
         }
-        Ok(results)
+        let mut results = results.into_iter();
+        let result = |is_refused| match is_refused {
+            true => Some(Err(InSyncRefusal::PartitionChanged)),
+            false => results.next(),
+        };
+        Ok(refused.into_iter().map_while(result).collect())
+    }
+}
+
+impl<B: Backend> Handlers<B> {
+    /// A leader must not resign in favor of brokers that are dead but not fenced yet.
+    fn has_silent_successor(&self, leader: BrokerId, change: &InSyncChange) -> bool {
+        if change.in_sync.len() < 2 || change.in_sync.iter().any(|it| it.id == leader) {
+            return false;
+        }
+        // A follower has no sessions, and redirects the call.
+        if self.0.require_leader(RaftGroup::Meta).is_err() {
+            return false;
+        }
+        let recently = self.0.now().saturating_sub(4 * BROKER_HEARTBEAT);
+        let sessions = self.0.state().sessions();
+        change
+            .in_sync
+            .iter()
+            .any(|it| sessions.last_heard(*it) < Some(recently))
     }
 }
 

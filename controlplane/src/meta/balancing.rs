@@ -1,7 +1,9 @@
 //! The balancer's stored state: its moves, the topics that it leaves alone, and the brokers that it empties (feature level 10).
 
-use super::{Change, availability, election, partition, reassignment, replica_state};
-use control_api::balancing::{AutomaticMove, BROKER_STATE, BrokerState, KEY_PREFIX, MODE};
+use super::{Change, availability, election, partition, placement, reassignment, replica_state};
+use control_api::balancing::{
+    AutomaticMove, BROKER_STATE, BrokerState, KEY_PREFIX, MODE, MoveReason,
+};
 use control_api::cordon::{self, ALL_LOG_DIRS, CORDONED_LOG_DIRS};
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataEvent;
@@ -25,8 +27,12 @@ pub(super) fn start(change: &mut Change, wanted: &AutomaticMove) -> Result<(), C
     if state.moves.contains_key(&key) && !is_redirected {
         return refuse("an operator's reassignment is in progress");
     }
-    if !is_redirected && !wanted.reason.is_required() && state.manual_topics.contains(&wanted.topic)
-    {
+    let is_manual = state.manual_topics.contains(&wanted.topic);
+    let had_racks = state.lost_racks.get(&key).copied();
+    let restores_rack = wanted.reason == MoveReason::Racks && had_racks.is_some();
+    let had_racks =
+        had_racks.unwrap_or_else(|| placement::rack_count(change.image, &record.replicas));
+    if !is_redirected && !wanted.reason.is_required() && is_manual && !restores_rack {
         return refuse("the topic is assigned manually");
     }
     let accepts = |id: &BrokerId| {
@@ -38,6 +44,13 @@ pub(super) fn start(change: &mut Change, wanted: &AutomaticMove) -> Result<(), C
     }
     if let Err(why) = reassignment::retarget(change, key, &wanted.replicas, wanted.reason) {
         return refuse(&why.to_string());
+    }
+    change.unpublished.lost_racks.remove(&key);
+    if is_manual
+        && change.image.feature_level >= Level::PARTIAL_FAILURES
+        && placement::rack_count(change.image, &wanted.replicas) < had_racks
+    {
+        change.unpublished.lost_racks.insert(key, had_racks);
     }
     if !change.unpublished.moves.contains_key(&key) {
         // It fails if the first replica leads already or may not lead, and then nothing changes.
@@ -53,6 +66,7 @@ pub(super) fn reassign(
 ) -> Result<(), ReassignmentRefusal> {
     reassignment::begin(change, wanted)?;
     let key = (wanted.topic, wanted.partition);
+    change.unpublished.lost_racks.remove(&key);
     if change.unpublished.automatic_moves.remove(&key).is_some() {
         replica_state::publish(change, key);
     }

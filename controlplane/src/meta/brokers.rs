@@ -76,6 +76,24 @@ pub(super) fn fence(change: &mut Change, broker: RegisteredBroker) -> Result<(),
     Ok(())
 }
 
+/// As [`fence`], but each partition changes once. A registration that is not current is skipped.
+pub(super) fn fence_together(change: &mut Change, brokers: &[RegisteredBroker]) {
+    let mut fenced = Vec::new();
+    for broker in brokers {
+        if let Ok(mut record) = current(change, *broker)
+            && !record.fenced
+        {
+            record.fenced = true;
+            change.push(MetadataEvent::BrokerChanged(record));
+            fenced.push(broker.id);
+        }
+    }
+    election::settle_where(change, |record| {
+        record.in_sync.iter().any(|id| fenced.contains(id))
+    });
+    coordinators::balance(change);
+}
+
 pub(super) fn unfence(change: &mut Change, broker: RegisteredBroker) -> Result<(), ControlError> {
     let mut record = current(change, broker)?;
     if !record.fenced || record.shutting_down {

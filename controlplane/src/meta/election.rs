@@ -109,7 +109,7 @@ pub fn led_by_another(image: &MetadataImage) -> Vec<(TopicId, u32)> {
     places.collect()
 }
 
-fn settle_where(change: &mut Change, concerned: impl Fn(&PartitionRecord) -> bool) {
+pub(super) fn settle_where(change: &mut Change, concerned: impl Fn(&PartitionRecord) -> bool) {
     let mut places = Vec::new();
     for topic in change.image.topics.values() {
         let numbered = (0..).zip(&topic.partitions);

@@ -4,10 +4,11 @@
 //! without being asked ([`super::election`]).
 
 use super::recovery::{self, Unclean};
-use super::unpublished::Partition;
+use super::unpublished::{Partition, has_enough};
 use super::{Change, availability, brokers, election, reassignment};
 use control_api::ids::{BrokerId, PartitionEpoch, RegisteredBroker, TopicId};
 use control_api::image::MetadataImage;
+use control_api::level::Level;
 use control_api::message::{ControlError, Response};
 use control_api::partitions::{InSyncChange, InSyncRefusal, in_sync_needed};
 
@@ -46,6 +47,12 @@ fn alter_one(
     if wanted.partition_epoch != record.partition_epoch {
         return Err(InSyncRefusal::PartitionChanged);
     }
+    if !asked(&leader)
+        && wanted.in_sync.len() > 1
+        && change.image.feature_level >= Level::PARTIAL_FAILURES
+    {
+        return Err(resign(change, place, known, &wanted.in_sync));
+    }
     if !asked(&leader) {
         return Err(hand_over(change, place, known, &wanted.in_sync));
     }
@@ -71,6 +78,31 @@ fn alter_one(
         true => Ok(epoch),
         false => Err(InSyncRefusal::FencedLeaderEpoch),
     }
+}
+
+/// A leader that is slow or isolated leaves the ISR, if healthy members remain that can take
+/// writes without it. Returns what the leader is told.
+fn resign(
+    change: &mut Change,
+    place: (TopicId, u32),
+    mut known: Partition,
+    wanted: &[RegisteredBroker],
+) -> InSyncRefusal {
+    let mut remaining = known.record.in_sync.clone();
+    remaining.retain(|id| {
+        let mut named = wanted.iter().filter(|it| it.id == *id);
+        named.any(|it| may_join(change.image, &known, *it))
+            && known.integrity.condition(*id).is_fit_to_lead()
+    });
+    known.record.in_sync = remaining;
+    if known.record.in_sync.len() < wanted.len()
+        || !has_enough(change.image, place.0, &known.record, &known.adding)
+    {
+        return InSyncRefusal::PartitionChanged;
+    }
+    let elected = election::settled(change, place, known, Unclean::Never);
+    change.push_partition(place, elected);
+    InSyncRefusal::FencedLeaderEpoch
 }
 
 /// The leader has found a follower whose log extends its own, or an eligible one with newer records, and has committed nothing since

@@ -7,7 +7,7 @@ use control_api::recovery::RecoveryState;
 use control_api::replica_health::{DiskGeneration, LogPosition, LogSummary, ReplicaCondition};
 use control_api::storage_health::{DataLoss, StrayTotals};
 use rkyv::{Archive, Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How many disks are remembered for each broker.
 const DISKS_MAX: usize = 8;
@@ -25,6 +25,25 @@ pub(super) struct Integrity {
     /// Losses that no operator has acknowledged.
     pub(super) losses: Map<(TopicId, u32), DataLoss>,
     pub(super) strays: BTreeMap<BrokerId, StrayTotals>,
+    /// From feature level 11 on. Each entry stays until its partition's next election.
+    pub(super) final_logs: Map<(TopicId, u32), FinalLog>,
+    /// From feature level 11 on: the brokers on which a log has failed since their start.
+    pub(super) failed_disks: BTreeSet<BrokerId>,
+}
+
+/// What a leader had when it stopped cleanly.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FinalLog {
+    /// The first offset of its summary.
+    pub(super) start: i64,
+    /// Its leader epoch and its log end.
+    pub(super) end: LogPosition,
+}
+
+impl FinalLog {
+    pub(super) fn start_of(log: &LogSummary) -> i64 {
+        log.epochs.first().map_or(log.log_end, |it| it.offset)
+    }
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
@@ -82,6 +101,10 @@ impl Integrity {
         for place in places.copied().collect::<Vec<_>>() {
             self.partitions.remove(&place);
         }
+        let final_logs = self.final_logs.range((topic, 0)..=(topic, u32::MAX));
+        for place in Vec::from_iter(final_logs.map(|(place, _)| *place)) {
+            self.final_logs.remove(&place);
+        }
         let recoveries = self.recoveries.range((topic, 0)..=(topic, u32::MAX));
         for place in Vec::from_iter(recoveries.map(|(place, _)| *place)) {
             self.recoveries.remove(&place);
@@ -90,6 +113,7 @@ impl Integrity {
 
     /// A new process of the broker reports everything again.
     pub(super) fn forget_process(&mut self, broker: BrokerId) {
+        self.failed_disks.remove(&broker);
         self.sequences.retain(|(id, _), _| *id != broker);
         self.change_all(|_, integrity| {
             integrity.conditions.remove(&broker);

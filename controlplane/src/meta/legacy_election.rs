@@ -87,6 +87,7 @@ pub(super) fn settled(
         integrity.unclean_epoch = Some(settled.leader_epoch);
     }
     Partition {
+        final_log: None,
         record: settled,
         reserve,
         integrity,

@@ -34,7 +34,7 @@ pub use election::led_by_another;
 pub use elections::Elections;
 pub use topics::check_name as check_topic_name;
 
-use crate::command::MetaCommand;
+use crate::command::{ExtraMetaCommand, MetaCommand};
 use crate::rules::Rules;
 use control_api::balancing::MoveReason;
 use control_api::ids::{BrokerId, DiskId, Position, TopicId};
@@ -173,6 +173,20 @@ impl MetaState {
         self.unpublished.disks.get(&broker).copied()
     }
 
+    /// The brokers on which a log has failed since their start.
+    pub(crate) fn failed_disks(&self) -> &BTreeSet<BrokerId> {
+        &self.integrity.failed_disks
+    }
+
+    pub(crate) fn avoided_brokers(&self) -> &[BrokerId] {
+        &self.unpublished.avoided
+    }
+
+    /// Whether the balancer has put this partition of a manual topic into fewer racks than it had.
+    pub(crate) fn has_lost_rack(&self, key: (TopicId, u32)) -> bool {
+        self.unpublished.lost_racks.get(&key).is_some()
+    }
+
     pub fn elections(&self) -> Elections {
         self.elections
     }
@@ -196,18 +210,7 @@ impl MetaState {
         if !bootstrapped && !matches!(command, MetaCommand::Bootstrap { .. }) {
             return (Response::Error(ControlError::Unavailable), Vec::new());
         }
-        let mut change = Change {
-            at,
-            rules: Rules::of(self.image.feature_level),
-            image: &mut self.image,
-            digest: &mut self.digest,
-            partition_count: &mut self.partition_count,
-            elections: &mut self.elections,
-            unpublished: &mut self.unpublished,
-            integrity: &mut self.integrity,
-            security_bytes: &mut self.security_bytes,
-            events: Vec::new(),
-        };
+        let mut change = self.begin_change(at);
         let response = match command {
             MetaCommand::Bootstrap {
                 cluster_id,
@@ -344,6 +347,35 @@ impl MetaState {
         (response, events)
     }
 
+    /// As [`Self::apply`].
+    pub fn apply_extra(
+        &mut self,
+        at: Position,
+        command: &ExtraMetaCommand,
+    ) -> (Response, Vec<MetadataEvent>) {
+        let mut change = self.begin_change(at);
+        match command {
+            ExtraMetaCommand::FenceBrokers(all) => brokers::fence_together(&mut change, all),
+            ExtraMetaCommand::AvoidBrokers(all) => change.unpublished.avoided.clone_from(all),
+        }
+        (done(Ok(())), change.events)
+    }
+
+    fn begin_change(&mut self, at: Position) -> Change<'_> {
+        Change {
+            at,
+            rules: Rules::of(self.image.feature_level),
+            image: &mut self.image,
+            digest: &mut self.digest,
+            partition_count: &mut self.partition_count,
+            elections: &mut self.elections,
+            unpublished: &mut self.unpublished,
+            integrity: &mut self.integrity,
+            security_bytes: &mut self.security_bytes,
+            events: Vec::new(),
+        }
+    }
+
     /// What a command would answer, without its taking place.
     pub fn validate(&self, command: &MetaCommand) -> Response {
         let mut copy = self.clone();
@@ -402,6 +434,7 @@ impl Change<'_> {
             integrity,
             mut recovery,
             adding: _,
+            final_log,
         } = changed;
         let taken_out = partition(self.image, place).is_some_and(|known| {
             let stay = |id| record.replicas.contains(id);
@@ -412,6 +445,9 @@ impl Change<'_> {
         }
         if let Some(before) = partition(self.image, place) {
             recovery::note_continuation(before, &record, &mut recovery);
+        }
+        if final_log.is_some_and(|it| record.leader_epoch.0 > it.end.epoch.0 + 1) {
+            self.integrity.final_logs.remove(&place);
         }
         self.unpublished.keep(place, reserve);
         self.integrity.store(place, integrity);

@@ -15,8 +15,10 @@ pub(super) fn place(
     replication_factor: i16,
 ) -> Result<Vec<PartitionRecord>, ControlError> {
     check_replication_factor(change, replication_factor)?;
-    let brokers = Brokers::of(change);
+    let mut brokers = Brokers::of(change);
     let replicas = replication_factor as usize;
+    brokers.avoid(|id| change.integrity.failed_disks.contains(id), replicas);
+    brokers.avoid(|id| change.unpublished.avoided.contains(id), replicas);
     if brokers.ring.is_empty() || brokers.ring.len() + brokers.fenced.len() < replicas {
         let text = match brokers.ring.is_empty() {
             true if has_cordoned(change) => {
@@ -63,6 +65,15 @@ impl Brokers<'_> {
             image,
             ring,
             fenced,
+        }
+    }
+
+    /// Leaves out these brokers, unless the replication factor or the rack spread needs them.
+    fn avoid(&mut self, is_avoided: impl Fn(&BrokerId) -> bool, replicas: usize) {
+        let others = Vec::from_iter(self.ring.iter().copied().filter(|id| !is_avoided(id)));
+        let racks = |ids: &[BrokerId]| rack_count(self.image, ids).min(replicas as u32);
+        if others.len() >= replicas && racks(&others) == racks(&self.ring) {
+            self.ring = others;
         }
     }
 
@@ -119,6 +130,14 @@ impl Brokers<'_> {
         );
         replicas
     }
+}
+
+/// Brokers without a rack, and unregistered ones, count as one rack.
+pub(super) fn rack_count(image: &MetadataImage, brokers: &[BrokerId]) -> u32 {
+    let racks = brokers
+        .iter()
+        .map(|id| image.brokers.get(id)?.rack.as_deref());
+    BTreeSet::from_iter(racks).len() as u32
 }
 
 pub(super) fn is_cordoned(change: &Change, broker: BrokerId) -> bool {

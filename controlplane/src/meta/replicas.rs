@@ -80,6 +80,9 @@ pub(super) fn failed(
             && !known.reserve.failed.contains(&id)
         {
             known.reserve.failed.push(id);
+            if change.image.feature_level >= Level::PARTIAL_FAILURES {
+                change.integrity.failed_disks.insert(id);
+            }
             // The recovery rule keeps it as a holder, which is distrusted after its restart.
             let left = match has_another(&known, id) && !change.uses_recovery_rule() {
                 true => known.without(id),

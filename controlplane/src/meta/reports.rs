@@ -11,12 +11,15 @@
 //! log end                     once all replicas have reported, the one that contains all others leads
 //! ```
 
+use super::integrity::FinalLog;
 use super::unpublished::Partition;
 use super::{Change, brokers, election, replicas, storage_health};
 use control_api::ids::{BrokerId, DiskId, RegisteredBroker};
+use control_api::level::Level;
 use control_api::message::{ControlError, Response};
 use control_api::replica_health::{
-    DiskGeneration, LogPosition, ReplicaCondition, ReplicaEvent, ReplicaReport, ReplicaReports,
+    DiskGeneration, FINAL_SEQUENCE, LogPosition, ReplicaCondition, ReplicaEvent, ReplicaReport,
+    ReplicaReports,
 };
 use control_api::storage_health::LossCause;
 
@@ -62,6 +65,12 @@ pub(super) fn take_absent_disk(partition: &mut Partition, broker: BrokerId, disk
 /// The response names the metadata that shows the reports' effects.
 pub(super) fn apply(change: &mut Change, all: &ReplicaReports) -> Result<Response, ControlError> {
     brokers::current(change, all.broker)?;
+    if all.sequence == FINAL_SEQUENCE && change.image.feature_level >= Level::PARTIAL_FAILURES {
+        for report in &all.reports {
+            record_final_log(change, all.broker.id, report);
+        }
+        return Ok(Response::MetadataIndex(change.image.index));
+    }
     let shard = (all.broker.id, all.shard);
     let last = change.integrity.sequences.entry(shard).or_default();
     if all.sequence > *last {
@@ -71,6 +80,27 @@ pub(super) fn apply(change: &mut Change, all: &ReplicaReports) -> Result<Respons
         }
     }
     Ok(Response::MetadataIndex(change.image.index))
+}
+
+/// Only a leader whose epoch is in the chain is known to have a valid log.
+fn record_final_log(change: &mut Change, broker: BrokerId, report: &ReplicaReport) {
+    let key = (report.topic, report.partition);
+    if let ReplicaEvent::LogEnd { leader_epoch, log } = &report.event
+        && let Some(known) = change.partition(key)
+        && known.record.leader == Some(broker)
+        && known.record.leader_epoch == *leader_epoch
+        && known.recovery.chain.last_epoch().unwrap_or_default() == *leader_epoch
+    {
+        let start = FinalLog::start_of(log);
+        let end = LogPosition {
+            epoch: *leader_epoch,
+            offset: log.log_end,
+        };
+        change
+            .integrity
+            .final_logs
+            .insert(key, FinalLog { start, end });
+    }
 }
 
 fn apply_one(change: &mut Change, broker: BrokerId, report: &ReplicaReport) {

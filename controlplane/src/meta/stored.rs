@@ -29,6 +29,10 @@ const STRAYS: SectionId = SectionId::new(108, 1);
 const RECOVERIES: SectionId = SectionId::new(109, 1);
 const AUTOMATIC_MOVES: SectionId = SectionId::new(110, 1);
 const MANUAL_TOPICS: SectionId = SectionId::new(111, 1);
+const FINAL_LOGS: SectionId = SectionId::new(112, 1);
+const FAILED_DISKS: SectionId = SectionId::new(113, 1);
+const AVOIDED_BROKERS: SectionId = SectionId::new(114, 1);
+const LOST_RACKS: SectionId = SectionId::new(115, 1);
 
 control_api::sectioned! {
     MetaState: 225 was [1 below 3: StateV1, 2 below 4: StateV2, 3 below 6: StateV3, 4 below 8: StateV4, 5 below 9: StateV5]
@@ -49,6 +53,10 @@ impl Sectioned for MetaState {
         sections.put(RECOVERIES, &self.integrity.recoveries);
         sections.put(AUTOMATIC_MOVES, &self.unpublished.automatic_moves);
         sections.put(MANUAL_TOPICS, &self.unpublished.manual_topics);
+        sections.put(FINAL_LOGS, &self.integrity.final_logs);
+        sections.put(FAILED_DISKS, &self.integrity.failed_disks);
+        sections.put(AVOIDED_BROKERS, &self.unpublished.avoided);
+        sections.put(LOST_RACKS, &self.unpublished.lost_racks);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
@@ -60,6 +68,8 @@ impl Sectioned for MetaState {
             reserves: sections.take(RESERVES)?,
             disks: sections.take(DISKS)?,
             deleted: sections.take(DELETED_TOPICS)?,
+            avoided: sections.take(AVOIDED_BROKERS)?,
+            lost_racks: sections.take(LOST_RACKS)?,
         };
         state.integrity = Integrity {
             generations: sections.take(DISK_GENERATIONS)?,
@@ -68,6 +78,8 @@ impl Sectioned for MetaState {
             losses: sections.take(LOSSES)?,
             strays: sections.take(STRAYS)?,
             recoveries: sections.take(RECOVERIES)?,
+            final_logs: sections.take(FINAL_LOGS)?,
+            failed_disks: sections.take(FAILED_DISKS)?,
         };
         Ok(state)
     }
@@ -176,6 +188,27 @@ impl From<StateV5> for MetaState {
         state.integrity.generations = stored.generations;
         state.integrity.sequences = stored.sequences;
         state.integrity.partitions = stored.partitions;
+        state
+    }
+}
+
+#[cfg(test)]
+impl MetaState {
+    /// A sample for the golden file.
+    pub(crate) fn with_level_11_sections() -> Self {
+        let key = (TopicId([7; 16]), 2);
+        let end = control_api::replica_health::LogPosition {
+            epoch: control_api::ids::LeaderEpoch(3),
+            offset: 90,
+        };
+        let mut state = MetaState::default();
+        state
+            .integrity
+            .final_logs
+            .insert(key, super::integrity::FinalLog { start: 10, end });
+        state.integrity.failed_disks.insert(BrokerId(4));
+        state.unpublished.avoided.push(BrokerId(5));
+        state.unpublished.lost_racks.insert(key, 3);
         state
     }
 }

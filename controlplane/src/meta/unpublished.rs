@@ -1,6 +1,6 @@
 //! The controllers' state outside the metadata image. `replica_state.rs` publishes a part of it.
 
-use super::integrity::{Integrity, PartitionIntegrity};
+use super::integrity::{FinalLog, Integrity, PartitionIntegrity};
 use super::reassignment::Moves;
 use control_api::balancing::MoveReason;
 use control_api::ids::{BrokerId, DiskId, LeaderEpoch, TopicId};
@@ -25,6 +25,10 @@ pub(super) struct Unpublished {
     pub(super) disks: BTreeMap<BrokerId, DiskId>,
     /// The topics that were deleted last, oldest first: a request to create one of them may still be on its way.
     pub(super) deleted: VecDeque<TopicId>,
+    /// The brokers that new partitions avoid, as the balancer says.
+    pub(super) avoided: Vec<BrokerId>,
+    /// Partitions of manual topics that the balancer put into fewer racks, and how many they had.
+    pub(super) lost_racks: Map<(TopicId, u32), u32>,
 }
 
 /// What there is to say of a partition's replicas that are not in sync.
@@ -47,6 +51,7 @@ pub(super) struct Partition {
     pub(super) recovery: RecoveryState,
     /// The replicas that it did not have before the reassignment in progress.
     pub(super) adding: Vec<BrokerId>,
+    pub(super) final_log: Option<FinalLog>,
 }
 
 impl Unpublished {
@@ -70,6 +75,10 @@ impl Unpublished {
         }
         self.automatic_moves.retain(|(of, _), _| *of != topic);
         self.manual_topics.remove(&topic);
+        let lost_racks = self.lost_racks.range((topic, 0)..=(topic, u32::MAX));
+        for place in Vec::from_iter(lost_racks.map(|(place, _)| *place)) {
+            self.lost_racks.remove(&place);
+        }
         let reserves = self.reserves.keys();
         let gone: Vec<_> = reserves.filter(|(of, _)| *of == topic).copied().collect();
         gone.iter().for_each(|place| {
@@ -163,6 +172,7 @@ impl Partition {
         Partition {
             record: record.clone(),
             adding: unpublished.adding(place).to_vec(),
+            final_log: integrity.final_logs.get(&place).copied(),
             reserve: unpublished
                 .reserves
                 .get(&place)

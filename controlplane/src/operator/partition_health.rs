@@ -11,7 +11,7 @@ use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
 use control_api::level::Level;
 use control_api::partitions::min_isr_cap;
 use control_api::replica_health::PartitionHealth;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -100,6 +100,7 @@ pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findi
     match client.call(request, DESCRIBE_TIME_MAX).await {
         Ok(reported) => {
             let mut findings = findings(image, &reported);
+            (findings.warnings).extend(slow_brokers(image, &ongoing, &reported));
             let mut records = image.topics.values().flat_map(|topic| &topic.partitions);
             if records.any(|record| record.leader.is_none())
                 && let Some(mut recoveries) = recovery::describe(client, image).await
@@ -166,6 +167,35 @@ fn findings(image: &MetadataImage, ongoing: &UnderWay, reported: &[PartitionHeal
         }
     }
     findings
+}
+
+/// One line for each running broker that is outside ISRs although it reports no problem there.
+fn slow_brokers(
+    image: &MetadataImage,
+    ongoing: &UnderWay,
+    reported: &[PartitionHealth],
+) -> Vec<String> {
+    let unhealthy = BTreeSet::from_iter(reported.iter().map(|it| (it.topic, it.partition)));
+    let running = image.live_brokers().filter(|it| !it.shutting_down);
+    let mut counts = BTreeMap::from_iter(running.map(|it| (it.id, 0)));
+    for topic in image.topics.values() {
+        for (number, record) in (0..).zip(&topic.partitions) {
+            let key = (topic.id, number);
+            if record.leader.is_none() || unhealthy.contains(&key) || ongoing.contains_key(&key) {
+                continue;
+            }
+            for id in record
+                .replicas
+                .iter()
+                .filter(|id| !record.in_sync.contains(id))
+            {
+                counts.entry(*id).and_modify(|count| *count += 1);
+            }
+        }
+    }
+    counts.retain(|_, count| *count > 0);
+    let line = |(id, count)| format!("slow or catching up: broker {id} is outside {count} ISRs");
+    counts.into_iter().map(line).collect()
 }
 
 /// One line for each broker whose disk is full.

@@ -1,7 +1,7 @@
 //! The two state machines as Raft sees them.
 
 use super::machine::Machine;
-use crate::command::{MetaCommand, OffsetsCommand};
+use crate::command::{ExtraMetaCommand, MetaCommand, OffsetsCommand};
 use crate::legacy::Replay;
 use crate::meta::{Elections, MetaState};
 use crate::offsets::OffsetsState;
@@ -24,6 +24,9 @@ impl Machine for MetaState {
             let events = image.replay(at, command)?;
             *self = MetaState::of(image);
             return Ok((Response::Done(Vec::new()), events));
+        }
+        if ExtraMetaCommand::is_in(command) {
+            return Ok(self.apply_extra(at, &codec::decode(command)?));
         }
         let command: MetaCommand = codec::decode(command)?;
         let applied = self.apply(at, &command);

@@ -11,12 +11,16 @@ use controlplane::meta::MetaState;
 
 use super::Cluster;
 use super::coverage::{Coverage, Effect};
-use super::scenarios;
 use super::workload::Work;
+use super::{scenarios, stored};
 use crate::sim::CrashKind;
 
 /// Longer than the interval of the brokers' reports, so that a balancer with nothing to do has seen everything.
 const QUIET_MS: u64 = 11_000;
+/// By then the balancer takes every partition for idle.
+const TRAFFIC_FORGOTTEN_MS: u64 = 20_000;
+/// It evens out smaller partitions by their number, and larger ones by their bytes.
+const HEAVY_BYTES_MIN: u64 = 1 << 20;
 /// At the lowest rate, a log of 10 MB takes over five minutes.
 const SETTLE_MS_MAX: u64 = 900_000;
 
@@ -72,6 +76,7 @@ fn include_all_topics(cluster: &Cluster) {
 /// Once all is well, the moves stop with even replicas. Then the balancer is switched off, because later checks compare fixed replicas.
 pub(super) fn check_settles(cluster: &Cluster) {
     include_all_topics(cluster);
+    cluster.pass(TRAFFIC_FORGOTTEN_MS);
     let (mut quiet_ms, mut known) = (0, BTreeMap::new());
     for passed_ms in (0..).step_by(500) {
         let now = assignments(cluster.control.borrow().meta());
@@ -93,7 +98,15 @@ pub(super) fn check_settles(cluster: &Cluster) {
         cluster.pass(500);
     }
     let shards = |id: BrokerId| cluster.processes.borrow()[&id].shards.borrow().len() as f64;
-    let count = |id: BrokerId| cluster.places_on(id).len() as f64;
+    for place in cluster.places() {
+        let mut replicas = cluster
+            .brokers()
+            .filter_map(|id| stored::replica(cluster, id, &place));
+        if replicas.any(|it| it.log().bytes() >= HEAVY_BYTES_MIN) {
+            known.remove(&(place.id, place.partition as u32));
+        }
+    }
+    let count = |id: BrokerId| known.values().filter(|it| it.contains(&id)).count() as f64;
     let mean =
         cluster.brokers().map(count).sum::<f64>() / cluster.brokers().map(shards).sum::<f64>();
     for (from, to) in cluster

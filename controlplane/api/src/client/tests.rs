@@ -3,7 +3,7 @@
 use super::*;
 use crate::frame::META_GROUP;
 use crate::handshake;
-use crate::level::Level;
+
 use tokio::net::TcpListener;
 
 /// Answers every request on every connection with what `answer` gives for the running number of the request.

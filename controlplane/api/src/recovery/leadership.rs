@@ -4,6 +4,7 @@
 
 use super::chain::{EpochChain, EpochStart};
 use crate::ids::{BrokerId, LeaderEpoch, PartitionEpoch, RegisteredBroker};
+use crate::replica_health::LogPosition;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Leadership {
@@ -230,6 +231,30 @@ impl Leadership {
             }
         }
         candidates
+    }
+
+    /// The replicas that may lead because they have all that the last leader had at its clean stop.
+    /// `final_end` is a stopped leader's epoch and log end.
+    pub fn candidates_after_stop(&self, final_end: LogPosition) -> Vec<BrokerId> {
+        let was_last_leader = self.leader.is_none() && self.leader_epoch.0 == final_end.epoch.0 + 1;
+        if !was_last_leader || !self.in_sync.is_empty() || self.has_known_loss() {
+            return Vec::new();
+        }
+        let reports = self.reports.iter();
+        let complete = reports.filter(|(_, report)| report.valid_end >= final_end.offset);
+        complete.map(|(id, _)| *id).collect()
+    }
+
+    /// Elects one of [`Leadership::candidates_after_stop`].
+    pub fn elect_after_stop(
+        &mut self,
+        leader: BrokerId,
+        final_end: LogPosition,
+    ) -> Result<(), Refusal> {
+        let is_candidate = self.candidates_after_stop(final_end).contains(&leader);
+        require(is_candidate, Refusal::NotCandidate)?;
+        self.add_to_isr(leader);
+        self.step(Event::Elected(leader), |_| true)
     }
 
     /// The replicas with the highest valid end that was reported. Empty while the ISR has a member.

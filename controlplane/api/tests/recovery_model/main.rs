@@ -39,6 +39,8 @@ struct Bounds {
     transfers: bool,
     /// Between two and three replicas.
     reassigns: bool,
+    /// It also fences several brokers at once.
+    stops_cleanly: bool,
     without: Option<Rule>,
 }
 
@@ -60,6 +62,10 @@ enum Rule {
     JoinAfterEpochStart,
     CommitWaitsForProposed,
     RemovalKeepsHolders,
+    SuccessorReachesFinalEnd,
+    NothingFollowsFinalEnd,
+    FinalEndIsOfLastLeader,
+    OnlyJointFencesKeepHolders,
 }
 
 const SMALL: Bounds = Bounds {
@@ -74,6 +80,7 @@ const SMALL: Bounds = Bounds {
     changes_min_in_sync: false,
     transfers: false,
     reassigns: false,
+    stops_cleanly: false,
     without: None,
 };
 
@@ -317,6 +324,15 @@ fn replicas_may_be_removed_and_added() {
 }
 
 #[test]
+fn a_leader_may_stop_cleanly_and_any_replica_return_on_an_older_copy() {
+    check(Bounds {
+        stops_cleanly: true,
+        backs_up: true,
+        ..SMALL
+    });
+}
+
+#[test]
 fn every_rule_is_needed() {
     let base = Bounds {
         elections: None,
@@ -335,7 +351,15 @@ fn every_rule_is_needed() {
         notices_damage: true,
         ..base
     };
+    let stopping = Bounds {
+        stops_cleanly: true,
+        ..base
+    };
     for (rule, bounds) in [
+        (Rule::SuccessorReachesFinalEnd, stopping),
+        (Rule::NothingFollowsFinalEnd, stopping),
+        (Rule::FinalEndIsOfLastLeader, stopping),
+        (Rule::OnlyJointFencesKeepHolders, base),
         (Rule::CommitChainEntryFirst, delayed),
         (Rule::RankByValidEnd, base),
         (Rule::RememberDeletedEpoch, deleting),

@@ -24,11 +24,19 @@ pub(crate) struct State {
     pub(crate) messages: [Option<Message>; MESSAGES_MAX],
     /// An older copy of one replica's log.
     pub(crate) backup: Option<(Id, Log)>,
+    /// What the controller has stored of a leader's clean stop.
+    pub(crate) final_end: Option<FinalEnd>,
     /// What producers were told. No process sees this or the following fields.
     pub(crate) committed: Log,
     /// A committed record was truncated or overwritten.
     pub(crate) has_lost_record: bool,
     pub(crate) elections: u8,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct FinalEnd {
+    pub(crate) epoch: Epoch,
+    pub(crate) offset: u8,
 }
 
 /// The leader epoch of each record. Deleted records stay here for the checks.
@@ -277,6 +285,9 @@ impl State {
             visit_log(&mut replica.log);
             replica.lost.iter_mut().for_each(&mut visit_log);
         }
+        self.final_end
+            .iter_mut()
+            .for_each(|it| visit(&mut it.epoch));
         let views = self.replicas.iter_mut().map(|it| &mut it.view);
         for view in views.chain([&mut self.controller.view]) {
             visit(&mut view.epoch);

@@ -3,12 +3,12 @@
 //! A process that is down, paused or cut off is one that takes no step, so none of these needs an action.
 
 use control_api::ids::{BrokerEpoch, LeaderEpoch, PartitionEpoch, RegisteredBroker};
-use control_api::recovery::{EpochChain, EpochStart, Event, Leadership, LogEpochs};
+use control_api::recovery::{EpochChain, EpochStart, Event, Leadership, LogEpochs, Refusal};
 
 use super::duty::{Duty, duty};
 use super::state::{
-    CURRENT_PARTITION_EPOCH, Chain, Id, Leading, Log, Message, REPLICAS, Report, State, View,
-    broker, start,
+    CURRENT_PARTITION_EPOCH, Chain, FinalEnd, Id, Leading, Log, Message, REPLICAS, Report, State,
+    View, broker, start,
 };
 use super::{Bounds, Rule};
 
@@ -36,6 +36,11 @@ pub(crate) enum Action {
     },
     Deliver(usize),
     Fence(Id),
+    /// All replicas, or all but this one.
+    FenceTogether(Option<Id>),
+    /// The leader reports its log end, and its next process starts.
+    StopCleanly(Id),
+    ElectAfterStop(Id),
     Elect(Id),
     ElectUncleanly(Id),
     Transfer(Id),
@@ -80,6 +85,12 @@ impl Bounds {
                 .into_iter()
                 .filter(|_| self.reassigns),
         );
+        if self.stops_cleanly {
+            actions.extend([None, Some(0), Some(1), Some(2)].map(Action::FenceTogether));
+            let leader = state.controller.view.leader;
+            let serving = leader.filter(|id| duties[usize::from(*id)] == Duty::Lead);
+            actions.extend(serving.map(Action::StopCleanly));
+        }
         if self.elections == Some(state.elections) {
             return;
         }
@@ -94,6 +105,9 @@ impl Bounds {
                     .filter(|_| self.transfers),
             );
             return;
+        }
+        if state.final_end.is_some() {
+            actions.extend(REPLICAS.map(Action::ElectAfterStop));
         }
         let leadership = Leadership::from(state.controller);
         let candidates = leadership.candidates().into_iter();
@@ -266,7 +280,28 @@ impl Bounds {
                 let message = state.messages[slot].take()?;
                 deliver(state, message)?;
             }
-            Action::Fence(id) => step(state, Event::Left(broker(id)))?,
+            Action::Fence(id) => {
+                let was_in_sync = state.controller.in_sync[usize::from(id)];
+                step(state, Event::Left(broker(id)))?;
+                state.controller.eligible[usize::from(id)] |=
+                    was_in_sync && self.lacks(Rule::OnlyJointFencesKeepHolders);
+            }
+            Action::FenceTogether(spared) => {
+                let fenced = REPLICAS.into_iter().filter(|id| Some(*id) != spared);
+                let events = fenced.map(|id| Event::Left(broker(id)));
+                change(state, |it| it.step_together(events, |_| true))?;
+            }
+            Action::StopCleanly(id) => self.stop_cleanly(state, id)?,
+            Action::ElectAfterStop(id) => {
+                let FinalEnd { mut epoch, offset } = state.final_end?;
+                if self.lacks(Rule::FinalEndIsOfLastLeader) {
+                    epoch = state.controller.view.epoch.checked_sub(1)?;
+                }
+                state.elections += u8::from(self.elections.is_some());
+                change(state, |it| {
+                    it.elect_after_stop(broker(id), start(epoch, offset))
+                })?;
+            }
             Action::Elect(id) => self.elect(state, Event::Elected(broker(id)))?,
             Action::ElectUncleanly(id) => {
                 if self.elects_uncleanly {
@@ -292,7 +327,28 @@ impl Bounds {
                 is_noticed,
             } => self.damage(state, replica, log, is_noticed)?,
         }
+        // The controller forgets it too. Renumbering could make its epoch adjacent again.
+        let epoch = state.controller.view.epoch;
+        state
+            .final_end
+            .take_if(|it| epoch > it.epoch + 1 && !self.lacks(Rule::FinalEndIsOfLastLeader));
         Some(*state)
+    }
+
+    fn stop_cleanly(&self, state: &mut State, id: Id) -> Option<()> {
+        let replica = state.replicas[usize::from(id)];
+        let epoch = replica.view.epoch;
+        (epoch == state.controller.view.epoch).then_some(())?;
+        let offset = if self.lacks(Rule::SuccessorReachesFinalEnd) {
+            0
+        } else {
+            replica.log.end
+        };
+        state.final_end = Some(FinalEnd { epoch, offset });
+        match self.lacks(Rule::NothingFollowsFinalEnd) {
+            true => Some(()),
+            false => self.restart(state, id),
+        }
     }
 
     fn send(&self, state: &mut State, from: Id, message: Message, is_delayed: bool) -> Option<()> {
@@ -415,9 +471,16 @@ pub(crate) fn drop_refused_messages(state: &mut State) {
 
 /// Runs the controller's function. `None` if it refuses the event.
 fn step(state: &mut State, event: Event) -> Option<()> {
-    let mut leadership = Leadership::from(state.controller);
     let is_current = |process: RegisteredBroker| process.epoch == CURRENT_BROKER_EPOCH;
-    leadership.step(event, is_current).ok()?;
+    change(state, |it| it.step(event, is_current))
+}
+
+fn change(
+    state: &mut State,
+    decide: impl FnOnce(&mut Leadership) -> Result<(), Refusal>,
+) -> Option<()> {
+    let mut leadership = Leadership::from(state.controller);
+    decide(&mut leadership).ok()?;
     state.controller = (&leadership).into();
     let is_unchanged = leadership.partition_epoch == CURRENT_PARTITION_EPOCH;
     for (replica, is_eligible) in state.replicas.iter_mut().zip(state.controller.eligible) {

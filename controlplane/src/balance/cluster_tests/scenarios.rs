@@ -58,14 +58,14 @@ fn a_broker_gets_replicas_in_proportion_to_its_shards() {
 }
 
 #[test]
-fn a_dead_broker_is_replaced_after_the_delay_which_a_new_leader_restarts() {
+fn a_dead_broker_is_replaced_after_the_delay_which_a_new_term_does_not_restart() {
     let (mut cluster, _) = with_topic(4, 40);
     cluster.kill(4);
     assert_eq!(cluster.round_after(MINUTE), []);
     assert_eq!(cluster.round_after(14 * MINUTE), []);
     cluster.term += 1;
-    assert_eq!(cluster.round_after(MINUTE), []);
-    assert_eq!(cluster.round_after(14 * MINUTE), []);
+    assert_eq!(cluster.round_after(MINUTE / 2), []);
+    cluster.term += 1;
     assert_eq!(
         cluster.round_after(MINUTE)[0].reason,
         MoveReason::DeadBroker

@@ -5,6 +5,7 @@
 use super::incoming;
 use super::state::{leadership, with_leadership};
 use crate::meta::availability::{is_available, is_live, may_lead};
+use crate::meta::integrity::FinalLog;
 use crate::meta::unpublished::Partition;
 use crate::meta::{Change, storage_health};
 use control_api::ids::{BrokerId, TopicId};
@@ -148,6 +149,9 @@ fn elect_cleanly(
         state.step(Event::Transferred(successor), |_| true).ok()?;
         return Some(Election::InSync);
     }
+    if let Some(election) = elect_after_stop(image, partition, state) {
+        return Some(election);
+    }
     let pick = |state: &Leadership| {
         best(
             partition,
@@ -173,6 +177,25 @@ fn elect_cleanly(
     };
     state.step(Event::Elected(leader), |_| true).ok()?;
     Some(election)
+}
+
+/// A replica that is unhealthy, or has missed a deletion, waits for the comparison of logs.
+fn elect_after_stop(
+    image: &MetadataImage,
+    partition: &Partition,
+    state: &mut Leadership,
+) -> Option<Election> {
+    let last = partition.final_log?;
+    let mut candidates = state.candidates_after_stop(last.end);
+    candidates.retain(|id| {
+        may_lead(image, partition, *id)
+            && partition.integrity.condition(*id).is_fit_to_lead()
+            && !partition.reserve.emptied.contains(id)
+            && partition.integrity.logs.get(id).map(FinalLog::start_of) >= Some(last.start)
+    });
+    let leader = best(partition, state, candidates.into_iter())?;
+    state.elect_after_stop(leader, last.end).ok()?;
+    Some(Election::Holder)
 }
 
 fn elect_uncleanly(

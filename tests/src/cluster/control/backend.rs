@@ -14,7 +14,7 @@ use control_api::level::{Level, Levels};
 use control_api::message::{
     ControlError, QuorumChange, QuorumMember, QuorumStatus, RaftGroupStatus, Response,
 };
-use controlplane::command::{Command, MetaCommand, OffsetsCommand, proposed};
+use controlplane::command::{Command, ExtraMetaCommand, MetaCommand, OffsetsCommand, proposed};
 use controlplane::handlers::{Backend, HandlerState, Handlers, RaftGroup};
 use controlplane::meta::MetaState;
 use controlplane::offsets::OffsetsState;
@@ -95,6 +95,11 @@ impl Backend for SimBackend<'_> {
     async fn propose_meta(&self, command: &MetaCommand) -> Result<Response, ControlError> {
         let command = logged(command, self.meta(MetaState::feature_level))?;
         Ok(self.control.borrow_mut().propose(&command))
+    }
+
+    async fn propose_extra(&self, command: &ExtraMetaCommand) -> Result<Response, ControlError> {
+        let command = logged(command, self.meta(MetaState::feature_level))?;
+        Ok(self.control.borrow_mut().propose_extra(&command))
     }
 
     async fn propose_offsets(&self, command: &OffsetsCommand) -> Result<Response, ControlError> {

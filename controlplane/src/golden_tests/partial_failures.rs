@@ -1,0 +1,18 @@
+//! Samples of the commands and the state of feature level 11.
+
+use super::values::{BROKER, registered};
+use crate::command::ExtraMetaCommand;
+use crate::meta::MetaState;
+
+pub(super) const STATE: &str = "state-MetaState-PartialFailures.6";
+
+pub(super) fn commands() -> Vec<ExtraMetaCommand> {
+    vec![
+        ExtraMetaCommand::FenceBrokers(vec![registered()]),
+        ExtraMetaCommand::AvoidBrokers(vec![BROKER]),
+    ]
+}
+
+pub(super) fn state() -> MetaState {
+    MetaState::with_level_11_sections()
+}
