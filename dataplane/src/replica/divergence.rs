@@ -8,6 +8,8 @@
 //! An epoch has one leader, whose batches everybody else has from it in order. So two logs that both have an epoch are the same up to the
 //! end of it in the one where it ends first.
 
+use std::ops::Range;
+
 use control_api::ids::LeaderEpoch;
 
 use crate::log::{EpochStart, Offset};
@@ -31,6 +33,23 @@ impl History<'_> {
         let place = self.epochs.binary_search_by_key(&epoch, |it| it.epoch);
         place.ok().map(|place| self.end_at(place))
     }
+}
+
+/// The leader's epochs. One that may start inside an `uncertain` range starts where the follower says.
+pub(super) fn with_known_starts(
+    mut epochs: Vec<EpochStart>,
+    uncertain: &[Range<Offset>],
+    follower: History<'_>,
+) -> Vec<EpochStart> {
+    for range in uncertain {
+        if let Some(ours) = epochs.iter_mut().rfind(|it| it.start == range.end)
+            && let Some(theirs) = follower.epochs.iter().find(|it| it.epoch == ours.epoch)
+            && range.contains(&theirs.start)
+        {
+            ours.start = theirs.start;
+        }
+    }
+    epochs
 }
 
 /// The largest offset up to which the follower's log is the leader's. What it has from there on, it has to remove.

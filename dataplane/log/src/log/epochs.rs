@@ -56,6 +56,13 @@ impl Epochs {
         self.0.push(EpochStart { epoch, start });
     }
 
+    /// A repaired batch shows that `epoch` had begun by `start`, which the history did not know.
+    pub(crate) fn backdate(&mut self, epoch: LeaderEpoch, start: Offset) {
+        let at = self.0.partition_point(|entry| entry.epoch < epoch);
+        self.0.insert(at, EpochStart { epoch, start });
+        *self = Epochs::from_entries(&self.0);
+    }
+
     /// The log now begins at `log_start`: the epoch that covers it begins there, older ones are gone.
     pub(crate) fn forget_before(&mut self, log_start: Offset) {
         let covering = self

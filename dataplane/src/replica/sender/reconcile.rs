@@ -4,7 +4,7 @@ use control_api::level::Level;
 
 use super::{Fed, Sender};
 use crate::io::Io;
-use crate::log::EpochStart;
+use crate::log::{EpochStart, Offset};
 use crate::metrics::health::ReplicaEvent;
 use crate::replica::divergence::{self, History};
 use crate::replica::protocol::{Refusal, ToFollower};
@@ -14,7 +14,8 @@ impl<I: Io> Sender<I> {
     /// Tells the follower where to truncate, unless the partition is to be handed to it.
     pub(super) fn reconcile(&self, fed: &Fed<I>, theirs: History<'_>, lacks_prefix: bool) {
         let (partition, slot) = (&fed.partition, fed.slot.get());
-        let epochs = partition.epochs();
+        let uncertain = partition.log().corruption().ranges_before_epochs();
+        let epochs = divergence::with_known_starts(partition.epochs(), &uncertain, theirs);
         let ours = History {
             log_start: partition.log_start(),
             log_end: partition.log_end(),
@@ -98,7 +99,10 @@ impl<I: Io> Sender<I> {
             ),
             false => Some(in_sync),
         };
-        let is_undecided = should_lead.is_none() || is_complete.is_none();
+        // The logs may part anywhere in such a range, which only its repair will tell.
+        let last_common = Offset(divergence::common_end(ours, theirs).0.saturating_sub(1));
+        let is_uncertain = uncertain.iter().any(|it| it.contains(&last_common));
+        let is_undecided = should_lead.is_none() || is_complete.is_none() || is_uncertain;
         let in_sync = is_complete == Some(true);
         if would_regress && in_sync {
             tracing::info!(partition = %partition.identity(), follower = %self.follower, "an eligible replica that retention has emptied keeps its log end");

@@ -69,7 +69,10 @@ impl<I: Io> Job<I> {
     }
 
     pub(super) fn check(&self) -> Result<(), CleanError> {
-        let is_wanted = self.purpose == Purpose::Repair || self.log.config().compaction.is_some();
+        // A pass needs a checkpoint beyond its input, and none passes a range that recovery skipped.
+        let may_compact =
+            self.log.config().compaction.is_some() && !self.log.0.checkpointer.is_held();
+        let is_wanted = self.purpose == Purpose::Repair || may_compact;
         let is_open = self.state().lifecycle.get() == Lifecycle::Open && !self.log.is_poisoned();
         match is_wanted && is_open {
             true => Ok(()),

@@ -5,6 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::rc::Rc;
 
+use control_api::ids::LeaderEpoch;
 use wire::{BATCH_HEADER_BYTES, Batch, Records};
 
 use crate::io::Io;
@@ -49,6 +50,52 @@ impl<I: Io> Corruption<'_, I> {
         self.log.0.reader.corrupt_ranges()
     }
 
+    /// The corrupt ranges that recovery has skipped and that a new leader epoch follows. That epoch,
+    /// and others before it, may really start inside the range.
+    #[doc(hidden)]
+    pub fn ranges_before_epochs(&self) -> Vec<Range<Offset>> {
+        let mut merged: Vec<Range<Offset>> = Vec::new();
+        if !self.log.0.checkpointer.is_held() {
+            return merged;
+        }
+        for range in self.corrupt_ranges() {
+            match merged.last_mut() {
+                Some(last) if last.end == range.start => last.end = range.end,
+                _ => merged.push(range),
+            }
+        }
+        merged.retain(|it| self.log.epoch_at(Offset(it.end.0 - 1)) < self.log.epoch_at(it.end));
+        merged
+    }
+
+    /// Takes the epoch starts inside those ranges from another replica's batches.
+    fn learn_epochs(&self, records: &Records<'_>) {
+        let Ok(first) = Batch::first(records) else {
+            return;
+        };
+        let mut ranges = self.ranges_before_epochs();
+        ranges.retain(|it| {
+            first.header.base_offset <= it.start.max(self.log.log_start()).0
+                || self.status.repair.is_waiting.get()
+        });
+        for range in ranges {
+            for batch in records.batches().map_while(Result::ok) {
+                let start = Offset(batch.header.base_offset);
+                let epoch = LeaderEpoch(batch.header.partition_leader_epoch);
+                if range.contains(&start)
+                    && self.log.epoch_at(start.max(self.log.log_start())) < Some(epoch)
+                    && Some(epoch) <= self.log.epoch_at(range.end)
+                    && batch.check_crc().is_ok()
+                {
+                    self.state
+                        .epochs
+                        .borrow_mut()
+                        .backdate(epoch, start.max(self.log.log_start()));
+                }
+            }
+        }
+    }
+
     pub fn take_corruptions_found(&self) -> u64 {
         self.log.0.reader.take_corruptions_found()
     }
@@ -68,6 +115,7 @@ impl<I: Io> Corruption<'_, I> {
     /// Repairs corrupt ranges with another replica's batches, and returns the bytes that it wrote in place. `Reader::repair` has the
     /// rules. Where they do not fit because of compaction, a rebuild runs in the background and asks for more.
     pub async fn repair(self, records: &Records<'_>) -> Result<u64, RepairError> {
+        self.learn_epochs(records);
         let (cleaner, exchange) = (self.status, &self.status.repair);
         if self.log.config().compaction.is_none() && !self.log.cleaner().was_cleaned() {
             return self.log.0.reader.repair(records).await;

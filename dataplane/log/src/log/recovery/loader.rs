@@ -37,7 +37,7 @@ use crate::log::recovery::directory::SegmentFiles;
 use crate::log::recovery::gaps::Gaps;
 use crate::log::recovery::loss::{self, Loss};
 use crate::log::recovery::recovered::{Checkpointed, Recovered};
-use crate::log::recovery::skipped::Skipped;
+use crate::log::recovery::skipped::{SealedEnd, Skipped};
 use crate::log::segments::active::ActiveSegment;
 use crate::log::segments::cleaned::CleanedName;
 use crate::log::segments::scan::Scanner;
@@ -364,6 +364,9 @@ impl<'a, I: Io> Recovery<'a, I> {
             }
             false => None,
         };
+        let sealed = stored
+            .as_ref()
+            .and_then(|it| SealedEnd::of(it, scanner.file_bytes(), self.files));
         let indexed_bytes = stored.as_ref().map_or(0, Index::covered_bytes);
         let stored = stored.filter(|_| indexed_bytes <= checked_from.min(scanner.file_bytes()));
         let stored_bytes = stored.as_ref().map_or(0, Index::covered_bytes);
@@ -388,7 +391,7 @@ impl<'a, I: Io> Recovery<'a, I> {
             }
             let due = index.next_offset()..=index.next_offset();
             let Some(header) = scanner.header(position, due).await? else {
-                if position >= checked_from && self.skip(&mut scanner, &mut index).await? {
+                if position >= checked_from && self.skip(&mut scanner, &mut index, sealed).await? {
                     continue;
                 }
                 break;
@@ -401,7 +404,7 @@ impl<'a, I: Io> Recovery<'a, I> {
                         .has_corrupt_epoch(&mut scanner, position, &header)
                         .await?
                 {
-                    if self.skip(&mut scanner, &mut index).await? {
+                    if self.skip(&mut scanner, &mut index, sealed).await? {
                         continue;
                     }
                     break;
@@ -452,11 +455,16 @@ impl<'a, I: Io> Recovery<'a, I> {
     }
 
     /// Steps over the corrupt bytes at the end of `index`, if that is safe. Returns whether it did.
-    async fn skip(&mut self, scanner: &mut Scanner<I>, index: &mut Index) -> io::Result<bool> {
+    async fn skip(
+        &mut self,
+        scanner: &mut Scanner<I>,
+        index: &mut Index,
+        sealed: Option<SealedEnd>,
+    ) -> io::Result<bool> {
         let (epochs, transactions) = (&mut self.epochs, &self.producers.transactions);
         (self
             .skipped
-            .step_over(scanner, index, &self.config, epochs, transactions))
+            .step_over(scanner, index, sealed, &self.config, epochs, transactions))
         .await
     }
 

@@ -13,6 +13,7 @@ use crate::io::Io;
 use crate::log::epochs::Epochs;
 use crate::log::format::index::Index;
 use crate::log::limits::CORRUPT_RANGES_MAX;
+use crate::log::recovery::directory::SegmentFiles;
 use crate::log::recovery::gaps::search;
 use crate::log::recovery::recovered::SkippedRange;
 use crate::log::segments::scan::Scanner;
@@ -31,20 +32,41 @@ pub(super) struct Skipped<'a> {
     pub(super) stored_epochs: Option<&'a Epochs>,
 }
 
+/// The end of a closed segment, on which its index, its length and the next segment agree.
+#[derive(Clone, Copy)]
+pub(super) struct SealedEnd {
+    end: Boundary,
+    max_timestamp: i64,
+}
+
+impl SealedEnd {
+    pub(super) fn of(index: &Index, file_bytes: u64, files: &SegmentFiles) -> Option<SealedEnd> {
+        let end = Boundary {
+            position: index.covered_bytes(),
+            offset: index.next_offset(),
+        };
+        let (max_timestamp, _) = index.max_timestamp();
+        (end.position == file_bytes && files.has(end.offset))
+            .then_some(SealedEnd { end, max_timestamp })
+    }
+}
+
 impl Skipped<'_> {
     /// Extends `index` over the corrupt bytes at its end, up to the next intact batch. Returns whether it did.
     pub(super) async fn step_over<I: Io>(
         &mut self,
         scanner: &mut Scanner<I>,
         index: &mut Index,
+        sealed: Option<SealedEnd>,
         config: &LogConfig,
         epochs: &mut Epochs,
         transactions: &Transactions,
     ) -> io::Result<bool> {
         let (position, offset) = (index.covered_bytes(), index.next_offset());
-        // A compacted segment cannot be repaired in place.
-        let is_allowed = config.skips_corruption && config.compaction.is_none();
-        if !is_allowed || offset >= self.flushed || self.ranges.len() == CORRUPT_RANGES_MAX {
+        if !config.skips_corruption
+            || offset >= self.flushed
+            || self.ranges.len() == CORRUPT_RANGES_MAX
+        {
             return Ok(false);
         }
         let (start, known) = (
@@ -52,20 +74,32 @@ impl Skipped<'_> {
             epochs.latest().unwrap_or_default(),
         );
         let found = next_intact_batch(scanner, start, known, self.flushed);
-        let Some((position, next)) = Box::pin(found).await? else {
-            return Ok(false);
-        };
-        let end = Boundary {
-            position,
-            offset: Offset(next.base_offset),
+        let next = Box::pin(found).await?;
+        let (end, max_timestamp) = match (&next, sealed) {
+            (Some((position, next)), _) => {
+                let end = Boundary {
+                    position: *position,
+                    offset: Offset(next.base_offset),
+                };
+                (end, next.max_timestamp)
+            }
+            (None, Some(it)) if position < it.end.position && offset < it.end.offset => {
+                (it.end, it.max_timestamp)
+            }
+            (None, _) => return Ok(false),
         };
         // What lies below the log start needs no repair.
         if end.offset > self.log_start {
-            // The range must lie within one epoch, because nothing in it would tell where another one starts.
+            // A later epoch may start inside the range, which only the repair will tell. Until then
+            // the next batch must be committed, so that every leader has its epoch.
             let first = offset.max(self.log_start);
             let stored = self.stored_epochs.and_then(|it| it.at(first));
             let epoch = stored.map_or(known, |stored| stored.max(known));
-            if next.partition_leader_epoch != epoch.0 {
+            let fits = match next.map(|(_, it)| LeaderEpoch(it.partition_leader_epoch)) {
+                Some(next) if next <= epoch => next == epoch,
+                Some(_) | None => end.offset < config.flushed_before,
+            };
+            if !fits {
                 return Ok(false);
             }
             epochs.begin(epoch, offset);
@@ -75,13 +109,7 @@ impl Skipped<'_> {
             self.ranges.push(SkippedRange { segment, span });
         }
         let (bytes, interval) = (end.position - start.position, config.index_interval_bytes);
-        index.append(
-            offset,
-            end.offset,
-            bytes as usize,
-            next.max_timestamp,
-            interval,
-        );
+        index.append(offset, end.offset, bytes as usize, max_timestamp, interval);
         Ok(true)
     }
 }
