@@ -23,6 +23,7 @@ use control_api::ids::{Position, RegisteredBroker, TopicId};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{BrokerHeartbeat, BrokerRegistration, ControlError, Request, Response};
+use control_api::replica_health::FINAL_SEQUENCE;
 use control_api::security::Endpoint;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -31,6 +32,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// How long a broker that stops waits for the controllers to take its last disk generation.
 const LAST_REPORT_MS_MAX: u64 = 300;
+/// The same for its final log ends.
+const FINAL_REPORTS_MS_MAX: u64 = 1_000;
 /// A log that does not open delays the storing of metadata this long at most.
 const OPENING_WAIT_MS_MAX: u64 = 30_000;
 /// How often a broker that is catching up asks the controllers whether its leaders have failed.
@@ -71,6 +74,8 @@ pub struct Link<D: Door> {
     /// Changes with the metadata stream that is followed.
     stream: Signal,
     to_publish: Signal,
+    /// Reports of final log ends that have no response yet.
+    final_reports: Cell<usize>,
     storing: Cell<bool>,
     store_fails: Cell<bool>,
     /// Whether every log that was closed is flushed.
@@ -108,6 +113,7 @@ impl<D: Door> Link<D> {
             metrics: parts.metrics,
             stream: Signal::default(),
             to_publish: Signal::default(),
+            final_reports: Cell::new(0),
             storing: Cell::new(false),
             store_fails: Cell::new(false),
             closed_clean: Cell::new(true),
@@ -149,6 +155,8 @@ impl<D: Door> Link<D> {
         let effects = self.machine.borrow_mut().step(self.door.now(), event);
         effects.into_iter().for_each(|effect| self.perform(effect));
         self.metrics.show(self.machine.borrow().view());
+        self.lease
+            .review(self.door.now(), self.machine.borrow().lease_ms);
     }
 
     fn perform(self: &Rc<Self>, effect: Effect) {
@@ -268,6 +276,11 @@ impl<D: Door> Link<D> {
         // The controllers unfence only a broker that has caught up. This one would lead partitions that nobody can reach.
         if self.needs_endpoints && self.machine.borrow().image().feature_level < Level::SECURITY {
             beat.metadata_index = 0;
+        }
+        // The goodbye ends the leader epochs that the final reports are about.
+        let deadline = self.door.now().after_ms(FINAL_REPORTS_MS_MAX);
+        while beat.goodbye && self.final_reports.get() > 0 && self.door.now() < deadline {
+            self.door.sleep_ms(5).await;
         }
         let sent = self.door.now();
         let answer = self.door.invoke(Heartbeat(beat)).await;
@@ -389,9 +402,14 @@ impl<D: Door> Link<D> {
                     call,
                     request,
                 } => {
+                    let is_final = matches!(&request, Request::ReportReplicas(it) if it.sequence == FINAL_SEQUENCE);
+                    self.final_reports
+                        .update(|count| count + usize::from(is_final));
                     let link = self.clone();
                     self.door.spawn(async move {
                         let answer = link.forward(request).await;
+                        link.final_reports
+                            .update(|count| count - usize::from(is_final));
                         let message = Message::Reply(Reply::Control(call, answer));
                         link.send(&link.shards[from.0], message).await;
                     });

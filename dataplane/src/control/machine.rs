@@ -158,7 +158,7 @@ pub struct Machine {
     copy: GuardedImage,
     standing: Standing,
     confirmation: Confirmation,
-    lease_ms: u64,
+    pub(super) lease_ms: u64,
     /// The first registration of this process: metadata that has reached it knows every topic of its earlier lives.
     registered_at: Option<BrokerEpoch>,
     /// The feature levels at which it registered last, and at which that was answered: at a higher one it has more to say of itself.

@@ -5,8 +5,8 @@ use config_tables::config_key::{ConfigKey, ConfigType};
 use config_tables::group_config::{behind, group_keys};
 use config_tables::kafka_settings::{Change, kafka_settings};
 use config_tables::topic_config::{
-    BROKER_KEYS, LOG_SCRUB_BYTES_PER_SECOND, PROCESS_KEYS, REPLICA_LINGER_MS, TOPIC_KEYS,
-    broker_key, counts_for_one_broker, listener_key,
+    BROKER_KEYS, LOG_SCRUB_BYTES_PER_SECOND, PROCESS_KEYS, REPLICA_LINGER_MS, REPLICA_SLOW_MS,
+    TOPIC_KEYS, broker_key, counts_for_one_broker, listener_key,
 };
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
@@ -154,8 +154,14 @@ pub(super) fn of_broker<'a>(
         (entry, change)
     });
     let shown = |(entry, change): &(ConfigEntry<'_>, Change)| {
-        // Kafka has neither key, so they are listed only where they are set.
-        if [LOG_SCRUB_BYTES_PER_SECOND, REPLICA_LINGER_MS].contains(&entry.key.name) {
+        // Kafka has none of these keys, so they are listed only where they are set.
+        if [
+            LOG_SCRUB_BYTES_PER_SECOND,
+            REPLICA_LINGER_MS,
+            REPLICA_SLOW_MS,
+        ]
+        .contains(&entry.key.name)
+        {
             return entry.in_force().1 != ConfigSource::Default;
         }
         *change != Change::Hidden || !entry.synonyms.is_empty()

@@ -451,6 +451,9 @@ fn begin_partition<I: Io>(
             match append(route, &partition, &batch, verdict, acks, &shard.partitions) {
                 Ok(appended) => {
                     traffic.add(shard.id, records.len());
+                    let acks = partition
+                        .acks()
+                        .required(acks, &appended, &shard.partitions.lease);
                     let state = AppendState::of(partition, appended, acks);
                     Ok(PendingState::Here(state))
                 }

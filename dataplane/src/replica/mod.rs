@@ -34,6 +34,7 @@ pub mod protocol;
 pub mod receiver;
 mod repair;
 pub mod sender;
+mod slow;
 pub mod streams;
 pub mod throttle;
 

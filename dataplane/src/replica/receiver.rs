@@ -422,6 +422,10 @@ impl<I: Io> Receiver<I> {
                     self.close(slot);
                     let refusal = Refusal::Failed;
                     ToLeader::Refused { slot, refusal }.write(&mut message.inline);
+                } else if let Err(refusal @ Refusal::Superseded) = followed.check() {
+                    // The leader may be cut off from the controllers, and must stop acknowledging.
+                    self.close(slot);
+                    ToLeader::Refused { slot, refusal }.write(&mut message.inline);
                 } else {
                     stored.extend(followed.report().map(|news| (slot, news)));
                     if let Some(cleaned) = followed.report_cleaned() {

@@ -4,6 +4,7 @@
 //! does not take stays in its socket, so a slow one keeps nobody waiting but itself.
 
 mod reconcile;
+mod refusals;
 mod repair;
 
 use std::cell::{Cell, RefCell};
@@ -45,9 +46,6 @@ const LIMITS_REVIEW_MS: u64 = 1_000;
 
 /// A new high watermark goes with the partition's next batches. If there are none, it is sent after one to two of these intervals.
 const PROGRESS_INTERVAL_MS: u64 = 25;
-
-/// A follower that is not ready for this long is logged.
-const REFUSALS_MS_MAX: u64 = 10_000;
 
 /// The partitions of this shard that have their follower on one shard of another broker.
 pub struct Sender<I: Io> {
@@ -620,22 +618,7 @@ impl<I: Io> Sender<I> {
             }
             ToLeader::Refused { slot, refusal } => {
                 if let Some(fed) = self.with_slot(slot) {
-                    if matches!(refusal, Refusal::Failed | Refusal::Committed) {
-                        fed.partition.leader().unheard(fed.epoch, self.follower);
-                    }
-                    if refusal == Refusal::Committed && fed.is_extended.get() {
-                        fed.partition.verification().retry_hand_over();
-                        self.begin_hand_over(&fed);
-                    }
-                    self.note_refusal(&fed, refusal);
-                    fed.change(|feed| feed.refused(refusal, self.io.now()));
-                    if refusal == Refusal::NotYet
-                        && fed.partition.leader().counts_on(self.follower)
-                        && let Some(since) = fed.refused_since.get()
-                    {
-                        fed.change(|feed| feed.retry_early(since, self.io.now()));
-                    }
-                    fed.subscription.tell();
+                    self.handle_refusal(&fed, refusal);
                 }
             }
         }
@@ -650,24 +633,6 @@ impl<I: Io> Sender<I> {
         for (fed, stored) in known {
             (fed.partition.leader()).acknowledged(fed.epoch, self.follower, stored);
         }
-    }
-
-    /// A follower's metadata is often a moment behind or ahead, so those refusals count only when they last.
-    fn note_refusal(&self, fed: &Fed<I>, refusal: Refusal) {
-        let now = self.io.now();
-        let since = fed.refused_since.get().unwrap_or(now);
-        let is_lasting = now >= since.after_ms(REFUSALS_MS_MAX);
-        let cause = match refusal {
-            Refusal::NotYet if is_lasting => {
-                "the follower's log is not open, or its metadata is behind"
-            }
-            Refusal::Superseded if is_lasting => "the follower knows a newer leader epoch",
-            Refusal::NotYet | Refusal::Superseded => return fed.refused_since.set(Some(since)),
-            Refusal::Failed => "the follower cannot store the records; see its log",
-            Refusal::Committed => "the follower holds committed records that this leader lacks",
-        };
-        fed.refused_since.set(None);
-        self.note_failure(fed, cause);
     }
 
     fn note_failure(&self, fed: &Fed<I>, cause: impl std::fmt::Display) {

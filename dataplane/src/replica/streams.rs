@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use config_tables::topic_config::broker_value;
+use config_tables::topic_config::{REPLICA_SLOW_MS, broker_value};
 use control_api::calls::AlterPartitions;
 use control_api::ids::{BrokerId, Incarnation, LeaderEpoch, RegisteredBroker};
 use control_api::image::MetadataImage;
@@ -26,9 +26,11 @@ use super::link::{Link, Role, STABLE_MS};
 use super::protocol::ProtocolError;
 use super::receiver::StreamError;
 use super::sender::{Fed, Sender};
+use super::slow::{Review, SlowBrokers};
 use super::throttle::{Throttle, Throttles};
 use crate::io::{Instant, Io};
 use crate::limits::{REPLICA_REVIEW_MS, return_ms};
+use crate::log::Offset;
 use crate::partition::Partition;
 use crate::partition::routes::{PartitionKey, shard_of};
 use crate::partition::watermark::{Follower, Watermark};
@@ -63,6 +65,7 @@ struct Streams<I: Io> {
     leads_more: Event,
     throttles: Throttles,
     failures: FailureLog,
+    slow: Rc<SlowBrokers<I>>,
 }
 
 /// Another broker, and a sender to each of its shards.
@@ -88,6 +91,8 @@ struct Led<I: Io> {
     partition: Rc<Partition<I>>,
     epoch: LeaderEpoch,
     lags: Lags,
+    /// The log end at the last review.
+    reviewed_end: Cell<Offset>,
 }
 
 /// Feeds followers for as long as the shard runs.
@@ -99,6 +104,7 @@ pub async fn run<I: Io>(shard: Rc<Shard<I>>, history: FailureHistory, throttles:
         resting: RefCell::default(),
         reviewed_at: Cell::default(),
         leads_more: Event::default(),
+        slow: SlowBrokers::start(&shard.io, shard.broker),
         throttles,
         failures: FailureLog::new(
             Role::Leader,
@@ -134,6 +140,7 @@ impl<I: Io> Streams<I> {
             Some(_) | None => {
                 let lags = Lags::new(followers, now);
                 let new = Led {
+                    reviewed_end: Cell::new(partition.log_end()),
                     partition,
                     epoch,
                     lags,
@@ -280,6 +287,7 @@ impl<I: Io> Streams<I> {
         self.update_led(now);
         let mut led = self.led.borrow_mut();
         self.note_who_catches_up(led.values(), &image, now);
+        let handles_slow = self.review_speeds(led.values(), &image, now);
         let (mut changes, mut at_rest) = (Vec::new(), Vec::new());
         for (key, led) in led.iter_mut() {
             let partition = &led.partition;
@@ -314,7 +322,34 @@ impl<I: Io> Streams<I> {
             let wanted = partition
                 .leader()
                 .with_followers(|known| lags.review(known, standing, now, lag_ms_max));
-            let Some(wanted) = wanted.flatten() else {
+            let mut wanted = wanted.flatten();
+            partition.leader().set_resigning(false);
+            if handles_slow && let Some(topic) = self.shard.partitions.topic_with_id(key.topic) {
+                let review = Review {
+                    partition,
+                    lags,
+                    image: &image,
+                    min_isr: topic.config.min_insync_replicas as usize,
+                    now,
+                };
+                if let Some(successors) = self.slow.adjust(&review, &mut wanted) {
+                    let records = successors.iter().filter_map(|id| image.brokers.get(id));
+                    changes.push(InSyncChange {
+                        topic: key.topic,
+                        partition: key.partition as u32,
+                        leader_epoch: led.epoch,
+                        partition_epoch,
+                        in_sync: records
+                            .map(|it| RegisteredBroker {
+                                id: it.id,
+                                epoch: it.epoch,
+                            })
+                            .collect(),
+                    });
+                    continue;
+                }
+            }
+            let Some(wanted) = wanted else {
                 if partition
                     .leader()
                     .with_followers(|known| is_settled(known, standing))
@@ -380,6 +415,36 @@ impl<I: Io> Streams<I> {
             self.resting.borrow_mut().insert(key, led);
         }
         (!changes.is_empty()).then_some((ours, changes))
+    }
+
+    /// Returns whether any broker may be slow or unreachable.
+    fn review_speeds<'a>(
+        &self,
+        led: impl Iterator<Item = &'a Led<I>>,
+        image: &MetadataImage,
+        now: Instant,
+    ) -> bool {
+        let configs = configs_of_broker(image, self.shard.broker);
+        let threshold_ms = broker_value(&configs, REPLICA_SLOW_MS).parse().unwrap_or(0);
+        for broker in self.shard.resigned_leaders.take() {
+            self.slow.verdicts.borrow_mut().begin_probation(broker, now);
+        }
+        let active = led.filter(|led| {
+            let end = led.partition.log_end();
+            let has_grown = led.reviewed_end.replace(end) < end;
+            let members =
+                |known: &Watermark| known.followers().iter().filter(|it| it.in_sync).count();
+            let is_waiting = || {
+                led.partition.high_watermark() < end
+                    && led.partition.leader().with_followers(members) > Some(1)
+            };
+            led.lags.iter().count() > 1 && (has_grown || is_waiting())
+        });
+        let active = Vec::from_iter(active.map(|led| &led.partition));
+        self.slow.review(&active, image, threshold_ms, now);
+        self.slow
+            .publish(&self.shard.metrics.families.replicas.slow, self.shard.id.0);
+        threshold_ms > 0 && self.slow.has_findings()
     }
 
     /// The registration of the process that this shard replicates to. The controllers refuse the default epoch.
@@ -486,7 +551,10 @@ async fn review<I: Io>(streams: Rc<Streams<I>>) {
     let adding = AddingLookup::default();
     loop {
         let seen = streams.leads_more.generation();
-        if streams.led.borrow().is_empty() && streams.resting.borrow().is_empty() {
+        if streams.led.borrow().is_empty()
+            && streams.resting.borrow().is_empty()
+            && streams.slow.verdicts.borrow().is_empty()
+        {
             streams.leads_more.changed_since(seen).await;
         }
         io.sleep_until(io.now().after_ms(REPLICA_REVIEW_MS)).await;
@@ -519,6 +587,7 @@ async fn keep<I: Io>(
                 continue;
             }
             Ok((stream, welcome, (host, port))) => {
+                streams.slow.unreachable.borrow_mut().remove(&broker.id);
                 broker.incarnation.set(Some(welcome.incarnation));
                 (broker.answered.borrow_mut()).insert(to_shard, welcome.incarnation);
                 let opened = io.now();
@@ -549,7 +618,10 @@ async fn keep<I: Io>(
             // The broker was removed from the cluster.
             Err(HandshakeError::NoAddress)
                 if !streams.shard.image().brokers.contains_key(&broker.id) => {}
-            Err(error) => failures.failed(io.now(), peer, error.cause(), &error),
+            Err(error) => {
+                streams.slow.unreachable.borrow_mut().insert(broker.id);
+                failures.failed(io.now(), peer, error.cause(), &error);
+            }
         }
         io.sleep_until(io.now().after_ms(pause_ms)).await;
     }

@@ -28,6 +28,7 @@ use crate::replica::failures::FailureHistory;
 use crate::replica::inbound::Inbound;
 use crate::replica::throttle::Throttles;
 use crate::replica::{caller, streams};
+use crate::shard::final_logs::FinalLogs;
 use crate::shard::mesh::Receiver;
 use crate::shard::message::{ControlMessage, Message};
 use crate::shard::{
@@ -176,9 +177,13 @@ impl<I: Io> Server<I> {
         shard.stopping.set(true);
         shard.transaction_router.broker_calls.close();
         closing::finish_deletions(shard).await;
+        let final_logs = FinalLogs::list(shard);
         let clean = closing::close_partitions(shard).await;
         let clean = closing::close_journal(shard).await && clean;
         let clean = clean && unverified::record(shard).await;
+        if clean {
+            final_logs.report(shard).await;
+        }
         watermarks::publish(shard).await;
         shard.metrics.flush();
         let stopped = ControlMessage::Stopped { clean };

@@ -21,6 +21,8 @@ pub(super) enum Held<I: Io> {
 pub(super) enum Fate {
     /// The deletion of the topic was committed.
     Delete,
+    /// The metadata places it on other brokers, but this one did not see it move.
+    DeleteIfRedundant,
     /// The metadata does not have it, and nobody knows why.
     SetAside,
 }

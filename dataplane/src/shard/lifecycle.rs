@@ -7,7 +7,7 @@ use crate::partition::routes::PartitionKey;
 use crate::partition::{Partition, PartitionIdentity};
 use crate::shard::held::{Fate, Held};
 use crate::shard::slots::renew_slot;
-use crate::shard::{Shard, health, strays};
+use crate::shard::{Shard, health, moved_away, strays};
 use config_tables::topic_config::{Origin, TimestampType, TopicConfig};
 use control_api::ids::TopicId;
 use control_api::image::PartitionRecord;
@@ -237,20 +237,25 @@ async fn leave<I: Io>(
     key: PartitionKey,
     held: Option<Held<I>>,
     directory: PathBuf,
-    fate: Fate,
+    mut fate: Fate,
 ) {
     if let Some(Held::Open(partition)) = &held {
         partition.stop_leading();
+        if fate == Fate::DeleteIfRedundant
+            && Box::pin(moved_away::is_redundant(&shard, key, partition)).await
+        {
+            fate = Fate::Delete;
+        }
     }
     let left = match (held, fate) {
         (Some(Held::Open(partition)), Fate::Delete) => delete(&shard, &partition).await,
-        (Some(Held::Open(partition)), Fate::SetAside) => {
+        (Some(Held::Open(partition)), Fate::SetAside | Fate::DeleteIfRedundant) => {
             partition.close_for_move().await;
             let moved = strays::set_aside(&shard.io, &shard.data, &directory).await;
             moved.map_err(LogError::from)
         }
         // Nobody looked into it, so nobody can take it apart.
-        (_, Fate::Delete | Fate::SetAside) => {
+        (_, Fate::Delete | Fate::DeleteIfRedundant | Fate::SetAside) => {
             let moved = strays::set_aside(&shard.io, &shard.data, &directory).await;
             moved.map_err(LogError::from)
         }

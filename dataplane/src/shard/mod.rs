@@ -5,6 +5,7 @@
 
 pub(crate) mod broker_calls;
 pub(crate) mod cleaner;
+pub(crate) mod final_logs;
 pub(crate) mod health;
 mod health_state;
 mod held;
@@ -15,6 +16,7 @@ pub mod log_sizes;
 pub mod mesh;
 pub mod message;
 pub(crate) mod metadata_view;
+mod moved_away;
 pub(crate) mod new_epochs;
 mod opening_turns;
 pub mod peers;
@@ -147,6 +149,8 @@ pub struct Shard<I: Io> {
     pub(crate) hindered: Rc<Event>,
     /// Partitions with followers that this shard has begun to lead, or whose replicas have changed since somebody looked.
     pub(crate) newly_led: RefCell<Vec<(PartitionKey, Rc<Partition<I>>)>>,
+    /// Brokers that have left this shard a partition while they run, since the last ISR review.
+    pub(crate) resigned_leaders: RefCell<Vec<BrokerId>>,
     pub(crate) secret: SecretSource,
     pub security: Arc<Security>,
     is_unclean_restart: bool,
@@ -242,6 +246,7 @@ impl<I: Io> Shard<I> {
             routing_generation: Cell::new(0),
             hindered: Rc::default(),
             newly_led: RefCell::default(),
+            resigned_leaders: RefCell::default(),
             secret: parts.secret,
             security: parts.security,
             is_unclean_restart: parts.is_unclean_restart,

@@ -107,6 +107,18 @@ impl<I: Io> Peers<I> {
         call.await
     }
 
+    /// Sends a request without waiting for its response, unless too many calls are open.
+    pub(super) async fn notify_controller(&self, request: Request) {
+        if let Some(call) = self.calls.open() {
+            self.tell_control(ControlMessage::Call {
+                from: self.id,
+                call: call.id(),
+                request,
+            })
+            .await;
+        }
+    }
+
     /// Waits until the control link has tried to store the published watermarks. False if too many calls are open.
     pub(super) async fn store_watermarks(&self) -> bool {
         let Some(call) = self.calls.open() else {

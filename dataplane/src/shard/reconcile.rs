@@ -188,7 +188,7 @@ fn take_topic<I: Io>(shard: &Rc<Shard<I>>, topic: &TopicRecord, config: TopicCon
 /// with complete metadata: an earlier image may be from before this broker was given them.
 ///
 /// A replica is deleted if the deltas just received (`by_deltas`) took it away, because the controllers commit that only once the
-/// remaining replicas are in sync. A snapshot does not say why a replica is missing, so then it is set aside.
+/// remaining replicas are in sync. A snapshot does not say why a replica is missing, so then the leader is asked.
 fn give_up_moved<I: Io>(shard: &Rc<Shard<I>>, topic: &TopicRecord, by_deltas: bool) {
     let directory = strays::topic_directory(&shard.data, &topic.name, topic.id);
     for (number, record) in (0..).zip(&topic.partitions) {
@@ -206,7 +206,7 @@ fn give_up_moved<I: Io>(shard: &Rc<Shard<I>>, topic: &TopicRecord, by_deltas: bo
         let families = &shard.metrics.families;
         let fate = match by_deltas && is_placed_here(shard, key) {
             true => Fate::Delete,
-            false => Fate::SetAside,
+            false => Fate::DeleteIfRedundant,
         };
         if let_go(shard, key, &directory, fate) {
             families.partitions.forget(&topic.name, number);

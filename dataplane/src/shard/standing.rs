@@ -76,7 +76,10 @@ pub(super) fn count_changes<I: Io>(shard: &Shard<I>, before: &TopicRecord, now: 
             .in_sync_shrinks
             .inc_by((!removed.is_empty()).into());
         families.in_sync_expands.inc_by(gained.into());
-        for (_, cause) in &removed {
+        for (id, cause) in &removed {
+            if before.leader == Some(**id) && *cause == IsrRemoval::Unhealthy {
+                shard.resigned_leaders.borrow_mut().push(**id);
+            }
             families.health.count_removal(*cause);
         }
         let Some(suppressed) = shard.health.isr_lines.allow(shard.io.now()) else {

@@ -51,6 +51,8 @@ pub struct ReplicaFamilies {
     pub health: HealthFamilies,
     pub lag_bytes: IntGaugeVec,
     pub lag_seconds: GaugeVec,
+    #[doc(hidden)]
+    pub slow: IntGaugeVec,
     pub connection_failures: IntCounterVec,
     pub call_failures: IntCounterVec,
 }
@@ -91,6 +93,12 @@ impl ReplicaFamilies {
         registry.register(Box::new(lag_bytes.clone()))?;
         let lag_seconds = GaugeVec::new(seconds, &labels)?;
         registry.register(Box::new(lag_seconds.clone()))?;
+        let slow = Opts::new(
+            "millrace_replica_slow",
+            "1 while this shard finds that broker much slower than the other replicas of the partitions that it leads.",
+        );
+        let slow = IntGaugeVec::new(slow, &["replica", "shard"])?;
+        registry.register(Box::new(slow.clone()))?;
         let failures = Opts::new(
             "millrace_replication_connection_failures_total",
             "Replication connections that could not be opened or that ended, by this broker's role, the other broker and the cause.",
@@ -106,6 +114,7 @@ impl ReplicaFamilies {
         registry.register(Box::new(call_failures.clone()))?;
         Ok(ReplicaFamilies {
             counts: [a?, b?, c?, d?, e?, f?],
+            slow,
             in_sync_shrinks: counter(
                 "isrshrinks_total",
                 "Times that the ISR shrank for a partition that this broker leads.",

@@ -4,7 +4,8 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
 
-use super::leadership::Leadership;
+use super::leadership::{Leadership, Tenure};
+use super::lease::Lease;
 use crate::io::{Instant, Io};
 use crate::log::limits::SHORTAGE_RETRY_MS;
 use crate::log::{Appended, Level, Log, Supply, WaitError};
@@ -17,6 +18,24 @@ pub struct Acks<'a, I: Io> {
 }
 
 impl<I: Io> Acks<'_, I> {
+    /// The `acks` that a batch must reach. A successor would lack what only this leader has.
+    #[inline]
+    #[doc(hidden)]
+    pub fn required(&self, acks: i16, batch: &Appended, lease: &Lease) -> i16 {
+        let leadership = self.leadership;
+        if acks != 1 || leadership.is_alone() {
+            return acks;
+        }
+        if leadership.tenure.get() != Tenure::Stable
+            || lease.is_in_doubt() && leadership.has_enough_in_sync()
+        {
+            return -1;
+        }
+        let end = &leadership.leader_acked_end;
+        end.set(end.get().max(batch.next_offset));
+        acks
+    }
+
     /// How safe a batch must be before it is acknowledged; `None` when `acks` asks for no answer.
     pub fn level_for(&self, acks: i16, batch: &Appended) -> Option<Level> {
         let must_flush = acks != 0 && self.log.flush_if_due(batch.next_offset);
@@ -62,7 +81,7 @@ impl<I: Io> Acks<'_, I> {
             if !self.is_enough(level) && self.leads_with(batch) {
                 return Poll::Ready(Err(WaitError::TooFewReplicas));
             }
-            if !self.leads_with(batch) {
+            if !self.leads_with(batch) || self.leadership.tenure.get() == Tenure::Deposed {
                 return Poll::Ready(Err(WaitError::LeaderEpochChanged));
             }
             if let Err(error) = self.log.may_be_reached(Supply::Short) {

@@ -247,7 +247,12 @@ impl<I: Io> ForeignAppends<I> {
                 let outcome = ProduceOutcome::not_appended(error, &partition, &batch);
                 Some(AppendState::Done(outcome))
             }
-            Ok(appended) => Some(AppendState::of(partition, appended, acks)),
+            Ok(appended) => {
+                let acks = partition
+                    .acks()
+                    .required(acks, &appended, &partitions.lease);
+                Some(AppendState::of(partition, appended, acks))
+            }
         }
     }
 }

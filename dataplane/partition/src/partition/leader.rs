@@ -4,11 +4,14 @@ use std::rc::Rc;
 
 use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch};
 
-use super::leadership::Leadership;
+use super::leadership::{Leadership, Tenure};
 use super::watermark::{Follower, Stored, Watermark};
 use super::worklist::Task;
-use crate::io::Io;
+use crate::io::{Instant, Io};
 use crate::log::{Log, Offset};
+
+/// A leader gets the metadata that its follower has within this time, unless it is cut off.
+const METADATA_DELAY_MS_MAX: u64 = 500;
 
 /// A replica that does not lead, or leads alone, has no followers.
 pub struct LeaderRole<'a, I: Io> {
@@ -34,6 +37,50 @@ impl<I: Io> LeaderRole<'_, I> {
             self.leadership.with_watermark(forget);
             self.leadership.worklists.join(Task::Isr);
         }
+    }
+
+    /// A follower has been refusing this epoch's batches since `since`, because it knows a newer one.
+    #[doc(hidden)]
+    pub fn note_superseded(
+        &self,
+        epoch: LeaderEpoch,
+        follower: BrokerId,
+        since: Instant,
+        now: Instant,
+    ) {
+        if epoch != self.leadership.epoch() || !self.counts_on(follower) {
+            return;
+        }
+        let tenure = match now >= since.after_ms(METADATA_DELAY_MS_MAX) {
+            true => Tenure::Deposed,
+            false => Tenure::Superseded,
+        };
+        if self.leadership.tenure.get() < tenure {
+            self.leadership.tenure.set(tenure);
+            self.leadership.wake_all();
+        }
+    }
+
+    /// While the leader is resigning, it acknowledges only what the whole ISR has.
+    #[doc(hidden)]
+    pub fn set_resigning(&self, is_resigning: bool) {
+        if self.leadership.tenure.get() <= Tenure::Resigning {
+            self.leadership.tenure.set(if is_resigning {
+                Tenure::Resigning
+            } else {
+                Tenure::Stable
+            });
+        }
+    }
+
+    /// Whether this member of the ISR has every record that was acknowledged, also with `acks=1`.
+    #[doc(hidden)]
+    pub fn has_all_acknowledged(&self, broker: BrokerId) -> bool {
+        let stored = self
+            .follower(broker)
+            .and_then(|it| it.stored)
+            .unwrap_or_default();
+        stored.written.max(self.log.high_watermark()) >= self.leadership.leader_acked_end.get()
     }
 
     /// What is known of the followers; `None` if there are none.

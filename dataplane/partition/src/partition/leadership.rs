@@ -33,6 +33,18 @@ pub(super) enum MarkerFlush {
     Due,
 }
 
+/// Whether a leader can expect to remain the leader. If not, `acks=1` waits for the ISR.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Tenure {
+    #[default]
+    Stable,
+    Resigning,
+    /// A member of the ISR knows a newer leader epoch, in which this broker may lead too.
+    Superseded,
+    /// No metadata has followed, so producers are sent elsewhere.
+    Deposed,
+}
+
 /// Where a partition stands among its replicas. The log and those who wait share it.
 #[repr(C)]
 pub struct Leadership {
@@ -43,6 +55,7 @@ pub struct Leadership {
     is_alone: Cell<bool>,
     /// The log had a corrupt range at the shard's last review. Streams read this instead of the log's cold state.
     pub(super) needs_repair: Cell<bool>,
+    pub(super) tenure: Cell<Tenure>,
     epoch: Cell<LeaderEpoch>,
     pub(super) worklists: Membership,
     answers: RefCell<Vec<(Offset, Level, Waker)>>,
@@ -53,6 +66,8 @@ pub struct Leadership {
     among: RefCell<Among>,
     /// As a follower: what its log had stored when the stream was last told.
     told_stored: Cell<Option<Stored>>,
+    /// The end of the last batch that this leader has acknowledged without the followers.
+    pub(super) leader_acked_end: Cell<Offset>,
 
     // An append and its flush use none of the following.
     /// A follower has deleted records, or there are others, or another leader.
@@ -133,6 +148,8 @@ impl Default for Leadership {
             worklists: Membership::default(),
             is_alone: Cell::new(true),
             needs_repair: Cell::new(false),
+            tenure: Cell::default(),
+            leader_acked_end: Cell::default(),
             among: RefCell::new(Among::Unknown),
             streams: RefCell::default(),
             told_stored: Cell::new(None),
@@ -173,6 +190,10 @@ impl Leadership {
         self.epoch.set(epoch);
         if self.leads.replace(leads) != leads || epoch != current {
             self.hand_over.take();
+            self.tenure.take();
+            if !leads {
+                self.leader_acked_end.take();
+            }
             self.wake_all();
         }
         true
@@ -210,6 +231,7 @@ impl Leadership {
                 leading.may_show_more = may_show_more;
                 let changes = followers.partition_epoch.0 - leading.partition_epoch.0;
                 if changes > 0 {
+                    self.tenure.take();
                     leading.partition_epoch = followers.partition_epoch;
                     let brokers = followers.brokers.iter().copied();
                     leading.watermark.assigned(brokers);
@@ -399,7 +421,7 @@ impl Leadership {
     }
 
     /// Who waits looks again.
-    fn wake_all(&self) {
+    pub(super) fn wake_all(&self) {
         let answers = std::mem::take(&mut *self.answers.borrow_mut());
         answers.into_iter().for_each(|(_, _, waker)| waker.wake());
         self.worklists.join_all();

@@ -8,7 +8,10 @@
 
 use crate::io::Instant;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// The time allowed for a controller failover and the elections after it.
+const ELECTION_MS_MAX: u64 = 3_000;
 
 /// Clones are the same lease; a new one is revoked.
 #[derive(Clone, Default)]
@@ -21,6 +24,7 @@ struct Times {
     /// 0 before it was ever missed.
     missed: AtomicU64,
     confirmed: AtomicU64,
+    is_in_doubt: AtomicBool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,6 +104,23 @@ impl Lease {
     /// The shards have all that the controllers had at this moment.
     pub fn confirmed_at(&self) -> Instant {
         Instant(self.0.confirmed.load(Ordering::Relaxed))
+    }
+
+    /// Whether the controllers may be about to fence this broker without its hearing of it.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.0.is_in_doubt.load(Ordering::Relaxed)
+    }
+
+    /// `lease_ms` is half a session. The doubt begins before the session can expire. It ends once
+    /// followers would have told of a new leader, so that a controller outage does not slow `acks=1`.
+    #[doc(hidden)]
+    pub fn review(&self, now: Instant, lease_ms: u64) {
+        let confirmed = self.confirmed_at();
+        let doubt =
+            confirmed.after_ms(lease_ms)..confirmed.after_ms(4 * lease_ms + ELECTION_MS_MAX);
+        self.0
+            .is_in_doubt
+            .store(doubt.contains(&now), Ordering::Relaxed);
     }
 
     pub fn confirm(&self, at: Instant) {

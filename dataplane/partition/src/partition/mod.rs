@@ -42,6 +42,7 @@ mod roll_call;
 mod rounds;
 pub mod routes;
 pub mod scrub;
+pub mod slow_replicas;
 pub mod tickets;
 pub(crate) mod tiering;
 mod transactional_append;

@@ -1,0 +1,157 @@
+//! Decides which brokers are slow, from one comparison with their peers in each review. It is pure.
+
+use std::collections::BTreeMap;
+
+use control_api::ids::BrokerId;
+
+use crate::io::Instant;
+
+/// A slow replica needs this many times as long as its peers, and the threshold on top.
+const PEER_FACTOR: u64 = 5;
+/// A replica that works off its backlog at this rate is saturated, not slow. Its peers may be
+/// nearly as busy, because all of the queue forms at the bottleneck.
+const HEALTHY_BYTES_PER_MS: u64 = 16 << 10;
+/// A broker is slow once this many of the last eight comparisons say so.
+const SLOW_REVIEWS_MIN: u32 = 5;
+/// It may return after this long without such a comparison. Each relapse doubles the time.
+const QUIET_MS_MIN: u64 = 10_000;
+const QUIET_MS_MAX: u64 = 320_000;
+const RELAPSE_MS_MAX: u64 = 120_000;
+/// A leader that has resigned stays out of the ISR until its successor has timed it.
+const PROBATION_MS: u64 = 5_000;
+
+/// Sums over the samples of one broker in one review interval.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Waits {
+    pub(super) samples: u64,
+    pub(super) own_ms: u64,
+    pub(super) peers_ms: u64,
+}
+
+#[derive(Default)]
+pub struct Verdicts(BTreeMap<BrokerId, History>);
+
+#[derive(Default)]
+struct History {
+    /// One bit for each of the last comparisons, set if the broker was slow.
+    recent: u8,
+    last_slow: Instant,
+    is_slow: bool,
+    excluded_until: Instant,
+    quiet_ms: u64,
+}
+
+impl Verdicts {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn is_slow(&self, broker: BrokerId) -> bool {
+        self.0.get(&broker).is_some_and(|it| it.is_slow)
+    }
+
+    pub fn slow(&self) -> impl Iterator<Item = BrokerId> {
+        self.0.keys().copied().filter(|id| self.is_slow(*id))
+    }
+
+    /// Whether it is slow or on probation.
+    pub fn is_excluded(&self, broker: BrokerId, now: Instant) -> bool {
+        self.0
+            .get(&broker)
+            .is_some_and(|it| now < it.excluded_until)
+    }
+
+    pub fn begin_probation(&mut self, broker: BrokerId, now: Instant) {
+        let history = self.0.entry(broker).or_default();
+        history.excluded_until = history.excluded_until.max(now.after_ms(PROBATION_MS));
+    }
+
+    pub fn compare(
+        &mut self,
+        broker: BrokerId,
+        waits: Waits,
+        backlog_bytes: impl FnOnce() -> u64,
+        threshold_ms: u64,
+        now: Instant,
+    ) {
+        let is_excluded = self.is_excluded(broker, now);
+        let limit_ms = waits.samples * threshold_ms + PEER_FACTOR * waits.peers_ms;
+        // A broker near the limit would otherwise come and go.
+        let limit_ms = if is_excluded { limit_ms / 2 } else { limit_ms };
+        let excess_ms = waits.own_ms.saturating_sub(limit_ms) / waits.samples.max(1);
+        if excess_ms == 0 || excess_ms <= backlog_bytes() / HEALTHY_BYTES_PER_MS {
+            self.0.entry(broker).and_modify(|it| it.recent <<= 1);
+            return;
+        }
+        let history = self.0.entry(broker).or_default();
+        history.recent = history.recent << 1 | 1;
+        history.last_slow = now;
+        let slow_reviews = history.recent.count_ones();
+        if !history.is_slow && slow_reviews >= SLOW_REVIEWS_MIN {
+            history.is_slow = true;
+            history.quiet_ms = (2 * history.quiet_ms).clamp(QUIET_MS_MIN, QUIET_MS_MAX);
+        }
+        // Healthy disks have single slow moments too.
+        if history.is_slow && slow_reviews > 1 {
+            history.excluded_until = now.after_ms(history.quiet_ms);
+        } else if is_excluded && !history.is_slow {
+            self.begin_probation(broker, now);
+        }
+    }
+
+    /// Ends what has expired, and forgets the brokers that are not `is_kept`.
+    pub fn expire(&mut self, now: Instant, is_kept: impl Fn(BrokerId) -> bool) {
+        self.0.retain(|broker, history| {
+            history.is_slow &= now < history.excluded_until;
+            if now >= history.last_slow.after_ms(QUIET_MS_MIN) {
+                history.recent = 0;
+            }
+            if now >= history.excluded_until.after_ms(RELAPSE_MS_MAX) {
+                history.quiet_ms = 0;
+            }
+            let matters =
+                history.recent > 0 || history.quiet_ms > 0 || now < history.excluded_until;
+            matters && is_kept(*broker)
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BROKER: BrokerId = BrokerId(3);
+
+    /// For each review, whether the broker is slow after it.
+    fn run(own_ms: impl IntoIterator<Item = u64>, peers_ms: u64, backlog_bytes: u64) -> Vec<bool> {
+        let mut verdicts = Verdicts::default();
+        let review = |(number, own_ms): (u64, u64)| {
+            let now = Instant::default().after_ms(500 * number);
+            let waits = Waits {
+                samples: 1,
+                own_ms,
+                peers_ms,
+            };
+            verdicts.compare(BROKER, waits, || backlog_bytes, 50, now);
+            verdicts.expire(now, |_| true);
+            verdicts.is_slow(BROKER)
+        };
+        (1..).zip(own_ms).map(review).collect()
+    }
+
+    #[test]
+    fn only_a_lasting_difference_without_a_large_backlog_counts() {
+        assert_eq!(run([200; 5], 5, 0), [false, false, false, false, true]);
+        assert!(!run([200, 0].repeat(50), 5, 0).contains(&true));
+        assert!(!run([900; 100], 200, 0).contains(&true));
+        assert!(!run([900; 100], 5, 32 << 20).contains(&true));
+    }
+
+    #[test]
+    fn a_broker_that_keeps_relapsing_stays_out() {
+        let cycle = [vec![200; 10], vec![0; 50]].concat();
+        let states = run(cycle.repeat(20), 0, 0);
+        let returns = states.windows(2).filter(|it| *it == [true, false]);
+        assert_eq!(returns.count(), 2);
+    }
+}

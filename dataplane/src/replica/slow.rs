@@ -1,0 +1,199 @@
+//! Keeps slow replicas out of the ISR, and has a slow or isolated leader resign, while the other
+//! replicas can take writes without it.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use control_api::ids::BrokerId;
+use control_api::image::MetadataImage;
+use control_api::level::Level;
+use prometheus::IntGaugeVec;
+
+use super::leader::{Lags, Wanted};
+use crate::io::{Instant, Io};
+use crate::partition::Partition;
+use crate::partition::slow_replicas::{Sampler, TICK_MS, Verdicts};
+use crate::task::event::Event;
+
+/// A follower counts as a substitute only if it was caught up this recently.
+const SUBSTITUTE_LAG_MS_MAX: u64 = 1_500;
+/// A leader is isolated once all its followers are unreachable and this far behind.
+const ISOLATED_MS_MIN: u64 = 5_000;
+
+/// One shard's view of the brokers, its own included.
+pub(super) struct SlowBrokers<I: Io> {
+    own: BrokerId,
+    sampler: RefCell<Sampler<I>>,
+    has_work: Event,
+    pub(super) verdicts: RefCell<Verdicts>,
+    shown: RefCell<BTreeSet<BrokerId>>,
+    /// The last attempt to connect to these has failed.
+    pub(super) unreachable: RefCell<BTreeSet<BrokerId>>,
+}
+
+/// What the decision about one partition depends on.
+pub(super) struct Review<'a, I: Io> {
+    pub(super) partition: &'a Partition<I>,
+    pub(super) lags: &'a Lags,
+    pub(super) image: &'a MetadataImage,
+    pub(super) min_isr: usize,
+    pub(super) now: Instant,
+}
+
+impl<I: Io> SlowBrokers<I> {
+    pub(super) fn start(io: &I, own: BrokerId) -> Rc<Self> {
+        let slow = Rc::new(SlowBrokers {
+            own,
+            sampler: RefCell::new(Sampler::new(own)),
+            has_work: Event::default(),
+            verdicts: RefCell::default(),
+            shown: RefCell::default(),
+            unreachable: RefCell::default(),
+        });
+        io.spawn(slow.clone().sample(io.clone()));
+        slow
+    }
+
+    async fn sample(self: Rc<Self>, io: I) {
+        loop {
+            let seen = self.has_work.generation();
+            if self.sampler.borrow().is_idle() {
+                self.has_work.changed_since(seen).await;
+            }
+            let now = io.now();
+            (self.sampler.borrow_mut()).tick(|id| self.verdicts.borrow().is_excluded(id, now));
+            io.sleep_until(now.after_ms(TICK_MS)).await;
+        }
+    }
+
+    /// Judges the samples since the last review, and starts to sample the `active` partitions.
+    pub(super) fn review(
+        &self,
+        active: &[&Rc<Partition<I>>],
+        image: &MetadataImage,
+        threshold_ms: u64,
+        now: Instant,
+    ) {
+        let mut sampler = self.sampler.borrow_mut();
+        let mut verdicts = self.verdicts.borrow_mut();
+        for (broker, waits) in sampler.take() {
+            let backlog = active.iter().map(|it| self.backlog_bytes(it, broker));
+            verdicts.compare(broker, waits, || backlog.sum(), threshold_ms, now);
+        }
+        let is_judged =
+            |id| threshold_ms > 0 && image.brokers.get(&id).is_some_and(|it| !it.fenced);
+        verdicts.expire(now, is_judged);
+        sampler.retain(is_judged);
+        if threshold_ms > 0 && !active.is_empty() {
+            sampler.watch(active);
+            self.has_work.notify();
+        }
+    }
+
+    /// Outside the ISR nothing bounds the backlog, so it says nothing about the replica's speed.
+    fn backlog_bytes(&self, partition: &Partition<I>, broker: BrokerId) -> u64 {
+        let stored = partition.leader().with_followers(|known| {
+            let mut members = known.followers().iter().filter(|it| it.in_sync);
+            members.find(|it| it.broker == broker)?.stored
+        });
+        let stored = stored
+            .flatten()
+            .or((broker == self.own).then(|| partition.stored()));
+        stored.map_or(0, |it| {
+            partition
+                .log()
+                .bytes_from(it.end(partition.write_caching()))
+        })
+    }
+
+    /// Logs each change, and shows it in the gauge.
+    pub(super) fn publish(&self, gauge: &IntGaugeVec, shard: usize) {
+        let slow = BTreeSet::from_iter(self.verdicts.borrow().slow());
+        for broker in slow.symmetric_difference(&self.shown.borrow()) {
+            let is_slow = slow.contains(broker);
+            let labels = [broker.to_string(), shard.to_string()];
+            gauge.with_label_values(&labels).set(is_slow.into());
+            match is_slow {
+                true => {
+                    tracing::warn!(%broker, shard, "the broker is much slower than its peers; it leaves the ISRs that can spare it. Check its disk and network")
+                }
+                false => tracing::info!(%broker, shard, "the broker no longer counts as slow"),
+            }
+        }
+        self.shown.replace(slow);
+    }
+
+    pub(super) fn has_findings(&self) -> bool {
+        !self.verdicts.borrow().is_empty() || !self.unreachable.borrow().is_empty()
+    }
+
+    /// Takes slow followers out of the `wanted` ISR, which is `None` if it is the current one.
+    /// Returns the successors if the leader should resign now.
+    pub(super) fn adjust(
+        &self,
+        review: &Review<'_, I>,
+        wanted: &mut Option<Wanted>,
+    ) -> Option<Vec<BrokerId>> {
+        let verdicts = self.verdicts.borrow();
+        let leader = review.partition.leader();
+        let current = leader.with_followers(|known| {
+            let members = known.followers().iter().filter(|it| it.in_sync);
+            Vec::from_iter(members.map(|it| it.broker))
+        })?;
+        let mut staying = current.clone();
+        staying.retain(|id| wanted.as_ref().is_none_or(|it| it.in_sync.contains(id)));
+        let members = staying.iter().copied().chain([self.own]);
+        let fast = Vec::from_iter(members.filter(|id| !verdicts.is_slow(*id)));
+        let has_all = |ids: &[BrokerId]| ids.iter().all(|id| leader.has_all_acknowledged(*id));
+        let may_resign = review.image.feature_level >= Level::PARTIAL_FAILURES;
+
+        let is_cut = |id: &BrokerId| {
+            self.unreachable.borrow().contains(id) && review.lags_by(*id, ISOLATED_MS_MIN)
+        };
+        if may_resign
+            && current.len() >= review.min_isr.max(2)
+            && current.iter().all(is_cut)
+            && has_all(&current)
+        {
+            leader.set_resigning(true);
+            return Some(current);
+        }
+        let mut substitutes = fast.clone();
+        substitutes.retain(|id| !review.lags_by(*id, SUBSTITUTE_LAG_MS_MAX));
+        if review.suffice(&substitutes, self.own) {
+            if may_resign && verdicts.is_slow(self.own) {
+                leader.set_resigning(true);
+                return has_all(&fast).then_some(fast);
+            }
+            staying.retain(|id| fast.contains(id));
+        }
+        let mut joining = wanted.take().map(|it| it.joining).unwrap_or_default();
+        if review.suffice(&fast, self.own) {
+            joining.retain(|id| !verdicts.is_excluded(*id, review.now));
+        }
+        let in_sync = [&staying[..], &joining].concat();
+        *wanted = (in_sync != current).then_some(Wanted { in_sync, joining });
+        None
+    }
+}
+
+impl<I: Io> Review<'_, I> {
+    fn lags_by(&self, broker: BrokerId, ms: u64) -> bool {
+        let mut lags = self.lags.iter();
+        lags.any(|(id, _, caught_up)| id == broker && self.now >= caught_up.after_ms(ms))
+    }
+
+    /// Whether an ISR of these takes writes, and survives the loss of a broker or a rack.
+    fn suffice(&self, members: &[BrokerId], leader: BrokerId) -> bool {
+        let rack = |id: BrokerId| {
+            self.image
+                .brokers
+                .get(&id)
+                .and_then(|it| it.rack.as_deref())
+        };
+        let spans_racks = self.lags.iter().any(|(id, ..)| rack(id) != rack(leader));
+        members.len() >= self.min_isr.max(2)
+            && (!spans_racks || members.iter().any(|id| rack(*id) != rack(members[0])))
+    }
+}
