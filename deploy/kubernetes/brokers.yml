@@ -48,6 +48,7 @@ spec:
   replicas: 3
   # A pod's ordinal is its id, and ids start at 1.
   ordinals: {start: 1}
+  # No controller is ready without a majority, so a cold start needs all pods at once.
   podManagementPolicy: Parallel
   # Time for clients to reconnect. The readiness probe is what waits for catch-up.
   minReadySeconds: 10
@@ -74,7 +75,9 @@ spec:
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
+          whenUnsatisfiable: DoNotSchedule
+          # Failed, cordoned and control-plane nodes must not count as empty ones.
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: broker}
       containers:

@@ -55,7 +55,10 @@ def expand(container: Any, pod: str, ordinal: int, node_address: str) -> tuple[l
         "metadata.labels['topology.kubernetes.io/zone']": f"zone-{ordinal}",
         "status.hostIP": node_address,
     }
-    variables = {entry["name"]: entry.get("value") or fields[entry["valueFrom"]["fieldRef"]["fieldPath"]] for entry in container["env"]}
+    variables = {
+        entry["name"]: fields[entry["valueFrom"]["fieldRef"]["fieldPath"]] if "valueFrom" in entry else entry.get("value", "")
+        for entry in container["env"]
+    }
 
     def replace(match: re.Match[str]) -> str:
         return "$" if match[0] == "$$" else variables.get(match[1], match[0])

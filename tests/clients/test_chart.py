@@ -1,5 +1,6 @@
 """What the Helm chart renders and what it refuses. test_container_files.py runs clusters from it."""
 
+import json
 import os
 import re
 import subprocess
@@ -232,6 +233,10 @@ def test_only_the_brokers_get_the_store_and_its_keys():
         "--tiered-delete-delay=1h30m",
         f"--tiered-keys-file={directory}/credentials",
     ]
+    for job in ("millrace-hold", "millrace-roll"):
+        for rendered in (objects, plain):
+            # The upgrade's id is a checksum of the values.
+            assert re.fullmatch("[0-9a-f]{16}", pod_of(rendered["Job", job])["spec"]["containers"][0]["command"].pop(5))
     assert [key for key in objects if objects[key] != plain.get(key)] == [("StatefulSet", "millrace-broker")]
 
 
@@ -259,7 +264,7 @@ def with_instance_credentials(account):
 def test_only_the_brokers_get_the_service_account(account, name, created):
     objects = with_instance_credentials(account)
     assert tiered_flags(objects) == ["--tiered-store=s3://records", "--tiered-instance-credentials=true"]
-    assert [found for kind, found in objects if kind == "ServiceAccount"] == created
+    assert [found for kind, found in objects if kind == "ServiceAccount"] == [*created, "millrace-rollout"]
     workloads = [("StatefulSet", "millrace-broker"), ("StatefulSet", "millrace-controller"), ("Job", "millrace-defaults")]
     assert [pod_of(objects[it])["spec"].get("serviceAccountName") for it in workloads] == [name, None, None]
 
@@ -296,6 +301,42 @@ def test_the_default_replication_fits_the_brokers(values, factor, in_sync):
     job = chart.render(values)["Job", "millrace-defaults"]
     assert pod_of(job)["spec"]["containers"][0]["command"][3:] == [f"default.replication.factor={factor}", f"min.insync.replicas={in_sync}"]
     assert job["metadata"]["annotations"]["helm.sh/hook"] == "post-install,post-upgrade"
+
+
+def test_the_job_keeps_the_replication_that_an_operator_has_set(cluster):
+    def replication_after(values):
+        (container,) = pod_of(chart.render(values)["Job", "millrace-defaults"])["spec"]["containers"]
+        command, variables = chart.expand(container, "job", 0, "127.0.0.1")
+        variables["PATH"] = f"{cluster.binary('millrace-controller').parent}:{os.defpath}"
+        variables["MILLRACE_CONTROLLERS"] = cluster.listen_address("controller")
+        variables["MILLRACE_SECRET_FILE"] = str(cluster.secret_file)
+        subprocess.run(command, env=variables, check=True, timeout=120)
+        stored = {it["name"]: it["value"] for it in json.loads(cluster.execute("controller", "configs", "--json").stdout)}
+        return int(stored["default.replication.factor"]), int(stored["min.insync.replicas"])
+
+    assert replication_after("") == (3, 2)
+    cluster.execute("controller", "configs", "set", "default.replication.factor=5", "min.insync.replicas=3").check_returncode()
+    assert replication_after("brokers: {replicas: 5}") == (5, 3)
+    assert replication_after("brokers: {replicas: 4}") == (3, 2)
+    assert replication_after("clusterConfig: {min.insync.replicas: 3}") == (3, 3)
+    assert replication_after("clusterConfig: {default.replication.factor: 3}") == (3, 3)
+    assert replication_after("clusterConfig: {default.replication.factor: 1}") == (1, 1)
+
+
+@pytest.mark.parametrize(
+    ("brokers", "size"),
+    [
+        ("resources: {limits: {cpu: 16}}", "640Mi"),
+        ("resources: {limits: {cpu: 15500m}}, tailSize: 0.6G", "640Mi"),
+        ("resources: {limits: {cpu: 16}}, tailSize: 1Gi", "1Gi"),
+        ("resources: {limits: {cpu: null, memory: 6Gi}}", "1280Mi"),
+        ("resources: {limits: null}, config: {shards: 20}", "800Mi"),
+        ("extraEnv: [{name: MILLRACE_SHARDS, value: '20'}]", "800Mi"),
+    ],
+)
+def test_the_tail_volume_fits_the_shards(brokers, size):
+    volumes = pod_of(chart.render(f"brokers: {{{brokers}}}")["StatefulSet", "millrace-broker"])["spec"]["volumes"]
+    assert [it["emptyDir"]["sizeLimit"] for it in volumes if it["name"] == "tail"] == [size]
 
 
 def test_each_broker_has_its_own_service_and_address():

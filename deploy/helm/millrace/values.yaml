@@ -14,18 +14,19 @@ clusterSecretName: ""
 
 # Cluster-wide Kafka configs, which a job sets after each install and upgrade. Removing one here does not reset it: set it to "".
 # Unless given here, default.replication.factor is the number of brokers up to 3, and min.insync.replicas is 2 if that is 3 or more.
+# An upgrade keeps what you have set these two to by other means.
 clusterConfig: {}
 
 brokers:
-  # Drain and remove the brokers with the highest ids before you lower this.
+  # To lower this, drain the brokers with the highest ids and list them in upgrade.drainedBrokers.
   replicas: 3
-  # Kubernetes does not allow changing these after the install. An empty class is the default storage class.
+  # docs/containers.md says how to grow the volumes. An empty class is the default storage class.
   storage: {size: 100Gi, className: ""}
   # A broker sizes its shards and buffers for the limits.
   resources:
     requests: {cpu: "2", memory: 2048Mi}
     limits: {cpu: "2", memory: 2048Mi}
-  # The size of the memory volume for the tail. It needs at least 40Mi per shard.
+  # The size of the memory volume for the tail. The chart raises it to 40Mi per shard.
   tailSize: 512Mi
   # Settings of broker.toml, such as `log_format: json`. A change restarts the brokers one at a time.
   config: {}
@@ -42,7 +43,7 @@ brokers:
   priorityClassName: ""
 
 controllers:
-  # 1, 3 or 5. Choose it before the install: a later change does not change the quorum.
+  # 1, 3 or 5. Choose it before the install: an upgrade cannot change the quorum.
   replicas: 3
   # A Secret with tls.crt, tls.key and ca.crt turns on mutual TLS for all connections to the controllers. Choose it before the install.
   tlsSecretName: ""
@@ -66,8 +67,24 @@ controllers:
 # The job that sets clusterConfig and creates the administrator. It has the controllers' nodeSelector and tolerations.
 job:
   # As a hook, the job is replaced at each upgrade, and Helm waits for it. Turn this off to apply the output of `helm template`.
+  # That also turns off upgrade.rolloutJob.
   helmHook: true
+  # Also of the rollout's jobs.
   podAnnotations: {}
+
+upgrade:
+  # Hooks replace the pods, and stop no ready pod while another is down. They need a Role and access to the Kubernetes API.
+  rolloutJob: true
+  # Start an upgrade although a pod is down. Without the hooks, Kubernetes then stops a second pod.
+  allowUnready: false
+  # The ids of the brokers that a lower brokers.replicas may stop.
+  drainedBrokers: []
+  # The number of voters, if you have changed the quorum. 0 for the number of installed controllers.
+  voters: 0
+
+# Whether an even spread of the brokers, and of the controllers, over the nodes is `required` or `preferred`.
+# Empty for `required` at the install, and for no change at an upgrade.
+nodeSpread: ""
 
 # Of all pods.
 podSecurityContext:

@@ -128,7 +128,7 @@ exec "$@" "--advertised-listeners=$internal,EXTERNAL://$host:$port"
 {{- define "millrace.brokerVolumes" -}}
 # Survives a restart of the container. What it holds counts against the memory limit.
 - name: tail
-  emptyDir: {medium: Memory, sizeLimit: {{ .Values.brokers.tailSize }}}
+  emptyDir: {medium: Memory, sizeLimit: {{ include "millrace.tailSize" .Values.brokers }}}
 {{- range $key, $listener := .Values.listeners }}
 {{- if and $listener.tlsSecretName (or (eq $key "internal") $listener.enabled) }}
 {{ include "millrace.secretVolume" (list (printf "%s-tls" $key) $listener.tlsSecretName) }}

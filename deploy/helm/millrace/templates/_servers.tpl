@@ -71,6 +71,7 @@ spec:
   replicas: {{ $values.replicas }}
   # A pod's ordinal is its id, and ids start at 1.
   ordinals: {start: 1}
+  # No controller is ready without a majority, so a cold start needs all pods at once.
   podManagementPolicy: Parallel
   # Time for clients to reconnect. The readiness probe is what waits for catch-up.
   minReadySeconds: 10
@@ -96,7 +97,13 @@ spec:
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
+          {{- if eq (include "millrace.nodeSpread" (list $root $name)) "required" }}
+          whenUnsatisfiable: DoNotSchedule
+          # Failed, cordoned and control-plane nodes must not count as empty ones.
+          nodeTaintsPolicy: Honor
+          {{- else }}
           whenUnsatisfiable: ScheduleAnyway
+          {{- end }}
           labelSelector:
             matchLabels: {{ $labels }}
         {{- if $root.Values.zones.spread }}
@@ -161,6 +168,20 @@ spec:
         {{- end }}
         resources:
           requests: {storage: {{ $values.storage.size }}}
+{{- end }}
+
+{{/* Takes (list ROOT STATEFULSET). Installed pods keep their rule, because their volumes may tie them to one node. */}}
+{{- define "millrace.nodeSpread" -}}
+{{- $root := first . }}
+{{- $set := lookup "apps/v1" "StatefulSet" $root.Release.Namespace (last .) }}
+{{- $pod := ($set.spec).template | default (lookup "v1" "Pod" $root.Release.Namespace (printf "%s-1" (last .))) }}
+{{- $spread := "required" }}
+{{- range ($pod.spec).topologySpreadConstraints }}
+{{- if and (eq .topologyKey "kubernetes.io/hostname") (eq .whenUnsatisfiable "ScheduleAnyway") }}
+{{- $spread = "preferred" }}
+{{- end }}
+{{- end }}
+{{- $root.Values.nodeSpread | default $spread }}
 {{- end }}
 
 {{/* Takes (list VARIABLE FIELD). */}}

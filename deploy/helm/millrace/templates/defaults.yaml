@@ -2,10 +2,17 @@
 {{- $admin := .Values.sasl.admin }}
 {{- $factor := get .Values.clusterConfig "default.replication.factor" | default (min 3 .Values.brokers.replicas) | int }}
 {{- $configs := dict "default.replication.factor" $factor "min.insync.replicas" (min 2 (div (add1 $factor) 2)) }}
+{{- $defaults := keys $configs | sortAlpha }}
+{{- /* The factor that suited one or two brokers does not suit more. */}}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-broker" .Release.Name) | dig "spec" "replicas" 0 | int }}
+{{- if and $installed (lt $installed $factor) }}
+{{- $defaults = without $defaults "default.replication.factor" }}
+{{- end }}
 {{- range $key, $value := .Values.clusterConfig }}
+{{- $defaults = without $defaults $key }}
 {{- $_ := set $configs $key $value }}
 {{- end }}
-{{- $commands := dict "defaults" (list "millrace-controller" "configs" "set") }}
+{{- $commands := dict "defaults" (list "bash" "-c" (.Files.Get "files/configs.sh")) }}
 {{- range $key, $value := $configs }}
 {{- /* Helm reads numbers as floats. Only toJson prints large ones without an exponent. */}}
 {{- $text := ternary $value (toJson $value) (kindIs "string" $value) }}
@@ -50,6 +57,10 @@ spec:
             {{- toYaml $command | nindent 12 }}
           env:
             {{- include "millrace.controlEnv" $ | nindent 12 }}
+            {{- if eq $name "defaults" }}
+            - {name: DEFAULTS, value: {{ join " " $defaults | quote }}}
+            - {name: BROKERS, value: {{ quote $.Values.brokers.replicas }}}
+            {{- end }}
           resources:
             requests: {cpu: 100m, memory: 128Mi}
             limits: {memory: 128Mi}
