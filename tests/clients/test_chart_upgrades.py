@@ -1,0 +1,132 @@
+"""Installs, upgrades and rolls back the Helm chart on a real Kubernetes control plane."""
+
+import contextlib
+import re
+
+import pytest
+from chart import CHART, HELM
+from chart_release import Release
+from kubernetes_api import Kubernetes
+from release_cluster import RECORDINGS
+from skips import needs
+
+pytestmark = [needs(HELM, "curl", "openssl"), pytest.mark.timeout(900)]
+
+RELEASED_CHART = RECORDINGS / "d2308648-chart.tgz"
+PODS = [f"{component}-{number}" for component in ("controller", "broker") for number in (3, 2, 1)]
+BROKERS = "statefulsets/millrace-broker"
+
+
+@pytest.fixture(scope="module")
+def kubernetes(tmp_path_factory):
+    with contextlib.ExitStack() as stack:
+        yield Kubernetes(stack, tmp_path_factory.mktemp("kubernetes"))
+
+
+@pytest.fixture
+def release(kubernetes, tmp_path):
+    with contextlib.ExitStack() as stack:
+        created = Release(stack, kubernetes, tmp_path)
+        yield created
+        print(created.job_log.read_text())
+
+
+def install(release, *arguments, pods=6):
+    release.helm("install", *arguments, "--no-hooks")
+    release.run_until(lambda: len(release.uid_by_pod) == pods, "all pods")
+
+
+def assert_refused(release, values, *problems, subcommand="upgrade"):
+    output = release.helm(subcommand, CHART, "--no-hooks", f"--set={values}", status=1)
+    for expected, problem in zip(problems, re.findall(r"^- .*", output, re.MULTILINE), strict=True):
+        assert expected in problem
+
+
+def assert_waits(release, pods, replaced):
+    def is_waiting():
+        assert release.replaced == replaced[: len(release.replaced)]
+        return release.replaced == replaced and release.job_log.read_text().endswith(f"waiting for {names} to be ready\n")
+
+    names = " ".join(f"millrace-{pod}" for pod in pods)
+    release.run_until(is_waiting, f"the rollout to wait for {names}")
+    assert release.replaced == replaced
+
+
+def assert_rolled_out(release, image):
+    assert {pod["spec"]["containers"][0]["image"] for pod in release.request("GET", "pods")["items"]} == {image}
+    assert {it["spec"]["updateStrategy"]["type"] for it in release.request("GET", "statefulsets")["items"]} == {"RollingUpdate"}
+
+
+def node_spread(release):
+    return release.request("GET", BROKERS)["spec"]["template"]["spec"]["topologySpreadConstraints"][0]["whenUnsatisfiable"]
+
+
+def test_an_upgrade_of_the_released_chart_waits_for_a_pod_that_fails_halfway(release):
+    install(release, RELEASED_CHART)
+    release.unready = {"controller-3"}
+    release.update_pods()
+    helm = release.start_helm("upgrade", CHART, "--reuse-values", "--set=image.tag=next")
+    assert_waits(release, ["controller-3"], replaced=["controller-3"])
+
+    # A pod that still runs is left alone until the previous one is back.
+    release.unready.add("controller-1")
+    assert_waits(release, ["controller-3", "controller-1"], replaced=["controller-3"])
+    # Kubernetes would now stop controller 2.
+    release.unready.remove("controller-3")
+    assert_waits(release, ["controller-1"], replaced=["controller-3", "controller-1"])
+
+    release.unready.clear()
+    release.finish(helm)
+    assert release.replaced == ["controller-3", "controller-1", "controller-2", "broker-3", "broker-2", "broker-1"]
+    assert_rolled_out(release, "millrace:next")
+    assert node_spread(release) == "ScheduleAnyway"
+
+
+def test_a_second_upgrade_takes_over_from_a_stuck_one_and_can_be_rolled_back(release):
+    values = "--set=controllers.replicas=1,controllers.podDisruptionBudget.maxUnavailable=0,brokers.replicas=2,upgrade.allowUnready=true"
+    install(release, CHART, values, pods=3)
+    release.crashing = {"broker-1"}
+    release.update_pods()
+    helm = release.start_helm("upgrade", CHART, values, "--set=image.tag=bad")
+    assert_waits(release, ["broker-1"], replaced=["broker-1"])
+    helm.terminate()
+    release.finish(helm, status=1)
+
+    helm = release.start_helm("upgrade", CHART, values, "--set=image.tag=good", "--wait")
+    assert_waits(release, ["broker-1"], replaced=["broker-1", "broker-1"])
+    release.crashing.clear()
+    release.finish(helm)
+    assert release.replaced[2:] == ["controller-1", "broker-2"]
+    assert_rolled_out(release, "millrace:good")
+    release.run_until(lambda: all(it.poll() is not None for it in release.process_by_job_uid.values()), "the first job to end")
+
+    release.replaced.clear()
+    release.crashing = {"broker-1"}
+    release.update_pods()
+    helm = release.start_helm("rollback", 1)
+    assert_waits(release, ["broker-1"], replaced=["broker-1"])
+    release.crashing.clear()
+    release.finish(helm)
+    assert_rolled_out(release, "millrace:local")
+
+
+def test_unsafe_changes_are_refused_even_without_hooks(release):
+    # In a cold start, all pods must be created although none is ready.
+    release.unready = set(PODS)
+    install(release, CHART)
+    assert node_spread(release) == "DoNotSchedule"
+    release.unready = {"controller-1", "broker-2"}
+    release.update_pods()
+    assert_refused(release, "image.tag=next", "not ready: millrace-controller-1.", "not ready: millrace-broker-2.")
+    release.unready.clear()
+    release.update_pods()
+    assert_refused(release, "controllers.replicas=1,brokers.replicas=1,upgrade.drainedBrokers={3}", "must stay 3", "stop broker 2")
+    values = "controllers.replicas=5,brokers.storage.size=1Ti,brokers.storage.className=fast,upgrade.drainedBrokers={3}"
+    assert_refused(release, values, "must stay 100Gi", "className must stay", "must stay 3", "includes broker 3")
+    assert release.replaced == []
+
+    values = "controllers.replicas=1,upgrade.voters=1,brokers.replicas=2,upgrade.drainedBrokers={3},brokers.storage.size=102400Mi"
+    release.helm("upgrade", CHART, "--no-hooks", f"--set={values}")
+    # The claims keep the size of the quorum.
+    release.helm("uninstall")
+    assert_refused(release, "controllers.replicas=1", "must stay 3", subcommand="install")
