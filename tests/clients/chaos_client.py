@@ -39,7 +39,7 @@ class Client:
         self.values = [random.randbytes(bulk_bytes)] if bulk_bytes else [bytes(size) for size in VALUE_BYTES]
         # An order and a number are promised only of records that are never given up.
         self.producer = Producer({
-            **common, "enable.idempotence": True, "acks": "all", "message.timeout.ms": 0, "error_cb": self.failed,
+            "enable.idempotence": True, "acks": "all", "message.timeout.ms": 0, "error_cb": self.failed, **common,
         })
         # Without retention the offset that it wants is always there: being sent elsewhere is a fault.
         self.consumer = Consumer({

@@ -120,6 +120,11 @@ class Network:
             if host in self.late:
                 self.insert_delay(host, self.late[host])
 
+    def separate(self, these: list[str], those: list[str]) -> None:
+        """Drops all packets between the two groups of hosts, in both directions, until `heal`."""
+        self.cut |= {pair for one in these for other in those for pair in ((one, other), (other, one))}
+        self.apply()
+
     def insert_delay(self, host, milliseconds):
         """What was the host's link to the bridge gets another name; a new one takes its place, and frames are carried between the two."""
         near, far = f"n-{host}", f"f-{host}"

@@ -1,0 +1,126 @@
+"""An ext4 file system on a loop device that can become slow, fail, or lose power. Needs root.
+
+`slow_disk.Throttle` limits the bandwidth of a process. This delays every write of a device."""
+
+import contextlib
+import fcntl
+import os
+import struct
+import subprocess
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Self
+
+import prerequisites
+from hosts import do
+from launcher import wait_until
+
+# From linux/fs.h and linux/ext4.h.
+FIFREEZE = 0xC0045877
+FITHAW = 0xC0045878
+EXT4_IOC_SHUTDOWN = 0x8004587D
+EXT4_GOING_FLAGS_NOLOGFLUSH = 2
+SECONDS_BETWEEN_STALLS = 0.02
+
+
+def missing() -> str | None:
+    """Why this host cannot make such disks, or None."""
+    if not os.access("/dev/loop-control", os.W_OK):
+        return "needs root and loop devices"
+    return prerequisites.missing("mkfs.ext4", "mount")
+
+
+class Disk:
+    """Mounted at `path` inside the `with` block. The image is sparse, and by default lies beside it."""
+
+    def __init__(self, path: Path, mebibytes: int = 2048, image: Path | None = None) -> None:
+        self.path = path
+        self.mebibytes = mebibytes
+        self.image = image or path.with_name(f"{path.name}.image")
+        self.has_failed = False
+
+    def __enter__(self) -> Self:
+        self.path.mkdir()
+        do("mkfs.ext4", "-q", "-m0", "-E", "lazy_journal_init=1", self.image, f"{self.mebibytes}M")
+        self.mount()
+        (self.path / "lost+found").rmdir()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.unmount()
+        self.image.unlink()
+
+    def fail(self) -> None:
+        """I/O fails with EIO from now on, and data that is only in the page cache is lost."""
+        self.control(EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH)
+        self.has_failed = True
+
+    def remount(self) -> None:
+        """After `fail`, this leaves what a power loss would. No process may have a file open."""
+        self.unmount()
+        self.mount()
+        self.has_failed = False
+
+    def mount(self) -> None:
+        do("mount", "-o", "loop,noinit_itable", self.image, self.path)
+
+    def unmount(self) -> None:
+        # The kernel releases the files of an io_uring some time after its process has exited.
+        wait_until(lambda: subprocess.run(["umount", self.path], capture_output=True).returncode == 0, f"{self.path} to unmount")
+
+    def control(self, request: int, argument: int = 0) -> None:
+        descriptor = os.open(self.path, os.O_RDONLY)
+        try:
+            if os.fstat(descriptor).st_dev == self.path.parent.stat().st_dev:
+                raise RuntimeError(f"{self.path} is not mounted, so the fault would hit the host's file system")
+            fcntl.ioctl(descriptor, request, struct.pack("I", argument))
+        finally:
+            os.close(descriptor)
+
+
+class StallingDisk(Disk):
+    """Its image is on a second file system. Freezing that one stalls the device but not the page cache."""
+
+    def __init__(self, path: Path, mebibytes: int = 2048) -> None:
+        self.backing = Disk(path.with_name(f"{path.name}.backing"), 2 * mebibytes)
+        super().__init__(path, mebibytes, self.backing.path / "image")
+
+    def __enter__(self) -> Self:
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(self.backing)
+            super().__enter__()
+            stack.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        super().__exit__()
+        self.backing.__exit__()
+
+    @contextlib.contextmanager
+    def stalled(self) -> Iterator[None]:
+        """The device completes no write inside the block."""
+        self.backing.control(FIFREEZE)
+        try:
+            yield
+        finally:
+            self.backing.control(FITHAW)
+
+    @contextlib.contextmanager
+    def slowed(self, stall_seconds: float) -> Iterator[None]:
+        """The device stalls repeatedly inside the block."""
+        ended = threading.Event()
+
+        def stall_repeatedly() -> None:
+            while not ended.wait(SECONDS_BETWEEN_STALLS):
+                with self.stalled():
+                    ended.wait(stall_seconds)
+
+        with ThreadPoolExecutor(1) as pool:
+            stalls = pool.submit(stall_repeatedly)
+            try:
+                yield
+            finally:
+                ended.set()
+                stalls.result()
