@@ -7,6 +7,7 @@ from driver.suites.against_kafka import AgainstKafka
 from driver.suites.balancing import Balancing
 from driver.suites.base import Suite
 from driver.suites.compaction import Compaction
+from driver.suites.incidents import Incidents
 from driver.suites.keyed import Keyed
 from driver.suites.mirror import Mirror
 from driver.suites.security import Security
@@ -15,7 +16,7 @@ from driver.suites.table import Table
 from driver.suites.tiering import Tiering
 from driver.suites.transactions import Transactions
 
-SUITES: list[type[Suite]] = [Table, Keyed, AgainstKafka, Compaction, Security, Transactions, Balancing, Tiering, Share, Mirror]
+SUITES: list[type[Suite]] = [Table, Keyed, AgainstKafka, Compaction, Security, Transactions, Balancing, Tiering, Share, Mirror, Incidents]
 
 
 def suite_of(arguments: list[str]) -> Suite:

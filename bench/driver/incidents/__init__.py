@@ -1,0 +1,1 @@
+"""The parts of `scripts/bench --incidents`: clusters, faults, the load, and its accounting."""
