@@ -74,6 +74,13 @@ groups:
         annotations:
           summary: "{{ $value }} partitions are under-replicated."
           runbook: docs/troubleshooting.md#millraceunderreplicated
+      - alert: MillraceSlowReplica
+        expr: max by (cluster, replica) (millrace_replica_slow) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Broker {{ $labels.replica }} is much slower than its peers."
+          runbook: docs/troubleshooting.md#millraceslowreplica
       - alert: MillraceReplicationFailing
         expr: sum by (cluster, instance, peer) (increase(millrace_replication_connection_failures_total{cause!="closed"}[2m])) > 0
         for: 5m

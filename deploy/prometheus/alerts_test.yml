@@ -112,6 +112,17 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceUnderReplicated",cluster="bad"}', value: 1}]
+  - name: MillraceSlowReplica
+    interval: 1m
+    input_series:
+      - {series: 'millrace_replica_slow{replica="3",shard="0",cluster="bad",instance="1"}', values: 1x30}
+      - {series: 'millrace_replica_slow{replica="3",shard="0",cluster="good",instance="2"}', values: 0x30}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: MillraceSlowReplica, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceSlowReplica",cluster="bad"}', value: 1}]
   - name: MillraceReplicationFailing
     interval: 1m
     input_series:

@@ -15,7 +15,7 @@ AFFECT_NO_CRATE = re.compile(r".*\.(py|md)$|tests/\w+\.txt$|tests/(?!src/|tests/
 TESTS_OF_PATHS = {
     r".*\.md$": "test_doc*.py",
     r"bench/(client|driver)/|scripts/bench$": "test_*benchmark*.py",
-    r"deploy/(helm|kubernetes)/": "test_chart.py",
+    r"deploy/(helm|kubernetes)/": "test_chart*.py",
     r"deploy/|scripts/package$": "test_deployment.py",
     r"tests/(go|java)/": "test_*clients.py",
     r"scripts/": "test_dev.py",
