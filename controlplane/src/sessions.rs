@@ -7,7 +7,7 @@
 use crate::command::{MetaCommand, RegisteredBroker};
 use control_api::ids::{BrokerEpoch, BrokerId, Incarnation};
 use control_api::image::MetadataImage;
-use control_api::message::{BrokerHeartbeat, BrokerRegistration, ControlError};
+use control_api::message::{BROKER_HEARTBEAT, BrokerHeartbeat, BrokerRegistration, ControlError};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -192,11 +192,12 @@ impl Sessions {
             // Once one broker is heard again, the others get the time to follow.
             self.grace_end = now + self.limit;
         }
+        let is_deferred = now < self.grace_end || self.awaits_other_expiries(image, now);
         let dead = image.live_brokers().filter(|broker| {
             let session = self.sessions.get(&broker.id);
             let current = session.filter(|session| session.epoch == broker.epoch);
             current.is_none_or(|session| {
-                session.is_deaf || now >= self.grace_end.max(session.last + self.limit)
+                session.is_deaf || !is_deferred && now >= session.last + self.limit
             })
         });
         dead.map(|broker| RegisteredBroker {
@@ -204,6 +205,20 @@ impl Sessions {
             epoch: broker.epoch,
         })
         .collect()
+    }
+
+    /// Brokers that fail together sent their last heartbeats at different times. The first waits
+    /// for the others, so that they are fenced together and all remain holders.
+    fn awaits_other_expiries(&self, image: &MetadataImage, now: Duration) -> bool {
+        let sessions = image
+            .live_brokers()
+            .filter_map(|it| self.sessions.get(&it.id));
+        let expiries = Vec::from_iter(sessions.map(|it| it.last + self.limit));
+        let spread = (2 * BROKER_HEARTBEAT).min(self.limit / 3);
+        let latest = expiries.iter().min().map_or(now, |first| *first + spread);
+        expiries
+            .iter()
+            .any(|expiry| now < *expiry && *expiry <= latest)
     }
 
     /// For how long all of several brokers have been silent, if fencing is suspended for that.
@@ -342,6 +357,28 @@ mod tests {
                 id: ID,
                 epoch: EPOCH
             }]
+        );
+    }
+
+    #[test]
+    fn brokers_that_fall_silent_together_are_found_together() {
+        let mut image = image();
+        let mut sessions = Sessions::new(LIMIT);
+        for (id, heard_ms) in [(4, 0), (5, 140), (6, 900)] {
+            let id = BrokerId(id);
+            let record = BrokerRecord {
+                id,
+                ..image.brokers[&ID].clone()
+            };
+            image.brokers.insert(id, record);
+            sessions.renew(id, EPOCH, PROCESS, Duration::from_millis(heard_ms));
+        }
+        assert_eq!(sessions.dead(&image, LIMIT), []);
+        assert_eq!(
+            sessions
+                .dead(&image, LIMIT + Duration::from_millis(140))
+                .len(),
+            2
         );
     }
 

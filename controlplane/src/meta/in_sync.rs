@@ -49,6 +49,7 @@ fn alter_one(
     }
     if !asked(&leader)
         && wanted.in_sync.len() > 1
+        && joining.clone().next().is_none()
         && change.image.feature_level >= Level::PARTIAL_FAILURES
     {
         return Err(resign(change, place, known, &wanted.in_sync));

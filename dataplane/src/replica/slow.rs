@@ -1,7 +1,7 @@
 //! Keeps slow replicas out of the ISR, and has a slow or isolated leader resign, while the other
 //! replicas can take writes without it.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
@@ -20,6 +20,11 @@ use crate::task::event::Event;
 const SUBSTITUTE_LAG_MS_MAX: u64 = 1_500;
 /// A leader is isolated once all its followers are unreachable and this far behind.
 const ISOLATED_MS_MIN: u64 = 5_000;
+/// Resigning holds up `acks=1`. So a leader tries only if a controller has just responded, only
+/// for a moment, and only once in each interval.
+const CONFIRMATION_AGE_MS_MAX: u64 = 1_000;
+const RESIGNATION_MS_MAX: u64 = 2_000;
+const RESIGNATION_INTERVAL_MS: u64 = 60_000;
 
 /// One shard's view of the brokers, its own included.
 pub(super) struct SlowBrokers<I: Io> {
@@ -39,6 +44,10 @@ pub(super) struct Review<'a, I: Io> {
     pub(super) image: &'a MetadataImage,
     pub(super) min_isr: usize,
     pub(super) now: Instant,
+    /// When a controller last confirmed this broker's metadata.
+    pub(super) confirmed_at: Instant,
+    /// When the leader last began to resign, in this leader epoch.
+    pub(super) resignation: &'a Cell<Option<Instant>>,
 }
 
 impl<I: Io> SlowBrokers<I> {
@@ -146,24 +155,21 @@ impl<I: Io> SlowBrokers<I> {
         let members = staying.iter().copied().chain([self.own]);
         let fast = Vec::from_iter(members.filter(|id| !verdicts.is_slow(*id)));
         let has_all = |ids: &[BrokerId]| ids.iter().all(|id| leader.has_all_acknowledged(*id));
-        let may_resign = review.image.feature_level >= Level::PARTIAL_FAILURES;
 
         let is_cut = |id: &BrokerId| {
             self.unreachable.borrow().contains(id) && review.lags_by(*id, ISOLATED_MS_MIN)
         };
-        if may_resign
-            && current.len() >= review.min_isr.max(2)
+        if current.len() >= review.min_isr.max(2)
             && current.iter().all(is_cut)
             && has_all(&current)
+            && review.try_resigning()
         {
-            leader.set_resigning(true);
             return Some(current);
         }
         let mut substitutes = fast.clone();
         substitutes.retain(|id| !review.lags_by(*id, SUBSTITUTE_LAG_MS_MAX));
         if review.suffice(&substitutes, self.own) {
-            if may_resign && verdicts.is_slow(self.own) {
-                leader.set_resigning(true);
+            if verdicts.is_slow(self.own) && review.try_resigning() {
                 return has_all(&fast).then_some(fast);
             }
             staying.retain(|id| fast.contains(id));
@@ -179,6 +185,24 @@ impl<I: Io> SlowBrokers<I> {
 }
 
 impl<I: Io> Review<'_, I> {
+    /// Returns whether the leader is resigning until the next review.
+    fn try_resigning(&self) -> bool {
+        if self.image.feature_level < Level::PARTIAL_FAILURES
+            || self.now > self.confirmed_at.after_ms(CONFIRMATION_AGE_MS_MAX)
+        {
+            return false;
+        }
+        let recent = self
+            .resignation
+            .get()
+            .filter(|it| self.now < it.after_ms(RESIGNATION_INTERVAL_MS));
+        let began = recent.unwrap_or(self.now);
+        self.resignation.set(Some(began));
+        let is_resigning = self.now < began.after_ms(RESIGNATION_MS_MAX);
+        self.partition.leader().set_resigning(is_resigning);
+        is_resigning
+    }
+
     fn lags_by(&self, broker: BrokerId, ms: u64) -> bool {
         let mut lags = self.lags.iter();
         lags.any(|(id, _, caught_up)| id == broker && self.now >= caught_up.after_ms(ms))

@@ -93,6 +93,7 @@ struct Led<I: Io> {
     lags: Lags,
     /// The log end at the last review.
     reviewed_end: Cell<Offset>,
+    resignation: Cell<Option<Instant>>,
 }
 
 /// Feeds followers for as long as the shard runs.
@@ -140,6 +141,7 @@ impl<I: Io> Streams<I> {
             Some(_) | None => {
                 let lags = Lags::new(followers, now);
                 let new = Led {
+                    resignation: Cell::new(None),
                     reviewed_end: Cell::new(partition.log_end()),
                     partition,
                     epoch,
@@ -331,6 +333,8 @@ impl<I: Io> Streams<I> {
                     image: &image,
                     min_isr: topic.config.min_insync_replicas as usize,
                     now,
+                    confirmed_at: self.shard.partitions.lease.confirmed_at(),
+                    resignation: &led.resignation,
                 };
                 if let Some(successors) = self.slow.adjust(&review, &mut wanted) {
                     let records = successors.iter().filter_map(|id| image.brokers.get(id));

@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 
+use control_api::image::PartitionRecord;
 use control_api::message::ConfigResource;
 use dataplane::io::Io;
 
@@ -82,7 +83,9 @@ fn check_serving(cluster: &Cluster, producers: &[Rc<Producer>], faults: &[Partia
 }
 
 fn is_served(cluster: &Cluster, producer: &Producer, faults: &[PartialFault]) -> bool {
-    let replicas = cluster.partition(&producer.place).unwrap().replicas;
+    let PartitionRecord {
+        replicas, leader, ..
+    } = cluster.partition(&producer.place).unwrap();
     let mut pairs = (0..3).map(|first| [replicas[first], replicas[(first + 1) % 3]]);
     if !pairs.any(|pair| faults.iter().all(|it| it.spares(pair))) {
         return true;
@@ -90,7 +93,9 @@ fn is_served(cluster: &Cluster, producer: &Producer, faults: &[PartialFault]) ->
     let mut latencies = producer.latencies_ms.borrow().clone();
     latencies.sort_unstable();
     let median = latencies.get(latencies.len() / 2);
-    median.is_some_and(|ms| faults.len() > 1 || *ms <= MEDIAN_MS_MAX)
+    // A leader cannot tell its own slow links from followers that are all slow.
+    let may_be_slow = faults.len() > 1 || leader.map(PartialFault::NarrowLinks) == Some(faults[0]);
+    median.is_some_and(|ms| may_be_slow || *ms <= MEDIAN_MS_MAX)
 }
 
 fn await_full_isrs(cluster: &Cluster, producers: &[Rc<Producer>], faults: &[PartialFault]) {

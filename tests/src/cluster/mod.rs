@@ -290,6 +290,14 @@ impl Cluster {
         self.control.borrow_mut().propose(&command);
     }
 
+    /// For tests that need an unreachable follower to stay in the ISR until it lags.
+    pub fn tolerate_slow_replicas(&self) {
+        self.set_configs(
+            ConfigResource::Broker(None),
+            &[("replica.slow.threshold.ms", "0")],
+        );
+    }
+
     /// A random number below `end`.
     pub fn draw(&self, end: u64) -> u64 {
         self.clients.random_u64() % end

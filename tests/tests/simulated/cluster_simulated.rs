@@ -550,6 +550,7 @@ fn a_follower_that_takes_nothing_keeps_nothing_from_the_other() {
         let (cluster, _customer, place) = begin(seed);
         let leader = record(&cluster).leader.unwrap();
         let others: Vec<_> = cluster.brokers().filter(|id| *id != leader).collect();
+        cluster.tolerate_slow_replicas();
         set_apart(&cluster, leader, others[0], true);
         for _ in 0..BATCHES {
             let (mut patient, place) = (

@@ -182,7 +182,8 @@ fn a_replica_that_a_snapshot_places_elsewhere_is_set_aside_and_not_deleted() {
         scene.pass(1_000);
         move_away(&mut scene.control.borrow_mut(), "moved");
         scene.control.borrow_mut().untold = None;
-        scene.pass(2_000);
+        // The broker first tries to ask the new leader, which does not exist.
+        scene.pass(25_000);
         assert!(!scene.has_segment_in("/topics/moved-"));
         assert!(scene.has_segment_in("/stray/moved-"));
     });

@@ -92,6 +92,7 @@ const FLOORS: [Floors; 7] = [
             "raft",
             "legacy",
             "proposal",
+            "relay",
             "sessions",
             "admission",
             "meta",

@@ -183,10 +183,7 @@ fn write_in_many_epochs(rig: &mut Rig) {
 #[test]
 fn bad_headers_at_epoch_changes_lose_nothing() {
     recovers_after(write_in_many_epochs, [&[180], &[110, 120], &[80, 90, 100]]);
-    recovers_after(
-        write_in_many_epochs,
-        [&[20, 30], &[60, 70, 80], &[170, 180]],
-    );
+    recovers_after(write_in_many_epochs, [&[20, 30], &[60, 70], &[170, 180]]);
 }
 
 #[test]

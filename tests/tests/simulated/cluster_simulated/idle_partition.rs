@@ -24,6 +24,7 @@ fn a_leader_visits_an_idle_partition_no_more_often_than_its_followers_do() {
     let mut rig = Rig::new(0, "2");
     rig.write(1);
     // Every replica has one last burst of visits about 70 s after the write.
+    rig.cluster.tolerate_slow_replicas();
     rig.cluster.pass(3 * LAG_MS_MAX);
     let before = [1, 2].map(|id| periodic_visits(&rig, id));
     rig.cluster.pass(LAG_MS_MAX);

@@ -150,6 +150,16 @@ fn a_leader_keeps_its_partition_while_only_it_has_acknowledged_records() {
 }
 
 #[test]
+fn a_leader_that_cannot_resign_keeps_acknowledging_acks_1() {
+    let mut rig = started(1);
+    rig.cluster.control.borrow_mut().set_available(false);
+    PartialFault::Isolated(LEADER).set(&rig.cluster, true);
+    rig.write_unacknowledged();
+    rig.cluster.pass(20_000);
+    assert!(rig.time(|rig| write_for(rig, 1, 1)) < 1_000);
+}
+
+#[test]
 fn histories_with_all_features_end_available() {
     let kinds = "incident,balancing,tiering,compaction,transactions,shares";
     for_each_seed(2, |seed| {

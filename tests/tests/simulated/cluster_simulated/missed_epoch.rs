@@ -25,6 +25,7 @@ fn what_followers_had_in_an_earlier_epoch_does_not_count() {
 fn miss_an_epoch(seed: u64, level: Level, gets_snapshot: bool) {
     let options = SimOptions::seeded(seed);
     let mut cluster = Cluster::with_control(ControlPlane::at(level), options, BROKERS, 1, None);
+    cluster.tolerate_slow_replicas();
     let mut customer = cluster.customer();
     cluster.pass(1_000);
     let place = create(&cluster, &mut customer, 1, &[]);

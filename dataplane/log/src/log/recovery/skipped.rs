@@ -20,6 +20,9 @@ use crate::log::segments::scan::Scanner;
 use crate::log::transactions::state::Transactions;
 use crate::log::types::{Boundary, LogConfig, Offset};
 
+/// A range may include this many batches whose CRC is right but whose offset nothing confirms.
+const UNCONFIRMED_BATCHES_MAX: usize = 16;
+
 /// What one attempt of recovery has stepped over.
 #[derive(Default)]
 pub(super) struct Skipped<'a> {
@@ -73,7 +76,7 @@ impl Skipped<'_> {
             Boundary { position, offset },
             epochs.latest().unwrap_or_default(),
         );
-        let found = next_intact_batch(scanner, start, known, self.flushed);
+        let found = next_intact_batch(scanner, start, known, self.flushed, sealed);
         let next = Box::pin(found).await?;
         let (end, max_timestamp) = match (&next, sealed) {
             (Some((position, next)), _) => {
@@ -120,6 +123,7 @@ async fn next_intact_batch<I: Io>(
     at: Boundary,
     epoch: LeaderEpoch,
     flushed: Offset,
+    sealed: Option<SealedEnd>,
 ) -> io::Result<Option<(u64, BatchHeader)>> {
     let offsets = Offset(at.offset.0.saturating_add(1))..=flushed;
     let mut start = at.position + BATCH_HEADER_BYTES as u64;
@@ -129,18 +133,26 @@ async fn next_intact_batch<I: Io>(
     {
         start = end;
     }
-    let found = search(scanner, start, offsets.clone(), epoch).await?;
-    let Some(position) = found.and_then(|found| found.position) else {
-        return Ok(None);
-    };
-    let Some(header) = scanner.header(position, offsets).await? else {
-        return Ok(None);
-    };
-    let is_last = header.last_offset() + 1 == flushed.0
-        || (header.batch_bytes())
-            .is_ok_and(|bytes| position + bytes as u64 == scanner.file_bytes());
-    let is_confirmed = is_last || confirmed_end(scanner, position, &header).await?.is_some();
-    Ok(is_confirmed.then_some((position, header)))
+    for _ in 0..UNCONFIRMED_BATCHES_MAX {
+        let found = search(scanner, start, offsets.clone(), epoch).await?;
+        let Some(position) = found.and_then(|found| found.position) else {
+            break;
+        };
+        let Some(header) = scanner.header(position, offsets.clone()).await? else {
+            break;
+        };
+        let Ok(bytes) = header.batch_bytes() else {
+            break;
+        };
+        start = position + bytes as u64;
+        let next = Offset(header.last_offset() + 1);
+        let is_last = next == flushed
+            || start == scanner.file_bytes() && sealed.is_none_or(|it| it.end.offset == next);
+        if is_last || confirmed_end(scanner, position, &header).await?.is_some() {
+            return Ok(Some((position, header)));
+        }
+    }
+    Ok(None)
 }
 
 /// Where the batch ends, if a header with the next offset stands there. No CRC covers a batch's offset or length.
