@@ -93,7 +93,12 @@ def test_a_copy_taken_just_before_a_kill_does_not_lead_alone(brokers, topic, tmp
 
 
 def test_the_last_live_replica_waits_for_an_unclean_election_and_then_shows_committed_records(brokers, topic):
+    # A clean stop stores the high watermark, and the broker leads again at once. After a crash it does not.
     stop_in_order(brokers, [3, 2, 1])
+    start(brokers, [1])
+    wait_until(lambda: not any(line.startswith("offline") for line in status(brokers)[1]["problems"]), "a leader")
+    os.kill(brokers.pid("broker", 1), signal.SIGKILL)
+    wait_until(lambda: not brokers.is_running("broker", 1), "the broker to exit")
     start(brokers, [1])
 
     def problem(start, part):

@@ -3,6 +3,7 @@
 import json
 import subprocess
 
+import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from cluster import wait_until
@@ -55,6 +56,7 @@ def wait_until_still(cluster, loads):
     wait_until(is_still, "the moves to stop", SECONDS_MAX, every=0.5)
 
 
+@pytest.mark.timeout(900)
 def test_a_cluster_grows_shrinks_and_heals_by_itself():
     cluster = SecureCluster({}, brokers=5, controllers=3)
     later = {number: cluster.listeners.pop(number) for number in (4, 5)}

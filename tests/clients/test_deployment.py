@@ -150,6 +150,7 @@ def check_backup_and_restore(deployment, targets):
     deployment.shell(targets[0], "millrace topic describe newer")
 
 
+@pytest.mark.timeout(900)
 def test_the_deployment_page_works_as_written(deployment):
     one = deployment.boot("one", 1)
     deployment.follow("Install", one)

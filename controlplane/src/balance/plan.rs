@@ -103,6 +103,7 @@ pub(super) struct Partition {
     pub(super) reason: Option<MoveReason>,
     /// 0 unless it is busy.
     pub(super) bytes_per_second: u64,
+    pub(super) peak_bytes: u64,
     /// Its topic is manual or new. Only its bytes and traffic affect where others go.
     pub(super) is_pinned: bool,
 }
@@ -132,6 +133,8 @@ pub(crate) struct Plan<'a> {
     pub(super) assigned: Vec<BTreeSet<PartitionIndex>>,
     /// Their bytes.
     assigned_bytes: Vec<u128>,
+    /// The standard error of the partitions' rates, as a share of them.
+    pub(super) traffic_error: f64,
     indexes: BTreeMap<BrokerId, BrokerIndex>,
     /// For each broker, the first broker of its rack.
     racks: Vec<BrokerIndex>,
@@ -156,6 +159,7 @@ impl<'a> Plan<'a> {
             topics: Vec::new(),
             assigned: Vec::new(),
             assigned_bytes: Vec::new(),
+            traffic_error: 0.0,
             indexes: BTreeMap::new(),
             racks: Vec::new(),
             disk_max_percent,
@@ -202,6 +206,7 @@ impl<'a> Plan<'a> {
             movable,
             reason: None,
             bytes_per_second: 0,
+            peak_bytes: 0,
             is_pinned: false,
         };
         for &broker in &partition.replicas {

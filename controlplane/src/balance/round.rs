@@ -295,6 +295,7 @@ impl<'a> Cluster<'a> {
             }
         });
         let mut plan = Plan::without_partitions(brokers.collect(), self.config.disk_max_percent);
+        plan.traffic_error = self.seen.traffic.relative_error();
         let mut is_exempt = false;
         for view in &self.partitions {
             let (topic, number) = view.key;
@@ -325,6 +326,7 @@ impl<'a> Cluster<'a> {
             }
             let added = plan.partitions.last_mut().expect("it was just added");
             added.bytes_per_second = self.seen.traffic.bytes_per_second(view.key);
+            added.peak_bytes = self.seen.traffic.peak_bytes(view.key);
             added.is_pinned = is_exempt;
         }
         plan

@@ -15,6 +15,8 @@ const STOP: f64 = 0.05;
 const STEP_COST: f64 = 0.04;
 /// The same for all the load that changes brokers.
 const MOVE_COST: f64 = 0.01;
+/// A gap in traffic counts only beyond this many standard errors of a mean load.
+const NOISE_ERRORS: f64 = 4.0;
 /// Traffic that needs longer than this to write what a broker stores counts for less.
 const TRAFFIC_HORIZON_SECONDS: f64 = 30.0 * 86_400.0;
 /// An exchange is chosen among about this many partitions of each broker.
@@ -59,7 +61,11 @@ impl<'p, 'a> WeightedEvener<'p, 'a> {
         let mut amounts = Vec::from_iter(plan.partitions.iter().map(|it| {
             let has_bytes = load == Load::Replicas && it.is_heavy();
             [
-                if has_bytes { it.bytes as f64 } else { 0.0 },
+                if has_bytes {
+                    it.bytes.max(it.peak_bytes) as f64
+                } else {
+                    0.0
+                },
                 it.bytes_per_second as f64,
             ]
         }));
@@ -204,7 +210,13 @@ impl<'p, 'a> WeightedEvener<'p, 'a> {
         let gain = |kind: usize| {
             let net = leaving[kind] - returning[kind];
             let gap = self.levels[pair.from][kind] - self.levels[pair.to][kind];
-            net * (gap - net * share) - STEP_COST * net.abs()
+            let noise = NOISE_ERRORS * self.plan.traffic_error * self.mean[TRAFFIC];
+            let cost = if kind == TRAFFIC {
+                STEP_COST.max(noise)
+            } else {
+                STEP_COST
+            };
+            net * (gap - net * share) - cost * net.abs()
         };
         // An exchange of nearly equal loads gains less than their estimates vary.
         let moved: f64 = leaving.iter().chain(&returning).sum();

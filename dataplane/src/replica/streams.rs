@@ -113,6 +113,14 @@ pub async fn run<I: Io>(shard: Rc<Shard<I>>, history: FailureHistory, throttles:
             history,
         ),
     });
+    let own = [shard.broker.to_string(), shard.id.0.to_string()];
+    shard
+        .metrics
+        .families
+        .replicas
+        .slow
+        .with_label_values(&own)
+        .set(0);
     shard.io.spawn(review(streams.clone()));
     loop {
         let seen = shard.metadata.changed.generation();

@@ -87,3 +87,22 @@ fn an_empty_topic_moves_neither_the_replicas_nor_the_leaders_of_a_busy_one() {
         assert_eq!(cluster.state.image().topics[&busy], before);
     }
 }
+
+#[test]
+fn noisy_rates_and_retention_start_few_moves() {
+    let random = &mut StdRng::seed_from_u64(0);
+    let mut cluster = Cluster::new(&[""; 5]);
+    cluster.set(None, "balancer.delay.ms", "10000");
+    // Twelve partitions cannot be even on five brokers.
+    let rates = Rates::from_iter((0..12).map(|it| (cluster.create(1, 1, it << 23), 1 << 20)));
+    let mut late_moves = 0;
+    for round in 0..300 {
+        cluster
+            .sizes
+            .values_mut()
+            .filter(|it| **it > 400 << 20)
+            .for_each(|it| *it -= 300 << 20);
+        late_moves += run(&mut cluster, &rates, 1, random) * usize::from(round >= 100);
+    }
+    assert!(late_moves <= 2, "{late_moves}");
+}
