@@ -16,7 +16,9 @@ const STEP_COST: f64 = 0.04;
 /// The same for all the load that changes brokers.
 const MOVE_COST: f64 = 0.01;
 /// A gap in traffic counts only beyond this many standard errors of a mean load.
-const NOISE_ERRORS: f64 = 4.0;
+const NOISE_ERRORS: f64 = 3.0;
+/// The first step costs more, so that one which was nearly worthwhile does not start a new series.
+const FIRST_STEP_FACTOR: f64 = 2.0;
 /// Traffic that needs longer than this to write what a broker stores counts for less.
 const TRAFFIC_HORIZON_SECONDS: f64 = 30.0 * 86_400.0;
 /// An exchange is chosen among about this many partitions of each broker.
@@ -54,6 +56,7 @@ pub(super) struct WeightedEvener<'p, 'a> {
     budget: Budget,
     /// A wanted step has to wait for its destination's moves in progress.
     is_waiting: bool,
+    has_begun: bool,
 }
 
 impl<'p, 'a> WeightedEvener<'p, 'a> {
@@ -99,6 +102,7 @@ impl<'p, 'a> WeightedEvener<'p, 'a> {
             mean,
             budget,
             is_waiting: false,
+            has_begun: false,
         }
     }
 
@@ -107,8 +111,11 @@ impl<'p, 'a> WeightedEvener<'p, 'a> {
         if !continues && self.is_even(START) {
             return false;
         }
+        self.has_begun = continues;
         let steps = self.budget.steps;
-        while self.budget.steps > 0 && !self.is_even(STOP) && self.step() {}
+        while self.budget.steps > 0 && !self.is_even(STOP) && self.step() {
+            self.has_begun = true;
+        }
         self.budget.steps < steps || self.is_waiting
     }
 
@@ -207,20 +214,26 @@ impl<'p, 'a> WeightedEvener<'p, 'a> {
     /// Half of what the sum of `load² / weight` falls by, less the cost.
     fn profit(&self, pair: Pair, leaving: Amounts, returning: Amounts) -> f64 {
         let share = (self.share(pair.from) + self.share(pair.to)) / 2.0;
-        let gain = |kind: usize| {
+        let mut gain = 0.0;
+        let mut cost = 0.0;
+        for (kind, error) in [
+            (BYTES, 0.0),
+            (TRAFFIC, NOISE_ERRORS * self.plan.traffic_error),
+        ] {
             let net = leaving[kind] - returning[kind];
             let gap = self.levels[pair.from][kind] - self.levels[pair.to][kind];
-            let noise = NOISE_ERRORS * self.plan.traffic_error * self.mean[TRAFFIC];
-            let cost = if kind == TRAFFIC {
-                STEP_COST.max(noise)
+            gain += net * (gap - net * share);
+            cost += STEP_COST.max(error * self.mean[kind]) * net.abs();
+            cost += MOVE_COST * (leaving[kind] + returning[kind]);
+            // Two exchanged loads may differ only in their estimates.
+            cost += error * leaving[kind].min(returning[kind]) * gap.abs();
+        }
+        gain - cost
+            * if self.has_begun {
+                1.0
             } else {
-                STEP_COST
-            };
-            net * (gap - net * share) - cost * net.abs()
-        };
-        // An exchange of nearly equal loads gains less than their estimates vary.
-        let moved: f64 = leaving.iter().chain(&returning).sum();
-        gain(BYTES) + gain(TRAFFIC) - MOVE_COST * moved
+                FIRST_STEP_FACTOR
+            }
     }
 
     fn share(&self, broker: BrokerIndex) -> f64 {

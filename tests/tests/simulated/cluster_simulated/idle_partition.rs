@@ -24,7 +24,6 @@ fn a_leader_visits_an_idle_partition_no_more_often_than_its_followers_do() {
     let mut rig = Rig::new(0, "2");
     rig.write(1);
     // Every replica has one last burst of visits about 70 s after the write.
-    rig.cluster.tolerate_slow_replicas();
     rig.cluster.pass(3 * LAG_MS_MAX);
     let before = [1, 2].map(|id| periodic_visits(&rig, id));
     rig.cluster.pass(LAG_MS_MAX);
@@ -55,6 +54,7 @@ fn followers_learn_the_last_high_watermark_without_another_append() {
 fn idle_time_does_not_count_as_lag() {
     for_each_seed(4, |seed| {
         let mut rig = Rig::new(seed, "2");
+        rig.cluster.tolerate_slow_replicas();
         rig.write(1);
         rig.cluster.pass(3 * LAG_MS_MAX);
         rig.set_cut(1, &[3], true);
