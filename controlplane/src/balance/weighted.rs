@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 const START: f64 = 0.10;
 const STOP: f64 = 0.05;
 /// A step must narrow a gap that is wider than its own load by this share of the mean.
-const STEP_COST: f64 = 0.04;
+const STEP_COST: f64 = 0.02;
 /// The same for all the load that changes brokers.
 const MOVE_COST: f64 = 0.01;
 /// A gap in traffic counts only beyond this many standard errors of a mean load.
-const NOISE_ERRORS: f64 = 3.0;
+const NOISE_ERRORS: f64 = 1.5;
 /// The first step costs more, so that one which was nearly worthwhile does not start a new series.
-const FIRST_STEP_FACTOR: f64 = 2.0;
+const FIRST_STEP_FACTOR: f64 = 3.0;
 /// Traffic that needs longer than this to write what a broker stores counts for less.
 const TRAFFIC_HORIZON_SECONDS: f64 = 30.0 * 86_400.0;
 /// An exchange is chosen among about this many partitions of each broker.
@@ -228,12 +228,10 @@ impl<'p, 'a> WeightedEvener<'p, 'a> {
             // Two exchanged loads may differ only in their estimates.
             cost += error * leaving[kind].min(returning[kind]) * gap.abs();
         }
+        if !self.has_begun {
+            cost *= FIRST_STEP_FACTOR;
+        }
         gain - cost
-            * if self.has_begun {
-                1.0
-            } else {
-                FIRST_STEP_FACTOR
-            }
     }
 
     fn share(&self, broker: BrokerIndex) -> f64 {
