@@ -205,6 +205,11 @@ impl ControlClient {
                 }
                 Ok(Err(error)) => {
                     why = format!("{address}: {error}");
+                    // Otherwise it would be the only controller that is asked.
+                    let mut all = self.addresses().into_iter();
+                    if all.all(|it| it == address || self.is_suspect(&it)) {
+                        self.suspect(&address);
+                    }
                     self.learn_leader(group, None);
                     RETRY_PAUSE
                 }

@@ -205,3 +205,16 @@ async fn a_call_ends_at_its_deadline() {
         .await;
     assert!(matches!(result, Err(ClientError::Unavailable(_))));
 }
+
+/// Followers look silent while they relay a request to a leader that has died.
+#[tokio::test]
+async fn a_dead_controller_is_not_preferred_to_those_that_were_silent() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let dead = listener.local_addr().unwrap().to_string();
+    let live = controller(|_| heartbeat()).await;
+    drop(listener);
+    let client = client(vec![dead, live.clone()]);
+    let until = Instant::now() + Duration::from_secs(3_600);
+    client.state().suspects.insert(live, until);
+    assert_eq!(call(&client).await.unwrap(), heartbeat());
+}
