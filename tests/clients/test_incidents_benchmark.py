@@ -87,7 +87,8 @@ def test_a_short_incident_loses_no_acks_all_record(tmp_path):
 @needs_root
 def test_writes_go_on_while_no_broker_reaches_the_active_controller(tmp_path):
     # The observation outlasts the 30 s for which a silent cluster is not fenced, so only the relay can pass it.
-    done = bench(tmp_path, "--server", "millrace", "--only", "controller-cut", "--seconds", 38, "--seconds-max", 120, "--lead-in-seconds", 1)
+    timing = ["--seconds", 38, "--seconds-max", 120, "--lead-in-seconds", 1]
+    done = bench(tmp_path, "--server", "millrace", "--only", "controller-cut", *timing)
     assert done.returncode == 0, done.stderr
     (run,) = json.loads((tmp_path / "incidents.json").read_text())["controller-cut"]["millrace"]
     assert run["acks_all"]["recovered"]
