@@ -54,10 +54,10 @@ impl PartialFault {
             cuts.extend(is_on.then_some((broker, way)));
         };
         match self {
-            Self::SlowDisk { broker, write_ms } => {
-                let times = if is_on { write_ms * 5 / 2 } else { 1 };
-                simulation.slow_disk(&host(broker), times);
+            Self::SlowDisk { broker, write_ms } if is_on => {
+                simulation.slow_disk(&host(broker), write_ms * 5 / 2);
             }
+            Self::SlowDisk { broker, .. } => simulation.restore_disk_speed(&host(broker)),
             Self::HungDisk(broker) => simulation.hang_disk(&host(broker), is_on),
             Self::NarrowLinks(broker) => {
                 for other in cluster.brokers() {

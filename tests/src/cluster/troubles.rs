@@ -132,7 +132,7 @@ impl Troubles {
         let all = self.lasting.drain(..);
         all.for_each(|(_, lasting)| end(cluster, lasting));
         for id in cluster.brokers() {
-            cluster.simulation.slow_disk(&host(id), 1);
+            cluster.simulation.restore_disk_speed(&host(id));
         }
     }
 

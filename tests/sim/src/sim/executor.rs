@@ -154,6 +154,20 @@ impl Executor {
         key
     }
 
+    /// Removes the disk operations of a host that would finish after `at`.
+    pub(super) fn take_operations_after(&mut self, host: usize, at: u64) -> Vec<Event> {
+        let late = self
+            .events
+            .range((at, 0, 0)..)
+            .filter(|(_, (owner, event))| {
+                owner.is_some_and(|it| it.host == host)
+                    && matches!(event, Event::FinishOperation { .. })
+            });
+        let keys = Vec::from_iter(late.map(|(key, _)| *key));
+        let removed = keys.iter().filter_map(|key| self.events.remove(key));
+        removed.map(|(_, event)| event).collect()
+    }
+
     pub(super) fn unschedule(&mut self, key: &EventKey) {
         self.events.remove(key);
     }

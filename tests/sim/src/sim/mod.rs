@@ -218,6 +218,12 @@ impl Simulation {
         self.shared.world.borrow_mut().hosts[number].disk_slowness = times;
     }
 
+    /// Ends [`Self::slow_disk`], also for operations in flight, which could take another minute.
+    pub fn restore_disk_speed(&self, host: &str) {
+        let number = self.host(host);
+        self.shared.world.borrow_mut().restore_disk_speed(number);
+    }
+
     /// One host hears nothing more of another, or hears it again; what it says itself still gets there. Connections stay, and what was sent
     /// gets through in the end.
     pub fn set_cut(&self, from: &str, to: &str, cut: bool) {

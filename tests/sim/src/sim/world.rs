@@ -302,8 +302,21 @@ impl World {
 
     /// Lets the operations that waited for a hung disk finish, in any order.
     pub(super) fn resume_disk(&mut self, host: usize) {
+        let waiting = self.hosts[host].hung.take();
+        self.finish_soon(host, waiting.into_iter().flatten());
+    }
+
+    pub(super) fn restore_disk_speed(&mut self, host: usize) {
+        const REMAINING_NANOS_MAX: u64 = 3_000_000_000;
+        self.hosts[host].disk_slowness = 1;
+        let deadline = self.executor.now() + REMAINING_NANOS_MAX;
+        let late = self.executor.take_operations_after(host, deadline);
+        self.finish_soon(host, late);
+    }
+
+    fn finish_soon(&mut self, host: usize, operations: impl IntoIterator<Item = Event>) {
         let life = self.hosts[host].life;
-        for event in self.hosts[host].hung.take().into_iter().flatten() {
+        for event in operations {
             let at = self.executor.now() + self.random.latency(80_000);
             let owner = Some(Incarnation { host, life });
             self.executor.schedule(at, owner, event, &mut self.random);
