@@ -307,7 +307,8 @@ impl World {
     }
 
     pub(super) fn restore_disk_speed(&mut self, host: usize) {
-        const REMAINING_NANOS_MAX: u64 = 3_000_000_000;
+        // More than any operation takes at the usual speed.
+        const REMAINING_NANOS_MAX: u64 = 50_000_000;
         self.hosts[host].disk_slowness = 1;
         let deadline = self.executor.now() + REMAINING_NANOS_MAX;
         let late = self.executor.take_operations_after(host, deadline);
