@@ -154,13 +154,13 @@ impl ControlClient {
         }
         let deadline = Instant::now() + deadline;
         let mut why = "all connections to the controllers are busy".to_owned();
-        let mut is_first = true;
+        let mut previous = None;
         let Ok(permit) = timeout_at(deadline, self.in_flight.acquire()).await else {
             return Err(ClientError::Unavailable(why));
         };
         let _permit = permit.expect("the semaphore is never closed");
         while Instant::now() < deadline {
-            let address = self.leader_or_next(group);
+            let address = self.leader_or_next(group, previous.as_deref());
             let until = deadline.min(Instant::now() + ATTEMPT_TIME_MAX);
             let attempt = timeout_at(until, self.ask_around(&address, &request, &bytes)).await;
             // Whoever of them answered.
@@ -168,7 +168,7 @@ impl ControlClient {
                 Ok((answered, outcome)) => (answered, Ok(outcome)),
                 Err(elapsed) => (address, Err(elapsed)),
             };
-            let first = std::mem::replace(&mut is_first, false);
+            let first = previous.replace(address.clone()).is_none();
             match attempt {
                 Ok(Ok(_)) => self.unreachable.remove(&address),
                 Ok(Err(_)) | Err(_) => self.note_unreachable(&address),
@@ -205,11 +205,6 @@ impl ControlClient {
                 }
                 Ok(Err(error)) => {
                     why = format!("{address}: {error}");
-                    // Otherwise it would be the only controller that is asked.
-                    let mut all = self.addresses().into_iter();
-                    if all.all(|it| it == address || self.is_suspect(&it)) {
-                        self.suspect(&address);
-                    }
                     self.learn_leader(group, None);
                     RETRY_PAUSE
                 }
@@ -253,7 +248,7 @@ impl ControlClient {
         let bytes = self.encode(&request);
         let mut why = String::new();
         for _ in 0..self.addresses().len() {
-            let address = self.next_address();
+            let address = self.next_address(None);
             match self.open_stream(&address, &bytes).await {
                 Ok(stream) => return Ok(stream),
                 Err(error) => {
@@ -412,9 +407,9 @@ impl ControlClient {
         self.state().idle.get_mut(address)?.pop()
     }
 
-    fn leader_or_next(&self, group: u8) -> String {
+    fn leader_or_next(&self, group: u8, previous: Option<&str>) -> String {
         let leader = self.state().leaders.get(&group).cloned();
-        leader.unwrap_or_else(|| self.next_address())
+        leader.unwrap_or_else(|| self.next_address(previous))
     }
 
     fn learn_leader(&self, group: u8, leader: Option<String>) {
@@ -425,15 +420,16 @@ impl ControlClient {
         };
     }
 
-    /// In turn, but one that was silent of late only if all were.
-    fn next_address(&self) -> String {
+    /// In turn. It skips `previous`, which has just failed, and recently silent ones, if it can.
+    fn next_address(&self, previous: Option<&str>) -> String {
         let mut state = self.state();
         let (count, now) = (state.addresses.len(), Instant::now());
         let start = state.next_address;
         let mut turns = (start..start + count).map(|turn| turn % count);
         let suspected = |position: &usize| {
-            let until = state.suspects.get(&state.addresses[*position]);
-            until.is_some_and(|until| now < *until)
+            let address = state.addresses[*position].as_str();
+            let until = state.suspects.get(address);
+            previous == Some(address) || until.is_some_and(|until| now < *until)
         };
         let position = turns.find(|position| !suspected(position));
         let position = position.unwrap_or(start % count);

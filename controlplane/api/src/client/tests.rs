@@ -208,13 +208,16 @@ async fn a_call_ends_at_its_deadline() {
 
 /// Followers look silent while they relay a request to a leader that has died.
 #[tokio::test]
-async fn a_dead_controller_is_not_preferred_to_those_that_were_silent() {
+async fn a_dead_or_isolated_controller_is_not_preferred_to_those_that_were_silent() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let dead = listener.local_addr().unwrap().to_string();
     let live = controller(|_| heartbeat()).await;
+    let isolated = controller(|_| Response::Error(ControlError::Unavailable)).await;
     drop(listener);
-    let client = client(vec![dead, live.clone()]);
-    let until = Instant::now() + Duration::from_secs(3_600);
-    client.state().suspects.insert(live, until);
-    assert_eq!(call(&client).await.unwrap(), heartbeat());
+    for useless in [isolated, dead] {
+        let client = client(vec![useless, live.clone()]);
+        let until = Instant::now() + Duration::from_secs(3_600);
+        client.state().suspects.insert(live.clone(), until);
+        assert_eq!(call(&client).await.unwrap(), heartbeat());
+    }
 }
