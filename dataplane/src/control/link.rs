@@ -34,6 +34,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 const LAST_REPORT_MS_MAX: u64 = 300;
 /// The same for its final log ends.
 const FINAL_REPORTS_MS_MAX: u64 = 1_000;
+/// Before a stopping leader is replaced, followers get this long to copy `acks=1` records.
+const DRAIN_MS: u64 = 100;
 /// A log that does not open delays the storing of metadata this long at most.
 const OPENING_WAIT_MS_MAX: u64 = 30_000;
 /// How often a broker that is catching up asks the controllers whether its leaders have failed.
@@ -76,6 +78,7 @@ pub struct Link<D: Door> {
     to_publish: Signal,
     /// Reports of final log ends that have no response yet.
     final_reports: Cell<usize>,
+    has_drained: Cell<bool>,
     storing: Cell<bool>,
     store_fails: Cell<bool>,
     /// Whether every log that was closed is flushed.
@@ -114,6 +117,7 @@ impl<D: Door> Link<D> {
             stream: Signal::default(),
             to_publish: Signal::default(),
             final_reports: Cell::new(0),
+            has_drained: Cell::new(false),
             storing: Cell::new(false),
             store_fails: Cell::new(false),
             closed_clean: Cell::new(true),
@@ -155,8 +159,9 @@ impl<D: Door> Link<D> {
         let effects = self.machine.borrow_mut().step(self.door.now(), event);
         effects.into_iter().for_each(|effect| self.perform(effect));
         self.metrics.show(self.machine.borrow().view());
+        let machine = self.machine.borrow();
         self.lease
-            .review(self.door.now(), self.machine.borrow().lease_ms);
+            .review(self.door.now(), machine.lease_ms, machine.wants_shutdown);
     }
 
     fn perform(self: &Rc<Self>, effect: Effect) {
@@ -276,6 +281,9 @@ impl<D: Door> Link<D> {
         // The controllers unfence only a broker that has caught up. This one would lead partitions that nobody can reach.
         if self.needs_endpoints && self.machine.borrow().image().feature_level < Level::SECURITY {
             beat.metadata_index = 0;
+        }
+        if beat.wants_shutdown && !beat.goodbye && !self.has_drained.replace(true) {
+            self.door.sleep_ms(DRAIN_MS).await;
         }
         // The goodbye ends the leader epochs that the final reports are about.
         let deadline = self.door.now().after_ms(FINAL_REPORTS_MS_MAX);

@@ -180,7 +180,7 @@ pub struct Machine {
     /// What the leader had, and when it should be here too.
     behind: Option<(u64, Instant)>,
     shards_running: usize,
-    wants_shutdown: bool,
+    pub(super) wants_shutdown: bool,
     reachable: bool,
     register_at: Due,
     beat_at: Due,

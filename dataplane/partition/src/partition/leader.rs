@@ -7,11 +7,8 @@ use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch};
 use super::leadership::{Leadership, Tenure};
 use super::watermark::{Follower, Stored, Watermark};
 use super::worklist::Task;
-use crate::io::{Instant, Io};
+use crate::io::Io;
 use crate::log::{Log, Offset};
-
-/// A leader gets the metadata that its follower has within this time, unless it is cut off.
-const METADATA_DELAY_MS_MAX: u64 = 500;
 
 /// A replica that does not lead, or leads alone, has no followers.
 pub struct LeaderRole<'a, I: Io> {
@@ -39,21 +36,15 @@ impl<I: Io> LeaderRole<'_, I> {
         }
     }
 
-    /// A follower has been refusing this epoch's batches since `since`, because it knows a newer one.
+    /// A follower refuses this epoch's batches, because it knows a newer one.
     #[doc(hidden)]
-    pub fn note_superseded(
-        &self,
-        epoch: LeaderEpoch,
-        follower: BrokerId,
-        since: Instant,
-        now: Instant,
-    ) {
+    pub fn note_superseded(&self, epoch: LeaderEpoch, follower: BrokerId, expects_metadata: bool) {
         if epoch != self.leadership.epoch() || !self.counts_on(follower) {
             return;
         }
-        let tenure = match now >= since.after_ms(METADATA_DELAY_MS_MAX) {
-            true => Tenure::Deposed,
-            false => Tenure::Superseded,
+        let tenure = match expects_metadata {
+            true => Tenure::Superseded,
+            false => Tenure::Deposed,
         };
         if self.leadership.tenure.get() < tenure {
             self.leadership.tenure.set(tenure);

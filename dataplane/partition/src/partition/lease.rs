@@ -12,6 +12,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The time allowed for a controller failover and the elections after it.
 const ELECTION_MS_MAX: u64 = 3_000;
+/// Several heartbeats are confirmed in this time.
+const CUT_OFF_MS_MIN: u64 = 750;
 
 /// Clones are the same lease; a new one is revoked.
 #[derive(Clone, Default)]
@@ -106,7 +108,7 @@ impl Lease {
         Instant(self.0.confirmed.load(Ordering::Relaxed))
     }
 
-    /// Whether the controllers may be about to fence this broker without its hearing of it.
+    /// Whether the controllers may be about to replace this leader before it hears of it.
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.0.is_in_doubt.load(Ordering::Relaxed)
     }
@@ -114,13 +116,20 @@ impl Lease {
     /// `lease_ms` is half a session. The doubt begins before the session can expire. It ends once
     /// followers would have told of a new leader, so that a controller outage does not slow `acks=1`.
     #[doc(hidden)]
-    pub fn review(&self, now: Instant, lease_ms: u64) {
+    pub fn review(&self, now: Instant, lease_ms: u64, is_stopping: bool) {
         let confirmed = self.confirmed_at();
         let doubt =
             confirmed.after_ms(lease_ms)..confirmed.after_ms(4 * lease_ms + ELECTION_MS_MAX);
-        self.0
-            .is_in_doubt
-            .store(doubt.contains(&now), Ordering::Relaxed);
+        self.0.is_in_doubt.store(
+            is_stopping && now < doubt.end || doubt.contains(&now),
+            Ordering::Relaxed,
+        );
+    }
+
+    /// Whether metadata that another broker has is unlikely to arrive here soon.
+    #[doc(hidden)]
+    pub fn is_cut_off(&self, now: Instant) -> bool {
+        now >= self.confirmed_at().after_ms(CUT_OFF_MS_MIN)
     }
 
     pub fn confirm(&self, at: Instant) {

@@ -6,15 +6,19 @@ use crate::replica::protocol::Refusal;
 
 /// A follower that is not ready for this long is logged.
 const REFUSALS_MS_MAX: u64 = 10_000;
+/// A leader gets the metadata that its follower has within this time, unless it is cut off.
+const METADATA_DELAY_MS_MAX: u64 = 500;
 
 impl<I: Io> Sender<I> {
     pub(super) fn handle_refusal(&self, fed: &Fed<I>, refusal: Refusal) {
         if refusal == Refusal::Superseded {
             let now = self.io.now();
             let since = fed.refused_since.get().unwrap_or(now);
+            let expects_metadata = now < since.after_ms(METADATA_DELAY_MS_MAX)
+                && !self.shard.partitions.lease.is_cut_off(now);
             fed.partition
                 .leader()
-                .note_superseded(fed.epoch, self.follower, since, now);
+                .note_superseded(fed.epoch, self.follower, expects_metadata);
         }
         if matches!(refusal, Refusal::Failed | Refusal::Committed) {
             fed.partition.leader().unheard(fed.epoch, self.follower);

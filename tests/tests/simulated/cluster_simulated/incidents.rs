@@ -5,7 +5,7 @@ use dataplane::io::Io;
 use millrace_tests::cluster::kinds::Kinds;
 use millrace_tests::cluster::partial_faults::PartialFault;
 use millrace_tests::cluster::run::{Length, run_with};
-use millrace_tests::cluster::{Cluster, incident};
+use millrace_tests::cluster::{Cluster, host, incident};
 use millrace_tests::sim::SimOptions;
 use millrace_tests::sweep::for_each_seed;
 use wire::{BatchBuilder, ErrorCode};
@@ -137,6 +137,40 @@ fn a_leader_that_is_replaced_while_it_runs_loses_no_record_with_acks_1() {
             rig.assert_recovers();
         }
     });
+}
+
+#[test]
+fn a_leader_that_stops_loses_no_record_with_acks_1() {
+    for_each_seed(8, |seed| {
+        let mut rig = started(seed);
+        // Slower than an election, but within the time that the leader gives its followers.
+        for follower in [2, 3].map(|id| host(BrokerId(id))) {
+            rig.cluster
+                .simulation
+                .narrow_link(&host(LEADER), &follower, Some(3));
+        }
+        write_for(&mut rig, 200, 1);
+        rig.cluster.processes.borrow()[&LEADER].shut_down();
+        write_for(&mut rig, 2_000, 1);
+        assert_ne!(rig.record().leader, Some(LEADER));
+        rig.assert_nothing_lost();
+    });
+}
+
+#[test]
+fn a_leader_that_was_replaced_while_cut_off_sends_producers_away_at_once() {
+    let mut rig = started(0);
+    PartialFault::ControllerCut(LEADER).set(&rig.cluster, true);
+    rig.wait_until("a new leader", |it| it.record().leader != Some(LEADER));
+    rig.cluster.pass(50);
+    let mut customer = rig.cluster.customer();
+    let ms = rig.time(|rig| {
+        let response = rig.cluster.run(customer.ask(LEADER, async |client| {
+            client.produce_to(&rig.place, &super::batch()).await
+        }));
+        assert_eq!(response.unwrap().0, ErrorCode::NotLeaderOrFollower);
+    });
+    assert!(ms < 100, "{ms} ms of simulated time");
 }
 
 #[test]
