@@ -242,14 +242,23 @@ impl Command for MetaCommand {
 pub enum ExtraMetaCommand {
     /// Nothing can be committed between these fences, so no replica stops being a holder.
     FenceBrokers(Vec<RegisteredBroker>),
-    /// Replaces the list of brokers that new partitions avoid.
-    AvoidBrokers(Vec<BrokerId>),
+    /// Replaces the lists of brokers that new partitions avoid.
+    AvoidBrokers(AvoidedBrokers),
+}
+
+/// What the balancer knows that matters for the placement of new partitions.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct AvoidedBrokers {
+    /// Their disks are full or bad.
+    pub(crate) unfit: Vec<BrokerId>,
+    /// They have much more than their share of the bytes or the traffic.
+    pub(crate) loaded: Vec<BrokerId>,
 }
 
 formats! {
     enum ExtraMetaCommand {
         174 FenceBrokers(Vec<RegisteredBroker>),
-        175 AvoidBrokers(Vec<BrokerId>),
+        175 AvoidBrokers(AvoidedBrokers),
     }
 }
 

@@ -8,6 +8,7 @@ use super::plan::{Access, Broker, BrokerIndex, Disk, Movable, Plan, Replacement}
 use super::sizes::{self, Key, PartitionView};
 use super::standing::{self, Standing};
 use super::weighted::WeightedEvener;
+use crate::command::AvoidedBrokers;
 use crate::meta::MetaState;
 use config_tables::balancer::{BalancerConfig, Mode};
 use control_api::balancing::{
@@ -45,7 +46,7 @@ pub(crate) struct Round {
     pub(crate) progress: Progress,
     pub(crate) status: BalancerStatus,
     /// The brokers that new partitions should avoid.
-    pub(crate) avoided: Vec<BrokerId>,
+    pub(crate) avoided: AvoidedBrokers,
 }
 
 impl Round {
@@ -68,6 +69,7 @@ impl Round {
         let mut started = cluster.pass(mode == Mode::On);
         let mut status = cluster.status();
         let moves = std::mem::take(&mut started.moves);
+        let loaded = std::mem::take(&mut started.loaded);
         let mut shown = started;
         if mode == Mode::Plan {
             shown = cluster.pass(true);
@@ -87,7 +89,10 @@ impl Round {
         shown.blocked.truncate(BLOCKED_LISTED_MAX);
         (status.blocked, status.notes) = (shown.blocked, shown.notes);
         Round {
-            avoided: cluster.avoided(),
+            avoided: AvoidedBrokers {
+                unfit: cluster.unfit(),
+                loaded,
+            },
             moves: moves.into_iter().map(|(_, it)| it).collect(),
             progress: shown.progress,
             status,
@@ -103,6 +108,7 @@ struct Pass {
     blocked: Vec<BlockedMove>,
     notes: Vec<String>,
     progress: Progress,
+    loaded: Vec<BrokerId>,
 }
 
 struct Cluster<'a> {
@@ -178,7 +184,7 @@ impl<'a> Cluster<'a> {
                 .is_some_and(|it| standing::on_bad_disks(it).any(|it| it == id))
     }
 
-    fn avoided(&self) -> Vec<BrokerId> {
+    fn unfit(&self) -> Vec<BrokerId> {
         let failed = self.destinations.avoided();
         let is_full = |disk: &Disk| !disk.is_within(disk.peak, self.config.disk_max_percent);
         self.brokers_where(|id, _| {
@@ -252,6 +258,10 @@ impl<'a> Cluster<'a> {
             return pass;
         }
         let mut plan = self.model(is_automatic);
+        if is_automatic {
+            let evener = WeightedEvener::new(&mut plan, Load::Replicas, REPLICAS_BUDGET);
+            pass.loaded = evener.loaded_brokers(&self.state.avoided_brokers().loaded);
+        }
         self.redirect_moves(&mut plan, &mut pass);
         let is_replacing = self.replace_replicas(&mut plan, is_automatic, &mut pass);
         pass.progress.is_busy |= is_replacing;

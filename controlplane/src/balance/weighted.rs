@@ -6,6 +6,7 @@
 use super::even::{Budget, Load};
 use super::plan::{BrokerIndex, Movable, PartitionIndex, Plan, TopicIndex};
 use control_api::balancing::MoveReason;
+use control_api::ids::BrokerId;
 use std::collections::BTreeMap;
 
 /// Deviations from the mean at which evening out starts and stops.
@@ -19,10 +20,19 @@ const MOVE_COST: f64 = 0.01;
 const NOISE_ERRORS: f64 = 1.5;
 /// The first step costs more, so that one which was nearly worthwhile does not start a new series.
 const FIRST_STEP_FACTOR: f64 = 3.0;
+/// From this deviation on, a series of cheaper leader changes is tried and judged as a whole.
+const TRIAL_START: f64 = 0.13;
+const TRIAL_COST_FACTOR: f64 = 0.1;
+const OPENINGS_MAX: usize = 4;
 /// Traffic that needs longer than this to write what a broker stores counts for less.
 const TRAFFIC_HORIZON_SECONDS: f64 = 30.0 * 86_400.0;
 /// An exchange is chosen among about this many partitions of each broker.
 const EXCHANGE_CANDIDATES_MAX: usize = 64;
+
+/// New partitions avoid a broker from this deviation on, until it is back at [`START`].
+const LOADED: f64 = 0.25;
+/// Nor do they avoid one for less than this many bytes, or bytes a second.
+const LOADED_EXCESS_MIN: Amounts = [1e9, 1e6];
 
 const BYTES: usize = 0;
 const TRAFFIC: usize = 1;
@@ -44,6 +54,17 @@ impl Pair {
     }
 }
 
+/// The first step of a series, which may make things worse by itself.
+struct Opening {
+    partition: PartitionIndex,
+    pair: Pair,
+}
+
+struct Preference {
+    partition: PartitionIndex,
+    position: usize,
+}
+
 pub(super) struct WeightedEvener<'p, 'a> {
     plan: &'p mut Plan<'a>,
     load: Load,
@@ -53,10 +74,14 @@ pub(super) struct WeightedEvener<'p, 'a> {
     /// Of each broker, divided by its weight.
     levels: Vec<Amounts>,
     mean: Amounts,
+    /// What 1 stands for, in bytes and in bytes a second.
+    units: Amounts,
     budget: Budget,
     /// A wanted step has to wait for its destination's moves in progress.
     is_waiting: bool,
-    has_begun: bool,
+    cost_factor: f64,
+    /// The leader changes so far, to take a trial back.
+    preferred: Vec<Preference>,
 }
 
 impl<'p, 'a> WeightedEvener<'p, 'a> {
@@ -100,9 +125,11 @@ impl<'p, 'a> WeightedEvener<'p, 'a> {
             amounts,
             levels,
             mean,
+            units,
             budget,
             is_waiting: false,
-            has_begun: false,
+            cost_factor: 1.0,
+            preferred: Vec::new(),
         }
     }
 
@@ -111,17 +138,106 @@ impl<'p, 'a> WeightedEvener<'p, 'a> {
         if !continues && self.is_even(START) {
             return false;
         }
-        self.has_begun = continues;
+        self.cost_factor = if continues { 1.0 } else { FIRST_STEP_FACTOR };
         let steps = self.budget.steps;
         while self.budget.steps > 0 && !self.is_even(STOP) && self.step() {
-            self.has_begun = true;
+            self.cost_factor = 1.0;
+        }
+        let is_stuck =
+            self.budget.steps == steps && !self.is_even(if continues { STOP } else { TRIAL_START });
+        if is_stuck && self.load == Load::Leaders {
+            let openings = self.openings();
+            return self.try_series(None)
+                || openings.into_iter().any(|it| self.try_series(Some(it)));
         }
         self.budget.steps < steps || self.is_waiting
     }
 
+    /// The least harmful leader changes that bring the furthest broker towards the mean.
+    fn openings(&mut self) -> Vec<Opening> {
+        let excess = |broker: &BrokerIndex| self.deviation(*broker)[TRAFFIC];
+        let furthest = self
+            .open
+            .iter()
+            .max_by(|a, b| excess(a).abs().total_cmp(&excess(b).abs()));
+        let Some(&from) = furthest.filter(|it| excess(it).abs() > START) else {
+            return Vec::new();
+        };
+        let has_too_much = excess(&from) > 0.0;
+        let mut openings = Vec::new();
+        for to in self.open.clone().into_iter().filter(|to| *to != from) {
+            let outward = Pair { from, to };
+            let pair = if has_too_much {
+                outward
+            } else {
+                outward.reversed()
+            };
+            openings.extend(
+                self.candidates(pair)
+                    .into_iter()
+                    .map(|partition| Opening { partition, pair }),
+            );
+        }
+        let profit = |it: &Opening| self.profit(it.pair, self.amounts[it.partition], [0.0; 2]);
+        openings.sort_by(|a, b| profit(b).total_cmp(&profit(a)));
+        openings.truncate(OPENINGS_MAX);
+        openings
+    }
+
+    /// Leader changes may be worthwhile only together: a large partition goes to a broker that has
+    /// no small ones, and small ones take its place. Returns whether it has kept such a series.
+    fn try_series(&mut self, opening: Option<Opening>) -> bool {
+        let levels = self.levels.clone();
+        let steps = self.budget.steps;
+        let before = self.largest_deviation();
+        self.cost_factor = TRIAL_COST_FACTOR;
+        if let Some(it) = opening {
+            self.apply(it.partition, it.pair);
+        }
+        while self.budget.steps > 0 && !self.is_even(STOP) && self.step() {}
+        let gain_min = STEP_COST + NOISE_ERRORS * self.plan.traffic_error;
+        if before - self.largest_deviation() > gain_min {
+            return true;
+        }
+        self.levels = levels;
+        self.budget.steps = steps;
+        for change in self.preferred.drain(..) {
+            let partition = &mut self.plan.partitions[change.partition];
+            partition.replicas.swap(0, change.position);
+            partition.reason = None;
+        }
+        false
+    }
+
+    /// The brokers with much more than their share, but half of all at most, in order of their ids.
+    pub(super) fn loaded_brokers(&self, previous: &[BrokerId]) -> Vec<BrokerId> {
+        let id = |broker: BrokerIndex| self.plan.brokers[broker].id;
+        let excess = |broker: BrokerIndex| {
+            let [bytes, traffic] = [BYTES, TRAFFIC].map(|kind| {
+                self.deviation(broker)[kind]
+                    / LOADED.max(LOADED_EXCESS_MIN[kind] / self.units[kind])
+            });
+            let hysteresis = if previous.contains(&id(broker)) {
+                LOADED / START
+            } else {
+                1.0
+            };
+            bytes.max(traffic) * hysteresis
+        };
+        let mut loaded = Vec::from_iter(self.open.iter().copied().filter(|it| excess(*it) > 1.0));
+        loaded.sort_by(|a, b| excess(*b).total_cmp(&excess(*a)));
+        loaded.truncate(self.open.len() / 2);
+        loaded.sort_unstable_by_key(|it| id(*it));
+        loaded.into_iter().map(id).collect()
+    }
+
     fn is_even(&self, tolerance: f64) -> bool {
-        let mut deviations = self.open.iter().flat_map(|&it| self.deviation(it));
-        deviations.all(|it| it.abs() <= tolerance)
+        self.largest_deviation() <= tolerance
+    }
+
+    fn largest_deviation(&self) -> f64 {
+        let deviations = self.open.iter().flat_map(|&it| self.deviation(it));
+        deviations.map(f64::abs).fold(0.0, f64::max)
     }
 
     fn deviation(&self, broker: BrokerIndex) -> Amounts {
@@ -228,10 +344,7 @@ impl<'p, 'a> WeightedEvener<'p, 'a> {
             // Two exchanged loads may differ only in their estimates.
             cost += error * leaving[kind].min(returning[kind]) * gap.abs();
         }
-        if !self.has_begun {
-            cost *= FIRST_STEP_FACTOR;
-        }
-        gain - cost
+        gain - cost * self.cost_factor
     }
 
     fn share(&self, broker: BrokerIndex) -> f64 {
@@ -272,7 +385,13 @@ impl<'p, 'a> WeightedEvener<'p, 'a> {
             Load::Replicas => self
                 .plan
                 .assign(index, position, pair.to, MoveReason::Replicas),
-            Load::Leaders => self.plan.prefer(index, position),
+            Load::Leaders => {
+                self.plan.prefer(index, position);
+                self.preferred.push(Preference {
+                    partition: index,
+                    position,
+                });
+            }
         }
         for (broker, sign) in [(pair.from, -1.0), (pair.to, 1.0)] {
             let factor = sign * self.share(broker);

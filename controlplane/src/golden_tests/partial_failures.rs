@@ -1,6 +1,6 @@
 //! Samples of the commands and the state of feature level 11.
 
-use super::values::{BROKER, registered};
+use super::values::registered;
 use crate::command::ExtraMetaCommand;
 use crate::meta::MetaState;
 
@@ -9,7 +9,7 @@ pub(super) const STATE: &str = "state-MetaState-PartialFailures.6";
 pub(super) fn commands() -> Vec<ExtraMetaCommand> {
     vec![
         ExtraMetaCommand::FenceBrokers(vec![registered()]),
-        ExtraMetaCommand::AvoidBrokers(vec![BROKER]),
+        ExtraMetaCommand::AvoidBrokers(state().avoided_brokers().clone()),
     ]
 }
 

@@ -75,14 +75,16 @@ impl<B: Backend> Handlers<B> {
             }
         }
         if state.feature_level() >= Level::PARTIAL_FAILURES
-            && round.avoided != state.avoided_brokers()
+            && round.avoided != *state.avoided_brokers()
         {
-            let brokers = Vec::from_iter(round.avoided.iter().map(|id| id.0));
+            let bad_or_full = Vec::from_iter(round.avoided.unfit.iter().map(|id| id.0));
+            let loaded = Vec::from_iter(round.avoided.loaded.iter().map(|id| id.0));
             let command = ExtraMetaCommand::AvoidBrokers(round.avoided);
             if self.0.propose_extra(&command).await.is_ok() {
                 info!(
-                    ?brokers,
-                    "new partitions avoid brokers with full or bad disks"
+                    ?bad_or_full,
+                    ?loaded,
+                    "the brokers that new partitions avoid have changed"
                 );
             }
         }

@@ -34,7 +34,7 @@ pub use election::led_by_another;
 pub use elections::Elections;
 pub use topics::check_name as check_topic_name;
 
-use crate::command::{ExtraMetaCommand, MetaCommand};
+use crate::command::{AvoidedBrokers, ExtraMetaCommand, MetaCommand};
 use crate::rules::Rules;
 use control_api::balancing::MoveReason;
 use control_api::ids::{BrokerId, DiskId, Position, TopicId};
@@ -178,7 +178,7 @@ impl MetaState {
         &self.integrity.failed_disks
     }
 
-    pub(crate) fn avoided_brokers(&self) -> &[BrokerId] {
+    pub(crate) fn avoided_brokers(&self) -> &AvoidedBrokers {
         &self.unpublished.avoided
     }
 

@@ -6,6 +6,7 @@ use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch};
 use control_api::image::{MetadataImage, PartitionRecord};
 use control_api::message::ControlError;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 /// `count` new partitions, round robin over the available brokers. The start goes on from the number of partitions there
 /// are, so that leaders spread evenly over topics too.
@@ -18,7 +19,7 @@ pub(super) fn place(
     let mut brokers = Brokers::of(change);
     let replicas = replication_factor as usize;
     brokers.avoid(|id| change.integrity.failed_disks.contains(id), replicas);
-    brokers.avoid(|id| change.unpublished.avoided.contains(id), replicas);
+    brokers.avoid(|id| change.unpublished.avoided.unfit.contains(id), replicas);
     if brokers.ring.is_empty() || brokers.ring.len() + brokers.fenced.len() < replicas {
         let text = match brokers.ring.is_empty() {
             true if has_cordoned(change) => {
@@ -31,17 +32,16 @@ pub(super) fn place(
             "Unable to replicate the partition {replicas} time(s): {text}"
         )));
     }
-    // One replica needs no other rack, and brokers in order of their ids are what it was placed by before there were more.
-    let ring = match replicas {
-        1 => brokers.ring.clone(),
-        _ => brokers.alternating_racks(),
-    };
+    // Nothing is known of a new topic's load, so every broker gets an equal part of it. Only the
+    // partitions that are left over avoid the loaded brokers.
     let start = *change.partition_count;
-    let place_one = |partition| {
-        let replicas = brokers.replicas(&ring, start + partition, replicas);
-        partition_of(change.image, replicas)
-    };
-    Ok((0..count).map(place_one).collect())
+    let remainder = start + count - count % brokers.ring.len();
+    let mut placed = brokers.place(start..remainder, replicas);
+    for loaded in &change.unpublished.avoided.loaded {
+        brokers.avoid(|id| id == loaded, replicas);
+    }
+    placed.extend(brokers.place(remainder..start + count, replicas));
+    Ok(placed)
 }
 
 /// Those that may be given a replica, in order of their ids.
@@ -66,6 +66,17 @@ impl Brokers<'_> {
             ring,
             fenced,
         }
+    }
+
+    fn place(&self, turns: Range<usize>, replicas: usize) -> Vec<PartitionRecord> {
+        // One replica needs no other rack, and released levels place it in order of the ids.
+        let ring = match replicas {
+            1 => self.ring.clone(),
+            _ => self.alternating_racks(),
+        };
+        turns
+            .map(|turn| partition_of(self.image, self.replicas(&ring, turn, replicas)))
+            .collect()
     }
 
     /// Leaves out these brokers, unless the replication factor or the rack spread needs them.

@@ -207,7 +207,8 @@ impl MetaState {
             .final_logs
             .insert(key, super::integrity::FinalLog { start: 10, end });
         state.integrity.failed_disks.insert(BrokerId(4));
-        state.unpublished.avoided.push(BrokerId(5));
+        state.unpublished.avoided.unfit.push(BrokerId(5));
+        state.unpublished.avoided.loaded.push(BrokerId(6));
         state.unpublished.lost_racks.insert(key, 3);
         state
     }

@@ -2,6 +2,7 @@
 
 use super::integrity::{FinalLog, Integrity, PartitionIntegrity};
 use super::reassignment::Moves;
+use crate::command::AvoidedBrokers;
 use control_api::balancing::MoveReason;
 use control_api::ids::{BrokerId, DiskId, LeaderEpoch, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord};
@@ -26,7 +27,7 @@ pub(super) struct Unpublished {
     /// The topics that were deleted last, oldest first: a request to create one of them may still be on its way.
     pub(super) deleted: VecDeque<TopicId>,
     /// The brokers that new partitions avoid, as the balancer says.
-    pub(super) avoided: Vec<BrokerId>,
+    pub(super) avoided: AvoidedBrokers,
     /// Partitions of manual topics that the balancer put into fewer racks, and how many they had.
     pub(super) lost_racks: Map<(TopicId, u32), u32>,
 }

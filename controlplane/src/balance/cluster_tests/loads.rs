@@ -35,7 +35,8 @@ fn deviation(cluster: &Cluster, amounts: &Rates, counted: usize) -> f64 {
 
 #[test]
 fn skewed_sizes_and_traffic_end_within_15_percent_and_the_moves_stop() {
-    for seed in 0..20 {
+    // In the last three, no single leader change is worthwhile.
+    for seed in (0..20).chain([71, 151, 203]) {
         let random = &mut StdRng::seed_from_u64(seed);
         let mut cluster = Cluster::new(&vec![""; random.random_range(3..6)]);
         let mut rates = Rates::new();
@@ -105,4 +106,23 @@ fn noisy_rates_and_retention_start_few_moves() {
         late_moves += run(&mut cluster, &rates, 1, random) * usize::from(round >= 100);
     }
     assert!(late_moves <= 2, "{late_moves}");
+}
+
+#[test]
+fn new_partitions_avoid_a_loaded_broker_unless_every_broker_gets_one() {
+    for (bytes, rate, expected) in [(100 << 30, 0, 0), (0, 5 << 20, 0), (10 << 20, 1_000, 6)] {
+        let random = &mut StdRng::seed_from_u64(0);
+        let mut cluster = Cluster::at(Level::PARTIAL_FAILURES, &[""; 4]);
+        let large = cluster.create(1, 1, bytes);
+        run(&mut cluster, &[(large, rate)].into(), 10, random);
+        let loaded = cluster.state.image().topics[&large].partitions[0].replicas[0];
+        let mut on_loaded = |partitions, factor| {
+            let topic = cluster.create(partitions, factor, 0);
+            let records = cluster.state.image().topics[&topic].partitions.iter();
+            records.filter(|it| it.replicas.contains(&loaded)).count()
+        };
+        assert_eq!((0..12).map(|_| on_loaded(1, 2)).sum::<usize>(), expected);
+        assert_eq!(on_loaded(8, 1), 2);
+        assert_eq!(on_loaded(1, 4), 1);
+    }
 }
