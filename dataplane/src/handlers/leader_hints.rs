@@ -1,6 +1,8 @@
 //! Where a client finds brokers: at the address of the listener that it uses itself. That includes the leaders of partitions that this
 //! broker does not lead (KIP-951): said with the error, it spares the client to ask for metadata first.
 
+use crate::partition::routes::PartitionKey;
+use crate::partition::successors::Successors;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{BrokerRecord, MetadataImage};
 use std::collections::BTreeMap;
@@ -45,15 +47,22 @@ pub(super) fn live_nodes<'a>(
 /// The leaders that an answer names. Empty, it takes no memory.
 pub(super) struct LeaderHints<'a> {
     image: &'a MetadataImage,
+    successors: &'a Successors,
     own: BrokerId,
     listener: &'a str,
     nodes: BTreeMap<BrokerId, Node<'a>>,
 }
 
 impl<'a> LeaderHints<'a> {
-    pub(super) fn new(image: &'a MetadataImage, own: BrokerId, listener: &'a str) -> Self {
+    pub(super) fn new(
+        image: &'a MetadataImage,
+        successors: &'a Successors,
+        own: BrokerId,
+        listener: &'a str,
+    ) -> Self {
         LeaderHints {
             image,
+            successors,
             own,
             listener,
             nodes: BTreeMap::new(),
@@ -62,15 +71,21 @@ impl<'a> LeaderHints<'a> {
 
     /// The partition's leader and its epoch, if that is another live broker. As in Kafka, one without the listener gets no endpoint.
     pub(super) fn leader(&mut self, topic: TopicId, partition: i32) -> Option<(i32, i32)> {
+        let key = PartitionKey { topic, partition };
         let topic = self.image.topics.get(&topic)?;
         let record = topic.partitions.get(usize::try_from(partition).ok()?)?;
-        let leader = record.leader.filter(|leader| *leader != self.own)?;
+        let successor = self.successors.after(key, record.leader_epoch);
+        let epoch = successor.map_or(record.leader_epoch, |it| it.epoch);
+        let leader = successor
+            .map(|it| it.broker)
+            .or(record.leader)
+            .filter(|leader| *leader != self.own)?;
         let broker = self.image.brokers.get(&leader);
         let broker = broker.filter(|broker| !broker.fenced)?;
         if let Some(node) = Node::on(self.image, self.listener, broker) {
             self.nodes.insert(leader, node);
         }
-        Some((leader.0, record.leader_epoch.0))
+        Some((leader.0, epoch.0))
     }
 
     /// The partition's leader epoch, if it has no leader.

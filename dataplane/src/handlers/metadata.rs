@@ -7,12 +7,14 @@ use super::mutation_quota;
 use super::staleness::Staleness;
 use super::{authorized_operations, new_topics};
 use crate::io::{Gather, Io};
+use crate::partition::routes::PartitionKey;
+use crate::partition::successors::Successors;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::services::Services;
 use crate::task::pace::Pace;
-use control_api::ids::{BrokerId, TopicId};
+use control_api::ids::{BrokerId, LeaderEpoch, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
 use control_api::offsets_topic::is_offsets_topic;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
@@ -80,6 +82,22 @@ impl TopicAnswer<'_> {
         self.name.is_some() && !is_refused
     }
 
+    /// A leader must be among the `listed` brokers of the response.
+    fn name_successors(&mut self, successors: &Successors, listed: &[i32]) {
+        for answer in &mut self.partitions {
+            let key = PartitionKey {
+                topic: self.id,
+                partition: answer.number,
+            };
+            if let Some(successor) = successors.after(key, LeaderEpoch(answer.leader_epoch))
+                && listed.contains(&successor.broker.0)
+            {
+                answer.leader = successor.broker.0;
+                answer.leader_epoch = successor.epoch.0;
+            }
+        }
+    }
+
     fn is_led_by(&self, broker: BrokerId) -> bool {
         let mut partitions = self.partitions.iter();
         partitions.any(|partition| partition.leader == broker.0)
@@ -118,7 +136,15 @@ pub(crate) async fn handle<I: Io>(
         Wanted::All => access.may_silently(Operation::Describe, ResourceType::Topic, name),
         Wanted::Named(_) | Wanted::Identified(_) | Wanted::Invalid(_) => access.allows(name),
     };
-    let topics = topic_answers(&image, &wanted, &errors, view, may_describe, &mut pace).await;
+    let mut topics = topic_answers(&image, &wanted, &errors, view, may_describe, &mut pace).await;
+    let successors = services.lease.successors();
+    if !successors.is_empty() {
+        let listed = Vec::from_iter(live_nodes(&image, listener).map(|node| node.id));
+        for topic in &mut topics {
+            pace.steps(topic.partitions.len()).await;
+            topic.name_successors(successors, &listed);
+        }
+    }
     let led = |topic: &&TopicAnswer<'_>| topic.is_led_by(services.broker);
     let led_here = topics.iter().filter(led).map(|topic| topic.id);
     services

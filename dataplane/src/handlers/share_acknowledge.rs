@@ -30,7 +30,13 @@ pub(crate) async fn handle<I: Io>(
 ) -> Result<(), RequestError> {
     let result = acknowledge(shard, sessions, context, request).await;
     let (image, arena) = (shard.image(), Arena::default());
-    let mut hints = LeaderHints::new(&image, shard.broker, &context.peer.listener.name);
+    let successors = shard.partitions.lease.successors();
+    let mut hints = LeaderHints::new(
+        &image,
+        successors,
+        shard.broker,
+        &context.peer.listener.name,
+    );
     let mut partition = |(key, error): &(PartitionKey, ErrorCode)| {
         let has_moved = *error == ErrorCode::NotLeaderOrFollower;
         let (leader_id, leader_epoch) = if has_moved {

@@ -208,7 +208,13 @@ async fn encode<I: Io>(
             .or_insert_with(|| Ok(Delivery::empty(Progress::CaughtUp)));
     }
     let (image, arena, mut pace) = (shard.image(), Arena::default(), Pace::default());
-    let mut hints = LeaderHints::new(&image, shard.broker, &context.peer.listener.name);
+    let successors = shard.partitions.lease.successors();
+    let mut hints = LeaderHints::new(
+        &image,
+        successors,
+        shard.broker,
+        &context.peer.listener.name,
+    );
     let (mut slices, mut partitions) = (Vec::new(), Vec::new());
     for (key, result) in fetched {
         pace.step().await;

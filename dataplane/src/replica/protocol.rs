@@ -18,6 +18,7 @@
 //!    |<------------ Redirect: open it on that shard ---|      from feature level 9 on, in place of Opened
 //!    | Cleaning: tombstone floor, cleaned offset ----->|      from feature level 9 on, once a log was compacted
 //!    |<------------------- Cleaned: its cleaned offset |
+//!    |<-------- NewLeader: who leads a newer epoch ----|      from feature level 11 on, before Refused
 //!    |<---- Refused: the slot is over, the leader may open another
 //! ```
 //! From feature level 10 on, consecutive `Append` and `Progress` frames may be sent as one bundle, which has no slot:
@@ -28,6 +29,8 @@
 //! The first bundle of a replication round has a kind of its own, which lets the follower delay its flush.
 //!
 //! Frames are decoded where they lie, and every length is bounded by what is left of the frame.
+
+pub(super) mod new_leader;
 
 use control_api::ids::{LeaderEpoch, TopicId};
 use wire::{DecodeError, Reader, Records};
@@ -183,6 +186,7 @@ const OPENED_WITHOUT_PREFIX: u8 = 71;
 const REDIRECT: u8 = 72;
 const CLEANED: u8 = 73;
 const REPAIR_LEADER: u8 = 74;
+const NEW_LEADER: u8 = 75;
 
 /// Writes one frame behind what is there; `spliced` bytes of it follow from elsewhere.
 struct FrameWriter<'b> {

@@ -18,6 +18,7 @@ use super::followed::{Followed, standing};
 use super::follower::Following;
 use super::invariants;
 use super::link::Link;
+use super::protocol::new_leader::NewLeader;
 use super::protocol::{Frames, ProtocolError, Refusal, STORED_MAX, Slot, ToFollower, ToLeader};
 use super::repair::read_for_repair;
 use crate::connection::frame::FrameError;
@@ -26,6 +27,7 @@ use crate::log::{Acknowledgement, Offset};
 use crate::metrics::health::ReplicaEvent;
 use crate::partition::news::News;
 use crate::partition::routes::PartitionKey;
+use crate::partition::successors::Successor;
 use crate::partition::{Permission, prefetch};
 use crate::shard::Shard;
 use crate::task::log_limit::LogLimit;
@@ -114,6 +116,15 @@ impl<I: Io> Receiver<I> {
                     observe(&frame);
                     let slot = frame.slot();
                     if let Err(refusal) = self.take(frame, acknowledgement).await {
+                        if refusal == Refusal::Superseded
+                            && let Some(followed) = self.slots.borrow().get(&slot)
+                        {
+                            self.write_new_leader(
+                                slot,
+                                followed.key,
+                                &mut self.answers.borrow_mut(),
+                            );
+                        }
                         self.close(slot);
                         self.answer(&ToLeader::Refused { slot, refusal });
                     }
@@ -162,7 +173,11 @@ impl<I: Io> Receiver<I> {
                 self.answer(&ToLeader::Redirect { slot, shard });
                 return Ok(());
             }
-            return self.open(slot, key, leader_epoch);
+            let opened = self.open(slot, key, leader_epoch);
+            if opened == Err(Refusal::Superseded) {
+                self.write_new_leader(slot, key, &mut self.answers.borrow_mut());
+            }
+            return opened;
         }
         let followed = self.slots.borrow().get(&slot).cloned();
         let Some(followed) = followed else {
@@ -389,6 +404,22 @@ impl<I: Io> Receiver<I> {
         followed.iter().for_each(|it| it.end());
     }
 
+    #[cold]
+    fn write_new_leader(&self, slot: Slot, key: PartitionKey, bytes: &mut Vec<u8>) {
+        let image = self.shard.image();
+        if image.feature_level >= Level::PARTIAL_FAILURES
+            && let Some(topic) = image.topics.get(&key.topic)
+            && let Some(record) = topic.partitions.get(key.partition as usize)
+            && let Some(broker) = record.leader
+        {
+            let successor = Successor {
+                broker,
+                epoch: record.leader_epoch,
+            };
+            NewLeader { slot, successor }.write(bytes);
+        }
+    }
+
     fn answer(&self, answer: &ToLeader) {
         answer.write(&mut self.answers.borrow_mut());
         self.news.changed.notify();
@@ -424,6 +455,7 @@ impl<I: Io> Receiver<I> {
                     ToLeader::Refused { slot, refusal }.write(&mut message.inline);
                 } else if let Err(refusal @ Refusal::Superseded) = followed.check() {
                     // The leader may be cut off from the controllers, and must stop acknowledging.
+                    self.write_new_leader(slot, followed.key, &mut message.inline);
                     self.close(slot);
                     ToLeader::Refused { slot, refusal }.write(&mut message.inline);
                 } else {

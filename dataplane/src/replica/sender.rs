@@ -24,6 +24,7 @@ use super::invariants;
 use super::leader::{Feed, REFUSED_PAUSE_MS, Step};
 use super::link::Link;
 use super::outbound::Outbound;
+use super::protocol::new_leader::NewLeader;
 use super::protocol::{ProtocolError, Refusal, Slot, ToFollower, ToLeader};
 use super::receiver::StreamError;
 use super::repair::Repair;
@@ -532,10 +533,13 @@ impl<I: Io> Sender<I> {
         while let Some(frame) = link.receive(frames).await? {
             let parts: SmallVec<[&[u8]; 8]> = frame.parts().collect();
             let scratch = Scratch::new();
-            let answer = ToLeader::read(&mut Reader::fragments(&parts, &scratch))?;
+            let mut reader = Reader::fragments(&parts, &scratch);
+            match NewLeader::read(reader.clone())? {
+                Some(new_leader) => self.record_successor(new_leader),
+                None => self.answered(ToLeader::read(&mut reader)?, redirect)?,
+            }
             drop(parts);
             frames.recycle(frame);
-            self.answered(answer, redirect)?;
         }
         Ok(())
     }

@@ -207,6 +207,7 @@ impl<I: Io> Shard<I> {
         let metrics = Rc::new(ShardMetrics::new(parts.metrics));
         let services = Rc::new(Services {
             broker: parts.broker,
+            lease: partitions.lease.clone(),
             io: parts.io.clone(),
             metadata: metadata.clone(),
             peers: peers.clone(),

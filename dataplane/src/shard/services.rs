@@ -2,6 +2,7 @@
 
 use crate::io::Io;
 use crate::metrics::ShardMetrics;
+use crate::partition::lease::Lease;
 use crate::security::Security;
 use crate::shard::metadata_view::MetadataView;
 use crate::shard::peers::Peers;
@@ -17,6 +18,7 @@ pub(crate) struct Services<I: Io> {
     pub(crate) broker: BrokerId,
     pub(crate) io: I,
     pub(crate) metadata: Rc<MetadataView<I>>,
+    pub(crate) lease: Lease,
     pub(crate) peers: Rc<Peers<I>>,
     pub(crate) transaction_router: Rc<TransactionRouter<I>>,
     pub(crate) readiness: Readiness<I>,

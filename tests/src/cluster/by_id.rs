@@ -95,6 +95,7 @@ impl Client {
         let topic = response.responses.iter().next()?;
         let outcome = topic.partition_responses.iter().next()?;
         let error = ErrorCode::from_i16(outcome.error_code).unwrap();
+        self.leader_hint = outcome.current_leader.leader_id;
         Some((error, outcome.base_offset))
     }
 

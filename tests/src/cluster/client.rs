@@ -56,6 +56,8 @@ pub struct Client {
     correlation: i32,
     /// What it asks for when it produces; that is all replicas, unless said otherwise.
     pub acks: i16,
+    /// The leader that the last produce response named, or -1.
+    pub leader_hint: i32,
 }
 
 impl Client {
@@ -69,6 +71,7 @@ impl Client {
             io,
             port,
             socket: None,
+            leader_hint: -1,
             received: Vec::new(),
             correlation: 0,
             acks: ALL,

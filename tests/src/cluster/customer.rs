@@ -172,7 +172,7 @@ async fn within<T>(
 }
 
 /// Who leads each partition; an id below 0 where nobody does.
-async fn leaders(client: &mut Client, topic: TopicId) -> Option<Vec<Leader>> {
+pub async fn leaders(client: &mut Client, topic: TopicId) -> Option<Vec<Leader>> {
     let topics = [MetadataRequestTopic {
         topic_id: Uuid(topic.0),
         name: None,

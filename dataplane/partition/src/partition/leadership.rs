@@ -41,7 +41,7 @@ pub(super) enum Tenure {
     Resigning,
     /// A member of the ISR knows a newer leader epoch, in which this broker may lead too.
     Superseded,
-    /// No metadata has followed, so producers are sent elsewhere.
+    /// No metadata has followed, so clients are sent elsewhere.
     Deposed,
 }
 

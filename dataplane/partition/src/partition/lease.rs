@@ -6,6 +6,7 @@
 //!
 //! It goes on while no controller answers, so it does not say that the metadata is current. [`Lease::confirmed_at`] does.
 
+use super::successors::Successors;
 use crate::io::Instant;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,6 +28,8 @@ struct Times {
     missed: AtomicU64,
     confirmed: AtomicU64,
     is_in_doubt: AtomicBool,
+    /// Since `confirmed`.
+    successors: Successors,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,7 +135,13 @@ impl Lease {
         now >= self.confirmed_at().after_ms(CUT_OFF_MS_MIN)
     }
 
+    #[doc(hidden)]
+    pub fn successors(&self) -> &Successors {
+        &self.0.successors
+    }
+
     pub fn confirm(&self, at: Instant) {
+        self.0.successors.clear();
         self.0.confirmed.store(at.0, Ordering::Relaxed);
     }
 

@@ -43,6 +43,7 @@ mod rounds;
 pub mod routes;
 pub mod scrub;
 pub mod slow_replicas;
+pub mod successors;
 pub mod tickets;
 pub(crate) mod tiering;
 mod transactional_append;

@@ -7,6 +7,7 @@ use crate::log::{self, Bound, Offset, ReadError};
 use crate::partition::answer_memory::{AnswerMemory, KeptRecords, ReadPermit};
 use crate::partition::errors;
 use crate::partition::fetch_watch::Watch;
+use crate::partition::leadership::Tenure;
 use crate::partition::partitions::Partitions;
 use crate::partition::remote_read::{self, RemoteOutcome};
 use crate::partition::routes::{PartitionKey, Readable};
@@ -176,6 +177,9 @@ fn read_offsets<I: Io>(
         partition.leadership.watches.add(watch);
     }
     errors::check_leader_epoch(read.current_leader_epoch, partition.leader_epoch())?;
+    if partition.leadership.tenure.get() == Tenure::Deposed {
+        return Err(ErrorCode::NotLeaderOrFollower);
+    }
     if remote_read::lacks_metadata(&partition) {
         return Err(ErrorCode::OffsetNotAvailable);
     }

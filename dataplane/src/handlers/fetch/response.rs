@@ -52,7 +52,13 @@ pub(super) async fn encode<I: Io>(
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let (to, image) = (context.to, shard.image());
-    let mut hints = LeaderHints::new(&image, shard.broker, &context.peer.listener.name);
+    let successors = shard.partitions.lease.successors();
+    let mut hints = LeaderHints::new(
+        &image,
+        successors,
+        shard.broker,
+        &context.peer.listener.name,
+    );
     let slices = visits.iter().map(|(_, it)| it.records.slices.len());
     let mut records: Vec<Slice> = Vec::with_capacity(slices.sum());
     let with_records = visits.iter().filter(|(_, it)| it.bytes() > 0).count();

@@ -317,7 +317,8 @@ impl<I: Io> PendingProduce<I> {
         }
         let image = elsewhere.then(|| shard.image());
         let node_endpoints = image.as_deref().map_or_else(Vec::new, |image| {
-            let hints = LeaderHints::new(image, shard.broker, &self.listener.name);
+            let successors = shard.partitions.lease.successors();
+            let hints = LeaderHints::new(image, successors, shard.broker, &self.listener.name);
             self.name_leaders(hints, &mut outcomes)
         });
         match &self.record_errors {

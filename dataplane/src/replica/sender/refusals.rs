@@ -3,6 +3,7 @@
 use super::{Fed, Sender};
 use crate::io::Io;
 use crate::replica::protocol::Refusal;
+use crate::replica::protocol::new_leader::NewLeader;
 
 /// A follower that is not ready for this long is logged.
 const REFUSALS_MS_MAX: u64 = 10_000;
@@ -10,6 +11,16 @@ const REFUSALS_MS_MAX: u64 = 10_000;
 const METADATA_DELAY_MS_MAX: u64 = 500;
 
 impl<I: Io> Sender<I> {
+    pub(super) fn record_successor(&self, frame: NewLeader) {
+        let lease = &self.shard.partitions.lease;
+        if lease.is_cut_off(self.io.now())
+            && frame.successor.broker != self.shard.broker
+            && let Some(fed) = self.with_slot(frame.slot)
+        {
+            lease.successors().record(fed.key, frame.successor);
+        }
+    }
+
     pub(super) fn handle_refusal(&self, fed: &Fed<I>, refusal: Refusal) {
         if refusal == Refusal::Superseded {
             let now = self.io.now();

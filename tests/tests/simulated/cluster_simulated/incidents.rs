@@ -5,7 +5,7 @@ use dataplane::io::Io;
 use millrace_tests::cluster::kinds::Kinds;
 use millrace_tests::cluster::partial_faults::PartialFault;
 use millrace_tests::cluster::run::{Length, run_with};
-use millrace_tests::cluster::{Cluster, host, incident};
+use millrace_tests::cluster::{Cluster, customer, host, incident};
 use millrace_tests::sim::SimOptions;
 use millrace_tests::sweep::for_each_seed;
 use wire::{BatchBuilder, ErrorCode};
@@ -158,7 +158,7 @@ fn a_leader_that_stops_loses_no_record_with_acks_1() {
 }
 
 #[test]
-fn a_leader_that_was_replaced_while_cut_off_sends_producers_away_at_once() {
+fn a_leader_that_was_replaced_while_cut_off_sends_clients_to_its_successor_at_once() {
     let mut rig = started(0);
     PartialFault::ControllerCut(LEADER).set(&rig.cluster, true);
     rig.wait_until("a new leader", |it| it.record().leader != Some(LEADER));
@@ -166,9 +166,14 @@ fn a_leader_that_was_replaced_while_cut_off_sends_producers_away_at_once() {
     let mut customer = rig.cluster.customer();
     let ms = rig.time(|rig| {
         let response = rig.cluster.run(customer.ask(LEADER, async |client| {
-            client.produce_to(&rig.place, &super::batch()).await
+            let produced = client.produce_to(&rig.place, &super::batch()).await?;
+            let fetched = client.fetch_from(&rig.place, 0, 0).await?;
+            assert_eq!(Some(BrokerId(client.leader_hint)), rig.record().leader);
+            let leaders = customer::leaders(client, rig.place.id).await?;
+            assert_eq!(Some(leaders[0].broker), rig.record().leader);
+            Some([produced.0, fetched.error])
         }));
-        assert_eq!(response.unwrap().0, ErrorCode::NotLeaderOrFollower);
+        assert_eq!(response, Some([ErrorCode::NotLeaderOrFollower; 2]));
     });
     assert!(ms < 100, "{ms} ms of simulated time");
 }
