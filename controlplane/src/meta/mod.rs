@@ -174,7 +174,8 @@ impl MetaState {
     }
 
     /// The brokers on which a log has failed since their start.
-    pub(crate) fn failed_disks(&self) -> &BTreeSet<BrokerId> {
+    #[doc(hidden)]
+    pub fn failed_disks(&self) -> &BTreeSet<BrokerId> {
         &self.integrity.failed_disks
     }
 

@@ -329,6 +329,7 @@ fn recover(cluster: &mut Cluster, work: &Rc<Work>, troubles: &mut Troubles) {
         cluster.pass(500);
     }
     if balances {
+        restart_brokers_with_failed_disks(cluster);
         balancing::check_settles(cluster);
     }
     wait_for_replicas(cluster);
@@ -362,6 +363,17 @@ fn recover(cluster: &mut Cluster, work: &Rc<Work>, troubles: &mut Troubles) {
     }
     if has_transactions && work.habits.kinds.has(Kind::Compaction) {
         stable::check(cluster, work);
+    }
+}
+
+/// `status` asks for this, even if the failed log has since been moved or deleted.
+fn restart_brokers_with_failed_disks(cluster: &mut Cluster) {
+    let failed = cluster.control.borrow().meta().failed_disks().clone();
+    for broker in failed {
+        cluster.crash(broker, CrashKind::ProcessKilled);
+        cluster.pass(MISSED_MS);
+        cluster.boot(broker);
+        wait_for_replicas(cluster);
     }
 }
 

@@ -103,13 +103,23 @@ pub fn check_final(cluster: &Cluster, work: &Work) {
         return;
     }
     make_everything_due(cluster, work, &places);
-    let deadline = cluster.clients.now().after_ms(CLEANING_MS_MAX);
+    let mut deadline = cluster.clients.now().after_ms(CLEANING_MS_MAX);
+    let mut cleaned_at_deadline = sum_of_cleaned_offsets(cluster, &places);
     for place in &places {
         let replicas = cluster.partition(place).unwrap().replicas;
         for broker in &replicas {
             while !is_fully_cleaned(cluster, *broker, place) {
-                let is_late = cluster.clients.now() >= deadline;
-                assert!(!is_late, "not cleaned: {}", describe(cluster, place));
+                // With the smallest offset map, a long log needs thousands of passes.
+                if cluster.clients.now() >= deadline {
+                    let cleaned = sum_of_cleaned_offsets(cluster, &places);
+                    assert!(
+                        cleaned > cleaned_at_deadline,
+                        "not cleaned: {}",
+                        describe(cluster, place)
+                    );
+                    cleaned_at_deadline = cleaned;
+                    deadline = deadline.after_ms(CLEANING_MS_MAX);
+                }
                 cluster.pass(500);
             }
         }
@@ -164,6 +174,15 @@ fn make_everything_due(cluster: &Cluster, work: &Work, places: &[Place]) {
     cluster.set_configs(ConfigResource::Broker(None), &fast);
     let spread_ms = work.records.clock_spread_ms();
     cluster.simulation.move_wall_clock(spread_ms);
+}
+
+fn sum_of_cleaned_offsets(cluster: &Cluster, places: &[Place]) -> i64 {
+    let replicas = places.iter().flat_map(|place| {
+        cluster
+            .brokers()
+            .filter_map(move |id| stored::replica(cluster, id, place))
+    });
+    replicas.map(|it| it.log().cleaner().cleaned().0).sum()
 }
 
 fn is_fully_cleaned(cluster: &Cluster, broker: BrokerId, place: &Place) -> bool {
