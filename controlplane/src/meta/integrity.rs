@@ -34,7 +34,7 @@ pub(super) struct Integrity {
 /// What a leader had when it stopped cleanly.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FinalLog {
-    /// The first offset of its summary.
+    /// The first offset of its summary: it has acknowledged DeleteRecords up to here.
     pub(super) start: i64,
     /// Its leader epoch and its log end.
     pub(super) end: LogPosition,

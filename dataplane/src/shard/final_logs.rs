@@ -7,7 +7,7 @@ use control_api::calls::ReportReplicas;
 use control_api::ids::RegisteredBroker;
 use control_api::level::Level;
 use control_api::replica_health::{
-    FINAL_SEQUENCE, REPORTS_MAX, ReplicaEvent, ReplicaReport, ReplicaReports,
+    FINAL_SEQUENCE, LogPosition, REPORTS_MAX, ReplicaEvent, ReplicaReport, ReplicaReports,
 };
 
 use crate::io::Io;
@@ -42,12 +42,18 @@ impl<I: Io> FinalLogs<I> {
         for partitions in self.0.chunks(REPORTS_MAX) {
             let reports = partitions.iter().map(|(key, partition)| {
                 assert!(!partition.leads(), "a final log must take no more records");
+                // A successor must have followed DeleteRecords. It applies retention by itself.
+                let mut log = partition.completeness().summary();
+                log.epochs = vec![LogPosition {
+                    epoch: partition.epoch(),
+                    offset: partition.deletion().requested_start().0,
+                }];
                 ReplicaReport {
                     topic: key.topic,
                     partition: key.partition as u32,
                     event: ReplicaEvent::LogEnd {
                         leader_epoch: partition.epoch(),
-                        log: partition.completeness().summary(),
+                        log,
                     },
                 }
             });

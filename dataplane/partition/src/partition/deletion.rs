@@ -21,6 +21,8 @@ const SUCCESSOR_WAIT_MS_MAX: u64 = 2_000;
 pub(super) struct DeletionState {
     /// As a leader: DeleteRecords may have been acknowledged up to here.
     acknowledged: Cell<Offset>,
+    /// The same without what earlier leaders or retention may have deleted.
+    requested: Cell<Offset>,
     successor: Cell<Option<SuccessorDeletion>>,
 }
 
@@ -65,6 +67,7 @@ impl<I: Io> Deletion<'_, I> {
         self.state
             .acknowledged
             .set(self.state.acknowledged.get().max(to));
+        self.state.requested.update(|it| it.max(to));
         self.leadership.tell_streams();
         let followed = select::until(self.io, deadline, self.wait_for_followers_to_delete(to));
         followed.await.unwrap_or(Err(ErrorCode::RequestTimedOut))
@@ -81,6 +84,12 @@ impl<I: Io> Deletion<'_, I> {
             }
             self.leadership.deletions.changed_since(seen).await;
         }
+    }
+
+    /// How far DeleteRecords requests to this process have moved the log start.
+    #[doc(hidden)]
+    pub fn requested_start(&self) -> Offset {
+        self.state.requested.get().min(self.log.log_start())
     }
 
     /// As a leader: whether a follower has deleted everything that DeleteRecords was acknowledged for. It must not join the ISR before.

@@ -4,6 +4,7 @@ use control_api::ids::BrokerId;
 use control_api::level::Level;
 use control_api::recovery::PartitionRecovery;
 use controlplane::command::MetaCommand;
+use dataplane::log::Offset;
 use millrace_tests::cluster::{host, stored};
 use millrace_tests::sim::{CrashKind, DiskSnapshot, SimOptions};
 use millrace_tests::sweep::for_each_seed;
@@ -247,6 +248,28 @@ fn after_a_clean_stop_neither_an_old_disk_nor_a_short_log_leads() {
     assert_eq!(rig.record().leader, None);
     rig.start(3);
     rig.assert_recovers();
+}
+
+#[test]
+fn after_a_clean_stop_a_replica_may_have_missed_retention_but_not_delete_records() {
+    for is_requested in [false, true] {
+        let mut rig = Rig::new(0, "2");
+        rig.write(5);
+        [2, 3].into_iter().for_each(|broker| rig.stop(broker));
+        if is_requested {
+            rig.delete_records(2);
+        } else {
+            let leader = stored::replica(&rig.cluster, BrokerId(1), &rig.place).unwrap();
+            rig.cluster
+                .run(leader.deletion().delete_before(Offset(2)))
+                .unwrap();
+        }
+        assert_eq!(rig.log_start(1), 2);
+        rig.stop(1);
+        rig.start(2);
+        rig.cluster.pass(5_000);
+        assert_eq!(rig.record().leader, (!is_requested).then_some(BrokerId(2)));
+    }
 }
 
 #[test]
