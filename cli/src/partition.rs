@@ -50,7 +50,7 @@ struct Elect {
     #[arg(short, long, requires = "topic", value_delimiter = ',', value_parser = value_parser!(i32).range(0..))]
     partition: Vec<i32>,
     /// Give offline partitions a leader, even one that lacks acknowledged records
-    #[arg(long, requires = "topic")]
+    #[arg(long)]
     unclean: bool,
     #[command(flatten)]
     confirmation: Confirmation,
@@ -148,6 +148,9 @@ async fn elect(
             let effect = format!("may lose acknowledged records of topic {topic}");
             options.confirmation.ask(cluster, &effect)?;
         }
+    } else if options.unclean {
+        let effect = "may lose acknowledged records of every offline partition";
+        options.confirmation.ask(cluster, effect)?;
     }
     indexes.sort_unstable();
     indexes.dedup();
@@ -182,7 +185,10 @@ async fn elect(
     });
     response.await.context("cannot elect leaders")?;
     if failures.is_empty() && table.json()[0].is_null() {
-        output::warn("every partition has its preferred leader");
+        output::warn(match options.unclean {
+            true => "every partition has a leader",
+            false => "every partition has its preferred leader",
+        });
     }
     format.outcomes(&table, &failures)
 }

@@ -263,6 +263,7 @@ def test_restart_and_elections(book):
     book.follow("Restart a broker", systemctl=restart)
     wait_until(lambda: book.partitions()[0]["leader"] == 3, "the preferred leader")
     assert "may lose acknowledged records" in book.error("partition", "elect", "orders", "--unclean")
+    assert "every offline partition" in book.error("partition", "elect", "--unclean")
     (heading,) = [heading for heading, lines in book.lines.items() if "--unclean" in lines[0]]
     assert "unchanged" in book.follow(heading)[0]
     book.output("topic", "delete", "fragile")
