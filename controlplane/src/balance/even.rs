@@ -289,6 +289,7 @@ impl<'p, 'a> Evener<'p, 'a> {
         let partition = &self.plan.partitions[index];
         match self.load {
             _ if partition.movable != Movable::All || !self.load.counts(partition) => None,
+            _ if self.plan.loaded.contains(&self.plan.brokers[to].id) => None,
             Load::Replicas => self.plan.replaced_position(index, from, to),
             Load::Leaders if partition.replicas[0] == from && self.plan.is_open(to) => {
                 self.plan.position(index, to)

@@ -135,6 +135,8 @@ pub(crate) struct Plan<'a> {
     assigned_bytes: Vec<u128>,
     /// The standard error of the partitions' rates, as a share of them.
     pub(super) traffic_error: f64,
+    /// The brokers with much more than their share of the load. Counts move nothing to them.
+    pub(super) loaded: Vec<BrokerId>,
     indexes: BTreeMap<BrokerId, BrokerIndex>,
     /// For each broker, the first broker of its rack.
     racks: Vec<BrokerIndex>,
@@ -160,6 +162,7 @@ impl<'a> Plan<'a> {
             assigned: Vec::new(),
             assigned_bytes: Vec::new(),
             traffic_error: 0.0,
+            loaded: Vec::new(),
             indexes: BTreeMap::new(),
             racks: Vec::new(),
             disk_max_percent,

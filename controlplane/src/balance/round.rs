@@ -261,6 +261,7 @@ impl<'a> Cluster<'a> {
         if is_automatic {
             let evener = WeightedEvener::new(&mut plan, Load::Replicas, REPLICAS_BUDGET);
             pass.loaded = evener.loaded_brokers(&self.state.avoided_brokers().loaded);
+            plan.loaded.clone_from(&pass.loaded);
         }
         self.redirect_moves(&mut plan, &mut pass);
         let is_replacing = self.replace_replicas(&mut plan, is_automatic, &mut pass);

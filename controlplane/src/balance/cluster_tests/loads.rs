@@ -124,5 +124,14 @@ fn new_partitions_avoid_a_loaded_broker_unless_every_broker_gets_one() {
         assert_eq!((0..12).map(|_| on_loaded(1, 2)).sum::<usize>(), expected);
         assert_eq!(on_loaded(8, 1), 2);
         assert_eq!(on_loaded(1, 4), 1);
+        let held = |cluster: &Cluster| {
+            cluster
+                .partitions()
+                .filter(|(_, it)| it.replicas.contains(&loaded))
+                .count()
+        };
+        let before = held(&cluster);
+        run(&mut cluster, &[(large, rate)].into(), 20, random);
+        assert!(held(&cluster) <= before);
     }
 }
