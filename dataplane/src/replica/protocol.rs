@@ -18,7 +18,7 @@
 //!    |<------------ Redirect: open it on that shard ---|      from feature level 9 on, in place of Opened
 //!    | Cleaning: tombstone floor, cleaned offset ----->|      from feature level 9 on, once a log was compacted
 //!    |<------------------- Cleaned: its cleaned offset |
-//!    |<-------- NewLeader: who leads a newer epoch ----|      from feature level 11 on, before Refused
+//!    |<-------- NewLeader: who leads a newer epoch ---|      from feature level 11 on
 //!    |<---- Refused: the slot is over, the leader may open another
 //! ```
 //! From feature level 10 on, consecutive `Append` and `Progress` frames may be sent as one bundle, which has no slot:

@@ -390,7 +390,11 @@ fn a_follower_takes_nothing_that_a_deposed_leader_has_sent() {
             cluster.control.borrow_mut().cuts.insert((deposed, way));
         }
         let on_its_way = try_produce(&cluster, &mut customer, &place, deposed);
-        assert_eq!(on_its_way, None);
+        // The followers may tell it of the new epoch before the client gives up.
+        assert!(matches!(
+            on_its_way,
+            None | Some((ErrorCode::NotLeaderOrFollower, _))
+        ));
         cluster.pass(3_000);
         let leader = record(&cluster).leader.unwrap();
         let follower = others().find(|id| *id != leader).unwrap();

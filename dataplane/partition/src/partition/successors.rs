@@ -1,5 +1,5 @@
-//! The leaders that have replaced this broker while it gets no metadata, as its followers name them.
-//! They are used only to redirect clients.
+//! The leaders that have replaced this broker while it gets no metadata. Its followers name them,
+//! and they are used only to redirect clients.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use arc_swap::ArcSwap;
 use control_api::ids::{BrokerId, LeaderEpoch};
 use control_api::map::Map;
 
-use super::routes::PartitionKey;
+use super::key::PartitionKey;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Successor {
