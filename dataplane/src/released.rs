@@ -183,6 +183,12 @@ pub mod log {
 }
 
 pub(crate) mod messages {
+    pub mod share {
+        pub use dataplane_partition::share::messages::{
+            Ack, AckKind, Acquired, Delivery, FetchLimit, Holder, PartitionFetch, Progress,
+            ShareOperation, ShareReply, ShareRequest,
+        };
+    }
     pub mod consumer_group {
         pub use dataplane_groups::messages::consumer_group::{
             Beat, BeatAnswer, Beaten, ConsumerDescription, ConsumerDescriptions, Departure,

@@ -4,6 +4,7 @@
 //! This crate is internal. Only what `millrace-dataplane` re-exports is stable.
 
 pub mod partition;
+pub mod share;
 #[cfg(test)]
 #[path = "../../log/src/test_codecs.rs"]
 mod test_codecs;

@@ -6,7 +6,6 @@
 use super::letter::{LetterBatch, Limits, Source};
 use super::partition::SharePartition;
 use super::store::Store;
-use super::window::DeadLetters;
 use crate::io::Io;
 use crate::log::gate::Gate;
 use crate::partition::batch_admission::{self, Author};
@@ -21,6 +20,7 @@ use control_api::failures::FailureKind;
 use control_api::ids::TopicId;
 use control_api::message::{ControlError, NewTopic};
 use control_api::share::PartitionId;
+use dataplane_partition::share::window::DeadLetters;
 use std::rc::Rc;
 use wire::ErrorCode;
 

@@ -1,7 +1,5 @@
 //! Reads records for a share fetch, and then acquires what was read without waiting in between.
 
-use super::acquisition::{Acquisition, ReadBatch, offsets_to_read};
-use super::batches;
 use super::partition::{Phase, RUNS_GUARANTEED, SharePartition};
 use crate::io::Io;
 use crate::messages::share::{Delivery, FetchLimit, Holder, Progress};
@@ -9,6 +7,8 @@ use crate::partition::Isolation;
 use crate::partition::read::{self, PartitionRead, ReadOutcome};
 use crate::partition::routes::Readable;
 use config_tables::share_config::ShareConfig;
+use dataplane_partition::share::acquisition::{Acquisition, ReadBatch, offsets_to_read};
+use dataplane_partition::share::batches;
 use std::ops::Range;
 use std::rc::Rc;
 use wire::ErrorCode;

@@ -1,6 +1,5 @@
 //! Builds a batch of dead letters in Kafka's format. A letter has no key and no value if its record is gone or too large to copy.
 
-use super::window::DeadLetters;
 use crate::io::Io;
 use crate::log::gate::{Gate, Pass};
 use crate::log::limits::BATCH_BYTES_MAX;
@@ -11,6 +10,7 @@ use crate::partition::partitions::Partitions;
 use crate::partition::read::{self, PartitionRead, ReadLimit};
 use crate::partition::routes::{PartitionKey, Readable};
 use control_api::share::DeadLetterCause;
+use dataplane_partition::share::window::DeadLetters;
 use std::io;
 use std::iter::Peekable;
 use std::rc::Rc;

@@ -3,13 +3,13 @@
 use super::dead_letters::DeadLetterWriter;
 use super::partition::{Phase, SharePartition};
 use super::store::{Store, WAIT_MS_MAX};
-use super::window::Window;
 use crate::io::Io;
 use crate::partition::fetch_watch::ReadyQueue;
 use crate::partition::{EpochQuery, Isolation, OffsetQuery};
 use crate::task::select;
 use config_tables::share_config::OffsetReset;
 use control_api::share::{DeliveryState, NO_START};
+use dataplane_partition::share::window::Window;
 use std::rc::Rc;
 use wire::ErrorCode;
 

@@ -3,8 +3,6 @@
 //! Neither an acknowledgement nor a delivery is reported before the controllers have confirmed the state (see `store.rs`). A deposed
 //! leader therefore cannot deliver a record whose acceptance its successor has confirmed.
 
-mod acquisition;
-mod batches;
 pub(crate) mod config;
 mod dead_letters;
 mod fetch;
@@ -12,9 +10,6 @@ mod letter;
 mod lifecycle;
 mod partition;
 mod store;
-#[cfg(test)]
-mod tests;
-mod window;
 
 use self::dead_letters::DeadLetterWriter;
 use self::partition::{Phase, RUNS_GUARANTEED, SharePartition};

@@ -1,8 +1,6 @@
 //! One share group's state in one partition, for as long as this shard leads it in one leader epoch.
 
-use super::acquisition::offsets_to_read;
 use super::config::ConfigCache;
-use super::window::Window;
 use crate::io::{Instant, Io};
 use crate::metrics::share::ShareMetrics;
 use crate::partition::Partition;
@@ -13,6 +11,8 @@ use crate::task::event::Event;
 use crate::task::turns::Turns;
 use config_tables::share_config::ShareConfig;
 use control_api::share::DeliveryState;
+use dataplane_partition::share::acquisition::offsets_to_read;
+use dataplane_partition::share::window::Window;
 use std::cell::{Cell, Ref, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;

@@ -4,7 +4,6 @@
 //! therefore proves that all earlier changes are durable, and that no other leader and no reset had taken over the state by then.
 
 use super::partition::{Phase, SharePartition};
-use super::window::Window;
 use crate::io::{Instant, Io};
 use crate::shard::Shard;
 use crate::task::event::Event;
@@ -13,6 +12,7 @@ use crate::task::pace::give_way;
 use crate::task::select;
 use control_api::calls::ChangeShares;
 use control_api::share::{ShareAction, ShareChange, ShareOutcome};
+use dataplane_partition::share::window::Window;
 use futures::channel::oneshot;
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};

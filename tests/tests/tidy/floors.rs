@@ -44,7 +44,7 @@ const FLOORS: [Floors; 7] = [
     },
     Floors {
         source: "dataplane/partition/src",
-        order: &["partition"],
+        order: &["share", "partition"],
         whole: &[],
     },
     Floors {

@@ -9,8 +9,8 @@
 //! ```
 //! Runs of offsets in the same state cover `start..end` without gaps. Each change of the stored form raises the version.
 
+use super::messages::{Ack, AckKind, Acquired, Holder};
 use crate::io::Instant;
-use crate::messages::share::{Ack, AckKind, Acquired, Holder};
 use config_tables::share_config::ShareConfig;
 use control_api::share::{DeadLetterCause, DeliveryState, RangeStatus, StoredRange};
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use std::ops::Range;
 use wire::ErrorCode;
 
 #[derive(Debug, Default)]
-pub(super) struct Window {
+pub struct Window {
     start: i64,
     end: i64,
     runs: BTreeMap<i64, Run>,
@@ -59,10 +59,10 @@ pub(super) enum State {
 
 /// Offsets that wait for the dead-letter topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct DeadLetters {
-    pub(super) offsets: Range<i64>,
-    pub(super) deliveries: i16,
-    pub(super) cause: DeadLetterCause,
+pub struct DeadLetters {
+    pub offsets: Range<i64>,
+    pub deliveries: i16,
+    pub cause: DeadLetterCause,
 }
 
 pub(super) const AVAILABLE: State = State::Available { version: 0 };
@@ -102,7 +102,7 @@ impl Run {
 }
 
 impl Window {
-    pub(super) fn load(stored: &DeliveryState) -> Window {
+    pub fn load(stored: &DeliveryState) -> Window {
         let mut window = Window {
             start: stored.start,
             end: stored.start,
@@ -122,7 +122,7 @@ impl Window {
     }
 
     /// A lock is stored as the state before it was taken.
-    pub(super) fn to_stored(&self, log_epochs: Vec<(i32, i64)>) -> DeliveryState {
+    pub fn to_stored(&self, log_epochs: Vec<(i32, i64)>) -> DeliveryState {
         let mut ranges: Vec<StoredRange> = Vec::new();
         for run in self.runs.values() {
             let (status, deliveries) = match run.state {
@@ -154,29 +154,29 @@ impl Window {
         }
     }
 
-    pub(super) fn offsets(&self) -> Range<i64> {
+    pub fn offsets(&self) -> Range<i64> {
         self.start..self.end
     }
 
-    pub(super) fn run_count(&self) -> usize {
+    pub fn run_count(&self) -> usize {
         self.runs.len()
     }
 
     /// `None` if everything is stored.
-    pub(super) fn unstored_version(&self) -> Option<u64> {
+    pub fn unstored_version(&self) -> Option<u64> {
         (self.version > self.stored_version).then_some(self.version)
     }
 
-    pub(super) fn mark_changed(&mut self) -> u64 {
+    pub fn mark_changed(&mut self) -> u64 {
         self.version += 1;
         self.version
     }
 
-    pub(super) fn mark_stored(&mut self, version: u64) {
+    pub fn mark_stored(&mut self, version: u64) {
         self.stored_version = self.stored_version.max(version);
     }
 
-    pub(super) fn take_exhausted(&mut self) -> i64 {
+    pub fn take_exhausted(&mut self) -> i64 {
         std::mem::take(&mut self.exhausted)
     }
 
@@ -187,7 +187,7 @@ impl Window {
     }
 
     /// Applies all acknowledgements or none. They are sorted. Those below the start succeed, as in Kafka.
-    pub(super) fn acknowledge(
+    pub fn acknowledge(
         &mut self,
         member: &str,
         acks: &[Ack],
@@ -234,7 +234,7 @@ impl Window {
     }
 
     /// Ends the locks of a closed session. The delivery counts, because the record may have crashed the member (KAFKA-19972).
-    pub(super) fn release(&mut self, closed: &Holder, config: &ShareConfig) {
+    pub fn release(&mut self, closed: &Holder, config: &ShareConfig) {
         let next = State::Available {
             version: self.version + 1,
         };
@@ -244,11 +244,11 @@ impl Window {
     }
 
     /// Returns the number of offsets whose locks have expired.
-    pub(super) fn expire(&mut self, now: Instant, config: &ShareConfig) -> i64 {
+    pub fn expire(&mut self, now: Instant, config: &ShareConfig) -> i64 {
         self.unlock(AVAILABLE, config, |_, deadline| deadline <= now)
     }
 
-    pub(super) fn next_expiry(&self) -> Option<Instant> {
+    pub fn next_expiry(&self) -> Option<Instant> {
         let deadlines = self.runs.values().filter_map(|run| match run.state {
             State::Acquired { deadline, .. } => Some(deadline),
             _ => None,
@@ -257,7 +257,7 @@ impl Window {
     }
 
     /// Takes back locks that the member was never told of.
-    pub(super) fn undo(&mut self, member: &str, acquired: &[Acquired]) {
+    pub fn undo(&mut self, member: &str, acquired: &[Acquired]) {
         for range in acquired {
             let runs = self.split(&range.offsets);
             for run in
@@ -270,7 +270,7 @@ impl Window {
     }
 
     /// The log has no records at these offsets, which do not start beyond the end. Locks and dead letters run their course.
-    pub(super) fn skip(&mut self, offsets: Range<i64>) {
+    pub fn skip(&mut self, offsets: Range<i64>) {
         let mut is_change = offsets.end > self.end;
         for run in self
             .split(&offsets)
@@ -283,13 +283,13 @@ impl Window {
     }
 
     /// The log starts at this offset now. Locked records below it are skipped when their locks end.
-    pub(super) fn skip_deleted(&mut self, log_start: i64) {
+    pub fn skip_deleted(&mut self, log_start: i64) {
         self.log_start = log_start;
         self.settle();
     }
 
     /// The oldest dead letters whose intent is stored, at most `count_max` offsets.
-    pub(super) fn dead_letters(&self, mut count_max: i64) -> Vec<DeadLetters> {
+    pub fn dead_letters(&self, mut count_max: i64) -> Vec<DeadLetters> {
         let mut letters = Vec::new();
         for run in self.runs.values() {
             if let State::DeadLetter { cause, version } = run.state
@@ -308,7 +308,7 @@ impl Window {
         letters
     }
 
-    pub(super) fn finish(&mut self, offsets: &Range<i64>) {
+    pub fn finish(&mut self, offsets: &Range<i64>) {
         self.split(offsets)
             .for_each(|run| run.state = State::Finished);
         self.version += 1;
@@ -356,7 +356,7 @@ impl Window {
     }
 
     /// Merges equal neighbours, and moves the start past finished offsets. Due after `skip`, `finish`, `extend` and `split`.
-    pub(super) fn settle(&mut self) {
+    pub fn settle(&mut self) {
         if self.start < self.log_start {
             self.skip(self.start..self.log_start);
         }

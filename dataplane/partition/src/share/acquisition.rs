@@ -3,9 +3,9 @@
 //! Records that have failed often come in ever smaller sets, and the last delivery comes alone, so that one poison record does not use
 //! up the deliveries of its neighbours.
 
+use super::messages::{Acquired, FetchLimit, Holder};
 use super::window::{AVAILABLE, Run, State, Window};
 use crate::io::Instant;
-use crate::messages::share::{Acquired, FetchLimit, Holder};
 use config_tables::share_config::ShareConfig;
 use std::ops::Range;
 
@@ -14,22 +14,22 @@ const OVERSHOOT_MAX: i64 = 16_384;
 
 /// A batch that was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ReadBatch {
-    pub(super) offsets: Range<i64>,
+pub struct ReadBatch {
+    pub offsets: Range<i64>,
     /// Its place in the bytes of the read.
-    pub(super) bytes: Range<usize>,
-    pub(super) kind: BatchKind,
+    pub bytes: Range<usize>,
+    pub kind: BatchKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BatchKind {
+pub enum BatchKind {
     /// Transaction markers too. Clients acknowledge them as gaps.
     Records,
     Aborted,
     Empty,
 }
 
-pub(super) struct Acquisition<'a> {
+pub struct Acquisition<'a> {
     window: &'a mut Window,
     batches: &'a [ReadBatch],
     limit: &'a FetchLimit,
@@ -40,11 +40,7 @@ pub(super) struct Acquisition<'a> {
 }
 
 /// The offsets to read for a fetch of so many records. `None` if the window is full and has none available.
-pub(super) fn offsets_to_read(
-    window: &Window,
-    records: i64,
-    config: &ShareConfig,
-) -> Option<Range<i64>> {
+pub fn offsets_to_read(window: &Window, records: i64, config: &ShareConfig) -> Option<Range<i64>> {
     let (mut left, may_extend) = allowance(window, records, config);
     let mut offsets: Option<Range<i64>> = None;
     for run in window.available() {
@@ -72,7 +68,7 @@ fn allowance(window: &Window, records: i64, config: &ShareConfig) -> (i64, bool)
 }
 
 impl<'a> Acquisition<'a> {
-    pub(super) fn new(
+    pub fn new(
         window: &'a mut Window,
         batches: &'a [ReadBatch],
         limit: &'a FetchLimit,
@@ -96,7 +92,7 @@ impl<'a> Acquisition<'a> {
     }
 
     /// The batches were read from the offset `from` on. `None` if nothing was acquired, not even aborted records.
-    pub(super) fn run(mut self, from: i64) -> Option<Vec<Acquired>> {
+    pub fn run(mut self, from: i64) -> Option<Vec<Acquired>> {
         let read = from..self.batches.last()?.offsets.end;
         let may_extend;
         (self.left, may_extend) = allowance(self.window, self.limit.records, self.config);

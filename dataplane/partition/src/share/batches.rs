@@ -9,7 +9,7 @@ use std::ops::Range;
 use wire::{BATCH_HEADER_BYTES, BatchHeader};
 
 /// The batches of a read, up to the one that reaches the offset `end`.
-pub(super) fn list(read: &ReadOutcome, end: i64) -> Vec<ReadBatch> {
+pub fn list(read: &ReadOutcome, end: i64) -> Vec<ReadBatch> {
     let mut aborts = Vec::from_iter(read.aborted.iter().flat_map(|list| &list.transactions));
     aborts.sort_by_key(|it| std::cmp::Reverse(it.first_offset));
     let (mut aborting, mut batches) = (BTreeSet::new(), Vec::new());
@@ -55,7 +55,7 @@ pub(super) fn list(read: &ReadOutcome, end: i64) -> Vec<ReadBatch> {
 }
 
 /// Keeps only the batches from the one with the first of the offsets to the one with the last.
-pub(super) fn cut(records: &mut KeptRecords, batches: &[ReadBatch], offsets: Range<i64>) {
+pub fn cut(records: &mut KeptRecords, batches: &[ReadBatch], offsets: Range<i64>) {
     let needed = || {
         batches
             .iter()

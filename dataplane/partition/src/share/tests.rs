@@ -1,9 +1,9 @@
 //! The window and the acquisition rules, by example and against a model with one entry per offset.
 
 use super::acquisition::{Acquisition, BatchKind, ReadBatch, offsets_to_read};
+use super::messages::{Ack, AckKind, FetchLimit, Holder};
 use super::window::Window;
 use crate::io::Instant;
-use crate::messages::share::{Ack, AckKind, FetchLimit, Holder};
 use crate::partition::read::ReadLimit;
 use config_tables::share_config::ShareConfig;
 use std::collections::{BTreeMap, BTreeSet};
