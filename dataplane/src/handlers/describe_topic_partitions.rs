@@ -61,8 +61,12 @@ pub(crate) async fn handle<I: Io>(
         true => access.may_silently(Operation::Describe, ResourceType::Topic, name),
         false => access.allows(name),
     };
-    let listener = &context.peer.listener.name;
-    let page = page(&image, request, listener, may_describe, &mut pace).await;
+    let view = View {
+        listener: &context.peer.listener.name,
+        version: METADATA_VERSION,
+        successors: services.lease.successors().if_any(),
+    };
+    let page = page(&image, request, view, may_describe, &mut pace).await;
     let eligible = eligible(services, &image, &page).await;
     let mut partitions = Vec::with_capacity(page.topics.len());
     for topic in &page.topics {
@@ -141,7 +145,7 @@ async fn eligible<I: Io>(
 async fn page<'a>(
     image: &'a MetadataImage,
     request: &DescribeTopicPartitionsRequest<'a>,
-    listener: &str,
+    view: View<'_>,
     may_describe: impl Fn(&str) -> bool,
     pace: &mut Pace,
 ) -> Page<'a> {
@@ -171,10 +175,7 @@ async fn page<'a>(
     let mut page = Page::default();
     let mut room = usize::try_from(request.response_partition_limit).unwrap_or(0);
     room = room.clamp(1, PARTITIONS_MAX);
-    let view = View {
-        listener,
-        version: METADATA_VERSION,
-    };
+
     let mut denied = Vec::new();
     for name in names {
         pace.step().await;
@@ -309,7 +310,12 @@ mod tests {
         };
         let image = image();
         let mut pace = Pace::default();
-        let page = pin!(page(&image, &request, "PLAINTEXT", |_| true, &mut pace));
+        let view = View {
+            listener: "PLAINTEXT",
+            version: METADATA_VERSION,
+            successors: None,
+        };
+        let page = pin!(page(&image, &request, view, |_| true, &mut pace));
         let Poll::Ready(page) = page.poll(&mut Context::from_waker(Waker::noop())) else {
             panic!("a short loop gives way to nobody");
         };

@@ -14,7 +14,7 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::services::Services;
 use crate::task::pace::Pace;
-use control_api::ids::{BrokerId, LeaderEpoch, TopicId};
+use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
 use control_api::offsets_topic::is_offsets_topic;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
@@ -41,6 +41,7 @@ const LISTENER_NOT_FOUND_VERSION: i16 = 6;
 pub(super) struct View<'a> {
     pub(super) listener: &'a str,
     pub(super) version: i16,
+    pub(super) successors: Option<&'a Successors>,
 }
 
 /// Which topics a client asks for, each once.
@@ -82,22 +83,6 @@ impl TopicAnswer<'_> {
         self.name.is_some() && !is_refused
     }
 
-    /// A leader must be among the `listed` brokers of the response.
-    fn name_successors(&mut self, successors: &Successors, listed: &[i32]) {
-        for answer in &mut self.partitions {
-            let key = PartitionKey {
-                topic: self.id,
-                partition: answer.number,
-            };
-            if let Some(successor) = successors.after(key, LeaderEpoch(answer.leader_epoch))
-                && listed.contains(&successor.broker.0)
-            {
-                answer.leader = successor.broker.0;
-                answer.leader_epoch = successor.epoch.0;
-            }
-        }
-    }
-
     fn is_led_by(&self, broker: BrokerId) -> bool {
         let mut partitions = self.partitions.iter();
         partitions.any(|partition| partition.leader == broker.0)
@@ -131,20 +116,13 @@ pub(crate) async fn handle<I: Io>(
     let view = View {
         listener,
         version: context.version(),
+        successors: services.lease.successors().if_any(),
     };
     let may_describe = |name: &str| match wanted {
         Wanted::All => access.may_silently(Operation::Describe, ResourceType::Topic, name),
         Wanted::Named(_) | Wanted::Identified(_) | Wanted::Invalid(_) => access.allows(name),
     };
-    let mut topics = topic_answers(&image, &wanted, &errors, view, may_describe, &mut pace).await;
-    let successors = services.lease.successors();
-    if !successors.is_empty() {
-        let listed = Vec::from_iter(live_nodes(&image, listener).map(|node| node.id));
-        for topic in &mut topics {
-            pace.steps(topic.partitions.len()).await;
-            topic.name_successors(successors, &listed);
-        }
-    }
+    let topics = topic_answers(&image, &wanted, &errors, view, may_describe, &mut pace).await;
     let led = |topic: &&TopicAnswer<'_>| topic.is_led_by(services.broker);
     let led_here = topics.iter().filter(led).map(|topic| topic.id);
     services
@@ -372,7 +350,11 @@ pub(super) fn partition_answer(
     topic: TopicId,
     number: i32,
     record: &PartitionRecord,
-    View { listener, version }: View<'_>,
+    View {
+        listener,
+        version,
+        successors,
+    }: View<'_>,
 ) -> PartitionAnswer {
     let is_unfenced = |id: &BrokerId| image.brokers.get(id).is_some_and(|broker| !broker.fenced);
     let is_live = |id: &BrokerId| is_unfenced(id) && image.endpoint(*id, listener).is_some();
@@ -383,7 +365,15 @@ pub(super) fn partition_answer(
     let replicas = numbers(&record.replicas);
     let in_sync = numbers(&record.in_sync);
     let hidden = replicas.len() < record.replicas.len() || in_sync.len() < record.in_sync.len();
-    let leader = record.leader.filter(is_live);
+    let key = PartitionKey {
+        topic,
+        partition: number,
+    };
+    let successor = successors.and_then(|it| it.after(key, record.leader_epoch));
+    let successor = successor.filter(|it| is_live(&it.broker));
+    let leader = successor
+        .map(|it| it.broker)
+        .or(record.leader.filter(is_live));
     let error = match leader {
         None if version >= LISTENER_NOT_FOUND_VERSION
             && record.leader.as_ref().is_some_and(is_unfenced) =>
@@ -401,7 +391,7 @@ pub(super) fn partition_answer(
         error,
         number,
         leader: leader.map_or(NO_LEADER, |leader| leader.0),
-        leader_epoch: record.leader_epoch.0,
+        leader_epoch: successor.map_or(record.leader_epoch, |it| it.epoch).0,
         replicas,
         in_sync,
         offline: offline.map(|id| id.0).collect(),
@@ -442,7 +432,11 @@ mod tests {
 
     fn view(version: i16) -> View<'static> {
         let listener = "PLAINTEXT";
-        View { listener, version }
+        View {
+            listener,
+            version,
+            successors: None,
+        }
     }
 
     fn broker(id: i32, fenced: bool) -> BrokerRecord {
@@ -598,7 +592,17 @@ mod tests {
             (6, ErrorCode::ListenerNotFound),
         ] {
             let listener = "SSL";
-            let partition = partition_answer(&image, TOPIC, 0, record, View { listener, version });
+            let partition = partition_answer(
+                &image,
+                TOPIC,
+                0,
+                record,
+                View {
+                    listener,
+                    version,
+                    successors: None,
+                },
+            );
             assert_eq!((partition.error, partition.leader), (error, NO_LEADER));
             assert_eq!(partition.offline, [1, 2]);
         }

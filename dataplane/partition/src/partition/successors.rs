@@ -20,7 +20,12 @@ pub struct Successor {
 pub struct Successors(ArcSwap<Map<PartitionKey, Successor>>);
 
 impl Successors {
-    pub fn is_empty(&self) -> bool {
+    /// Lets a loop over many partitions skip its lookups.
+    pub fn if_any(&self) -> Option<&Successors> {
+        (!self.is_empty()).then_some(self)
+    }
+
+    fn is_empty(&self) -> bool {
         self.0.load().is_empty()
     }
 

@@ -1,14 +1,17 @@
 //! A part of the cluster is slow or half reachable.
 
-use control_api::ids::BrokerId;
+use control_api::ids::{BrokerId, TopicId};
 use dataplane::io::Io;
+use millrace_tests::cluster::client::{Client, answer_reader};
 use millrace_tests::cluster::kinds::Kinds;
 use millrace_tests::cluster::partial_faults::PartialFault;
 use millrace_tests::cluster::run::{Length, run_with};
 use millrace_tests::cluster::{Cluster, customer, host, incident};
 use millrace_tests::sim::SimOptions;
 use millrace_tests::sweep::for_each_seed;
-use wire::{BatchBuilder, ErrorCode};
+use wire::messages::AnyRequest;
+use wire::messages::describe_topic_partitions::DescribeTopicPartitionsResponse;
+use wire::{ApiKey, BatchBuilder, ErrorCode};
 
 use super::rig::Rig;
 
@@ -157,6 +160,16 @@ fn a_leader_that_stops_loses_no_record_with_acks_1() {
     });
 }
 
+/// The leader of the topic's first partition, according to DescribeTopicPartitions.
+async fn described_leader(client: &mut Client, id: TopicId) -> Option<BrokerId> {
+    let request = AnyRequest::DescribeTopicPartitions(Default::default());
+    let bytes = client.exchange(request, 0).await?;
+    let mut reader = answer_reader(&bytes, ApiKey::DescribeTopicPartitions, 0);
+    let response = DescribeTopicPartitionsResponse::decode(&mut reader, 0).unwrap();
+    let topic = response.topics.iter().find(|it| it.topic_id.0 == id.0)?;
+    Some(BrokerId(topic.partitions.iter().next()?.leader_id))
+}
+
 #[test]
 fn a_leader_that_was_replaced_while_cut_off_sends_clients_to_its_successor_at_once() {
     let mut rig = started(0);
@@ -171,6 +184,10 @@ fn a_leader_that_was_replaced_while_cut_off_sends_clients_to_its_successor_at_on
             assert_eq!(Some(BrokerId(client.leader_hint)), rig.record().leader);
             let leaders = customer::leaders(client, rig.place.id).await?;
             assert_eq!(Some(leaders[0].broker), rig.record().leader);
+            assert_eq!(
+                described_leader(client, rig.place.id).await,
+                rig.record().leader
+            );
             Some([produced.0, fetched.error])
         }));
         assert_eq!(response, Some([ErrorCode::NotLeaderOrFollower; 2]));
