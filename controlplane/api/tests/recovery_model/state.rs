@@ -314,8 +314,32 @@ impl State {
             [2, 0, 1],
             [2, 1, 0],
         ];
-        let renamed = orders.into_iter().map(|order| self.renamed(order));
-        renamed.min().unwrap()
+        // Renaming is most of a search's work, so only the orders that sort the keys are tried.
+        let keys = REPLICAS.map(|id| self.sort_key(id));
+        let sorts_keys = |new: &[Id; 3]| {
+            let agree =
+                |a: usize, b: usize| keys[a] == keys[b] || (keys[a] < keys[b]) == (new[a] < new[b]);
+            agree(0, 1) && agree(0, 2) && agree(1, 2)
+        };
+        let orders = orders.into_iter().filter(sorts_keys);
+        orders.map(|order| self.renamed(order)).min().unwrap()
+    }
+
+    /// Properties of a replica that no renaming changes.
+    fn sort_key(&self, id: Id) -> u64 {
+        let index = usize::from(id);
+        let replica = &self.replicas[index];
+        let controller = &self.controller;
+        u64::from_le_bytes([
+            replica.log.end,
+            replica.view.epoch,
+            u8::from(replica.view.leader == Some(id)),
+            u8::from(replica.is_silently_damaged),
+            u8::from(controller.in_sync[index]),
+            u8::from(controller.eligible[index]),
+            u8::from(controller.restarted[index]),
+            u8::from(controller.reports[index].is_some()),
+        ])
     }
 
     /// Replica `id` becomes `new[id]`.
