@@ -42,6 +42,11 @@ needs_rust() {
   needs cc build-essential
 }
 
+# needs_rust_component SUBCOMMAND COMPONENT: installs COMPONENT if cargo lacks SUBCOMMAND.
+needs_rust_component() {
+  cargo "$1" --version >/dev/null 2>&1 || rustup component add "$2" || fail "please install $2"
+}
+
 # needs_cargo_tool NAME VERSION: installs it into .tools/ if it is absent. conda-forge's build takes seconds, and compiling it minutes.
 needs_cargo_tool() {
   PATH=$PATH:$TOOLS/$1/bin

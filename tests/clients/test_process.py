@@ -54,7 +54,7 @@ def check_refused(command, *words):
 @pytest.mark.parametrize("name", ["millrace-broker", "millrace-controller"])
 def test_a_program_says_which_build_it_is(cluster, name):
     said = subprocess.run([cluster.binary(name), "--version"], capture_output=True, text=True, timeout=SECONDS_MAX)
-    build = re.fullmatch(name + r" (\d+\.\d+\.\d+ \(profile (dev|quick|release|full)\))\n", said.stdout)
+    build = re.fullmatch(name + r" (\d+\.\d+\.\d+ \(profile (dev|suite|sim|quick|release|full)\))\n", said.stdout)
     assert build, said
     kind = name.removeprefix("millrace-")
     assert f'build="{build[1]}"' in (cluster.data / "logs" / f"{kind}-1.log").read_text()

@@ -1,6 +1,7 @@
 """The helpers of scripts/test: phases, the summary, recorded durations and the selection of --changed."""
 
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -35,6 +36,21 @@ def test_a_failed_phase_fails_and_the_summary_ends_with_names_and_totals(tmp_pat
     assert "Slowest tests\n    5.0 s  clients: test_a two" in summary
     assert "2  needs root" in summary
     assert summary.endswith(f"FAILED clients: test_b three\n\n== Results\n{totals}\n")
+
+
+@pytest.mark.parametrize(("body", "lint"), [("x", None), ("return x;", "needless_return"), ("x == x", "eq_op")])
+def test_a_lint_fails_the_check_but_not_the_build(tmp_path, body, lint):
+    if subprocess.run(["cargo", "clippy", "--version"], capture_output=True, check=False).returncode != 0:
+        pytest.skip("clippy is not installed")
+    (tmp_path / "Cargo.toml").write_text('[package]\nname = "sample"\nedition = "2024"\n[lib]\npath = "lib.rs"\n[workspace]')
+    (tmp_path / "lib.rs").write_text(f"pub fn sample(x: bool) -> bool {{ {body} }}")
+    environment = os.environ | {"RUSTC_WORKSPACE_WRAPPER": str(SUITE / "rustc-with-clippy")}
+    build = ["cargo", "build", "--offline", "--target-dir", "target"]
+    subprocess.run(build, cwd=tmp_path, env=environment, check=True)
+    assert (tmp_path / "target/debug/libsample.rlib").exists()
+    done = subprocess.run([SUITE / "no-warnings", *build], cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == (1 if lint else 0), done.stderr
+    assert lint is None or lint in done.stderr
 
 
 def test_only_files_that_passed_get_a_new_duration(tmp_path):

@@ -4,6 +4,12 @@
 
 #[path = "tidy/floors.rs"]
 mod floors;
+#[path = "tidy/fuzz.rs"]
+mod fuzz;
+
+// The fuzz targets import `libfuzzer_sys::fuzz_target`.
+extern crate self as libfuzzer_sys;
+use fuzz::fuzz_target;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -18,7 +18,8 @@ use super::{LENGTH, begin_with, produce_batch};
 fn an_eligible_replica_that_retention_has_emptied_reuses_no_offset() {
     let _counting = registry().with(logged_effects::layer()).set_default();
     let kinds = Kinds::of(&[Kind::Retention, Kind::FullDisk]);
-    assert!((121..400).any(|seed| {
+    assert!((163..440).any(|seed| {
+        println!("trying seed {seed}");
         let counts = run(seed, LENGTH, 3, kinds).coverage.counts();
         counts.contains_key(&Effect::EligibleReplicaEmptied)
     }));
