@@ -55,7 +55,7 @@ async fn alter<'a, I: Io>(
     arena: &'a Arena,
 ) -> Result<Vec<Topic<'a>>, ErrorCode> {
     groups::authorize(&context.access, request.group_id)?;
-    Staleness::of(services).check_coordinator()?;
+    Staleness::of_coordinator(services).check_coordinator()?;
     let (image, mut pace) = (services.image(), Pace::default());
     let (mut topics, mut starts) = (Vec::new(), BTreeMap::new());
     for topic in request.topics.iter() {

@@ -224,7 +224,7 @@ async fn ask<I: Io>(
     id: &Name,
     is_regex_invalid: bool,
 ) -> BeatAnswer {
-    Staleness::of(services).check_coordinator()?;
+    Staleness::of_coordinator(services).check_coordinator()?;
     // Before that nobody keeps who owns what.
     if services.image().feature_level < Level::GROUPS {
         return Err(ErrorCode::UnsupportedVersion);

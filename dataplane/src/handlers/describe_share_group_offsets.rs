@@ -43,7 +43,7 @@ pub(crate) async fn handle<I: Io>(
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let (stale, image, arena) = (
-        Staleness::of(&shard.services),
+        Staleness::of_coordinator(&shard.services),
         shard.image(),
         Arena::default(),
     );

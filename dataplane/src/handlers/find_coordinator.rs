@@ -44,6 +44,11 @@ pub(crate) async fn handle<I: Io>(
     request: &FindCoordinatorRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
+    // This broker was replaced while cut from the controllers, and would still name itself. An
+    // error code does not help: the Java client asks its least busy connection again.
+    if services.lease.successors().if_any().is_some() {
+        return Err(RequestError::Superseded);
+    }
     let image = services.image();
     let (version, key_type) = (context.version(), request.key_type);
     let listener = &*context.peer.listener.name;

@@ -66,7 +66,7 @@ pub(super) async fn ask_coordinator<I: Io, A: Answer>(
     group: &str,
     question: impl FnOnce(CallId<A>, String) -> GroupQuestion,
 ) -> Result<A, ErrorCode> {
-    Staleness::of(services).check_coordinator()?;
+    Staleness::of_coordinator(services).check_coordinator()?;
     check_coordinator(&services.image(), services.broker, group)?;
     let home = home_of(group, services.peers.count());
     let question = |call| question(call, group.to_owned());
@@ -198,7 +198,7 @@ pub(super) async fn ask_coordinators<I: Io, A: Answer, T>(
     question: impl Fn(CallId<A>, Vec<String>) -> GroupQuestion,
     of: impl Fn(A) -> Vec<Result<T, ErrorCode>>,
 ) -> Vec<Result<T, ErrorCode>> {
-    if let Err(error) = Staleness::of(services).check_coordinator() {
+    if let Err(error) = Staleness::of_coordinator(services).check_coordinator() {
         return names.iter().map(|_| Err(error)).collect();
     }
     let shards = services.peers.count();

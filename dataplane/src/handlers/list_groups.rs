@@ -90,7 +90,7 @@ async fn coordinated<I: Io>(
     services: &Services<I>,
     image: &MetadataImage,
 ) -> Result<BTreeMap<String, LiveGroup>, ErrorCode> {
-    Staleness::of(services).check_coordinator()?;
+    Staleness::of_coordinator(services).check_coordinator()?;
     let mut groups: BTreeMap<String, LiveGroup> = BTreeMap::new();
     let mut after = None;
     loop {

@@ -48,7 +48,7 @@ pub(crate) async fn handle<I: Io>(
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let may_commit = authorize(&context.access, request.group_id);
-    let stale = Staleness::of(services);
+    let stale = Staleness::of_coordinator(services);
     let image = services.image();
     let now_ms = services.io.wall_clock_ms();
     let mut commits: Vec<(ResultSlot, PartitionOffset)> = Vec::new();

@@ -33,7 +33,7 @@ pub(crate) async fn handle<I: Io>(
     request: &OffsetDeleteRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let stale = Staleness::of(services);
+    let stale = Staleness::of_coordinator(services);
     let image = services.image();
     let access = &context.access;
     let may_delete = groups::authorize(access, request.group_id);

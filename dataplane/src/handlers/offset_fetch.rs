@@ -141,7 +141,7 @@ async fn confirm_unknown_topics<I: Io>(
     all: &[Wanted<'_>],
     pace: &mut Pace,
 ) -> Result<(), ErrorCode> {
-    Staleness::of(services).check_coordinator()?;
+    Staleness::of_coordinator(services).check_coordinator()?;
     let image = services.image();
     for (topic, _) in all.iter().flat_map(|wanted| wanted.topics.iter().flatten()) {
         pace.step().await;

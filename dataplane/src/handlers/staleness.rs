@@ -29,16 +29,32 @@ pub(crate) async fn wait_for_current_metadata<I: Io>(shard: &Shard<I>, api: ApiK
 
 /// Whether the metadata was stale when a handler looked at it. Take it before or with the metadata, never after an await.
 #[derive(Clone, Copy)]
-pub(super) struct Staleness(bool);
+pub(super) struct Staleness {
+    is_starting: bool,
+    is_replaced: bool,
+}
 
 impl Staleness {
     pub(super) fn of<I: Io>(services: &Services<I>) -> Staleness {
-        Staleness(!services.metadata.is_complete())
+        Staleness {
+            is_starting: !services.metadata.is_complete(),
+            is_replaced: false,
+        }
+    }
+
+    /// Also asks whether this broker was replaced while cut from the controllers.
+    pub(super) fn of_coordinator<I: Io>(services: &Services<I>) -> Staleness {
+        Staleness {
+            is_replaced: services.lease.successors().if_any().is_some(),
+            ..Staleness::of(services)
+        }
     }
 
     fn replace(self, error: ErrorCode, retriable: ErrorCode) -> ErrorCode {
         match error {
-            ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId if self.0 => retriable,
+            ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId if self.is_starting => {
+                retriable
+            }
             error => error,
         }
     }
@@ -50,7 +66,7 @@ impl Staleness {
 
     /// For questions that only the current leader can answer. The stored metadata may name this broker as a leader that it no longer is.
     pub(super) fn check_leader(self) -> Result<(), ErrorCode> {
-        match self.0 {
+        match self.is_starting {
             true => Err(ErrorCode::NotLeaderOrFollower),
             false => Ok(()),
         }
@@ -63,13 +79,18 @@ impl Staleness {
 
     /// For a whole administrative request.
     pub(super) fn check_admin(self) -> Result<(), Refusal> {
-        if self.0 { Err(not_current()) } else { Ok(()) }
+        if self.is_starting {
+            Err(not_current())
+        } else {
+            Ok(())
+        }
     }
 
     /// For requests to a group's coordinator.
     pub(super) fn check_coordinator(self) -> Result<(), ErrorCode> {
-        match self.0 {
+        match self.is_starting {
             true => Err(ErrorCode::CoordinatorLoadInProgress),
+            false if self.is_replaced => Err(ErrorCode::CoordinatorNotAvailable),
             false => Ok(()),
         }
     }

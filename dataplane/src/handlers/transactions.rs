@@ -25,7 +25,7 @@ pub(super) fn authorize(access: &Access<'_>, transactional_id: &str) -> Result<(
 
 /// Checks that the cluster's feature level includes transactions.
 pub(super) fn check_enabled<I: Io>(services: &Services<I>) -> Result<(), ErrorCode> {
-    Staleness::of(services).check_coordinator()?;
+    Staleness::of_coordinator(services).check_coordinator()?;
     check_level(services.with_image(|image| image.feature_level))
 }
 

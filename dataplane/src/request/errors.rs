@@ -24,8 +24,11 @@ pub enum RequestError {
     Encode(#[from] EncodeError),
     #[error("a produce request with acks=0 failed; closing the connection to notify the producer")]
     UnacknowledgedFailed,
-    /// Its EndTxn may be a delayed one that would end the producer's next transaction (KAFKA-17754).
-    #[error("the transactional producer has moved to a newer connection")]
+    /// An EndTxn may be a delayed one that would end the producer's next transaction (KAFKA-17754),
+    /// or FindCoordinator would be answered from outdated metadata.
+    #[error(
+        "the transactional producer has moved to a newer connection, or this broker was replaced"
+    )]
     Superseded,
     #[error("the SASL login was aborted")]
     LoginAborted,

@@ -11,6 +11,7 @@ use millrace_tests::sim::SimOptions;
 use millrace_tests::sweep::for_each_seed;
 use wire::messages::AnyRequest;
 use wire::messages::describe_topic_partitions::DescribeTopicPartitionsResponse;
+use wire::messages::list_groups::ListGroupsResponse;
 use wire::{ApiKey, BatchBuilder, ErrorCode};
 
 use super::rig::Rig;
@@ -193,6 +194,38 @@ fn a_leader_that_was_replaced_while_cut_off_sends_clients_to_its_successor_at_on
         assert_eq!(response, Some([ErrorCode::NotLeaderOrFollower; 2]));
     });
     assert!(ms < 100, "{ms} ms of simulated time");
+}
+
+#[test]
+fn a_broker_names_no_coordinator_while_it_is_cut_off_and_replaced() {
+    let mut rig = started(0);
+    let responds = |rig: &Rig| {
+        let mut customer = rig.cluster.customer();
+        let asking = customer.ask(LEADER, async |client| {
+            client
+                .exchange(AnyRequest::FindCoordinator(Default::default()), 2)
+                .await
+        });
+        rig.cluster.run(asking).is_some()
+    };
+    assert!(responds(&rig));
+    PartialFault::ControllerCut(LEADER).set(&rig.cluster, true);
+    rig.wait_until("a new leader", |it| it.record().leader != Some(LEADER));
+    rig.cluster.pass(50);
+    assert!(!responds(&rig));
+    let mut customer = rig.cluster.customer();
+    let listing = customer.ask(LEADER, async |client| {
+        client
+            .exchange(AnyRequest::ListGroups(Default::default()), 0)
+            .await
+    });
+    let bytes = rig.cluster.run(listing).unwrap();
+    let mut reader = answer_reader(&bytes, ApiKey::ListGroups, 0);
+    let listed = ListGroupsResponse::decode(&mut reader, 0).unwrap();
+    assert_eq!(listed.error_code, ErrorCode::CoordinatorNotAvailable as i16);
+    PartialFault::ControllerCut(LEADER).set(&rig.cluster, false);
+    rig.assert_recovers();
+    assert!(responds(&rig));
 }
 
 #[test]
