@@ -40,6 +40,8 @@ const DRAIN_MS: u64 = 100;
 const OPENING_WAIT_MS_MAX: u64 = 30_000;
 /// How often a broker that is catching up asks the controllers whether its leaders have failed.
 const FAILED_LEADERS_CHECK_MS: u64 = 5_000;
+/// How often a call without a response checks whether this broker was replaced.
+const REPLACED_CHECK_MS: u64 = 500;
 
 /// What a broker's link is started with.
 pub struct LinkParts<I: Io> {
@@ -458,11 +460,21 @@ impl<D: Door> Link<D> {
         if (Level::FIRST..request.level()).contains(&level) {
             return Err(ControlError::UnsupportedVersion);
         }
-        let response = self.door.call(request).await;
+        let response = select::either(self.door.call(request), self.fail_once_replaced()).await;
         response.map_err(|failure| match failure {
             Failure::Refused(refusal) => refusal,
             Failure::Unreachable => ControlError::Unavailable,
         })
+    }
+
+    /// A broker that was replaced while cut off must let its clients go to the new coordinator.
+    async fn fail_once_replaced(&self) -> Result<Response, Failure> {
+        loop {
+            self.door.sleep_ms(REPLACED_CHECK_MS).await;
+            if self.lease.successors().if_any().is_some() {
+                return Err(Failure::Unreachable);
+            }
+        }
     }
 
     /// Sends to a shard, waiting while its inbox is full.

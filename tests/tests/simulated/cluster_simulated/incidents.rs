@@ -229,6 +229,26 @@ fn a_broker_names_no_coordinator_while_it_is_cut_off_and_replaced() {
 }
 
 #[test]
+fn a_call_to_the_controllers_fails_once_its_broker_is_replaced() {
+    let mut rig = started(0);
+    let mut client = Client::of(rig.cluster.clients.clone(), customer::port_of(LEADER));
+    rig.cluster.control.borrow_mut().answers_after_ms = 15_000;
+    let request = AnyRequest::ListGroups(Default::default());
+    rig.cluster.run(client.send_only(request, 0)).unwrap();
+    rig.cluster.pass(200);
+    rig.cluster.control.borrow_mut().answers_after_ms = 0;
+    PartialFault::ControllerCut(LEADER).set(&rig.cluster, true);
+    rig.wait_until("a new leader", |it| it.record().leader != Some(LEADER));
+    let ms = rig.time(|rig| {
+        let bytes = rig.cluster.run(client.answer(0)).unwrap();
+        let mut reader = answer_reader(&bytes, ApiKey::ListGroups, 0);
+        let listed = ListGroupsResponse::decode(&mut reader, 0).unwrap();
+        assert_eq!(listed.error_code, ErrorCode::CoordinatorNotAvailable as i16);
+    });
+    assert!(ms < 1_000, "{ms} ms of simulated time");
+}
+
+#[test]
 fn a_leader_keeps_its_partition_while_only_it_has_acknowledged_records() {
     let mut rig = started(1);
     PartialFault::Isolated(LEADER).set(&rig.cluster, true);
