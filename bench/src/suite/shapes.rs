@@ -16,7 +16,7 @@ use crate::{bounds, clock, codec};
 
 const TIMEOUT_MS: i32 = 30_000;
 
-/// The broker treats recent records differently, so none may be recent, even on a fast host.
+/// Release 0.3.0 treats recent records differently, so none may be recent, even on a fast host.
 const RECORD_AGE_MS: i64 = 60_000;
 
 const FETCH_LIMITS: FetchLimits = FetchLimits {

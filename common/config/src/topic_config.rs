@@ -40,7 +40,7 @@ pub const WRITE_CACHING_DEFAULT: &str = "write.caching.default";
 /// The broker's key for the rate of the background scrub. Kafka has no such key.
 pub const LOG_SCRUB_BYTES_PER_SECOND: &str = "log.scrub.bytes.per.second";
 
-/// The broker's key for the interval of replication rounds. Kafka has no such key.
+/// The broker's key for the delay before replication. Kafka has no such key.
 pub const REPLICA_LINGER_MS: &str = "replica.linger.ms";
 pub const REPLICA_SLOW_MS: &str = "replica.slow.threshold.ms";
 
@@ -319,9 +319,9 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("Limit on a broker's reads of records from the object store, divided among its shards."),
     long("replica.lag.time.max.ms", "30000", 1, None)
         .documented("A follower that has not caught up within this time is removed from the ISR."),
-    int(REPLICA_LINGER_MS, "5", 0, None)
+    int(REPLICA_LINGER_MS, "0", 0, None)
         .at_most(20)
-        .documented("Interval at which a busy leader flushes and replicates the small acks=all batches of producers that linger. A batch waits for at most 1.25 intervals. 0 gives the lowest latency, for more CPU and disk writes."),
+        .documented("How long a leader holds acks=all batches of replicated topics, to flush and replicate more at a time. It adds latency, and saves CPU and disk writes."),
     string("replica.selector.class", "", &["", RACK_AWARE_SELECTOR], None)
         .shown_unset()
         .documented("The rack-aware selector directs consumers that set client.rack to a replica in that rack."),

@@ -4,7 +4,6 @@
 //! the partitions of another shard are checked here and go there together, by pointer (`produce/remote.rs`).
 
 mod admission;
-mod linger;
 mod lookahead;
 mod messages;
 mod pending;
@@ -13,14 +12,12 @@ mod remote;
 mod traffic;
 mod walk;
 
-pub(crate) use linger::Linger;
 pub(crate) use pending::Answered;
 pub use pending::PendingProduce;
 pub(crate) use traffic::Traffic;
 pub(crate) use walk::Walk;
 
 use self::admission::Admission;
-use self::linger::Timestamps;
 use self::lookahead::Lookahead;
 use self::pending::{PendingPartition, PendingState, PendingTopic};
 use self::remote::RemoteAppends;
@@ -241,9 +238,7 @@ fn begin_batches<I: Io>(
                             version,
                             acks,
                             traffic,
-                            may_wait: pending.may_wait,
                             has_waited_for_epoch: pending.has_waited_for_epoch,
-                            timestamps: &mut pending.timestamps,
                             remote: &mut pending.remote,
                             prepared: &mut prepared,
                             admission: pending.admission.as_deref(),
@@ -351,9 +346,7 @@ struct Begun<'a> {
     version: i16,
     acks: i16,
     traffic: &'a Traffic,
-    may_wait: bool,
     has_waited_for_epoch: bool,
-    timestamps: &'a mut Timestamps,
     remote: &'a mut RemoteAppends,
     prepared: &'a mut Prepared,
     admission: Option<&'a Admission>,
@@ -371,9 +364,7 @@ fn begin_partition<I: Io>(
         version,
         acks,
         traffic,
-        may_wait,
         has_waited_for_epoch,
-        timestamps,
         remote,
         prepared,
         admission,
@@ -429,8 +420,7 @@ fn begin_partition<I: Io>(
         Err(NotAdmitted::Refused(error)) => return refused(error),
         Err(NotAdmitted::Needs(step)) => return Err(defer(shard, frame, &records, step)),
     };
-    timestamps.add(batch.header.base_timestamp, batch.max_timestamp);
-    verdict.may_wait = may_wait;
+    verdict.may_wait = true;
     if batch.header.attributes.is_transactional() {
         let ticket = match admission {
             Some(admission) if batch.header.producer_id >= 0 => admission.ticket(key),

@@ -105,11 +105,7 @@ impl<I: Io> Followed<I> {
     }
 
     /// Appends batches in order as they are, each checked: it has come over a network.
-    pub(super) async fn append(
-        &self,
-        records: &Records<'_>,
-        acknowledgement: Acknowledgement,
-    ) -> Result<(), Refusal> {
+    pub(super) async fn append(&self, records: &Records<'_>) -> Result<(), Refusal> {
         let mut pace = Pace::default();
         for batch in records.batches() {
             pace.step().await;
@@ -125,7 +121,7 @@ impl<I: Io> Followed<I> {
             match holds_start && self.partition.log_end() == log_start {
                 true => Box::pin(self.append_first(&batch, log_start)).await?,
                 false if header.records_count == 0 => Box::pin(self.append_rest(&batch)).await?,
-                false => self.append_batch(&batch, acknowledgement).await?,
+                false => self.append_batch(&batch).await?,
             }
         }
         Ok(())
@@ -148,8 +144,7 @@ impl<I: Io> Followed<I> {
                 .begin_with_producers(base, producers)
                 .await,
         )?;
-        self.append_batch(batch, Acknowledgement::AfterFlush)
-            .await?;
+        self.append_batch(batch).await?;
         self.done(self.partition.follower().follow_deletion(log_start).await)?;
         self.is_silent.set(false);
         self.subscription.tell();
@@ -159,18 +154,14 @@ impl<I: Io> Followed<I> {
     /// The leader may have compacted the offsets around this log's end into one filler.
     async fn append_rest(&self, batch: &Batch<'_>) -> Result<(), Refusal> {
         let Some(rest) = trim_filler(&batch.header, self.partition.log_end().0) else {
-            return self.append_batch(batch, Acknowledgement::AfterFlush).await;
+            return self.append_batch(batch).await;
         };
         tracing::debug!(partition = %self.partition.identity(), "trimmed a filler");
         let rest = Batch::first(&Records::from_slice(&rest)).map_err(|_| Refusal::Failed)?;
-        self.append_batch(&rest, Acknowledgement::AfterFlush).await
+        self.append_batch(&rest).await
     }
 
-    async fn append_batch(
-        &self,
-        batch: &Batch<'_>,
-        acknowledgement: Acknowledgement,
-    ) -> Result<(), Refusal> {
+    async fn append_batch(&self, batch: &Batch<'_>) -> Result<(), Refusal> {
         loop {
             self.check_append()?;
             // An earlier stream's frames may have been taken after this one was opened.
@@ -180,7 +171,7 @@ impl<I: Io> Followed<I> {
             match self
                 .partition
                 .follower()
-                .append_replicated(batch, acknowledgement)
+                .append_replicated(batch, Acknowledgement::AfterFlush)
             {
                 Ok(appended) => {
                     invariants::appended(&self.partition, &appended);

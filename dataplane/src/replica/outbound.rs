@@ -9,8 +9,6 @@ const BUNDLED_RECORD_BYTES_MAX: usize = BUNDLE_BYTES_MAX / 4;
 pub(super) struct Outbound {
     message: Gather,
     may_bundle: bool,
-    /// The next bundle is the first of a replication round.
-    pub(super) starts_round: bool,
     /// The inline bytes before this position are in the message's parts.
     listed: usize,
     bundle: Option<OpenBundle>,
@@ -30,7 +28,6 @@ impl Outbound {
         Outbound {
             message,
             may_bundle,
-            starts_round: false,
             listed: 0,
             bundle: None,
         }
@@ -56,7 +53,7 @@ impl Outbound {
         if is_bundled {
             let inline = &mut self.message.inline;
             let bundle = self.bundle.get_or_insert_with(|| OpenBundle {
-                start: protocol::begin_bundle(inline, std::mem::take(&mut self.starts_round)),
+                start: protocol::begin_bundle(inline),
                 record_bytes: 0,
             });
             bundle.record_bytes += bytes;
@@ -175,17 +172,13 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_bundle_of_a_round_is_marked() {
+    fn a_bundle_with_an_older_leaders_round_mark_is_read_like_any_other() {
         let mut outbound = outbound(true);
-        outbound.starts_round = true;
         outbound.add(&progress(1));
-        outbound.end_bundle();
         outbound.add(&progress(2));
-        let stream = encoded(outbound);
-        assert_eq!(slots(&stream), Ok(vec![vec![1], vec![2]]));
-        let kinds = (stream.chunks(stream.len() / 2))
-            .map(|it| (it[4], Frames::new(Reader::new(&it[4..])).starts_round));
-        assert_eq!(Vec::from_iter(kinds), [(12, true), (11, false)]);
+        let mut stream = encoded(outbound);
+        assert_eq!(std::mem::replace(&mut stream[4], 12), 11);
+        assert_eq!(slots(&stream), Ok(vec![vec![1, 2]]));
     }
 
     #[test]

@@ -26,7 +26,6 @@
 //! ```text
 //! | length u32 | kind u8 | frame | frame | ...
 //! ```
-//! The first bundle of a replication round has a kind of its own, which lets the follower delay its flush.
 //!
 //! Frames are decoded where they lie, and every length is bounded by what is left of the frame.
 
@@ -174,6 +173,7 @@ const REPAIR: u8 = 8;
 const CLEANING: u8 = 9;
 const BEGIN_WITH_PRODUCERS: u8 = 10;
 const BUNDLE: u8 = 11;
+/// Only older leaders send it. It has the layout of `BUNDLE`.
 const ROUND_BUNDLE: u8 = 12;
 const RESEND_TO_LEADER: u8 = 13;
 const OPENED: u8 = 65;
@@ -228,9 +228,8 @@ impl<'b> FrameWriter<'b> {
 }
 
 /// Writes the header of a bundle, and returns its position for [`end_bundle`].
-pub(super) fn begin_bundle(bytes: &mut Vec<u8>, starts_round: bool) -> usize {
-    let kind = if starts_round { ROUND_BUNDLE } else { BUNDLE };
-    FrameWriter::new(bytes, kind, 0).start
+pub(super) fn begin_bundle(bytes: &mut Vec<u8>) -> usize {
+    FrameWriter::new(bytes, BUNDLE, 0).start
 }
 
 /// `spliced`: the bytes of the records of the bundle's frames.
@@ -247,7 +246,6 @@ pub(super) fn end_bundle(bytes: &mut Vec<u8>, start: usize, spliced: usize) {
 pub(super) struct Frames<'a> {
     reader: Reader<'a>,
     is_bundle: bool,
-    pub(super) starts_round: bool,
     has_ended: bool,
 }
 
@@ -260,7 +258,6 @@ impl<'a> Frames<'a> {
         Frames {
             reader: if is_bundle { content } else { reader },
             is_bundle,
-            starts_round: kind == Ok(ROUND_BUNDLE),
             has_ended: false,
         }
     }

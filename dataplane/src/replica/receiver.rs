@@ -23,7 +23,7 @@ use super::protocol::{Frames, ProtocolError, Refusal, STORED_MAX, Slot, ToFollow
 use super::repair::read_for_repair;
 use crate::connection::frame::FrameError;
 use crate::io::{Gather, GatherPart, Io};
-use crate::log::{Acknowledgement, Offset};
+use crate::log::Offset;
 use crate::metrics::health::ReplicaEvent;
 use crate::partition::news::News;
 use crate::partition::routes::PartitionKey;
@@ -99,10 +99,6 @@ impl<I: Io> Receiver<I> {
             let parts: SmallVec<[&[u8]; 8]> = frame.parts().collect();
             let scratch = Scratch::new();
             let mut contained = Frames::new(Reader::fragments(&parts, &scratch));
-            let acknowledgement = match contained.starts_round {
-                true => (self.shard.partitions.rounds).receive(self.shard.io.coarse_now()),
-                false => Acknowledgement::AfterFlush,
-            };
             let mut window: SmallVec<[ToFollower<'_>; prefetch::WINDOW]> = SmallVec::new();
             loop {
                 for frame in contained.by_ref().take(prefetch::WINDOW) {
@@ -115,7 +111,7 @@ impl<I: Io> Receiver<I> {
                 for frame in window.drain(..) {
                     observe(&frame);
                     let slot = frame.slot();
-                    if let Err(refusal) = self.take(frame, acknowledgement).await {
+                    if let Err(refusal) = self.take(frame).await {
                         if refusal == Refusal::Superseded
                             && let Some(followed) = self.slots.borrow().get(&slot)
                         {
@@ -152,11 +148,7 @@ impl<I: Io> Receiver<I> {
     }
 
     /// The rare steps are boxed, because this future is built and moved for every frame.
-    async fn take(
-        &self,
-        frame: ToFollower<'_>,
-        acknowledgement: Acknowledgement,
-    ) -> Result<(), Refusal> {
+    async fn take(&self, frame: ToFollower<'_>) -> Result<(), Refusal> {
         let slot = frame.slot();
         if let ToFollower::Open {
             topic,
@@ -199,7 +191,7 @@ impl<I: Io> Receiver<I> {
                     .log()
                     .appender()
                     .expect_history_until(high_watermark);
-                followed.append(&records, acknowledgement).await?;
+                followed.append(&records).await?;
                 followed.hear_high_watermark(high_watermark).await
             }
             ToFollower::Progress { high_watermark, .. } => {

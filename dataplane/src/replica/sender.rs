@@ -265,9 +265,9 @@ impl<I: Io> Sender<I> {
                 self.news.release_deferred();
             }
             let seen = self.news.changed.generation();
-            if let Some(round) = self.news.deadline() {
-                if now < round && self.orders.borrow().is_empty() {
-                    select::until(&self.io, round, self.wait(seen)).await;
+            if let Some(deadline) = self.news.deadline() {
+                if now < deadline && self.orders.borrow().is_empty() {
+                    select::until(&self.io, deadline, self.wait(seen)).await;
                     continue;
                 }
                 self.shard.metrics.families.replicas.rounds.inc();
@@ -280,7 +280,6 @@ impl<I: Io> Sender<I> {
             let may_bundle =
                 (self.shard).with_image(|it| it.feature_level >= Level::BUNDLED_FRAMES);
             let mut message = Outbound::new(spent, &mut self.orders.borrow_mut(), may_bundle);
-            message.starts_round = self.news.deadline().is_some_and(|round| round <= now);
             let (mut bytes, mut is_awaited) = (0, false);
             // What producers wait for is on its way before the disk is asked for what others lack.
             for turn in 0.. {

@@ -117,7 +117,6 @@ pub(super) struct Client<I: Io> {
     /// The writer is waiting for the socket.
     pub(super) is_sending: Cell<bool>,
     pub(super) traffic: produce::Traffic,
-    pub(super) linger: produce::Linger,
     /// The reader has stopped, and the connection moves once all responses are sent.
     pub(super) moves_to: Cell<Option<Move>>,
 }

@@ -13,7 +13,7 @@
 use crate::connection::frame::{FrameError, FrameReader};
 use crate::connection::outbox::Outbox;
 use crate::connection::stream::Stream;
-use crate::handlers::produce::{Linger, Traffic};
+use crate::handlers::produce::Traffic;
 use crate::io::{Gather, Instant, Io};
 use crate::limits::*;
 use crate::metrics::{ShardMetrics, Stage};
@@ -71,7 +71,6 @@ fn start<I: Io>(clients: &Rc<Clients<I>>, stream: Stream<I>, peer: Peer, traffic
         outbox: Outbox::default(),
         is_sending: Cell::new(false),
         traffic,
-        linger: Linger::default(),
         moves_to: Cell::new(None),
     });
     let (id, kept) = clients.connections.add(&client, io.now());

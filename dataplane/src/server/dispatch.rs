@@ -153,9 +153,6 @@ async fn begin_produce<I: Io>(
     let Some(mut produce) = produce else {
         return Ok(Some(begun));
     };
-    let overlaps = !client.outbox.is_drained() && !client.is_sending.get();
-    let (timestamps, now_ms) = (produce.timestamps, shard.io.wall_clock_ms());
-    (client.linger).note(timestamps, started.received, now_ms, overlaps);
     if produce.is_answered(acks)? {
         let bytes = produce.bytes();
         if bytes > REQUEST_BYTES_NOT_COUNTED {
@@ -257,7 +254,6 @@ fn decode_produce<'a, I: Io>(
     started: Started,
     pending: &'a mut Option<Box<PendingProduce<I>>>,
 ) -> Result<Option<DecodedProduce<'a, I>>, RequestError> {
-    let bytes = reader.remaining();
     let Some((to, client_id)) = read_produce_header(&mut reader)? else {
         return Ok(None);
     };
@@ -273,7 +269,6 @@ fn decode_produce<'a, I: Io>(
             to,
         })
     });
-    pending.may_wait = client.linger.may_wait(bytes);
     Ok(Some((request, access, pending)))
 }
 

@@ -77,7 +77,10 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, same_level: bool) {
     let selector = broker_value(&configs, "replica.selector.class");
     shard.selects_replicas.set(selector == RACK_AWARE_SELECTOR);
     let linger_ms = broker_value(&configs, REPLICA_LINGER_MS).parse();
-    (shard.partitions.rounds).set_interval_ms(linger_ms.unwrap_or_default());
+    shard
+        .partitions
+        .linger
+        .set_delay_ms(linger_ms.unwrap_or_default());
     let was_complete = shard.metadata.complete.replace(metadata.complete);
     let take = |topic: &TopicRecord| {
         let mut config = TopicConfig::resolve(&topic.configs, &configs);

@@ -20,6 +20,8 @@ mod incidents;
 mod incoming_replicas;
 #[path = "cluster_simulated/late_retries.rs"]
 mod late_retries;
+#[path = "cluster_simulated/linger.rs"]
+mod linger;
 #[path = "cluster_simulated/log_start.rs"]
 mod log_start;
 #[path = "cluster_simulated/missed_epoch.rs"]
@@ -34,8 +36,6 @@ mod retention;
 mod returning;
 #[path = "cluster_simulated/rig.rs"]
 mod rig;
-#[path = "cluster_simulated/rounds.rs"]
-mod rounds;
 #[path = "cluster_simulated/short_replica.rs"]
 mod short_replica;
 #[path = "cluster_simulated/silent_connection.rs"]

@@ -141,7 +141,7 @@ pub trait Io: Clone + 'static {
     }
     /// Milliseconds since 1970, for record timestamps and retention only.
     fn wall_clock_ms(&self) -> i64;
-    /// Nanoseconds since 1970, for doing periodic work at the same time as other hosts. Nothing but speed may depend on it.
+    /// Nanoseconds since 1970.
     fn wall_clock_nanos(&self) -> u64 {
         (self.wall_clock_ms() as u64).wrapping_mul(1_000_000)
     }

@@ -77,7 +77,7 @@ impl ReplicaFamilies {
         registry.register(Box::new(cuts_below_watermark.clone()))?;
         let rounds = IntCounter::new(
             "millrace_replica_linger_sends_total",
-            "Messages to followers whose batches waited for a replication round, for at most replica.linger.ms.",
+            "Messages to followers whose batches waited for replica.linger.ms.",
         )?;
         registry.register(Box::new(rounds.clone()))?;
         let labels = ["follower", "shard"];

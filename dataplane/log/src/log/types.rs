@@ -100,8 +100,8 @@ pub enum Acknowledgement {
     FromMemory,
     /// The batch reaches that level with its flush.
     AfterFlush,
-    /// The same, and its replication and its journal write may wait for other batches.
-    InRound { send_by: Instant, flush_by: Instant },
+    /// The same, and its replication and its journal write may wait until this time.
+    Delayed(Instant),
 }
 
 /// How safe a record is on this broker.

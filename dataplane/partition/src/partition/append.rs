@@ -143,12 +143,13 @@ pub fn append<I: Io>(
         return Err(Refused::Code(refusal));
     }
     // A commit waits for its batches, and `write.caching` is a choice of low latency.
-    let may_wait = verdict.may_wait
+    let may_wait = partitions.linger.is_enabled()
+        && verdict.may_wait
         && !partition.leadership.is_alone()
         && !is_transactional
         && !partition.write_caching();
     let acknowledgement = match acks {
-        -1 if may_wait => (partitions.rounds).join(&partitions.io, batch.header.producer_id),
+        -1 if may_wait => partitions.linger.delay(partitions.io.coarse_now()),
         -1 => Acknowledgement::AfterFlush,
         _ => Acknowledgement::FromMemory,
     };

@@ -18,7 +18,7 @@ pub struct Verdict {
     pub refusal: Option<ErrorCode>,
     /// For a transactional batch. The Produce handler sets it, or a refusal in its place.
     pub ticket: Ticket,
-    /// Its producer lingers, so it may wait for a replication round. The Produce handler sets it.
+    /// It may wait for `replica.linger.ms`. The Produce handler sets it.
     pub may_wait: bool,
 }
 

@@ -26,6 +26,7 @@ mod key;
 mod leader;
 mod leadership;
 pub mod lease;
+mod linger;
 mod marker_flush;
 pub mod min_isr;
 mod moved;
@@ -39,7 +40,6 @@ pub(crate) mod recompression;
 mod remote_offsets;
 mod remote_read;
 mod roll_call;
-mod rounds;
 pub mod routes;
 pub mod scrub;
 pub mod slow_replicas;
@@ -400,7 +400,7 @@ impl<I: Io> Partition<I> {
         }
         match acknowledgement {
             _ if self.leadership.is_alone() => {}
-            Acknowledgement::InRound { send_by, .. } => self.leadership.tell_streams_by(send_by),
+            Acknowledgement::Delayed(deadline) => self.leadership.tell_streams_by(deadline),
             Acknowledgement::FromMemory | Acknowledgement::AfterFlush => {
                 self.leadership.tell_streams();
             }

@@ -9,8 +9,8 @@ use crate::partition::answer_memory::AnswerMemory;
 use crate::partition::inspection::Inspector;
 use crate::partition::interruption::{EarlyBatches, Gap, Latest};
 use crate::partition::lease::Lease;
+use crate::partition::linger::Linger;
 use crate::partition::min_isr::MinIsr;
-use crate::partition::rounds::Rounds;
 use crate::partition::routes::{PartitionKey, Place, Readable, Routes, TopicRoute};
 use crate::partition::tiering::TierInbox;
 use crate::partition::{EpochEnd, EpochQuery, ListedOffset, OffsetQuery, Partition};
@@ -33,7 +33,7 @@ pub struct Partitions<I: Io> {
     pub tier_inbox: TierInbox,
     pub(crate) inspector: Inspector,
     #[doc(hidden)]
-    pub rounds: Rounds,
+    pub linger: Linger,
     #[doc(hidden)]
     pub min_isr: MinIsr,
     #[doc(hidden)]
@@ -74,7 +74,7 @@ impl<I: Io> Partitions<I> {
             remote,
             tier_inbox: TierInbox::default(),
             inspector: Inspector::default(),
-            rounds: Rounds::default(),
+            linger: Linger::default(),
             min_isr: MinIsr::default(),
             routes: RefCell::default(),
             transaction_metrics,

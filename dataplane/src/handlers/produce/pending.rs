@@ -1,7 +1,6 @@
 //! A Produce request between its appends and its response: the state of each batch, the wait for them, and the response.
 
 use super::admission::Admission;
-use super::linger::Timestamps;
 use super::messages::error_message;
 use super::record_errors::{RecordErrors, RefusedBatch};
 use super::remote::{Receipt, RemoteAppends};
@@ -40,11 +39,8 @@ pub struct PendingProduce<I: Io> {
     pub(super) to: AnswerTo,
     /// The end of the request's `timeout_ms`.
     pub(super) deadline: Instant,
-    /// Its producer lingers, so its batches may wait for a replication round.
-    pub(crate) may_wait: bool,
     /// A request waits for a new leader epoch only once, so that further elections cannot hold up its connection.
     pub(super) has_waited_for_epoch: bool,
-    pub(crate) timestamps: Timestamps,
     pub(super) topics: Vec<PendingTopic<I>>,
     partitions: Vec<PendingPartition<I>>,
     pub(super) remote: RemoteAppends,
@@ -95,7 +91,6 @@ impl<I: Io> Answered<I> {
         pending.partitions.clear();
         pending.remote.clear();
         pending.record_errors = None;
-        pending.timestamps = Timestamps::default();
         (pending.refusal, pending.admission) = (None, None);
         (pending.prepared, pending.charge) = (None, None);
         let mut kept = self.0.borrow_mut();
@@ -152,9 +147,7 @@ impl<I: Io> PendingProduce<I> {
         PendingProduce {
             to: context.to,
             deadline: context.deadline,
-            may_wait: false,
             has_waited_for_epoch: false,
-            timestamps: Timestamps::default(),
             topics: Vec::new(),
             partitions: Vec::new(),
             remote: RemoteAppends::default(),

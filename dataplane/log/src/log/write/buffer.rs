@@ -60,7 +60,7 @@ impl<I: Io> Writer<I> {
         if route == Route::Journal {
             let is_kept = self.keep(&offsets, bytes, acknowledgement);
             let deadline = match acknowledgement {
-                Acknowledgement::InRound { flush_by, .. } => Some(flush_by),
+                Acknowledgement::Delayed(deadline) => Some(deadline),
                 Acknowledgement::FromMemory | Acknowledgement::AfterFlush => {
                     self.journal_deadline(next_offset, is_kept)
                 }

@@ -1,4 +1,4 @@
-//! A leader flushes and replicates the batches of lingering producers in rounds, and all others at once.
+//! A leader flushes and replicates batches at once, unless `replica.linger.ms` is set.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -8,9 +8,9 @@ use control_api::ids::{BrokerId, TopicId};
 use control_api::message::{ConfigResource, NewTopic};
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
+use millrace_tests::cluster::Cluster;
 use millrace_tests::cluster::broker::JournalOptions;
 use millrace_tests::cluster::by_id::Place;
-use millrace_tests::cluster::{Cluster, host};
 use millrace_tests::sim::{CrashKind, SimOptions};
 use millrace_tests::sweep::for_each_seed;
 use wire::{BatchBuilder, ErrorCode};
@@ -31,6 +31,7 @@ type Acknowledged = (i32, i64, Vec<u8>);
 /// Producers that each send some requests, wait for the responses and pause.
 struct Load {
     cluster: Cluster,
+    acks: i16,
     acknowledged: Rc<RefCell<Vec<Acknowledged>>>,
     /// Of the last request in flight.
     latencies_ms: Rc<RefCell<Vec<u64>>>,
@@ -62,7 +63,7 @@ fn batch(value: &[u8], now_ms: i64, span_ms: i64) -> Vec<u8> {
 }
 
 impl Load {
-    /// Broker 1 leads all partitions.
+    /// Broker 1 leads all partitions. An interval of 0 leaves the default.
     fn new(seed: u64, shards: usize, interval_ms: u64, configs: &[(&str, &str)]) -> Load {
         Load::with_leaders(1, seed, shards, interval_ms, configs)
     }
@@ -82,8 +83,10 @@ impl Load {
         let cluster =
             Cluster::with_journal(SimOptions::seeded(seed), BROKERS, shards, Some(journal));
         cluster.pass(1_000);
-        let interval = [("replica.linger.ms", &*interval_ms.to_string())];
-        cluster.set_configs(ConfigResource::Broker(None), &interval);
+        if interval_ms > 0 {
+            let interval = [("replica.linger.ms", &*interval_ms.to_string())];
+            cluster.set_configs(ConfigResource::Broker(None), &interval);
+        }
         let replicas = |partition| {
             let mut brokers: Vec<_> = cluster.brokers().collect();
             brokers.rotate_left(partition % leaders);
@@ -102,6 +105,7 @@ impl Load {
         cluster.pass(1_000);
         Load {
             cluster,
+            acks: -1,
             acknowledged: Rc::default(),
             latencies_ms: Rc::default(),
             is_stopped: Rc::default(),
@@ -110,6 +114,7 @@ impl Load {
 
     /// Starts producers whose batches have two records, `span_ms` apart.
     fn start(&self, span_ms: i64, in_flight: i32) {
+        let acks = self.acks;
         for producer in 0..PRODUCERS {
             let (io, mut customer) = (self.cluster.clients.clone(), self.cluster.customer());
             let (acknowledged, is_stopped) = (self.acknowledged.clone(), self.is_stopped.clone());
@@ -118,6 +123,7 @@ impl Load {
                 for number in (0..).take_while(|_| !is_stopped.get()) {
                     customer.pause(3 + customer.draw(20)).await;
                     let producing = customer.ask_leader(&place, async |client, _| {
+                        client.acks = acks;
                         let (mut values, mut last_sent) = (Vec::new(), io.now());
                         for index in 0..in_flight {
                             last_sent =
@@ -144,7 +150,7 @@ impl Load {
                 }
             });
         }
-        // Connections move to their partition's shard after about 2 s, and the new shard has to detect their linger again.
+        // Connections move to their partition's shard after about 2 s.
         self.cluster.pass(3_250);
     }
 
@@ -162,7 +168,7 @@ impl Load {
     }
 
     fn measure(&self) -> Measurement {
-        // Journal writes are published once a second, and the count must not include the time before all producers lingered.
+        // Journal writes are published once a second, and the count must not include the time before all producers started.
         self.cluster.pass(1_000);
         let before = self.counts();
         self.latencies_ms.take();
@@ -218,32 +224,17 @@ fn a_round_costs_each_replica_one_journal_write_however_many_requests_it_has() {
 }
 
 #[test]
-fn leaders_with_synchronized_clocks_share_journal_writes() {
-    let [synchronized, skewed] = [0, INTERVAL_MS as i64 / 3].map(|skew_ms| {
-        let load = Load::with_leaders(3, 0, 1, INTERVAL_MS, &[]);
-        for id in load.cluster.brokers() {
-            (load.cluster.simulation).skew_clock(&host(id), skew_ms * i64::from(id.0));
-        }
-        load.start(5, 2);
-        let measured = load.measure();
-        assert!(measured.p90_ms < 3 * INTERVAL_MS / 2);
-        measured.journal_writes.iter().sum::<u64>()
-    });
-    let one_per_round = BROKERS as u64 * MEASURED_MS / INTERVAL_MS;
-    assert!(synchronized < one_per_round * 5 / 4, "{synchronized}");
-    assert!(skewed > one_per_round * 3 / 2, "{skewed}");
+fn the_delay_does_not_depend_on_how_a_producer_sends() {
+    let load = Load::new(0, 1, INTERVAL_MS, &[]);
+    load.start(0, 1);
+    assert!((INTERVAL_MS / 2..3 * INTERVAL_MS / 2).contains(&load.measure().p90_ms));
 }
 
 #[test]
-fn nothing_waits_unless_the_producer_the_topic_and_the_broker_allow_it() {
-    for (span_ms, in_flight, interval_ms, write_caching) in [
-        (0, 2, INTERVAL_MS, "false"),
-        (5, 1, INTERVAL_MS, "false"),
-        (5, 2, INTERVAL_MS, "true"),
-        (5, 2, 0, "false"),
-    ] {
+fn nothing_waits_by_default_or_with_write_caching() {
+    for (interval_ms, write_caching) in [(INTERVAL_MS, "true"), (0, "false")] {
         let load = Load::new(0, 1, interval_ms, &[("write.caching", write_caching)]);
-        load.start(span_ms, in_flight);
+        load.start(5, 2);
         let measured = load.measure();
         assert!(measured.batches > 500, "{}", measured.batches);
         assert_eq!(measured.delayed_sends, 0);
@@ -255,8 +246,10 @@ fn nothing_waits_unless_the_producer_the_topic_and_the_broker_allow_it() {
 fn a_batch_that_may_not_wait_takes_the_waiting_ones_with_it() {
     let mut load = Load::new(0, 1, INTERVAL_MS, &[]);
     load.start(5, 2);
-    load.latencies_ms = Rc::default();
+    let delayed_latencies_ms = std::mem::take(&mut load.latencies_ms);
+    load.acks = 1;
     load.start(0, 2);
+    load.latencies_ms = delayed_latencies_ms;
     let p90_ms = load.measure().p90_ms;
     assert!(p90_ms < INTERVAL_MS / 2, "{p90_ms}");
 }
@@ -274,8 +267,6 @@ fn a_power_loss_during_a_round_loses_no_acknowledged_record() {
             &[("min.insync.replicas", "2")],
         );
         load.start(5, 2);
-        let skew_ms = load.cluster.draw(INTERVAL_MS) as i64 - INTERVAL_MS as i64 / 2;
-        (load.cluster.simulation).skew_clock(&host(BrokerId(2)), skew_ms);
         load.cluster.pass(load.cluster.draw(3 * INTERVAL_MS));
         assert!(load.counts()[1] > 0, "no batch has waited");
         let lost: Vec<_> = load.cluster.brokers().take(1 + seed as usize % 3).collect();
