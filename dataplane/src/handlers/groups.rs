@@ -13,7 +13,7 @@ use crate::request::access::Access;
 use crate::request::errors::control_error_code;
 use crate::shard::question::Answer;
 use crate::shard::services::Services;
-use crate::task::calls::CallId;
+use crate::task::calls::{Call, CallId};
 use crate::task::pace::Pace;
 use control_api::calls::{FindGroups, SummarizeGroups};
 use control_api::groups::{GroupSummaries, GroupSummary};
@@ -66,11 +66,15 @@ pub(super) async fn ask_coordinator<I: Io, A: Answer>(
     group: &str,
     question: impl FnOnce(CallId<A>, String) -> GroupQuestion,
 ) -> Result<A, ErrorCode> {
-    Staleness::of_coordinator(services).check_coordinator()?;
-    check_coordinator(&services.image(), services.broker, group)?;
-    let home = home_of(group, services.peers.count());
+    let home = coordinating_shard(services, group)?;
     let question = |call| question(call, group.to_owned());
     services.peers.ask_coordinator(home, question).await
+}
+
+fn coordinating_shard<I: Io>(services: &Services<I>, group: &str) -> Result<ShardId, ErrorCode> {
+    Staleness::of_coordinator(services).check_coordinator()?;
+    check_coordinator(&services.image(), services.broker, group)?;
+    Ok(home_of(group, services.peers.count()))
 }
 
 /// As [`ask_coordinator`], for what only groups with members are asked: none of them has an empty name, or one that the control plane
@@ -92,10 +96,21 @@ pub(super) async fn change<I: Io>(
     group: &str,
     change: Change,
 ) -> Result<(), ErrorCode> {
-    let changed: ChangeAnswer = ask_coordinator(services, group, |call, group| {
-        GroupQuestion::Change(call, group, Box::new(change))
-    })
-    .await?;
+    change_result(send_change(services, group, change).await?.await)
+}
+
+/// Sends a change without waiting for its result.
+pub(super) async fn send_change<I: Io>(
+    services: &Services<I>,
+    group: &str,
+    change: Change,
+) -> Result<Call<ChangeAnswer>, ErrorCode> {
+    let home = coordinating_shard(services, group)?;
+    let question = |call| GroupQuestion::Change(call, group.to_owned(), Box::new(change));
+    services.peers.send_to_coordinator(home, question).await
+}
+
+pub(super) fn change_result(changed: ChangeAnswer) -> Result<(), ErrorCode> {
     changed.map_err(|refusal| match refusal {
         ChangeRefusal::Now(error) => error,
         ChangeRefusal::Later(error) => error_code(&error),

@@ -73,9 +73,11 @@ mod admin;
 mod arena;
 mod authorized_operations;
 mod auto_create;
+mod commit_pipeline;
 mod config_changes;
 mod config_entries;
 mod config_resources;
+mod connection_key;
 mod cordoned_log_dirs;
 mod groups;
 mod leader_hints;
@@ -101,6 +103,7 @@ use std::rc::Rc;
 pub(crate) struct HandlerState {
     pub(crate) fetch_sessions: RefCell<FetchSessions>,
     pub(crate) share_sessions: ShareSessions,
+    pub(crate) commits: Rc<commit_pipeline::CommitPipeline>,
     pub(crate) producer_ids: Rc<RefCell<ProducerIds>>,
     pub(crate) new_topics: auto_create::UnderWay,
 }
@@ -110,6 +113,7 @@ impl HandlerState {
         HandlerState {
             fetch_sessions: RefCell::new(FetchSessions::new(seed)),
             share_sessions: ShareSessions::new(share_session_bytes),
+            commits: Rc::default(),
             producer_ids: Rc::default(),
             new_topics: Rc::default(),
         }

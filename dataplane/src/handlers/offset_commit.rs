@@ -1,22 +1,29 @@
 //! OffsetCommit: stores how far the readers of a group are.
 //!
 //! The group's coordinator has that done, if the sender may commit now. A commit is answered once the control plane's Raft log has it.
+//! Meanwhile its connection may begin further commits, which then share a flush.
 
-use super::groups::{authorize, change, sender};
+use super::commit_pipeline::{CommitPipeline, Permit};
+use super::groups::{authorize, change, change_result, send_change, sender};
 use super::staleness::Staleness;
 use crate::groups::changes::bytes_of_offset;
 use crate::io::{Gather, Io};
-use crate::messages::group::{Change, Commit};
+use crate::messages::group::{Change, ChangeAnswer, Commit};
 use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
-use crate::request::respond::respond_in_turns;
+use crate::request::later::{Handled, Later};
+use crate::request::respond::{AnswerTo, respond_in_turns};
 use crate::shard::services::Services;
+use crate::task::calls::Call;
 use crate::task::pace::Pace;
 use control_api::groups::PartitionOffset;
 use control_api::ids::TopicId;
 use control_api::image::{MetadataImage, TopicRecord};
+use control_api::level::Level;
 use control_api::security::acl::{Operation, ResourceType};
+use futures::channel::oneshot;
+use std::rc::Rc;
 use wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse,
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
@@ -28,6 +35,9 @@ const METADATA_BYTES_MAX: usize = 4096;
 
 /// A request with more bytes of commits than that becomes several.
 const COMMIT_BYTES_MAX: usize = 256 * 1024;
+
+/// A larger commit is not pipelined, because no memory budget counts those that are.
+const PIPELINED_BYTES_MAX: usize = 32 * 1024;
 
 /// The first version that has member epochs (KIP-848).
 const MEMBER_EPOCH_VERSION: i16 = 9;
@@ -41,18 +51,31 @@ pub(super) type ResultSlot = (usize, usize);
 /// The versions that are served.
 pub(crate) const VERSIONS: Versions = 2..=10;
 
+struct TopicResult {
+    name: String,
+    id: Uuid,
+    partitions: Vec<OffsetCommitResponsePartition>,
+}
+
+/// A response whose commits may still fail.
+struct Response {
+    to: AnswerTo,
+    topics: Vec<TopicResult>,
+}
+
 pub(crate) async fn handle<I: Io>(
     services: &Services<I>,
+    pipeline: &Rc<CommitPipeline>,
     context: &RequestContext<'_>,
     request: &OffsetCommitRequest<'_>,
     answer: &mut Gather,
-) -> Result<(), RequestError> {
+) -> Result<Handled, RequestError> {
     let may_commit = authorize(&context.access, request.group_id);
     let stale = Staleness::of_coordinator(services);
     let image = services.image();
     let now_ms = services.io.wall_clock_ms();
     let mut commits: Vec<(ResultSlot, PartitionOffset)> = Vec::new();
-    let mut topics: Vec<(&str, Uuid, Vec<OffsetCommitResponsePartition>)> = Vec::new();
+    let mut topics: Vec<TopicResult> = Vec::new();
     let mut pace = Pace::default();
     for topic in &request.topics {
         let topic_place = topics.len();
@@ -82,28 +105,111 @@ pub(crate) async fn handle<I: Io>(
         }
         // Without partitions Kafka names unknown topics only.
         if known.is_err() || !partitions.is_empty() {
-            topics.push((topic.name, topic.topic_id, partitions));
+            topics.push(TopicResult {
+                name: topic.name.to_owned(),
+                id: topic.topic_id,
+                partitions,
+            });
         }
     }
-    for ((topic, partition), error) in store(services, context.version(), request, commits).await {
-        topics[topic].2[partition].error_code = error as i16;
-    }
-    let topics: Vec<OffsetCommitResponseTopic<'_>> = topics
-        .iter()
-        .map(|(name, topic_id, partitions)| OffsetCommitResponseTopic {
-            name,
-            topic_id: *topic_id,
-            partitions: Array::from(partitions),
-        })
-        .collect();
-    let response = OffsetCommitResponse {
-        topics: Array::from(&topics),
-        ..Default::default()
+    let mut response = Response {
+        to: context.to,
+        topics,
     };
-    respond_in_turns(answer, context.to, async |writer, version| {
-        response.encode_in_turns(writer, version).await
-    })
-    .await
+    let bytes = response.bytes() + commit_bytes(request, &commits);
+    // Below that level, concurrent commits may reach the controllers in any order.
+    let may_pipeline = bytes <= PIPELINED_BYTES_MAX && image.feature_level >= Level::GROUPS;
+    const {
+        assert!(
+            PIPELINED_BYTES_MAX < COMMIT_BYTES_MAX,
+            "a pipelined commit is one portion"
+        )
+    };
+    for (slots, offsets) in in_portions(commits) {
+        let commit = change_of(request, context.version(), offsets);
+        let stored = if may_pipeline && let Some(permit) = pipeline.try_enter(context.peer) {
+            match send_change(services, request.group_id, commit).await {
+                Ok(call) => return Ok(response.after(&services.io, call, permit, slots)),
+                Err(error) => Err(error),
+            }
+        } else {
+            change(services, request.group_id, commit).await
+        };
+        response.record(&slots, stored);
+    }
+    response.encode(answer).await?;
+    Ok(Handled::Answered)
+}
+
+impl Response {
+    fn bytes(&self) -> usize {
+        let bytes =
+            |it: &TopicResult| size_of_val(it) + it.name.len() + size_of_val(&*it.partitions);
+        self.topics.iter().map(bytes).sum()
+    }
+
+    /// A portion of commits is stored whole or not at all.
+    fn record(&mut self, slots: &[ResultSlot], stored: Result<(), ErrorCode>) {
+        let Err(error) = stored else { return };
+        for &(topic, partition) in slots {
+            self.topics[topic].partitions[partition].error_code = error as i16;
+        }
+    }
+
+    /// A task awaits the call, so that a client that reads no responses holds no call or permit.
+    fn after<I: Io>(
+        mut self,
+        io: &I,
+        call: Call<ChangeAnswer>,
+        permit: Permit,
+        slots: Vec<ResultSlot>,
+    ) -> Handled {
+        let (sender, receiver) = oneshot::channel();
+        io.spawn(async move {
+            let _may_be_closed = sender.send(change_result(call.await));
+            drop(permit);
+        });
+        let bytes = self.bytes() + size_of_val(&*slots);
+        let mut later = Later::new(async move {
+            let stored = receiver
+                .await
+                .unwrap_or(Err(ErrorCode::CoordinatorNotAvailable));
+            self.record(&slots, stored);
+            let mut answer = Gather::default();
+            self.encode(&mut answer).await?;
+            Ok(answer)
+        });
+        later.bytes = bytes;
+        Handled::Later(later)
+    }
+
+    async fn encode(&self, answer: &mut Gather) -> Result<(), RequestError> {
+        let topics = self.topics.iter().map(|topic| OffsetCommitResponseTopic {
+            name: &topic.name,
+            topic_id: topic.id,
+            partitions: Array::from(&topic.partitions),
+        });
+        let topics: Vec<_> = topics.collect();
+        let response = OffsetCommitResponse {
+            topics: Array::from(&topics),
+            ..Default::default()
+        };
+        respond_in_turns(answer, self.to, async |writer, version| {
+            response.encode_in_turns(writer, version).await
+        })
+        .await
+    }
+}
+
+fn commit_bytes(
+    request: &OffsetCommitRequest<'_>,
+    commits: &[(ResultSlot, PartitionOffset)],
+) -> usize {
+    let names = request.group_id.len()
+        + request.member_id.len()
+        + request.group_instance_id.map_or(0, str::len);
+    let offsets = commits.iter().map(|(_, offset)| bytes_of_offset(offset));
+    names + offsets.sum::<usize>()
 }
 
 /// The topic, if the client may read it. Whether a name exists is looked at only then.
@@ -152,35 +258,23 @@ pub(super) fn commit(
     })
 }
 
-/// Stores the commits and returns those that failed.
-///
 /// A reader that assigns partitions to itself names no generation. It may still name itself (the Java client sends
 /// `group.instance.id` either way), which Kafka overlooks in a group without members, and so does the coordinator.
-async fn store<I: Io>(
-    services: &Services<I>,
-    version: i16,
+fn change_of(
     request: &OffsetCommitRequest<'_>,
-    commits: Vec<(ResultSlot, PartitionOffset)>,
-) -> Vec<(ResultSlot, ErrorCode)> {
-    let mut failed = Vec::new();
-    for (places, offsets) in in_portions(commits) {
-        let sender = sender(
+    version: i16,
+    offsets: Vec<PartitionOffset>,
+) -> Change {
+    Change::Commit(Commit {
+        sender: sender(
             request.member_id,
             request.group_instance_id,
             request.generation_id_or_member_epoch,
-        );
-        let commit = Change::Commit(Commit {
-            sender,
-            offsets,
-            knows_member_epochs: version >= MEMBER_EPOCH_VERSION,
-            transaction: None,
-        });
-        // All of them or none.
-        if let Err(error) = change(services, request.group_id, commit).await {
-            failed.extend(places.into_iter().map(|place| (place, error)));
-        }
-    }
-    failed
+        ),
+        offsets,
+        knows_member_epochs: version >= MEMBER_EPOCH_VERSION,
+        transaction: None,
+    })
 }
 
 /// Splits commits into portions of about [`COMMIT_BYTES_MAX`] at most.

@@ -108,7 +108,7 @@ apis! {
         with: &call.state.new_topics,
         unnamed: |request| if request.topics.is_none() { call.topics() } else { 0 },
     };
-    OffsetCommit needs [Read on Group]: offset_commit::OffsetCommitRequest;
+    OffsetCommit needs [Read on Group]: offset_commit::OffsetCommitRequest { with: &call.state.commits, };
     OffsetFetch needs [Describe on Group]: offset_fetch::OffsetFetchRequest;
     FindCoordinator needs [Describe on Group]: find_coordinator::FindCoordinatorRequest;
     JoinGroup needs [Read on Group]: join_group::JoinGroupRequest;

@@ -18,6 +18,8 @@ pub enum Handled {
 pub struct Later {
     rest: Option<Rest>,
     answer: Gather,
+    /// Counts against the limit on a connection's pending responses.
+    pub(crate) bytes: usize,
 }
 
 impl From<()> for Handled {
@@ -31,6 +33,7 @@ impl Later {
         Later {
             rest: Some(Box::pin(rest)),
             answer: Gather::default(),
+            bytes: 0,
         }
     }
 

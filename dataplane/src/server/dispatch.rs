@@ -346,6 +346,10 @@ async fn handle<I: Io>(
         deadline: Instant(u64::MAX),
         to: answer_to(api, &header, &versions)?,
     };
+    // A request sees the effects of the commits before it.
+    if api != ApiKey::OffsetCommit && !state.commits.is_empty() {
+        state.commits.drain(&client.peer).await;
+    }
     handlers::staleness::wait_for_current_metadata(shard, api).await;
     let call = Call {
         shard,

@@ -104,7 +104,7 @@ impl<I: Io> PendingRequest<I> {
         match &self.pending {
             Pending::Answered(gather) => gather.bytes(),
             Pending::Produce(produce) => produce.bytes(),
-            Pending::Later(_) => element_bytes(self.api),
+            Pending::Later(later) => element_bytes(self.api) + later.bytes,
         }
     }
 

@@ -215,12 +215,12 @@ impl<I: Io> Peers<I> {
         Ok(call.ok_or(ErrorCode::RequestTimedOut)?.await)
     }
 
-    /// Asks the shard that coordinates a group, which may be this one, and waits for its reply.
-    pub(crate) async fn ask_coordinator<A: Answer>(
+    /// Asks the shard that coordinates a group, which may be this one. Questions arrive in order.
+    pub(crate) async fn send_to_coordinator<A: Answer>(
         &self,
         shard: ShardId,
         question: impl FnOnce(CallId<A>) -> GroupQuestion,
-    ) -> Result<A, ErrorCode> {
+    ) -> Result<Call<A>, ErrorCode> {
         self.wait_to_ask(shard).await;
         let from = self.id;
         let call = self.try_call(shard, |call| {
@@ -228,7 +228,16 @@ impl<I: Io> Peers<I> {
             Message::GroupQuestion { from, question }
         });
         // Its members come again after a while.
-        Ok(call.ok_or(ErrorCode::CoordinatorLoadInProgress)?.await)
+        call.ok_or(ErrorCode::CoordinatorLoadInProgress)
+    }
+
+    /// The same, and waits for the reply.
+    pub(crate) async fn ask_coordinator<A: Answer>(
+        &self,
+        shard: ShardId,
+        question: impl FnOnce(CallId<A>) -> GroupQuestion,
+    ) -> Result<A, ErrorCode> {
+        Ok(self.send_to_coordinator(shard, question).await?.await)
     }
 
     /// Asks the shard that coordinates a transactional id, which may be this one, and waits for its reply.

@@ -33,6 +33,8 @@ mod moves;
 mod naming_much;
 #[path = "shard_simulated/placement.rs"]
 mod placement;
+#[path = "shard_simulated/queued_commits.rs"]
+mod queued_commits;
 #[path = "shard_simulated/ready.rs"]
 mod ready;
 #[path = "shard_simulated/repeats.rs"]
