@@ -183,7 +183,27 @@ fn read_array_count<'a, T: Field<'a>>(
     Ok(Some(count))
 }
 
+/// Validates elements. Any bytes are valid fixed-size fields, so those are not decoded.
+#[inline]
+fn check_elements<'a, T: Field<'a>>(
+    reader: &mut Reader<'a>,
+    form: Form,
+    count: usize,
+) -> Result<(), DecodeError> {
+    let skipped = T::untagged_bytes(form)
+        .map_or(0, |bytes| reader.skip_untagged(count, bytes, form.flexible));
+    for _ in skipped..count {
+        T::read(reader, form)?;
+    }
+    Ok(())
+}
+
 impl<'a, T: Field<'a>> Field<'a> for Option<Array<'a, T>> {
+    #[inline]
+    fn has_elements(&self) -> bool {
+        self.as_ref().is_some_and(Array::has_elements)
+    }
+
     fn read(reader: &mut Reader<'a>, form: Form) -> Result<Self, DecodeError> {
         let Some(count) = read_array_count::<T>(reader, form)? else {
             return Ok(None);
@@ -191,11 +211,7 @@ impl<'a, T: Field<'a>> Field<'a> for Option<Array<'a, T>> {
         let first = reader.clone();
         match T::FIXED_BYTES {
             Some(bytes) => reader.skip(count * bytes)?,
-            None => {
-                for _ in 0..count {
-                    T::read(reader, form)?;
-                }
-            }
+            None => check_elements::<T>(reader, form, count)?,
         }
         Ok(Some(Array::encoded(first, count, form)))
     }
@@ -207,6 +223,13 @@ impl<'a, T: Field<'a>> Field<'a> for Option<Array<'a, T>> {
         let first = reader.clone();
         match T::FIXED_BYTES {
             Some(bytes) => reader.skip(count * bytes)?,
+            None if T::untagged_bytes(form).is_some() => {
+                for _ in 0..count / ELEMENTS_PER_TURN {
+                    check_elements::<T>(reader, form, ELEMENTS_PER_TURN)?;
+                    give_way().await;
+                }
+                check_elements::<T>(reader, form, count % ELEMENTS_PER_TURN)?;
+            }
             None => {
                 for number in 1..=count {
                     T::read_in_turns(reader, form).await?;
@@ -233,6 +256,11 @@ impl<'a, T: Field<'a>> Field<'a> for Option<Array<'a, T>> {
 }
 
 impl<'a, T: Field<'a>> Field<'a> for Array<'a, T> {
+    #[inline]
+    fn has_elements(&self) -> bool {
+        !self.is_empty()
+    }
+
     #[inline]
     fn read(reader: &mut Reader<'a>, form: Form) -> Result<Self, DecodeError> {
         Option::<Self>::read(reader, form)?.ok_or(DecodeError::UnexpectedNull("array"))
@@ -286,7 +314,10 @@ impl<'a, T: Field<'a>> Array<'a, T> {
             return self.write_elements(writer, form);
         };
         for element in *elements {
-            element.write_in_turns(writer, form).await?;
+            match element.has_elements() {
+                true => element.write_in_turns(writer, form).await?,
+                false => element.write(writer, form)?,
+            }
             writer.give_way().await;
         }
         Ok(())

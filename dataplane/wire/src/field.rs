@@ -24,6 +24,18 @@ pub trait Field<'a>: Sized {
     fn read(reader: &mut Reader<'a>, form: Form) -> Result<Self, DecodeError>;
     fn write(&self, writer: &mut Writer<'_>, form: Form) -> Result<(), EncodeError>;
 
+    /// For a struct of fixed-size fields: its size without tagged fields and their count.
+    #[inline]
+    fn untagged_bytes(_form: Form) -> Option<usize> {
+        None
+    }
+
+    /// Whether `write_in_turns` has array elements to yield between.
+    #[inline]
+    fn has_elements(&self) -> bool {
+        false
+    }
+
     /// As `read`, but gives way to other tasks again and again where much is read.
     #[inline]
     async fn read_in_turns(reader: &mut Reader<'a>, form: Form) -> Result<Self, DecodeError> {

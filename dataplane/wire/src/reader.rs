@@ -256,6 +256,22 @@ impl<'a> Reader<'a> {
         Ok(records)
     }
 
+    /// Skips up to `count` structs of `bytes` bytes, and returns how many. It stops at one that has
+    /// tagged fields or does not end in the current piece.
+    pub(crate) fn skip_untagged(&mut self, count: usize, bytes: usize, flexible: bool) -> usize {
+        let size = bytes + usize::from(flexible);
+        if size == 0 {
+            return count;
+        }
+        let structs = self.current.chunks_exact(size).take(count);
+        let skipped = structs
+            .take_while(|it| !flexible || it[size - 1] == 0)
+            .count();
+        self.current = &self.current[skipped * size..];
+        self.remaining -= skipped * size;
+        skipped
+    }
+
     /// Passes over `len` bytes.
     pub fn skip(&mut self, mut len: usize) -> Result<(), DecodeError> {
         self.check(len)?;

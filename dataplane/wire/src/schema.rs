@@ -153,6 +153,21 @@ macro_rules! structs {
                 Ok(value)
             }
 
+            #[inline]
+            #[allow(unused_mut, unused_variables, reason = "not every struct has fields, or versions")]
+            fn untagged_bytes(form: $crate::field::Form) -> Option<usize> {
+                let mut bytes = 0;
+                $(if $crate::schema::carried!(form $(, $versions)?) {
+                    bytes += <$type as $crate::field::Field>::FIXED_BYTES?;
+                })*
+                Some(bytes)
+            }
+
+            #[inline]
+            fn has_elements(&self) -> bool {
+                false $(|| $crate::field::Field::has_elements(&self.$field))*
+            }
+
             async fn read_in_turns(reader: &mut $crate::Reader<'a>, form: $crate::field::Form) -> Result<Self, $crate::DecodeError> {
                 $(
                     let $field = if $crate::schema::carried!(form $(, $versions)?) {
@@ -220,6 +235,7 @@ macro_rules! structs {
                 Ok(())
             }
 
+            #[inline]
             fn write_tags(&self, writer: &mut $crate::Writer<'_>, form: $crate::field::Form) -> Result<(), $crate::EncodeError> {
                 $($(
                     if !$crate::schema::carried!(form, $tagged_versions) {
