@@ -39,6 +39,8 @@ pub(super) struct Shape {
     pub(super) tls: bool,
     api: Api,
     partitions: i32,
+    /// The last partitions get no records.
+    quiet_partitions: usize,
     batch_records: i32,
     record_bytes: usize,
     compression: Compression,
@@ -52,6 +54,7 @@ const SMALL: Shape = Shape {
     tls: false,
     api: Api::Produce,
     partitions: 1,
+    quiet_partitions: 0,
     batch_records: 1,
     record_bytes: 200,
     compression: Compression::None,
@@ -67,7 +70,7 @@ const LARGE: Shape = Shape {
     ..SMALL
 };
 
-pub(super) const SHAPES: [Shape; 14] = [
+pub(super) const SHAPES: [Shape; 15] = [
     SMALL,
     Shape {
         name: "produce-acks-1",
@@ -138,6 +141,13 @@ pub(super) const SHAPES: [Shape; 14] = [
         partitions: 8,
         ..SMALL
     },
+    Shape {
+        name: "fetch-quiet",
+        api: Api::Fetch,
+        partitions: 2001,
+        quiet_partitions: 2000,
+        ..SMALL
+    },
 ];
 
 /// Sends the requests of one shape on one connection.
@@ -150,7 +160,7 @@ pub(super) struct Load {
     /// The batch's records after compression.
     payload: Vec<u8>,
     producer: Option<ProducerId>,
-    /// The same in every partition.
+    /// The same in every partition that is not quiet.
     end_offset: i64,
     commits: i64,
 }
@@ -234,7 +244,7 @@ impl Load {
         }
     }
 
-    /// Appends one batch to every partition.
+    /// Appends one batch to every partition that is not quiet.
     pub(super) async fn produce(&mut self) -> Result<()> {
         if let Some(producer) = self.producer {
             self.batch
@@ -247,7 +257,7 @@ impl Load {
             index,
             records: Some(Records::from_slice(&batch)),
         };
-        let partitions: Vec<_> = self.partitions.iter().map(partition).collect();
+        let partitions: Vec<_> = self.busy_partitions().iter().map(partition).collect();
         let topics = [TopicProduceData {
             name: &self.topic.name,
             topic_id: self.topic.id,
@@ -285,15 +295,24 @@ impl Load {
             Ok(())
         };
         self.fetcher.fetch(positions, take).await?;
+        let quiet = ends.split_off(self.busy_partitions().len().min(ends.len()));
+        ensure!(
+            quiet == vec![0; self.shape.quiet_partitions],
+            "the response does not list every quiet partition as empty"
+        );
         self.check_offsets(ends)
+    }
+
+    fn busy_partitions(&self) -> &[i32] {
+        &self.partitions[..self.partitions.len() - self.shape.quiet_partitions]
     }
 
     fn check_offsets(&self, offsets: Vec<i64>) -> Result<()> {
         ensure!(
-            offsets == vec![self.end_offset; self.partitions.len()],
+            offsets == vec![self.end_offset; self.busy_partitions().len()],
             "expected offset {} for {} partitions, but the response has {offsets:?}",
             self.end_offset,
-            self.partitions.len()
+            self.busy_partitions().len()
         );
         Ok(())
     }

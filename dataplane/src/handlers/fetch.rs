@@ -67,7 +67,13 @@ pub(crate) async fn handle<I: Io>(
     }
     let level = request.isolation_level;
     response::encode(shard, context, level, session, &mut slots, visits, answer).await?;
-    sessions.borrow_mut().return_slots(session, slots);
+    match session {
+        SessionUse::None => {}
+        SessionUse::Cached => sessions.borrow_mut().cache(context.peer, slots),
+        SessionUse::Full(_) | SessionUse::Incremental(_) => {
+            sessions.borrow_mut().return_slots(session, slots)
+        }
+    }
     Ok(())
 }
 
@@ -88,6 +94,16 @@ async fn open_session(
         by_id: context.version() >= TOPIC_ID_VERSION,
     };
     let mut slots = sessions.borrow_mut().take_slots(&session)?;
+    if session.is_sessionless() {
+        if let Some(cached) = sessions.borrow_mut().take_cached(context.peer) {
+            slots = cached;
+        }
+        slots.replace_named(request, session.by_id).await;
+        return Ok(match sessions.borrow().may_cache(&slots) {
+            true => (SessionUse::Cached, slots),
+            false => (SessionUse::None, slots),
+        });
+    }
     slots.add_named(request, session.by_id).await;
     if session.is_incremental() {
         slots.remove_forgotten(request, session.by_id).await;

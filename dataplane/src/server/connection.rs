@@ -154,6 +154,7 @@ async fn read<I: Io>(client: Rc<Client<I>>) {
         Err(error) => tracing::debug!(client = %client.peer, %error, "connection closed"),
     }
     client.outbox.finish();
+    (client.clients.state.fetch_sessions.borrow_mut()).disconnect(&client.peer);
     (client.clients.state.share_sessions).disconnect(shard, &client.peer);
 }
 

@@ -28,9 +28,40 @@ const PARTITION_BYTES: usize = 44;
 struct Listing<'a> {
     topics: Vec<(u32, usize)>,
     partitions: Vec<PartitionData<'a>>,
+    /// How many of [`Slots::listed`] are done.
+    passed: usize,
 }
 
 impl<'a> Listing<'a> {
+    /// Adds the listed slots that needed no read, up to the visited slot `until` or to the end.
+    async fn add_unchanged(
+        &mut self,
+        slots: &Slots,
+        until: Option<u32>,
+        isolation_level: i8,
+        pace: &mut Pace,
+    ) {
+        for &number in &slots.listed()[self.passed..] {
+            self.passed += 1;
+            if Some(number) == until {
+                return;
+            }
+            let slot = slots.get(number);
+            let [high_watermark, last_stable_offset, log_start_offset] = slot.unchanged_offsets();
+            let partition = PartitionData {
+                partition_index: slot.partition,
+                high_watermark,
+                last_stable_offset,
+                log_start_offset,
+                aborted_transactions: (isolation_level == 1).then(Array::default),
+                records: Some(Records::external(0)),
+                ..Default::default()
+            };
+            self.add(slot.topic, partition);
+            pace.step().await;
+        }
+    }
+
     #[inline]
     fn add(&mut self, topic: u32, partition: PartitionData<'a>) {
         self.partitions.push(partition);
@@ -65,10 +96,18 @@ pub(super) async fn encode<I: Io>(
     answer.charges.reserve(with_records);
     answer.parts.reserve(records.capacity() + with_records + 1);
     let (mut listing, mut unread) = (Listing::default(), Vec::new());
-    listing.partitions.reserve(visits.len());
+    listing
+        .partitions
+        .reserve(visits.len().max(slots.listed().len()));
+    let has_unchanged = slots.listed().len() > visits.len();
     let (mut routes, mut pace) = (LastTopic::new(), Pace::default());
     for (number, outcome) in &mut visits {
         pace.step().await;
+        if has_unchanged {
+            listing
+                .add_unchanged(slots, Some(*number), isolation_level, &mut pace)
+                .await;
+        }
         let is_incremental = matches!(session, SessionUse::Incremental(_));
         let is_listed = !is_incremental || slots.is_news(*number, outcome);
         if session != SessionUse::None {
@@ -100,6 +139,11 @@ pub(super) async fn encode<I: Io>(
             true => unread.push((slot.topic, partition)),
             false => listing.add(slot.topic, partition),
         }
+    }
+    if has_unchanged {
+        listing
+            .add_unchanged(slots, None, isolation_level, &mut pace)
+            .await;
     }
     // Kafka lists these last, starting with unknown ids. They have no records, so the order of `records` holds.
     unread.sort_by_key(|(_, partition)| partition.error_code != ErrorCode::UnknownTopicId as i16);

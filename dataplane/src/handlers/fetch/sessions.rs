@@ -4,13 +4,20 @@
 //! Sessions belong to the shard that the client's connection is on. A client that comes back on another shard is told that its
 //! session is unknown and starts a new one, as after a broker's restart. A request takes its session's slots and returns them with the
 //! response, so a session serves one request at a time.
+//!
+//! A connection without a session keeps the slots of its last fetch, in room that sessions leave.
 
 use super::slots::Slots;
+use crate::handlers::connection_key::ConnectionKey;
 use crate::limits::{FETCH_SESSIONS_MAX, FETCH_SESSIONS_PARTITIONS_MAX};
+use crate::request::context::Peer;
 use crate::security::Principal;
 use foldhash::fast::RandomState;
 use std::collections::HashMap;
 use wire::ErrorCode;
+
+/// Fewer partitions are read faster than their slots are kept up to date.
+const CACHED_PARTITIONS_MIN: usize = 8;
 
 const EPOCH_FINAL: i32 = -1;
 const EPOCH_INITIAL: i32 = 0;
@@ -29,6 +36,8 @@ struct FetchSession {
 pub(crate) struct FetchSessions {
     sessions: HashMap<i32, FetchSession, RandomState>,
     partitions: usize,
+    cached: HashMap<ConnectionKey, Slots, RandomState>,
+    cached_partitions: usize,
     uses: u64,
     random: u64,
 }
@@ -38,6 +47,8 @@ pub(crate) struct FetchSessions {
 pub(super) enum SessionUse {
     /// The response lists every partition, and nothing is remembered.
     None,
+    /// The response lists every partition, and the connection keeps the slots.
+    Cached,
     /// The response lists every partition, and the session starts.
     Full(i32),
     /// The response lists only what has changed.
@@ -57,13 +68,17 @@ impl SessionUse {
     /// The session id in the response.
     pub(super) fn id(self) -> i32 {
         match self {
-            SessionUse::None => 0,
+            SessionUse::None | SessionUse::Cached => 0,
             SessionUse::Full(id) | SessionUse::Incremental(id) => id,
         }
     }
 }
 
 impl SessionRequest {
+    pub(super) fn is_sessionless(&self) -> bool {
+        self.epoch == EPOCH_FINAL
+    }
+
     pub(super) fn is_incremental(&self) -> bool {
         !matches!(self.epoch, EPOCH_FINAL | EPOCH_INITIAL)
     }
@@ -74,6 +89,8 @@ impl FetchSessions {
         FetchSessions {
             sessions: HashMap::default(),
             partitions: 0,
+            cached: HashMap::default(),
+            cached_partitions: 0,
             uses: 0,
             random: seed | 1,
         }
@@ -132,6 +149,47 @@ impl FetchSessions {
         }
     }
 
+    #[inline]
+    pub(super) fn take_cached(&mut self, peer: &Peer) -> Option<Slots> {
+        if self.cached.is_empty() {
+            return None;
+        }
+        let slots = self.cached.remove(&ConnectionKey::of(peer))?;
+        self.cached_partitions -= slots.len();
+        Some(slots)
+    }
+
+    pub(super) fn may_cache(&self, slots: &Slots) -> bool {
+        slots.len() >= CACHED_PARTITIONS_MIN
+            && slots.fits_a_session()
+            && !slots.is_wasteful()
+            && self.cached.len() < FETCH_SESSIONS_MAX
+            && self.has_room_for(slots.len())
+    }
+
+    pub(super) fn cache(&mut self, peer: &Peer, slots: Slots) {
+        if self.may_cache(&slots) {
+            self.cached_partitions += slots.len();
+            let replaced = self.cached.insert(ConnectionKey::of(peer), slots);
+            debug_assert!(replaced.is_none(), "a connection has one fetch at a time");
+        }
+    }
+
+    pub(crate) fn disconnect(&mut self, peer: &Peer) {
+        self.take_cached(peer);
+    }
+
+    fn has_room_for(&self, partitions: usize) -> bool {
+        self.partitions + self.cached_partitions + partitions <= FETCH_SESSIONS_PARTITIONS_MAX
+    }
+
+    fn trim_cache(&mut self) {
+        if !self.has_room_for(0) {
+            self.cached.clear();
+            self.cached_partitions = 0;
+        }
+    }
+
     fn create(&mut self, request: SessionRequest, partitions: usize) -> i32 {
         while (self.sessions.len() >= FETCH_SESSIONS_MAX
             || self.partitions + partitions > FETCH_SESSIONS_PARTITIONS_MAX)
@@ -151,6 +209,7 @@ impl FetchSessions {
             last_used: self.uses,
         };
         self.sessions.insert(id, session);
+        self.trim_cache();
         id
     }
 
@@ -163,6 +222,7 @@ impl FetchSessions {
             self.remove(id);
             return Err(ErrorCode::FetchSessionIdNotFound);
         }
+        self.trim_cache();
         Ok(SessionUse::Incremental(id))
     }
 

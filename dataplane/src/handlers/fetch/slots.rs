@@ -4,15 +4,19 @@
 //! leaves a watch on the partition, so a slot that is not due costs nothing, and neither does one that the client moves to the end that it
 //! was told. Responses serve slots in the order of their turns, and a slot
 //! that has delivered records goes to the end, as in Kafka.
+//!
+//! A client without a session names all its partitions in each request. It reuses the slots of its
+//! connection's last fetch, and those that are not due are listed with the offsets sent then.
 
 use std::collections::HashMap;
 use std::rc::Rc;
 
 use foldhash::fast::RandomState;
+use smallvec::SmallVec;
 use wire::Uuid;
-use wire::messages::fetch::FetchRequest;
+use wire::messages::fetch::{FetchPartition, FetchRequest};
 
-use crate::limits::FETCH_SESSION_PARTITIONS_MAX;
+use crate::limits::{FETCH_SESSION_PARTITIONS_MAX, STEPS_PER_TURN_MAX};
 use crate::log::limits::READ_BYTES_MAX;
 use crate::partition::Isolation;
 use crate::partition::fetch_watch::{ReadyQueue, Watch};
@@ -73,6 +77,8 @@ pub(super) struct Slots {
     slots: Vec<Slot>,
     numbers: HashMap<(u32, i32), u32, RandomState>,
     due: Vec<u32>,
+    /// The slots that a request without a session names, in its order.
+    listed: SmallVec<[u32; 4]>,
     ready: ReadyQueue,
     view: Option<View>,
     next_turn: u64,
@@ -80,6 +86,29 @@ pub(super) struct Slots {
     /// The sum of `bytes_max` over the slots that are not forgotten.
     bytes_max: usize,
     has_invalid_name: bool,
+}
+
+impl Position {
+    #[inline]
+    fn of(partition: &FetchPartition) -> Position {
+        let bytes_max = usize::try_from(partition.partition_max_bytes).unwrap_or(0);
+        Position {
+            offset: partition.fetch_offset,
+            bytes_max: bytes_max.min(READ_BYTES_MAX),
+            current_leader_epoch: partition.current_leader_epoch,
+            last_fetched_epoch: partition.last_fetched_epoch,
+        }
+    }
+}
+
+impl Slot {
+    /// The high watermark, last stable offset and log start of a slot that needed no read.
+    #[inline]
+    pub(super) fn unchanged_offsets(&self) -> [i64; 3] {
+        debug_assert_eq!(self.caught_up_at, Some(self.position));
+        self.sent_offsets
+            .expect("a slot that has caught up should have offsets")
+    }
 }
 
 impl FetchTopicName {
@@ -140,17 +169,72 @@ impl Slots {
             }
             let number = self.add_topic(FetchTopicName::of(by_id, topic.topic, topic.topic_id));
             for partition in topic.partitions.iter() {
-                let bytes_max = usize::try_from(partition.partition_max_bytes).unwrap_or(0);
-                let position = Position {
-                    offset: partition.fetch_offset,
-                    bytes_max: bytes_max.min(READ_BYTES_MAX),
-                    current_leader_epoch: partition.current_leader_epoch,
-                    last_fetched_epoch: partition.last_fetched_epoch,
-                };
-                self.add(number, partition.partition, position);
+                self.add(number, partition.partition, Position::of(&partition));
                 pace.step().await;
             }
         }
+    }
+
+    /// Takes the partitions of a request without a session, in its order, and forgets all others.
+    pub(super) async fn replace_named(&mut self, request: &FetchRequest<'_>, by_id: bool) {
+        let first_turn = self.next_turn;
+        let mut pace = Pace::default();
+        let mut guess = 0;
+        self.listed.clear();
+        for topic in request.topics.iter() {
+            pace.step().await;
+            if topic.partitions.is_empty() {
+                continue;
+            }
+            let number = self.add_topic(FetchTopicName::of(by_id, topic.topic, topic.topic_id));
+            let mut partitions = topic.partitions.iter();
+            while partitions.len() > 0 {
+                let steps = partitions.len().min(STEPS_PER_TURN_MAX);
+                for partition in partitions.by_ref().take(steps) {
+                    guess = self.list(number, &partition, guess, first_turn) + 1;
+                }
+                pace.steps(steps).await;
+            }
+        }
+        if self.listed.len() < self.len() - self.forgotten {
+            for number in 0..self.len() {
+                if self.slots[number].turn < first_turn {
+                    self.forget_slot(number as u32);
+                }
+            }
+        }
+        debug_assert_eq!(self.listed.len(), self.len() - self.forgotten);
+    }
+
+    /// Returns the partition's slot. Requests mostly keep their order, so `guess` saves the lookup.
+    #[inline]
+    fn list(&mut self, topic: u32, named: &FetchPartition, guess: u32, first_turn: u64) -> u32 {
+        let position = Position::of(named);
+        let turn = self.next_turn;
+        let is_named = |it: &&Slot| it.topic == topic && it.partition == named.partition;
+        let number = match self.slots.get(guess as usize).filter(is_named) {
+            // Such a slot is due already, unless it has caught up.
+            Some(slot) if !slot.is_forgotten && slot.position == position => guess,
+            Some(_) => self.update(guess, position),
+            None => self.add(topic, named.partition, position),
+        };
+        let slot = &mut self.slots[number as usize];
+        let is_repeated = (first_turn..turn).contains(&slot.turn);
+        if !is_repeated {
+            slot.turn = turn;
+            self.next_turn = turn + 1;
+            self.listed.push(number);
+        }
+        number
+    }
+
+    pub(super) fn listed(&self) -> &[u32] {
+        &self.listed
+    }
+
+    /// Whether most slots are forgotten.
+    pub(super) fn is_wasteful(&self) -> bool {
+        self.forgotten > (self.len() - self.forgotten).max(FORGOTTEN_SLOTS_KEPT)
     }
 
     /// Frees what was reserved for partitions that the request repeated. No limit on sessions counts that memory.
@@ -174,8 +258,7 @@ impl Slots {
             }
         }
         let wanted = self.len() - self.forgotten;
-        let is_wasteful = self.forgotten > wanted.max(FORGOTTEN_SLOTS_KEPT)
-            || self.len() > FETCH_SESSION_PARTITIONS_MAX;
+        let is_wasteful = self.is_wasteful() || self.len() > FETCH_SESSION_PARTITIONS_MAX;
         if is_wasteful && wanted <= FETCH_SESSION_PARTITIONS_MAX && !self.has_invalid_name {
             self.compact().await;
         }
@@ -263,7 +346,8 @@ impl Slots {
             ..slot.position
         });
         // A client that does not advance its position gets the same records again.
-        if outcome.bytes() > 0 || outcome.cut || outcome.is_urgent() || may_diverge {
+        let is_behind = outcome.bytes() > 0 || outcome.cut || outcome.is_urgent() || may_diverge;
+        if is_behind || !self.listed.is_empty() && slot.caught_up_at != Some(slot.position) {
             self.mark_due(number);
         }
     }
@@ -293,6 +377,11 @@ impl Slots {
             });
             self.slots.len() as u32 - 1
         });
+        self.update(number, position)
+    }
+
+    #[inline]
+    fn update(&mut self, number: u32, position: Position) -> u32 {
         let slot = &mut self.slots[number as usize];
         if std::mem::take(&mut slot.is_forgotten) {
             self.forgotten -= 1;
@@ -308,10 +397,13 @@ impl Slots {
     }
 
     fn forget(&mut self, topic: u32, partition: i32) {
-        let Some(number) = self.numbers.get(&(topic, partition)) else {
-            return;
-        };
-        let slot = &mut self.slots[*number as usize];
+        if let Some(number) = self.numbers.get(&(topic, partition)) {
+            self.forget_slot(*number);
+        }
+    }
+
+    fn forget_slot(&mut self, number: u32) {
+        let slot = &mut self.slots[number as usize];
         if !std::mem::replace(&mut slot.is_forgotten, true) {
             self.forgotten += 1;
             self.bytes_max -= slot.position.bytes_max;

@@ -6,7 +6,7 @@ use millrace_tests::cluster::client::{Client, answer_reader};
 use millrace_tests::cluster::kinds::Kinds;
 use millrace_tests::cluster::partial_faults::PartialFault;
 use millrace_tests::cluster::run::{Length, run_with};
-use millrace_tests::cluster::{Cluster, customer, host, incident};
+use millrace_tests::cluster::{Cluster, customer, host, incident, port};
 use millrace_tests::sim::SimOptions;
 use millrace_tests::sweep::for_each_seed;
 use wire::messages::AnyRequest;
@@ -231,7 +231,7 @@ fn a_broker_names_no_coordinator_while_it_is_cut_off_and_replaced() {
 #[test]
 fn a_call_to_the_controllers_fails_once_its_broker_is_replaced() {
     let mut rig = started(0);
-    let mut client = Client::of(rig.cluster.clients.clone(), customer::port_of(LEADER));
+    let mut client = Client::of(rig.cluster.clients.clone(), port(LEADER));
     rig.cluster.control.borrow_mut().answers_after_ms = 15_000;
     let request = AnyRequest::ListGroups(Default::default());
     rig.cluster.run(client.send_only(request, 0)).unwrap();

@@ -163,6 +163,111 @@ impl Consumer {
     }
 }
 
+/// The body of the response to a fetch without a session.
+fn fetch_sessionless(
+    rig: &Rig,
+    client: &mut Client,
+    named: &[FetchPartition],
+    request: &FetchRequest<'_>,
+) -> Vec<u8> {
+    let topics = [FetchTopic {
+        topic: TOPIC,
+        partitions: Array::from(named),
+        ..Default::default()
+    }];
+    let request = AnyRequest::Fetch(FetchRequest {
+        topics: Array::from(&topics),
+        min_bytes: 1,
+        ..request.clone()
+    });
+    let bytes = rig
+        .world
+        .run(&rig.io, client.exchange(request, FETCH_VERSION))
+        .unwrap();
+    let body = answer_reader(&bytes, ApiKey::Fetch, FETCH_VERSION).remaining();
+    bytes[bytes.len() - body..].to_vec()
+}
+
+fn at(partition: i32, fetch_offset: i64) -> FetchPartition {
+    FetchPartition {
+        partition,
+        fetch_offset,
+        partition_max_bytes: 1 << 20,
+        ..Default::default()
+    }
+}
+
+#[test]
+fn a_connection_without_a_session_reads_only_the_partitions_that_change() {
+    let rig = Rig::new(1, 2);
+    let mut client = Client::new(rig.io.clone());
+    let mut named = Vec::from_iter((0..PARTITIONS).map(|it| at(it, 0)));
+    let empty = fetch_sessionless(&rig, &mut client, &named, &FetchRequest::default());
+    let waiting = FetchRequest {
+        max_wait_ms: LONG_WAIT_MS,
+        ..Default::default()
+    };
+    for _ in 0..4 {
+        named.rotate_left(1);
+        let partition = named[9].partition;
+        let io = rig.io.clone();
+        let began = io.now();
+        rig.io.spawn(async move {
+            io.sleep_until(began.after_ms(200)).await;
+            Client::new(io).produce(TOPIC, partition, b"value").await;
+        });
+        let visits = rig.visits_during("fetch", || {
+            assert!(fetch_sessionless(&rig, &mut client, &named, &waiting).len() > empty.len());
+        });
+        assert_eq!(visits, 1);
+        assert!(rig.io.now() < began.after_ms(LONG_WAIT_MS as u64));
+        named[9].fetch_offset += 1;
+    }
+}
+
+#[test]
+fn a_connection_that_keeps_its_slots_gets_the_same_responses_as_a_new_one() {
+    for seed in 0..4 {
+        let rig = Rig::new(seed, 1 + seed as usize % 2);
+        let draw = |below: usize| (rig.io.random_u64() % below as u64) as usize;
+        let mut client = Client::new(rig.io.clone());
+        let mut ends = [0; 20];
+        let mut request = FetchRequest::default();
+        for step in 0..200 {
+            let changed = draw(ends.len());
+            match draw(12) {
+                0..=4 => ends[changed] = rig.produce(changed as i32) + 1,
+                5 => rig.delete_records(changed as i32, ends[changed]),
+                6 => request.isolation_level ^= 1,
+                // With several shards, who gets the last bytes depends on which slots are read.
+                7 if seed % 2 == 0 => request.max_bytes = [1, i32::MAX][draw(2)],
+                _ => {}
+            }
+            let mut named = Vec::from_iter((0..).zip(ends).map(|(it, end)| at(it, end)));
+            named.rotate_left(draw(ends.len()));
+            for _ in 0..draw(4) {
+                let index = draw(named.len());
+                match draw(8) {
+                    0 => named.truncate(index + 1),
+                    1 => named.swap(0, index),
+                    2 => named.push(at(named[index].partition, 0)),
+                    3 => named.insert(0, at(named[index].partition, 0)),
+                    4 => named[index].partition = PARTITIONS + draw(100) as i32,
+                    5 => named[index].current_leader_epoch = draw(3) as i32,
+                    6 => named[index].last_fetched_epoch = draw(2) as i32,
+                    _ => named[index].fetch_offset += draw(3) as i64 - 1,
+                }
+            }
+            let expected =
+                fetch_sessionless(&rig, &mut Client::new(rig.io.clone()), &named, &request);
+            for _ in 0..1 + draw(2) {
+                let found = fetch_sessionless(&rig, &mut client, &named, &request);
+                assert_eq!(found, expected, "seed {seed}, step {step}");
+            }
+        }
+    }
+}
+
 #[test]
 fn a_session_reads_only_the_partitions_that_change() {
     for shards in [1, 2] {
