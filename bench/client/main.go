@@ -33,7 +33,11 @@ var (
 	transaction = flag.Int("transaction-records", 0, "records per transaction; 0 produces without transactions")
 	rate        = flag.Int("rate", 0, "records or logins per second, over all clients; 0 produces as fast as possible")
 	openLoop    = flag.Bool("open-loop", true, "at a fixed rate, count latency from the scheduled send time and not the actual one")
-	group       = flag.String("group", "", "the share group")
+	group       = flag.String("group", "", "the share group; end-to-end consumers commit to this group after every poll")
+	followers   = flag.Int("consumers", 1, "end-to-end consumers, which divide the partitions")
+	batchBytes  = flag.Int("batch-bytes", 0, "largest batch; 0 is the library's default")
+	backlogAt   = flag.Duration("backlog-at", 0, "this long into the measurement, another consumer reads the topic from its start")
+	reportEvery = flag.Duration("report-every", 0, "also report the latency of each such interval, and a percentile curve")
 	records     = flag.Int64("records", 0, "share consumers stop when this many records are acknowledged")
 	settle      = flag.Duration("settle", 0, "how long share consumers wait for their final assignments before the measurement")
 	leadIn      = flag.Bool("lead-in", true, "start the load at once, and not with the measurement")
@@ -96,7 +100,9 @@ func startLoad(m *meter) <-chan struct{} {
 		go logInRepeatedly(config, m)
 		return nil
 	case "end-to-end":
-		go follow(config, m)
+		for index := range *followers {
+			go follow(config, index, m)
+		}
 	case "produce":
 	default:
 		log.Fatalf("unknown mode %q", *mode)
@@ -142,6 +148,9 @@ func main() {
 	<-signal
 	cpuBefore := cpuSeconds()
 	m.begin()
+	if *backlogAt > 0 {
+		go drainBacklog(tlsConfig(m), m)
+	}
 	if !*leadIn {
 		drained = start()
 	}
@@ -157,5 +166,6 @@ func main() {
 	}
 	fmt.Println()
 	m.addLatencies(report)
+	m.addConsumers(report)
 	check(json.NewEncoder(os.Stdout).Encode(report))
 }

@@ -4,7 +4,6 @@ package main
 import (
 	"log"
 	"math"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,18 +16,23 @@ const (
 )
 
 type meter struct {
-	count, bytes atomic.Int64
-	hasConsumed  atomic.Bool
+	count, bytes    atomic.Int64
+	activeConsumers atomic.Int64
+	commits         atomic.Int64
+	failedCommits   atomic.Int64
+	backlogRecords  atomic.Int64
+	// Zero until the backlog is drained.
+	backlogNanos atomic.Int64
 	cipher       atomic.Value
 
 	// The mutex guards the fields below.
 	sync.Mutex
 	from, until time.Duration
-	latencies   []time.Duration
+	latencies   latencies
 }
 
 func newMeter() *meter {
-	m := &meter{from: never, until: never}
+	m := &meter{from: never, until: never, latencies: latencies{total: newHistogram(3)}}
 	m.cipher.Store("")
 	return m
 }
@@ -42,14 +46,14 @@ func (m *meter) sample(began time.Duration) {
 	m.Lock()
 	defer m.Unlock()
 	if m.from <= began && began < m.until {
-		m.latencies = append(m.latencies, now()-began)
+		m.latencies.record(began-m.from, now()-began)
 	}
 }
 
 func (m *meter) samples() int {
 	m.Lock()
 	defer m.Unlock()
-	return len(m.latencies)
+	return int(m.latencies.total.TotalCount())
 }
 
 func (m *meter) begin() {
@@ -58,6 +62,8 @@ func (m *meter) begin() {
 	m.from = now()
 	m.count.Store(0)
 	m.bytes.Store(0)
+	m.commits.Store(0)
+	m.failedCommits.Store(0)
 }
 
 func (m *meter) end() map[string]any {
@@ -67,9 +73,24 @@ func (m *meter) end() map[string]any {
 	return map[string]any{"seconds": (m.until - m.from).Seconds(), "count": m.count.Load(), "bytes": m.bytes.Load(), "cipher": m.cipher.Load()}
 }
 
+// The load goes on while this waits for the consumers.
+func (m *meter) addConsumers(report map[string]any) {
+	if *mode == "end-to-end" && *group != "" {
+		await(drainTimeout, func() bool { return m.commits.Load() > 0 })
+		report["commits"] = m.commits.Load()
+		report["failed_commits"] = m.failedCommits.Load()
+	}
+	if *backlogAt > 0 && await(drainTimeout, func() bool { return m.backlogNanos.Load() > 0 }) {
+		report["backlog_seconds"] = time.Duration(m.backlogNanos.Load()).Seconds()
+		report["backlog_records"] = m.backlogRecords.Load()
+	}
+}
+
 // A cold or overloaded server may complete nothing within a short load. The load is then extended.
 func (m *meter) awaitProgress() {
-	if !await(time.Minute, func() bool { return m.count.Load() > 0 && (*mode != "end-to-end" || m.hasConsumed.Load()) }) {
+	if !await(time.Minute, func() bool {
+		return m.count.Load() > 0 && (*mode != "end-to-end" || int(m.activeConsumers.Load()) == *followers)
+	}) {
 		log.Fatal("nothing was completed in a minute")
 	}
 }
@@ -84,12 +105,7 @@ func (m *meter) addLatencies(report map[string]any) {
 	}
 	m.Lock()
 	defer m.Unlock()
-	if count := len(m.latencies); count > 0 {
-		slices.Sort(m.latencies)
-		for name, permille := range map[string]int{"p50_ms": 500, "p99_ms": 990, "p999_ms": 999} {
-			report[name] = m.latencies[count*permille/1000].Seconds() * 1000
-		}
-	}
+	m.latencies.addTo(report, m.until-m.from)
 }
 
 func await(timeout time.Duration, condition func() bool) bool {

@@ -30,9 +30,9 @@ func newClient(config *tls.Config, options ...kgo.Opt) *kgo.Client {
 	return client
 }
 
-// Client i has the partitions i, i + connections, and so on.
-func partitionsOf(index int) (own []int32) {
-	for partition := index; partition < *partitions; partition += *connections {
+// Client i has the partitions i, i + clients, and so on.
+func partitionsOf(index, clients int) (own []int32) {
+	for partition := index; partition < *partitions; partition += clients {
 		own = append(own, int32(partition))
 	}
 	return own
@@ -47,6 +47,9 @@ func newProducer(config *tls.Config, index int) *kgo.Client {
 	if *pinned {
 		options = append(options, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	}
+	if *batchBytes > 0 {
+		options = append(options, kgo.ProducerBatchMaxBytes(int32(*batchBytes)))
+	}
 	if *buffered > 0 {
 		options = append(options, kgo.MaxBufferedRecords(*buffered))
 	}
@@ -59,7 +62,7 @@ func newProducer(config *tls.Config, index int) *kgo.Client {
 func produce(config *tls.Config, index int, m *meter) {
 	client := newProducer(config, index)
 	values := newValues()
-	own, sent, isEndToEnd := partitionsOf(index), 0, *mode == "end-to-end"
+	own, sent, isEndToEnd := partitionsOf(index, *connections), 0, *mode == "end-to-end"
 	send := func(began time.Duration) {
 		value := values[sent%len(values)]
 		record := &kgo.Record{Value: value}
@@ -111,17 +114,17 @@ func commitRepeatedly(client *kgo.Client, send func(time.Duration), m *meter) {
 	}
 }
 
-// Reads new records from all partitions. Each value starts with the time that its latency counts from.
-func follow(config *tls.Config, m *meter) {
-	client := newClient(config, kgo.ConsumeTopics(*topic), kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()))
-	for {
-		fetches := client.PollFetches(context.Background())
-		check(fetches.Err())
-		fetches.EachRecord(func(record *kgo.Record) {
-			m.hasConsumed.Store(true)
-			m.sample(time.Duration(binary.BigEndian.Uint64(record.Value)))
-		})
+func newConsumer(config *tls.Config, own []int32, from kgo.Offset) *kgo.Client {
+	offsets := map[int32]kgo.Offset{}
+	for _, partition := range own {
+		offsets[partition] = from
 	}
+	return newClient(config, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{*topic: offsets}))
+}
+
+func reachesEnd(partition kgo.FetchTopicPartition) bool {
+	count := len(partition.Records)
+	return count > 0 && partition.Records[count-1].Offset+1 == partition.HighWatermark
 }
 
 // Reads from the start, and closes the returned channel at the end. No partition may be empty.
@@ -132,7 +135,7 @@ func fetch(config *tls.Config, m *meter) <-chan struct{} {
 		unfinished.Store(1)
 	}
 	for index := range *connections {
-		go fetchPartitions(config, partitionsOf(index), m, func() {
+		go fetchPartitions(config, partitionsOf(index, *connections), m, func() {
 			if unfinished.Add(-1) == 0 {
 				close(drained)
 			}
@@ -142,11 +145,7 @@ func fetch(config *tls.Config, m *meter) <-chan struct{} {
 }
 
 func fetchPartitions(config *tls.Config, own []int32, m *meter, atEnd func()) {
-	offsets := map[int32]kgo.Offset{}
-	for _, partition := range own {
-		offsets[partition] = kgo.NewOffset().AtStart()
-	}
-	client := newClient(config, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{*topic: offsets}))
+	client := newConsumer(config, own, kgo.NewOffset().AtStart())
 	for {
 		fetches := client.PollFetches(context.Background())
 		check(fetches.Err())
@@ -155,9 +154,8 @@ func fetchPartitions(config *tls.Config, own []int32, m *meter, atEnd func()) {
 			for _, record := range partition.Records {
 				bytes += len(record.Value)
 			}
-			count := len(partition.Records)
-			m.add(count, bytes)
-			if count > 0 && partition.Records[count-1].Offset+1 == partition.HighWatermark {
+			m.add(len(partition.Records), bytes)
+			if reachesEnd(partition) {
 				atEnd()
 			}
 		})

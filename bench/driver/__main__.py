@@ -10,13 +10,14 @@ from driver.suites.compaction import Compaction
 from driver.suites.incidents import Incidents
 from driver.suites.keyed import Keyed
 from driver.suites.mirror import Mirror
+from driver.suites.published import Published
 from driver.suites.security import Security
 from driver.suites.share import Share
 from driver.suites.table import Table
 from driver.suites.tiering import Tiering
 from driver.suites.transactions import Transactions
 
-SUITES: list[type[Suite]] = [Table, Keyed, AgainstKafka, Compaction, Security, Transactions, Balancing, Tiering, Share, Mirror, Incidents]
+SUITES: list[type[Suite]] = [Table, Keyed, AgainstKafka, Compaction, Security, Transactions, Balancing, Tiering, Share, Mirror, Incidents, Published]
 
 
 def suite_of(arguments: list[str]) -> Suite:

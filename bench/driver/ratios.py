@@ -87,7 +87,7 @@ DEFAULT_RATIOS = [
     Ratio("bulk-8", CPU, 1.4, "floor"),
     Ratio("perf-test-8", RATE, 1, "kafka"),
     Ratio("backlog-8", RATE, 1, "kafka"),
-    Ratio("keyed-100-replicated-consumed", CPU, 0.5, "baseline"),
+    Ratio("keyed-100-replicated-consumed", "p50_ms", 0.65, "baseline"),
     Ratio("keyed-10000", "p99_ms", 3, other_workload="keyed-1000"),
     Ratio("transactions-java-1", "cpu_micros", 0.5, "baseline"),
     Ratio("transactions-librdkafka-1", "cpu_micros", 0.5, "baseline"),
