@@ -17,7 +17,20 @@ from driver.suites.table import Table
 from driver.suites.tiering import Tiering
 from driver.suites.transactions import Transactions
 
-SUITES: list[type[Suite]] = [Table, Keyed, AgainstKafka, Compaction, Security, Transactions, Balancing, Tiering, Share, Mirror, Incidents, Published]
+SUITES: list[type[Suite]] = [
+    Table,
+    Keyed,
+    AgainstKafka,
+    Compaction,
+    Security,
+    Transactions,
+    Balancing,
+    Tiering,
+    Share,
+    Mirror,
+    Incidents,
+    Published,
+]
 
 
 def suite_of(arguments: list[str]) -> Suite:

@@ -54,7 +54,7 @@ SHAPES = {
     "omb-10000": Shape("10,000 partitions, four producers and consumers", 10_000, 4, 4),
     "omb-backlog": Shape("100 partitions, while a backlog drains", 100, 4, 4, backlog=True, seconds=60),
     "producers-50": Shape("288 partitions, 50 producers with keys", 288, 50, 4, keyed=True),
-    "sustained": Shape("50 producers with keys, retention and a backlog", 288, 50, 4, keyed=True, backlog=True, retention=True, seconds=1800),
+    "sustained": Shape("50 producers, retention and a backlog", 288, 50, 4, keyed=True, backlog=True, retention=True, seconds=1800),
 }
 DEFAULT_SHAPES = ["omb-16", "omb-100", "omb-backlog", "producers-50"]
 

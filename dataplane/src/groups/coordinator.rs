@@ -8,6 +8,7 @@ mod consumers;
 mod decisions;
 mod empty_groups;
 mod generations;
+mod lookups;
 mod rosters;
 
 use super::changes::Changes;
@@ -68,6 +69,7 @@ pub struct Coordinator<I: Io> {
     /// How many decisions there have been, over all groups.
     decisions: Cell<u64>,
     changes: Rc<Changes>,
+    lookups: Rc<lookups::Lookups>,
     failure_log: LogLimit,
     joins: RefCell<BTreeMap<Ticket, (ShardId, CallId<JoinAnswer>)>>,
     syncs: RefCell<BTreeMap<Ticket, (ShardId, CallId<SyncAnswer>)>>,
@@ -108,6 +110,7 @@ impl<I: Io> Coordinator<I> {
             tickets: Cell::default(),
             decisions: Cell::default(),
             changes: Rc::default(),
+            lookups: Rc::default(),
             failure_log: LogLimit::default(),
             joins: RefCell::default(),
             syncs: RefCell::default(),

@@ -99,6 +99,11 @@ async fn open_session(
             slots = cached;
         }
         slots.replace_named(request, session.by_id).await;
+        // While a fetch waits, only the partitions that it names count against a memory budget.
+        if slots.is_wasteful() {
+            slots = Slots::default();
+            slots.replace_named(request, session.by_id).await;
+        }
         return Ok(match sessions.borrow().may_cache(&slots) {
             true => (SessionUse::Cached, slots),
             false => (SessionUse::None, slots),

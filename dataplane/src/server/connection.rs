@@ -123,7 +123,9 @@ async fn read<I: Io>(client: Rc<Client<I>>) {
     let shard = &client.clients.shard;
     let (io, stream) = (shard.io.clone(), client.stream.clone());
     let mut frames = FrameReader::new(io, stream, shard.frame_memory.clone());
-    match read_requests(&client, &mut frames).await {
+    let ended = read_requests(&client, &mut frames).await;
+    (client.clients.state.fetch_sessions.borrow_mut()).disconnect(&client.peer);
+    match ended {
         Ok(()) => {}
         Err(RequestError::Stream(hello)) => {
             drop(frames);
@@ -154,7 +156,6 @@ async fn read<I: Io>(client: Rc<Client<I>>) {
         Err(error) => tracing::debug!(client = %client.peer, %error, "connection closed"),
     }
     client.outbox.finish();
-    (client.clients.state.fetch_sessions.borrow_mut()).disconnect(&client.peer);
     (client.clients.state.share_sessions).disconnect(shard, &client.peer);
 }
 
@@ -302,12 +303,12 @@ async fn send_answers<I: Io>(
     while message.bytes() < SEND_BYTES_MAX
         && answered.requests.len() < ANSWERS_PER_SEND_MAX
         && let Some(next) = outbox.answer_oldest(|request| {
-            if !request.is_ready() {
+            if !request.is_ready() && !request.settle_commit()? {
                 return Ok(false);
             }
             answered.add(request, request.hops());
             request.finish(shard, message, lease)?;
-            Ok::<_, EncodeError>(true)
+            Ok::<_, SendError>(true)
         })?
     {
         next.reuse(&client.clients);

@@ -11,6 +11,7 @@ use crate::request::memory::element_bytes;
 use crate::request::respond;
 use crate::server::clients::Clients;
 use crate::shard::Shard;
+use futures::FutureExt;
 use wire::{ApiKey, EncodeError};
 
 /// What becomes an answer, in the order of the requests.
@@ -97,6 +98,16 @@ impl<I: Io> PendingRequest<I> {
             Pending::Later(later) => later.settle().await?,
         }
         Ok(())
+    }
+
+    /// Settles an offset commit that has its result, so that it can share a send.
+    pub(super) fn settle_commit(&mut self) -> Result<bool, RequestError> {
+        match &mut self.pending {
+            Pending::Later(later) if self.api == ApiKey::OffsetCommit => {
+                Ok(later.settle().now_or_never().transpose()?.is_some())
+            }
+            _ => Ok(false),
+        }
     }
 
     /// What it and its answer keep of memory until that is sent.

@@ -107,7 +107,7 @@ pub fn for_stream<'a, I: Io, T: 'a>(
     }
 }
 
-/// As [`for_stream`], on a leader. While a batch waits for its round, it leaves the cache.
+/// As [`for_stream`], on a leader. While a batch waits for its send, it leaves the cache.
 #[inline]
 pub fn for_sends<'a, I: Io, T: 'a>(
     entries: impl Iterator<Item = &'a Rc<T>>,

@@ -3,20 +3,11 @@
 //! No such request changes anything. Kafka's error code depends on whether the group exists and on its type, which only the control plane knows.
 
 use super::Coordinator;
+use super::lookups::{Lookup, Stored};
 use crate::io::Io;
 use crate::messages::group::{Commit, JoinRefusal, Name, Ticket};
-use control_api::calls::SummarizeGroups;
-use control_api::groups::GroupSummaries;
 use std::rc::Rc;
 use wire::ErrorCode;
-
-/// What the control plane has under a group's name.
-#[derive(Clone, Copy)]
-enum Stored {
-    Nothing,
-    Classic,
-    Consumer,
-}
 
 impl<I: Io> Coordinator<I> {
     /// Whether this shard coordinates the group, does not have it in memory, and can ask the control plane about it.
@@ -85,17 +76,10 @@ impl<I: Io> Coordinator<I> {
     }
 
     fn look_up(&self, name: &str, then: impl FnOnce(Result<Stored, ErrorCode>) + 'static) {
-        let (peers, groups) = (self.peers.clone(), vec![name.to_owned()]);
-        self.io.spawn(async move {
-            let response = peers.call_controller(SummarizeGroups { groups }).await;
-            let Ok(GroupSummaries(found)) = response else {
-                return then(Err(ErrorCode::CoordinatorNotAvailable));
-            };
-            then(Ok(match found.first() {
-                None => Stored::Nothing,
-                Some(group) if group.is_consumer => Stored::Consumer,
-                Some(_) => Stored::Classic,
-            }));
-        });
+        let lookup = Lookup {
+            group: name.to_owned(),
+            then: Box::new(then),
+        };
+        self.lookups.add(&self.io, &self.peers, lookup);
     }
 }

@@ -162,13 +162,13 @@ impl FetchSessions {
     pub(super) fn may_cache(&self, slots: &Slots) -> bool {
         slots.len() >= CACHED_PARTITIONS_MIN
             && slots.fits_a_session()
-            && !slots.is_wasteful()
             && self.cached.len() < FETCH_SESSIONS_MAX
             && self.has_room_for(slots.len())
     }
 
-    pub(super) fn cache(&mut self, peer: &Peer, slots: Slots) {
+    pub(super) fn cache(&mut self, peer: &Peer, mut slots: Slots) {
         if self.may_cache(&slots) {
+            slots.shrink_to_fit();
             self.cached_partitions += slots.len();
             let replaced = self.cached.insert(ConnectionKey::of(peer), slots);
             debug_assert!(replaced.is_none(), "a connection has one fetch at a time");

@@ -163,9 +163,8 @@ impl Slots {
             if topic.partitions.is_empty() {
                 continue;
             }
-            if self.slots.is_empty() && request.session_epoch <= 0 {
-                self.slots.reserve(topic.partitions.len());
-                self.numbers.reserve(topic.partitions.len());
+            if request.session_epoch <= 0 {
+                self.reserve_first(topic.partitions.len());
             }
             let number = self.add_topic(FetchTopicName::of(by_id, topic.topic, topic.topic_id));
             for partition in topic.partitions.iter() {
@@ -188,6 +187,7 @@ impl Slots {
             }
             let number = self.add_topic(FetchTopicName::of(by_id, topic.topic, topic.topic_id));
             let mut partitions = topic.partitions.iter();
+            self.reserve_first(partitions.len());
             while partitions.len() > 0 {
                 let steps = partitions.len().min(STEPS_PER_TURN_MAX);
                 for partition in partitions.by_ref().take(steps) {
@@ -235,6 +235,13 @@ impl Slots {
     /// Whether most slots are forgotten.
     pub(super) fn is_wasteful(&self) -> bool {
         self.forgotten > (self.len() - self.forgotten).max(FORGOTTEN_SLOTS_KEPT)
+    }
+
+    fn reserve_first(&mut self, partitions: usize) {
+        if self.slots.is_empty() {
+            self.slots.reserve(partitions);
+            self.numbers.reserve(partitions);
+        }
     }
 
     /// Frees what was reserved for partitions that the request repeated. No limit on sessions counts that memory.
