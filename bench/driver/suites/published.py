@@ -46,15 +46,18 @@ class Shape(NamedTuple):
     backlog: bool = False
     retention: bool = False
     seconds: int = 30
+    megabytes_per_second: int = 5
 
 
+# Nearly every record is a request of its own.
+MANY_PRODUCERS = Shape("288 partitions, 50 producers with keys", 288, 50, 4, keyed=True, megabytes_per_second=1)
 SHAPES = {
     "omb-16": Shape("16 partitions, one producer and consumer", 16, 1, 1),
     "omb-100": Shape("100 partitions, four producers and consumers", 100, 4, 4),
     "omb-10000": Shape("10,000 partitions, four producers and consumers", 10_000, 4, 4),
     "omb-backlog": Shape("100 partitions, while a backlog drains", 100, 4, 4, backlog=True, seconds=60),
-    "producers-50": Shape("288 partitions, 50 producers with keys", 288, 50, 4, keyed=True),
-    "sustained": Shape("50 producers, retention and a backlog", 288, 50, 4, keyed=True, backlog=True, retention=True, seconds=1800),
+    "producers-50": MANY_PRODUCERS,
+    "sustained": MANY_PRODUCERS._replace(title="50 producers, retention and a backlog", backlog=True, retention=True, seconds=1800),
 }
 DEFAULT_SHAPES = ["omb-16", "omb-100", "omb-backlog", "producers-50"]
 
@@ -92,7 +95,7 @@ class Published(Suite):
         add("--user", help="the SCRAM-SHA-256 user")
         parser.rounds(3, warm_up_seconds=120)
         parser.number("--replicas", 3, "replicas of each partition, and brokers on this host")
-        parser.number("--megabytes-per-second", 5, "the rate of all producers together")
+        add("--megabytes-per-second", type=at_least(1), metavar="N", help="the rate of all producers together (default: the shape's)")
         add("--seconds", type=at_least(1), metavar="N", help="duration of a run (default: the shape's)")
         parser.number("--lead-in-seconds", 5, "unmeasured load before each run")
         options = parser.parse_args(arguments)
@@ -157,7 +160,7 @@ class Published(Suite):
             "record_bytes": RECORD_BYTES,
             "batch_bytes": BATCH_BYTES,
             "linger_ms": 1,
-            "rate": self.options.megabytes_per_second * 1_000_000 // RECORD_BYTES,
+            "rate": (self.options.megabytes_per_second or shape.megabytes_per_second) * 1_000_000 // RECORD_BYTES,
             "report_every": f"{math.ceil(seconds / INTERVALS)}s",
             "backlog_at": f"{seconds / 2 if shape.backlog else 0}s",
             "ca": self.options.ca or "",
