@@ -65,7 +65,15 @@ class Pair:
         wait_until(lambda: self.here(command).stdout == expected, f"the copy of {topic}", every=0.3)
 
     def wait_for_stop(self, name, reason):
-        wait_until(lambda: [it["reason"] for it in self.status(name)["stopped"]] == [reason], f"a stop for being {reason}", every=0.3)
+        wait_until(lambda: [it["reason"] for it in self.status(name)["stopped"]] == [reason], f"a stop for being {reason}", 90, every=0.3)
+
+    def delete_key_by_compaction(self, topic):
+        """Makes the source remove the key `deleted`, and its tombstone too."""
+        self.at_source("cluster config --set log.cleaner.backoff.ms=100")
+        self.at_source(f"topic produce {topic} --key deleted --tombstone", "\n")
+        self.at_source(f"topic produce {topic} --key kept", "value\n")
+        self.at_source(f"topic alter {topic} --set cleanup.policy=compact --set max.compaction.lag.ms=1 --set delete.retention.ms=0")
+        wait_until(lambda: "deleted" not in self.at_source(f"topic consume {topic} --until-end --json"), "compaction", every=0.3)
 
     def wait_for_problem(self, name, text):
         wait_until(lambda: any(text in problem for problem in self.status(name)["problems"]), text, every=0.3)
@@ -175,6 +183,24 @@ def test_records_expire_also_in_a_partition_that_was_empty(pair):
     pair.at_source("topic trim empty --before 6 --yes")
     succeeded(pair.mirror("resume empty"))
     pair.wait_for_stop("empty", "expired")
+
+
+def test_a_source_that_begins_to_compact_while_the_copy_lags_stops_it(pair):
+    pair.start("compacting", records=0)
+    pair.at_source("topic produce compacting --key deleted", "value\n")
+    pair.wait_for_copy("compacting")
+    pair.pause("compacting")
+    pair.delete_key_by_compaction("compacting")
+    succeeded(pair.mirror("resume compacting"))
+    pair.wait_for_stop("compacting", "tombstones_missed")
+
+
+def test_a_source_that_no_longer_compacts_is_copied_with_its_gaps(pair):
+    pair.at_source("topic create gaps -p 1")
+    pair.delete_key_by_compaction("gaps")
+    pair.at_source("topic alter gaps --set cleanup.policy=delete")
+    succeeded(pair.mirror(f"create gaps {pair.source_flags} --topic gaps"))
+    pair.wait_for_copy("gaps")
 
 
 def test_a_promotion_waits_for_every_topic_and_drops_the_offsets_of_a_deleted_group(pair):

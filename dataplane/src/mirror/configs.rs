@@ -69,6 +69,14 @@ pub fn translate(source: &[Config], broker_defaults: &BTreeMap<String, String>) 
     translation
 }
 
+/// A source topic's `delete.retention.ms`, or `None` if the topic is compacted.
+pub(super) fn delete_retention_unless_compacted(source: &[Config]) -> Option<u64> {
+    let value = |name: &str| source.iter().find(|it| it.name == name)?.value.as_deref();
+    let is_compacted = value("cleanup.policy").is_some_and(|it| it.contains("compact"));
+    let retention_ms = value("delete.retention.ms").and_then(|it| it.parse().ok());
+    (!is_compacted).then_some(retention_ms.unwrap_or(0))
+}
+
 fn default_of<'a>(name: &str, broker_defaults: &'a BTreeMap<String, String>) -> Option<&'a str> {
     let key = topic_key(name)?;
     let set = key.broker_key.and_then(|it| broker_defaults.get(it));

@@ -1,5 +1,6 @@
 //! Keeps a cursor for each partition of a mirror that this shard leads, and gives it to the fetcher of its source leader.
 
+use super::configs;
 use super::cursor::{Cursor, Setback};
 use super::fetcher::{self, Exchange, Inbox};
 use super::log_start;
@@ -28,11 +29,13 @@ const FAULTS_MAX: u32 = 4;
 /// Shorter trouble is normal during an election.
 const QUIET_FAILURE_MS: u64 = 10_000;
 const STOPS_PER_CALL_MAX: usize = 10_000;
+const CONFIGS_PER_CALL_MAX: usize = 100;
 
 struct Waiting<I: Io> {
     cursor: Rc<Cursor<I>>,
     due: Instant,
     is_out_of_range: bool,
+    has_unexpected_gap: bool,
 }
 
 struct Copier<I: Io> {
@@ -144,6 +147,7 @@ impl<I: Io> Copier<I> {
                         cursor: cursor.clone(),
                         due: Instant(0),
                         is_out_of_range: false,
+                        has_unexpected_gap: false,
                     });
                     cursor
                 });
@@ -165,6 +169,7 @@ impl<I: Io> Copier<I> {
         if cursor.is_retired.get() {
             return;
         }
+        cursor.gaps_safe_until_ms.set(None);
         let mut pause_ms = if setback == Setback::OutOfRange {
             0
         } else {
@@ -184,6 +189,7 @@ impl<I: Io> Copier<I> {
             cursor,
             due,
             is_out_of_range: setback == Setback::OutOfRange,
+            has_unexpected_gap: setback == Setback::UnexpectedGap,
         });
     }
 
@@ -301,8 +307,37 @@ impl<I: Io> Copier<I> {
             true => Offsets::new(),
             false => client.offsets_at(&lost, EARLIEST).await?,
         };
+        self.explain_gaps(&mut client, ready).await?;
         self.client = Some(client);
         Ok((metadata, starts))
+    }
+
+    /// Lets cursors pass gaps in topics that the source does not compact. The others wait until the
+    /// coordinator has copied the new `cleanup.policy`.
+    async fn explain_gaps(&self, client: &mut Client, ready: &[Waiting<I>]) -> Result<()> {
+        let waiting = ready.iter().filter(|it| it.has_unexpected_gap);
+        let names = BTreeSet::from_iter(waiting.clone().map(|it| it.cursor.topic.as_str()));
+        let asked_ms = self.source.shard.io.wall_clock_ms();
+        let mut retentions_ms = BTreeMap::new();
+        for names in Vec::from_iter(names).chunks(CONFIGS_PER_CALL_MAX) {
+            for (name, found) in client.topic_configs(names).await? {
+                match found {
+                    Ok(found) => retentions_ms.extend(
+                        configs::delete_retention_unless_compacted(&found).map(|ms| (name, ms)),
+                    ),
+                    Err(error) => {
+                        let error = error.context(format!("cannot read the configs of {name}"));
+                        self.exchange.failure.set(Some(error));
+                    }
+                }
+            }
+        }
+        for Waiting { cursor, .. } in waiting {
+            let retention_ms = retentions_ms.get(&cursor.topic);
+            let until_ms = retention_ms.map(|ms| asked_ms.saturating_add_unsigned(*ms));
+            cursor.gaps_safe_until_ms.set(until_ms);
+        }
+        Ok(())
     }
 
     fn assign(&mut self, cursor: Rc<Cursor<I>>, address: &str) {

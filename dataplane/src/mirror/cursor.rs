@@ -35,6 +35,8 @@ pub(super) enum Setback {
     Transient,
     /// The source's offsets tell whether it has expired or was truncated.
     OutOfRange,
+    /// The source has cleaned offsets, but the copy is not compacted. Its config may be stale.
+    UnexpectedGap,
     /// The partition stops if this happens several times in a row.
     Fault(StopReason),
 }
@@ -59,6 +61,8 @@ pub(super) struct Cursor<I: Io> {
     is_caught_up: Cell<bool>,
     /// The wall clock when that was last true.
     current_as_of_ms: Cell<i64>,
+    /// The source does not compact the topic, so it removes no tombstone before this time.
+    pub(super) gaps_safe_until_ms: Cell<Option<i64>>,
     unacknowledged: Cell<Option<(Appended, Level)>>,
     /// In a row.
     pub(super) faults: Cell<u32>,
@@ -85,6 +89,7 @@ impl<I: Io> Cursor<I> {
             source_start: Cell::new(0),
             is_caught_up: Cell::new(false),
             current_as_of_ms: Cell::new(0),
+            gaps_safe_until_ms: Cell::new(None),
             unacknowledged: Cell::new(None),
             faults: Cell::new(0),
         }
@@ -282,16 +287,20 @@ impl<I: Io> Cursor<I> {
 
     async fn append_all(&self, data: &PartitionData<'_>) -> Result<(), Setback> {
         let may_miss_tombstones = self.may_miss_tombstones()?;
+        let expects_gaps = self.expects_gaps()?;
         let (mut walk, mut pace) = (Walk::new(data, self.position()), Pace::default());
         // The end and the source epoch of the dropped batches that have no filler yet.
         let mut dropped = None;
         let outcome = loop {
             let fetched = match walk.next() {
                 Ok(Some(fetched)) if fetched.is_cleaned && may_miss_tombstones => {
-                    break Err(StopReason::TombstonesMissed);
+                    break Err(Setback::Fault(StopReason::TombstonesMissed));
+                }
+                Ok(Some(fetched)) if fetched.is_cleaned && !expects_gaps => {
+                    break Err(Setback::UnexpectedGap);
                 }
                 Ok(Some(fetched)) => fetched,
-                other => break other.map(drop),
+                other => break other.map(drop).map_err(Setback::Fault),
             };
             pace.steps(1 + fetched.batch.bytes.len() / 1024).await;
             let (Range { start, end }, epoch) = (fetched.offsets(), fetched.source_epoch());
@@ -303,10 +312,10 @@ impl<I: Io> Cursor<I> {
                 continue;
             }
             if start < dropped.map_or(self.position(), |(end, _)| end) {
-                break Err(StopReason::Truncated);
+                break Err(Setback::Fault(StopReason::Truncated));
             }
             if !batches::has_valid_records(&fetched.batch).await {
-                break Err(StopReason::InvalidBatch);
+                break Err(Setback::Fault(StopReason::InvalidBatch));
             }
             self.fill(start, epoch).await?;
             self.append(&batches::copy_of(&fetched, self.leader_epoch))
@@ -316,7 +325,18 @@ impl<I: Io> Cursor<I> {
         if let Some((end, epoch)) = dropped {
             self.fill(end, epoch).await?;
         }
-        outcome.map_err(Setback::Fault)
+        outcome
+    }
+
+    /// The source's word counts for one response after it expires, so that the copy advances even
+    /// with a `delete.retention.ms` of 0.
+    fn expects_gaps(&self) -> Result<bool, Setback> {
+        let (route, _) = self.writable()?;
+        let now_ms = self.source.shard.io.wall_clock_ms();
+        let until_ms = self.gaps_safe_until_ms.get();
+        self.gaps_safe_until_ms
+            .set(until_ms.filter(|it| now_ms < *it));
+        Ok(until_ms.is_some() || route.config.compaction.is_some())
     }
 
     /// Whether the source may have removed a tombstone for a record that the copy has.
