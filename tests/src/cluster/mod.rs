@@ -10,6 +10,7 @@
 //!     ├── troubles.rs  crashes, lost power and disks, cuts, stops, clocks
 //!     │     └── scenarios.rs, damage.rs  unclean elections, restored disks, flipped bits, missing files (kinds.rs says which)
 //!     ├── balancing.rs  decommissions and dead brokers, and what must hold of the balancer
+//!     ├── healing.rs   replacing a dead broker must not fill the other disks
 //!     ├── incident.rs  writes must succeed while partial_faults.rs last
 //!     ├── checks/      what must hold, one file each
 //!     └── Cluster     N hosts, each with the broker that `Assembly` makes (broker.rs)
@@ -32,6 +33,7 @@ pub mod customer;
 mod damage;
 pub mod door;
 pub mod full_disk;
+pub mod healing;
 pub mod incident;
 pub mod keyed;
 pub mod kinds;

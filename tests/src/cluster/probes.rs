@@ -27,8 +27,14 @@ pub(super) struct Producer {
 
 /// Creates a topic on brokers 1 to 3, with `min.insync.replicas=2`.
 pub(super) fn create_topic(cluster: &Cluster, partitions: i32) -> Vec<Place> {
+    create_topic_on(cluster, partitions, 3)
+}
+
+/// The same on brokers 1 to `brokers`, with three replicas.
+pub(super) fn create_topic_on(cluster: &Cluster, partitions: i32, brokers: i32) -> Vec<Place> {
     let id = TopicId([0xfd; 16]);
-    let replicas = |first: i32| (first..first + 3).map(|it| BrokerId(1 + it % 3)).collect();
+    let broker = |place: i32| BrokerId(1 + place % brokers);
+    let replicas = |first: i32| (first..first + 3).map(broker).collect();
     let topic = NewTopic {
         name: "probes".into(),
         id,

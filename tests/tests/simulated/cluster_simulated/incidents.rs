@@ -6,7 +6,7 @@ use millrace_tests::cluster::client::{Client, answer_reader};
 use millrace_tests::cluster::kinds::Kinds;
 use millrace_tests::cluster::partial_faults::PartialFault;
 use millrace_tests::cluster::run::{Length, run_with};
-use millrace_tests::cluster::{Cluster, customer, host, incident, port};
+use millrace_tests::cluster::{Cluster, customer, healing, host, incident, port};
 use millrace_tests::sim::SimOptions;
 use millrace_tests::sweep::for_each_seed;
 use wire::messages::AnyRequest;
@@ -84,6 +84,11 @@ fn writes_go_on_while_a_leader_reaches_no_follower() {
 #[test]
 fn writes_go_on_while_no_heartbeat_arrives() {
     serves_during(PartialFault::HeartbeatsLost);
+}
+
+#[test]
+fn writes_go_on_while_a_dead_brokers_replicas_do_not_fit_elsewhere() {
+    for_each_seed(1, healing::check);
 }
 
 #[test]
