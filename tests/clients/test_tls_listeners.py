@@ -122,7 +122,8 @@ def test_a_failed_handshake_is_logged_and_counted(secured):
         ("MUTUAL", {}, "certificate", "presented no certificate"),
         ("ANY", {"certificate": stranger}, "certificate", "not signed by a CA in ssl.truststore.location"),
         ("MUTUAL", {"certificate": secured.ca.issue("old", days=-1), "tls_version": "TLSv1.2"}, "certificate", "certificate has expired"),
-        ("MUTUAL", {"certificate": authority}, "certificate", "issue it with basicConstraints=CA:FALSE"),
+        # A warning about the truststore gives the same advice, before the handshake has ended.
+        ("MUTUAL", {"certificate": authority}, "certificate", "lacks digitalSignature: issue it with basicConstraints=CA:FALSE"),
         ("MAPPED", {"certificate": secured.admin_certificate}, "principal", "matches the certificate subject CN=admin"),
         ("MAPPED", {"tls_version": "TLSv1.2"}, "incompatible", "supports none of this broker's TLS versions"),
     ]:
