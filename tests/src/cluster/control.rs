@@ -169,6 +169,11 @@ impl ControlPlane {
             // Nobody has more than the leader.
             Next::Replacement | Next::Wait => MetadataUpdate::Replacement(self.image().clone()),
             Next::Changes(_) => {
+                assert!(
+                    self.digests.contains_key(&from)
+                        || self.digests.keys().all(|at| at.index != from.index),
+                    "a broker at {from:?} is sent the changes of a log that has another entry there"
+                );
                 let next = self.changes.partition_point(|(at, _)| *at <= from);
                 match self.changes.get(next).cloned() {
                     Some((at, events)) => MetadataUpdate::Delta { at, events },
