@@ -469,16 +469,15 @@ impl<D: Door> Link<D> {
 
     /// A broker that was replaced while cut off must let its clients go to the new coordinator.
     async fn fail_once_replaced(&self) -> Result<Response, Failure> {
-        let is_replaced = || self.lease.successors().if_any().is_some();
         // Even the short pause keeps callers that retry from spinning.
-        let pause_ms = if is_replaced() {
+        let pause_ms = if self.lease.is_replaced() {
             TURN_MS
         } else {
             REPLACED_CHECK_MS
         };
         loop {
             self.door.sleep_ms(pause_ms).await;
-            if is_replaced() {
+            if self.lease.is_replaced() {
                 return Err(Failure::Unreachable);
             }
         }

@@ -65,6 +65,8 @@ pub(crate) async fn handle<I: Io>(
         listener: &context.peer.listener.name,
         version: METADATA_VERSION,
         successors: services.lease.successors().if_any(),
+        // Administrators see such a partition as offline, as `status` shows it.
+        cut_off_peers: &[],
     };
     let page = page(&image, request, view, may_describe, &mut pace).await;
     let eligible = eligible(services, &image, &page).await;
@@ -314,6 +316,7 @@ mod tests {
             listener: "PLAINTEXT",
             version: METADATA_VERSION,
             successors: None,
+            cut_off_peers: &[],
         };
         let page = pin!(page(&image, &request, view, |_| true, &mut pace));
         let Poll::Ready(page) = page.poll(&mut Context::from_waker(Waker::noop())) else {

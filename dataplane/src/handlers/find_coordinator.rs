@@ -46,7 +46,7 @@ pub(crate) async fn handle<I: Io>(
 ) -> Result<(), RequestError> {
     // This broker was replaced while cut from the controllers, and would still name itself. An
     // error code does not help: the Java client asks its least busy connection again.
-    if services.lease.successors().if_any().is_some() {
+    if services.lease.is_replaced() {
         return Err(RequestError::Superseded);
     }
     let image = services.image();

@@ -7,6 +7,7 @@ use super::mutation_quota;
 use super::staleness::Staleness;
 use super::{authorized_operations, new_topics};
 use crate::io::{Gather, Io};
+use crate::partition::cut_off_peers::CutOffPeer;
 use crate::partition::routes::PartitionKey;
 use crate::partition::successors::Successors;
 use crate::request::context::{RequestContext, Versions};
@@ -21,6 +22,7 @@ use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 use std::rc::Rc;
+use std::sync::Arc;
 use wire::messages::metadata::{
     MetadataRequest, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
     MetadataResponseTopic,
@@ -42,6 +44,7 @@ pub(super) struct View<'a> {
     pub(super) listener: &'a str,
     pub(super) version: i16,
     pub(super) successors: Option<&'a Successors>,
+    pub(super) cut_off_peers: &'a [Arc<CutOffPeer>],
 }
 
 /// Which topics a client asks for, each once.
@@ -113,10 +116,12 @@ pub(crate) async fn handle<I: Io>(
     };
     let stale = Staleness::of(services);
     let image = services.image();
+    let cut_off_peers = services.lease.cut_off_peers().current(services.io.now());
     let view = View {
         listener,
         version: context.version(),
         successors: services.lease.successors().if_any(),
+        cut_off_peers: &cut_off_peers,
     };
     let may_describe = |name: &str| match wanted {
         Wanted::All => access.may_silently(Operation::Describe, ResourceType::Topic, name),
@@ -153,15 +158,21 @@ pub(crate) async fn handle<I: Io>(
     }
     // Who asks for nothing sound is told nothing else either, as in Kafka.
     let is_sound = !matches!(wanted, Wanted::Invalid(_));
-    let brokers = live_nodes(&image, listener).filter(|_| is_sound);
-    let brokers: Vec<MetadataResponseBroker<'_>> = brokers.map(broker_response).collect();
+    let replaced = services.lease.is_replaced().then_some(services.broker);
+    let brokers = match is_sound {
+        true => listed_brokers(&image, view, replaced, &topics),
+        false => Vec::new(),
+    };
     let asked = request.include_cluster_authorized_operations && is_sound;
     let response = MetadataResponse {
         brokers: Array::from(&brokers),
         cluster_id: is_sound.then_some(&image.cluster_id),
-        controller_id: match is_sound {
-            true => advertised_controller(&image, listener),
-            false => -1,
+        controller_id: match (is_sound, replaced) {
+            (true, None) => advertised_controller(&image, listener),
+            (true, Some(own)) => (brokers.iter().map(|it| it.node_id))
+                .find(|id| *id != own.0)
+                .unwrap_or(own.0),
+            (false, _) => -1,
         },
         topics: Array::from(&answers),
         cluster_authorized_operations: authorized_operations::of_cluster(access, asked),
@@ -175,6 +186,45 @@ pub(crate) async fn handle<I: Io>(
     pace.let_go(partitions, 1).await;
     pace.let_go(topics, 1).await;
     Ok(())
+}
+
+/// A broker that is cut from the controllers is listed only if it leads a partition in the
+/// response, so that other clients do not read its stale metadata. `replaced` is this broker, if
+/// it is such a one.
+fn listed_brokers<'a>(
+    image: &'a MetadataImage,
+    view: View<'a>,
+    replaced: Option<BrokerId>,
+    topics: &[TopicAnswer<'_>],
+) -> Vec<MetadataResponseBroker<'a>> {
+    let is_leader = |id: BrokerId| topics.iter().any(|topic| topic.is_led_by(id));
+    let cut_off = view.cut_off_peers.iter();
+    let cut_off = cut_off.filter_map(|peer| image.brokers.get(&peer.broker.id));
+    let cut_off = cut_off.filter(|broker| broker.fenced && is_leader(broker.id));
+    let cut_off = cut_off.filter_map(|broker| Node::on(image, view.listener, broker));
+    let nodes = live_nodes(image, view.listener).chain(cut_off);
+    let mut brokers = Vec::from_iter(nodes.map(broker_response));
+    if let Some(own) = replaced.filter(|own| brokers.len() > 1 && !is_leader(*own)) {
+        brokers.retain(|broker| broker.node_id != own.0);
+    }
+    brokers
+}
+
+/// The partition's only replica, if the controllers have fenced it but it is still serving.
+fn cut_off_leader(
+    image: &MetadataImage,
+    topic: TopicId,
+    record: &PartitionRecord,
+    view: View<'_>,
+) -> Option<BrokerId> {
+    let mut peers = view.cut_off_peers.iter();
+    let peer = peers.find(|it| record.replicas == [it.broker.id])?;
+    let broker = image.brokers.get(&peer.broker.id)?;
+    let is_serving = broker.fenced
+        && broker.epoch == peer.broker.epoch
+        && peer.topics.binary_search(&topic).is_ok()
+        && image.endpoint(broker.id, view.listener).is_some();
+    is_serving.then_some(broker.id)
 }
 
 async fn wanted<'a>(request: &MetadataRequest<'a>, version: i16, pace: &mut Pace) -> Wanted<'a> {
@@ -350,14 +400,22 @@ pub(super) fn partition_answer(
     topic: TopicId,
     number: i32,
     record: &PartitionRecord,
-    View {
+    view: View<'_>,
+) -> PartitionAnswer {
+    let View {
         listener,
         version,
         successors,
-    }: View<'_>,
-) -> PartitionAnswer {
+        ..
+    } = view;
+    let cut_off = match record.leader {
+        Some(_) => None,
+        None => cut_off_leader(image, topic, record, view),
+    };
     let is_unfenced = |id: &BrokerId| image.brokers.get(id).is_some_and(|broker| !broker.fenced);
-    let is_live = |id: &BrokerId| is_unfenced(id) && image.endpoint(*id, listener).is_some();
+    let is_live = |id: &BrokerId| {
+        is_unfenced(id) && image.endpoint(*id, listener).is_some() || cut_off == Some(*id)
+    };
     // Version 0 has no list of offline replicas: it names only those that a client can reach, and says so by an error.
     let shown = |id: &&BrokerId| version > 0 || is_live(id);
     let numbers =
@@ -373,7 +431,8 @@ pub(super) fn partition_answer(
     let successor = successor.filter(|it| is_live(&it.broker));
     let leader = successor
         .map(|it| it.broker)
-        .or(record.leader.filter(is_live));
+        .or(record.leader.filter(is_live))
+        .or(cut_off);
     let error = match leader {
         None if version >= LISTENER_NOT_FOUND_VERSION
             && record.leader.as_ref().is_some_and(is_unfenced) =>
@@ -436,6 +495,7 @@ mod tests {
             listener,
             version,
             successors: None,
+            cut_off_peers: &[],
         }
     }
 
@@ -601,11 +661,38 @@ mod tests {
                     listener,
                     version,
                     successors: None,
+                    cut_off_peers: &[],
                 },
             );
             assert_eq!((partition.error, partition.leader), (error, NO_LEADER));
             assert_eq!(partition.offline, [1, 2]);
         }
+    }
+
+    #[test]
+    fn a_cut_off_broker_leads_only_as_the_same_process_and_the_sole_replica_of_the_same_topic() {
+        let image = image(None);
+        let leader = |replicas: &[i32], epoch, topic| {
+            let mut record = image.topics[&TOPIC].partitions[0].clone();
+            record.replicas = replicas.iter().copied().map(BrokerId).collect();
+            let peer = CutOffPeer {
+                broker: control_api::ids::RegisteredBroker {
+                    id: BrokerId(2),
+                    epoch: BrokerEpoch(epoch),
+                },
+                topics: vec![topic],
+                expires: crate::io::Instant(1),
+            };
+            let view = View {
+                cut_off_peers: &[Arc::new(peer)],
+                ..view(9)
+            };
+            partition_answer(&image, TOPIC, 0, &record, view).leader
+        };
+        assert_eq!(leader(&[2], 1, TOPIC), 2);
+        assert_eq!(leader(&[2, 1], 1, TOPIC), NO_LEADER);
+        assert_eq!(leader(&[2], 0, TOPIC), NO_LEADER);
+        assert_eq!(leader(&[2], 1, TopicId([8; 16])), NO_LEADER);
     }
 
     #[test]

@@ -45,7 +45,7 @@ impl Staleness {
     /// Also asks whether this broker was replaced while cut from the controllers.
     pub(super) fn of_coordinator<I: Io>(services: &Services<I>) -> Staleness {
         Staleness {
-            is_replaced: services.lease.successors().if_any().is_some(),
+            is_replaced: services.lease.is_replaced(),
             ..Staleness::of(services)
         }
     }

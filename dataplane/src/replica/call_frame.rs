@@ -82,10 +82,11 @@ impl<'a, I: Io> CallReader<'a, I> {
 mod tests {
     use super::*;
     use crate::log::Offset;
+    use crate::replica::probe::{AnyRequest, ExtraRequest};
     use crate::replica::protocol::{Slot, ToFollower};
     use crate::shard::broker_calls::BODY_BYTES_MAX;
     use crate::shard::transaction_router::MARKERS_PER_CALL_MAX;
-    use control_api::ids::TopicId;
+    use control_api::ids::{BrokerEpoch, BrokerId, RegisteredBroker, TopicId};
     use control_api::level::Level;
     use control_api::transactions::calls::*;
     use control_api::transactions::{Marker, PARTITIONS_MAX, PartitionId, Producer};
@@ -159,6 +160,18 @@ mod tests {
             "0000000c0000000000000009be010f00",
         ];
         assert_eq!(frames, golden);
+    }
+
+    #[test]
+    fn a_probe_keeps_its_format() {
+        let probe = ExtraRequest::Probe {
+            broker: RegisteredBroker {
+                id: BrokerId(3),
+                epoch: BrokerEpoch(42),
+            },
+            topics: vec![PARTITION.0],
+        };
+        assert_eq!(checked_hex(AnyRequest::Extra(probe)), "GOLDEN");
     }
 
     #[test]

@@ -13,6 +13,7 @@ use wire::ErrorCode;
 
 use super::call_frame::{self, CallReader, Received};
 use super::link::Link;
+use super::probe::{self, AnyRequest};
 use super::receiver::StreamError;
 use crate::io::{Gather, Io};
 use crate::partition::batch_admission::Author;
@@ -66,9 +67,27 @@ impl<I: Io> Callee<I> {
                 let seen = responses.taken.generation();
                 responses.taken.changed_since(seen).await;
             }
-            match reader.next().await {
-                Ok(request) => self.begin(request, responses),
+            let Received {
+                number,
+                message,
+                bytes,
+            } = match reader.next().await {
+                Ok(received) => received,
                 Err(error) => return error,
+            };
+            match message {
+                AnyRequest::Released(message) => {
+                    let request = Received {
+                        number,
+                        message,
+                        bytes,
+                    };
+                    self.begin(request, responses);
+                }
+                AnyRequest::Extra(request) => {
+                    let response = probe::respond(&self.shard.services, request);
+                    responses.add(number, self.level(), &response);
+                }
             }
         }
     }

@@ -11,7 +11,7 @@
 //! `dial.rs` connects, `inbound.rs` accepts, `link.rs` detects silence, and `failures.rs` reports connections that fail.
 //!
 //! Call streams carry transaction requests between any two brokers. They share `connect.rs`, the handshake and the link with replication;
-//! `caller.rs` and `callee.rs` are their two ends.
+//! `caller.rs` and `callee.rs` are their two ends. They also carry `probe.rs`'s requests.
 
 mod adding;
 mod call_frame;
@@ -30,6 +30,7 @@ mod invariants;
 pub mod leader;
 pub mod link;
 mod outbound;
+pub(crate) mod probe;
 pub mod protocol;
 pub mod receiver;
 mod repair;

@@ -27,7 +27,7 @@ use crate::io::Io;
 use crate::replica::failures::FailureHistory;
 use crate::replica::inbound::Inbound;
 use crate::replica::throttle::Throttles;
-use crate::replica::{caller, streams};
+use crate::replica::{caller, probe, streams};
 use crate::shard::final_logs::FinalLogs;
 use crate::shard::mesh::Receiver;
 use crate::shard::message::{ControlMessage, Message};
@@ -135,6 +135,9 @@ impl<I: Io> Server<I> {
         shard.io.spawn(transaction_coordinator.clone().run());
         shard.io.spawn(resolver::run(shard.clone()));
         (shard.io).spawn(caller::run(shard.clone(), replication_failures.clone()));
+        if shard.id.0 == 0 {
+            shard.io.spawn(probe::run(shard.services.clone()));
+        }
         let inbound = Inbound::new(shard.clone(), replication_failures.clone());
         loop {
             match inbox.receive().await {

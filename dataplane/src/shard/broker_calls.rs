@@ -124,9 +124,6 @@ impl BrokerCalls {
         level: Level,
         request: &BrokerRequest,
     ) -> Result<PendingCall, CallError> {
-        if self.is_closed.get() {
-            return Err(CallError::Unreachable);
-        }
         let body = codec::encode_at(level, request);
         let fits = match request {
             BrokerRequest::Append { batch, .. } => batch.len() <= batch_bytes_max(level),
@@ -135,7 +132,20 @@ impl BrokerCalls {
         if !fits {
             return Err(CallError::TooLarge);
         }
-        let (class, queue) = (Class::of(request), self.queue(broker));
+        self.enqueue(broker, Class::of(request), body)
+    }
+
+    /// Queues an encoded request.
+    pub(crate) fn enqueue(
+        &self,
+        broker: BrokerId,
+        class: Class,
+        body: Vec<u8>,
+    ) -> Result<PendingCall, CallError> {
+        if self.is_closed.get() {
+            return Err(CallError::Unreachable);
+        }
+        let queue = self.queue(broker);
         let unsent_bytes = &queue.unsent_bytes[class as usize];
         if unsent_bytes.get() > 0 && unsent_bytes.get() + body.len() > QUEUED_BYTES_MAX {
             return Err(CallError::Overloaded);

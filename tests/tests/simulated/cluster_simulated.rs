@@ -12,6 +12,8 @@ mod bit_rot;
 mod catch_up;
 #[path = "cluster_simulated/compaction.rs"]
 mod compaction;
+#[path = "cluster_simulated/cut_off.rs"]
+mod cut_off;
 #[path = "cluster_simulated/idle_partition.rs"]
 mod idle_partition;
 #[path = "cluster_simulated/incidents.rs"]

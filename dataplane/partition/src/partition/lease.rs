@@ -6,6 +6,7 @@
 //!
 //! It goes on while no controller answers, so it does not say that the metadata is current. [`Lease::confirmed_at`] does.
 
+use super::cut_off_peers::CutOffPeers;
 use super::successors::Successors;
 use crate::io::Instant;
 use std::sync::Arc;
@@ -30,6 +31,9 @@ struct Times {
     is_in_doubt: AtomicBool,
     /// Since `confirmed`.
     successors: Successors,
+    /// Another broker has said so since `confirmed`.
+    is_reported_fenced: AtomicBool,
+    cut_off_peers: CutOffPeers,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,7 +136,30 @@ impl Lease {
     /// Whether metadata that another broker has is unlikely to arrive here soon.
     #[doc(hidden)]
     pub fn is_cut_off(&self, now: Instant) -> bool {
-        now >= self.confirmed_at().after_ms(CUT_OFF_MS_MIN)
+        now >= self.cut_off_at()
+    }
+
+    /// When this broker counts as cut off, unless a controller confirms its metadata before.
+    #[doc(hidden)]
+    pub fn cut_off_at(&self) -> Instant {
+        self.confirmed_at().after_ms(CUT_OFF_MS_MIN)
+    }
+
+    /// Whether other brokers have taken over from this one, which its metadata does not show.
+    #[doc(hidden)]
+    pub fn is_replaced(&self) -> bool {
+        self.0.is_reported_fenced.load(Ordering::Relaxed) || self.0.successors.if_any().is_some()
+    }
+
+    /// Returns the previous value.
+    #[doc(hidden)]
+    pub fn set_reported_fenced(&self, is_fenced: bool) -> bool {
+        self.0.is_reported_fenced.swap(is_fenced, Ordering::Relaxed)
+    }
+
+    #[doc(hidden)]
+    pub fn cut_off_peers(&self) -> &CutOffPeers {
+        &self.0.cut_off_peers
     }
 
     #[doc(hidden)]
@@ -142,6 +169,7 @@ impl Lease {
 
     pub fn confirm(&self, at: Instant) {
         self.0.successors.clear();
+        self.set_reported_fenced(false);
         self.0.confirmed.store(at.0, Ordering::Relaxed);
     }
 

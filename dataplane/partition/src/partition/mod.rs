@@ -13,6 +13,7 @@ pub mod batch_checks;
 mod cleaned_offsets;
 mod compaction;
 mod completeness;
+pub mod cut_off_peers;
 mod deferred;
 mod deletion;
 mod errors;
