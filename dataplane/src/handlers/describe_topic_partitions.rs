@@ -1,7 +1,7 @@
 //! DescribeTopicPartitions: the partitions of some topics or of all, in the order of their names, a page at a time (KIP-966). An answer
 //! that does not say everything ends with a cursor, from which the next request goes on.
 
-use super::metadata::{PartitionAnswer, View, partition_answer};
+use super::partition_view::{PartitionAnswer, View, partition_answer};
 use super::partitions::PartitionId;
 use super::staleness::Staleness;
 use super::{authorized_operations, new_topics};

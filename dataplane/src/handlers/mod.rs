@@ -83,6 +83,7 @@ mod groups;
 mod leader_hints;
 mod mutation_quota;
 mod new_topics;
+mod partition_view;
 mod partitions;
 mod quorum;
 mod rosters;

@@ -171,7 +171,10 @@ mod tests {
             },
             topics: vec![PARTITION.0],
         };
-        assert_eq!(checked_hex(AnyRequest::Extra(probe)), "GOLDEN");
+        assert_eq!(
+            checked_hex(AnyRequest::Extra(probe)),
+            "0000002e0000000000000009b60107070707070707070707070707070707030000002a00000000000000e4ffffff01000000"
+        );
     }
 
     #[test]
