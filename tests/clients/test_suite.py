@@ -45,7 +45,7 @@ def test_a_lint_fails_the_check_but_not_the_build(tmp_path, body, lint):
     (tmp_path / "Cargo.toml").write_text('[package]\nname = "sample"\nedition = "2024"\n[lib]\npath = "lib.rs"\n[workspace]')
     (tmp_path / "lib.rs").write_text(f"pub fn sample(x: bool) -> bool {{ {body} }}")
     environment = os.environ | {"RUSTC_WORKSPACE_WRAPPER": str(SUITE / "rustc-with-clippy")}
-    build = ["cargo", "build", "--offline", "--target-dir", "target"]
+    build = ["cargo", "build", "--offline", "--lib", "--tests", "--target-dir", "target"]
     subprocess.run(build, cwd=tmp_path, env=environment, check=True)
     assert (tmp_path / "target/debug/libsample.rlib").exists()
     done = subprocess.run([SUITE / "no-warnings", *build], cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
