@@ -7,6 +7,7 @@ use millrace_tests::cluster::by_id::Place;
 use millrace_tests::cluster::client::answer_reader;
 use millrace_tests::cluster::customer::{self, Leader};
 use millrace_tests::cluster::partial_faults::PartialFault;
+use millrace_tests::sweep::for_each_seed;
 use wire::ApiKey;
 use wire::messages::AnyRequest;
 use wire::messages::metadata::{MetadataRequest, MetadataResponse};
@@ -62,8 +63,8 @@ fn leader_named_by(rig: &Rig, asked: BrokerId) -> Leader {
 }
 
 /// A rig whose partition has its only replica on the broker that will be cut off.
-fn with_sole_replica() -> Rig {
-    let mut rig = Rig::new(0, "1");
+fn with_sole_replica(seed: u64) -> Rig {
+    let mut rig = Rig::new(seed, "1");
     rig.place = Place {
         id: TopicId([2; 16]),
         topic: "sole".into(),
@@ -84,57 +85,65 @@ fn with_sole_replica() -> Rig {
 
 #[test]
 fn it_stops_coordinating_and_listing_itself() {
-    let mut rig = Rig::new(0, "2");
-    rig.write(1);
-    for _ in 0..2 {
-        cut(&rig);
-        assert!(!names_a_coordinator(&rig));
-        assert_eq!(listed_brokers(&rig, CUT_OFF), [1, 2]);
-        assert_eq!(listed_brokers(&rig, PEER), [1, 2]);
-        heal(&rig);
-        assert!(names_a_coordinator(&rig));
-        assert_eq!(listed_brokers(&rig, CUT_OFF), [1, 2, 3]);
-    }
+    for_each_seed(2, |seed| {
+        let mut rig = Rig::new(seed, "2");
+        rig.write(1);
+        for _ in 0..2 {
+            cut(&rig);
+            assert!(!names_a_coordinator(&rig));
+            assert_eq!(listed_brokers(&rig, CUT_OFF), [1, 2]);
+            assert_eq!(listed_brokers(&rig, PEER), [1, 2]);
+            heal(&rig);
+            assert!(names_a_coordinator(&rig));
+            assert_eq!(listed_brokers(&rig, CUT_OFF), [1, 2, 3]);
+        }
+    });
 }
 
 #[test]
 fn it_keeps_coordinating_while_no_broker_reaches_the_controllers() {
-    let mut rig = Rig::new(0, "2");
-    rig.write(1);
-    rig.cluster.control.borrow_mut().set_available(false);
-    rig.cluster.pass(5_000);
-    assert!(names_a_coordinator(&rig));
-    assert_eq!(listed_brokers(&rig, CUT_OFF), [1, 2, 3]);
+    for_each_seed(2, |seed| {
+        let mut rig = Rig::new(seed, "2");
+        rig.write(1);
+        rig.cluster.control.borrow_mut().set_available(false);
+        rig.cluster.pass(5_000);
+        assert!(names_a_coordinator(&rig));
+        assert_eq!(listed_brokers(&rig, CUT_OFF), [1, 2, 3]);
+    });
 }
 
 #[test]
 fn new_clients_write_and_read_its_sole_replicas() {
-    let mut rig = with_sole_replica();
-    cut(&rig);
-    rig.cluster.pass(20_000);
-    let leader = leader_named_by(&rig, PEER);
-    assert_eq!(leader.broker, CUT_OFF);
-    assert_eq!(leader.epoch, rig.record().leader_epoch.0);
-    assert_eq!(listed_brokers(&rig, PEER), [1, 2, 3]);
-    rig.write(2);
-    let mut client = rig.cluster.customer();
-    let fetching = client.ask(CUT_OFF, async |it| {
-        it.fetch_from(&rig.place, leader.epoch, 0).await
+    for_each_seed(2, |seed| {
+        let mut rig = with_sole_replica(seed);
+        cut(&rig);
+        rig.cluster.pass(20_000);
+        let leader = leader_named_by(&rig, PEER);
+        assert_eq!(leader.broker, CUT_OFF);
+        assert_eq!(leader.epoch, rig.record().leader_epoch.0);
+        assert_eq!(listed_brokers(&rig, PEER), [1, 2, 3]);
+        rig.write(2);
+        let mut client = rig.cluster.customer();
+        let fetching = client.ask(CUT_OFF, async |it| {
+            it.fetch_from(&rig.place, leader.epoch, 0).await
+        });
+        let fetched = rig.cluster.run(fetching).unwrap();
+        assert_eq!(fetched.records.len(), rig.acknowledged.len());
+        heal(&rig);
+        rig.write(1);
+        rig.assert_nothing_lost();
     });
-    let fetched = rig.cluster.run(fetching).unwrap();
-    assert_eq!(fetched.records.len(), rig.acknowledged.len());
-    heal(&rig);
-    rig.write(1);
-    rig.assert_nothing_lost();
 }
 
 #[test]
 fn its_sole_replicas_go_offline_when_it_dies() {
-    let mut rig = with_sole_replica();
-    cut(&rig);
-    assert_eq!(leader_named_by(&rig, PEER).broker, CUT_OFF);
-    rig.kill(CUT_OFF.0);
-    rig.cluster.pass(3_500);
-    assert_eq!(leader_named_by(&rig, PEER).broker, BrokerId(-1));
-    assert_eq!(listed_brokers(&rig, PEER), [1, 2]);
+    for_each_seed(2, |seed| {
+        let mut rig = with_sole_replica(seed);
+        cut(&rig);
+        assert_eq!(leader_named_by(&rig, PEER).broker, CUT_OFF);
+        rig.kill(CUT_OFF.0);
+        rig.cluster.pass(3_500);
+        assert_eq!(leader_named_by(&rig, PEER).broker, BrokerId(-1));
+        assert_eq!(listed_brokers(&rig, PEER), [1, 2]);
+    });
 }
