@@ -1,7 +1,7 @@
 //! DescribeTopicPartitions: the partitions of some topics or of all, in the order of their names, a page at a time (KIP-966). An answer
 //! that does not say everything ends with a cursor, from which the next request goes on.
 
-use super::partition_view::{PartitionAnswer, View, partition_answer};
+use super::metadata::{PartitionAnswer, View, partition_answer};
 use super::partitions::PartitionId;
 use super::staleness::Staleness;
 use super::{authorized_operations, new_topics};
@@ -65,8 +65,6 @@ pub(crate) async fn handle<I: Io>(
         listener: &context.peer.listener.name,
         version: METADATA_VERSION,
         successors: services.lease.successors().if_any(),
-        // Administrators see such a partition as offline, as `status` shows it.
-        cut_off_peers: &[],
     };
     let page = page(&image, request, view, may_describe, &mut pace).await;
     let eligible = eligible(services, &image, &page).await;
@@ -316,7 +314,6 @@ mod tests {
             listener: "PLAINTEXT",
             version: METADATA_VERSION,
             successors: None,
-            cut_off_peers: &[],
         };
         let page = pin!(page(&image, &request, view, |_| true, &mut pace));
         let Poll::Ready(page) = page.poll(&mut Context::from_waker(Waker::noop())) else {

@@ -54,20 +54,20 @@ pub(crate) async fn handle<I: Io>(
     // What the client sends behind this does not wait for the control plane.
     let (services, ids, to) = (services.clone(), ids.clone(), context.to);
     Ok(Handled::Later(Later::new(async move {
+        let id = producer_id(
+            &services.io,
+            services.broker,
+            &services.metadata,
+            &services.peers,
+            &ids,
+        )
+        .await;
+        // After an error code, librdkafka keeps asking the same broker.
+        if id.is_err() && services.lease.is_replaced() {
+            return Err(RequestError::Superseded);
+        }
         let mut answer = Gather::default();
-        encode(
-            to,
-            producer_id(
-                &services.io,
-                services.broker,
-                &services.metadata,
-                &services.peers,
-                &ids,
-            )
-            .await
-            .map(idempotent),
-            &mut answer,
-        )?;
+        encode(to, id.map(idempotent), &mut answer)?;
         Ok(answer)
     })))
 }

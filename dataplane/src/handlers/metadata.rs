@@ -4,17 +4,18 @@ use super::auto_create::{self, UnderWay};
 use super::describe_cluster::{advertised_controller, wait_for_a_broker};
 use super::leader_hints::{Node, live_nodes};
 use super::mutation_quota;
-use super::partition_view::{PartitionAnswer, View, partition_answer};
 use super::staleness::Staleness;
 use super::{authorized_operations, new_topics};
 use crate::io::{Gather, Io};
+use crate::partition::routes::PartitionKey;
+use crate::partition::successors::Successors;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::ids::{BrokerId, TopicId};
-use control_api::image::{MetadataImage, TopicRecord};
+use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
 use control_api::offsets_topic::is_offsets_topic;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use std::collections::{HashMap, HashSet};
@@ -26,8 +27,22 @@ use wire::messages::metadata::{
 };
 use wire::{Array, ErrorCode, Uuid};
 
+/// The leader of a partition that has none.
+const NO_LEADER: i32 = -1;
+
 /// How long a response waits for logs that are being opened. It names their leader in any case.
 const READY_WAIT_MS: u64 = 300;
+
+/// The first version that tells a leader without the client's listener from no leader.
+const LISTENER_NOT_FOUND_VERSION: i16 = 6;
+
+/// What shapes the description of a partition.
+#[derive(Clone, Copy)]
+pub(super) struct View<'a> {
+    pub(super) listener: &'a str,
+    pub(super) version: i16,
+    pub(super) successors: Option<&'a Successors>,
+}
 
 /// Which topics a client asks for, each once.
 #[derive(Debug, PartialEq)]
@@ -46,6 +61,16 @@ struct TopicAnswer<'a> {
     name: Option<&'a str>,
     id: TopicId,
     partitions: Vec<PartitionAnswer>,
+}
+
+pub(super) struct PartitionAnswer {
+    error: ErrorCode,
+    pub(super) number: i32,
+    pub(super) leader: i32,
+    pub(super) leader_epoch: i32,
+    pub(super) replicas: Vec<i32>,
+    pub(super) in_sync: Vec<i32>,
+    pub(super) offline: Vec<i32>,
 }
 
 impl TopicAnswer<'_> {
@@ -88,12 +113,10 @@ pub(crate) async fn handle<I: Io>(
     };
     let stale = Staleness::of(services);
     let image = services.image();
-    let cut_off_peers = services.lease.cut_off_peers().current(services.io.now());
     let view = View {
         listener,
         version: context.version(),
         successors: services.lease.successors().if_any(),
-        cut_off_peers: &cut_off_peers,
     };
     let may_describe = |name: &str| match wanted {
         Wanted::All => access.may_silently(Operation::Describe, ResourceType::Topic, name),
@@ -130,21 +153,15 @@ pub(crate) async fn handle<I: Io>(
     }
     // Who asks for nothing sound is told nothing else either, as in Kafka.
     let is_sound = !matches!(wanted, Wanted::Invalid(_));
-    let replaced = services.lease.is_replaced().then_some(services.broker);
-    let brokers = match is_sound {
-        true => listed_brokers(&image, view, replaced, &topics),
-        false => Vec::new(),
-    };
+    let brokers = live_nodes(&image, listener).filter(|_| is_sound);
+    let brokers: Vec<MetadataResponseBroker<'_>> = brokers.map(broker_response).collect();
     let asked = request.include_cluster_authorized_operations && is_sound;
     let response = MetadataResponse {
         brokers: Array::from(&brokers),
         cluster_id: is_sound.then_some(&image.cluster_id),
-        controller_id: match (is_sound, replaced) {
-            (true, None) => advertised_controller(&image, listener),
-            (true, Some(own)) => (brokers.iter().map(|it| it.node_id))
-                .find(|id| *id != own.0)
-                .unwrap_or(own.0),
-            (false, _) => -1,
+        controller_id: match is_sound {
+            true => advertised_controller(&image, listener),
+            false => -1,
         },
         topics: Array::from(&answers),
         cluster_authorized_operations: authorized_operations::of_cluster(access, asked),
@@ -158,28 +175,6 @@ pub(crate) async fn handle<I: Io>(
     pace.let_go(partitions, 1).await;
     pace.let_go(topics, 1).await;
     Ok(())
-}
-
-/// A broker that is cut from the controllers is listed only if it leads a partition in the
-/// response, so that other clients do not read its stale metadata. `replaced` is this broker, if
-/// it is such a one.
-fn listed_brokers<'a>(
-    image: &'a MetadataImage,
-    view: View<'a>,
-    replaced: Option<BrokerId>,
-    topics: &[TopicAnswer<'_>],
-) -> Vec<MetadataResponseBroker<'a>> {
-    let is_leader = |id: BrokerId| topics.iter().any(|topic| topic.is_led_by(id));
-    let cut_off = view.cut_off_peers.iter();
-    let cut_off = cut_off.filter_map(|peer| image.brokers.get(&peer.broker.id));
-    let cut_off = cut_off.filter(|broker| broker.fenced && is_leader(broker.id));
-    let cut_off = cut_off.filter_map(|broker| Node::on(image, view.listener, broker));
-    let nodes = live_nodes(image, view.listener).chain(cut_off);
-    let mut brokers = Vec::from_iter(nodes.map(broker_response));
-    if let Some(own) = replaced.filter(|own| brokers.len() > 1 && !is_leader(*own)) {
-        brokers.retain(|broker| broker.node_id != own.0);
-    }
-    brokers
 }
 
 async fn wanted<'a>(request: &MetadataRequest<'a>, version: i16, pace: &mut Pace) -> Wanted<'a> {
@@ -350,6 +345,59 @@ fn topic_answer<'a>(
     }
 }
 
+pub(super) fn partition_answer(
+    image: &MetadataImage,
+    topic: TopicId,
+    number: i32,
+    record: &PartitionRecord,
+    View {
+        listener,
+        version,
+        successors,
+    }: View<'_>,
+) -> PartitionAnswer {
+    let is_unfenced = |id: &BrokerId| image.brokers.get(id).is_some_and(|broker| !broker.fenced);
+    let is_live = |id: &BrokerId| is_unfenced(id) && image.endpoint(*id, listener).is_some();
+    // Version 0 has no list of offline replicas: it names only those that a client can reach, and says so by an error.
+    let shown = |id: &&BrokerId| version > 0 || is_live(id);
+    let numbers =
+        |ids: &[BrokerId]| -> Vec<i32> { ids.iter().filter(shown).map(|id| id.0).collect() };
+    let replicas = numbers(&record.replicas);
+    let in_sync = numbers(&record.in_sync);
+    let hidden = replicas.len() < record.replicas.len() || in_sync.len() < record.in_sync.len();
+    let key = PartitionKey {
+        topic,
+        partition: number,
+    };
+    let successor = successors.and_then(|it| it.after(key, record.leader_epoch));
+    let successor = successor.filter(|it| is_live(&it.broker));
+    let leader = successor
+        .map(|it| it.broker)
+        .or(record.leader.filter(is_live));
+    let error = match leader {
+        None if version >= LISTENER_NOT_FOUND_VERSION
+            && record.leader.as_ref().is_some_and(is_unfenced) =>
+        {
+            ErrorCode::ListenerNotFound
+        }
+        None => ErrorCode::LeaderNotAvailable,
+        Some(_) if hidden => ErrorCode::ReplicaNotAvailable,
+        Some(_) => ErrorCode::None,
+    };
+    let state = image.replica_state(topic, number as u32);
+    let has_failed = |id: &BrokerId| state.is_some_and(|it| it.failed.contains(id));
+    let offline = (record.replicas.iter()).filter(|id| !is_live(id) || has_failed(id));
+    PartitionAnswer {
+        error,
+        number,
+        leader: leader.map_or(NO_LEADER, |leader| leader.0),
+        leader_epoch: successor.map_or(record.leader_epoch, |it| it.epoch).0,
+        replicas,
+        in_sync,
+        offline: offline.map(|id| id.0).collect(),
+    }
+}
+
 fn partition_response(partition: &PartitionAnswer) -> MetadataResponsePartition<'_> {
     MetadataResponsePartition {
         error_code: partition.error as i16,
@@ -374,10 +422,37 @@ fn broker_response(node: Node<'_>) -> MetadataResponseBroker<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::handlers::partition_view::tests::{TOPIC, image, view};
+    use control_api::ids::{BrokerEpoch, Incarnation, LeaderEpoch, PartitionEpoch};
+    use control_api::image::BrokerRecord;
     use std::pin::pin;
     use std::task::{Context, Poll, Waker};
     use wire::messages::metadata::MetadataRequestTopic;
+
+    const TOPIC: TopicId = TopicId([7; 16]);
+
+    fn view(version: i16) -> View<'static> {
+        let listener = "PLAINTEXT";
+        View {
+            listener,
+            version,
+            successors: None,
+        }
+    }
+
+    fn broker(id: i32, fenced: bool) -> BrokerRecord {
+        BrokerRecord {
+            id: BrokerId(id),
+            epoch: BrokerEpoch(1),
+            incarnation: Incarnation([0; 16]),
+            host: "localhost".to_owned(),
+            port: 9092,
+            rack: None,
+            version: String::new(),
+            fenced,
+            shutting_down: false,
+            levels: control_api::level::Levels::supported(),
+        }
+    }
 
     /// What a short loop comes to: it gives way to nobody.
     fn now<T>(future: impl Future<Output = T>) -> T {
@@ -386,6 +461,30 @@ mod tests {
             Poll::Ready(output) => output,
             Poll::Pending => panic!("nothing is waited for here"),
         }
+    }
+
+    /// Broker 1 lives, broker 2 is fenced; one topic on both.
+    fn image(leader: Option<i32>) -> MetadataImage {
+        let mut image = MetadataImage::default();
+        for broker in [broker(1, false), broker(2, true)] {
+            image.brokers.insert(broker.id, broker);
+        }
+        let partition = PartitionRecord {
+            replicas: vec![BrokerId(1), BrokerId(2)],
+            in_sync: vec![BrokerId(1)],
+            leader: leader.map(BrokerId),
+            leader_epoch: LeaderEpoch(3),
+            partition_epoch: PartitionEpoch(4),
+        };
+        let topic = TopicRecord {
+            id: TOPIC,
+            name: "t".to_owned(),
+            partitions: vec![partition],
+            configs: Default::default(),
+        };
+        image.topic_ids.insert("t".to_owned(), TOPIC);
+        image.topics.insert(TOPIC, topic);
+        image
     }
 
     fn asked(topics: &[MetadataRequestTopic<'static>], version: i16) -> Wanted<'static> {
@@ -451,5 +550,91 @@ mod tests {
         assert_eq!(name("bad name"), ErrorCode::InvalidTopicException);
         let id = Wanted::Identified(vec![TopicId([1; 16])]);
         assert_eq!(code(&id), ErrorCode::UnknownTopicId);
+    }
+
+    #[test]
+    fn a_replica_on_a_fenced_broker_is_offline() {
+        let image = image(Some(1));
+        let partition = partition_answer(
+            &image,
+            TOPIC,
+            0,
+            &image.topics[&TOPIC].partitions[0],
+            view(9),
+        );
+        assert_eq!(partition.error, ErrorCode::None);
+        assert_eq!((partition.leader, partition.leader_epoch), (1, 3));
+        assert_eq!(
+            (partition.replicas, partition.offline),
+            (vec![1, 2], vec![2])
+        );
+    }
+
+    #[test]
+    fn a_replica_whose_log_has_failed_is_offline() {
+        let mut image = image(Some(1));
+        let state = control_api::replica_state::ReplicaState {
+            failed: vec![BrokerId(1)],
+            ..Default::default()
+        };
+        image.replica_states.insert((TOPIC, 0), state);
+        let record = &image.topics[&TOPIC].partitions[0];
+        let offline = |number| partition_answer(&image, TOPIC, number, record, view(9)).offline;
+        assert_eq!((offline(0), offline(1)), (vec![1, 2], vec![2]));
+    }
+
+    #[test]
+    fn a_leader_without_the_listener_is_offline() {
+        let image = image(Some(1));
+        let record = &image.topics[&TOPIC].partitions[0];
+        for (version, error) in [
+            (5, ErrorCode::LeaderNotAvailable),
+            (6, ErrorCode::ListenerNotFound),
+        ] {
+            let listener = "SSL";
+            let partition = partition_answer(
+                &image,
+                TOPIC,
+                0,
+                record,
+                View {
+                    listener,
+                    version,
+                    successors: None,
+                },
+            );
+            assert_eq!((partition.error, partition.leader), (error, NO_LEADER));
+            assert_eq!(partition.offline, [1, 2]);
+        }
+    }
+
+    #[test]
+    fn version_0_leaves_out_replicas_that_cannot_be_reached() {
+        let image = image(Some(1));
+        let partition = partition_answer(
+            &image,
+            TOPIC,
+            0,
+            &image.topics[&TOPIC].partitions[0],
+            view(0),
+        );
+        assert_eq!(partition.error, ErrorCode::ReplicaNotAvailable);
+        assert_eq!(partition.replicas, [1]);
+    }
+
+    #[test]
+    fn a_partition_that_no_live_broker_leads_has_no_leader() {
+        for leader in [None, Some(2)] {
+            let image = image(leader);
+            let partition = partition_answer(
+                &image,
+                TOPIC,
+                0,
+                &image.topics[&TOPIC].partitions[0],
+                view(9),
+            );
+            assert_eq!(partition.error, ErrorCode::LeaderNotAvailable);
+            assert_eq!(partition.leader, NO_LEADER);
+        }
     }
 }

@@ -83,7 +83,6 @@ mod groups;
 mod leader_hints;
 mod mutation_quota;
 mod new_topics;
-mod partition_view;
 mod partitions;
 mod quorum;
 mod rosters;

@@ -329,16 +329,20 @@ fn find_topic<I: Io>(
         true => Ok(()),
         false => Err(ErrorCode::TopicAuthorizationFailed),
     };
-    if version >= 13 {
+    let route = if version >= 13 {
         let route = partitions.topic_with_id(TopicId(topic.topic_id.0));
         let route = route.ok_or(ErrorCode::UnknownTopicId)?;
         authorize(route.name())?;
-        return Ok(route);
+        route
+    } else {
+        authorize(topic.name)?;
+        let route = partitions.topic_named(topic.name);
+        route.ok_or(ErrorCode::UnknownTopicOrPartition)?
+    };
+    match partitions.lease.deleted_topics().contains(route.id) {
+        true => Err(ErrorCode::NotLeaderOrFollower),
+        false => Ok(route),
     }
-    authorize(topic.name)?;
-    partitions
-        .topic_named(topic.name)
-        .ok_or(ErrorCode::UnknownTopicOrPartition)
 }
 
 /// What a partition's part of a request takes from the whole.

@@ -1,38 +1,37 @@
 //! The probe that a broker sends to the other brokers while it reaches no controller.
 //!
-//! The response says whether the sender was fenced, so that it stops coordinating. The receiver
-//! learns that the sender is alive, and keeps naming it as the leader of its sole replicas.
+//! The response says whether the sender was fenced, so that it stops coordinating, and which of the
+//! topics that it leads were deleted, so that it stops accepting records for them.
 
 use std::rc::Rc;
 
 use control_api::codec::{self, CodecError, Format, Kind, Tag};
 use control_api::ids::{BrokerId, RegisteredBroker, TopicId};
-use control_api::image::{MetadataImage, PartitionRecord};
+use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::transactions::calls::{BrokerRequest, BrokerResponse};
+use futures::future::select_ok;
 use wire::ErrorCode;
 
 use crate::io::Io;
-use crate::partition::cut_off_peers::CutOffPeer;
-use crate::partition::lease::LeaseState;
-use crate::shard::broker_calls::Class;
+use crate::shard::broker_calls::{Class, PendingCall};
 use crate::shard::services::Services;
 use crate::task::select;
 
 const PAUSE_MS: u64 = 250;
 const RESPONSE_MS_MAX: u64 = 1_000;
-/// How long a probe counts. One lost probe does not end it.
-const VALID_MS: u64 = 3_000;
-/// Keeps a probe within a frame.
+/// Keeps a probe and its response within a frame.
 const TOPICS_MAX: usize = 50_000;
 
-const FENCED: BrokerResponse = BrokerResponse::Failed(ErrorCode::StaleBrokerEpoch as i16);
-const NOT_KNOWN_AS_FENCED: BrokerResponse = BrokerResponse::Failed(ErrorCode::None as i16);
+const EXISTS: Result<i64, i16> = Ok(0);
+const DELETED: Result<i64, i16> = Err(ErrorCode::UnknownTopicId as i16);
 
 /// The requests between brokers that are not in [`BrokerRequest`], which is released and cannot
 /// grow. They are sent from feature level 11 on.
 #[derive(Debug, PartialEq)]
 pub(super) enum ExtraRequest {
+    /// If the broker is known to be fenced, the response is `Ends`, with [`EXISTS`] or [`DELETED`]
+    /// for each topic. Otherwise it is `Failed`.
     Probe {
         broker: RegisteredBroker,
         topics: Vec<TopicId>,
@@ -71,26 +70,19 @@ impl Format for AnyRequest {
 }
 
 pub(super) fn respond<I: Io>(services: &Services<I>, request: ExtraRequest) -> BrokerResponse {
-    let ExtraRequest::Probe { broker, mut topics } = request;
+    let ExtraRequest::Probe { broker, topics } = request;
     let image = services.image();
     let record = image.brokers.get(&broker.id);
-    let Some(record) = record.filter(|it| it.epoch == broker.epoch) else {
-        return NOT_KNOWN_AS_FENCED;
-    };
-    let now = services.io.now();
-    topics.truncate(TOPICS_MAX);
-    topics.sort_unstable();
-    let peer = CutOffPeer {
-        broker,
-        topics,
-        expires: now.after_ms(VALID_MS),
-    };
-    services.lease.cut_off_peers().record(peer, now);
+    let is_fenced = record.is_some_and(|it| it.epoch == broker.epoch && it.fenced);
     // If this broker is cut off too, its metadata may be older than the sender's.
-    match record.fenced && !services.lease.is_cut_off(now) {
-        true => FENCED,
-        false => NOT_KNOWN_AS_FENCED,
+    if !is_fenced || services.lease.is_cut_off(services.io.now()) {
+        return BrokerResponse::Failed(ErrorCode::BrokerNotAvailable as i16);
     }
+    let state = |topic| match image.topics.contains_key(topic) {
+        true => EXISTS,
+        false => DELETED,
+    };
+    BrokerResponse::Ends(topics.iter().take(TOPICS_MAX).map(state).collect())
 }
 
 /// Probes whenever this broker is cut off. One shard runs it.
@@ -100,54 +92,75 @@ pub(crate) async fn run<I: Io>(services: Rc<Services<I>>) {
     loop {
         let earliest = io.now().after_ms(PAUSE_MS);
         io.sleep_until(earliest.max(lease.cut_off_at())).await;
-        let is_fenced = lease.is_cut_off(io.now())
-            && services.metadata.is_complete()
-            && probe_all(&services).await
-            && lease.is_cut_off(io.now());
-        let was_fenced = lease.set_reported_fenced(is_fenced);
-        if is_fenced && !was_fenced {
+        let mut fenced = None;
+        if lease.is_cut_off(io.now()) && services.metadata.is_complete() {
+            fenced = probe_all(&services).await;
+        }
+        // A controller may have responded meanwhile.
+        if !lease.is_cut_off(io.now()) {
+            lease.deleted_topics().replace(Vec::new());
+            fenced = None;
+        }
+        let was_fenced = lease.set_reported_fenced(fenced.is_some());
+        let Some(Fenced { deleted_topics }) = fenced else {
+            continue;
+        };
+        lease.deleted_topics().replace(deleted_topics);
+        if !was_fenced {
             tracing::warn!(
-                "this broker reaches no controller and was fenced; it stops coordinating, and still serves partitions that have one replica"
+                "other brokers report that this broker was fenced; it stops coordinating until it reaches a controller"
             );
         }
     }
 }
 
-/// Whether a peer knows that this broker is fenced.
-async fn probe_all<I: Io>(services: &Services<I>) -> bool {
+struct Fenced {
+    deleted_topics: Vec<TopicId>,
+}
+
+/// The first report that this broker is fenced.
+async fn probe_all<I: Io>(services: &Services<I>) -> Option<Fenced> {
     let image = services.image();
-    let own = image.brokers.get(&services.broker);
-    let Some(own) = own.filter(|_| image.feature_level >= Level::PARTIAL_FAILURES) else {
-        return false;
-    };
-    let now = services.io.now();
-    let can_serve = services.lease.state(now) == LeaseState::Held;
+    let own = image.brokers.get(&services.broker)?;
+    if image.feature_level < Level::PARTIAL_FAILURES {
+        return None;
+    }
+    let topics = led_topics(&image, own.id);
     let request = ExtraRequest::Probe {
         broker: RegisteredBroker {
             id: own.id,
             epoch: own.epoch,
         },
-        topics: match can_serve {
-            true => topics_with_sole_replica(&image, own.id),
-            false => Vec::new(),
-        },
+        topics: topics.clone(),
     };
     let body = codec::encode_at(image.feature_level, &request);
     let calls = &services.transaction_router.broker_calls;
     let peers = image.live_brokers().filter(|it| it.id != own.id);
     let pending = peers.filter_map(|it| calls.enqueue(it.id, Class::Markers, body.clone()).ok());
-    let deadline = now.after_ms(RESPONSE_MS_MAX);
-    let mut is_fenced = false;
-    for mut call in Vec::from_iter(pending) {
-        let response = select::until(&services.io, deadline, call.response()).await;
-        is_fenced |= response == Some(Ok(FENCED));
+    let reports = Vec::from_iter(pending.map(|call| Box::pin(topic_states(call))));
+    if reports.is_empty() {
+        return None;
     }
-    is_fenced
+    let deadline = services.io.now().after_ms(RESPONSE_MS_MAX);
+    let first = select::until(&services.io, deadline, select_ok(reports)).await?;
+    let (states, _others) = first.ok()?;
+    let topics = topics.into_iter().zip(states);
+    let deleted = topics.filter_map(|(id, state)| (state == DELETED).then_some(id));
+    Some(Fenced {
+        deleted_topics: deleted.collect(),
+    })
 }
 
-fn topics_with_sole_replica(image: &MetadataImage, broker: BrokerId) -> Vec<TopicId> {
-    let is_sole_leader = |it: &PartitionRecord| it.replicas == [broker] && it.leader.is_some();
+/// Fails unless the peer reports that this broker is fenced.
+async fn topic_states(mut call: PendingCall) -> Result<Vec<Result<i64, i16>>, ()> {
+    let Ok(BrokerResponse::Ends(states)) = call.response().await else {
+        return Err(());
+    };
+    Ok(states)
+}
+
+fn led_topics(image: &MetadataImage, broker: BrokerId) -> Vec<TopicId> {
     let topics = image.topics.values();
-    let topics = topics.filter(|topic| topic.partitions.iter().any(is_sole_leader));
-    topics.map(|topic| topic.id).take(TOPICS_MAX).collect()
+    let led = topics.filter(|topic| topic.partitions.iter().any(|it| it.leader == Some(broker)));
+    led.map(|topic| topic.id).take(TOPICS_MAX).collect()
 }

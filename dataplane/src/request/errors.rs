@@ -25,7 +25,7 @@ pub enum RequestError {
     #[error("a produce request with acks=0 failed; closing the connection to notify the producer")]
     UnacknowledgedFailed,
     /// An EndTxn may be a delayed one that would end the producer's next transaction (KAFKA-17754),
-    /// or FindCoordinator would be answered from outdated metadata.
+    /// or a replaced broker cannot answer FindCoordinator or InitProducerId.
     #[error(
         "the transactional producer has moved to a newer connection, or this broker was replaced"
     )]

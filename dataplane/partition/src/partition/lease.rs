@@ -6,7 +6,7 @@
 //!
 //! It goes on while no controller answers, so it does not say that the metadata is current. [`Lease::confirmed_at`] does.
 
-use super::cut_off_peers::CutOffPeers;
+use super::deleted_topics::DeletedTopics;
 use super::successors::Successors;
 use crate::io::Instant;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ struct Times {
     successors: Successors,
     /// Another broker has said so since `confirmed`.
     is_reported_fenced: AtomicBool,
-    cut_off_peers: CutOffPeers,
+    deleted_topics: DeletedTopics,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,6 +147,7 @@ impl Lease {
 
     /// Whether other brokers have taken over from this one, which its metadata does not show.
     #[doc(hidden)]
+    #[inline]
     pub fn is_replaced(&self) -> bool {
         self.0.is_reported_fenced.load(Ordering::Relaxed) || self.0.successors.if_any().is_some()
     }
@@ -158,8 +159,9 @@ impl Lease {
     }
 
     #[doc(hidden)]
-    pub fn cut_off_peers(&self) -> &CutOffPeers {
-        &self.0.cut_off_peers
+    #[inline]
+    pub fn deleted_topics(&self) -> &DeletedTopics {
+        &self.0.deleted_topics
     }
 
     #[doc(hidden)]

@@ -162,7 +162,7 @@ impl<I: Io> Partitions<I> {
         query: OffsetQuery,
     ) -> Result<ListedOffset, ErrorCode> {
         let partition = self.held_here(key)?;
-        self.check_leader_epoch(&partition, query.current_leader_epoch)?;
+        errors::check_leader_epoch(query.current_leader_epoch, partition.leader_epoch())?;
         if let Some(remote) = partition.tiering().remote() {
             let listing = remote_offsets::list_offset(&self.remote, &partition, remote, query);
             return Box::pin(listing).await;
@@ -200,28 +200,10 @@ impl<I: Io> Partitions<I> {
         Ok(partition.earliest_offset().0)
     }
 
-    /// Fencing raises the leader epoch by one. A sole replica that is cut from the controllers does
-    /// not learn that, but its clients do, and no other broker can lead in that epoch.
-    #[inline]
-    pub(super) fn check_leader_epoch(
-        &self,
-        partition: &Partition<I>,
-        asked: i32,
-    ) -> Result<(), ErrorCode> {
-        let current = partition.leader_epoch();
-        errors::check_leader_epoch(asked, current).or_else(|error| {
-            let is_fenced_epoch = current.checked_add(1) == Some(asked)
-                && self.lease.is_cut_off(self.io.now())
-                && partition.leads()
-                && partition.leader().followers().is_empty();
-            is_fenced_epoch.then_some(()).ok_or(error)
-        })
-    }
-
     /// Answers one partition of OffsetForLeaderEpoch.
     pub fn epoch_end(&self, key: PartitionKey, query: EpochQuery) -> Result<EpochEnd, ErrorCode> {
         let partition = self.held_here(key)?;
-        self.check_leader_epoch(&partition, query.current_leader_epoch)?;
+        errors::check_leader_epoch(query.current_leader_epoch, partition.leader_epoch())?;
         match partition.verification().knows_its_end() {
             true => remote_offsets::epoch_end(&self.remote, &partition, query.epoch),
             false => Err(ErrorCode::OffsetNotAvailable),

@@ -176,7 +176,7 @@ fn read_offsets<I: Io>(
     if let Some(watch) = watch {
         partition.leadership.watches.add(watch);
     }
-    partitions.check_leader_epoch(&partition, read.current_leader_epoch)?;
+    errors::check_leader_epoch(read.current_leader_epoch, partition.leader_epoch())?;
     if partition.leadership.tenure.get() == Tenure::Deposed {
         return Err(ErrorCode::NotLeaderOrFollower);
     }
