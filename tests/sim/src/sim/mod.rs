@@ -218,6 +218,13 @@ impl Simulation {
         self.shared.world.borrow_mut().hosts[number].disk_slowness = times;
     }
 
+    /// Removes the rare operations that take 20 times as long. On a slow disk, each is a stall of
+    /// seconds.
+    pub fn steady_disk(&self, host: &str) {
+        let number = self.host(host);
+        self.shared.world.borrow_mut().hosts[number].is_disk_steady = true;
+    }
+
     /// Ends [`Self::slow_disk`], also for operations in flight, which could take another minute.
     pub fn restore_disk_speed(&self, host: &str) {
         let number = self.host(host);

@@ -73,6 +73,8 @@ pub(super) struct Host {
     pub(super) power_losses: u64,
     /// How many times as long as usual its disk takes.
     pub(super) disk_slowness: u64,
+    /// No operation of its disk takes over twice as long as usual.
+    pub(super) is_disk_steady: bool,
     /// While its disk hangs: the operations that would have finished by now.
     pub(super) hung: Option<Vec<Event>>,
     /// Of the world's clock.
@@ -246,6 +248,7 @@ impl World {
                 crash_after: None,
                 power_losses: 0,
                 disk_slowness: 1,
+                is_disk_steady: false,
                 hung: None,
                 clock_ahead_ms: 0,
             });
@@ -287,9 +290,13 @@ impl World {
             .draw(&operation, &operation.path(), &mut self.random);
         let host = &mut self.hosts[incarnation.host];
         let usual = usual * host.disk_slowness;
+        let latency_max = match host.is_disk_steady {
+            true => 2 * usual,
+            false => u64::MAX,
+        };
         let id = host.disk.begin(operation);
         self.record(name, &[incarnation.host as u64, id, path, first, second]);
-        let at = self.executor.now() + self.random.latency(usual);
+        let at = self.executor.now() + self.random.latency(usual).min(latency_max);
         let event = Event::FinishOperation {
             incarnation,
             id,

@@ -120,18 +120,22 @@ fn a_slow_replica_returns_when_it_is_needed() {
 
 #[test]
 fn the_isr_stays_if_most_replicas_are_slow_or_all_are_needed() {
-    for (slow, min_isr) in [(&[1, 2, 3][..], "1"), (&[1, 3], "2"), (&[3], "3")] {
-        let mut rig = Rig::new(0, min_isr);
-        rig.write(1);
-        for broker in slow {
-            let write_ms = 80;
-            let broker = BrokerId(*broker);
-            PartialFault::SlowDisk { broker, write_ms }.set(&rig.cluster, true);
+    for_each_seed(2, |seed| {
+        for (slow, min_isr) in [(&[1, 2, 3][..], "1"), (&[1, 3], "2"), (&[3], "3")] {
+            let mut rig = Rig::new(seed, min_isr);
+            rig.write(1);
+            for broker in slow {
+                let write_ms = 80;
+                let broker = BrokerId(*broker);
+                PartialFault::SlowDisk { broker, write_ms }.set(&rig.cluster, true);
+                // One disk that stalls for seconds is much slower than its peers, and rightly leaves.
+                rig.cluster.simulation.steady_disk(&host(broker));
+            }
+            let record = rig.record();
+            write_for(&mut rig, 20_000, -1);
+            assert_eq!(rig.record(), record, "{slow:?}");
         }
-        let record = rig.record();
-        write_for(&mut rig, 20_000, -1);
-        assert_eq!(rig.record(), record, "{slow:?}");
-    }
+    });
 }
 
 #[test]
