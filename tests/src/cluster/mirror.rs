@@ -330,9 +330,23 @@ impl Destination {
         };
         let [theirs, ours] = [(source, place), (&self.cluster, &copy)].map(|(cluster, place)| {
             let leader = super::stored::replica(cluster, cluster.partition(place)?.leader?, place)?;
-            Some((leader.earliest_offset(), leader.high_watermark()))
+            Some(leader.earliest_offset().0..leader.high_watermark().0)
         });
-        theirs.is_some() && theirs == ours
+        if theirs != ours {
+            tracing::debug!(%place, ?theirs, ?ours, "the copy has another start or end");
+        }
+        theirs.zip(ours).is_some_and(|(theirs, ours)| {
+            ours.end == theirs.end
+                && ours.start >= theirs.start
+                && self.may_start_at(place, ours.start, theirs.start)
+        })
+    }
+
+    /// The copy keeps a deletion that the source's next leader has missed.
+    fn may_start_at(&self, place: &Place, start: i64, source_start: i64) -> bool {
+        let records = &self.source_work.records;
+        start <= source_start
+            || records.log_start(place, |it| it.may_have_reappeared(start - 1)) == Some(true)
     }
 
     fn compare(&self, source: &Cluster, place: &Place) {
@@ -342,7 +356,7 @@ impl Destination {
         );
         assert_eq!(ours.end, theirs.end, "{place}");
         assert!(
-            ours.start <= theirs.start,
+            self.may_start_at(place, ours.start, theirs.start),
             "the copy of {place} starts at {}, not {}",
             ours.start,
             theirs.start
@@ -356,8 +370,9 @@ impl Destination {
                 it.headers.clone(),
             )
         };
+        let start = ours.start.max(theirs.start);
         let [copied, original] = [&ours, &theirs]
-            .map(|it| Vec::from_iter(it.records.range(theirs.start..).map(|(_, it)| content(it))));
+            .map(|it| Vec::from_iter(it.records.range(start..).map(|(_, it)| content(it))));
         if self.source_work.records.may_be_compacted(place) {
             // Each side cleans at its own pace.
             let [copied, original] = [copied, original].map(|records| {

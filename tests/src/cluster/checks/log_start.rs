@@ -71,6 +71,11 @@ impl LogStart {
             || offset < self.requested_ever
     }
 
+    /// Whether a leader may have deleted the offset on request, and a later one may have it again.
+    pub fn may_have_reappeared(&self, offset: i64) -> bool {
+        offset < self.requested_ever && (self.outsider_epoch > 0 || self.may_regress)
+    }
+
     pub fn note_missing_file(&mut self, first_base: i64) {
         self.destroyed_before = self.destroyed_before.max(first_base);
     }

@@ -100,15 +100,17 @@ impl Shares {
                 }),
             );
             acks.iter().find_map(|(hold, _)| {
-                let (other, [_, received]) = &partition.last[&hold.offset];
+                let (other, [requested, received]) = &partition.last[&hold.offset];
                 let sent = hold.moments[0];
-                let is_same_epoch = received.claim_epoch == sent.claim_epoch;
+                // A response that arrives late may carry locks of the epoch of its request.
+                let is_same_epoch = requested.claim_epoch >= sent.claim_epoch
+                    && received.claim_epoch == sent.claim_epoch;
                 let is_rival = *other != hold.member
                     && is_same_epoch
                     && received.at < sent.at.after_ms(LOCK_MS);
                 is_rival.then(|| {
                     format!(
-                        "{place}@{} went to {other} at {received:?}, after {hold:?}",
+                        "{place}@{} went to {other} between {requested:?} and {received:?}, after {hold:?}",
                         hold.offset
                     )
                 })
