@@ -51,7 +51,17 @@ impl<B: Backend> Handler<AlterPartitions> for Handlers<B> {
 impl<B: Backend> Handlers<B> {
     /// A leader must not resign in favor of brokers that are dead but not fenced yet.
     fn has_silent_successor(&self, leader: BrokerId, change: &InSyncChange) -> bool {
-        if change.in_sync.len() < 2 || change.in_sync.iter().any(|it| it.id == leader) {
+        if change.in_sync.iter().any(|it| it.id == leader) {
+            return false;
+        }
+        // A successor from outside the ISR needs the state machine's definite response.
+        let are_members = self.0.meta(|state| {
+            let topic = state.image().topics.get(&change.topic);
+            let record = topic.and_then(|it| it.partitions.get(change.partition as usize));
+            let mut successors = change.in_sync.iter();
+            record.is_some_and(|record| successors.all(|it| record.in_sync.contains(&it.id)))
+        });
+        if !are_members {
             return false;
         }
         // A follower has no sessions, and redirects the call.

@@ -48,7 +48,7 @@ fn alter_one(
         return Err(InSyncRefusal::PartitionChanged);
     }
     if !asked(&leader)
-        && wanted.in_sync.len() > 1
+        && (wanted.in_sync.len() > 1 || needs_followers(change.image, place.0, &known))
         && joining.clone().next().is_none()
         && change.image.feature_level >= Level::PARTIAL_FAILURES
     {
@@ -81,8 +81,13 @@ fn alter_one(
     }
 }
 
-/// A leader that is slow or isolated leaves the ISR, if healthy members remain that can take
-/// writes without it. Returns what the leader is told.
+fn needs_followers(image: &MetadataImage, topic: TopicId, known: &Partition) -> bool {
+    let topic = image.topics.get(&topic);
+    topic.is_some_and(|it| in_sync_needed(image, it, known.record.replicas.len()) > 1)
+}
+
+/// A leader that is slow or isolated leaves the ISR, if a healthy member remains and the other
+/// replicas can take writes without it. Returns what the leader is told.
 fn resign(
     change: &mut Change,
     place: (TopicId, u32),
@@ -95,12 +100,21 @@ fn resign(
         named.any(|it| may_join(change.image, &known, *it))
             && known.integrity.condition(*id).is_fit_to_lead()
     });
-    known.record.in_sync = remaining;
-    if known.record.in_sync.len() < wanted.len()
-        || !has_enough(change.image, place.0, &known.record, &known.adding)
+    let mut others = known.record.clone();
+    others.in_sync.clone_from(&others.replicas);
+    others.in_sync.retain(|id| {
+        others.leader != Some(*id) && availability::may_lead(change.image, &known, *id)
+    });
+    if remaining.len() < wanted.len().max(1)
+        || !has_enough(change.image, place.0, &others, &known.adding)
     {
         return InSyncRefusal::PartitionChanged;
     }
+    // Those that leave stay holders until the ISR is large enough to commit without them.
+    let mut leaving = std::mem::replace(&mut known.record.in_sync, remaining);
+    leaving.retain(|id| !known.record.in_sync.contains(id));
+    known.reserve.eligible.extend(&leaving);
+    known.recovery.uninterrupted.extend(leaving);
     let elected = election::settled(change, place, known, Unclean::Never);
     change.push_partition(place, elected);
     InSyncRefusal::FencedLeaderEpoch

@@ -159,7 +159,15 @@ impl<I: Io> SlowBrokers<I> {
         let is_cut = |id: &BrokerId| {
             self.unreachable.borrow().contains(id) && review.lags_by(*id, ISOLATED_MS_MIN)
         };
-        if current.len() >= review.min_isr.max(2)
+        // Followers that this leader has lost before can join its successor's ISR.
+        let lost = leader
+            .followers()
+            .into_iter()
+            .filter(|id| is_cut(id) && review.image.brokers.get(id).is_some_and(|it| !it.fenced));
+        // With `min.insync.replicas=1` the leader can go on alone, as well as one successor could.
+        let successors_min = if review.min_isr > 1 { 1 } else { 2 };
+        if current.len() >= successors_min
+            && lost.count() >= review.min_isr.max(2)
             && current.iter().all(is_cut)
             && has_all(&current)
             && review.try_resigning()

@@ -45,7 +45,13 @@ pub fn check(cluster: &Cluster, faults: &[PartialFault]) {
     producers.iter().for_each(|it| it.wanted.set(usize::MAX));
     await_full_isrs(cluster, &producers, faults);
 
-    faults.iter().for_each(|it| it.set(cluster, true));
+    for (index, fault) in faults.iter().enumerate() {
+        if index > 0 && cluster.draw(2) == 0 {
+            // The cluster has reacted to the first fault by the time of the second.
+            cluster.pass(cluster.draw(REACTION_MS_MAX));
+        }
+        fault.set(cluster, true);
+    }
     check_serving(cluster, &producers, faults);
     faults.iter().for_each(|it| it.set(cluster, false));
 

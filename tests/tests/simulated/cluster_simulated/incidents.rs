@@ -82,6 +82,21 @@ fn writes_go_on_while_a_leader_reaches_no_follower() {
 }
 
 #[test]
+fn writes_go_on_when_a_leader_loses_its_followers_one_after_the_other() {
+    for_each_seed(2, |seed| {
+        let mut rig = started(seed);
+        PartialFault::PairCut([LEADER, BrokerId(2)]).set(&rig.cluster, true);
+        write_for(&mut rig, 6_000, -1);
+        assert_eq!(rig.record().in_sync, [LEADER, BrokerId(3)]);
+        PartialFault::Isolated(LEADER).set(&rig.cluster, true);
+        assert!(rig.time(|rig| write_for(rig, 1, -1)) < 15_000);
+        assert_eq!(rig.record().in_sync, [2, 3].map(BrokerId));
+        PartialFault::Isolated(LEADER).set(&rig.cluster, false);
+        rig.assert_recovers();
+    });
+}
+
+#[test]
 fn writes_go_on_while_no_heartbeat_arrives() {
     serves_during(PartialFault::HeartbeatsLost);
 }
