@@ -261,7 +261,9 @@ impl<I: Io> Task<I> {
             return;
         }
         let (task, partition, tracked) = (self.clone(), partition.clone(), tracked.clone());
+        let pin = partition.mobility().pin();
         self.shard.io.spawn(async move {
+            let _pin = pin;
             let (shard, io) = (&task.shard, &task.shard.io);
             let changed =
                 local_log::update(shard, &task.ownership, &partition, &tracked.failed_loads).await;
@@ -303,6 +305,7 @@ impl<I: Io> Task<I> {
         let Some(job) = Job::plan(&self.shard, key, &partition).filter(Job::has_work) else {
             return;
         };
+        let _pin = partition.mobility().pin();
         let Err(error) = Box::pin(job.run(&self.ownership, &self.garbage)).await else {
             return tracked.backoff_ms.set(0);
         };

@@ -43,6 +43,7 @@ pub const LOG_SCRUB_BYTES_PER_SECOND: &str = "log.scrub.bytes.per.second";
 /// The broker's key for the delay before replication. Kafka has no such key.
 pub const REPLICA_LINGER_MS: &str = "replica.linger.ms";
 pub const REPLICA_SLOW_MS: &str = "replica.slow.threshold.ms";
+pub const SHARD_BALANCING_ENABLE: &str = "shard.balancing.enable";
 
 /// Leaders and controllers must agree on this key, so it cannot be set for a single broker (KIP-966).
 pub const MIN_ISR: &str = "min.insync.replicas";
@@ -327,6 +328,8 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("The rack-aware selector directs consumers that set client.rack to a replica in that rack."),
     int(REPLICA_SLOW_MS, "50", 0, None)
         .documented("A replica that keeps storing records this much later than its peers, and many times slower, leaves the ISR while enough others remain. 0 turns this off."),
+    boolean(SHARD_BALANCING_ENABLE, "true", None)
+        .documented("Move partitions between the shards of a broker when their load is uneven."),
     int("transaction.max.timeout.ms", "900000", 1, None)
         .documented("Maximum transaction.timeout.ms that a producer may request."),
     int("transactional.id.expiration.ms", WEEK_MS, 1, None)

@@ -109,6 +109,10 @@ async fn delete<I: Io>(
         topic: route.id,
         partition,
     };
+    // A deletion pins its partition, so one that is sent before a move cancels that move.
+    if shard.partitions.move_gate.is_closed_for(key) {
+        shard.partitions.move_gate.pass().await;
+    }
     let place = shard.partitions.place_of(key)?;
     if route.config.is_compact_only() || route.config.origin == Origin::Mirror {
         return Err(ErrorCode::PolicyViolation);

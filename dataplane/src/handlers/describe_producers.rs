@@ -56,7 +56,13 @@ pub(crate) async fn handle<I: Io>(
         let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
         for partition in topic.partition_indexes {
             let producers = match error.map_or(stale.check_leader(), Err) {
-                Ok(()) => producers(&shard.services, route.as_deref(), partition).await,
+                Ok(()) => {
+                    let ask_owner = async || {
+                        let route = shard.partitions.topic_named(topic.name);
+                        producers(&shard.services, route.as_deref(), partition).await
+                    };
+                    shard.partitions.move_gate.retry(ask_owner).await
+                }
                 Err(error) => Err(error),
             };
             pace.steps(1 + producers.as_ref().map_or(0, Vec::len)).await;

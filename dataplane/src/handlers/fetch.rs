@@ -152,7 +152,16 @@ async fn fetch<I: Io>(
         });
         visits.retain(|(number, _)| !slots.is_due(*number));
         let left = limit.after(bytes_of(&visits));
+        let gate = &shard.partitions.move_gate;
+        let generation = gate.generation();
         reading.read_due(slots, left, &mut visits).await;
+        // An error may be due to a partition that was between two shards.
+        if gate.has_overlapped(generation)
+            && read_again(slots, &visits, |outcome| outcome.error != ErrorCode::None)
+        {
+            gate.pass().await;
+            continue;
+        }
         let (bytes, now) = (bytes_of(&visits), shard.io.now());
         if is_throttled
             || bytes >= bytes_min

@@ -113,14 +113,15 @@ async fn list<I: Io>(
         current_leader_epoch: partition.current_leader_epoch,
         isolation,
     };
-    match shard.partitions.place_of(key) {
+    let ask_owner = async || match shard.partitions.place_of(key) {
         Ok(Place::Here(_)) => shard.partitions.list_offset(key, query).await,
         Ok(Place::There(other)) => {
             let ask = |call| Question::ListOffset(call, key, query);
             shard.peers.ask(other, ask).await.flatten()
         }
         Err(error) => Err(error),
-    }
+    };
+    shard.partitions.move_gate.retry(ask_owner).await
 }
 
 /// Each question below zero came with a version: the largest timestamp with KIP-734, the local log's start with KIP-405, the

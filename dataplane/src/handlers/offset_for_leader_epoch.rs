@@ -86,14 +86,15 @@ async fn epoch_end<I: Io>(
         current_leader_epoch: partition.current_leader_epoch,
         epoch: partition.leader_epoch,
     };
-    match shard.partitions.place_of(key) {
+    let ask_owner = async || match shard.partitions.place_of(key) {
         Ok(Place::Here(_)) => shard.partitions.epoch_end(key, query),
         Ok(Place::There(other)) => {
             let ask = |call| Question::EpochEnd(call, key, query);
             shard.peers.ask(other, ask).await.flatten()
         }
         Err(error) => Err(error),
-    }
+    };
+    shard.partitions.move_gate.retry(ask_owner).await
 }
 
 fn partition_response(partition: i32, result: Result<EpochEnd, ErrorCode>) -> EpochEndOffset {

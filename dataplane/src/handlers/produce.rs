@@ -71,6 +71,8 @@ pub(crate) enum Blocked<I: Io> {
     Admission,
     /// This broker was just elected, and has not begun its leader epoch.
     Election(PartitionKey),
+    /// The partition is moving to another shard.
+    Move,
 }
 
 impl<I: Io> Blocked<I> {
@@ -78,6 +80,7 @@ impl<I: Io> Blocked<I> {
     pub(crate) async fn passed(self, shard: &Shard<I>, pending: &mut PendingProduce<I>) {
         match self {
             Blocked::Turn => pace::give_way().await,
+            Blocked::Move => shard.partitions.move_gate.pass().await,
             Blocked::Tail(partition, bytes) => partition.room(bytes).await,
             Blocked::Calls(other) => shard.peers.wait_to_append_on(other).await,
             Blocked::FrameMemory(bytes) => {
@@ -376,6 +379,13 @@ fn begin_partition<I: Io>(
     if let Err(error) = check_writable(route, Author::Client) {
         return refused(error);
     }
+    let key = PartitionKey {
+        topic: route.id,
+        partition: data.index,
+    };
+    if shard.partitions.move_gate.is_closed_for(key) {
+        return Err(Blocked::Move);
+    }
     let place = match route.leader(data.index) {
         Ok(place) => place,
         Err(_)
@@ -383,8 +393,7 @@ fn begin_partition<I: Io>(
                 && route.is_pending(data.index)
                 && shard.io.now() < shard.new_epochs.produce_deadline() =>
         {
-            let (topic, partition) = (route.id, data.index);
-            return Err(Blocked::Election(PartitionKey { topic, partition }));
+            return Err(Blocked::Election(key));
         }
         Err(error) => {
             let early = &shard.partitions.early;
@@ -401,10 +410,6 @@ fn begin_partition<I: Io>(
     if !(-1..=1).contains(&acks) {
         return refused(refusal_for_acks(&records));
     }
-    let key = PartitionKey {
-        topic: route.id,
-        partition: data.index,
-    };
     let Admitted {
         batch,
         mut verdict,

@@ -115,6 +115,7 @@ impl<I: Io> Cursor<I> {
         let may_append = route.config.origin == Origin::Mirror
             && !self.is_retired.get()
             && !partitions.lease.is_revoked()
+            && !partitions.move_gate.is_closed_for(self.key)
             && partitions.min_isr.is_met(&route, self.key.partition)
             && partition.leader_epoch() == self.leader_epoch
             && partition.leads()

@@ -22,6 +22,8 @@ pub(super) struct Followed<I: Io> {
     pub(super) key: PartitionKey,
     pub(super) partition: Rc<Partition<I>>,
     pub(super) following: Cell<Following>,
+    /// Among the slots that have had this partition open, on any stream.
+    number: u32,
     /// The leader is not told what is stored.
     is_silent: Cell<bool>,
     pub(super) repair: Repair,
@@ -40,6 +42,7 @@ impl<I: Io> Followed<I> {
     ) -> Self {
         Followed {
             key,
+            number: partition.follower().fence_slots(),
             partition,
             following: Cell::new(following),
             is_silent: Cell::new(false),
@@ -55,17 +58,28 @@ impl<I: Io> Followed<I> {
     }
 
     pub(super) fn check(&self) -> Result<(), Refusal> {
-        self.following.get().check(Some(standing(&self.partition)))
+        self.following
+            .get()
+            .check(Some(standing(&self.partition)))?;
+        self.check_current()
     }
 
     pub(super) fn check_append(&self) -> Result<(), Refusal> {
         let following = self.following.get();
-        following.check_append(Some(standing(&self.partition)))
+        following.check_append(Some(standing(&self.partition)))?;
+        self.check_current()
+    }
+
+    /// Fails once the partition was opened again, or is moving to another shard.
+    pub(super) fn check_current(&self) -> Result<(), Refusal> {
+        let is_current = self.partition.follower().is_current_slot(self.number);
+        is_current.then_some(()).ok_or(Refusal::NotYet)
     }
 
     /// What the leader has deleted, no consumer finds here either, should this replica lead. A hand-over deletes before the logs are reconciled.
     pub(super) async fn delete(&self, before: Offset) -> Result<Offset, Refusal> {
         self.check()?;
+        let _pin = self.partition.mobility().pin();
         self.done(self.partition.follower().follow_deletion(before).await)
     }
 
@@ -130,6 +144,7 @@ impl<I: Io> Followed<I> {
     /// DeleteRecords can leave the log start inside a batch. An empty log takes that batch whole, and then deletes its first records.
     async fn append_first(&self, batch: &Batch<'_>, log_start: Offset) -> Result<(), Refusal> {
         self.check_append()?;
+        let _pin = self.partition.mobility().pin();
         // The replica must not join the ISR while it would show the deleted records.
         self.is_silent.set(true);
         let base = Offset(batch.header.base_offset);

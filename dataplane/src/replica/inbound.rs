@@ -1,10 +1,5 @@
-//! The replication streams that leaders open to one shard: authentication, supervision, and the end of streams that were replaced.
-//!
-//! A leader that gives up a connection cannot tell the follower. Frames of that connection may still arrive, and a late `Cut` would
-//! remove records that the new stream has acknowledged. So opening a partition ends the same leader's older stream that had it open.
+//! The replication streams that leaders open to one shard: authentication and supervision.
 
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::rc::Rc;
 
@@ -14,12 +9,10 @@ use super::callee::Callee;
 use super::failures::{Cause, FailureHistory, FailureLog};
 use super::handshake::{self, Admission, HandshakeError, Hello, Purpose, Welcome};
 use super::link::{Link, Role};
-use super::protocol::ToFollower;
 use super::receiver::{self, StreamError};
 use crate::connection::stream::Stream;
 use crate::io::Io;
 use crate::limits::REPLICA_HANDSHAKES_MAX;
-use crate::partition::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::task::bounded::BoundedTasks;
 use crate::task::select;
@@ -33,14 +26,6 @@ pub struct Inbound<I: Io> {
     callee: Rc<Callee<I>>,
     call_failures: FailureLog,
     handshakes: BoundedTasks,
-    next_number: Cell<u64>,
-    /// By leader, in the order in which their hellos arrived.
-    streams: RefCell<BTreeMap<(BrokerId, u64), OpenStream<I>>>,
-}
-
-struct OpenStream<I: Io> {
-    link: Rc<Link<I>>,
-    partitions: BTreeSet<PartitionKey>,
 }
 
 impl<I: Io> Inbound<I> {
@@ -52,15 +37,12 @@ impl<I: Io> Inbound<I> {
             shard,
             failures: FailureLog::new(Role::Follower, counter, history),
             handshakes: BoundedTasks::new(REPLICA_HANDSHAKES_MAX),
-            next_number: Cell::new(0),
-            streams: RefCell::default(),
         })
     }
 
     /// Serves a connection whose first frame was `said`, until it ends.
     pub async fn serve(self: Rc<Self>, stream: Stream<I>, address: SocketAddr, said: Vec<u8>) {
         let (shard, io) = (&self.shard, &self.shard.io);
-        let number = self.next_number.replace(self.next_number.get() + 1);
         let hello = Hello::read(&said).ok();
         let purpose = hello.as_ref().map_or(Purpose::Replication, |it| it.purpose);
         let leader = match self.authenticate(&stream, address, &said).await {
@@ -79,16 +61,9 @@ impl<I: Io> Inbound<I> {
             return self.report(purpose, Some(leader), address, Cause::of(&error), &error);
         }
         let link = Link::new(io.clone(), stream, memory, Role::Follower);
-        let stream = OpenStream {
-            link: link.clone(),
-            partitions: BTreeSet::new(),
-        };
-        self.streams.borrow_mut().insert((leader, number), stream);
-        let observe = |frame: &ToFollower<'_>| self.replace_older(leader, number, frame);
-        let receiving = receiver::run(shard, &link, &observe);
+        let receiving = receiver::run(shard, &link);
         let recovery = self.failures.watch_recovery(io, leader);
         let error = link.run(1, select::either(receiving, recovery)).await;
-        self.streams.borrow_mut().remove(&(leader, number));
         // A leader closes its first connection unused when it learns how many shards this broker has.
         if link.has_received() || !matches!(error, StreamError::Closed) {
             self.report(purpose, Some(leader), address, Cause::of(&error), &error);
@@ -123,36 +98,6 @@ impl<I: Io> Inbound<I> {
             incarnation: ours.incarnation,
             shards: shard.peers.count() as u32,
         })
-    }
-
-    /// If `frame` opens a partition, ends the leader's older streams that have opened it.
-    fn replace_older(&self, leader: BrokerId, number: u64, frame: &ToFollower<'_>) {
-        let ToFollower::Open {
-            topic, partition, ..
-        } = *frame
-        else {
-            return;
-        };
-        let partition = partition as i32;
-        let key = PartitionKey { topic, partition };
-        if self.shard.open_partition(key).is_none() {
-            return;
-        }
-        let mut streams = self.streams.borrow_mut();
-        for (_, older) in streams.range((leader, 0)..(leader, number)) {
-            if older.partitions.contains(&key) {
-                older.link.fail(StreamError::Replaced);
-            }
-        }
-        if let Some(stream) = streams.get_mut(&(leader, number)) {
-            stream.partitions.insert(key);
-            // Deleted partitions are pruned once they outnumber the rest, which keeps the set bounded.
-            if stream.partitions.len() > 2 * self.shard.held_count() {
-                stream
-                    .partitions
-                    .retain(|key| self.shard.open_partition(*key).is_some());
-            }
-        }
     }
 
     fn report(

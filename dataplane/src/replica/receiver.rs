@@ -62,12 +62,8 @@ struct Receiver<I: Io> {
     repair_lines: LogLimit,
 }
 
-/// Serves an authenticated stream until it fails. `observe` sees each frame before it is handled.
-pub(super) async fn run<I: Io>(
-    shard: &Rc<Shard<I>>,
-    link: &Link<I>,
-    observe: &dyn Fn(&ToFollower<'_>),
-) -> StreamError {
+/// Serves an authenticated stream until it fails.
+pub(super) async fn run<I: Io>(shard: &Rc<Shard<I>>, link: &Link<I>) -> StreamError {
     let receiver = Receiver {
         shard: shard.clone(),
         slots: RefCell::default(),
@@ -77,7 +73,7 @@ pub(super) async fn run<I: Io>(
         repair_lines: LogLimit::default(),
     };
     let telling = async { Ok(receiver.tell(link).await?) };
-    let ended = select::either(receiver.take_frames(link, observe), telling).await;
+    let ended = select::either(receiver.take_frames(link), telling).await;
     ended.err().unwrap_or(StreamError::Closed)
 }
 
@@ -89,11 +85,7 @@ impl<I: Io> Drop for Receiver<I> {
 }
 
 impl<I: Io> Receiver<I> {
-    async fn take_frames(
-        &self,
-        link: &Link<I>,
-        observe: &dyn Fn(&ToFollower<'_>),
-    ) -> Result<(), StreamError> {
+    async fn take_frames(&self, link: &Link<I>) -> Result<(), StreamError> {
         let frames = &mut link.reader();
         while let Some(frame) = link.receive(frames).await? {
             let parts: SmallVec<[&[u8]; 8]> = frame.parts().collect();
@@ -109,7 +101,6 @@ impl<I: Io> Receiver<I> {
                 }
                 self.prefetch(&window);
                 for frame in window.drain(..) {
-                    observe(&frame);
                     let slot = frame.slot();
                     if let Err(refusal) = self.take(frame).await {
                         if refusal == Refusal::Superseded
@@ -229,6 +220,7 @@ impl<I: Io> Receiver<I> {
             }
             ToFollower::Cleaning { progress, .. } => {
                 followed.check_append()?;
+                let _pin = followed.partition.mobility().pin();
                 if !followed
                     .done(Box::pin(followed.partition.follower().follow_cleaning(progress)).await)?
                 {
@@ -249,7 +241,8 @@ impl<I: Io> Receiver<I> {
 
     fn open(&self, slot: Slot, key: PartitionKey, epoch: LeaderEpoch) -> Result<(), Refusal> {
         let partition = self.shard.open_partition(key).ok_or(Refusal::NotYet)?;
-        if partition.is_being_cut() {
+        let is_moving = self.shard.partitions.move_gate.is_closed_for(key);
+        if partition.is_being_cut() || is_moving || self.shard.stopping.get() {
             return Err(Refusal::NotYet);
         }
         let following = Following::open(epoch, Some(standing(&partition)))?;
@@ -279,6 +272,7 @@ impl<I: Io> Receiver<I> {
     ) -> Result<(), Refusal> {
         followed.check()?;
         let partition = &followed.partition;
+        let _pin = partition.mobility().pin();
         let (identity, high_watermark) = (partition.identity(), partition.high_watermark());
         let loses_committed = partition.truncation_guard().holds_committed_from(to);
         if loses_committed {
@@ -315,6 +309,7 @@ impl<I: Io> Receiver<I> {
                 return Err(Refusal::NotYet);
             }
         }
+        followed.check_current()?;
         let end = if restart.is_some() || to < partition.log_start() {
             tracing::info!(partition = %identity, %to, "the log does not overlap the leader's; discarding it and replicating from scratch");
             let producers = restart.unwrap_or_default().to_vec();
@@ -448,6 +443,9 @@ impl<I: Io> Receiver<I> {
                 } else if let Err(refusal @ Refusal::Superseded) = followed.check() {
                     // The leader may be cut off from the controllers, and must stop acknowledging.
                     self.write_new_leader(slot, followed.key, &mut message.inline);
+                    self.close(slot);
+                    ToLeader::Refused { slot, refusal }.write(&mut message.inline);
+                } else if let Err(refusal) = followed.check_current() {
                     self.close(slot);
                     ToLeader::Refused { slot, refusal }.write(&mut message.inline);
                 } else {

@@ -132,6 +132,7 @@ impl<I: Io> Sender<I> {
         let epoch = partition.epoch();
         let mut fed = self.fed.borrow_mut();
         let known = self.numbers.borrow().get(&key).and_then(|it| fed.get(it));
+        let known = known.filter(|known| Rc::ptr_eq(&known.partition, &partition));
         if let Some(known) = known.filter(|known| known.epoch == epoch) {
             // It was taken away from the partition and given back.
             if !partition.leader().has_heard(self.follower) {

@@ -145,7 +145,9 @@ impl<I: Io> Streams<I> {
         self.wake(key);
         let mut led = self.led.borrow_mut();
         match led.get_mut(&key) {
-            Some(known) if known.epoch == epoch => known.lags.assigned(followers, now),
+            Some(known) if known.epoch == epoch && Rc::ptr_eq(&known.partition, &partition) => {
+                known.lags.assigned(followers, now)
+            }
             Some(_) | None => {
                 let lags = Lags::new(followers, now);
                 let new = Led {

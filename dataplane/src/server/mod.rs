@@ -32,7 +32,8 @@ use crate::shard::final_logs::FinalLogs;
 use crate::shard::mesh::Receiver;
 use crate::shard::message::{ControlMessage, Message};
 use crate::shard::{
-    Shard, ShardParts, health, load_report, reconcile, report, serve, slots, unverified, watermarks,
+    Shard, ShardParts, health, load_report, moves, reconcile, report, serve, slots, unverified,
+    watermarks,
 };
 use crate::share::Shares;
 use crate::tiering;
@@ -104,6 +105,7 @@ impl<I: Io> Server<I> {
         shard.io.spawn(coordinator.clone().run());
         shard.io.spawn(log_ends::report(shard.clone()));
         shard.io.spawn(load_report::run(shard.clone()));
+        shard.io.spawn(moves::run(shard.clone()));
         shard.io.spawn(tiering::run(shard.clone()));
         // Both mostly wait for new metadata, so one wake-up serves them.
         let copies = futures::future::join(

@@ -8,7 +8,7 @@ use crate::partition::worklist::Task;
 use crate::partition::{Partition, PartitionIdentity};
 use crate::server::clients::Clients;
 use crate::shard::cleaner::Cleaner;
-use crate::shard::{Shard, standing};
+use crate::shard::{Shard, moves, standing};
 use crate::task::pace::Pace;
 use std::rc::{Rc, Weak};
 
@@ -37,7 +37,8 @@ pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
             shard.list_all(Task::Metrics);
         }
         let mut totals = Totals::default();
-        let visit = |_, partition: Rc<Partition<I>>| {
+        let visit = |key, partition: Rc<Partition<I>>| {
+            moves::measure(shard, key, &partition);
             partition.publish_metrics();
             partition.log().producer_table().trim_producers();
             totals.add(shard, &partition);

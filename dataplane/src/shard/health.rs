@@ -4,6 +4,7 @@
 mod disk;
 
 use crate::io::{Instant, Io};
+use crate::log::Offset;
 use crate::metrics::health::ReplicaEvent as Counted;
 use crate::partition::Partition;
 use crate::partition::routes::PartitionKey;
@@ -31,7 +32,14 @@ const OPENING_MS_MAX: u64 = 5_000;
 
 /// Checks a log that was just opened against what the previous process stored. If records are missing, this returns only once the
 /// metadata shows that the controllers know, so the replica never leads on the strength of what it had.
-pub(super) async fn verify<I: Io>(shard: &Shard<I>, key: PartitionKey, partition: &Partition<I>) {
+///
+/// `known_end` is the end of a log that this process has closed. Returns whether it is complete.
+pub(super) async fn verify<I: Io>(
+    shard: &Shard<I>,
+    key: PartitionKey,
+    partition: &Partition<I>,
+    known_end: Option<Offset>,
+) -> bool {
     let health = &shard.health;
     let is_issued = || {
         let image = shard.image();
@@ -59,9 +67,14 @@ pub(super) async fn verify<I: Io>(shard: &Shard<I>, key: PartitionKey, partition
         stored.filter(|committed| !partition.completeness().restore_committed(*committed));
     if stored.is_none() && partition.completeness().has_lost_records() && has_left(shard, key).await
     {
-        return shard.watermarks.checked(key);
+        shard.watermarks.checked(key);
+        return false;
     }
-    if missing.is_some() || is_shortened || partition.completeness().has_lost_records() {
+    let is_incomplete = missing.is_some()
+        || is_shortened
+        || known_end.is_some_and(|end| end != partition.log_end())
+        || partition.completeness().has_lost_records();
+    if is_incomplete {
         let committed = missing.unwrap_or_else(|| partition.completeness().committed());
         (shard.metrics.families.replicas.health).count(Counted::Incomplete);
         if let Some(suppressed) = health.lines.allow(shard.io.now()) {
@@ -83,6 +96,7 @@ pub(super) async fn verify<I: Io>(shard: &Shard<I>, key: PartitionKey, partition
         shard.metadata.wait_until(Instant(u64::MAX), is_known).await;
     }
     shard.watermarks.checked(key);
+    !is_incomplete
 }
 
 /// Whether a replica that the stored metadata lists has been deleted or reassigned since, which explains a missing directory.
@@ -152,8 +166,6 @@ struct Reporter {
     sequence: u64,
     /// The replicas that have a problem.
     conditions: BTreeMap<PartitionKey, ReplicaCondition>,
-    /// What the controllers have that is not the default. `None` after a request whose fate is unknown.
-    reported: BTreeMap<PartitionKey, Option<ReplicaCondition>>,
     /// The leader epoch in which a log end was reported.
     log_ends: BTreeMap<PartitionKey, LeaderEpoch>,
     opening_since: BTreeMap<PartitionKey, Instant>,
@@ -177,7 +189,7 @@ impl Reporter {
             return;
         }
         if self.registration.replace(epoch) != Some(epoch) {
-            self.reported.clear();
+            shard.health.reported.borrow_mut().clear();
             self.log_ends.clear();
         }
         let id = shard.broker;
@@ -269,11 +281,11 @@ impl Reporter {
             news.push((key, ReplicaEvent::Incomplete { committed }));
         }
         let mut conditions = self.conditions.clone();
-        for key in self.reported.keys() {
+        for key in shard.health.reported.borrow().keys() {
             conditions.entry(*key).or_default();
         }
         for (key, condition) in conditions {
-            if self.reported.get(&key) != Some(&Some(condition)) {
+            if shard.health.reported.borrow().get(&key) != Some(&Some(condition)) {
                 news.push((key, ReplicaEvent::Condition(condition)));
             }
         }
@@ -317,12 +329,12 @@ impl Reporter {
             sequence: self.sequence,
             reports: reports.collect(),
         });
-        let Ok(index) = shard.peers.call_controller(request).await else {
-            for (key, event) in events {
-                if let ReplicaEvent::Condition(_) = event {
-                    self.reported.insert(*key, None);
-                }
+        for (key, event) in events {
+            if let ReplicaEvent::Condition(_) = event {
+                shard.health.reported.borrow_mut().insert(*key, None);
             }
+        }
+        let Ok(index) = shard.peers.call_controller(request).await else {
             return false;
         };
         shard.health.reported_at.set(index);
@@ -332,10 +344,14 @@ impl Reporter {
                     shard.health.incomplete.borrow_mut().remove(key);
                 }
                 ReplicaEvent::Condition(condition) if *condition == Default::default() => {
-                    self.reported.remove(key);
+                    shard.health.reported.borrow_mut().remove(key);
                 }
                 ReplicaEvent::Condition(condition) => {
-                    self.reported.insert(*key, Some(*condition));
+                    shard
+                        .health
+                        .reported
+                        .borrow_mut()
+                        .insert(*key, Some(*condition));
                 }
                 ReplicaEvent::LogEnd { leader_epoch, .. } => {
                     self.log_ends.insert(*key, *leader_epoch);

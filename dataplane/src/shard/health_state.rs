@@ -3,7 +3,7 @@
 use crate::partition::routes::PartitionKey;
 use crate::task::log_limit::LogLimit;
 use control_api::ids::BrokerEpoch;
-use control_api::replica_health::{LogPosition, StoredWatermark};
+use control_api::replica_health::{LogPosition, ReplicaCondition, StoredWatermark};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
@@ -14,6 +14,9 @@ pub(super) struct Health {
     pub(super) registration: Cell<Option<BrokerEpoch>>,
     /// Incomplete replicas that the controllers do not know of yet, with their last high watermarks.
     pub(super) incomplete: RefCell<BTreeMap<PartitionKey, LogPosition>>,
+    /// The conditions that the controllers have, other than the default. `None` while the outcome
+    /// of a report is unknown.
+    pub(super) reported: RefCell<BTreeMap<PartitionKey, Option<ReplicaCondition>>>,
     /// The metadata of this index shows the effects of all reports so far.
     pub(super) reported_at: Cell<u64>,
     pub(super) lines: LogLimit,

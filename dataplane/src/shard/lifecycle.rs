@@ -4,6 +4,7 @@ use crate::io::Io;
 use crate::log::limits::SHORTAGE_RETRY_MS;
 use crate::log::{LogConfig, LogError, Offset, is_out_of_space, is_shortage};
 use crate::partition::routes::PartitionKey;
+use crate::partition::shard_move::SavedState;
 use crate::partition::{Partition, PartitionIdentity};
 use crate::shard::held::{Fate, Held};
 use crate::shard::slots::renew_slot;
@@ -43,9 +44,38 @@ pub(super) fn hold<I: Io>(shard: &Rc<Shard<I>>, key: PartitionKey, name: &str, c
         },
         Entry::Vacant(new) => {
             new.insert(Held::Opening(None));
-            begin_opening(shard, key, name, config, wanted_at);
+            begin_opening(shard, key, name, config, wanted_at, None);
         }
     }
+}
+
+/// The shard holds a partition whose log is closed for a move. [`open_moved`] or [`forget_moved`]
+/// must follow.
+pub(super) fn expect_moved<I: Io>(shard: &Shard<I>, key: PartitionKey, state: &SavedState) {
+    shard.held.borrow_mut().insert(key, Held::Opening(None));
+    shard.opening.fetch_add(1, Ordering::Release);
+    (shard.watermarks.unchecked.borrow_mut()).insert(key, state.committed);
+    renew_slot(shard, key);
+}
+
+pub(super) fn open_moved<I: Io>(
+    shard: &Rc<Shard<I>>,
+    key: PartitionKey,
+    name: &str,
+    config: LogConfig,
+    state: Option<Box<SavedState>>,
+) {
+    let wanted_at = shard.reached[shard.id.0].load(Ordering::Acquire) + 1;
+    begin_opening(shard, key, name, config, wanted_at, state);
+    shard.opening.fetch_sub(1, Ordering::Release);
+}
+
+/// Another shard has adopted the partition, and acts on whatever the metadata has said of it since.
+pub(super) fn forget_moved<I: Io>(shard: &Shard<I>, key: PartitionKey) {
+    shard.held.borrow_mut().remove(&key);
+    shard.opening.fetch_sub(1, Ordering::Release);
+    shard.watermarks.checked(key);
+    forget_if_released(shard, key.topic);
 }
 
 fn begin_opening<I: Io>(
@@ -54,6 +84,7 @@ fn begin_opening<I: Io>(
     name: &str,
     config: LogConfig,
     wanted_at: u64,
+    moved: Option<Box<SavedState>>,
 ) {
     shard.opening.fetch_add(1, Ordering::Release);
     shard.openings.begin(wanted_at, key);
@@ -66,12 +97,20 @@ fn begin_opening<I: Io>(
     let record = topic.and_then(|topic| topic.partitions.get(key.partition as usize));
     let is_replicated = record.is_some_and(|record| record.replicas.len() > 1);
     let config = LogConfig {
-        existed_before: is_first && is_replicated && !shard.metadata.is_complete(),
+        existed_before: moved.is_some()
+            || is_first && is_replicated && !shard.metadata.is_complete(),
         is_sole_replica: record.is_some_and(|record| record.replicas.len() == 1),
         skips_corruption: is_replicated && image.feature_level >= Level::RECOVERY,
         ..config
     };
-    let opening = open(shard.clone(), key, name.to_owned(), config, wanted_at);
+    let opening = open(
+        shard.clone(),
+        key,
+        name.to_owned(),
+        config,
+        wanted_at,
+        moved,
+    );
     shard.io.spawn(opening);
 }
 
@@ -82,6 +121,7 @@ async fn open<I: Io>(
     name: String,
     config: LogConfig,
     wanted_at: u64,
+    moved: Option<Box<SavedState>>,
 ) {
     let topic = strays::topic_directory(&shard.data, &name, key.topic);
     let directory = topic.join(key.partition.to_string());
@@ -90,19 +130,24 @@ async fn open<I: Io>(
         partition: key.partition,
     };
     let let_go = || shard.openings.end(wanted_at, key);
+    let known_end = moved.as_ref().map(|it| it.log_end);
+    let stored_end = Offset(shard.watermarks.stored(key).map_or(0, |it| it.offset));
     let config = LogConfig {
-        flushed_before: Offset(shard.watermarks.stored(key).map_or(0, |it| it.offset)),
+        flushed_before: known_end.unwrap_or(stored_end),
         ..config
     };
     let held = match open_in_time(&shard, key, &directory, &identity, config, let_go).await {
-        Ok(partition) => {
+        Ok(mut partition) => {
             shard.opening_turns.last_opened.set(shard.io.now());
             shard.check_partition_count();
             partition.tell_when_hindered(&shard.hindered);
             if shard.is_unclean_restart {
                 partition.verification().note_unclean_restart();
             }
-            Box::pin(health::verify(&shard, key, &partition)).await;
+            let is_complete = Box::pin(health::verify(&shard, key, &partition, known_end)).await;
+            if let Some(state) = moved.filter(|_| is_complete) {
+                state.restore(&mut partition);
+            }
             partition.worklists().attach(&shard.worklists, key);
             Held::Open(partition)
         }
@@ -124,7 +169,10 @@ async fn open<I: Io>(
         Box::pin(leave(shard, key, held, directory, fate)).await;
         return;
     }
-    if let Some(route) = shard.partitions.topic_with_id(key.topic) {
+    // A shard that stops would not close this log, so it must take no records.
+    if let Some(route) = shard.partitions.topic_with_id(key.topic)
+        && !shard.stopping.get()
+    {
         let config = log_config(&route.config);
         if let Some(Held::Open(partition)) = shard.held.borrow().get(&key) {
             partition.set_config(config);
@@ -274,7 +322,7 @@ async fn leave<I: Io>(
             let opening = Held::Opening(None);
             shard.held.borrow_mut().insert(key, opening);
             let config = log_config(&route.config);
-            begin_opening(&shard, key, route.name(), config, since);
+            begin_opening(&shard, key, route.name(), config, since, None);
             renew_slot(&shard, key);
         }
         None => shard.openings.end(since, key),

@@ -1,6 +1,6 @@
 //! What the tasks of a shard share: its partitions, the metadata that it has come to, and the way to the other shards.
 //!
-//! A shard is one thread, one ring and a fixed set of partitions; nothing of it is shared with other threads but through the mesh and the
+//! A shard is one thread, one ring and the partitions that it owns; nothing of it is shared with other threads but through the mesh and the
 //! placement table. What runs on it is above: `server` takes its messages and serves its clients.
 
 pub(crate) mod broker_calls;
@@ -16,7 +16,10 @@ pub mod log_sizes;
 pub mod mesh;
 pub mod message;
 pub(crate) mod metadata_view;
+mod move_state;
 mod moved_away;
+#[doc(hidden)]
+pub mod moves;
 pub(crate) mod new_epochs;
 mod opening_turns;
 pub mod peers;
@@ -68,6 +71,7 @@ use crate::partition::interruption::EarlyBatches;
 use crate::partition::lease::Lease;
 use crate::partition::partitions::Partitions;
 use crate::partition::routes::{PartitionKey, ShardId};
+use crate::partition::shard_balance::LoadHistory;
 use crate::partition::worklist::{Task, Worklists};
 use crate::security::Security;
 use crate::settings::ShardSettings;
@@ -137,6 +141,7 @@ pub struct Shard<I: Io> {
     pub(crate) peers: Rc<Peers<I>>,
     pub(crate) transaction_router: Rc<TransactionRouter<I>>,
     pub(crate) placement: Placement,
+    load_history: RefCell<LoadHistory>,
     /// Deleted topics of which this shard still holds partitions.
     deleted_topics: RefCell<BTreeSet<TopicId>>,
     pub(crate) metadata: Rc<MetadataView<I>>,
@@ -241,6 +246,7 @@ impl<I: Io> Shard<I> {
             foreign_appends: ForeignAppends::new(partitions.clone()),
             partitions,
             placement: parts.placement,
+            load_history: RefCell::default(),
             deleted_topics: RefCell::default(),
             selects_replicas: Cell::new(false),
             started_at: parts.io.now(),

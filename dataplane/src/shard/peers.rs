@@ -34,6 +34,8 @@ pub struct Peers<I: Io> {
     /// Replies to each shard that found its inbox full.
     unsent_replies: Vec<UnsentReplies>,
     control: Sender<ControlMessage>,
+    /// A request holds a clone while it has batches that it has routed and could not send.
+    pub(crate) unsent_appends: Rc<()>,
 }
 
 /// As many as the other shard has calls open, which are bounded.
@@ -61,6 +63,7 @@ impl<I: Io> Peers<I> {
             unsent_replies: shards.iter().map(|_| UnsentReplies::default()).collect(),
             shards,
             control,
+            unsent_appends: Rc::default(),
         })
     }
 
@@ -151,6 +154,10 @@ impl<I: Io> Peers<I> {
     /// Whether a batch may be sent to that shard now: producers leave room for everybody else's calls.
     pub(crate) fn may_append_on(&self, shard: ShardId) -> bool {
         self.calls.count() < APPEND_CALLS_MAX && self.shards[shard.0].waiting() < INBOX_APPENDS_MAX
+    }
+
+    pub(super) fn has_unsent_appends(&self) -> bool {
+        Rc::strong_count(&self.unsent_appends) > 1
     }
 
     /// Waits in line until a batch may be sent to that shard.

@@ -1,15 +1,17 @@
-//! Which shard holds each replica of this broker. All shards share the table, and only metadata changes touch it.
+//! Which shard holds each replica of this broker. All shards share the table, and only metadata changes and moves touch it.
 //!
 //! No function of the partition number spreads evenly for every number of brokers, because the partitions of one broker are an arithmetic
-//! progression of any stride. So each replica goes to the least loaded shard when this process first sees it, and stays there until the
-//! process ends. Nothing is stored: files do not depend on the shard.
+//! progression of any stride. So each replica goes to the least loaded shard when this process first sees it, and stays there unless
+//! `moves.rs` moves it. Nothing is stored: files do not depend on the shard.
 
+use super::move_state::MoveState;
 use crate::partition::routes::{PartitionKey, ShardId, shard_of};
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::TopicRecord;
 use control_api::level::Level;
 use foldhash::HashMap;
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// Clones are handles to the same table.
@@ -17,6 +19,8 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 pub struct Placement {
     shards: usize,
     table: Arc<RwLock<Table>>,
+    /// A panic ends the process, so nothing sees this state after one.
+    pub(super) moves: Arc<AssertUnwindSafe<MoveState>>,
 }
 
 struct Table {
@@ -59,6 +63,7 @@ impl Placement {
         Placement {
             shards,
             table: Arc::new(RwLock::new(table)),
+            moves: Arc::new(AssertUnwindSafe(MoveState::new(shards))),
         }
     }
 
@@ -119,6 +124,18 @@ impl Placement {
             topic_loads[shard.0].add(role);
             replicas.insert(number, Replica { shard, role });
         }
+    }
+
+    /// Gives a replica that its shard has closed to another one.
+    pub(super) fn reassign(&self, key: PartitionKey, to: ShardId) {
+        let mut table = self.write();
+        let Table { topics, loads } = &mut *table;
+        let topic = topics.get_mut(&key.topic);
+        let replica = topic.and_then(|it| it.replicas.get_mut(&key.partition));
+        let replica = replica.expect("a topic is placed while a shard holds a part of it");
+        loads[replica.shard.0].remove(replica.role);
+        loads[to.0].add(replica.role);
+        replica.shard = to;
     }
 
     /// Forgets a deleted topic once every shard has called this.

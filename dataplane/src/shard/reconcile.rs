@@ -199,7 +199,7 @@ fn give_up_moved<I: Io>(shard: &Rc<Shard<I>>, topic: &TopicRecord, by_deltas: bo
             topic: topic.id,
             partition: number,
         };
-        if belongs_here(shard, key, record) {
+        if record.replicas.contains(&shard.broker) {
             continue;
         }
         if let Some(Held::Open(partition)) = shard.held.borrow().get(&key) {

@@ -307,7 +307,10 @@ impl<I: Io> Shares<I> {
         if self.bytes.get() > self.shard.budgets.shares {
             return Err(self.refuse(group));
         }
-        let leader_epoch = self.shard.partitions.held_here(key)?.leader_epoch();
+        let log = self.shard.partitions.held_here(key)?;
+        let leader_epoch = log.leader_epoch();
+        // The members' locks exist only on this shard.
+        let pin = log.mobility().pin();
         let partition = Rc::new(SharePartition::new(
             self.shard.clone(),
             group.clone(),
@@ -326,6 +329,7 @@ impl<I: Io> Shares<I> {
         let (shares, own) = (self.clone(), partition.clone());
         self.shard.io.spawn(async move {
             lifecycle::run(&own, &shares.store, &shares.dead_letters).await;
+            drop(pin);
             let mut partitions = shares.partitions.borrow_mut();
             if partitions.get(&name).is_some_and(|it| Rc::ptr_eq(it, &own)) {
                 partitions.remove(&name);

@@ -100,6 +100,7 @@ pub enum Effect {
     /// A mirror stopped a partition, and the operator had its topic copied again.
     MirroredTopicRecopied,
     MirroredTopicPromoted,
+    MovedBetweenShards,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

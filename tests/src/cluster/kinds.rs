@@ -38,9 +38,11 @@ pub enum Kind {
     Mirror,
     /// Parts are slow or half reachable, and the history ends with the availability check.
     Incident,
+    /// Partitions move between the shards of their brokers.
+    ShardMoves,
 }
 
-const NAMES: [(Kind, &str); 18] = [
+const NAMES: [(Kind, &str); 19] = [
     (Kind::Retention, "retention"),
     (Kind::Recycling, "recycling"),
     (Kind::DeleteRecords, "delete-records"),
@@ -59,6 +61,7 @@ const NAMES: [(Kind, &str); 18] = [
     (Kind::Shares, "shares"),
     (Kind::Mirror, "mirror"),
     (Kind::Incident, "incident"),
+    (Kind::ShardMoves, "shard-moves"),
 ];
 
 /// Recycling takes megabytes of records, so fewer seeds draw it.

@@ -46,6 +46,7 @@ pub mod partial_faults;
 mod probes;
 pub mod run;
 mod scenarios;
+pub mod shard_moves;
 pub mod share;
 pub mod stored;
 pub mod transactional;

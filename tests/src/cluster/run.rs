@@ -17,10 +17,11 @@ use super::checks::elections::Elections;
 use super::checks::service::Service;
 use super::checks::{compaction, replicas, stable, tiers};
 use super::control::ControlPlane;
-use super::coverage::Coverage;
+use super::coverage::{Coverage, Effect};
 use super::full_disk;
 use super::kinds::{Kind, Kinds};
 use super::mirror::Destination;
+use super::shard_moves::ShardMoves;
 use super::troubles::Troubles;
 use super::workload::{self, Habits, Work, look_through};
 use super::{Cluster, incident, keyed, logged_effects, operator, share, stored, transactional};
@@ -85,7 +86,7 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     tracing::debug!(%kinds, "drawn");
     // A history that failed has left its counts.
     logged_effects::take();
-    let shards = 1 + (seed % 2) as usize;
+    let shards = 1 + (seed % 2) as usize + usize::from(kinds.has(Kind::ShardMoves));
     let brokers = 3 + (seed / 2 % 3) as i32;
     let is_tight = seed % TIGHT_ONE_IN == TIGHT_ONE_IN - 1 || kinds.has(Kind::Recycling);
     let tail_buffers = match is_tight {
@@ -159,6 +160,8 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     let mut mirror = kinds
         .has(Kind::Mirror)
         .then(|| Destination::start(&cluster, &work));
+    let start_moves = || ShardMoves::start(&cluster, 50 << cluster.draw(5));
+    let shard_moves = kinds.has(Kind::ShardMoves).then(start_moves);
     let mut troubles = Troubles::default();
     let begun = cluster.clients.now();
     for step in 0.. {
@@ -189,6 +192,8 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
             work.rest(false);
         }
     }
+    let moved = shard_moves.map_or(0, |it| it.count());
+    cluster.coverage.add(Effect::MovedBetweenShards, moved);
     troubles.end_all(&cluster);
     mirror.iter_mut().for_each(Destination::end_troubles);
     recover(&mut cluster, &work, &mut troubles);

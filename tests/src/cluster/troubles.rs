@@ -104,7 +104,7 @@ impl Troubles {
         let is_fault = |kind: &Kind| {
             !matches!(
                 kind,
-                Kind::Recycling | Kind::DeleteRecords | Kind::Transactions
+                Kind::Recycling | Kind::DeleteRecords | Kind::Transactions | Kind::ShardMoves
             )
         };
         let optional = cluster.pick(kinds.iter().filter(is_fault).collect());
@@ -159,7 +159,7 @@ impl Troubles {
         tracing::debug!(?kind, %broker, %place, "drawn");
         let may_lose = work.habits.factor > 1 && self.nothing_is_lost(cluster, work);
         match kind {
-            Kind::Recycling | Kind::DeleteRecords | Kind::Transactions => {
+            Kind::Recycling | Kind::DeleteRecords | Kind::Transactions | Kind::ShardMoves => {
                 unreachable!("{kind:?} is workload")
             }
             Kind::Retention if cluster.draw(2) == 0 => scenarios::idle(cluster, work, LONG_MS),

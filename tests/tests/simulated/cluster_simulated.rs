@@ -39,6 +39,7 @@ mod returning;
 #[path = "cluster_simulated/rig.rs"]
 mod rig;
 #[path = "cluster_simulated/short_replica.rs"]
+mod shard_moves;
 mod short_replica;
 #[path = "cluster_simulated/silent_connection.rs"]
 mod silent_connection;

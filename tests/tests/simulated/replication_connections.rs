@@ -20,7 +20,7 @@ use dataplane::task::select;
 use millrace_tests::cluster::broker::{PORT, address};
 use millrace_tests::cluster::by_id::Place;
 use millrace_tests::cluster::client::Client;
-use millrace_tests::cluster::{Cluster, host, port};
+use millrace_tests::cluster::{Cluster, host, port, stored};
 use millrace_tests::sim::{SimIo, SimOptions, SimSocket, Simulation};
 use millrace_tests::sweep::for_each_seed;
 use wire::{BatchBuilder, ErrorCode};
@@ -190,11 +190,29 @@ fn a_follower_that_is_blocked_on_its_disk_keeps_its_connection() {
 
 /// A truncation that arrived late on the older stream would remove what the newer one has acknowledged.
 #[test]
-fn opening_a_partition_ends_the_leaders_older_stream() {
+fn opening_a_partition_fences_the_leaders_older_stream() {
     let pair = Pair::new(1);
-    let _newer = pair.cluster.run(pair.open_stream());
-    pair.cluster.pass(10);
-    assert_eq!(pair.failures("closed")[1], 1);
+    let older = pair.cluster.run(pair.open_stream());
+    // The real leader's slot is fenced, so it opens the partition again.
+    pair.cluster.pass(100);
+    let replica = stored::replica(&pair.cluster, pair.follower, &pair.place).unwrap();
+    let to = replica.log_end();
+    let acknowledged = Rc::default();
+    pair.produce(10, &acknowledged);
+    while acknowledged.get() == 0 {
+        pair.cluster.pass(1);
+    }
+    assert_eq!(
+        replica.high_watermark(),
+        to,
+        "nothing else protects the record"
+    );
+    let mut frame = Vec::new();
+    ToFollower::Cut { slot: Slot(1), to }.write(&mut frame);
+    let sending = pair.cluster.clients.send(&older, Gather::of(frame));
+    pair.cluster.run(sending).0.unwrap();
+    pair.cluster.pass(100);
+    assert_eq!(replica.log_end().0, to.0 + 1);
 }
 
 /// How a link ends within a minute if its peer, which has no heartbeats, runs `peer` on the other end.

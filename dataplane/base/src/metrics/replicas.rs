@@ -53,6 +53,8 @@ pub struct ReplicaFamilies {
     pub lag_seconds: GaugeVec,
     #[doc(hidden)]
     pub slow: IntGaugeVec,
+    #[doc(hidden)]
+    pub shard_moves: IntCounterVec,
     pub connection_failures: IntCounterVec,
     pub call_failures: IntCounterVec,
 }
@@ -99,6 +101,15 @@ impl ReplicaFamilies {
         );
         let slow = IntGaugeVec::new(slow, &["replica", "shard"])?;
         registry.register(Box::new(slow.clone()))?;
+        let shard_moves = Opts::new(
+            "millrace_shard_moves_total",
+            "Moves of a replica to another shard of this broker, by outcome: moved or cancelled.",
+        );
+        let shard_moves = IntCounterVec::new(shard_moves, &["outcome"])?;
+        for outcome in ["moved", "cancelled"] {
+            shard_moves.with_label_values(&[outcome]);
+        }
+        registry.register(Box::new(shard_moves.clone()))?;
         let failures = Opts::new(
             "millrace_replication_connection_failures_total",
             "Replication connections that could not be opened or that ended, by this broker's role, the other broker and the cause.",
@@ -115,6 +126,7 @@ impl ReplicaFamilies {
         Ok(ReplicaFamilies {
             counts: [a?, b?, c?, d?, e?, f?],
             slow,
+            shard_moves,
             in_sync_shrinks: counter(
                 "isrshrinks_total",
                 "Times that the ISR shrank for a partition that this broker leads.",

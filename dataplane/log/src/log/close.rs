@@ -41,6 +41,21 @@ impl<I: Io> Log<I> {
         }
     }
 
+    /// Closes a log that is synced to its end, and makes sure that it never touches its files again.
+    /// After an error only this shard may open them, because its journal may still name them.
+    #[doc(hidden)]
+    pub async fn release(&self) -> Result<(), LogError> {
+        assert_eq!(self.synced(), self.log_end(), "memory holds no only copy");
+        let state = &*self.0.state;
+        let closed = self.close().await;
+        let _guard = state.file_lock.enter().await;
+        state.lifecycle.set(Lifecycle::Deleted);
+        self.0.writer.forget_tail();
+        self.0.writer.forget_segments();
+        closed?;
+        Ok(state.shared.journal.check_open(&state.directory)?)
+    }
+
     /// For a closed log whose directory is about to be moved, where no replay will find it: records if its segments lack flushed batches.
     pub async fn mark_if_incomplete(&self) -> Result<(), LogError> {
         if self.synced() < self.flushed() {

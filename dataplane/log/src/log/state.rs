@@ -24,6 +24,7 @@ pub(crate) enum Lifecycle {
     /// It was closed during a truncation, which runs to its end first.
     TruncatingClosed,
     Closed,
+    /// Its files are removed, or belong to another log.
     Deleted,
 }
 

@@ -10,7 +10,7 @@ use super::leadership::{Followers, Leadership};
 use super::watermark::Watermark;
 use crate::io::Io;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct AddingState {
     brokers: RefCell<Vec<BrokerId>>,
     /// The partition epoch for which the controllers have confirmed them.

@@ -12,7 +12,7 @@ use crate::io::Io;
 use crate::log::{Bound, EpochStart, Log, Loss, Offset};
 
 /// It stays empty below feature level 10.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct CompletenessState {
     /// The last leader epoch in which the log is known to have been valid. An empty log has nothing else to show its history.
     valid_in: Cell<Option<LeaderEpoch>>,

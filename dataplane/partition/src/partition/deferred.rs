@@ -17,7 +17,7 @@ const DEFERRED_MS_MAX: u64 = 300_000;
 ///
 /// The batches that were pipelined behind it must not overtake it, nor get a fatal error if its own was retriable. Each of them may wait for
 /// the coordinator for longer than an interruption counts as recent, so `interruption.rs` alone does not protect them.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct DeferredBatches(RefCell<BTreeMap<i64, Deferred>>);
 
 #[derive(Clone, Copy)]

@@ -17,7 +17,7 @@ use crate::task::select;
 /// A hand-over waits at most this long for the successor to delete records.
 const SUCCESSOR_WAIT_MS_MAX: u64 = 2_000;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct DeletionState {
     /// As a leader: DeleteRecords may have been acknowledged up to here.
     acknowledged: Cell<Offset>,

@@ -48,10 +48,27 @@ impl<I: Io> FollowerRole<'_, I> {
             .log
             .appender()
             .append_replicated(batch, acknowledgement);
+        self.leadership.add_load(batch.bytes.len());
         if batch.header.attributes.is_control() {
             flush_markers(self.io, self.log, self.leadership);
         }
         appended
+    }
+
+    /// Invalidates the replication slots that have this replica open, and returns the next one's
+    /// number. A late truncation through an older slot would remove acknowledged records.
+    #[doc(hidden)]
+    pub fn fence_slots(&self) -> u32 {
+        let current = &self.leadership.current_slot;
+        current.update(|it| it.wrapping_add(1));
+        self.leadership.tell_streams();
+        current.get()
+    }
+
+    #[inline]
+    #[doc(hidden)]
+    pub fn is_current_slot(&self, number: u32) -> bool {
+        self.leadership.current_slot.get() == number
     }
 
     /// Whether the log has a batch of its leader's already: in one leader epoch there is one at an offset.

@@ -116,6 +116,12 @@ impl<I: Io> ForeignAppends<I> {
         self.reply_if_last(progress);
     }
 
+    /// Whether batches for the partition wait for memory.
+    #[doc(hidden)]
+    pub fn has_queued(&self, key: PartitionKey) -> bool {
+        self.blocked.borrow().contains_key(&key)
+    }
+
     /// Prefetches for the first batches, as far as they have the same topic.
     fn prefetch(&self, batches: &[ForeignBatch]) {
         let window = &batches[..batches.len().min(prefetch::WINDOW)];

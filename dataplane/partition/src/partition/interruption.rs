@@ -46,7 +46,7 @@ pub(super) struct Gap {
     pub(super) found: i32,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 #[repr(C)]
 pub(super) struct Interruption {
     /// Whether `resumed` is being filled.

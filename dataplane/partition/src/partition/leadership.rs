@@ -23,6 +23,9 @@ use crate::partition::watermark::{FOLLOWERS_INLINE, Stored, Watermark};
 use crate::partition::worklist::Membership;
 use crate::task::event::Event;
 
+/// An append or a read costs a shard about as much as this many more bytes.
+const OPERATION_COST_BYTES: usize = 4096;
+
 /// The background flush that markers start under `write.caching`.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum MarkerFlush {
@@ -57,6 +60,10 @@ pub struct Leadership {
     pub(super) needs_repair: Cell<bool>,
     pub(super) tenure: Cell<Tenure>,
     epoch: Cell<LeaderEpoch>,
+    /// As a follower: the number of the one replication slot that may change the log.
+    pub(super) current_slot: Cell<u32>,
+    /// The estimated cost of its appends and reads since the shard last took it.
+    pub(super) load: Cell<u64>,
     pub(super) worklists: Membership,
     answers: RefCell<Vec<(Offset, Level, Waker)>>,
     pub(super) watches: Watches,
@@ -88,6 +95,7 @@ pub(super) enum HandOver {
 }
 
 /// What a replica is to the others.
+#[derive(Clone)]
 enum Among {
     /// Nobody has said yet who there is.
     Unknown,
@@ -98,6 +106,7 @@ enum Among {
     },
 }
 
+#[derive(Clone)]
 struct Leading {
     watermark: Watermark,
     partition_epoch: PartitionEpoch,
@@ -107,6 +116,15 @@ struct Leading {
     may_show_more: bool,
     /// The ISR is large enough for the high watermark to advance without this leader.
     has_spare_replica: bool,
+}
+
+/// A replica's role, on its way to another shard.
+pub(super) struct SavedRole {
+    leads: bool,
+    is_alone: bool,
+    epoch: LeaderEpoch,
+    among: Among,
+    hand_over: HandOver,
 }
 
 /// The other replicas of a partition that this broker leads.
@@ -142,6 +160,8 @@ impl Default for Leadership {
             leads: Cell::new(false),
             is_closing: Cell::new(false),
             epoch: Cell::new(LeaderEpoch(0)),
+            current_slot: Cell::new(0),
+            load: Cell::new(0),
             answers: RefCell::default(),
             fetches: RefCell::default(),
             watches: Watches::default(),
@@ -173,6 +193,13 @@ impl Leadership {
         self.leads() && !self.is_closing.get()
     }
 
+    /// Counts one append or read.
+    #[inline]
+    pub(super) fn add_load(&self, bytes: usize) {
+        let cost = (bytes + OPERATION_COST_BYTES) as u64;
+        self.load.update(|it| it.wrapping_add(cost));
+    }
+
     pub(super) fn begin_closing(&self) {
         self.is_closing.set(true);
     }
@@ -197,6 +224,30 @@ impl Leadership {
             self.wake_all();
         }
         true
+    }
+
+    pub(super) fn save_role(&self) -> SavedRole {
+        SavedRole {
+            leads: self.leads(),
+            is_alone: self.is_alone(),
+            epoch: self.epoch(),
+            among: self.among.borrow().clone(),
+            hand_over: self.hand_over.get(),
+        }
+    }
+
+    /// What the followers have stored is unknown until they say so on this shard's streams.
+    pub(super) fn restore_role(&self, role: SavedRole) {
+        self.leads.set(role.leads);
+        self.is_alone.set(role.is_alone);
+        self.epoch.set(role.epoch);
+        self.among.replace(role.among);
+        self.hand_over.set(role.hand_over);
+        self.with_watermark(|watermark| {
+            for follower in watermark.clone().followers() {
+                watermark.forget(follower.broker);
+            }
+        });
     }
 
     /// The epoch that the log was opened with was corrupt.

@@ -30,6 +30,7 @@ pub mod lease;
 mod linger;
 mod marker_flush;
 pub mod min_isr;
+pub mod move_gate;
 mod moved;
 pub mod news;
 mod offsets;
@@ -43,6 +44,8 @@ mod remote_read;
 mod roll_call;
 pub mod routes;
 pub mod scrub;
+pub mod shard_balance;
+pub mod shard_move;
 pub mod slow_replicas;
 pub mod successors;
 pub mod tickets;
@@ -80,12 +83,13 @@ use self::completeness::CompletenessState;
 use self::deferred::DeferredBatches;
 use self::deletion::DeletionState;
 use self::interruption::Interruption;
+use self::move_gate::Mobility;
 use self::news::Subscription;
 use self::tiering::{NO_REMOTE_START, TierState, Tiering};
 use self::truncation_guard::GuardState;
 use self::verification::VerificationState;
 use self::watermark::{Stored, Watermark};
-use self::worklist::Membership;
+use self::worklist::{Membership, Task};
 use crate::io::Io;
 use crate::log::{
     Acknowledgement, AppendError, Appended, Bound, EpochStart, Log, LogConfig, LogError, LogShared,
@@ -119,6 +123,7 @@ pub struct Partition<I: Io> {
     truncation_guard: GuardState,
     compaction: CleaningState,
     tier: TierState,
+    mobility: Mobility,
     metrics: Arc<PartitionMetrics>,
 }
 
@@ -157,6 +162,7 @@ impl<I: Io> Partition<I> {
             compaction: CleaningState::default(),
             remote_start: Cell::new(NO_REMOTE_START),
             tier: TierState::default(),
+            mobility: Mobility::default(),
             metrics,
         }))
     }
@@ -297,6 +303,11 @@ impl<I: Io> Partition<I> {
         Upkeep { log: &self.log }
     }
 
+    #[doc(hidden)]
+    pub fn mobility(&self) -> &Mobility {
+        &self.mobility
+    }
+
     pub fn set_config(&self, config: LogConfig) {
         self.log.set_config(config);
         self.worklists().join_all();
@@ -395,6 +406,7 @@ impl<I: Io> Partition<I> {
             .log
             .appender()
             .append_produced(batch, self.epoch(), acknowledgement);
+        self.leadership.add_load(batch.bytes.len());
         if let Err(AppendError::Stalled) = appended {
             let refused = ErrorCode::KafkaStorageError;
             self.interruption.over(refused, self.io.now());
@@ -422,6 +434,7 @@ impl<I: Io> Partition<I> {
             .log
             .appender()
             .append_replicated(batch, Acknowledgement::AfterFlush)?;
+        self.leadership.add_load(batch.bytes.len());
         if !self.leadership.is_alone() {
             self.leadership.tell_streams();
         }
@@ -459,6 +472,11 @@ impl<I: Io> Partition<I> {
             .reader()
             .read(from, bytes_max, at_least_one, bound)
             .await;
+        if let Ok(read) = &read {
+            // A read copies nothing, but its bytes are checked or sent.
+            self.leadership.add_load(read.bytes / 2);
+            self.worklists().join(Task::Metrics);
+        }
         read.map_err(|error| match error {
             // Only a leader knows that there is no such offset: this log may lack what others have.
             ReadError::OffsetOutOfRange { from, log_end, .. }

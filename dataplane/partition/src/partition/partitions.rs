@@ -11,6 +11,7 @@ use crate::partition::interruption::{EarlyBatches, Gap, Latest};
 use crate::partition::lease::Lease;
 use crate::partition::linger::Linger;
 use crate::partition::min_isr::MinIsr;
+use crate::partition::move_gate::MoveGate;
 use crate::partition::routes::{PartitionKey, Place, Readable, Routes, TopicRoute};
 use crate::partition::tiering::TierInbox;
 use crate::partition::{EpochEnd, EpochQuery, ListedOffset, OffsetQuery, Partition};
@@ -36,6 +37,8 @@ pub struct Partitions<I: Io> {
     pub linger: Linger,
     #[doc(hidden)]
     pub min_isr: MinIsr,
+    #[doc(hidden)]
+    pub move_gate: MoveGate,
     #[doc(hidden)]
     pub routes: RefCell<Routes<I>>,
     #[doc(hidden)]
@@ -76,6 +79,7 @@ impl<I: Io> Partitions<I> {
             inspector: Inspector::default(),
             linger: Linger::default(),
             min_isr: MinIsr::default(),
+            move_gate: MoveGate::default(),
             routes: RefCell::default(),
             transaction_metrics,
             next_eviction_warning: Cell::default(),
@@ -150,7 +154,7 @@ impl<I: Io> Partitions<I> {
         let route = route.ok_or(ErrorCode::UnknownTopicId)?;
         match route.replica(key.partition, readable)? {
             Place::Here(partition) => Ok(partition),
-            // Only while the number of shards is being taken up.
+            // The partition has moved since the request was sent here.
             Place::There(_) => Err(ErrorCode::NotLeaderOrFollower),
         }
     }
@@ -179,6 +183,7 @@ impl<I: Io> Partitions<I> {
         deadline: Instant,
     ) -> Result<i64, ErrorCode> {
         let partition = self.held_here(key)?;
+        let _pin = partition.mobility().pin();
         if !self.lease.holds(self.io.now()) {
             return Err(ErrorCode::NotLeaderOrFollower);
         }

@@ -22,7 +22,7 @@ struct Answer {
     is_ahead: bool,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct RollCall {
     is_due: Cell<bool>,
     present: RefCell<Vec<Answer>>,

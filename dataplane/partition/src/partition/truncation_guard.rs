@@ -27,7 +27,7 @@ pub enum Permission {
     Denied,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct GuardState {
     /// What the guard knows, and in which leader epoch.
     decision: Cell<Option<(LeaderEpoch, Decision)>>,

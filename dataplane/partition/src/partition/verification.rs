@@ -21,7 +21,7 @@ use crate::log::Log;
 /// How long a restarted leader waits for its followers before it tells consumers where the log ends.
 const FOLLOWERS_MS_MAX: u64 = 2_000;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct VerificationState {
     roll_call: RollCall,
     /// The log has been compared with a leader's since this process opened it.

@@ -82,7 +82,7 @@ impl Admission {
                     && (request.acks != -1 || shard.partitions.min_isr.is_met(route, data.index))
                     && may_be_accepted(route, &batch, bytes)
                 {
-                    admission.add(shard.id, route, data.index);
+                    admission.add(shard, route, data.index);
                 }
             }
         }
@@ -115,17 +115,19 @@ impl Admission {
         }
     }
 
-    fn add<I: Io>(&mut self, here: ShardId, route: &TopicRoute<I>, partition: i32) {
+    fn add<I: Io>(&mut self, shard: &Shard<I>, route: &TopicRoute<I>, partition: i32) {
+        let here = shard.id;
+        let topic = route.id;
+        let key = PartitionKey { topic, partition };
         let (owner, open) = match route.leader(partition) {
             Ok(Place::Here(partition)) => (
                 here,
                 partition.transactions().open_transaction(self.producer),
             ),
             Ok(Place::There(owner)) => (owner, None),
+            Err(_) if shard.partitions.move_gate.is_closed_for(key) => (here, None),
             Err(_) => return,
         };
-        let topic = route.id;
-        let key = PartitionKey { topic, partition };
         if let Some(first_offset) = open {
             self.tickets.insert(key, Ok(Ticket::open(first_offset)));
         } else {

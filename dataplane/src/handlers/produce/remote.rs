@@ -9,12 +9,15 @@ use crate::partition::routes::ShardId;
 use crate::shard::peers::Peers;
 use crate::task::calls::Call;
 use std::mem;
+use std::rc::Rc;
 
 #[derive(Default)]
 pub(super) struct RemoteAppends {
     groups: Vec<Group>,
     /// How many of the groups, from the first on, were sent.
     sent: usize,
+    /// See [`Peers::unsent_appends`].
+    unsent: Option<Rc<()>>,
 }
 
 /// Says where the outcome of a batch will be.
@@ -76,9 +79,11 @@ impl RemoteAppends {
                 Ok(call) => group.call = call,
                 Err(request) => {
                     group.batches = request.batches;
+                    self.unsent = Some(peers.unsent_appends.clone());
                     return Err(group.shard);
                 }
             }
+            self.unsent = None;
             self.sent += 1;
         }
         Ok(())
@@ -112,6 +117,7 @@ impl RemoteAppends {
     pub(super) fn clear(&mut self) {
         self.groups.clear();
         self.sent = 0;
+        self.unsent = None;
     }
 
     fn unsent(&self, shard: ShardId) -> Option<usize> {

@@ -247,6 +247,11 @@ impl<I: Io> Writer<I> {
         Ok(())
     }
 
+    /// Keeps the next process from finding this log's bytes in shared memory.
+    pub(crate) fn forget_tail(&self) {
+        self.tail.borrow().forget();
+    }
+
     async fn write_voids(&self) -> io::Result<()> {
         let (journal, entry) = (&self.state.shared.journal, entry_bytes(self.name(), 0));
         let place = Place {

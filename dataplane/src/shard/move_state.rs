@@ -1,0 +1,113 @@
+//! What the shards of a broker share in order to move partitions, and the messages of a move.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use futures::SinkExt;
+use futures::channel::{mpsc, oneshot};
+
+use crate::partition::routes::{PartitionKey, ShardId};
+use crate::partition::shard_move::SavedState;
+
+const UNKNOWN_LOAD: u64 = u64::MAX;
+
+/// From the shard that gives a partition away.
+pub(super) struct MoveRequest {
+    pub(super) key: PartitionKey,
+    pub(super) from: ShardId,
+    pub(super) step: Step,
+    pub(super) reply: oneshot::Sender<MoveReply>,
+}
+
+pub(super) enum Step {
+    /// Hold new batches back. The reply follows all earlier ones.
+    Pause,
+    /// Become the owner, and begin to open the log.
+    Adopt(Box<SavedState>),
+    /// Route to the current owner, and let requests through. The owner first waits for its log.
+    Resume,
+}
+
+pub(super) enum MoveReply {
+    Done,
+    Refused(Option<Box<SavedState>>),
+}
+
+pub(super) struct MoveState {
+    shards: Vec<Member>,
+    /// One shard at a time moves partitions, which also bounds the inboxes.
+    is_locked: AtomicBool,
+}
+
+struct Member {
+    sender: mpsc::Sender<MoveRequest>,
+    inbox: Mutex<Option<mpsc::Receiver<MoveRequest>>>,
+    load: AtomicU64,
+}
+
+pub(super) struct MoveLock<'a>(&'a MoveState);
+
+impl MoveState {
+    pub(super) fn new(shards: usize) -> Self {
+        let member = |_| {
+            let (sender, inbox) = mpsc::channel(1);
+            Member {
+                sender,
+                inbox: Mutex::new(Some(inbox)),
+                load: AtomicU64::new(UNKNOWN_LOAD),
+            }
+        };
+        MoveState {
+            shards: (0..shards).map(member).collect(),
+            is_locked: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn take_inbox(&self, shard: ShardId) -> mpsc::Receiver<MoveRequest> {
+        let inbox = self.shards[shard.0].inbox.lock();
+        let inbox = inbox.unwrap_or_else(PoisonError::into_inner).take();
+        inbox.expect("a shard starts once")
+    }
+
+    pub(super) fn try_lock(&self) -> Option<MoveLock<'_>> {
+        (!self.is_locked.swap(true, Ordering::Acquire)).then(|| MoveLock(self))
+    }
+
+    pub(super) fn publish_load(&self, shard: ShardId, load: Option<u64>) {
+        let load = load.unwrap_or(UNKNOWN_LOAD);
+        self.shards[shard.0].load.store(load, Ordering::Relaxed);
+    }
+
+    /// `None` unless every shard has measured its load since the last move.
+    pub(super) fn loads(&self) -> Option<Vec<u64>> {
+        let loads = self.shards.iter().map(|it| it.load.load(Ordering::Relaxed));
+        loads.map(|it| (it != UNKNOWN_LOAD).then_some(it)).collect()
+    }
+}
+
+impl MoveLock<'_> {
+    /// A shard whose thread has ended refuses.
+    pub(super) async fn ask(
+        &self,
+        from: ShardId,
+        to: ShardId,
+        key: PartitionKey,
+        step: Step,
+    ) -> MoveReply {
+        let (reply, response) = oneshot::channel();
+        let request = MoveRequest {
+            key,
+            from,
+            step,
+            reply,
+        };
+        let _has_ended = self.0.shards[to.0].sender.clone().feed(request).await;
+        response.await.unwrap_or(MoveReply::Refused(None))
+    }
+}
+
+impl Drop for MoveLock<'_> {
+    fn drop(&mut self) {
+        self.0.is_locked.store(false, Ordering::Release);
+    }
+}

@@ -1,0 +1,143 @@
+//! Partitions move between the shards of a broker.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use control_api::ids::{BrokerId, TopicId};
+use control_api::message::{ConfigResource, NewTopic};
+use controlplane::command::MetaCommand;
+use dataplane::io::Io;
+use millrace_tests::cluster::broker::JournalOptions;
+use millrace_tests::cluster::by_id::Place;
+use millrace_tests::cluster::client::Client;
+use millrace_tests::cluster::kinds::{Kind, Kinds};
+use millrace_tests::cluster::run::{Length, run_with};
+use millrace_tests::cluster::shard_moves::ShardMoves;
+use millrace_tests::cluster::{Cluster, host, port};
+use millrace_tests::sim::SimOptions;
+use millrace_tests::sweep::for_each_seed;
+use wire::{BatchBuilder, ErrorCode};
+
+const LEADER: BrokerId = BrokerId(1);
+
+/// Broker 1 leads all partitions, and all brokers have them.
+fn create_topic(cluster: &Cluster, partitions: i32) -> Vec<Place> {
+    cluster.pass(1_000);
+    let replicas = Vec::from_iter(cluster.brokers());
+    (replicas.iter()).for_each(|id| cluster.simulation.steady_disk(&host(*id)));
+    let creation = MetaCommand::CreateTopics(vec![NewTopic {
+        name: "moving".into(),
+        id: TopicId([1; 16]),
+        partitions,
+        replication_factor: replicas.len() as i16,
+        assignment: vec![replicas; partitions as usize],
+        configs: Default::default(),
+    }]);
+    cluster.control.borrow_mut().propose(&creation);
+    cluster.pass(1_000);
+    cluster.places()
+}
+
+fn batch(value: &[u8]) -> Vec<u8> {
+    let timestamp = SimOptions::seeded(0).wall_clock_ms;
+    let mut batch = BatchBuilder::new(timestamp);
+    batch.record(timestamp, None, Some(value), &[]);
+    batch.build()
+}
+
+/// No client retries, and the producers pipeline without sequence numbers.
+#[test]
+fn moves_fail_no_request_and_keep_the_order_of_batches() {
+    const RECORDS: i64 = 600;
+    const IN_FLIGHT: i64 = 5;
+    for_each_seed(4, |seed| {
+        let brokers = [1, 3][seed as usize % 2];
+        let journal = (seed % 4 >= 2).then_some(JournalOptions {
+            slots: 8,
+            active_logs_min: 1,
+            staged_ms_max: 2_000,
+        });
+        let cluster = Cluster::with_journal(SimOptions::seeded(seed), brokers, 3, journal);
+        let places = create_topic(&cluster, 3);
+        let before = cluster.partition(&places[0]);
+        let moves = ShardMoves::start(&cluster, 40);
+        let finished = Rc::new(Cell::new(0));
+        let io = &cluster.clients;
+        for (place, acks) in places.iter().cloned().zip([-1, 0, 1]) {
+            let mut producer = Client::of(io.clone(), port(LEADER));
+            producer.acks = acks;
+            let target = place.clone();
+            let customer = cluster.customer();
+            io.spawn(async move {
+                for first in (0..RECORDS).step_by(IN_FLIGHT as usize) {
+                    for offset in first..first + IN_FLIGHT {
+                        let batch = batch(&offset.to_be_bytes());
+                        producer.send_produce(&target, &batch).await.unwrap();
+                        customer.pause(customer.draw(6)).await;
+                    }
+                    for index in (0..IN_FLIGHT).filter(|_| acks != 0) {
+                        let response = producer.produce_response((IN_FLIGHT - 1 - index) as i32);
+                        assert_eq!(response.await, Some((ErrorCode::None, first + index)));
+                    }
+                }
+                customer.pause(10_000).await;
+            });
+            let mut consumer = Client::of(io.clone(), port(LEADER));
+            let finished = finished.clone();
+            io.spawn(async move {
+                let mut offset = 0;
+                while offset < RECORDS {
+                    let fetched = consumer.fetch_from(&place, 0, offset).await.unwrap();
+                    assert_eq!(fetched.error, ErrorCode::None);
+                    for record in fetched.records {
+                        assert_eq!(record.value, record.offset.to_be_bytes());
+                    }
+                    offset = fetched.next_offset;
+                    assert!(consumer.end_of(&place, 0).await >= Some(offset));
+                }
+                finished.update(|it| it + 1);
+            });
+        }
+        let deadline = io.now().after_ms(60_000);
+        while finished.get() < places.len() {
+            assert!(io.now() < deadline, "a consumer lacks records");
+            cluster.pass(100);
+        }
+        assert!(moves.count() >= 10, "{} moves", moves.count());
+        assert_eq!(cluster.partition(&places[0]), before);
+    });
+}
+
+#[test]
+fn busy_partitions_spread_over_the_shards_unless_that_is_disabled() {
+    let cluster = Cluster::new(SimOptions::seeded(0), 1, 2);
+    let mut busy = create_topic(&cluster, 4);
+    let shard = cluster.processes.borrow()[&LEADER].shards.borrow()[0].shard.clone();
+    let is_on_first = |place: &Place| {
+        let open = shard.open_partitions();
+        open.iter().any(|it| it.identity().partition == place.partition)
+    };
+    busy.retain(is_on_first);
+    let mut producer = Client::of(cluster.clients.clone(), port(LEADER));
+    let batch = batch(&[0; 80_000]);
+    for (is_enabled, remaining) in [("false", 2), ("true", 1)] {
+        let config = [("shard.balancing.enable", is_enabled)];
+        cluster.set_configs(ConfigResource::Broker(None), &config);
+        for _ in 0..120 {
+            for place in &busy {
+                let response = cluster.run(producer.produce_to(place, &batch));
+                assert_eq!(response.unwrap().0, ErrorCode::None);
+            }
+            cluster.pass(200);
+        }
+        assert_eq!(busy.iter().filter(|it| is_on_first(it)).count(), remaining);
+    }
+}
+
+#[test]
+fn partitions_move_under_all_faults() {
+    for_each_seed(4, |seed| {
+        let kinds = Kinds::ALL.draw(seed).with(Kind::ShardMoves);
+        run_with(seed, Length::Steps(10), 3, kinds);
+    });
+}
