@@ -4,8 +4,10 @@
 //! every request may be repeated. Each call in flight has a connection of its own, taken from a small pool, so a slow one
 //! never delays a heartbeat.
 
+mod pool;
 mod reachability;
 
+use self::pool::{Finished, Pool};
 use self::reachability::Unreachable;
 use crate::calls::Call;
 use crate::frame::{self, ControlFrameReader, FrameError};
@@ -17,19 +19,21 @@ use crate::metadata_stream::MetadataStream;
 use crate::secured;
 use std::collections::HashMap;
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Calls that wait for an answer at a time; more wait for their turn.
 const CALLS_IN_FLIGHT_MAX: usize = 64;
-const IDLE_CONNECTIONS_MAX: usize = 8;
 /// Controllers that one may tell of.
 const LEARNT_MAX: usize = 16;
 /// Longer than a controller takes to answer that it has no majority, so that this answer is not missed.
 const ATTEMPT_TIME_MAX: Duration = Duration::from_millis(1_500);
-const CONNECT_TIME_MAX: Duration = Duration::from_millis(500);
+/// For the TCP connection, and again for the handshake, which takes up to three round trips.
+const CONNECT_TIME_MAX: Duration = Duration::from_millis(1_500);
+/// A metadata stream tries each controller with this limit first, to get past a hung one.
+const QUICK_CONNECT_TIME_MAX: Duration = Duration::from_millis(500);
 /// The pause before another controller is asked; a new leader takes some hundred milliseconds to be elected.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// A controller that has not answered for so long may be hung, so another one is asked beside it: two survivors have elected a
@@ -69,21 +73,21 @@ pub struct ControlClient {
     state: Mutex<State>,
     in_flight: Semaphore,
     unreachable: Unreachable,
+    pool: Pool,
+    /// The cluster of the first controller that named one. Controllers of any other are refused.
+    cluster_id: Arc<OnceLock<String>>,
 }
 
 #[derive(Default)]
 struct State {
     /// Those that are asked: the ones learnt, then the ones given.
     addresses: Vec<String>,
-    idle: HashMap<String, Vec<Connection>>,
     /// By Raft group: who answered last, or was named as the leader.
     leaders: HashMap<u8, String>,
     /// Which address is tried next when no leader is known.
     next_address: usize,
     /// Who did not answer, and until when others are preferred.
     suspects: HashMap<String, Instant>,
-    /// The cluster of the first controller that said one. From then on no other's is spoken to.
-    cluster_id: String,
 }
 
 pub(crate) type Connection = ControlFrameReader<secured::Stream>;
@@ -94,7 +98,6 @@ impl ControlClient {
         assert!(!addresses.is_empty(), "a client needs an address to call");
         let state = State {
             addresses: addresses.clone(),
-            cluster_id: party.cluster_id.clone(),
             ..State::default()
         };
         ControlClient {
@@ -105,6 +108,8 @@ impl ControlClient {
             state: Mutex::new(state),
             in_flight: Semaphore::new(CALLS_IN_FLIGHT_MAX),
             unreachable: Unreachable::default(),
+            pool: Pool::default(),
+            cluster_id: Arc::default(),
         }
     }
 
@@ -152,7 +157,8 @@ impl ControlClient {
         if bytes.len() > frame::REQUEST_BYTES_MAX {
             return Err(ClientError::TooLarge(bytes.len()));
         }
-        let deadline = Instant::now() + deadline;
+        let began = Instant::now();
+        let deadline = began + deadline;
         let mut why = "all connections to the controllers are busy".to_owned();
         let mut previous = None;
         let Ok(permit) = timeout_at(deadline, self.in_flight.acquire()).await else {
@@ -161,6 +167,7 @@ impl ControlClient {
         let _permit = permit.expect("the semaphore is never closed");
         while Instant::now() < deadline {
             let address = self.leader_or_next(group, previous.as_deref());
+            let is_late = began.elapsed() > SILENCE_MAX;
             let until = deadline.min(Instant::now() + ATTEMPT_TIME_MAX);
             let attempt = timeout_at(until, self.ask_around(&address, &request, &bytes)).await;
             // Whoever of them answered.
@@ -171,6 +178,8 @@ impl ControlClient {
             let first = previous.replace(address.clone()).is_none();
             match attempt {
                 Ok(Ok(_)) => self.unreachable.remove(&address),
+                // It had only the rest of the call's time, so the next call starts with it.
+                Err(_) if until == deadline && is_late => break,
                 Ok(Err(_)) | Err(_) => self.note_unreachable(&address),
             }
             let pause = match attempt {
@@ -247,9 +256,11 @@ impl ControlClient {
         let request = Request::WatchMetadata { from };
         let bytes = self.encode(&request);
         let mut why = String::new();
-        for _ in 0..self.addresses().len() {
+        let count = self.addresses().len();
+        let rounds = [QUICK_CONNECT_TIME_MAX, CONNECT_TIME_MAX].into_iter();
+        for connect_time in rounds.flat_map(|time| std::iter::repeat_n(time, count)) {
             let address = self.next_address(None);
-            match self.open_stream(&address, &bytes).await {
+            match self.open_stream(&address, &bytes, connect_time).await {
                 Ok(stream) => return Ok(stream),
                 Err(error) => {
                     self.suspect(&address);
@@ -353,14 +364,14 @@ impl ControlClient {
     }
 
     async fn attempt(&self, address: &str, request: &[u8]) -> Result<Response, FrameError> {
-        if let Some(connection) = self.take_idle(address) {
+        if let Some(connection) = self.pool.take(address) {
             // The controller may have been restarted since: then a new connection is worth trying.
             if let Ok(response) = self.exchange(address, connection, request).await {
                 return Ok(response);
             }
-            self.state().idle.remove(address);
+            self.pool.clear(address);
         }
-        let connection = self.connect(address).await?;
+        let connection = self.connect(address, CONNECT_TIME_MAX).await?;
         self.exchange(address, connection, request).await
     }
 
@@ -371,40 +382,51 @@ impl ControlClient {
         request: &[u8],
     ) -> Result<Response, FrameError> {
         frame::send(connection.get_mut(), request).await?;
-        let response = connection.next().await?.body(frame::KIND_RESPONSE)?;
-        let mut state = self.state();
-        let idle = state.idle.entry(address.to_owned()).or_default();
-        if idle.len() < IDLE_CONNECTIONS_MAX {
-            idle.push(connection);
-        }
-        Ok(response)
+        let receiving = async move {
+            let value: Response = connection.next().await?.body(frame::KIND_RESPONSE)?;
+            Ok(Finished { connection, value })
+        };
+        let finished = self.pool.finish(address, receiving).await?;
+        self.pool.put(address, finished.connection);
+        Ok(finished.value)
     }
 
     async fn open_stream(
         &self,
         address: &str,
         request: &[u8],
+        connect_time: Duration,
     ) -> Result<MetadataStream, FrameError> {
-        let mut connection = self.connect(address).await?;
+        let mut connection = self.connect(address, connect_time).await?;
         frame::send(connection.get_mut(), request).await?;
         let first = timeout(STREAM_SILENCE_MAX, connection.next()).await;
         let first = first.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;
         Ok(MetadataStream::new(connection, first))
     }
 
-    async fn connect(&self, address: &str) -> Result<Connection, FrameError> {
+    async fn connect(&self, address: &str, time: Duration) -> Result<Connection, FrameError> {
         let mut party = self.party.clone();
-        party.cluster_id.clone_from(&self.state().cluster_id);
-        let (stream, server) =
-            secured::connect(address, &party, self.role, 0, CONNECT_TIME_MAX).await?;
-        if party.cluster_id.is_empty() {
-            self.state().cluster_id = server.cluster_id;
+        let cluster_id = self.cluster_id.clone();
+        if let Some(known) = cluster_id.get() {
+            party.cluster_id.clone_from(known);
         }
-        Ok(ControlFrameReader::new(stream, frame::FRAME_BYTES_MAX))
-    }
-
-    fn take_idle(&self, address: &str) -> Option<Connection> {
-        self.state().idle.get_mut(address)?.pop()
+        let role = self.role;
+        let target = address.to_owned();
+        let connecting = async move {
+            let (stream, server) = secured::connect(&target, &party, role, 0, time).await?;
+            if party.cluster_id.is_empty()
+                && !server.cluster_id.is_empty()
+                && *cluster_id.get_or_init(|| server.cluster_id.clone()) != server.cluster_id
+            {
+                let error = std::io::Error::other("the controller belongs to another cluster");
+                return Err(error.into());
+            }
+            Ok(Finished {
+                connection: ControlFrameReader::new(stream, frame::FRAME_BYTES_MAX),
+                value: (),
+            })
+        };
+        Ok(self.pool.finish(address, connecting).await?.connection)
     }
 
     fn leader_or_next(&self, group: u8, previous: Option<&str>) -> String {

@@ -489,7 +489,7 @@ impl Machine {
 
     fn beaten(&mut self, now: Instant, sent: Instant, answer: Result<Beaten, Failure>) {
         if !matches!(self.standing, Standing::Leaving(_)) {
-            self.beat_at = Some(now.after_ms(HEARTBEAT_PAUSE_MS.min(self.lease_ms / 2)));
+            self.beat_at = Some(sent.after_ms(HEARTBEAT_PAUSE_MS.min(self.lease_ms / 2)));
         }
         match answer {
             Ok(beaten) => self.confirm(now, sent, beaten),

@@ -1,6 +1,7 @@
 //! The controllers that a broker has failed to reach. Its requests to them are relayed by another
 //! controller, until a probe in the background gets through.
 
+use super::CONNECT_TIME_MAX;
 use crate::handshake::{Party, Role};
 use crate::secured;
 use std::collections::HashMap;
@@ -41,7 +42,7 @@ impl Unreachable {
         let address = address.to_owned();
         let party = party.clone();
         tokio::spawn(async move {
-            let connecting = secured::connect(&address, &party, Role::Broker, 0, PROBE_INTERVAL);
+            let connecting = secured::connect(&address, &party, Role::Broker, 0, CONNECT_TIME_MAX);
             if connecting.await.is_ok() {
                 shared.remove(&address);
             }

@@ -221,3 +221,37 @@ async fn a_dead_or_isolated_controller_is_not_preferred_to_those_that_were_silen
         assert_eq!(call(&client).await.unwrap(), heartbeat());
     }
 }
+
+#[tokio::test]
+async fn a_connection_outlives_the_calls_that_gave_up_on_it() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let client = client(vec![address.clone()]);
+    let await_pooled = async || loop {
+        match client.pool.take(&address) {
+            Some(connection) => break client.pool.put(&address, connection),
+            None => sleep(RETRY_PAUSE).await,
+        }
+    };
+    let steps = async {
+        // The first call is dropped during the handshake, and the second before its response.
+        let mut stream = tokio::select! {
+            accepted = listener.accept() => accepted.unwrap().0,
+            outcome = call(&client) => panic!("{outcome:?}"),
+        };
+        handshake::accept(&mut stream, &party()).await.unwrap();
+        await_pooled().await;
+        let mut connection = ControlFrameReader::new(stream, frame::REQUEST_BYTES_MAX);
+        tokio::select! {
+            request = connection.next() => drop(request.unwrap()),
+            outcome = call(&client) => panic!("{outcome:?}"),
+        }
+        for response in [Response::Error(ControlError::DuplicateBroker), heartbeat()] {
+            let bytes = frame::encode(Level::FIRST, frame::KIND_RESPONSE, META_GROUP, &response);
+            frame::send(connection.get_mut(), &bytes).await.unwrap();
+        }
+        await_pooled().await;
+        assert_eq!(call(&client).await.unwrap(), heartbeat());
+    };
+    timeout(Duration::from_secs(60), steps).await.unwrap();
+}
