@@ -54,14 +54,14 @@ impl<B: Backend> Handlers<B> {
         if change.in_sync.iter().any(|it| it.id == leader) {
             return false;
         }
-        // A successor from outside the ISR needs the state machine's definite response.
+        // A single successor from outside the ISR needs the state machine's definite response.
         let are_members = self.0.meta(|state| {
             let topic = state.image().topics.get(&change.topic);
             let record = topic.and_then(|it| it.partitions.get(change.partition as usize));
             let mut successors = change.in_sync.iter();
             record.is_some_and(|record| successors.all(|it| record.in_sync.contains(&it.id)))
         });
-        if !are_members {
+        if !are_members && change.in_sync.len() == 1 {
             return false;
         }
         // A follower has no sessions, and redirects the call.

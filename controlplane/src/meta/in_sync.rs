@@ -54,6 +54,12 @@ fn alter_one(
     {
         return Err(resign(change, place, known, &wanted.in_sync));
     }
+    if !record.in_sync.iter().any(asked)
+        && wanted.in_sync.len() > 1
+        && change.image.feature_level >= Level::PARTIAL_FAILURES
+    {
+        return Err(resign_to_eligible(change, place, known, &wanted.in_sync));
+    }
     if !asked(&leader) {
         return Err(hand_over(change, place, known, &wanted.in_sync));
     }
@@ -86,24 +92,47 @@ fn needs_followers(image: &MetadataImage, topic: TopicId, known: &Partition) -> 
     topic.is_some_and(|it| in_sync_needed(image, it, known.record.replicas.len()) > 1)
 }
 
-/// A leader that is slow or isolated leaves the ISR, if a healthy member remains and the other
-/// replicas can take writes without it. Returns what the leader is told.
+fn may_succeed(image: &MetadataImage, known: &Partition, replica: RegisteredBroker) -> bool {
+    may_join(image, known, replica) && known.integrity.condition(replica.id).is_fit_to_lead()
+}
+
+/// An isolated leader whose ISR is too small to commit gives way to an eligible replica that has
+/// not restarted, as if its ISR had been fenced. Returns what the leader is told.
+fn resign_to_eligible(
+    change: &mut Change,
+    place: (TopicId, u32),
+    known: Partition,
+    wanted: &[RegisteredBroker],
+) -> InSyncRefusal {
+    let named = |id: &BrokerId| wanted.iter().copied().find(|it| it.id == *id);
+    // The last to leave the ISR has seen the most deletions.
+    let eligible = known.reserve.eligible.iter().rev();
+    let successor = eligible
+        .filter(|id| known.recovery.uninterrupted.contains(id))
+        .filter_map(named)
+        .find(|it| may_succeed(change.image, &known, *it));
+    resign(change, place, known, successor.as_slice())
+}
+
+/// A slow or isolated leader leaves the ISR to the `wanted` holders, if they are healthy and the
+/// other replicas can take writes without it. Returns what the leader is told.
 fn resign(
     change: &mut Change,
     place: (TopicId, u32),
     mut known: Partition,
     wanted: &[RegisteredBroker],
 ) -> InSyncRefusal {
-    let mut remaining = known.record.in_sync.clone();
+    let mut remaining = known.record.replicas.clone();
     remaining.retain(|id| {
         let mut named = wanted.iter().filter(|it| it.id == *id);
-        named.any(|it| may_join(change.image, &known, *it))
-            && known.integrity.condition(*id).is_fit_to_lead()
+        named.any(|it| may_succeed(change.image, &known, *it))
     });
     let mut others = known.record.clone();
     others.in_sync.clone_from(&others.replicas);
     others.in_sync.retain(|id| {
-        others.leader != Some(*id) && availability::may_lead(change.image, &known, *id)
+        others.leader != Some(*id)
+            && availability::may_lead(change.image, &known, *id)
+            && !known.integrity.condition(*id).stalled
     });
     if remaining.len() < wanted.len().max(1)
         || !has_enough(change.image, place.0, &others, &known.adding)

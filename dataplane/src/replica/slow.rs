@@ -2,7 +2,7 @@
 //! replicas can take writes without it.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use control_api::ids::BrokerId;
@@ -18,8 +18,12 @@ use crate::task::event::Event;
 
 /// A follower counts as a substitute only if it was caught up this recently.
 const SUBSTITUTE_LAG_MS_MAX: u64 = 1_500;
-/// A leader is isolated once all its followers are unreachable and this far behind.
+/// An unreachable follower counts as lost once it has been behind or unreachable for this long.
 const ISOLATED_MS_MIN: u64 = 5_000;
+/// If no broker reaches another, each new leader is isolated too. It waits for a quarter of the
+/// outage so far, within these limits, before it lets a replica outside the ISR try.
+const TURN_MS_MIN: u64 = 10_000;
+const TURN_MS_MAX: u64 = 60_000;
 /// Resigning holds up `acks=1`. So a leader tries only if a controller has just responded, only
 /// for a moment, and only once in each interval.
 const CONFIRMATION_AGE_MS_MAX: u64 = 1_000;
@@ -33,8 +37,8 @@ pub(super) struct SlowBrokers<I: Io> {
     has_work: Event,
     pub(super) verdicts: RefCell<Verdicts>,
     shown: RefCell<BTreeSet<BrokerId>>,
-    /// The last attempt to connect to these has failed.
-    pub(super) unreachable: RefCell<BTreeSet<BrokerId>>,
+    /// Since when all attempts to connect to these have failed.
+    pub(super) unreachable: RefCell<BTreeMap<BrokerId, Instant>>,
 }
 
 /// What the decision about one partition depends on.
@@ -156,23 +160,10 @@ impl<I: Io> SlowBrokers<I> {
         let fast = Vec::from_iter(members.filter(|id| !verdicts.is_slow(*id)));
         let has_all = |ids: &[BrokerId]| ids.iter().all(|id| leader.has_all_acknowledged(*id));
 
-        let is_cut = |id: &BrokerId| {
-            self.unreachable.borrow().contains(id) && review.lags_by(*id, ISOLATED_MS_MIN)
-        };
-        // Followers that this leader has lost before can join its successor's ISR.
-        let lost = leader
-            .followers()
-            .into_iter()
-            .filter(|id| is_cut(id) && review.image.brokers.get(id).is_some_and(|it| !it.fenced));
-        // With `min.insync.replicas=1` the leader can go on alone, as well as one successor could.
-        let successors_min = if review.min_isr > 1 { 1 } else { 2 };
-        if current.len() >= successors_min
-            && lost.count() >= review.min_isr.max(2)
-            && current.iter().all(is_cut)
-            && has_all(&current)
+        if let Some(successors) = self.successors_if_isolated(review, &current)
             && review.try_resigning()
         {
-            return Some(current);
+            return Some(successors);
         }
         let mut substitutes = fast.clone();
         substitutes.retain(|id| !review.lags_by(*id, SUBSTITUTE_LAG_MS_MAX));
@@ -189,6 +180,47 @@ impl<I: Io> SlowBrokers<I> {
         let in_sync = [&staying[..], &joining].concat();
         *wanted = (in_sync != current).then_some(Wanted { in_sync, joining });
         None
+    }
+
+    /// The replicas to resign to, if the followers that this leader has lost could take writes
+    /// together, and it cannot with the rest. `members` are the followers in the ISR.
+    fn successors_if_isolated(
+        &self,
+        review: &Review<'_, I>,
+        members: &[BrokerId],
+    ) -> Option<Vec<BrokerId>> {
+        let unreachable = self.unreachable.borrow();
+        let outage_ms = |id| Some(review.now.nanos_since(*unreachable.get(&id)?) / 1_000_000);
+        let leader = review.partition.leader();
+        let mut live = leader.followers();
+        live.retain(|id| review.image.brokers.get(id).is_some_and(|it| !it.fenced));
+        let mut lost = live.clone();
+        lost.retain(|&id| {
+            outage_ms(id)
+                .is_some_and(|ms| ms >= ISOLATED_MS_MIN || review.lags_by(id, ISOLATED_MS_MIN))
+        });
+        let needed = review.min_isr.max(2);
+        if lost.len() < needed || 1 + live.len() - lost.len() >= needed {
+            return None;
+        }
+        let mut successors = lost;
+        let mut successors_min = 2;
+        if review.min_isr > 1 && !members.iter().any(|id| successors.contains(id)) {
+            // The controllers pick an eligible one.
+            successors.retain(|&id| {
+                let turn_ms = (outage_ms(id).unwrap_or(0) / 4).clamp(TURN_MS_MIN, TURN_MS_MAX);
+                review.lags_by(id, turn_ms) && !review.partition.deletion().has_missed_deletion(id)
+            });
+        } else {
+            successors.retain(|id| members.contains(id));
+            // Otherwise the leader can go on alone, as well as one successor could.
+            if review.min_isr > 1 {
+                successors_min = 1;
+            }
+        }
+        let is_complete = |id: &BrokerId| leader.has_all_acknowledged(*id);
+        (successors.len() >= successors_min && successors.iter().all(is_complete))
+            .then_some(successors)
     }
 }
 

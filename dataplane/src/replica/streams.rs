@@ -592,6 +592,10 @@ async fn keep<I: Io>(
     let mut pause_ms = RECONNECT_MS_MIN;
     let mut silences: u32 = 0;
     loop {
+        if sender.is_idle() {
+            // Without further attempts, the entry would outlast the fault.
+            streams.slow.unreachable.borrow_mut().remove(&broker.id);
+        }
         sender.wanted().await;
         pause_ms = RECONNECT_MS_MAX.min(2 * pause_ms);
         let (shard, purpose) = (&streams.shard, Purpose::Replication);
@@ -633,7 +637,9 @@ async fn keep<I: Io>(
             Err(HandshakeError::NoAddress)
                 if !streams.shard.image().brokers.contains_key(&broker.id) => {}
             Err(error) => {
-                streams.slow.unreachable.borrow_mut().insert(broker.id);
+                let mut unreachable = streams.slow.unreachable.borrow_mut();
+                unreachable.entry(broker.id).or_insert(io.now());
+                broker.answered.borrow_mut().remove(&to_shard);
                 failures.failed(io.now(), peer, error.cause(), &error);
             }
         }

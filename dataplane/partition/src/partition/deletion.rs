@@ -21,6 +21,8 @@ const SUCCESSOR_WAIT_MS_MAX: u64 = 2_000;
 pub(super) struct DeletionState {
     /// As a leader: DeleteRecords may have been acknowledged up to here.
     acknowledged: Cell<Offset>,
+    /// The part of that which earlier leaders may have acknowledged.
+    inherited: Cell<Offset>,
     /// The same without what earlier leaders or retention may have deleted.
     requested: Cell<Offset>,
     successor: Cell<Option<SuccessorDeletion>>,
@@ -98,6 +100,13 @@ impl<I: Io> Deletion<'_, I> {
         (self.leader.follower(follower)).is_some_and(|it| it.log_start >= deleted)
     }
 
+    /// Whether a follower has missed a DeleteRecords that this leader acknowledged.
+    #[doc(hidden)]
+    pub fn has_missed_deletion(&self, follower: BrokerId) -> bool {
+        self.state.acknowledged.get() > self.state.inherited.get()
+            && !self.has_followed_deletions(follower)
+    }
+
     /// During a hand-over: the offset below which the successor must still delete records, or they would reappear when it leads. Its
     /// log starts at `log_start`, and only the records below `common_end` are known to be the ones that this leader deleted.
     pub fn deletion_for_successor(&self, log_start: Offset, common_end: Offset) -> Option<Offset> {
@@ -139,6 +148,7 @@ impl<I: Io> Deletion<'_, I> {
     /// An earlier leader may have acknowledged any deletion that this log has followed.
     pub(super) fn note_election(&self) {
         self.state.acknowledged.set(self.log.log_start());
+        self.state.inherited.set(self.log.log_start());
     }
 
     pub(super) fn forget_successor(&self) {

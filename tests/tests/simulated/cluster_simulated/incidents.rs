@@ -1,6 +1,7 @@
 //! A part of the cluster is slow or half reachable.
 
 use control_api::ids::{BrokerId, TopicId};
+use control_api::level::Level;
 use dataplane::io::Io;
 use millrace_tests::cluster::client::{Client, answer_reader};
 use millrace_tests::cluster::kinds::Kinds;
@@ -93,6 +94,41 @@ fn writes_go_on_when_a_leader_loses_its_followers_one_after_the_other() {
         assert_eq!(rig.record().in_sync, [2, 3].map(BrokerId));
         PartialFault::Isolated(LEADER).set(&rig.cluster, false);
         rig.assert_recovers();
+    });
+}
+
+fn set_cut(rig: &Rig, pair: [i32; 2], is_on: bool) {
+    PartialFault::PairCut(pair.map(BrokerId)).set(&rig.cluster, is_on);
+}
+
+#[test]
+fn a_successor_that_is_isolated_too_gives_the_leadership_back() {
+    for_each_seed(2, |seed| {
+        let mut rig = started(seed);
+        set_cut(&rig, [1, 2], true);
+        write_for(&mut rig, 6_000, -1);
+        PartialFault::Isolated(BrokerId(3)).set(&rig.cluster, true);
+        rig.cluster.pass(17_000);
+        assert_eq!(rig.record().in_sync, [BrokerId(3)]);
+        set_cut(&rig, [1, 2], false);
+        assert!(rig.time(|rig| write_for(rig, 1, -1)) < 15_000);
+        assert_eq!(rig.record().in_sync, [1, 2].map(BrokerId));
+        PartialFault::Isolated(BrokerId(3)).set(&rig.cluster, false);
+        rig.assert_recovers();
+    });
+}
+
+#[test]
+fn a_leader_on_the_smaller_side_of_a_split_resigns() {
+    for_each_seed(2, |seed| {
+        let configs = [("min.insync.replicas", "3")];
+        let mut rig = Rig::with_replicas(5, Level::NEWEST, seed, &configs);
+        write_for(&mut rig, 1_000, -1);
+        for pair in [[1, 3], [1, 4], [1, 5], [2, 3], [2, 4], [2, 5]] {
+            set_cut(&rig, pair, true);
+        }
+        assert!(rig.time(|rig| write_for(rig, 1, -1)) < 15_000);
+        assert_eq!(rig.record().in_sync, [3, 4, 5].map(BrokerId));
     });
 }
 

@@ -50,6 +50,15 @@ impl Rig {
     }
 
     pub(crate) fn at(level: Level, seed: u64, configs: &[(&str, &str)]) -> Rig {
+        Rig::with_replicas(BROKERS, level, seed, configs)
+    }
+
+    pub(crate) fn with_replicas(
+        replicas: i32,
+        level: Level,
+        seed: u64,
+        configs: &[(&str, &str)],
+    ) -> Rig {
         let options = SimOptions {
             keeps_memory: seed % 2 == 1,
             ..SimOptions::seeded(seed)
@@ -58,7 +67,7 @@ impl Rig {
         let cluster = Cluster::with_store(
             ControlPlane::at(level),
             options,
-            (BROKERS, 1),
+            (replicas, 1),
             None,
             is_tiered,
         );
@@ -73,7 +82,7 @@ impl Rig {
             name: TOPIC.into(),
             id: place.id,
             partitions: 1,
-            replication_factor: BROKERS as i16,
+            replication_factor: replicas as i16,
             assignment: vec![cluster.brokers().collect()],
             configs: configs.map(|&(k, v)| (k.into(), v.into())).collect(),
         };
