@@ -338,6 +338,13 @@ impl Buffer {
         self.truncate(0)
     }
 
+    /// Empties the buffer and lends the bytes that it had, unless a slice or lease still lives.
+    #[doc(hidden)]
+    pub fn take_contents(&mut self) -> Option<&mut [u8]> {
+        let bytes = self.len;
+        self.clear().then(|| self.unfrozen(bytes))
+    }
+
     /// Back to `len` bytes, unless a slice or lease still lives.
     pub fn truncate(&mut self, len: usize) -> bool {
         assert!(len <= self.len, "cannot truncate to a greater length");

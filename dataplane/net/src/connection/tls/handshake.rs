@@ -2,13 +2,16 @@
 //!
 //! A handshake holds no shared buffer while it waits. Its bytes and rounds are limited here, and its time by the caller.
 
-use super::records::{Position, RECORD_BYTES, Records};
+use super::cipher::RECORD_BYTES;
+use super::negotiation::Negotiation;
+use super::position::Position;
+use super::records::Records;
 use crate::io::{Gather, Io};
 use crate::security::Principal;
 use crate::security::tls::{ServerTls, TlsError};
 use crate::task::select;
+use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, ServerConnection};
 use std::io;
 use std::sync::Arc;
 
@@ -29,10 +32,11 @@ pub(in crate::connection) async fn accept<I: Io>(
     socket: &I::Socket,
     tls: &Arc<ServerTls>,
 ) -> Result<(Box<Records>, Option<Principal>), TlsError> {
-    let records = Records::new(ServerConnection::new(tls.config())?.into());
-    let records = complete(io, socket, records).await?;
-    let chain = records.connection.peer_certificates().unwrap_or_default();
-    let Some(certificate) = chain.first().cloned() else {
+    let negotiation = complete(io, socket, Negotiation::server(&tls.config())?).await?;
+    let chain = negotiation.state().peer_certificates().unwrap_or_default();
+    let certificate = chain.first().cloned();
+    let records = negotiation.finish()?;
+    let Some(certificate) = certificate else {
         return Ok((records, None));
     };
     let tls = tls.clone();
@@ -48,47 +52,46 @@ pub(in crate::connection) async fn connect<I: Io>(
 ) -> Result<Box<Records>, TlsError> {
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
     let name = name.map_err(io::Error::other)?;
-    let start = move || ClientConnection::new(config, name).map(|it| Records::new(it.into()));
-    let mut records = compute(io, start).await??;
-    send(io, socket, &mut records).await?;
-    complete(io, socket, records).await
+    let mut negotiation = compute(io, move || Negotiation::client(&config, name)).await??;
+    send(io, socket, &mut negotiation).await?;
+    Ok(complete(io, socket, negotiation).await?.finish()?)
 }
 
 async fn complete<I: Io>(
     io: &I,
     socket: &I::Socket,
-    mut records: Box<Records>,
-) -> Result<Box<Records>, TlsError> {
+    mut negotiation: Negotiation,
+) -> Result<Negotiation, TlsError> {
     let mut received_bytes = 0;
     for _ in 0..ROUNDS_MAX {
-        let input = receive(io, socket, records.position, received_bytes == 0).await?;
+        let input = receive(io, socket, negotiation.position, received_bytes == 0).await?;
         received_bytes += input.len();
         if received_bytes > RECEIVED_BYTES_MAX {
             break;
         }
         let work = move || {
-            let processed = process(&mut records, &input);
-            (records, processed)
+            let processed = negotiation.process(&input);
+            (negotiation, processed)
         };
         let processed;
-        (records, processed) = compute(io, work).await?;
-        let sent = send(io, socket, &mut records).await;
+        (negotiation, processed) = compute(io, work).await?;
+        let sent = send(io, socket, &mut negotiation).await;
         if let Err(error) = processed {
-            drop(records);
+            drop(negotiation);
             let discard =
                 async { while io.receive(socket).await.is_ok_and(|it| !it.is_empty()) {} };
             select::until(io, io.now().after_ms(LINGER_MS_MAX), discard).await;
-            return Err(error);
+            return Err(error.into());
         }
         sent?;
-        if !records.connection.is_handshaking() {
-            return Ok(records);
+        if !negotiation.state().is_handshaking() {
+            return Ok(negotiation);
         }
     }
     Err(TlsError::TooLarge)
 }
 
-/// Receives until a record is complete. It takes at most [`RECORD_BYTES`], so rustls has room for any plaintext behind the handshake.
+/// Receives until a record is complete. It takes at most [`RECORD_BYTES`], which bounds the plaintext behind the handshake.
 async fn receive<I: Io>(
     io: &I,
     socket: &I::Socket,
@@ -112,14 +115,8 @@ async fn receive<I: Io>(
     Ok(input)
 }
 
-fn process(records: &mut Records, mut input: &[u8]) -> Result<(), TlsError> {
-    while !input.is_empty() && records.decrypt(&mut input)? {}
-    Ok(())
-}
-
-async fn send<I: Io>(io: &I, socket: &I::Socket, records: &mut Records) -> io::Result<()> {
-    let mut output = Vec::new();
-    records.flush(&mut output);
+async fn send<I: Io>(io: &I, socket: &I::Socket, negotiation: &mut Negotiation) -> io::Result<()> {
+    let output = std::mem::take(&mut negotiation.output);
     if output.is_empty() {
         return Ok(());
     }

@@ -3,7 +3,7 @@
 //! Nothing waits for these budgets. A connection that gets no buffer sends one record at a time, or receives through the ring's
 //! receive buffers, so slow peers can make other connections less efficient but cannot stop them.
 
-use super::records::RECORD_BYTES;
+use super::cipher::RECORD_BYTES;
 use crate::io::{Buffer, Charge, MemoryBudget};
 use std::cell::RefCell;
 

@@ -1,30 +1,61 @@
-//! A rustls connection that knows where the peer's records begin and end. It does no I/O, and may move between threads.
+//! The record layer of an established TLS session. It does no I/O, and may move between threads.
+//!
+//! rustls negotiates the session and derives all keys. Its own record layer is not used after the
+//! handshake, because that copies each record once more when sending, and twice more when receiving.
 
+use std::ops::Range;
+
+use rustls::client::ClientConnectionData;
+use rustls::kernel::KernelConnection;
+use rustls::server::ServerConnectionData;
+use rustls::{
+    AlertDescription, ContentType, Error, ExtractedSecrets, InvalidMessage, PeerMisbehaved,
+    SupportedCipherSuite,
+};
+
+use super::cipher::{CIPHERTEXT_BYTES_MAX, Cipher, Opened, RECORD_BYTES};
+use super::position::{HEADER_BYTES, Position};
 use crate::io::{Gather, GatherPart};
-use crate::security::tls::TlsError;
-use rustls::Connection;
-use smallvec::SmallVec;
-use std::io::{self, BufRead, IoSlice, Read, Write};
 
-/// The plaintext of a full record (RFC 8446, section 5.1).
-pub(super) const RECORD_BYTES: usize = 16 * 1024;
+/// Records in a row that carry no application data.
+const CONTROL_RECORDS_MAX: u32 = 64;
+const HANDSHAKE_BYTES_MAX: usize = 64 * 1024;
+/// A session that waits keeps buffers of up to this size.
+const IDLE_BYTES_MAX: usize = 2 * 1024;
 
-/// Content type, version and a 16-bit length.
-const HEADER_BYTES: usize = 5;
+const NEW_SESSION_TICKET: u8 = 4;
+const KEY_UPDATE: u8 = 24;
+const WARNING: u8 = 1;
+const FATAL: u8 = 2;
 
-pub(in crate::connection) struct Records {
-    pub(super) connection: Connection,
-    pub(super) position: Position,
+pub(super) enum KeySchedule {
+    Client(KernelConnection<ClientConnectionData>),
+    Server(KernelConnection<ServerConnectionData>),
 }
 
-/// A position in a sequence of records.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Position {
-    /// Complete records before it.
-    pub(super) records: u64,
-    /// Bytes of the current record before it, and as much of the header as they include.
-    offset: usize,
-    header: [u8; HEADER_BYTES],
+pub(in crate::connection) struct Records {
+    keys: KeySchedule,
+    receiving: Cipher,
+    pub(super) sending: Cipher,
+    pub(super) position: Position,
+    /// The start of a record.
+    partial: Vec<u8>,
+    /// Decrypted bytes, of which those from `read_to` on are unread.
+    plaintext: Vec<u8>,
+    read_to: usize,
+    /// The start of a handshake message.
+    handshake: Vec<u8>,
+    control_records: u32,
+    owes_key_update: bool,
+    has_peer_closed: bool,
+    failure: Option<Error>,
+}
+
+/// A read in progress.
+pub(super) struct Reading<S> {
+    pub(super) missing: usize,
+    pub(super) sink: S,
+    pub(super) has_ended: bool,
 }
 
 /// The part of a message that is not encrypted yet.
@@ -34,112 +65,259 @@ pub(super) struct Plaintext<'a> {
     rest_of_part: &'a [u8],
 }
 
-impl Records {
-    pub(super) fn new(mut connection: Connection) -> Box<Records> {
-        // Each record leaves rustls as soon as it is encrypted.
-        connection.set_buffer_limit(None);
-        Box::new(Records {
-            connection,
-            position: Position::default(),
-        })
-    }
-
-    /// Processes up to about one record from the front of `input`. Returns false, and takes nothing, after the peer's `close_notify`.
-    pub(super) fn decrypt(&mut self, input: &mut &[u8]) -> Result<bool, TlsError> {
-        let offered = *input;
-        let taken = self.connection.read_tls(input)?;
-        self.position.advance(&offered[..taken]);
-        self.connection.process_new_packets()?;
-        Ok(taken > 0)
-    }
-
-    /// Passes decrypted bytes to `sink` until `missing` is 0 or there are no more. Returns false at the peer's `close_notify`.
-    pub(super) fn read(&mut self, missing: &mut usize, sink: &mut impl FnMut(&[u8])) -> bool {
-        let mut reader = self.connection.reader();
-        while *missing > 0 {
-            let bytes = match reader.fill_buf() {
-                Ok([]) => return false,
-                Ok(chunk) => {
-                    let bytes = chunk.len().min(*missing);
-                    sink(&chunk[..bytes]);
-                    bytes
-                }
-                Err(error) => return error.kind() == io::ErrorKind::WouldBlock,
-            };
-            reader.consume(bytes);
-            *missing -= bytes;
+impl KeySchedule {
+    fn suite(&self) -> SupportedCipherSuite {
+        match self {
+            Self::Client(keys) => keys.negotiated_cipher_suite(),
+            Self::Server(keys) => keys.negotiated_cipher_suite(),
         }
-        true
+    }
+}
+
+impl Records {
+    pub(super) fn new(keys: KeySchedule, secrets: ExtractedSecrets) -> Result<Box<Self>, Error> {
+        Ok(Box::new(Records {
+            receiving: Cipher::new(keys.suite(), secrets.rx)?,
+            sending: Cipher::new(keys.suite(), secrets.tx)?,
+            keys,
+            position: Position::default(),
+            partial: Vec::new(),
+            plaintext: Vec::new(),
+            read_to: 0,
+            handshake: Vec::new(),
+            control_records: 0,
+            owes_key_update: false,
+            has_peer_closed: false,
+            failure: None,
+        }))
     }
 
-    /// Between records, shrinks the input buffer of rustls to 4 KiB. rustls does that only at the start of a read.
+    /// Serves the read from what was decrypted earlier.
+    pub(super) fn read(&mut self, reading: &mut Reading<impl FnMut(&[u8])>) {
+        let rest = reading.take(&self.plaintext[self.read_to..]).len();
+        self.read_to = self.plaintext.len() - rest;
+        if rest == 0 {
+            self.plaintext.clear();
+            self.read_to = 0;
+            reading.has_ended |= self.has_peer_closed;
+        }
+    }
+
+    /// Copies bytes from the front of `input`, up to the end of a header or record. Returns how many.
+    pub(super) fn decrypt(&mut self, input: &[u8]) -> Result<usize, Error> {
+        let missing = self.position.rest_of_record();
+        if missing > CIPHERTEXT_BYTES_MAX {
+            return Err(self.failure.insert(Error::PeerSentOversizedRecord).clone());
+        }
+        let taken = &input[..missing.min(input.len())];
+        self.partial.reserve_exact(missing);
+        self.partial.extend_from_slice(taken);
+        self.position.advance(taken);
+        if self.position.is_between_records() && !taken.is_empty() {
+            let mut record = std::mem::take(&mut self.partial);
+            let content = self.open(&mut record)?;
+            if self.plaintext.is_empty() {
+                record.truncate(content.end);
+                self.read_to = content.start;
+                std::mem::swap(&mut self.plaintext, &mut record);
+            } else {
+                self.plaintext.extend_from_slice(&record[content]);
+            }
+            record.clear();
+            self.partial = record;
+        }
+        Ok(taken.len())
+    }
+
+    /// As [`Records::decrypt`], but a whole record goes straight from `input` to the read.
+    pub(super) fn decrypt_in_place(
+        &mut self,
+        input: &mut [u8],
+        reading: &mut Reading<impl FnMut(&[u8])>,
+    ) -> Result<usize, Error> {
+        if self.position.is_between_records()
+            && self.plaintext.is_empty()
+            && let [_, _, _, high, low, ..] = *input
+            && let bytes = HEADER_BYTES + usize::from(u16::from_be_bytes([high, low]))
+            && let Some(record) = input.get_mut(..bytes)
+        {
+            self.position.records += 1;
+            let content = self.open(record)?;
+            self.plaintext
+                .extend_from_slice(reading.take(&record[content]));
+            return Ok(bytes);
+        }
+        self.decrypt(input)
+    }
+
+    /// Returns where the record's application data is. After an error every record fails.
+    fn open(&mut self, record: &mut [u8]) -> Result<Range<usize>, Error> {
+        if let Some(error) = &self.failure {
+            return Err(error.clone());
+        }
+        if self.has_peer_closed {
+            return Ok(0..0);
+        }
+        let opened = self.receiving.open(record);
+        let content = opened.and_then(|opened| self.process(opened, record));
+        content.inspect_err(|error| self.failure = Some(error.clone()))
+    }
+
+    fn process(&mut self, opened: Opened, record: &[u8]) -> Result<Range<usize>, Error> {
+        let content = &record[opened.content.clone()];
+        match opened.kind {
+            ContentType::Handshake if !self.receiving.is_tls13 => {
+                return Err(Error::General("TLS renegotiation is not supported".into()));
+            }
+            ContentType::Handshake if !content.is_empty() => self.process_handshake(content)?,
+            _ if !self.handshake.is_empty() => {
+                return Err(PeerMisbehaved::MessageInterleavedWithHandshakeMessage.into());
+            }
+            ContentType::ApplicationData if content.is_empty() => {}
+            ContentType::ApplicationData => {
+                self.control_records = 0;
+                return Ok(opened.content);
+            }
+            ContentType::Alert => self.process_alert(content)?,
+            _ => return Err(InvalidMessage::InvalidContentType.into()),
+        }
+        self.control_records += 1;
+        match self.control_records <= CONTROL_RECORDS_MAX {
+            true => Ok(0..0),
+            false => Err(PeerMisbehaved::TooManyEmptyFragments.into()),
+        }
+    }
+
+    fn process_alert(&mut self, content: &[u8]) -> Result<(), Error> {
+        let [level, description] = *content else {
+            return Err(InvalidMessage::UnexpectedMessage("alert").into());
+        };
+        match AlertDescription::from(description) {
+            AlertDescription::CloseNotify => self.has_peer_closed = true,
+            // Java sends this before `close_notify`.
+            AlertDescription::UserCanceled if level == WARNING => {}
+            _ if level == WARNING && !self.receiving.is_tls13 => {}
+            alert => return Err(Error::AlertReceived(alert)),
+        }
+        Ok(())
+    }
+
+    fn process_handshake(&mut self, content: &[u8]) -> Result<(), Error> {
+        let mut messages = std::mem::take(&mut self.handshake);
+        messages.extend_from_slice(content);
+        let is_client = matches!(self.keys, KeySchedule::Client(_));
+        let mut rest = &messages[..];
+        while let [kind, high, middle, low, ref body @ ..] = *rest {
+            let bytes = u32::from_be_bytes([0, high, middle, low]) as usize;
+            match kind {
+                KEY_UPDATE if bytes == 1 => {}
+                // Sessions are never resumed.
+                NEW_SESSION_TICKET if is_client && bytes <= HANDSHAKE_BYTES_MAX => {}
+                _ => return Err(InvalidMessage::UnexpectedMessage("handshake").into()),
+            }
+            if body.len() < bytes {
+                break;
+            }
+            if kind == KEY_UPDATE {
+                self.update_receiving_key(body)?;
+            }
+            rest = &body[bytes..];
+        }
+        self.handshake = rest.to_vec();
+        Ok(())
+    }
+
+    /// `body` reaches to the end of the record, where a key update must end.
+    fn update_receiving_key(&mut self, body: &[u8]) -> Result<(), Error> {
+        let [is_requested @ (0 | 1)] = *body else {
+            return Err(InvalidMessage::InvalidKeyUpdate.into());
+        };
+        self.owes_key_update |= is_requested == 1;
+        let secrets = match &mut self.keys {
+            KeySchedule::Client(keys) => keys.update_rx_secret()?,
+            KeySchedule::Server(keys) => keys.update_rx_secret()?,
+        };
+        self.receiving = Cipher::new(self.keys.suite(), secrets)?;
+        Ok(())
+    }
+
+    /// Frees the large buffers that hold nothing.
     pub(super) fn shrink(&mut self) {
-        struct Nothing;
-        impl Read for Nothing {
-            fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
-                Err(io::ErrorKind::WouldBlock.into())
+        for buffer in [&mut self.partial, &mut self.plaintext] {
+            if buffer.is_empty() && buffer.capacity() > IDLE_BYTES_MAX {
+                *buffer = Vec::new();
             }
         }
-        if self.position.offset == 0 {
-            let _would_block = self.connection.read_tls(&mut Nothing);
-        }
     }
 
-    /// Appends the next `bytes` bytes of `plaintext` to `output`, in records that are full even where they span parts.
+    /// Appends the next `bytes` bytes of `plaintext` to `output`, in records that are full even where
+    /// they span parts.
     pub(super) fn encrypt(
         &mut self,
         plaintext: &mut Plaintext<'_>,
         mut bytes: usize,
         output: &mut Vec<u8>,
-    ) -> io::Result<()> {
+    ) -> Result<(), Error> {
         while bytes > 0 {
-            let record_bytes = bytes.min(RECORD_BYTES);
-            let pieces = plaintext.take(record_bytes);
-            let output_start = output.len();
-            let written = self.connection.writer().write_vectored(&pieces)?;
-            self.flush(output);
-            // TLS 1.2 cannot change keys. Once they are used up, rustls sends `close_notify` and discards the plaintext.
-            if written < record_bytes || output.len() < output_start + record_bytes {
-                return Err(io::Error::other("the TLS session has used up its keys"));
+            if self.owes_key_update || self.sending.is_exhausted() {
+                self.update_sending_key(output)?;
             }
+            let record_bytes = bytes.min(RECORD_BYTES);
+            let write = |output: &mut Vec<u8>| plaintext.copy(record_bytes, output);
+            self.sending
+                .seal(ContentType::ApplicationData, output, write)?;
             bytes -= record_bytes;
         }
         Ok(())
     }
 
-    /// Appends the records that rustls has queued to `output`.
-    pub(super) fn flush(&mut self, output: &mut Vec<u8>) {
-        while self.connection.wants_write() && self.connection.write_tls(output).is_ok() {}
+    fn update_sending_key(&mut self, output: &mut Vec<u8>) -> Result<(), Error> {
+        if !self.sending.is_tls13 {
+            return Err(Error::General(
+                "the TLS session has used up its keys".into(),
+            ));
+        }
+        // Like rustls, it also asks the peer to change its key when its own is used up.
+        let is_request = !std::mem::take(&mut self.owes_key_update);
+        let write = |output: &mut Vec<u8>| output.extend([KEY_UPDATE, 0, 0, 1, is_request.into()]);
+        self.sending.seal(ContentType::Handshake, output, write)?;
+        let secrets = match &mut self.keys {
+            KeySchedule::Client(keys) => keys.update_tx_secret()?,
+            KeySchedule::Server(keys) => keys.update_tx_secret()?,
+        };
+        self.sending = Cipher::new(self.keys.suite(), secrets)?;
+        Ok(())
+    }
+
+    /// The last record: `close_notify`, or the alert for the error that ended the session.
+    pub(super) fn close(mut self) -> Result<Vec<u8>, Error> {
+        let alert: [u8; 2] = match self.failure {
+            None | Some(Error::AlertReceived(_)) => [WARNING, AlertDescription::CloseNotify.into()],
+            Some(Error::DecryptError) => [FATAL, AlertDescription::BadRecordMac.into()],
+            Some(Error::PeerSentOversizedRecord) => {
+                [FATAL, AlertDescription::RecordOverflow.into()]
+            }
+            Some(_) => [FATAL, AlertDescription::UnexpectedMessage.into()],
+        };
+        let mut record = Vec::new();
+        (self.sending).seal(ContentType::Alert, &mut record, |it| it.extend(alert))?;
+        Ok(record)
     }
 }
 
-impl Position {
-    pub(super) fn advance(&mut self, mut bytes: &[u8]) {
-        while !bytes.is_empty() {
-            let (step, rest) = bytes.split_at(self.rest_of_record().min(bytes.len()));
-            if self.offset < HEADER_BYTES {
-                self.header[self.offset..][..step.len()].copy_from_slice(step);
-            }
-            self.offset += step.len();
-            if self.rest_of_record() == 0 {
-                (self.records, self.offset) = (self.records + 1, 0);
-            }
-            bytes = rest;
-        }
+impl<S: FnMut(&[u8])> Reading<S> {
+    pub(super) fn wants_more(&self) -> bool {
+        self.missing > 0 && !self.has_ended
     }
 
-    /// Bytes that the peer is certain to send before `plaintext_bytes` more can be decrypted. A record is longer than its plaintext.
-    pub(super) fn bytes_needed(&self, plaintext_bytes: usize) -> usize {
-        (self.rest_of_record()).max(plaintext_bytes.saturating_sub(self.offset))
-    }
-
-    /// While the header is incomplete, only the rest of the header.
-    fn rest_of_record(&self) -> usize {
-        if self.offset < HEADER_BYTES {
-            return HEADER_BYTES - self.offset;
+    /// Returns what is left of `bytes`.
+    fn take<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
+        let (taken, rest) = bytes.split_at(bytes.len().min(self.missing));
+        if !taken.is_empty() {
+            (self.sink)(taken);
+            self.missing -= taken.len();
         }
-        let length = u16::from_be_bytes([self.header[3], self.header[4]]);
-        HEADER_BYTES + usize::from(length) - self.offset
+        rest
     }
 }
 
@@ -153,8 +331,8 @@ impl<'a> Plaintext<'a> {
     }
 
     /// The message must have that many bytes left.
-    fn take(&mut self, mut bytes: usize) -> SmallVec<[IoSlice<'a>; 8]> {
-        let (mut pieces, message) = (SmallVec::new(), self.message);
+    fn copy(&mut self, mut bytes: usize, output: &mut Vec<u8>) {
+        let message = self.message;
         while bytes > 0 {
             while self.rest_of_part.is_empty() {
                 self.rest_of_part = match &message.parts[self.next_part] {
@@ -164,10 +342,9 @@ impl<'a> Plaintext<'a> {
                 self.next_part += 1;
             }
             let (piece, rest) = (self.rest_of_part).split_at(bytes.min(self.rest_of_part.len()));
-            pieces.push(IoSlice::new(piece));
+            output.extend_from_slice(piece);
             self.rest_of_part = rest;
             bytes -= piece.len();
         }
-        pieces
     }
 }

@@ -1,16 +1,18 @@
 //! An established TLS session, shared by the task that reads a stream and the task that writes it.
 //!
 //! ```text
-//! socket -> receive buffer or direct buffer -> rustls -> the frame's own memory
-//! message -> rustls, a record at a time -> send buffer -> socket
+//! socket -> direct buffer, decrypted in place ----> the frame's own memory
+//! socket -> receive buffer -> the session's copy -> the frame's own memory
+//! message -> send buffer, encrypted in place -> socket
 //! ```
-//! The reader decrypts only what it is asked for. The rest of the last record stays in rustls and later records stay in the socket, so
-//! a session that waits holds no shared buffer. Neither task borrows the session across an await. Only the writer sends: rustls puts
-//! the reply to a key update before the next record, and an alert leaves with [`Session::close`].
+//! The reader decrypts only what it is asked for. The rest of the last record stays in the session and later records stay in the socket, so
+//! a session that waits holds no shared buffer. Neither task borrows the session across an await. Only the writer sends: the reply to a
+//! key update goes before the next record, and an alert leaves with [`Session::close`].
 
-use super::records::{Plaintext, Records};
+use super::records::{Plaintext, Reading, Records};
 use crate::connection::frame_memory::FrameMemory;
 use crate::io::{BLOCK_BYTES, Buffer, Charge, Gather, Io};
+use crate::security::tls::TlsError;
 use crate::task::{pace, select};
 use std::cell::{Cell, RefCell, RefMut};
 use std::io;
@@ -42,13 +44,6 @@ pub(in crate::connection) enum Receive {
     Buffered,
     /// In few large operations that never read past what is needed, so that a burst does not fill the ring's receive buffers.
     Direct,
-}
-
-/// A read in progress.
-struct Reading<S> {
-    missing: usize,
-    sink: S,
-    has_ended: bool,
 }
 
 impl Session {
@@ -123,12 +118,9 @@ impl Session {
         if self.is_sending.replace(true) {
             return;
         }
-        let Some(mut records) = self.records.take() else {
+        let Some(Ok(alert)) = self.records.take().map(|records| records.close()) else {
             return;
         };
-        let mut alert = Vec::new();
-        records.connection.send_close_notify();
-        records.flush(&mut alert);
         let sending = io.send(socket, Gather::of(alert));
         select::until(io, io.now().after_ms(CLOSE_MS_MAX), sending).await;
     }
@@ -155,7 +147,8 @@ impl Session {
             let (bytes, mut records) =
                 (buffer.plaintext_bytes, std::mem::take(&mut buffer.records));
             self.records()?
-                .encrypt(&mut plaintext, bytes, &mut records)?;
+                .encrypt(&mut plaintext, bytes, &mut records)
+                .map_err(invalid)?;
             (self.sent_bytes).set(self.sent_bytes.get() + records.len() as u64);
             let (sent, returned) = io.send(socket, Gather::of(records)).await;
             self.memory.tls.recycle_send_buffer(returned.inline);
@@ -176,35 +169,32 @@ impl Session {
         reading: &mut Reading<impl FnMut(&[u8])>,
     ) -> io::Result<Buffer> {
         let bytes = needed.min(buffer.remaining());
-        let (received, buffer) = io.receive_into(socket, buffer, bytes).await;
+        let (received, mut buffer) = io.receive_into(socket, buffer, bytes).await;
         let is_short = received? < bytes;
-        let mut input = buffer.as_slice();
+        let mut input = buffer.take_contents().expect("the buffer has no slices");
         while !input.is_empty() && reading.wants_more() {
             if self.ends_turn()? {
                 pace::give_way().await;
             }
-            input = &input[self.decrypt(input, reading)?..];
+            let mut records = self.records()?;
+            let taken = records.decrypt_in_place(input, reading).map_err(invalid)?;
+            records.read(reading);
+            input = &mut input[taken..];
         }
         reading.has_ended |= is_short;
         Ok(buffer)
     }
 
-    /// Serves the read from what rustls has, then from `input` until the read or the turn ends. Returns the bytes taken of `input`.
+    /// Serves the read from what was decrypted earlier, then from `input` until the read or the turn ends. Returns the bytes taken of `input`.
     fn decrypt(&self, input: &[u8], reading: &mut Reading<impl FnMut(&[u8])>) -> io::Result<usize> {
         let (mut records, mut rest) = (self.records()?, input);
         loop {
-            reading.has_ended |= !records.read(&mut reading.missing, &mut reading.sink);
+            records.read(reading);
             let has_turn = records.position.records < self.turn_end.get();
             if rest.is_empty() || !reading.wants_more() || !has_turn {
                 return Ok(input.len() - rest.len());
             }
-            let decrypted = records.decrypt(&mut rest);
-            reading.has_ended |=
-                !decrypted.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-            // The writer leaves nothing queued, so this is the alert that refuses a renegotiation.
-            if records.connection.wants_write() {
-                return Err(io::Error::other("TLS renegotiation is not supported"));
-            }
+            rest = &rest[records.decrypt(rest).map_err(invalid)?..];
         }
     }
 
@@ -246,10 +236,8 @@ impl Session {
     }
 }
 
-impl<S> Reading<S> {
-    fn wants_more(&self) -> bool {
-        self.missing > 0 && !self.has_ended
-    }
+fn invalid(error: rustls::Error) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, TlsError::from(error))
 }
 
 fn ended() -> io::Error {
