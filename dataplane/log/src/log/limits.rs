@@ -42,25 +42,9 @@ pub const GATHERING_PARTS_OF_FLUSH: u64 = 10;
 /// Larger batches bypass the journal: a write of their own is efficient, and a second copy is not.
 pub const JOURNAL_ENTRY_BYTES_MAX: usize = LARGE_WRITE_BYTES;
 
-/// So does a fast log: one that appends this many bytes within one interval.
+/// A log is fast if it appends this many bytes within one interval.
 pub const JOURNAL_BYPASS_BYTES: usize = 512 * 1024;
 pub const JOURNAL_INTERVAL_MS: u64 = 100;
-
-/// A fast log uses the journal if a sample of its direct writes averages less than this. It writes directly again after the retry time.
-pub const BYPASS_WRITE_BYTES_MIN: u32 = 32 * 1024;
-pub const BYPASS_SAMPLE_WRITES: u32 = 32;
-pub const BYPASS_RETRY_MS: u64 = 10_000;
-
-/// While the disk is saturated, this many bytes within one interval are enough for that.
-pub const SATURATED_BYPASS_BYTES: usize = 64 * 1024;
-
-/// The disk is saturated once journal writes of this mean size keep it busy for this part of an interval.
-pub const SATURATED_JOURNAL_WRITE_BYTES: usize = 256 * 1024;
-pub const SATURATED_BUSY_PERCENT: u64 = 80;
-
-/// It stays so until the mean direct write has been smaller than this for that long. Direct writes of 16 KiB were as fast as the journal.
-pub const SATURATED_DIRECT_WRITE_BYTES: usize = 24 * 1024;
-pub const SATURATED_MS: u64 = 500;
 
 /// The journal is used while at least this many other logs append within one interval. With fewer, it would save few writes.
 pub const JOURNAL_ACTIVE_LOGS_MIN: usize = 4;
@@ -129,7 +113,8 @@ pub const SPLIT_HEADERS_SPARE: u64 = 32;
 /// the device behind them, and its flush for theirs.
 pub const ZEROS_AHEAD_BYTES: u64 = 4 * 1024 * 1024;
 
-/// Logs whose writes are this long in the mean do without those zeros, which would cost the disk more than they spare the file system.
+/// Transferring this much costs a device about as much as one more durable write. Logs with longer
+/// writes do without those zeros and without the journal, which both write each byte twice.
 pub const LARGE_WRITE_BYTES: usize = 48 * 1024;
 
 /// What a shard's logs leave in the device's cache. All writes wait while that is flushed: 440 ms for what a second had brought.

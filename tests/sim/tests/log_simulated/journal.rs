@@ -342,7 +342,10 @@ fn large_batches_busy_logs_and_few_logs_bypass_it() {
     shard.produce(1..2);
     assert!(journaled(&shard.logs[0], 500));
     assert!(!journaled(&shard.logs[0], 50_000));
-    assert!(!journaled(&shard.logs[1], 600_000));
+    for _ in 0..12 {
+        assert!(!journaled(&shard.logs[1], 200_000));
+    }
+    assert!(journaled(&shard.logs[0], 500));
     assert!(!journaled(&shard.logs[1], 500));
     shard.pass(300);
     journaled(&shard.logs[2], 500);

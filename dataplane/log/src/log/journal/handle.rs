@@ -14,7 +14,6 @@ use crate::log::journal::format::Place;
 use crate::log::journal::pins::{JournalUser, Pin, Pins};
 use crate::log::journal::policy::{Activity, LogActivity, Route};
 use crate::log::journal::ring::Ring;
-use crate::log::journal::saturation::Saturation;
 use crate::log::limits::{
     JOURNAL_ENTRY_BYTES_MAX, JOURNAL_PREPARED_LOGS_MIN, JOURNAL_SLOTS_MAX, STAGED_BYTES_MAX,
 };
@@ -53,7 +52,6 @@ pub struct Journal {
     pub(super) resized: Event,
     /// Logs with small appends.
     active_logs: Activity,
-    pub(super) saturation: Saturation,
     pub(super) users: RefCell<Vec<Weak<dyn JournalUser>>>,
     /// Closed logs with entries that could not be voided, and the last of those. `None`: they stay for the next process.
     blocked: RefCell<Vec<(Box<str>, Option<u64>)>>,
@@ -218,20 +216,11 @@ impl Journal {
         if !log.bytes.add(entry_bytes, now) {
             return;
         }
-        self.saturation.expire(now);
         if !log.is_bulk() && entry_bytes <= JOURNAL_ENTRY_BYTES_MAX {
             self.active_logs.add(1, now);
             if self.has_many_active_logs() {
                 self.want();
             }
-        }
-    }
-
-    /// A log begins a segment write that is no write-back.
-    pub(crate) fn note_direct_write(&self, log: &LogActivity, bytes: usize, now: Instant) {
-        log.note_direct_write(bytes);
-        if log.is_busy() && !log.is_bulk() {
-            self.saturation.note_direct_write(bytes, now);
         }
     }
 
@@ -241,9 +230,13 @@ impl Journal {
     }
 
     #[inline]
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.mode.get() == Mode::Open && self.has_many_active_logs()
+    }
+
+    #[inline]
     pub(crate) fn route(&self, log: &LogActivity, entry_bytes: usize) -> Route {
-        let writes_efficiently = log.is_bulk() || self.saturation.is_saturated() && log.is_busy();
-        if self.mode.get() != Mode::Open || writes_efficiently || !self.has_many_active_logs() {
+        if log.is_bulk() || !self.is_in_use() {
             return Route::Segment;
         }
         let ring = self.ring();

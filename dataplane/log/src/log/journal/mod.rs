@@ -15,7 +15,6 @@ pub(crate) mod handle;
 pub(crate) mod pins;
 pub(crate) mod policy;
 mod ring;
-mod saturation;
 mod tasks;
 
 pub use self::files::{JournalConfig, remove_unused};

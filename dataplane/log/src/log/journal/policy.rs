@@ -1,12 +1,16 @@
-//! Decides which appends gain from the journal: small ones, of logs whose own writes would be small, while several such logs are active.
+//! Decides which appends gain from the journal.
+//!
+//! The journal saves a write, and costs a second copy of the bytes. A log's own write would hold
+//! what the log appends while it waits for the device. So a log bypasses the journal if that queue
+//! is long, whether large batches, a high rate or a saturated device make it so.
 
 use std::cell::Cell;
 
 use crate::io::Instant;
-use crate::log::limits::{
-    BYPASS_RETRY_MS, BYPASS_SAMPLE_WRITES, BYPASS_WRITE_BYTES_MIN, JOURNAL_BYPASS_BYTES,
-    JOURNAL_INTERVAL_MS, SATURATED_BYPASS_BYTES,
-};
+use crate::log::limits::{JOURNAL_BYPASS_BYTES, JOURNAL_INTERVAL_MS, LARGE_WRITE_BYTES};
+
+/// The mean length of a queue covers about this many appends.
+const APPENDS_IN_MEAN: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
@@ -45,14 +49,12 @@ impl Activity {
     }
 }
 
-/// A log's append rate, and the size of its direct writes.
+/// A log's append rate, and how many of its bytes wait for the device.
 #[derive(Default)]
 pub(crate) struct LogActivity {
     pub(super) bytes: Activity,
-    /// The last sample of direct writes was small, so the log does not count as bulk before this interval.
-    small_writes_until: Cell<u64>,
-    sample_writes: Cell<u32>,
-    sample_bytes: Cell<u32>,
+    mean_queued_bytes: Cell<usize>,
+    is_bulk: Cell<bool>,
 }
 
 impl LogActivity {
@@ -61,32 +63,24 @@ impl LogActivity {
         self.bytes.recent() >= JOURNAL_BYPASS_BYTES
     }
 
-    /// Whether its own writes are efficient. A high rate alone does not show that: a fast disk writes each batch before the next arrives.
+    /// Whether its own writes are so large that writing their bytes twice cannot pay off.
     #[inline]
     pub(super) fn is_bulk(&self) -> bool {
-        self.is_fast() && self.bytes.interval.get() >= self.small_writes_until.get()
+        self.is_bulk.get()
     }
 
-    /// Whether its own writes are efficient once batches queue for the disk.
+    /// `queued_bytes` includes the batch that was just appended.
     #[inline]
-    pub(super) fn is_busy(&self) -> bool {
-        self.bytes.recent() >= SATURATED_BYPASS_BYTES
-    }
-
-    pub(super) fn note_direct_write(&self, bytes: usize) {
-        if !self.is_fast() {
-            return;
-        }
-        let writes = self.sample_writes.take() + 1;
-        let total = self.sample_bytes.take().saturating_add(bytes as u32);
-        if writes < BYPASS_SAMPLE_WRITES {
-            self.sample_writes.set(writes);
-            self.sample_bytes.set(total);
-            return;
-        }
-        let is_small = total / writes < BYPASS_WRITE_BYTES_MIN;
-        let retry_at = self.bytes.interval.get() + BYPASS_RETRY_MS / JOURNAL_INTERVAL_MS;
-        self.small_writes_until
-            .set(if is_small { retry_at } else { 0 });
+    pub(crate) fn note_queue(&self, queued_bytes: usize) {
+        // The cap keeps one short stall from changing the route.
+        let sample = queued_bytes.min(4 * LARGE_WRITE_BYTES);
+        let mean =
+            (self.mean_queued_bytes.get() * (APPENDS_IN_MEAN - 1) + sample) / APPENDS_IN_MEAN;
+        self.mean_queued_bytes.set(mean);
+        let threshold = match self.is_bulk() {
+            true => LARGE_WRITE_BYTES * 3 / 4,
+            false => LARGE_WRITE_BYTES,
+        };
+        self.is_bulk.set(mean >= threshold);
     }
 }

@@ -150,12 +150,11 @@ impl<I: Io> Tasks<I> {
         let journal = self.journal();
         while self.is_running() {
             let (at, leases) = journal.ring_mut().lease(write);
-            let (bytes, began) = (leases.bytes(), self.io.now());
+            let bytes = leases.bytes();
             let writing = self
                 .io
                 .write(&self.files.journal, at, leases, WriteDurability::Synced);
             if self.attempt(writing, bytes).await {
-                (journal.saturation).note_journal_write(bytes, began, self.io.now());
                 let durable_before = journal.ring().durable();
                 let entries = journal.ring_mut().complete(write);
                 let batch_bytes = journal.ring().batch_slots() * self.io.buffer_bytes();

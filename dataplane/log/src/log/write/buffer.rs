@@ -55,7 +55,7 @@ impl<I: Io> Writer<I> {
         state
             .shared
             .count(|counts| counts.appended_bytes += bytes as u64);
-        self.note_activity(bytes);
+        self.note_activity(bytes, &offsets);
         self.count_unallocated(&segment, segment.bytes() + bytes as u64);
         if route == Route::Journal {
             let is_kept = self.keep(&offsets, bytes, acknowledgement);

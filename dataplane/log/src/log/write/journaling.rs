@@ -13,8 +13,8 @@ use crate::log::journal::format::{Place, entry_bytes};
 use crate::log::journal::pins::JournalUser;
 use crate::log::journal::policy::Route;
 use crate::log::limits::{
-    FAST_STAGED_BYTES_MAX, GATHERING_MS_MAX, GATHERING_PARTS_OF_FLUSH, SHORTAGE_STALL_MS,
-    STAGED_BATCHES_MAX, STAGED_BYTES_MAX,
+    FAST_STAGED_BYTES_MAX, GATHERED_BYTES, GATHERING_MS_MAX, GATHERING_PARTS_OF_FLUSH,
+    SHORTAGE_STALL_MS, STAGED_BATCHES_MAX, STAGED_BYTES_MAX,
 };
 use crate::log::memory::staged::StagedBatch;
 use crate::log::progress::Supply;
@@ -49,8 +49,9 @@ impl<I: Io> Writer<I> {
     }
 
     #[inline]
-    pub(super) fn note_activity(&self, bytes: usize) {
+    pub(super) fn note_activity(&self, bytes: usize, offsets: &Range<Offset>) {
         let state = &self.state;
+        (self.journaled.activity).note_queue(self.queued_bytes(bytes, offsets));
         if let Some(name) = &self.journaled.name {
             let (activity, entry) = (&self.journaled.activity, entry_bytes(name, bytes));
             state
@@ -58,6 +59,22 @@ impl<I: Io> Writer<I> {
                 .journal
                 .note_append(activity, entry, || state.io.coarse_now());
         }
+    }
+
+    /// Estimates the bytes that wait for the device, from the record size of the newest batch.
+    #[inline]
+    fn queued_bytes(&self, bytes: usize, offsets: &Range<Offset>) -> usize {
+        let progress = &self.state.progress;
+        let stored = progress.flushed().max(progress.written());
+        if stored >= offsets.start {
+            return bytes;
+        }
+        if self.journaled.activity.is_fast() && self.state.config.get().write_caching {
+            // Its direct writes would wait for this much.
+            return GATHERED_BYTES;
+        }
+        let batch_records = (offsets.end.0 - offsets.start.0).max(1) as usize;
+        bytes.saturating_mul((offsets.end.0 - stored.0) as usize) / batch_records
     }
 
     pub(super) fn reserve_in_journal(&self, bytes: usize) -> bool {

@@ -128,6 +128,10 @@ impl WriteLoad {
             && self.bytes_in_flight.get() < SHARD_WRITE_BYTES_IN_FLIGHT
     }
 
+    pub(crate) fn has_many_in_flight(&self) -> bool {
+        self.in_flight.get() >= SHARD_WRITES_IN_FLIGHT
+    }
+
     pub(crate) fn wait_for_turn(&self, log: Weak<dyn QueuedWriter>) {
         self.waiting.borrow_mut().push_back(log);
     }
@@ -148,7 +152,7 @@ impl WriteLoad {
     /// Beside a log that writes little it writes little at a time too: that one waits in the device behind all of it.
     pub(crate) fn limits(&self, log: &LogLoad, now: Instant) -> WriteLimits {
         let beside_little = self.another_wrote_little(log, now);
-        let beside_many = self.in_flight.get() >= SHARD_WRITES_IN_FLIGHT;
+        let beside_many = self.has_many_in_flight();
         WriteLimits {
             in_flight_max: match beside_many || beside_little {
                 true => 1,

@@ -250,6 +250,10 @@ impl<I: Io> Writer<I> {
             || !Rc::ptr_eq(segment, &self.state.segments.active())
             || self.zeros_ahead(segment) >= ZEROS_AHEAD_BYTES
             || self.schedule.load.has_large_writes()
+            // Zeros trade bandwidth for latency, which a busy disk cannot spare.
+            || self.state.shared.load.has_many_in_flight()
+            // A log that bypasses the journal has large writes, or returns to it soon.
+            || self.state.shared.journal.is_in_use()
             // Nobody waits for a write-back.
             || !self.journaled.pins.borrow().is_empty()
         {

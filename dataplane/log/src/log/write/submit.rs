@@ -77,9 +77,6 @@ impl<I: Io> Writer<I> {
         state.io_watch.begin(Operation::Write);
         let now = state.io.now();
         load.begin_write(&self.schedule.load, bytes, now);
-        if !self.is_writing_back() {
-            (state.shared.journal).note_direct_write(&self.journaled.activity, bytes, now);
-        }
         self.count_write(bytes);
         let writer = Rc::clone(self);
         state.io.spawn(async move {

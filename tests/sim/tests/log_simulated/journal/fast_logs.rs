@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use dataplane_log::log::limits::{BYPASS_RETRY_MS, JOURNAL_BYPASS_BYTES, STAGED_BYTES_MAX};
+use dataplane_log::log::limits::{JOURNAL_BYPASS_BYTES, STAGED_BYTES_MAX};
 
 use super::*;
 
@@ -70,7 +70,7 @@ fn produce(shard: &Shard, ms: u64, batches: usize) -> Writes {
     );
     Writes {
         journaled_percent: 100 * counts.journal_bytes / counts.appended_bytes,
-        mean_segment_write_bytes: counts.segment_bytes / counts.segment_writes,
+        mean_segment_write_bytes: counts.segment_bytes / counts.segment_writes.max(1),
     }
 }
 
@@ -104,16 +104,17 @@ fn fast_logs_with_small_writes_use_the_journal_and_are_written_back_in_large_pie
 #[test]
 fn fast_logs_with_large_writes_bypass_the_journal() {
     let (_simulation, shard) = start();
-    produce(&shard, 600, 4);
-    assert_eq!(produce(&shard, 400, 4).journaled_percent, 0);
+    produce(&shard, 600, 8);
+    assert_eq!(produce(&shard, 400, 8).journaled_percent, 0);
 }
 
 #[test]
-fn a_fast_log_tries_direct_writes_again() {
+fn the_route_follows_the_queue_in_both_directions_but_not_a_short_burst() {
     let (_simulation, shard) = start();
     produce(&shard, 600, 1);
-    assert!(produce(&shard, 200, 4).journaled_percent >= 100);
-    shard.pass(BYPASS_RETRY_MS);
-    produce(&shard, 300, 4);
-    assert_eq!(produce(&shard, 300, 4).journaled_percent, 0);
+    assert!(produce(&shard, 16, 8).journaled_percent >= 100);
+    produce(&shard, 200, 8);
+    assert_eq!(produce(&shard, 200, 8).journaled_percent, 0);
+    produce(&shard, 300, 1);
+    assert!(produce(&shard, 200, 1).journaled_percent >= 100);
 }

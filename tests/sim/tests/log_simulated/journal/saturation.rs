@@ -1,33 +1,32 @@
 //! Busy logs write their batches once while the disk is saturated.
 
-use dataplane_log::log::limits::JOURNAL_BYPASS_BYTES;
-
 use super::*;
 
-const VALUE_BYTES: usize = 28_000;
+const VALUE_BYTES: usize = 16_000;
+const IN_FLIGHT_MAX: i64 = 5;
 
-/// Keeps every log busy for so long. Returns the journal's bytes as a percentage of the appended ones.
-fn journaled_percent(shard: &Shard, ms: u64, value_bytes: usize) -> u64 {
+/// Offers each log a batch every 10 ms. Returns the bytes that were written, zeros included, as a
+/// percentage of the appended ones.
+fn written_percent(shard: &Shard, rounds: usize) -> u64 {
     shard.shared.take_write_counts();
-    let end = shard.io.now().after_ms(ms);
+    let batch = one(&value(0, VALUE_BYTES));
     let producing = async {
-        while shard.io.now() < end {
+        for _ in 0..rounds {
+            let next_round = shard.io.now().after_ms(10);
             for log in &shard.logs {
-                append(log, &one(&value(0, value_bytes))).await;
+                let oldest = Offset(log.log_end().0 + 1 - IN_FLIGHT_MAX);
+                log.wait(oldest, Level::Flushed).await.unwrap();
+                append(log, &batch).await;
             }
-            for log in &shard.logs {
-                log.wait(log.log_end(), Level::Flushed).await.unwrap();
-            }
+            shard.io.sleep_until(next_round).await;
+        }
+        for log in &shard.logs {
+            log.wait(log.log_end(), Level::Flushed).await.unwrap();
         }
     };
     shard.io.run(producing).unwrap();
     let counts = shard.shared.take_write_counts();
-    let per_interval = counts.appended_bytes * 100 / ms / LOGS as u64;
-    assert!(
-        per_interval < JOURNAL_BYPASS_BYTES as u64 * 3 / 4,
-        "at {per_interval} bytes the logs would bypass the journal anyway"
-    );
-    100 * counts.journal_bytes / counts.appended_bytes
+    100 * (counts.journal_bytes + counts.segment_bytes) / counts.appended_bytes
 }
 
 #[test]
@@ -37,20 +36,24 @@ fn busy_logs_leave_the_journal_while_it_saturates_the_disk() {
         buffer_bytes: 64 * 1024,
         ..SimOptions::seeded(1)
     });
-    let shard = Shard::with_journal(&simulation, durable());
+    let config = LogConfig {
+        segment_bytes: 1 << 30,
+        ..durable()
+    };
+    let shard = Shard::with_journal(&simulation, config);
     shard.shared.journal.set_extra_buffers(400);
     shard.pass(5_000);
-    simulation.slow_disk(HOST, 4);
+    simulation.steady_disk(HOST);
 
-    assert!(journaled_percent(&shard, 80, VALUE_BYTES) > 50);
-    journaled_percent(&shard, 300, VALUE_BYTES);
-    // A log that a slow write delays for a full interval returns to the journal.
-    assert!(journaled_percent(&shard, 800, VALUE_BYTES) < 20);
-    journaled_percent(&shard, 700, 500);
-    assert!(journaled_percent(&shard, 200, 500) >= 100);
+    for (slowness, expected) in [(1, 180..250), (100, 100..140), (1, 180..250)] {
+        simulation.slow_disk(HOST, slowness);
+        written_percent(&shard, 60);
+        let percent = written_percent(&shard, 40);
+        assert!(expected.contains(&percent), "{slowness}: {percent}");
+    }
 
     let ends = |shard: &Shard| Vec::from_iter(shard.logs.iter().map(Log::log_end));
     let acknowledged = ends(&shard);
     simulation.crash(HOST, CrashKind::PowerLost);
-    assert_eq!(ends(&Shard::boot(&simulation, durable())), acknowledged);
+    assert_eq!(ends(&Shard::boot(&simulation, config)), acknowledged);
 }
