@@ -38,8 +38,9 @@ mod retention;
 mod returning;
 #[path = "cluster_simulated/rig.rs"]
 mod rig;
-#[path = "cluster_simulated/short_replica.rs"]
+#[path = "cluster_simulated/shard_moves.rs"]
 mod shard_moves;
+#[path = "cluster_simulated/short_replica.rs"]
 mod short_replica;
 #[path = "cluster_simulated/silent_connection.rs"]
 mod silent_connection;

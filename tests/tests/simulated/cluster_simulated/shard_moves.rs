@@ -112,10 +112,13 @@ fn moves_fail_no_request_and_keep_the_order_of_batches() {
 fn busy_partitions_spread_over_the_shards_unless_that_is_disabled() {
     let cluster = Cluster::new(SimOptions::seeded(0), 1, 2);
     let mut busy = create_topic(&cluster, 4);
-    let shard = cluster.processes.borrow()[&LEADER].shards.borrow()[0].shard.clone();
+    let shard = cluster.processes.borrow()[&LEADER].shards.borrow()[0]
+        .shard
+        .clone();
     let is_on_first = |place: &Place| {
         let open = shard.open_partitions();
-        open.iter().any(|it| it.identity().partition == place.partition)
+        open.iter()
+            .any(|it| it.identity().partition == place.partition)
     };
     busy.retain(is_on_first);
     let mut producer = Client::of(cluster.clients.clone(), port(LEADER));
