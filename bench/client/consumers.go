@@ -43,6 +43,17 @@ func follow(config *tls.Config, index int, m *meter) {
 	}
 }
 
+// One consumer of a fan-out.
+func readAll(config *tls.Config, m *meter) {
+	client := newConsumer(config, partitionsOf(0, 1), kgo.NewOffset().AtEnd())
+	count := m.consumerCounter()
+	for {
+		fetches := client.PollFetches(context.Background())
+		check(fetches.Err())
+		fetches.EachRecord(func(*kgo.Record) { count() })
+	}
+}
+
 func commitRequest(fetches kgo.Fetches) *kmsg.OffsetCommitRequest {
 	request := kmsg.NewPtrOffsetCommitRequest()
 	request.Group = *group

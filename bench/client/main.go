@@ -1,4 +1,4 @@
-// The franz-go client of scripts/bench. Apart from its flags it uses the library's defaults.
+// The Go client of scripts/bench. Apart from its flags it uses its library's defaults.
 //
 // It prints `ready`, and measures between two bytes on its standard input; reading a topic ends earlier at the topic's end. It prints an
 // empty line when the measurement ends, and then one JSON report.
@@ -12,15 +12,19 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"sync"
 	"syscall"
 	"time"
 )
 
 var (
 	mode        = flag.String("mode", "produce", "produce, end-to-end (produce and consume), fetch (read from the start), share (consume in a share group) or log-in")
+	library     = flag.String("library", "franz-go", "franz-go, or sarama for mode produce")
+	acks        = flag.String("acks", "all", "0, 1 or all; producers are idempotent with all")
+	fanOut      = flag.Int("fan-out", 0, "consumers that each read all new records, beside mode produce")
 	address     = flag.String("address", "", "the bootstrap broker")
-	caFile      = flag.String("ca", "", "PEM file of the certificate authority; selects SASL_SSL with SCRAM-SHA-256")
-	user        = flag.String("user", "", "SCRAM user; the password is in $PASSWORD")
+	caFile      = flag.String("ca", "", "PEM file of the certificate authority; selects TLS")
+	user        = flag.String("user", "", "SCRAM-SHA-256 user; the password is in $PASSWORD")
 	topic       = flag.String("topic", "", "topic")
 	partitions  = flag.Int("partitions", 1, "partitions of the topic")
 	connections = flag.Int("connections", 1, "independent clients")
@@ -45,6 +49,9 @@ var (
 
 // Times are durations since this moment, which is also when the first record of a fixed rate is due.
 var origin = time.Now()
+
+// The records that were due before the producers had started are skipped.
+var startedAt time.Duration
 
 func now() time.Duration {
 	return time.Since(origin)
@@ -85,8 +92,10 @@ func interval() time.Duration {
 // Calls `start` for the events first, first+step and so on of the fixed rate, and catches up after a delay.
 func paced(first, step int, start func(due time.Duration)) {
 	for due := time.Duration(first) * interval(); ; due += time.Duration(step) * interval() {
-		time.Sleep(due - now())
-		start(due)
+		if due >= startedAt {
+			time.Sleep(due - now())
+			start(due)
+		}
 	}
 }
 
@@ -104,13 +113,37 @@ func startLoad(m *meter) <-chan struct{} {
 			go follow(config, index, m)
 		}
 	case "produce":
+		if *library == "sarama" {
+			startSarama(config, m)
+			return nil
+		}
+		for range *fanOut {
+			go readAll(config, m)
+		}
 	default:
 		log.Fatalf("unknown mode %q", *mode)
 	}
-	for index := range *connections {
-		go produce(config, index, m)
-	}
+	startProducers(func(index int) func() { return prepareProducer(config, index, m) })
 	return nil
+}
+
+// Connects the producers a few at a time, and then starts all their loads.
+func startProducers(prepare func(index int) func()) {
+	loads := make([]func(), *connections)
+	permits := make(chan struct{}, 32)
+	var prepared sync.WaitGroup
+	for index := range loads {
+		permits <- struct{}{}
+		prepared.Go(func() {
+			loads[index] = prepare(index)
+			<-permits
+		})
+	}
+	prepared.Wait()
+	startedAt = now()
+	for _, load := range loads {
+		go load()
+	}
 }
 
 // Delivers each byte of the standard input. The client exits with the driver, which holds the other end.

@@ -18,6 +18,7 @@ const (
 type meter struct {
 	count, bytes    atomic.Int64
 	activeConsumers atomic.Int64
+	consumed        atomic.Int64
 	commits         atomic.Int64
 	failedCommits   atomic.Int64
 	backlogRecords  atomic.Int64
@@ -42,6 +43,15 @@ func (m *meter) add(count, bytes int) {
 	m.bytes.Add(int64(bytes))
 }
 
+// Returns a function that counts one record of one consumer.
+func (m *meter) consumerCounter() func() {
+	activate := sync.OnceFunc(func() { m.activeConsumers.Add(1) })
+	return func() {
+		activate()
+		m.consumed.Add(1)
+	}
+}
+
 func (m *meter) sample(began time.Duration) {
 	m.Lock()
 	defer m.Unlock()
@@ -62,6 +72,7 @@ func (m *meter) begin() {
 	m.from = now()
 	m.count.Store(0)
 	m.bytes.Store(0)
+	m.consumed.Store(0)
 	m.commits.Store(0)
 	m.failedCommits.Store(0)
 }
@@ -70,7 +81,7 @@ func (m *meter) end() map[string]any {
 	m.Lock()
 	defer m.Unlock()
 	m.until = now()
-	return map[string]any{"seconds": (m.until - m.from).Seconds(), "count": m.count.Load(), "bytes": m.bytes.Load(), "cipher": m.cipher.Load()}
+	return map[string]any{"seconds": (m.until - m.from).Seconds(), "count": m.count.Load(), "bytes": m.bytes.Load(), "consumed": m.consumed.Load(), "cipher": m.cipher.Load()}
 }
 
 // The load goes on while this waits for the consumers.
@@ -89,7 +100,8 @@ func (m *meter) addConsumers(report map[string]any) {
 // A cold or overloaded server may complete nothing within a short load. The load is then extended.
 func (m *meter) awaitProgress() {
 	if !await(time.Minute, func() bool {
-		return m.count.Load() > 0 && (*mode != "end-to-end" || int(m.activeConsumers.Load()) == *followers)
+		active := int(m.activeConsumers.Load())
+		return m.count.Load() > 0 && active >= *fanOut && (*mode != "end-to-end" || active == *followers)
 	}) {
 		log.Fatal("nothing was completed in a minute")
 	}

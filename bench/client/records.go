@@ -1,4 +1,4 @@
-// Producers and consumers. Producers are idempotent and use acks=all.
+// Producers and consumers.
 package main
 
 import (
@@ -22,8 +22,11 @@ const recordsPerSample = 16
 func newClient(config *tls.Config, options ...kgo.Opt) *kgo.Client {
 	options = append(options, kgo.SeedBrokers(*address), kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelWarn, nil)))
 	if config != nil {
+		options = append(options, kgo.DialTLSConfig(config))
+	}
+	if *user != "" {
 		login := scram.Auth{User: *user, Pass: os.Getenv("PASSWORD")}.AsSha256Mechanism()
-		options = append(options, kgo.DialTLSConfig(config), kgo.SASL(login))
+		options = append(options, kgo.SASL(login))
 	}
 	client, err := kgo.NewClient(options...)
 	check(err)
@@ -44,6 +47,9 @@ func newProducer(config *tls.Config, index int) *kgo.Client {
 		kgo.ProducerBatchCompression(chosenCodec()),
 		kgo.ProducerLinger(time.Duration(*lingerMs) * time.Millisecond),
 	}
+	if level, found := map[string]kgo.Acks{"0": kgo.NoAck(), "1": kgo.LeaderAck()}[*acks]; found {
+		options = append(options, kgo.RequiredAcks(level), kgo.DisableIdempotentWrite())
+	}
 	if *pinned {
 		options = append(options, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	}
@@ -59,9 +65,17 @@ func newProducer(config *tls.Config, index int) *kgo.Client {
 	return newClient(config, options...)
 }
 
-func produce(config *tls.Config, index int, m *meter) {
+// With a lead-in, a first record opens the connection and gets the producer id.
+func prepareProducer(config *tls.Config, index int, m *meter) func() {
 	client := newProducer(config, index)
-	values := newValues()
+	if *leadIn && *mode == "produce" && *transaction == 0 {
+		check(client.ProduceSync(context.Background(), &kgo.Record{Value: sharedValues()[0]}).FirstErr())
+	}
+	return func() { produce(client, index, m) }
+}
+
+func produce(client *kgo.Client, index int, m *meter) {
+	values := sharedValues()
 	own, sent, isEndToEnd := partitionsOf(index, *connections), 0, *mode == "end-to-end"
 	send := func(began time.Duration) {
 		value := values[sent%len(values)]

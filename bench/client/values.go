@@ -5,6 +5,7 @@ import (
 	cryptorand "crypto/rand"
 	"fmt"
 	"math/rand/v2"
+	"sync"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 )
@@ -26,6 +27,10 @@ func chosenCodec() kgo.CompressionCodec {
 	return chosen
 }
 
+const valuesBytesMax = 16 << 20
+
+var sharedValues = sync.OnceValue(newValues)
+
 // With a codec the values are text, because franz-go does not compress a batch that would grow.
 func newValues() [][]byte {
 	if *codec == "none" {
@@ -33,7 +38,7 @@ func newValues() [][]byte {
 		cryptorand.Read(value)
 		return [][]byte{value}
 	}
-	values := make([][]byte, distinctValues)
+	values := make([][]byte, min(distinctValues, 1 + valuesBytesMax / *recordBytes))
 	for index := range values {
 		var text []byte
 		for len(text) < *recordBytes {

@@ -13,6 +13,7 @@ from driver.suites.mirror import Mirror
 from driver.suites.published import Published
 from driver.suites.security import Security
 from driver.suites.share import Share
+from driver.suites.sweep import Sweep
 from driver.suites.table import Table
 from driver.suites.tiering import Tiering
 from driver.suites.transactions import Transactions
@@ -30,6 +31,7 @@ SUITES: list[type[Suite]] = [
     Mirror,
     Incidents,
     Published,
+    Sweep,
 ]
 
 

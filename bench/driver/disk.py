@@ -34,6 +34,18 @@ def writes() -> Writes:
     return Writes(operations=int(fields[4]), bytes=int(fields[6]) * SECTOR_BYTES)
 
 
+def interrupt_cores() -> set[int]:
+    """The cores that handle the device's interrupts, as far as the kernel shows them."""
+    mask = 0
+    for device in statistics_file().resolve().parents:
+        if (device / "msi_irqs").is_dir():
+            for interrupt in (device / "msi_irqs").iterdir():
+                with contextlib.suppress(OSError):
+                    mask |= int(Path(f"/proc/irq/{interrupt.name}/effective_affinity").read_text().replace(",", ""), 16)
+            break
+    return {core for core in range(mask.bit_length()) if mask >> core & 1}
+
+
 def obstacle(needs_limit: bool) -> str | None:
     """Why this host cannot count the device's writes, or limit them."""
     if not statistics_file().exists():

@@ -11,7 +11,9 @@ from typing import NamedTuple
 from driver import disk
 from driver.rounds import Run
 
-CORES = sorted(os.sched_getaffinity(0))
+# Servers get the cores with the disk's interrupts, as they would on a host of their own.
+INTERRUPT_CORES = disk.interrupt_cores()
+CORES = sorted(os.sched_getaffinity(0), key=lambda core: (core not in INTERRUPT_CORES, core))
 CLIENT_CORES = CORES[-1:]
 OTHER_CORES = CORES[:-1] or CORES
 

@@ -7,6 +7,7 @@ import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple, Self
+from unittest import mock
 
 from cluster import Cluster, free_port
 
@@ -115,7 +116,7 @@ class Lab:
         return [server for server, _ in self.running.values()]
 
     def start(self, stack: contextlib.ExitStack, process: str, brokers: int) -> Server:
-        port = self.options.port + PORT_OFFSETS[process] if self.options.port else free_port(1, brokers + 2)
+        port = self.options.port + PORT_OFFSETS[process] if self.options.port else free_port(1, 2 * brokers + 2)
         if process == "kafka":
             return self.start_kafka(stack, port, brokers)
         with host.on_cores(self.cores):
@@ -126,12 +127,14 @@ class Lab:
                 environment["MILLRACE_BIN"] = str(self.options.baseline)
             if "millrace-epoll" in (self.options.server or []):
                 environment["MILLRACE_IO"] = "epoll" if process == "millrace-epoll" else "uring"
-            return Millrace(stack, self.new_cluster(port, brokers), environment)
+            with mock.patch.dict(os.environ, environment):
+                cluster = self.new_cluster(port, brokers)
+            return Millrace(stack, cluster, environment)
 
     def start_kafka(self, stack: contextlib.ExitStack, port: int, brokers: int) -> Kafka:
         """It warms up on all cores, because its compiler threads would otherwise compete with the load for one."""
         with host.on_cores(host.CORES):
-            kafka = Kafka(stack, port, brokers, self.kafka_settings(port))
+            kafka = Kafka(stack, port, brokers, self.kafka_settings)
         self.warm_ups.append(warm_up(self.warm_up_loads(kafka), self.options.warm_up_seconds))
         kafka.drop_topic()
         for pid in kafka.pids:
@@ -149,4 +152,5 @@ class Lab:
         return {}
 
     def kafka_settings(self, port: int) -> str:
+        """For the node with this port."""
         return ""

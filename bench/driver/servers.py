@@ -7,7 +7,7 @@ import signal
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 from unittest import mock
@@ -188,12 +188,12 @@ class Kafka(Server):
     # Its compiler threads can stay busy for much longer.
     calm_seconds_max = 3
 
-    def __init__(self, stack: contextlib.ExitStack, port: int, brokers: int, settings: str) -> None:
+    def __init__(self, stack: contextlib.ExitStack, port: int, brokers: int, settings: Callable[[int], str]) -> None:
         super().__init__(port)
         self.brokers, self.nodes = brokers, []
         for index in range(brokers):
             role = real.BROKER_ONLY_SETTINGS + f"node.id={index + 1}\n" if index else ""
-            node = real.Kafka(port + index, real.AS_INSTALLED, KAFKA_SETTINGS + settings + role, controller=port + brokers)
+            node = real.Kafka(port + index, real.AS_INSTALLED, KAFKA_SETTINGS + role + settings(port + index), controller=port + brokers)
             self.nodes.append(stack.enter_context(node))
 
     @property

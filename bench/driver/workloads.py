@@ -13,6 +13,7 @@ FIXED_RATE = 10_000
 KEYED_PRODUCERS = 4
 PEAK_BUFFERED_RECORDS = 5000
 
+Client = Literal["franz-go", "java", "librdkafka", "sarama"]
 Kind = Literal["produce", "end-to-end", "backlog", "idle", "restart", "perf-test", "transactions"]
 
 
@@ -22,13 +23,16 @@ class Workload:
     title: str
     partitions: int
     kind: Kind = "produce"
-    client: Literal["franz-go", "java", "librdkafka"] = "franz-go"
+    client: Client = "franz-go"
     producers: int = 1
     keyed: bool = False
     # Records per second, or None for maximum throughput.
     rate: int | None = None
     linger_ms: int = 5
     codec: str = "none"
+    acks: str = "all"
+    # Consumers that each read all records of the kind `produce`.
+    fan_out: int = 0
     record_bytes: int = RECORD_BYTES
     brokers: int = 1
     replicas: int = 1
@@ -67,7 +71,7 @@ def quiet(partitions: int) -> Workload:
     return Workload(f"quiet-{partitions}", title, partitions, "end-to-end", keyed=True, rate=100, linger_ms=0, settles=partitions > 1)
 
 
-def transactions(client: Literal["franz-go", "java", "librdkafka"], producers: int) -> Workload:
+def transactions(client: Client, producers: int) -> Workload:
     title = f"Transactions, {'Java' if client == 'java' else client}, {producers} producer{'s' * (producers > 1)}"
     return Workload(f"transactions-{client}-{producers}", title, 8, "transactions", client, producers)
 
@@ -86,9 +90,11 @@ WORKLOADS = {
         consumed(keyed(1000)),
         keyed(1000, peak=True),
         keyed(100, peak=True),
+        Workload("librdkafka-100-peak", "Keyed, 100 partitions, librdkafka, peak", 100, client="librdkafka", keyed=True),
         replace(keyed(100), name="lz4-100", title="Keyed LZ4, 100 partitions, 18 MB/s", codec="lz4", record_bytes=300, rate=60_000),
         bulk(8),
         Workload("backlog-8", "Reading a backlog, 8 partitions", 8, "backlog"),
+        Workload("perf-test-1", "kafka-producer-perf-test, 1 partition", 1, "perf-test", "java"),
         Workload("perf-test-8", "kafka-producer-perf-test, 8 partitions", 8, "perf-test", "java"),
         transactions("librdkafka", 32),
         transactions("java", 32),

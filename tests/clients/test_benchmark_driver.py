@@ -73,7 +73,7 @@ def test_a_keyed_name_needs_no_mode_and_describes_its_workload():
 
 def test_keyed_producers_limit_their_buffer_only_at_the_peak():
     fixed, peak = (franz.flags_of(workloads.parse(name)) for name in ("keyed-1000", "keyed-1000-peak"))
-    values = {"codec": "none", "record_bytes": 1000}
+    values = {"codec": "none", "record_bytes": 1000, "acks": "all", "fan_out": 0}
     assert fixed == values | {"mode": "produce", "connections": 4, "keyed": True, "rate": 10_000, "linger_ms": 5, "buffered_records": 0}
     assert peak == fixed | {"rate": 0, "buffered_records": 5000}
 

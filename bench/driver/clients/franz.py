@@ -32,6 +32,8 @@ def flags_of(workload: Workload) -> Flags:
         "connections": workload.producers,
         "keyed": workload.keyed,
         "codec": workload.codec,
+        "acks": workload.acks,
+        "fan_out": workload.fan_out,
         "record_bytes": workload.record_bytes,
         "rate": workload.rate or 0,
         "linger_ms": workload.linger_ms,
@@ -39,10 +41,11 @@ def flags_of(workload: Workload) -> Flags:
     }
 
 
-def command(server: Server, flags: Flags) -> list[str]:
+def command(server: Server, flags: Flags, start: Sequence[str] = ()) -> list[str]:
+    """`start` has the words before the flags, if not just the Go client."""
     assert server.topic
     flags = {"address": server.bootstrap, "topic": server.topic.name, "partitions": server.topic.partitions, **flags}
-    return [str(program()), *(f"-{name.replace('_', '-')}={value}" for name, value in flags.items())]
+    return [*(start or [str(program())]), *(f"-{name.replace('_', '-')}={value}" for name, value in flags.items())]
 
 
 def measure(
@@ -50,11 +53,11 @@ def measure(
     flags: Flags,
     seconds: float,
     lead_in_seconds: float = 0,
-    prefix: Sequence[str] = (),
+    start: Sequence[str] = (),
     environment: Mapping[str, str] | None = None,
 ) -> Run:
     """Without a lead-in, the window includes the client's first requests."""
-    with process.running([*prefix, *command(server, {**flags, "lead_in": lead_in_seconds > 0})], environment) as client:
+    with process.running(command(server, {**flags, "lead_in": lead_in_seconds > 0}, start), environment) as client:
         time.sleep(lead_in_seconds)
         usage, results = client.measure(server, seconds, may_end_early=True)
     run: Run = usage | json.loads(results)

@@ -96,8 +96,8 @@ class Broker:
         """Runs the client once, without linger. The client that logs in runs at idle priority."""
         flags |= {"mode": mode, "address": f"127.0.0.1:{self.server.port + SECURED_PORT_OFFSET}", "ca": self.ca.cert, "user": USER}
         flags |= {"pinned": True, "linger_ms": 0, "open_loop": False}
-        prefix = ["chrt", "--idle", "0"] if mode == "log-in" else []
-        return franz.measure(self.server, flags, seconds, lead_in_seconds, prefix, {"PASSWORD": password_of(USER), "GOGC": "400"})
+        start = ["chrt", "--idle", "0", str(franz.program())] if mode == "log-in" else []
+        return franz.measure(self.server, flags, seconds, lead_in_seconds, start, {"PASSWORD": password_of(USER), "GOGC": "400"})
 
 
 def succeeded(results: list[dict[str, Any]]) -> None:

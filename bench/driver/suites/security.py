@@ -123,6 +123,7 @@ class Security(Suite):
     def parse(self, parser: Parser, arguments: list[str]) -> argparse.Namespace:
         parser.only(list(COLUMNS), "benchmark")
         parser.servers(SERVERS)
+        parser.baseline()
         parser.rounds(3, warm_up_seconds=45)
         parser.number("--seconds", 4, "duration of each load")
         parser.number("--acls", 10_000, "ACLs beside the client's own")
@@ -135,6 +136,8 @@ class Security(Suite):
         for name in options.only or []:
             if not plan[name]:
                 parser.error(f"{name} measures only {' and '.join(SERVERS_BY_BENCHMARK[name])}")
+        if options.baseline and "throughput" in plan:
+            plan["throughput"].append("baseline")
         options.plan = {name: names for name, names in plan.items() if names}
         return options
 

@@ -58,7 +58,7 @@ def warm_up_workloads(measured: Sequence[Workload]) -> list[Workload]:
         if workload.kind == "transactions":
             loads.append(workloads.transactions(workload.client, 32))
         else:
-            loads += [workload] if workload.kind == "perf-test" or workload.codec != "none" else [small_requests, peak]
+            loads += [workload] if workload.client != "franz-go" or workload.codec != "none" else [small_requests, peak]
     return unique(loads)
 
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from driver import disk, workloads
-from driver.clients import franz, process, stock, transactional
+from driver.clients import franz, libraries, process, stock, transactional
 from driver.lab import Lab
 from driver.rounds import Run
 from driver.servers import Kafka, Millrace, Server
@@ -27,7 +27,9 @@ PACED_RECORDS_PER_SECOND, PACED_STEADY_SECONDS = 30_000, 4.0
 RESTART_JOURNAL_BYTES_MIN = 144 << 20
 DRAINED_BYTES_MAX = 512 << 10
 # `kafka-producer-perf-test` sends a number of records. One core sends about this many each second.
-PERF_TEST_RECORDS_PER_SECOND = 125_000
+PERF_TEST_RECORDS_PER_SECOND = 250_000
+# The tool's own JVM compiles for this many times the duration of a run first.
+PERF_TEST_WARM_UP_RUNS = 4
 BACKLOG_SECONDS_MAX = 120
 
 
@@ -56,6 +58,7 @@ class Runner:
         self.options, self.lab = options, lab
         # Names of workloads and topics.
         self.started: set[tuple[str, str]] = set()
+        self.perf_test_seconds = 0.0
 
     @functools.cached_property
     def java(self) -> stock.Java:
@@ -73,9 +76,8 @@ class Runner:
         elif isinstance(server, Kafka) and workload.keyed and self.is_first_run(server, workload):
             # The warm-up had fewer partitions, and Kafka is slow on a new topic.
             self.load(server, workload, self.options.seconds)
-        if workload.kind == "perf-test" and "java" not in vars(self):
-            # The tool's own JVM has to compile first.
-            self.load(server, workload, 2 * self.options.seconds)
+        while workload.kind == "perf-test" and self.perf_test_seconds < PERF_TEST_WARM_UP_RUNS * self.options.seconds:
+            self.load(server, workload, self.options.seconds)
         # What Kafka has left in the page cache would be written during this run.
         os.sync()
         with disk.limited(server.broker_pids) if workload.limited else contextlib.nullcontext():
@@ -94,12 +96,14 @@ class Runner:
                 return franz.measure(server, {"mode": "fetch"}, BACKLOG_SECONDS_MAX)
             case "perf-test":
                 records = int(seconds * PERF_TEST_RECORDS_PER_SECOND)
-                return stock.measure(server, records, functools.partial(self.java.produce, server, records))
+                run = stock.measure(server, records, functools.partial(self.java.produce, server, records))
+                self.perf_test_seconds += run["seconds"]
+                return run
             case "transactions":
                 lead_in_seconds *= transactional.LEAD_IN_SECONDS[workload.client]
                 return transactional.measure(server, workload, seconds, self.lab.scratch, min(lead_in_seconds, 10))
             case _:
-                return franz.measure(server, franz.flags_of(workload), seconds, lead_in_seconds)
+                return libraries.measure(server, workload, seconds, lead_in_seconds, self.lab.scratch)
 
     def is_first_run(self, server: Server, workload: Workload) -> bool:
         """True only the first time that it is asked for this workload and topic."""

@@ -70,7 +70,16 @@ const LARGE: Shape = Shape {
     ..SMALL
 };
 
-pub(super) const SHAPES: [Shape; 15] = [
+const TINY: Shape = Shape {
+    name: "produce-tiny-lz4",
+    compression: Compression::Lz4,
+    record_bytes: 50,
+    acks: 1,
+    keyed: true,
+    ..SMALL
+};
+
+pub(super) const SHAPES: [Shape; 18] = [
     SMALL,
     Shape {
         name: "produce-acks-1",
@@ -148,6 +157,18 @@ pub(super) const SHAPES: [Shape; 15] = [
         quiet_partitions: 2000,
         ..SMALL
     },
+    Shape {
+        name: "produce-tiny-gzip",
+        compression: Compression::Gzip,
+        ..TINY
+    },
+    Shape {
+        name: "produce-tiny-snappy-tls",
+        compression: Compression::Snappy,
+        tls: true,
+        ..TINY
+    },
+    TINY,
 ];
 
 /// Sends the requests of one shape on one connection.
