@@ -7,6 +7,7 @@
 mod compaction;
 mod config_size;
 mod connection_limits;
+mod share_locks;
 mod tiering;
 
 use self::config_size::ConfigBudget;
@@ -55,6 +56,7 @@ pub fn config_changes(
             check_cordon(image.feature_level, &change.resource, operation)?;
             check_balancer(image.feature_level, &change.resource, operation)?;
             check_offsets_topic(image.feature_level, &change.resource, operation)?;
+            share_locks::check(image, &change.resource, operation)?;
             budget.admit_operation(&current, operation)?;
             table.check_operation(operation, &mut list_defaults)?;
         }

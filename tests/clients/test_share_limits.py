@@ -16,7 +16,7 @@ sys.path.append(str(Path(__file__).parents[1] / "conformance"))
 import records  # noqa: E402
 from broker import Broker  # noqa: E402
 from scenarios.share_dead_letters import dead_letter_topic, read  # noqa: E402
-from share_client import ShareGroup  # noqa: E402
+from share_client import ShareGroup, config_change  # noqa: E402
 from share_consumer import LOAD_MS, by_partition  # noqa: E402
 
 COORDINATOR_NOT_AVAILABLE, INVALID_REQUEST = 15, 42
@@ -135,3 +135,64 @@ def test_the_command_line_describes_resets_and_deletes_a_share_group(cluster, gr
     assert progress() == ("share", 0, 5)
     command("delete", "workers")
     assert command("list") == []
+
+
+def test_broker_configs_bound_the_lock_duration(group):
+    def set_bounds(low, high):
+        bounds = {"group.share.min.record.lock.duration.ms": str(low), "group.share.max.record.lock.duration.ms": str(high)}
+        assert group.broker.do("IncrementalAlterConfigs", resources=config_change(4, "", bounds))["responses"][0]["error_code"] == 0
+
+    start(group)
+    member = group.consumer("p")
+    for ms, clamped in ((3_000, 15_000), (300_000, 60_000)):
+        with pytest.raises(AssertionError, match="15000 to 60000"):
+            group.configure(share_record_lock_duration_ms=ms)
+        set_bounds(1_000, 600_000)
+        group.configure(share_record_lock_duration_ms=ms)
+        assert member.fetch(add="a0")["acquisition_lock_timeout_ms"] == ms
+        set_bounds(15_000, 60_000)
+        assert member.fetch()["acquisition_lock_timeout_ms"] == clamped
+
+
+def test_a_purge_opens_a_full_window_although_a_deleted_record_is_locked(group):
+    start(group, share_partition_max_record_locks=100, share_record_lock_duration_ms=60_000)
+    group.produce("a0", 100, 100, 5)
+    slow = group.consumer("p")
+    other = group.consumer("q")
+    assert acquired(group, slow.await_records(add="a0")) == [(0, 99)]
+    assert acquired(group, other.fetch(add="a0")) == []
+    group.delete_records("a0", 200)
+    assert acquired(group, other.await_records()) == [(200, 204)]
+    assert group.share_offsets()["topics"][0]["partitions"][0]["start_offset"] == 0
+
+
+def test_a_last_delivery_shares_its_response_with_no_other_partition(group):
+    start(group, share_delivery_count_limit=3)
+    for partition in ALL.split():
+        group.produce(partition, 2)
+    member = group.consumer("p")
+    last_deliveries = 0
+    while last_deliveries < 2 * PARTITIONS:
+        results = by_partition(group, member.await_records(add=ALL)).values()
+        counts = [span["delivery_count"] for result in results for span in result["acquired_records"]]
+        assert counts == [3] or 3 not in counts
+        last_deliveries += counts.count(3)
+        member.acknowledge("; ".join(f"{name} {offset} release" for name, held in member.held.items() for offset in sorted(held)))
+
+
+def test_a_quota_withholds_records_and_lets_acknowledgements_pass(group):
+    def set_rate(rate):
+        entry = {"entity": [{"entity_type": "client-id", "entity_name": None}], "ops": [{"key": "consumer_byte_rate", "value": rate}]}
+        assert group.broker.do("AlterClientQuotas", entries=[entry])["entries"][0]["error_code"] == 0
+
+    start(group, share_record_lock_duration_ms=15_000)
+    group.produce("a0", 1000, 5)
+    set_rate(40.0)
+    member = group.consumer("p")
+    response = member.await_records(add="a0")
+    assert acquired(group, response) == [(0, 999)] and 0 < response["throttle_time_ms"] <= 250
+    response = member.fetch(acks="a0 0-999 accept")
+    assert by_partition(group, response)["a0"]["acknowledge_error_code"] == 0
+    assert acquired(group, response) == acquired(group, member.fetch()) == []
+    set_rate(1e9)
+    assert acquired(group, member.await_records()) == [(1000, 1004)]

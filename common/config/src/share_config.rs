@@ -4,7 +4,10 @@ use crate::config_key::{ConfigKey, boolean, checked, int, string};
 use crate::group_config::group_value;
 use crate::topic_config::broker_value;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
+#[doc(hidden)]
+pub const LOCK_DURATION_MS: &str = "share.record.lock.duration.ms";
 const BY_DURATION: &str = "by_duration:";
 
 #[rustfmt::skip]
@@ -30,8 +33,8 @@ pub(crate) const KEYS: [ConfigKey; 11] = [
     int("share.partition.max.record.locks", "2000", 100, Some("group.share.partition.max.record.locks"))
         .at_most(4_000)
         .documented("Maximum distance from a partition's oldest unfinished record to its newest delivered one."),
-    int("share.record.lock.duration.ms", "30000", 15_000, Some("group.share.record.lock.duration.ms"))
-        .at_most(60_000)
+    int(LOCK_DURATION_MS, "30000", 1_000, Some("group.share.record.lock.duration.ms"))
+        .at_most(3_600_000)
         .documented("Time that a member has to acknowledge or renew a record before it is delivered again."),
     boolean("share.renew.acknowledge.enable", "true", None)
         .documented("Whether members may renew their locks."),
@@ -83,6 +86,11 @@ impl ShareConfig {
         let value = |name| group_value(of_group, of_broker, name);
         let shared = |name| broker_value(of_broker, name);
         let topic = value("errors.deadletterqueue.topic.name");
+        let mut lock_ms: u64 = number(value(LOCK_DURATION_MS));
+        if of_group.is_some_and(|it| it.contains_key(LOCK_DURATION_MS)) {
+            let bounds = lock_ms_bounds(of_broker);
+            lock_ms = lock_ms.clamp(*bounds.start(), *bounds.end());
+        }
         ShareConfig {
             session_ms: number(value("share.session.timeout.ms")),
             heartbeat_ms: number(value("share.heartbeat.interval.ms")),
@@ -92,7 +100,7 @@ impl ShareConfig {
             is_read_committed: value("share.isolation.level") == "read_committed",
             deliveries_max: number(value("share.delivery.count.limit")),
             locks_max: number(value("share.partition.max.record.locks")),
-            lock_ms: number(value("share.record.lock.duration.ms")),
+            lock_ms,
             may_renew: value("share.renew.acknowledge.enable") == "true",
             dead_letters: (!topic.is_empty()).then(|| DeadLetterConfig {
                 topic: topic.to_owned(),
@@ -102,6 +110,14 @@ impl ShareConfig {
             }),
         }
     }
+}
+
+/// The lock durations that a group may choose. The ranges of the two keys keep it from being empty.
+#[doc(hidden)]
+pub fn lock_ms_bounds(of_broker: &BTreeMap<String, String>) -> RangeInclusive<u64> {
+    let value = |name| number(broker_value(of_broker, name));
+    value("group.share.min.record.lock.duration.ms")
+        ..=value("group.share.max.record.lock.duration.ms")
 }
 
 /// For a value that its key has accepted.

@@ -211,11 +211,17 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("Default for the group config share.delivery.count.limit."),
     int("group.share.heartbeat.interval.ms", "5000", 100, None)
         .documented("Default for the group config share.heartbeat.interval.ms."),
+    int("group.share.max.record.lock.duration.ms", "60000", 30_000, None)
+        .at_most(3_600_000)
+        .documented("The highest share.record.lock.duration.ms that a group may set."),
     int("group.share.max.share.sessions", "2000", 1, None)
         .documented("Maximum number of share sessions on a broker."),
     int("group.share.max.size", "200", 1, None)
         .at_most(1_000)
         .documented("Maximum number of members in a share group."),
+    int("group.share.min.record.lock.duration.ms", "15000", 1_000, None)
+        .at_most(30_000)
+        .documented("The lowest share.record.lock.duration.ms that a group may set."),
     int("group.share.partition.max.record.locks", "2000", 100, None)
         .at_most(10_000)
         .documented("Default for the group config share.partition.max.record.locks."),

@@ -88,6 +88,8 @@ impl Level {
     /// From here on a partition may move between a broker's shards, because followers let a leader
     /// change its stream within one leader epoch.
     pub const SHARD_MOVES: Level = Level(11);
+    /// From here on a share partition may be written as a delta, and the bounds of locks are configs.
+    pub const SHARE_QUEUES: Level = Level(11);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 }

@@ -33,6 +33,8 @@ pub mod sections;
 pub mod secured;
 pub mod security;
 pub mod share;
+#[doc(hidden)]
+pub mod share_delta;
 pub mod storage_health;
 pub mod stored_image;
 pub mod stored_status;

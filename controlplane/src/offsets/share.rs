@@ -7,6 +7,7 @@ use control_api::share::{
     DeliveryState, NO_START, PartitionId, ShareAction, ShareChange, ShareOutcome, ShareReset,
     ShareSummary, StoredRange,
 };
+use control_api::share_delta;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -102,13 +103,16 @@ impl ShareStore {
             ShareAction::Write {
                 sequence, state, ..
             } if *sequence > entry.sequence => {
+                let Some(state) = share_delta::apply(&entry.state, entry.sequence, state) else {
+                    return ShareOutcome::Fenced;
+                };
                 let (old, new) = (entry.state.ranges.len(), state.ranges.len());
                 let total = self.ranges - old + new;
                 if total > RANGES_MAX && new > old.max(RANGES_GUARANTEED) {
                     return ShareOutcome::Full;
                 }
                 self.ranges = total;
-                (entry.state, entry.sequence) = (state.clone(), *sequence);
+                (entry.state, entry.sequence) = (state, *sequence);
                 ShareOutcome::Done
             }
             ShareAction::Write { .. } | ShareAction::Check { .. } => ShareOutcome::Done,

@@ -206,6 +206,16 @@ fn limit_share_fetch<'a, I: Io>(
     context: &RequestContext<'_>,
     charges: [Option<&Charge>; 2],
 ) -> messages::ShareFetchRequest<'a> {
+    let client = context.peer.quota_client(context.client_id);
+    if shard.with_image(|image| {
+        shard
+            .security
+            .quotas
+            .share_pause_end(image, client)
+            .is_some()
+    }) {
+        request.max_records = 0;
+    }
     let bytes = [&mut request.min_bytes, &mut request.max_bytes];
     limit_read(&mut request.max_wait_ms, bytes, shard, context, charges);
     request

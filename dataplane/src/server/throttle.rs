@@ -9,7 +9,7 @@ use wire::{ApiKey, Reader, RequestHeader, Scratch};
 use crate::connection::frame::{Frame, FrameReader};
 use crate::io::{Instant, Io};
 use crate::request::errors::RequestError;
-use crate::security::quota::Usage;
+use crate::security::quota::{QuotaClient, Usage};
 use crate::server::clients::Client;
 use crate::server::pending::{PendingRequest, Started};
 use crate::server::{dispatch, quota_wait};
@@ -17,6 +17,8 @@ use crate::shard::Shard;
 
 /// A muted connection does not notice that its client has gone. Reservations hold a client to the rest of a longer throttle time.
 const MUTE_MS_MAX: u32 = 30_000;
+/// A quarter of the shortest lock. Clients send no acknowledgements during a throttle time.
+const SHARE_THROTTLE_MS_MAX: u32 = 250;
 
 #[inline]
 pub(super) fn has_quotas<I: Io>(shard: &Shard<I>) -> bool {
@@ -39,6 +41,7 @@ pub(super) async fn begin<I: Io>(
             quota_wait::for_produce_quota(client, who, frames, &mut frame).await?;
         }
         started.at = shard.io.now();
+        shard.security.quotas.expire_share_pause(who, started.at);
     }
     let beginning = dispatch::begin(client, frames, frame, started);
     let (begun, cpu_nanos) = with_cpu_time(&shard.io, beginning).await;
@@ -62,8 +65,7 @@ pub(super) async fn begin<I: Io>(
         _ => {}
     }
     let who = peer.quota_client(Some(&client_id));
-    let (quotas, metrics) = (&shard.security.quotas, &shard.metrics.families.quotas);
-    let ms = shard.with_image(|image| quotas.record(image, who, usage, begun, metrics));
+    let ms = charge(shard, who, api, usage, begun);
     if ms == 0 {
         return Ok(begun);
     }
@@ -76,6 +78,40 @@ pub(super) async fn begin<I: Io>(
     let muted_until = begun.after_ms(ms.min(MUTE_MS_MAX).into());
     shard.io.sleep_until(muted_until).await;
     Ok(shard.io.now())
+}
+
+/// Returns the throttle time.
+fn charge<I: Io>(
+    shard: &Shard<I>,
+    who: QuotaClient<'_>,
+    api: ApiKey,
+    usage: Usage,
+    now: Instant,
+) -> u32 {
+    let quotas = &shard.security.quotas;
+    shard.with_image(|image| {
+        let record = |usage| quotas.record(image, who, usage, now, &shard.metrics.families.quotas);
+        if api != ApiKey::ShareFetch {
+            return record(usage);
+        }
+        let pause_end = quotas.share_pause_end(image, who).unwrap_or_else(|| {
+            let end = now.after_ms(
+                record(Usage {
+                    cpu_nanos: 0,
+                    ..usage
+                })
+                .into(),
+            );
+            quotas.pause_shares(image, who, end);
+            end
+        });
+        let pause_ms = pause_end.nanos_since(now).div_ceil(1_000_000) as u32;
+        record(Usage {
+            fetched_bytes: 0,
+            ..usage
+        })
+        .max(pause_ms.min(SHARE_THROTTLE_MS_MAX))
+    })
 }
 
 /// The API and the client id.

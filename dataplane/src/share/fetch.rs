@@ -26,6 +26,7 @@ pub(super) async fn acquire<I: Io>(
     let (Ok(log), Phase::Ready) = (partition.log(), partition.phase()) else {
         return Ok(Delivery::empty(Progress::Blocked));
     };
+    partition.follow_log_start(&log);
     let (limit, config) = &within_memory(partition, *limit);
     let Some(wanted) = offsets_to_read(&partition.window(), limit.records, config) else {
         return Ok(Delivery::empty(Progress::Blocked));

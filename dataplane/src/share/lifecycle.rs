@@ -194,6 +194,9 @@ async fn serve<I: Io>(
     while let Ok(log) = partition.log() {
         if log_changes.pop().is_some() || !std::mem::replace(&mut is_watching, true) {
             log.add_watch(log_changes.watch(0));
+            if partition.watches.has_any() && partition.follow_log_start(&log) {
+                store.flush(partition);
+            }
             partition.wake_fetches();
         }
         drop(log);

@@ -26,6 +26,7 @@ use crate::task::event::Event;
 use crate::task::log_limit::LogLimit;
 use crate::task::pace::Pace;
 use control_api::level::Level;
+use dataplane_partition::share::acquisition;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -109,7 +110,13 @@ impl<I: Io> Shares<I> {
                 self.wait_for_acknowledgements(&holder.member).await;
                 for wanted in partitions {
                     let result = self.fetch(&group, wanted, &holder, &limit).await;
-                    result.iter().for_each(|it| limit.deduct(&it.delivery));
+                    if let Ok(Unconfirmed {
+                        delivery,
+                        pending: Some((partition, _)),
+                    }) = &result
+                    {
+                        acquisition::deduct(&mut limit, delivery, &partition.config());
+                    }
                     begun.push(result);
                     pace.steps(STEPS_PER_PARTITION).await;
                 }

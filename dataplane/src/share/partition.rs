@@ -11,6 +11,7 @@ use crate::task::event::Event;
 use crate::task::turns::Turns;
 use config_tables::share_config::ShareConfig;
 use control_api::share::DeliveryState;
+use control_api::share_delta::DeltaBase;
 use dataplane_partition::share::acquisition::offsets_to_read;
 use dataplane_partition::share::window::Window;
 use std::cell::{Cell, Ref, RefCell};
@@ -45,6 +46,8 @@ pub(super) struct SharePartition<I: Io> {
     pub(super) token: Cell<Option<u64>>,
     /// The result of the claim, until it is loaded.
     pub(super) claimed: Cell<Option<DeliveryState>>,
+    /// The last write, unless its outcome is unknown.
+    pub(super) last_write: Cell<Option<DeltaBase>>,
     /// See [`DeliveryState::log_epochs`].
     pub(super) log_epochs: RefCell<Vec<(i32, i64)>>,
     pub(super) is_writing_letters: Cell<bool>,
@@ -84,6 +87,7 @@ impl<I: Io> SharePartition<I> {
             first_sequence: shard.io.now().0,
             token: Cell::new(None),
             claimed: Cell::new(None),
+            last_write: Cell::new(None),
             log_epochs: RefCell::default(),
             is_writing_letters: Cell::new(false),
             watches: Watches::default(),
@@ -170,6 +174,17 @@ impl<I: Io> SharePartition<I> {
         drop(window);
         self.wake_fetches();
         output
+    }
+
+    /// Deleted records leave the window, also when it is full and no fetch reads the log.
+    /// Returns whether there were any.
+    pub(super) fn follow_log_start(&self, log: &Partition<I>) -> bool {
+        let log_start = log.earliest_offset().0;
+        let is_behind = self.window().is_behind(log_start);
+        if is_behind {
+            self.change(|window, _| window.skip_deleted(log_start));
+        }
+        is_behind
     }
 
     /// Reports to the watches if there is something to acquire.

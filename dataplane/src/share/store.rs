@@ -11,7 +11,9 @@ use crate::task::log_limit::LogLimit;
 use crate::task::pace::give_way;
 use crate::task::select;
 use control_api::calls::ChangeShares;
+use control_api::level::Level;
 use control_api::share::{ShareAction, ShareChange, ShareOutcome};
+use control_api::share_delta::DeltaBase;
 use dataplane_partition::share::window::Window;
 use futures::channel::oneshot;
 use std::cell::RefCell;
@@ -157,6 +159,7 @@ impl<I: Io> Store<I> {
     ) -> Result<(), ErrorCode> {
         let error = match outcome {
             None => {
+                partition.last_write.take();
                 self.flush(partition);
                 return Err(ErrorCode::CoordinatorNotAvailable);
             }
@@ -197,11 +200,22 @@ fn change_of<I: Io>(partition: &SharePartition<I>) -> ShareChange {
             request: partition.claim_request,
         },
         (Some(token), None) => ShareAction::Check { token },
-        (Some(token), Some(version)) => ShareAction::Write {
-            token,
-            sequence: partition.first_sequence + version,
-            state: window.to_stored(partition.log_epochs.borrow().clone()),
-        },
+        (Some(token), Some(version)) => {
+            let sequence = partition.first_sequence + version;
+            let mut state = window.to_stored(partition.log_epochs.borrow().clone());
+            if partition.shard.with_image(|image| image.feature_level) >= Level::SHARE_QUEUES
+                && let Some(base) = partition
+                    .last_write
+                    .replace(Some(DeltaBase::new(sequence, &state)))
+            {
+                base.shorten(&mut state);
+            }
+            ShareAction::Write {
+                token,
+                sequence,
+                state,
+            }
+        }
     };
     ShareChange {
         group: partition.group.to_string(),

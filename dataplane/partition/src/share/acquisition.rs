@@ -3,7 +3,7 @@
 //! Records that have failed often come in ever smaller sets, and the last delivery comes alone, so that one poison record does not use
 //! up the deliveries of its neighbours.
 
-use super::messages::{Acquired, FetchLimit, Holder};
+use super::messages::{Acquired, Delivery, FetchLimit, Holder};
 use super::window::{AVAILABLE, Run, State, Window};
 use crate::io::Instant;
 use config_tables::share_config::ShareConfig;
@@ -58,10 +58,22 @@ pub fn offsets_to_read(window: &Window, records: i64, config: &ShareConfig) -> O
     }
 }
 
+/// With a limit of 2, every redelivery is the last, and one crash would make them all come alone.
+fn comes_alone(delivery: i16, config: &ShareConfig) -> bool {
+    config.deliveries_max > 2 && delivery >= config.deliveries_max
+}
+
+/// Takes one partition's delivery off the limit for the others.
+pub fn deduct(limit: &mut FetchLimit, delivery: &Delivery, config: &ShareConfig) {
+    limit.deduct(delivery);
+    if matches!(&delivery.acquired[..], [only] if comes_alone(only.deliveries, config)) {
+        limit.records = 0;
+    }
+}
+
 /// How many records a fetch may take, and whether new ones may be among them.
 fn allowance(window: &Window, records: i64, config: &ShareConfig) -> (i64, bool) {
-    let offsets = window.offsets();
-    match config.locks_max - (offsets.end - offsets.start) {
+    match config.locks_max - window.span() {
         room if room > 0 => (records.min(room), true),
         _ => (records, false),
     }
@@ -150,7 +162,6 @@ impl<'a> Acquisition<'a> {
 
     /// Returns the number of acquired offsets.
     fn redeliver_unit(&mut self, unit: &[Run], threshold: i16) -> i64 {
-        let deliveries_max = self.config.deliveries_max;
         let (mut count, mut count_max) = (
             0,
             if self.limit.is_strict {
@@ -160,8 +171,9 @@ impl<'a> Acquisition<'a> {
             },
         );
         for run in unit {
-            if deliveries_max > 2 && run.deliveries >= deliveries_max - 1 {
-                count_max = 1;
+            if comes_alone(run.deliveries.saturating_add(1), self.config) {
+                // It waits for a response that has no records of other partitions yet.
+                count_max = self.limit.read.at_least_one.into();
             } else if run.deliveries >= threshold {
                 let halvings = (run.deliveries - threshold + 1).min(62);
                 count_max = count_max.min(((run.unit.end - run.unit.start) >> halvings).max(1));

@@ -6,6 +6,7 @@ use super::window::Window;
 use crate::io::Instant;
 use crate::partition::read::ReadLimit;
 use config_tables::share_config::ShareConfig;
+use control_api::share_delta::{self, DeltaBase};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use wire::ErrorCode;
@@ -169,6 +170,45 @@ fn a_deleted_record_is_skipped_as_soon_as_its_lock_ends() {
         assert_eq!(queue.window.to_stored(Vec::new()).start, 2);
         queue.store();
         assert_eq!(queue.fetch("a", 1, true), [(2..3, 2)]);
+    }
+}
+
+#[test]
+fn a_deleted_record_that_is_still_locked_does_not_hold_back_the_window() {
+    let configs = [("share.partition.max.record.locks", "100")];
+    let mut queue = Queue::new(&[(100, BatchKind::Records); 6], &configs);
+    assert_eq!(queue.fetch("slow", 1, true), [(0..1, 1)]);
+    queue.window.skip_deleted(300);
+    for offsets in [300..400, 400..500] {
+        assert_eq!(queue.fetch("b", 500, false), [(offsets.clone(), 1)]);
+        assert_eq!(queue.fetch("b", 500, false), []);
+        queue.ack("b", &[(offsets, AckKind::Accept)]).unwrap();
+    }
+}
+
+#[test]
+fn an_acknowledgement_in_any_order_is_stored_as_one_range() {
+    let mut queue = Queue::new(&[(500, BatchKind::Records)], &[]);
+    queue.fetch("a", 500, false);
+    let mut stored = queue.window.to_stored(Vec::new());
+    for step in 1..=500 {
+        let offset = (step * 211 + 77) % 500;
+        let kind = if offset % 7 == 6 {
+            AckKind::Release
+        } else {
+            AckKind::Accept
+        };
+        queue.ack("a", &[(offset..offset + 1, kind)]).unwrap();
+        let next = queue.window.to_stored(Vec::new());
+        let mut write = next.clone();
+        DeltaBase::new(9, &stored).shorten(&mut write);
+        assert!(write.ranges.len() <= 2, "a marker and a range: {write:?}");
+        assert_eq!(
+            share_delta::apply(&stored, 8, &write).is_some(),
+            write == next
+        );
+        stored = share_delta::apply(&stored, 9, &write).unwrap();
+        assert_eq!(stored, next);
     }
 }
 

@@ -22,7 +22,7 @@ pub struct Window {
     start: i64,
     end: i64,
     runs: BTreeMap<i64, Run>,
-    /// As of the last fetch that found records deleted.
+    /// As of the last time that it was above `start`.
     log_start: i64,
     version: u64,
     stored_version: u64,
@@ -156,6 +156,19 @@ impl Window {
 
     pub fn offsets(&self) -> Range<i64> {
         self.start..self.end
+    }
+
+    /// The distance from the oldest unfinished offset that is not deleted to the end.
+    pub(super) fn span(&self) -> i64 {
+        let mut runs = self.runs.values();
+        let oldest =
+            runs.find(|run| run.offsets.end > self.log_start && run.state != State::Finished);
+        oldest.map_or(0, |run| self.end - run.offsets.start.max(self.log_start))
+    }
+
+    /// Whether [`Window::skip_deleted`] is due.
+    pub fn is_behind(&self, log_start: i64) -> bool {
+        log_start > self.start.max(self.log_start)
     }
 
     pub fn run_count(&self) -> usize {

@@ -10,6 +10,7 @@ use crate::request::access::Access;
 use crate::shard::Shard;
 use crate::task::pace::Pace;
 use crate::task::select;
+use dataplane_partition::share::acquisition;
 use std::collections::{BTreeMap, BTreeSet};
 use wire::ErrorCode;
 
@@ -161,10 +162,15 @@ impl<'a, I: Io> Fetching<'a, I> {
         if progress != Progress::CaughtUp {
             self.again.push(number);
         }
-        result
-            .iter()
-            .for_each(|delivery| self.limit.deduct(delivery));
-        if slot.must_be_listed || !result.as_ref().is_ok_and(|it| it.acquired.is_empty()) {
+        let must_be_listed = slot.must_be_listed;
+        if let Ok(delivery) = &result {
+            acquisition::deduct(
+                &mut self.limit,
+                delivery,
+                &self.used.session.config(self.shard),
+            );
+        }
+        if must_be_listed || !result.as_ref().is_ok_and(|it| it.acquired.is_empty()) {
             self.list(number, result);
         }
     }

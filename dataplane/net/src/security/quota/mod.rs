@@ -8,6 +8,7 @@ mod connection_settings;
 mod connections;
 mod precedence;
 mod reservations;
+mod share_pause;
 #[cfg(test)]
 mod tests;
 
@@ -70,6 +71,7 @@ pub struct QuotaCache {
     /// When the throttle time of the last admitted request ends, if it had one.
     paid_at: Cell<Option<(BucketKey, Instant)>>,
     throttles_mutations: Cell<bool>,
+    share_pause: Cell<Option<share_pause::SharePause>>,
 }
 
 impl QuotaCache {

@@ -1,0 +1,47 @@
+//! Enforces a fetch quota on a share consumer without holding up its acknowledgements.
+//!
+//! Its locks would run out while its connection is muted. So the connection stays open for the
+//! throttle time, and its fetches acquire nothing.
+
+use control_api::image::MetadataImage;
+
+use super::buckets::BucketKey;
+use super::{QuotaClient, Quotas};
+use crate::io::Instant;
+
+#[derive(Clone, Copy)]
+pub(super) struct SharePause {
+    /// A change of the quota ends the pause.
+    bucket: BucketKey,
+    until: Instant,
+}
+
+#[doc(hidden)]
+impl Quotas {
+    pub fn pause_shares(&self, image: &MetadataImage, client: QuotaClient<'_>, until: Instant) {
+        let limit = self.limits(&image.security.quotas, client).fetch;
+        let pause = limit.map(|it| SharePause {
+            bucket: it.bucket,
+            until,
+        });
+        client.cache.share_pause.set(pause);
+    }
+
+    /// Before each ShareFetch, so that a pause cannot end in the middle of one.
+    pub fn expire_share_pause(&self, client: QuotaClient<'_>, now: Instant) {
+        client
+            .cache
+            .share_pause
+            .update(|pause| pause.filter(|it| now < it.until));
+    }
+
+    pub fn share_pause_end(
+        &self,
+        image: &MetadataImage,
+        client: QuotaClient<'_>,
+    ) -> Option<Instant> {
+        let pause = client.cache.share_pause.get()?;
+        let limit = self.limits(&image.security.quotas, client).fetch?;
+        (limit.bucket == pause.bucket).then_some(pause.until)
+    }
+}
