@@ -99,7 +99,7 @@ impl<I: Io> SlowBrokers<I> {
         verdicts.expire(now, is_judged);
         sampler.retain(is_judged);
         if threshold_ms > 0 && !active.is_empty() {
-            sampler.watch(active);
+            sampler.watch(active, now);
             self.has_work.notify();
         }
     }

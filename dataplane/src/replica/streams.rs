@@ -368,6 +368,7 @@ impl<I: Io> Streams<I> {
                     .leader()
                     .with_followers(|known| is_settled(known, standing))
                     == Some(true)
+                    && !partition.has_blocked_appends()
                 {
                     at_rest.push(*key);
                 }
@@ -452,7 +453,8 @@ impl<I: Io> Streams<I> {
                 led.partition.high_watermark() < end
                     && led.partition.leader().with_followers(members) > Some(1)
             };
-            led.lags.iter().count() > 1 && (has_grown || is_waiting())
+            led.lags.iter().count() > 1
+                && (has_grown || is_waiting() || led.partition.has_blocked_appends())
         });
         let active = Vec::from_iter(active.map(|led| &led.partition));
         self.slow.review(&active, image, threshold_ms, now);

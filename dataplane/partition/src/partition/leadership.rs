@@ -18,6 +18,7 @@ use smallvec::SmallVec;
 use crate::io::{Instant, prefetch};
 use crate::log::{Level, LogOffsets, LogOwner, Offset};
 use crate::partition::fetch_watch::Watches;
+use crate::partition::flush_deadline::FlushDeadline;
 use crate::partition::news::Subscription;
 use crate::partition::watermark::{FOLLOWERS_INLINE, Stored, Watermark};
 use crate::partition::worklist::Membership;
@@ -83,6 +84,9 @@ pub struct Leadership {
     pub(super) marker_flush: Cell<MarkerFlush>,
     /// Of the shard, which looks after logs that have failed.
     hindered: RefCell<Option<Rc<Event>>>,
+    /// Each append that waits for memory holds a clone.
+    pub(super) blocked_appends: Rc<()>,
+    pub(super) flush_deadline: Cell<FlushDeadline>,
 }
 
 /// A leader's hand-over in its current leader epoch.
@@ -161,6 +165,8 @@ impl Default for Leadership {
             is_closing: Cell::new(false),
             epoch: Cell::new(LeaderEpoch(0)),
             current_slot: Cell::new(0),
+            blocked_appends: Rc::default(),
+            flush_deadline: Cell::default(),
             load: Cell::new(0),
             answers: RefCell::default(),
             fetches: RefCell::default(),

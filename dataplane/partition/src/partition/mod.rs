@@ -18,6 +18,7 @@ pub mod deleted_topics;
 mod deletion;
 mod errors;
 pub mod fetch_watch;
+mod flush_deadline;
 mod follower;
 pub mod foreign_appends;
 mod identity;
@@ -453,7 +454,14 @@ impl<I: Io> Partition<I> {
 
     /// Waits until there may be memory for a batch of `bytes` bytes.
     pub async fn room(&self, bytes: usize) {
+        let _blocked = self.leadership.blocked_appends.clone();
+        self.leadership.worklists.join_for_offsets();
         self.log.appender().room(bytes).await;
+    }
+
+    #[doc(hidden)]
+    pub fn has_blocked_appends(&self) -> bool {
+        Rc::strong_count(&self.leadership.blocked_appends) > 1
     }
 
     /// Whole batches from `from` on, up to `bound`.

@@ -97,6 +97,52 @@ fn writes_go_on_when_a_leader_loses_its_followers_one_after_the_other() {
     });
 }
 
+/// Each batch begins a segment, so the memory of these brokers fills up. Returns the last latency.
+fn write_cached(rig: &mut Rig, slow: &[i32], check: impl Fn(&Rig)) -> u64 {
+    rig.write(1);
+    for &broker in slow {
+        rig.cluster.simulation.steady_disk(&host(BrokerId(broker)));
+        slow_disk(broker).set(&rig.cluster, true);
+    }
+    let mut latency_ms = 0;
+    for number in 0..110 {
+        let timestamp = SimOptions::seeded(0).wall_clock_ms + 10 * number;
+        let mut batch = BatchBuilder::new(timestamp);
+        batch.record(timestamp, None, Some(b"cached"), &[]);
+        let batch = batch.build();
+        latency_ms = rig.time(|rig| _ = rig.produce(&batch));
+        rig.cluster.pass(100);
+        check(rig);
+    }
+    latency_ms
+}
+
+fn caching(seed: u64) -> Rig {
+    let configs = [("min.insync.replicas", "2"), ("write.caching", "true")];
+    Rig::with_configs(2 * seed + 1, &configs)
+}
+
+#[test]
+fn one_slow_disk_leaves_the_isr_when_it_blocks_cached_appends() {
+    for_each_seed(2, |seed| {
+        for slow in [1, 3] {
+            let mut rig = caching(seed);
+            assert!(write_cached(&mut rig, &[slow], |_| ()) < 40);
+            assert!(!rig.record().in_sync.contains(&BrokerId(slow)));
+        }
+    });
+}
+
+#[test]
+fn the_isr_stays_if_most_disks_block_cached_appends() {
+    for_each_seed(2, |seed| {
+        for slow in [&[1, 2, 3][..], &[1, 2]] {
+            let is_whole = |rig: &Rig| assert_eq!(rig.record().in_sync.len(), 3, "{slow:?}");
+            assert!(write_cached(&mut caching(seed), slow, is_whole) > 40);
+        }
+    });
+}
+
 fn set_cut(rig: &Rig, pair: [i32; 2], is_on: bool) {
     PartialFault::PairCut(pair.map(BrokerId)).set(&rig.cluster, is_on);
 }

@@ -9,7 +9,7 @@ use control_api::ids::{BrokerId, LeaderEpoch};
 use smallvec::SmallVec;
 
 use super::verdicts::Waits;
-use crate::io::Io;
+use crate::io::{Instant, Io};
 use crate::log::Offset;
 use crate::partition::Partition;
 
@@ -43,6 +43,8 @@ struct Timed {
     broker: BrokerId,
     is_in_sync: bool,
     waited_ms: u64,
+    /// With write caching, it has not flushed its earlier records in time.
+    is_flush_late: bool,
 }
 
 impl<I: Io> Sampler<I> {
@@ -60,7 +62,12 @@ impl<I: Io> Sampler<I> {
     }
 
     /// Watches some of these partitions, which have recent or uncommitted records.
-    pub fn watch(&mut self, active: &[&Rc<Partition<I>>]) {
+    pub fn watch(&mut self, active: &[&Rc<Partition<I>>], now: Instant) {
+        for partition in active.iter().filter(|it| it.write_caching()) {
+            let flush_ms = partition.log().config().flush_ms;
+            let deadline = &partition.leadership.flush_deadline;
+            deadline.update(|it| it.advanced(partition.log_end(), flush_ms, now));
+        }
         if active.len() > WATCHED_MAX {
             self.watched.retain(|it| !it.replicas.is_empty());
         }
@@ -92,7 +99,8 @@ impl<I: Io> Sampler<I> {
                 return false;
             };
             watched.age_ms += TICK_MS;
-            if watched.replicas.is_empty() && watched.target < partition.log_end() {
+            let has_work = |target| target < partition.log_end() || partition.has_blocked_appends();
+            if watched.replicas.is_empty() && has_work(watched.target) {
                 watched.begin(&partition, self.leader, &is_excluded);
             }
             if watched.is_waiting(&partition, self.leader) && watched.age_ms < SAMPLE_MS_MAX {
@@ -100,7 +108,7 @@ impl<I: Io> Sampler<I> {
             }
             add_waits(&mut self.waits, &watched.replicas);
             watched.replicas.clear();
-            watched.age_ms < IDLE_MS_MAX || watched.target < partition.log_end()
+            watched.age_ms < IDLE_MS_MAX || has_work(watched.target)
         });
     }
 
@@ -133,6 +141,7 @@ impl<I: Io> Watched<I> {
             broker,
             is_in_sync,
             waited_ms: 0,
+            is_flush_late: false,
         };
         self.replicas.push(timed(leader, true));
         // A moving replica is throttled.
@@ -148,8 +157,10 @@ impl<I: Io> Watched<I> {
 
     /// Charges the sample's age to each replica that lacks the target.
     fn is_waiting(&mut self, partition: &Partition<I>, leader: BrokerId) -> bool {
-        let mut is_waiting = false;
+        let is_blocked = partition.has_blocked_appends() && partition.log_end() == self.target;
+        let mut is_waiting = is_blocked;
         let write_caching = partition.write_caching();
+        let deadline = partition.leadership.flush_deadline.get();
         for timed in &mut self.replicas {
             let stored = match timed.broker == leader {
                 true => Some(partition.stored()),
@@ -158,7 +169,11 @@ impl<I: Io> Watched<I> {
                     .follower(timed.broker)
                     .and_then(|it| it.stored),
             };
-            if stored.is_none_or(|it| it.end(write_caching) < self.target) {
+            timed.is_flush_late =
+                write_caching && stored.is_some_and(|it| deadline.is_missed(it.flushed));
+            // A caching leader's slow disk shows only in the appends that wait for its memory.
+            let blocks_appends = is_blocked && timed.broker == leader && timed.is_flush_late;
+            if blocks_appends || stored.is_none_or(|it| it.end(write_caching) < self.target) {
                 timed.waited_ms = self.age_ms + TICK_MS;
                 is_waiting = true;
             }
@@ -170,10 +185,15 @@ impl<I: Io> Watched<I> {
 /// Each replica is compared with the median of the other ISR members, the slower one of two.
 fn add_waits(waits: &mut BTreeMap<BrokerId, Waits>, replicas: &[Timed]) {
     for timed in replicas {
+        // A peer whose disk falls behind too is faster only until its own memory is full.
+        let waited_ms = |peer: &Timed| match peer.is_flush_late {
+            true => peer.waited_ms.max(timed.waited_ms),
+            false => peer.waited_ms,
+        };
         let peers = replicas
             .iter()
             .filter(|it| it.is_in_sync && it.broker != timed.broker);
-        let mut peers: SmallVec<[u64; 4]> = peers.map(|it| it.waited_ms).collect();
+        let mut peers: SmallVec<[u64; 4]> = peers.map(waited_ms).collect();
         if peers.len() >= 2 {
             peers.sort_unstable();
             let sums = waits.entry(timed.broker).or_default();
