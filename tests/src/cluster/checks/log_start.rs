@@ -66,9 +66,15 @@ impl LogStart {
 
     /// Whether some replica's log start may ever have been beyond the offset.
     pub fn may_have_passed(&self, offset: i64) -> bool {
-        self.retention_bytes.is_some()
-            || self.retention_ms.is_some()
-            || offset < self.requested_ever
+        offset < self.highest_possible()
+    }
+
+    /// No replica's log start has ever been higher.
+    pub fn highest_possible(&self) -> i64 {
+        match self.retention_bytes.is_some() || self.retention_ms.is_some() {
+            true => i64::MAX,
+            false => self.requested_ever,
+        }
     }
 
     /// Whether a leader may have deleted the offset on request, and a later one may have it again.

@@ -20,6 +20,7 @@ pub const LOCKS_MAX: i64 = 100;
 pub const LOCK_MS: u64 = 15_000;
 /// The window may exceed its limit by one batch.
 const BATCH_RECORDS_MAX: i64 = 10;
+const PAUSE_MS_MAX: u64 = 5_000;
 
 /// What was true when a request was sent, or when its response arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub struct Moment {
     /// The leader epoch of the last claim at the controllers, and the start offset there.
     pub claim_epoch: i32,
     pub start: i64,
+    /// An upper bound of the oldest offset that is neither finished nor deleted.
+    pub window_start_max: i64,
     /// The leader epoch of the last unclean election.
     pub counts_from: i32,
 }
@@ -57,6 +60,8 @@ struct Partition {
     /// Offsets with the leader epochs of their records, whether or not the acceptance was confirmed.
     accepted: BTreeSet<(i64, i32)>,
     confirmed: BTreeMap<i64, Moment>,
+    /// When each member last gave up on a request that opens a session.
+    abandoned: BTreeMap<String, Instant>,
 }
 
 impl Shares {
@@ -75,7 +80,7 @@ impl Shares {
             "{place}@{offset} was acquired but not sent"
         );
         let is_same_log = sent.counts_from == received.counts_from;
-        let is_in_window = offset < received.start + LOCKS_MAX + BATCH_RECORDS_MAX;
+        let is_in_window = offset - LOCKS_MAX - BATCH_RECORDS_MAX < received.window_start_max;
         assert!(
             has_gaps || !is_same_log || is_in_window,
             "{place}: beyond the window: {hold:?}"
@@ -86,6 +91,14 @@ impl Shares {
                 assert!(is_excused, "{place}@{offset} was delivered after its confirmation at {confirmed:?}: {hold:?}");
             }
             partition.last.insert(offset, (hold.member.clone(), hold.moments));
+        });
+    }
+
+    /// A paused broker may open that session after the member's next one. When it then notices the
+    /// closed connection, it releases all of the member's locks.
+    pub fn note_abandoned_opening(&self, place: &Place, member: &str, now: Instant) {
+        self.with(place, |partition| {
+            partition.abandoned.insert(member.to_owned(), now)
         });
     }
 
@@ -105,7 +118,9 @@ impl Shares {
                 // A response that arrives late may carry locks of the epoch of its request.
                 let is_same_epoch = requested.claim_epoch >= sent.claim_epoch
                     && received.claim_epoch == sent.claim_epoch;
+                let abandoned = partition.abandoned.get(&hold.member);
                 let is_rival = *other != hold.member
+                    && abandoned.is_none_or(|it| it.after_ms(PAUSE_MS_MAX) < sent.at)
                     && is_same_epoch
                     && received.at < sent.at.after_ms(LOCK_MS);
                 is_rival.then(|| {

@@ -125,10 +125,17 @@ fn summary(work: &Work, customer: &Customer, place: &Place) -> Option<ShareSumma
 
 fn moment(work: &Work, customer: &Customer, place: &Place) -> Moment {
     let summary = summary(work, customer, place);
+    let start = summary.map_or(-1, |it| it.start);
+    let deleted_before = work.records.log_start(place, |it| it.highest_possible());
     Moment {
         at: customer.io.now(),
         claim_epoch: summary.map_or(-1, |it| it.leader_epoch),
-        start: summary.map_or(-1, |it| it.start),
+        start,
+        // A deleted record that is still locked holds back the start, but not the window.
+        window_start_max: match deleted_before.filter(|it| *it > start) {
+            Some(offset) => offset.saturating_add(summary.map_or(0, |it| it.finished)),
+            None => start,
+        },
         counts_from: work.records.counts_from(place),
     }
 }
@@ -183,6 +190,10 @@ async fn consume(work: &Work, customer: &mut Customer, member: &str, place: &Pla
             false => session.fetch(customer, &acks, records_max, is_strict).await,
         };
         let Some(reply) = reply else {
+            if step == 1 {
+                work.shares
+                    .note_abandoned_opening(place, member, customer.io.now());
+            }
             return customer.forget(place);
         };
         // The session is alive, so its locks were.
