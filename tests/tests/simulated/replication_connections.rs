@@ -199,9 +199,10 @@ fn opening_a_partition_fences_the_leaders_older_stream() {
     let to = replica.log_end();
     let acknowledged = Rc::default();
     pair.produce(10, &acknowledged);
-    while acknowledged.get() == 0 {
-        pair.cluster.pass(1);
-    }
+    // The leader replicates the record, but cannot commit it before its own flush.
+    pair.cluster.simulation.hang_disk(&host(pair.leader), true);
+    pair.cluster.pass(100);
+    assert_eq!(replica.log_end().0, to.0 + 1);
     assert_eq!(
         replica.high_watermark(),
         to,

@@ -71,7 +71,14 @@ pub struct QuotaCache {
     /// When the throttle time of the last admitted request ends, if it had one.
     paid_at: Cell<Option<(BucketKey, Instant)>>,
     throttles_mutations: Cell<bool>,
-    share_pause: Cell<Option<share_pause::SharePause>>,
+    share_pause: Cell<Option<SharePause>>,
+}
+
+#[derive(Clone, Copy)]
+struct SharePause {
+    /// A change of the quota ends the pause.
+    bucket: BucketKey,
+    until: Instant,
 }
 
 impl QuotaCache {

@@ -5,16 +5,8 @@
 
 use control_api::image::MetadataImage;
 
-use super::buckets::BucketKey;
-use super::{QuotaClient, Quotas};
+use super::{QuotaClient, Quotas, SharePause};
 use crate::io::Instant;
-
-#[derive(Clone, Copy)]
-pub(super) struct SharePause {
-    /// A change of the quota ends the pause.
-    bucket: BucketKey,
-    until: Instant,
-}
 
 #[doc(hidden)]
 impl Quotas {
