@@ -4,7 +4,7 @@
 //! report                      effect on the replica
 //! an older disk generation    every replica of the broker is incomplete
 //! incomplete                  leaves the ISR and the eligible replicas, unless it is the only replica
-//! stalled                     leaves the ISR, and cannot join it, while another member is healthy
+//! stalled                     cannot join the ISR, and leaves it as `recovery/election.rs` decides
 //! corrupt                     stays in the ISR, and leads only while no other member is healthy
 //! diverged                    shown to operators; an unclean election lets it truncate
 //! uncleanable                 shown to operators

@@ -1,6 +1,7 @@
 //! Picks the ISR and the leader from what the recovery rule allows.
 //!
-//! A stalled member leaves the ISR, and a corrupt one does not lead, while there is a healthy one.
+//! A stalled or corrupt member does not lead while there is a healthy one. A stalled one also leaves
+//! the ISR, unless its disk only hangs and the partition could take no writes without it.
 
 use super::incoming;
 use super::state::{leadership, with_leadership};
@@ -129,6 +130,15 @@ fn shrink_isr(
     let best = state.in_sync.iter().map(fitness).fold(1, u8::max);
     let mut leaving = state.in_sync.clone();
     leaving.retain(|id| fitness(id) < best);
+    // An overloaded disk looks hung too, and slow writes are better than none.
+    let is_hung = |id: &BrokerId| is_ready(id) && !partition.integrity.condition(*id).disk_full;
+    let staying = state.in_sync.len() - leaving.len();
+    let hung = leaving.iter().filter(|id| is_hung(id)).count();
+    if image.feature_level >= Level::PARTIAL_FAILURES
+        && (staying + 1..=staying + hung).contains(&state.min_in_sync)
+    {
+        leaving.retain(|id| !is_hung(id));
+    }
     // The leader has seen every deletion, so it counts as the last to leave.
     leaving.sort_by_key(|id| state.leader == Some(*id));
     let left = state.step_together(leaving.into_iter().map(Event::Left), |_| true);
@@ -145,7 +155,9 @@ fn elect_cleanly(
         let is_corrupt = |id: &BrokerId| partition.integrity.condition(*id).corrupt;
         let members = state.in_sync.iter().copied().filter(is_ready);
         let successor = best(partition, state, members.filter(|id| !is_corrupt(id)));
-        let successor = successor.filter(|_| is_corrupt(&leader))?;
+        let is_stalled = |id: &BrokerId| partition.integrity.condition(*id).stalled;
+        let successor =
+            successor.filter(|id| is_corrupt(&leader) || is_stalled(&leader) && !is_stalled(id))?;
         state.step(Event::Transferred(successor), |_| true).ok()?;
         return Some(Election::InSync);
     }

@@ -37,6 +37,26 @@ fn a_leader_whose_disk_hangs_hands_over_and_rejoins_once_it_responds() {
     leadership_moves(Simulation::hang_disk);
 }
 
+#[test]
+fn disks_that_hang_one_after_the_other_leave_enough_replicas_in_the_isr() {
+    for_each_seed(2, |seed| {
+        let mut rig = Rig::new(seed, "2");
+        rig.write(5);
+        for broker in [1, 2].map(BrokerId) {
+            rig.cluster.simulation.hang_disk(&host(broker), true);
+            rig.write_unacknowledged();
+            rig.cluster.pass(9_000);
+        }
+        assert_eq!(rig.record().in_sync, [2, 3].map(BrokerId));
+        assert_eq!(rig.record().leader, Some(BrokerId(3)));
+        rig.cluster.simulation.hang_disk(&host(BrokerId(1)), false);
+        rig.write(5);
+        assert_eq!(rig.record().in_sync, [1, 3].map(BrokerId));
+        rig.cluster.simulation.hang_disk(&host(BrokerId(2)), false);
+        rig.assert_recovers();
+    });
+}
+
 fn all_partitions_fail_over(fault: Fault) {
     for_each_seed(4, |seed| {
         let options = SimOptions {

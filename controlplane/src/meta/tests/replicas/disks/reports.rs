@@ -200,6 +200,24 @@ fn a_stalled_replica_leaves_the_isr_unless_it_is_the_last() {
 }
 
 #[test]
+fn a_hung_replica_stays_in_an_isr_that_needs_it_and_does_not_lead() {
+    let mut cluster = with_topic(&[("min.insync.replicas", "2")]);
+    cluster.report(1, ReplicaEvent::Condition(STALLED));
+    cluster.report(2, ReplicaEvent::Condition(STALLED));
+    assert_eq!(cluster.standing(), (vec![2, 3], vec![], Some(3)));
+    cluster.report(1, ReplicaEvent::Condition(HEALTHY));
+    cluster.alter(3, cluster.wanted(&[1, 2, 3])).unwrap();
+    assert_eq!(cluster.standing(), (vec![1, 3], vec![], Some(3)));
+    // A full disk takes no writes, however long the leader waits.
+    let full = ReplicaCondition {
+        disk_full: true,
+        ..STALLED
+    };
+    cluster.report(1, ReplicaEvent::Condition(full));
+    assert_eq!(cluster.standing(), (vec![3], vec![1], Some(3)));
+}
+
+#[test]
 fn a_corrupt_replica_stays_in_the_isr_and_leads_only_if_no_other_can() {
     let mut cluster = with_topic(&[]);
     cluster.report(1, ReplicaEvent::Condition(CORRUPT));
