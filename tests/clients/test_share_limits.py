@@ -194,5 +194,7 @@ def test_a_quota_withholds_records_and_lets_acknowledgements_pass(group):
     response = member.fetch(acks="a0 0-999 accept")
     assert by_partition(group, response)["a0"]["acknowledge_error_code"] == 0
     assert acquired(group, response) == acquired(group, member.fetch()) == []
+    # A new connection does not escape the debt.
+    assert acquired(group, group.consumer("q").fetch(add="a0", max_wait_ms=1000)) == []
     set_rate(1e9)
     assert acquired(group, member.await_records()) == [(1000, 1004)]

@@ -41,7 +41,11 @@ pub(super) async fn begin<I: Io>(
             quota_wait::for_produce_quota(client, who, frames, &mut frame).await?;
         }
         started.at = shard.io.now();
-        shard.security.quotas.expire_share_pause(who, started.at);
+        if *api == ApiKey::ShareFetch {
+            let quotas = &shard.security.quotas;
+            let metrics = &shard.metrics.families.quotas;
+            shard.with_image(|image| quotas.update_share_pause(image, who, started.at, metrics));
+        }
     }
     let beginning = dispatch::begin(client, frames, frame, started);
     let (begun, cpu_nanos) = with_cpu_time(&shard.io, beginning).await;

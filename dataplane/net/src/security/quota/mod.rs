@@ -72,6 +72,7 @@ pub struct QuotaCache {
     paid_at: Cell<Option<(BucketKey, Instant)>>,
     throttles_mutations: Cell<bool>,
     share_pause: Cell<Option<SharePause>>,
+    has_fetched_shares: Cell<bool>,
 }
 
 #[derive(Clone, Copy)]

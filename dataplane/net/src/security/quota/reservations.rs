@@ -13,7 +13,7 @@ use crate::io::Instant;
 use crate::metrics::quotas::QuotaMetrics;
 
 /// The burst of an admission bucket: about Kafka's quota window.
-const ADMISSION_BURST_NANOS: u64 = 10 * SECOND_NANOS;
+pub(super) const ADMISSION_BURST_NANOS: u64 = 10 * SECOND_NANOS;
 
 /// Up to this debt, throttle times alone enforce a request quota.
 const REQUEST_DEBT_NANOS_MAX: u64 = 2 * SECOND_NANOS;

@@ -5,8 +5,10 @@
 
 use control_api::image::MetadataImage;
 
+use super::reservations::ADMISSION_BURST_NANOS;
 use super::{QuotaClient, Quotas, SharePause};
 use crate::io::Instant;
+use crate::metrics::quotas::QuotaMetrics;
 
 #[doc(hidden)]
 impl Quotas {
@@ -20,11 +22,23 @@ impl Quotas {
     }
 
     /// Before each ShareFetch, so that a pause cannot end in the middle of one.
-    pub fn expire_share_pause(&self, client: QuotaClient<'_>, now: Instant) {
-        client
-            .cache
-            .share_pause
-            .update(|pause| pause.filter(|it| now < it.until));
+    pub fn update_share_pause(
+        &self,
+        image: &MetadataImage,
+        client: QuotaClient<'_>,
+        now: Instant,
+        metrics: &QuotaMetrics,
+    ) {
+        let cache = client.cache;
+        // A new connection first waits for the debt beyond the burst, so reconnecting gains nothing.
+        if !cache.has_fetched_shares.replace(true)
+            && let Some(limit) = self.limits(&image.security.quotas, client).fetch
+        {
+            let debt_nanos = self.bucket(limit, now, metrics).debt_nanos(now);
+            let until = now.after_nanos(debt_nanos.saturating_sub(ADMISSION_BURST_NANOS));
+            self.pause_shares(image, client, until);
+        }
+        (cache.share_pause).update(|pause| pause.filter(|it| now < it.until));
     }
 
     pub fn share_pause_end(
