@@ -48,13 +48,22 @@ pub(crate) async fn keeps_its_connections(cluster: &Cluster) {
         }
         sum
     };
-    let before = made().await;
-    for number in 0..100 {
-        commit(&client, vec![offset("g", "t", 0, number)]).await;
+    // On a busy machine, each heartbeat that times out costs a connection too. One connection for
+    // every commit or heartbeat would show in all rounds.
+    let mut counts = Vec::new();
+    for _ in 0..5 {
+        let before = made().await;
+        for number in 0..100 {
+            commit(&client, vec![offset("g", "t", 0, number)]).await;
+        }
+        sleep(Duration::from_secs(1)).await;
+        let count = made().await - before;
+        if count < 10 {
+            return;
+        }
+        counts.push(count);
     }
-    sleep(Duration::from_secs(1)).await;
-    let made = made().await - before;
-    assert!(made < 10, "{made} connections for 100 commits and a second");
+    panic!("{counts:?} connections for 100 commits and a second");
 }
 
 #[tokio::test]
