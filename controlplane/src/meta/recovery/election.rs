@@ -1,7 +1,7 @@
 //! Picks the ISR and the leader from what the recovery rule allows.
 //!
-//! A stalled or corrupt member does not lead while there is a healthy one. A stalled one also leaves
-//! the ISR, unless its disk only hangs and the partition could take no writes without it.
+//! A stalled or corrupt member does not lead while there is a healthy one. A stalled one also
+//! leaves the ISR, unless its disk only hangs and the partition could take no writes without it.
 
 use super::incoming;
 use super::state::{leadership, with_leadership};

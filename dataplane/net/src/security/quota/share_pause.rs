@@ -30,7 +30,7 @@ impl Quotas {
         metrics: &QuotaMetrics,
     ) {
         let cache = client.cache;
-        // A new connection first waits for the debt beyond the burst, so reconnecting gains nothing.
+        // A new connection waits for the debt beyond the burst, so reconnecting gains nothing.
         if !cache.has_fetched_shares.replace(true)
             && let Some(limit) = self.limits(&image.security.quotas, client).fetch
         {
