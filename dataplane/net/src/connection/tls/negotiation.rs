@@ -112,8 +112,11 @@ impl Negotiation {
             }
         };
         let mut input = &self.following[..];
-        while !input.is_empty() {
-            input = &input[records.decrypt(input)?..];
+        // The session keeps an error for its first read, and sends the alert when it closes.
+        while !input.is_empty()
+            && let Ok(taken) = records.decrypt(input)
+        {
+            input = &input[taken..];
         }
         Ok(records)
     }

@@ -35,7 +35,7 @@ pub(super) enum KeySchedule {
 
 pub(in crate::connection) struct Records {
     keys: KeySchedule,
-    receiving: Cipher,
+    pub(super) receiving: Cipher,
     pub(super) sending: Cipher,
     pub(super) position: Position,
     /// The start of a record.
@@ -103,6 +103,11 @@ impl Records {
         }
     }
 
+    /// Fails if an earlier record was rejected.
+    pub(super) fn check(&self) -> Result<(), Error> {
+        self.failure.clone().map_or(Ok(()), Err)
+    }
+
     /// Copies bytes from the front of `input`, up to the end of a header or record. Returns how many.
     pub(super) fn decrypt(&mut self, input: &[u8]) -> Result<usize, Error> {
         let missing = self.position.rest_of_record();
@@ -152,9 +157,7 @@ impl Records {
 
     /// Returns where the record's application data is. After an error every record fails.
     fn open(&mut self, record: &mut [u8]) -> Result<Range<usize>, Error> {
-        if let Some(error) = &self.failure {
-            return Err(error.clone());
-        }
+        self.check()?;
         if self.has_peer_closed {
             return Ok(0..0);
         }
@@ -166,9 +169,7 @@ impl Records {
     fn process(&mut self, opened: Opened, record: &[u8]) -> Result<Range<usize>, Error> {
         let content = &record[opened.content.clone()];
         match opened.kind {
-            ContentType::Handshake if !self.receiving.is_tls13 => {
-                return Err(Error::General("TLS renegotiation is not supported".into()));
-            }
+            ContentType::Handshake if !self.receiving.is_tls13 => return Err(renegotiation()),
             ContentType::Handshake if !content.is_empty() => self.process_handshake(content)?,
             _ if !self.handshake.is_empty() => {
                 return Err(PeerMisbehaved::MessageInterleavedWithHandshakeMessage.into());
@@ -297,12 +298,19 @@ impl Records {
             Some(Error::PeerSentOversizedRecord) => {
                 [FATAL, AlertDescription::RecordOverflow.into()]
             }
+            Some(ref error) if *error == renegotiation() => {
+                [WARNING, AlertDescription::NoRenegotiation.into()]
+            }
             Some(_) => [FATAL, AlertDescription::UnexpectedMessage.into()],
         };
         let mut record = Vec::new();
         (self.sending).seal(ContentType::Alert, &mut record, |it| it.extend(alert))?;
         Ok(record)
     }
+}
+
+fn renegotiation() -> Error {
+    Error::General("TLS renegotiation is not supported".into())
 }
 
 impl<S: FnMut(&[u8])> Reading<S> {

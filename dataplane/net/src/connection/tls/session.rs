@@ -211,6 +211,7 @@ impl Session {
     /// Frees what a waiting session does not need, and returns how many bytes are certain to arrive.
     fn prepare_receive(&self, missing: usize) -> io::Result<usize> {
         let mut records = self.records()?;
+        records.check().map_err(invalid)?;
         records.shrink();
         Ok(records.position.bytes_needed(missing))
     }

@@ -201,6 +201,42 @@ fn a_changed_repeated_or_missing_record_ends_the_session() {
 }
 
 #[test]
+fn a_bad_record_that_arrives_with_the_end_of_the_handshake_gets_an_alert() {
+    for configs in all_configs().iter().filter(|it| it.suite.tls13().is_some()) {
+        let mut ours = configs.negotiation(true);
+        let client = ClientConnection::new(configs.client.clone(), HOST.try_into().unwrap());
+        let mut peer = Peer(client.unwrap().into());
+        ours.process(&peer.send(&[])).unwrap();
+        peer.receive(&std::mem::take(&mut ours.output)).unwrap();
+        let mut input = peer.send(b"first");
+        *input.last_mut().unwrap() ^= 1;
+        ours.process(&input).unwrap();
+        peer.receive(&std::mem::take(&mut ours.output)).unwrap();
+        let records = ours.finish().unwrap();
+        assert_eq!(records.check(), Err(Error::DecryptError));
+        let alert = Error::AlertReceived(rustls::AlertDescription::BadRecordMac);
+        assert_eq!(peer.receive(&records.close().unwrap()), Err(alert));
+    }
+}
+
+#[test]
+fn a_renegotiation_is_refused_with_its_own_alert() {
+    for configs in all_configs().iter().filter(|it| it.suite.tls13().is_none()) {
+        let [mut client, mut server] = configs.pair();
+        let mut hello = Vec::new();
+        let write = |output: &mut Vec<u8>| output.extend([1, 0, 0, 0]);
+        let sealed = client
+            .sending
+            .seal(ContentType::Handshake, &mut hello, write);
+        sealed.unwrap();
+        assert!(receive(&mut server, &hello, usize::MAX).is_err());
+        let mut alert = server.close().unwrap();
+        let opened = client.receiving.open(&mut alert).unwrap();
+        assert_eq!(alert[opened.content], [1, 100]);
+    }
+}
+
+#[test]
 fn authentic_records_must_follow_the_protocol() {
     use ContentType::{Alert, ApplicationData, ChangeCipherSpec, Handshake};
     for configs in all_configs() {
