@@ -11,7 +11,6 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::shard::question::Question;
-use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::security::acl::ResourceType;
 use wire::messages::describe_producers::{
@@ -56,13 +55,7 @@ pub(crate) async fn handle<I: Io>(
         let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
         for partition in topic.partition_indexes {
             let producers = match error.map_or(stale.check_leader(), Err) {
-                Ok(()) => {
-                    let ask_owner = async || {
-                        let route = shard.partitions.topic_named(topic.name);
-                        producers(&shard.services, route.as_deref(), partition).await
-                    };
-                    shard.partitions.move_gate.retry(ask_owner).await
-                }
+                Ok(()) => producers(shard, route.as_deref(), partition).await,
                 Err(error) => Err(error),
             };
             pace.steps(1 + producers.as_ref().map_or(0, Vec::len)).await;
@@ -92,7 +85,7 @@ pub(crate) async fn handle<I: Io>(
 }
 
 async fn producers<I: Io>(
-    services: &Services<I>,
+    shard: &Shard<I>,
     route: Option<&TopicRoute<I>>,
     partition: i32,
 ) -> Result<Vec<ActiveProducer>, ErrorCode> {
@@ -101,13 +94,19 @@ async fn producers<I: Io>(
         topic: route.id,
         partition,
     };
-    match route.replica(partition, &Readable::any())? {
-        Place::Here(partition) => Ok(partition.log().producer_table().producers()),
-        Place::There(other) => {
-            let ask = |call| Question::Producers(call, key);
-            services.peers.ask(other, ask).await.flatten()
+    let ask_owner = async || {
+        // A move replaces the route.
+        let route = shard.partitions.topic_with_id(key.topic);
+        let route = route.ok_or(ErrorCode::UnknownTopicOrPartition)?;
+        match route.replica(partition, &Readable::any())? {
+            Place::Here(partition) => Ok(partition.log().producer_table().producers()),
+            Place::There(other) => {
+                let ask = |call| Question::Producers(call, key);
+                shard.peers.ask(other, ask).await.flatten()
+            }
         }
-    }
+    };
+    shard.partitions.move_gate.retry(key, ask_owner).await
 }
 
 fn states(producers: &[ActiveProducer]) -> Vec<ProducerState> {

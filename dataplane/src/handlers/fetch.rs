@@ -14,12 +14,12 @@ mod slots;
 
 use self::reading::{Reading, Visit};
 use self::sessions::{FetchSessions, SessionRequest, SessionUse};
-use self::slots::{Slots, View};
+use self::slots::{FetchTopicName, Slots, View};
 use crate::io::{Gather, Io};
 use crate::limits::{FETCH_BYTES_MAX, FETCH_WAIT_MS_MAX, MEMORY_WAIT_MS};
 use crate::partition::Isolation;
 use crate::partition::read::{ReadLimit, ReadOutcome};
-use crate::partition::routes::Readable;
+use crate::partition::routes::{PartitionKey, Readable};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond;
@@ -156,10 +156,13 @@ async fn fetch<I: Io>(
         let generation = gate.generation();
         reading.read_due(slots, left, &mut visits).await;
         // An error may be due to a partition that was between two shards.
-        if gate.has_overlapped(generation)
+        let is_moving = (gate.moving()).is_some_and(|key| has_failed(shard, slots, &visits, key));
+        if (is_moving || gate.generation() != generation)
             && read_again(slots, &visits, |outcome| outcome.error != ErrorCode::None)
         {
-            gate.pass().await;
+            if is_moving {
+                gate.pass().await;
+            }
             continue;
         }
         let (bytes, now) = (bytes_of(&visits), shard.io.now());
@@ -189,6 +192,22 @@ async fn fetch<I: Io>(
 
 fn bytes_of(visits: &[Visit]) -> usize {
     visits.iter().map(|(_, outcome)| outcome.bytes()).sum()
+}
+
+/// Whether the read of this partition has ended with an error.
+fn has_failed<I: Io>(shard: &Shard<I>, slots: &Slots, visits: &[Visit], key: PartitionKey) -> bool {
+    let is_of_topic = |number| match slots.topic(number) {
+        FetchTopicName::Name(name) => {
+            (shard.partitions.topic_named(name)).is_some_and(|route| route.id == key.topic)
+        }
+        FetchTopicName::Id(id) => id.0 == key.topic.0,
+    };
+    visits.iter().any(|(number, outcome)| {
+        let slot = slots.get(*number);
+        outcome.error != ErrorCode::None
+            && slot.partition == key.partition
+            && is_of_topic(slot.topic)
+    })
 }
 
 /// Makes the slots due whose outcomes match, and returns whether there were any.

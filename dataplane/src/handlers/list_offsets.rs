@@ -121,7 +121,7 @@ async fn list<I: Io>(
         }
         Err(error) => Err(error),
     };
-    shard.partitions.move_gate.retry(ask_owner).await
+    shard.partitions.move_gate.retry(key, ask_owner).await
 }
 
 /// Each question below zero came with a version: the largest timestamp with KIP-734, the local log's start with KIP-405, the

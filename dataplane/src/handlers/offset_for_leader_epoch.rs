@@ -94,7 +94,7 @@ async fn epoch_end<I: Io>(
         }
         Err(error) => Err(error),
     };
-    shard.partitions.move_gate.retry(ask_owner).await
+    shard.partitions.move_gate.retry(key, ask_owner).await
 }
 
 fn partition_response(partition: i32, result: Result<EpochEnd, ErrorCode>) -> EpochEndOffset {

@@ -43,21 +43,29 @@ impl MoveGate {
         self.opened.generation()
     }
 
-    /// Whether a move may have disturbed an operation that began in this generation.
+    /// The partition whose move is in progress.
     #[inline]
-    pub fn has_overlapped(&self, generation: u64) -> bool {
-        self.moving.get().is_some() || self.generation() != generation
+    pub fn moving(&self) -> Option<PartitionKey> {
+        self.moving.get()
     }
 
-    /// Runs an idempotent operation. If it fails during a move, it runs again afterwards.
-    pub async fn retry<T, E>(&self, operation: impl AsyncFn() -> Result<T, E>) -> Result<T, E> {
+    /// Runs an idempotent operation on a partition, and repeats it if a move may have failed it.
+    pub async fn retry<T, E>(
+        &self,
+        key: PartitionKey,
+        operation: impl AsyncFn() -> Result<T, E>,
+    ) -> Result<T, E> {
         let mut generation = Some(self.generation());
         loop {
             let result = operation().await;
-            if result.is_ok() || !generation.take().is_some_and(|it| self.has_overlapped(it)) {
+            let is_moving = self.is_closed_for(key);
+            let has_overlapped = |before| is_moving || self.generation() != before;
+            if result.is_ok() || !generation.take().is_some_and(has_overlapped) {
                 return result;
             }
-            self.pass().await;
+            if is_moving {
+                self.pass().await;
+            }
         }
     }
 }

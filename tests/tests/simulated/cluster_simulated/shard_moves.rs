@@ -7,6 +7,7 @@ use control_api::ids::{BrokerId, TopicId};
 use control_api::message::{ConfigResource, NewTopic};
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
+use dataplane::partition::routes::PartitionKey;
 use millrace_tests::cluster::broker::JournalOptions;
 use millrace_tests::cluster::by_id::Place;
 use millrace_tests::cluster::client::Client;
@@ -106,6 +107,22 @@ fn moves_fail_no_request_and_keep_the_order_of_batches() {
         assert!(moves.count() >= 10, "{} moves", moves.count());
         assert_eq!(cluster.partition(&places[0]), before);
     });
+}
+
+#[test]
+fn an_error_does_not_wait_for_the_move_of_another_partition() {
+    let cluster = Cluster::new(SimOptions::seeded(0), 1, 1);
+    let places = create_topic(&cluster, 2);
+    let shard = cluster.processes.borrow()[&LEADER].shards.borrow()[0]
+        .shard
+        .clone();
+    shard.partitions.move_gate.close(PartitionKey {
+        topic: TopicId([1; 16]),
+        partition: places[0].partition,
+    });
+    let mut consumer = Client::of(cluster.clients.clone(), port(LEADER));
+    let fetched = cluster.run(consumer.fetch_from(&places[1], 0, 99));
+    assert_eq!(fetched.unwrap().error, ErrorCode::OffsetOutOfRange);
 }
 
 #[test]
