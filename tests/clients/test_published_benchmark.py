@@ -34,3 +34,11 @@ def test_a_cluster_with_too_few_brokers_fails_the_command(cluster, tmp_path):
     done = bench(cluster, tmp_path, replicas=3)
     assert done.returncode == 1
     assert "INVALID_REPLICATION_FACTOR" in done.stderr
+
+
+@needs("go")
+def test_a_run_that_is_too_short_for_its_retention_is_refused(cluster):
+    command = [SCRIPTS / "bench", "--published", "--bootstrap", cluster.bootstrap, "--only", "sustained", "--seconds", "3"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 2
+    assert "sustained needs at least 30 seconds" in done.stderr

@@ -25,6 +25,8 @@ BATCH_BYTES = 128 << 10
 # A run of 30 minutes reports each minute.
 INTERVALS = 30
 WARM_UP_RUN_SECONDS = 5
+# In a shorter run, retention would delete records before the consumers get them.
+RETENTION_RUN_SECONDS_MIN = 30
 COLUMNS = {
     "MB/s": "megabytes_per_second",
     "p50 ms": "p50_ms",
@@ -103,6 +105,9 @@ class Published(Suite):
             parser.error("--bootstrap excludes --server and --baseline")
         if (options.ca or options.user) and not (options.ca and options.user and options.bootstrap and "PASSWORD" in os.environ):
             parser.error("SASL_SSL needs --bootstrap, --ca, --user and $PASSWORD")
+        for name in options.only or []:
+            if SHAPES[name].retention and (options.seconds or SHAPES[name].seconds) < RETENTION_RUN_SECONDS_MIN:
+                parser.error(f"{name} needs at least {RETENTION_RUN_SECONDS_MIN} seconds")
         return options
 
     def warm_up_loads(self, kafka: Kafka) -> Loads:
