@@ -52,7 +52,7 @@ def is_millrace(name: str) -> bool:
 
 def supports(name: str, workload: Workload) -> bool:
     if is_floor(name):
-        return workload.kind == "produce" and workload.brokers == 1
+        return workload.kind in ("produce", "perf-test") and workload.brokers == 1
     if workload.kind == "restart":
         return is_millrace(name)
     # Kafka at its defaults would not feel a limit that leaves the page cache alone.

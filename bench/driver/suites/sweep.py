@@ -9,7 +9,7 @@ from typing import Any
 
 from secure import SecureCluster
 
-from driver import host, report
+from driver import host, lab, report
 from driver.clients import libraries
 from driver.options import Parser, at_least, unique
 from driver.rounds import Run, median
@@ -75,7 +75,7 @@ class Sweep(Suite):
         cells = dict(enumerate(covering_cells(), 1))
         meaning = f"run only this cell, 1 to {len(cells)}; may be repeated"
         parser.add_argument("--only", action="append", type=at_least(1), choices=cells, metavar="CELL", help=meaning)
-        parser.servers(SERVERS)
+        parser.servers([*SERVERS, "millrace-cached"])
         parser.baseline()
         parser.rounds(1, warm_up_seconds=180)
         parser.number("--seconds", 4, "duration of a run")
@@ -89,7 +89,7 @@ class Sweep(Suite):
         """Many small requests with each codec. Each cell also has an unmeasured run."""
 
         def cost(cell: Cell) -> float:
-            return float(self.load(kafka, cell)[CPU])
+            return float(self.load(kafka, cell, {})[CPU])
 
         cells = [Cell("franz-go", codec, 1000, 16, 50, "all", True, 10, 1, kafka.brokers) for codec in ("none", "gzip", "lz4")]
         cells += [cells[0]._replace(codec=codec, tls=False) for codec in ("snappy", "zstd")]
@@ -109,13 +109,13 @@ class Sweep(Suite):
     def measure(self, cell: Cell, name: str) -> Run:
         """Both servers keep their topics, so later rounds include the write-back of earlier ones."""
         try:
-            return self.load(self.lab.server(name, cell.replicas), cell)
+            return self.load(self.lab.server(name, cell.replicas), cell, lab.SERVERS[name].configs)
         except RuntimeError as error:
             return {"error": str(error)}
 
-    def load(self, server: Server, cell: Cell) -> Run:
+    def load(self, server: Server, cell: Cell, configs: dict[str, str]) -> Run:
         workload = cell.workload
-        server.use_topic(cell.partitions, cell.replicas, {"max.message.bytes": str(BATCH_BYTES_MAX)})
+        server.use_topic(cell.partitions, cell.replicas, configs | {"max.message.bytes": str(BATCH_BYTES_MAX)})
         flags: dict[str, object] = {"open_loop": False}
         if cell.record_bytes > 1_000_000:
             flags["batch_bytes"] = BATCH_BYTES_MAX
