@@ -88,6 +88,7 @@ DEFAULT_RATIOS = [
     Ratio("bulk-8", CPU, 1.4, "floor"),
     Ratio("perf-test-1", RATE, 0.9, "kafka"),
     Ratio("perf-test-8", RATE, 1.1, "kafka"),
+    Ratio("perf-test-8", RATE, 0.9, "floor"),
     Ratio("backlog-8", RATE, 1, "kafka"),
     Ratio("keyed-100-replicated-consumed", "p50_ms", 0.65, "baseline"),
     Ratio("keyed-10000", "p99_ms", 3, other_workload="keyed-1000"),
