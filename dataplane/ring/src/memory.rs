@@ -345,6 +345,15 @@ impl Buffer {
         self.clear().then(|| self.unfrozen(bytes))
     }
 
+    /// Lends its bytes to be changed, unless a slice or lease still lives.
+    #[doc(hidden)]
+    pub fn contents_mut(&mut self) -> Option<&mut [u8]> {
+        let address = self.is_alone().then(|| self.memory.at(0))?;
+        // SAFETY: the first `len` bytes are inside the mapping and initialised. This is the only
+        // handle, and no other can be made while `self` is borrowed.
+        Some(unsafe { std::slice::from_raw_parts_mut(address.as_ptr(), self.len) })
+    }
+
     /// Back to `len` bytes, unless a slice or lease still lives.
     pub fn truncate(&mut self, len: usize) -> bool {
         assert!(len <= self.len, "cannot truncate to a greater length");

@@ -420,6 +420,36 @@ fn a_corrupt_record_a_truncated_frame_and_a_frame_over_the_limit_are_errors() {
 }
 
 #[test]
+fn a_large_frame_that_is_damaged_or_cut_anywhere_is_an_error() {
+    const BYTES: usize = 1_200_000;
+    let world = World::new(1);
+    world.run(async {
+        for at in [40_000, 300_000, 1_050_000, BYTES - 9] {
+            for is_damaged in [true, false] {
+                let (mut client, server) = world.connect_raw().await;
+                let sent = if is_damaged { BYTES + 4 } else { at };
+                let content = &frame(BYTES)[..sent];
+                client.tls.writer().write_all(content).unwrap();
+                client.tls.send_close_notify();
+                let mut records = client.records();
+                records[at] ^= u8::from(is_damaged);
+                let io = world.io.clone();
+                world.io.spawn(async move {
+                    let _refused = io.send(&client.socket, Gather::of(records)).await;
+                    io.shutdown(&client.socket);
+                });
+                match world.reader(&server).next().await {
+                    Err(FrameError::Io(_)) => assert!(is_damaged, "{at}"),
+                    Err(FrameError::Truncated) => assert!(!is_damaged, "{at}"),
+                    _ => panic!("the frame was not refused at {at}"),
+                }
+            }
+        }
+        world.assert_nothing_is_held();
+    });
+}
+
+#[test]
 fn failed_handshakes_are_bounded_and_counted() {
     let world = World::new(1);
     world.run(async {

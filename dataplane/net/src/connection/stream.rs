@@ -6,7 +6,7 @@
 use super::frame_memory::FrameMemory;
 use super::tls::handshake;
 use super::tls::records::Records;
-use super::tls::session::{Receive, Session};
+use super::tls::session::Session;
 use crate::io::{Buffer, Gather, Io};
 use crate::metrics::tls::TlsMetrics;
 use crate::security::Principal;
@@ -111,17 +111,14 @@ impl<I: Io> Stream<I> {
     pub async fn receive_into(
         &self,
         io: &I,
-        mut buffer: Buffer,
+        buffer: Buffer,
         bytes: usize,
     ) -> (io::Result<usize>, Buffer) {
         let Some(session) = &self.tls else {
             return io.receive_into(&self.socket, buffer, bytes).await;
         };
-        let append = |plaintext: &[u8]| buffer.extend_from_slice(plaintext);
-        let received = session
-            .read(io, &self.socket, bytes, Receive::Direct, append)
-            .await;
-        (received, buffer)
+        // Boxed, so that the future of a plaintext connection stays small.
+        Box::pin(session.read_into(io, &self.socket, buffer, bytes)).await
     }
 
     /// Ends both directions. A TLS peer is first sent `close_notify`, or the alert of the error that ended the session.

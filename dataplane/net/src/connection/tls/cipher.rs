@@ -6,8 +6,6 @@
 //! TLS 1.2, ChaCha20 (RFC 7905)   header | content | tag
 //! ```
 
-use std::ops::Range;
-
 use ring_crypto::aead::{self, Aad, LessSafeKey, NONCE_LEN, UnboundKey};
 use rustls::crypto::cipher::{Iv, Nonce, make_tls12_aad, make_tls13_aad};
 use rustls::{ConnectionTrafficSecrets, ContentType, Error, ProtocolVersion, SupportedCipherSuite};
@@ -36,7 +34,8 @@ pub(super) struct Cipher {
 /// An authenticated record.
 pub(super) struct Opened {
     pub(super) kind: ContentType,
-    pub(super) content: Range<usize>,
+    /// The length of its content.
+    pub(super) bytes: usize,
 }
 
 impl Cipher {
@@ -119,37 +118,36 @@ impl Cipher {
         Ok(())
     }
 
-    /// Decrypts one whole record, header included.
-    pub(super) fn open(&mut self, record: &mut [u8]) -> Result<Opened, Error> {
-        let start = HEADER_BYTES + self.explicit_nonce_bytes;
-        let bytes = record.len().checked_sub(start + TAG_BYTES);
+    /// Decrypts the whole record at `memory[record_start..]` to the front of `memory`.
+    pub(super) fn open(&mut self, memory: &mut [u8], record_start: usize) -> Result<Opened, Error> {
+        let body_start = record_start + HEADER_BYTES + self.explicit_nonce_bytes;
+        let bytes = memory.len().checked_sub(body_start + TAG_BYTES);
         let bytes = bytes.ok_or(Error::DecryptError)?;
         if bytes > RECORD_BYTES + usize::from(self.is_tls13) {
             return Err(Error::PeerSentOversizedRecord);
         }
         let sequence = self.next_sequence().ok_or(Error::DecryptError)?;
-        let (head, body) = record.split_at_mut(start);
+        let head = &memory[record_start..body_start];
         let mut nonce = Nonce::new(&self.iv, sequence).0;
         nonce[NONCE_LEN - self.explicit_nonce_bytes..].copy_from_slice(&head[HEADER_BYTES..]);
         let kind = ContentType::from(head[0]);
         let version = u16::from_be_bytes([head[1], head[2]]).into();
         let aad: &[u8] = match self.is_tls13 {
             true if kind != ContentType::ApplicationData => return Err(Error::DecryptError),
-            true => head,
+            true => &[head[0], head[1], head[2], head[3], head[4]],
             false => &make_tls12_aad(sequence, kind, version, bytes),
         };
         let nonce = aead::Nonce::assume_unique_for_key(nonce);
-        let plaintext = self.key.open_in_place(nonce, Aad::from(aad), body);
+        let plaintext = (self.key).open_within(nonce, Aad::from(aad), memory, body_start..);
         let plaintext = plaintext.map_err(|_| Error::DecryptError)?;
         if !self.is_tls13 {
-            let content = start..start + bytes;
-            return Ok(Opened { kind, content });
+            return Ok(Opened { kind, bytes });
         }
         let last = plaintext.iter().rposition(|byte| *byte != 0);
         let last = last.ok_or(rustls::PeerMisbehaved::IllegalTlsInnerPlaintext)?;
         Ok(Opened {
             kind: plaintext[last].into(),
-            content: start..start + last,
+            bytes: last,
         })
     }
 }

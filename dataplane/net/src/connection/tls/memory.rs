@@ -8,7 +8,7 @@ use crate::io::{Buffer, Charge, MemoryBudget};
 use std::cell::RefCell;
 
 /// Bytes that a connection encrypts or decrypts in one turn. They stay in the CPU's second-level cache.
-const TURN_BYTES: usize = 256 * 1024;
+pub(super) const TURN_BYTES: usize = 256 * 1024;
 
 const RECEIVE_BYTES_MAX: usize = 32 * TURN_BYTES;
 

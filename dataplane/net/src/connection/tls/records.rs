@@ -3,8 +3,6 @@
 //! rustls negotiates the session and derives all keys. Its own record layer is not used after the
 //! handshake, because that copies each record once more when sending, and twice more when receiving.
 
-use std::ops::Range;
-
 use rustls::client::ClientConnectionData;
 use rustls::kernel::KernelConnection;
 use rustls::server::ServerConnectionData;
@@ -56,6 +54,12 @@ pub(super) struct Reading<S> {
     pub(super) missing: usize,
     pub(super) sink: S,
     pub(super) has_ended: bool,
+}
+
+/// The lengths of a record, and of the application data that it had.
+pub(super) struct Decrypted {
+    pub(super) bytes: usize,
+    pub(super) content_bytes: usize,
 }
 
 /// The part of a message that is not encrypted yet.
@@ -120,13 +124,12 @@ impl Records {
         self.position.advance(taken);
         if self.position.is_between_records() && !taken.is_empty() {
             let mut record = std::mem::take(&mut self.partial);
-            let content = self.open(&mut record)?;
+            let content_bytes = self.open(&mut record, 0)?;
             if self.plaintext.is_empty() {
-                record.truncate(content.end);
-                self.read_to = content.start;
+                record.truncate(content_bytes);
                 std::mem::swap(&mut self.plaintext, &mut record);
             } else {
-                self.plaintext.extend_from_slice(&record[content]);
+                self.plaintext.extend_from_slice(&record[..content_bytes]);
             }
             record.clear();
             self.partial = record;
@@ -140,34 +143,60 @@ impl Records {
         input: &mut [u8],
         reading: &mut Reading<impl FnMut(&[u8])>,
     ) -> Result<usize, Error> {
-        if self.position.is_between_records()
-            && self.plaintext.is_empty()
-            && let [_, _, _, high, low, ..] = *input
-            && let bytes = HEADER_BYTES + usize::from(u16::from_be_bytes([high, low]))
-            && let Some(record) = input.get_mut(..bytes)
+        if self.is_drained()
+            && let Some(record) = self.decrypt_to_front(input, 0)?
         {
-            self.position.records += 1;
-            let content = self.open(record)?;
             self.plaintext
-                .extend_from_slice(reading.take(&record[content]));
-            return Ok(bytes);
+                .extend_from_slice(reading.take(&input[..record.content_bytes]));
+            return Ok(record.bytes);
         }
         self.decrypt(input)
     }
 
-    /// Returns where the record's application data is. After an error every record fails.
-    fn open(&mut self, record: &mut [u8]) -> Result<Range<usize>, Error> {
-        self.check()?;
-        if self.has_peer_closed {
-            return Ok(0..0);
-        }
-        let opened = self.receiving.open(record);
-        let content = opened.and_then(|opened| self.process(opened, record));
-        content.inspect_err(|error| self.failure = Some(error.clone()))
+    /// Whether it holds neither a part of a record nor unread plaintext.
+    pub(super) fn is_drained(&self) -> bool {
+        self.position.is_between_records() && self.plaintext.is_empty()
     }
 
-    fn process(&mut self, opened: Opened, record: &[u8]) -> Result<Range<usize>, Error> {
-        let content = &record[opened.content.clone()];
+    pub(super) fn has_peer_closed(&self) -> bool {
+        self.has_peer_closed
+    }
+
+    /// If a whole record begins at `memory[start]`, puts its application data at `memory[0]`.
+    pub(super) fn decrypt_to_front(
+        &mut self,
+        memory: &mut [u8],
+        start: usize,
+    ) -> Result<Option<Decrypted>, Error> {
+        debug_assert!(self.is_drained());
+        let [_, _, _, high, low, ..] = memory[start..] else {
+            return Ok(None);
+        };
+        let bytes = HEADER_BYTES + usize::from(u16::from_be_bytes([high, low]));
+        let Some(memory) = memory.get_mut(..start + bytes) else {
+            return Ok(None);
+        };
+        self.position.records += 1;
+        let content_bytes = self.open(memory, start)?;
+        Ok(Some(Decrypted {
+            bytes,
+            content_bytes,
+        }))
+    }
+
+    /// As [`Cipher::open`], but counts only application data. After an error every record fails.
+    fn open(&mut self, memory: &mut [u8], record_start: usize) -> Result<usize, Error> {
+        self.check()?;
+        if self.has_peer_closed {
+            return Ok(0);
+        }
+        let opened = self.receiving.open(memory, record_start);
+        let bytes = opened.and_then(|opened| self.process(opened, memory));
+        bytes.inspect_err(|error| self.failure = Some(error.clone()))
+    }
+
+    fn process(&mut self, opened: Opened, memory: &[u8]) -> Result<usize, Error> {
+        let content = &memory[..opened.bytes];
         match opened.kind {
             ContentType::Handshake if !self.receiving.is_tls13 => return Err(renegotiation()),
             ContentType::Handshake if !content.is_empty() => self.process_handshake(content)?,
@@ -177,14 +206,14 @@ impl Records {
             ContentType::ApplicationData if content.is_empty() => {}
             ContentType::ApplicationData => {
                 self.control_records = 0;
-                return Ok(opened.content);
+                return Ok(opened.bytes);
             }
             ContentType::Alert => self.process_alert(content)?,
             _ => return Err(InvalidMessage::InvalidContentType.into()),
         }
         self.control_records += 1;
         match self.control_records <= CONTROL_RECORDS_MAX {
-            true => Ok(0..0),
+            true => Ok(0),
             false => Err(PeerMisbehaved::TooManyEmptyFragments.into()),
         }
     }

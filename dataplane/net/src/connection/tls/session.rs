@@ -1,6 +1,7 @@
 //! An established TLS session, shared by the task that reads a stream and the task that writes it.
 //!
 //! ```text
+//! socket -> a large frame's own memory, decrypted in place
 //! socket -> direct buffer, decrypted in place ----> the frame's own memory
 //! socket -> receive buffer -> the session's copy -> the frame's own memory
 //! message -> send buffer, encrypted in place -> socket
@@ -9,6 +10,8 @@
 //! a session that waits holds no shared buffer. Neither task borrows the session across an await. Only the writer sends: the reply to a
 //! key update goes before the next record, and an alert leaves with [`Session::close`].
 
+use super::cipher::RECORD_BYTES;
+use super::memory::TURN_BYTES;
 use super::records::{Plaintext, Reading, Records};
 use crate::connection::frame_memory::FrameMemory;
 use crate::io::{BLOCK_BYTES, Buffer, Charge, Gather, Io};
@@ -44,6 +47,12 @@ pub(in crate::connection) enum Receive {
     Buffered,
     /// In few large operations that never read past what is needed, so that a burst does not fill the ring's receive buffers.
     Direct,
+}
+
+/// Positions in a buffer that is being decrypted.
+struct InPlace {
+    plaintext_end: usize,
+    next_record: usize,
 }
 
 impl Session {
@@ -100,6 +109,107 @@ impl Session {
             }
         }
         Ok(bytes - reading.missing)
+    }
+
+    /// As [`Session::read`] into `buffer`, which also takes most of the ciphertext on its way.
+    pub(in crate::connection) async fn read_into<I: Io>(
+        &self,
+        io: &I,
+        socket: &I::Socket,
+        mut buffer: Buffer,
+        bytes: usize,
+    ) -> (io::Result<usize>, Buffer) {
+        let start = buffer.len();
+        let end = start + bytes;
+        let mut result = self.read_earlier(&mut buffer, bytes);
+        if let Ok(true) = result
+            && end - buffer.len() > RECORD_BYTES
+            && buffer.is_alone()
+        {
+            let received;
+            (received, buffer) = self.receive_in_place(io, socket, buffer, end).await;
+            result = received.map(|()| true);
+        }
+        if let Err(error) = result {
+            return (Err(error), buffer);
+        }
+        let missing = end - buffer.len();
+        let append = |plaintext: &[u8]| buffer.extend_from_slice(plaintext);
+        let rest = (self.read(io, socket, missing, Receive::Direct, append)).await;
+        (rest.map(|_| buffer.len() - start), buffer)
+    }
+
+    /// Appends what was decrypted earlier. Returns whether a new record is needed next.
+    fn read_earlier(&self, buffer: &mut Buffer, bytes: usize) -> io::Result<bool> {
+        let mut records = self.records()?;
+        records.read(&mut Reading {
+            missing: bytes,
+            sink: |plaintext: &[u8]| buffer.extend_from_slice(plaintext),
+            has_ended: false,
+        });
+        records.shrink();
+        Ok(records.is_drained() && records.check().is_ok())
+    }
+
+    /// Fills `buffer` with ciphertext up to `end`, and leaves only its plaintext there. A record
+    /// is longer than its plaintext, so the peer is certain to send that much.
+    ///
+    /// ```text
+    /// [ plaintext | unused: headers and tags | ciphertext ]
+    ///             ^ plaintext_end            ^ next_record
+    /// ```
+    async fn receive_in_place<I: Io>(
+        &self,
+        io: &I,
+        socket: &I::Socket,
+        mut buffer: Buffer,
+        end: usize,
+    ) -> (io::Result<()>, Buffer) {
+        let mut progress = InPlace {
+            plaintext_end: buffer.len(),
+            next_record: buffer.len(),
+        };
+        let mut result = Ok(());
+        while result.is_ok()
+            && buffer.len() < end
+            && self.records().is_ok_and(|it| !it.has_peer_closed())
+        {
+            let bytes = (end - buffer.len()).min(TURN_BYTES);
+            let received;
+            (received, buffer) = io.receive_into(socket, buffer, bytes).await;
+            let is_short = received.as_ref().is_ok_and(|it| *it < bytes);
+            let memory = buffer.contents_mut().expect("the buffer has no slices");
+            result = match received {
+                Ok(_) => self.decrypt_whole_records(memory, &mut progress).await,
+                Err(error) => Err(error),
+            };
+            if is_short {
+                break;
+            }
+        }
+        let mut unfinished = &buffer.as_slice()[progress.next_record..];
+        while result.is_ok() && !unfinished.is_empty() {
+            let taken = (self.records()).and_then(|mut it| it.decrypt(unfinished).map_err(invalid));
+            result = taken.map(|taken| unfinished = &unfinished[taken..]);
+        }
+        assert!(buffer.truncate(progress.plaintext_end));
+        (result, buffer)
+    }
+
+    async fn decrypt_whole_records(&self, memory: &mut [u8], at: &mut InPlace) -> io::Result<()> {
+        loop {
+            if self.ends_turn()? {
+                pace::give_way().await;
+            }
+            let rest = &mut memory[at.plaintext_end..];
+            let start = at.next_record - at.plaintext_end;
+            let decrypted = self.records()?.decrypt_to_front(rest, start);
+            let Some(record) = decrypted.map_err(invalid)? else {
+                return Ok(());
+            };
+            at.plaintext_end += record.content_bytes;
+            at.next_record += record.bytes;
+        }
     }
 
     /// Encrypts and sends a message, one turn's bytes at a time.

@@ -231,8 +231,8 @@ fn a_renegotiation_is_refused_with_its_own_alert() {
         sealed.unwrap();
         assert!(receive(&mut server, &hello, usize::MAX).is_err());
         let mut alert = server.close().unwrap();
-        let opened = client.receiving.open(&mut alert).unwrap();
-        assert_eq!(alert[opened.content], [1, 100]);
+        let opened = client.receiving.open(&mut alert, 0).unwrap();
+        assert_eq!(alert[..opened.bytes], [1, 100]);
     }
 }
 
