@@ -1,4 +1,4 @@
-// The consumers of an end-to-end load: those that follow the producers, and a backlog's.
+// The consumers of an end-to-end load that follow the producers.
 package main
 
 import (
@@ -91,24 +91,4 @@ func hasError(response *kmsg.OffsetCommitResponse) bool {
 		}
 	}
 	return false
-}
-
-// Reads the topic from its start until it has caught up with every partition once.
-func drainBacklog(config *tls.Config, m *meter) {
-	time.Sleep(*backlogAt)
-	began := now()
-	client := newConsumer(config, partitionsOf(0, 1), kgo.NewOffset().AtStart())
-	defer client.Close()
-	caughtUp := map[int32]bool{}
-	for len(caughtUp) < *partitions {
-		fetches := client.PollFetches(context.Background())
-		check(fetches.Err())
-		m.backlogRecords.Add(int64(fetches.NumRecords()))
-		fetches.EachPartition(func(partition kgo.FetchTopicPartition) {
-			if reachesEnd(partition) {
-				caughtUp[partition.Partition] = true
-			}
-		})
-	}
-	m.backlogNanos.Store(int64(now() - began))
 }

@@ -18,7 +18,7 @@ import (
 )
 
 var (
-	mode        = flag.String("mode", "produce", "produce, end-to-end (produce and consume), fetch (read from the start), share (consume in a share group) or log-in")
+	mode        = flag.String("mode", "produce", "produce, end-to-end (produce and consume), fetch (read from the start), share (consume in a share group), log-in, or backlog (see -backlog-at)")
 	library     = flag.String("library", "franz-go", "franz-go, or sarama for mode produce")
 	acks        = flag.String("acks", "all", "0, 1 or all; producers are idempotent with all")
 	fanOut      = flag.Int("fan-out", 0, "consumers that each read all new records, beside mode produce")
@@ -166,6 +166,10 @@ func main() {
 		log.Fatal("-record-bytes, -connections or -rate is out of range")
 	}
 	m, signal := newMeter(), signals()
+	if *mode == "backlog" {
+		check(json.NewEncoder(os.Stdout).Encode(drainBacklog(tlsConfig(m))))
+		return
+	}
 	var drained <-chan struct{}
 	start := func() <-chan struct{} { return startLoad(m) }
 	var consumers *shareConsumers
@@ -182,7 +186,7 @@ func main() {
 	cpuBefore := cpuSeconds()
 	m.begin()
 	if *backlogAt > 0 {
-		go drainBacklog(tlsConfig(m), m)
+		go runBacklogProcess(m)
 	}
 	if !*leadIn {
 		drained = start()
