@@ -13,6 +13,7 @@ mod migration;
 mod overflow;
 mod pending;
 mod quota_wait;
+mod retention_checks;
 mod throttle;
 mod transactions;
 mod upkeep;

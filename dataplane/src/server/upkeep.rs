@@ -1,23 +1,22 @@
 //! What a shard does by the clock: metrics, idle connections, checkpoints, retention and compaction.
 
 use crate::io::{Instant, Io};
-use crate::limits::RETENTION_CHECK_MS;
 use crate::partition::partitions::IndexTrimmer;
 use crate::partition::transactions::TransactionTotals;
 use crate::partition::worklist::Task;
 use crate::partition::{Partition, PartitionIdentity};
 use crate::server::clients::Clients;
+use crate::server::retention_checks::RetentionChecks;
 use crate::shard::cleaner::Cleaner;
 use crate::shard::{Shard, moves, standing};
-use crate::task::pace::Pace;
-use std::rc::{Rc, Weak};
+use futures::future::join;
+use std::rc::Rc;
 
 const TICK_MS: u64 = 1000;
 /// Together they bound what recovery has to read after a crash: a partition that has grown much is checkpointed soon, any other
 /// once a minute, because every checkpoint costs the disk several flushes.
 const GROWN_TICKS: u64 = 5;
 const CHECKPOINT_TICKS: u64 = 60;
-const RETENTION_TICKS: u64 = RETENTION_CHECK_MS / TICK_MS;
 
 /// Runs until the shard stops.
 pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
@@ -86,10 +85,12 @@ async fn keep_files<I: Io>(shard: Rc<Shard<I>>) {
     // By the clock, or processes that live less than a minute would all get to the same partitions.
     let first_turn = (shard.io.wall_clock_ms() / 1000).unsigned_abs();
     let mut tick = 0u64;
+    let mut retention = RetentionChecks::new(shard.io.now());
     let mut next = shard.io.now().after_ms(TICK_MS);
     while !shard.stopping.get() {
         shard.io.sleep_until(next).await;
-        next = shard.io.now().after_ms(TICK_MS);
+        let began = shard.io.now();
+        next = began.after_ms(TICK_MS);
         tick += 1;
         let (mut due, mut busy) = (Vec::new(), shard.retention_due.take());
         let visit = |_, partition: Rc<Partition<I>>| {
@@ -103,11 +104,14 @@ async fn keep_files<I: Io>(shard: Rc<Shard<I>>) {
             }
         };
         shard.visit_work(Task::Files, visit).await;
-        checkpoint(&shard, due, next).await;
-        // Before the metadata is complete, `retention.ms` may have been raised since it was stored.
-        if shard.metadata.is_complete() {
-            enforce_retention(&shard, busy, tick).await;
-        }
+        let deleting = async {
+            // The stored metadata may have a lower `retention.ms` than the current one.
+            if shard.metadata.is_complete() {
+                // A busy partition wants the files of its old segments for its next ones.
+                retention.run(&shard, busy, began..next).await;
+            }
+        };
+        join(checkpoint(&shard, due, next), deleting).await;
     }
 }
 
@@ -197,25 +201,6 @@ fn is_checkpoint_due<I: Io>(partition: &Partition<I>, tick: u64) -> bool {
 fn is_turn_of(identity: &PartitionIdentity, tick: u64) -> bool {
     let of_topic = u64::from(crc32c::crc32c(identity.topic.as_bytes()));
     (of_topic + identity.partition as u64 + tick).is_multiple_of(CHECKPOINT_TICKS)
-}
-
-/// A busy partition does not wait for the others: it wants the files of its old segments for its next ones.
-async fn enforce_retention<I: Io>(shard: &Shard<I>, mut due: Vec<Weak<Partition<I>>>, tick: u64) {
-    if tick.is_multiple_of(RETENTION_TICKS) || shard.log_shared.disk.is_full() {
-        due = shard.open_partitions().iter().map(Rc::downgrade).collect();
-        shard.metrics.periodic_visits.inc_by(due.len() as u64);
-    }
-    let (now_ms, mut pace) = (shard.io.wall_clock_ms(), Pace::default());
-    for partition in due.iter().filter_map(Weak::upgrade) {
-        if shard.stopping.get() {
-            return;
-        }
-        if let Err(error) = partition.log().retention().enforce_retention(now_ms).await {
-            tracing::error!(partition = %partition.identity(), %error, "cannot delete old segments");
-        }
-        pace.steps(1 + partition.upkeep().producer_expiry_steps())
-            .await;
-    }
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use crate::log::recovery::synced::SyncedSegments;
 use crate::log::segments::disk_space::DiskSpace;
 use crate::log::segments::spare::SpareSegments;
 use crate::log::write::load::WriteLoad;
+use crate::log::write::roll_schedule::RollSchedule;
 use crate::log::write::starvation::Starvation;
 use crate::task::turns::Turns;
 
@@ -42,6 +43,7 @@ pub struct LogShared {
     pub(crate) uncheckpointed_bytes_max: Cell<Option<u64>>,
     pub(crate) synced_segments: RefCell<SyncedSegments>,
     pub(crate) deletions: Turns,
+    pub(crate) rolls: RollSchedule,
     kept: Option<KeptMemory>,
     recycled: Cell<u64>,
     counts: Cell<WriteCounts>,
@@ -97,6 +99,7 @@ impl LogShared {
             uncheckpointed_bytes_max: Cell::new(None),
             synced_segments: RefCell::default(),
             deletions: Turns::new(DELETIONS_AT_ONCE),
+            rolls: RollSchedule::default(),
             kept,
             recycled: Cell::new(0),
             journal: Journal::default(),

@@ -8,6 +8,8 @@ mod deletion;
 mod fast_logs;
 #[path = "journal/replay.rs"]
 mod replay;
+#[path = "journal/rolls.rs"]
+mod rolls;
 #[path = "journal/saturation.rs"]
 mod saturation;
 

@@ -372,6 +372,43 @@ fn an_idle_shard_visits_its_partitions_only_for_retention() {
 }
 
 #[test]
+fn segments_that_expire_together_are_deleted_over_several_seconds() {
+    let rig = Rig::new(1, 1);
+    let mut client = Client::new(rig.io.clone());
+    let configs = [("retention.ms", "60000")];
+    let expiring = async {
+        client
+            .create_topic_with("expiring", PARTITIONS, &configs)
+            .await;
+        let now_ms = rig.io.wall_clock_ms();
+        let mut batch = wire::BatchBuilder::new(now_ms);
+        batch.record(now_ms, None, Some(b"value"), &[]);
+        let batch = batch.build();
+        for partition in 0..PARTITIONS {
+            while !matches!(
+                client
+                    .try_produce_batch("expiring", partition, &batch, 5_000)
+                    .await,
+                Some((ErrorCode::None, _))
+            ) {}
+        }
+    };
+    rig.world.run(&rig.io, expiring);
+    let partitions = rig.process.shards.borrow()[0].shard.open_partitions();
+    let expired = || partitions.iter().filter(|it| it.log_start().0 > 0).count();
+    for _ in 0..80 {
+        let before = expired();
+        rig.world.pass(&rig.io, 1_000);
+        assert!(
+            expired() - before <= 25,
+            "{} in a second",
+            expired() - before
+        );
+    }
+    assert_eq!(expired(), PARTITIONS as usize);
+}
+
+#[test]
 fn a_stop_finishes_the_deletion_of_a_topic() {
     let rig = Rig::new(1, 1);
     for partition in 0..PARTITIONS {

@@ -74,8 +74,7 @@ impl<I: Io> Writer<I> {
         }
         self.reserved.borrow_mut().clear();
         if rolls {
-            // The previous segment cannot be sealed while it has staged batches.
-            self.write_back();
+            self.write_back_after_roll();
         }
         Ok(segment)
     }

@@ -13,6 +13,7 @@ mod flush;
 mod gathering;
 mod journaling;
 pub(crate) mod load;
+pub(crate) mod roll_schedule;
 mod seal;
 mod space;
 pub(crate) mod starvation;

@@ -3,7 +3,7 @@
 use std::io;
 use std::rc::Rc;
 
-use crate::io::Io;
+use crate::io::{Instant, Io};
 use crate::log::segments::active::ActiveSegment;
 use crate::log::types::{is_shortage, never_passes};
 use crate::log::write::writer::Writer;
@@ -30,6 +30,37 @@ impl<I: Io> Writer<I> {
         self.roll();
         self.write_back();
         self.seal_complete_segments();
+    }
+
+    /// The closed segment is sealed only after a write-back. No append waits for that, so it may
+    /// come later.
+    pub(super) fn write_back_after_roll(self: &Rc<Self>) {
+        let Some(due) = self.write_back_time_after_roll() else {
+            return self.write_back();
+        };
+        let io = self.state.io.clone();
+        let writer = Rc::downgrade(self);
+        self.state.io.spawn(async move {
+            io.sleep_until(due).await;
+            if let Some(writer) = writer.upgrade()
+                && !writer.seals.waiting.borrow().is_empty()
+            {
+                writer.write_back();
+            }
+        });
+    }
+
+    /// `None` means at once.
+    fn write_back_time_after_roll(&self) -> Option<Instant> {
+        let waiting = self.seals.waiting.borrow();
+        if waiting.len() != 1 || self.journaled.staged.borrow().is_empty() {
+            return None;
+        }
+        let io = &self.state.io;
+        let now = io.now();
+        let active_ms = waiting[0].segment.active_ms(io.wall_clock_ms());
+        let due = (self.state.shared.rolls).reserve(now, active_ms, io.random_u64());
+        (due > now).then_some(due)
     }
 
     pub(super) fn seal_complete_segments(self: &Rc<Self>) {
