@@ -4,6 +4,7 @@ mod acl;
 pub mod bench;
 pub mod broker;
 mod client_options;
+mod clients;
 mod cluster;
 mod configs;
 mod confirm;

@@ -4,7 +4,8 @@ use crate::controller::embedded::{self, Embedded};
 use crate::output::{self, StdoutClosed};
 use crate::target::Sources;
 use crate::{
-    acl, cluster, dev, generate, group, partition, profile, quota, top, topic, transaction, user,
+    acl, clients, cluster, dev, generate, group, partition, profile, quota, top, topic,
+    transaction, user,
 };
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -43,7 +44,10 @@ enum Command {
     Txn(transaction::Arguments),
     /// Inspect the cluster and change its configs, through its brokers
     Cluster(cluster::Arguments),
-    /// Show brokers, shards, topic rates, group lag and moves, live
+    /// List the connected clients, with their traffic, errors and throttling
+    #[command(alias = "client")]
+    Clients(clients::Arguments),
+    /// Show brokers, shards, topic rates, group lag, moves and clients, live
     Top(top::Arguments),
     #[command(flatten)]
     Embedded(Box<Embedded>),
@@ -106,6 +110,7 @@ fn run(command: Command, sources: &Sources) -> anyhow::Result<ExitCode> {
         Command::Embedded(command) => return embedded::run(*command, sources),
         Command::Partition(arguments) => partition::run(arguments, sources),
         Command::Txn(arguments) => transaction::run(arguments, sources),
+        Command::Clients(arguments) => clients::run(arguments, sources),
         Command::Top(arguments) => top::run(arguments, sources),
         Command::Quota(arguments) => quota::run(arguments, sources),
         Command::Profile(command) => profile::run(command),

@@ -13,6 +13,8 @@ pub mod client_id;
 pub mod clock;
 pub mod configs;
 pub mod connection;
+#[doc(hidden)]
+pub mod connections;
 pub mod error;
 pub mod groups;
 pub mod handshake;

@@ -4,6 +4,7 @@
 //! Raft. Everything else puts them behind openraft, a listener and an operator's command line.
 
 mod admission;
+mod audit;
 mod backend;
 pub mod backup;
 mod balance;

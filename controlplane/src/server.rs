@@ -4,6 +4,7 @@
 //! there are only so many of them, and a new one puts the oldest out. What it proved itself to be decides what it may say from
 //! then on. A connection that sends garbage, nothing, or reads nothing is closed and costs the others nothing.
 
+use crate::audit::{self, OperatorAudit};
 use crate::command::RegisteredBroker;
 use crate::deaths;
 use crate::handlers::{Backend, Handlers};
@@ -148,6 +149,9 @@ async fn connection(
     (client, peer): (Client, SocketAddr),
     memory: FrameMemory,
 ) -> Result<(), FrameError> {
+    // Controllers relay requests in the role of an operator. The broker logs those.
+    let is_operator = client.role == Role::Operator && client.member == 0;
+    let audit = is_operator.then(|| OperatorAudit::new(stream.peer_subject(), peer));
     let (reader, writer) = stream.split();
     let limit = match client.role {
         Role::Controller => PEER_FRAME_BYTES_MAX,
@@ -163,7 +167,7 @@ async fn connection(
         Role::Controller => controller(node, client.member, link).await,
         Role::Broker | Role::Operator => {
             let mut heard = None;
-            let ended = requests(node, client.role, link, &mut heard).await;
+            let ended = requests(node, client.role, link, audit, &mut heard).await;
             if let Some(heard) = heard {
                 deaths::look(node, heard, peer.ip()).await;
             }
@@ -177,6 +181,7 @@ async fn requests(
     node: &Arc<Node>,
     role: Role,
     mut link: ProvenConnection,
+    mut audit: Option<OperatorAudit>,
     heard: &mut Option<RegisteredBroker>,
 ) -> Result<(), FrameError> {
     let handlers = Handlers(Arc::clone(node));
@@ -204,11 +209,18 @@ async fn requests(
                     node.sessions()
                         .note_route(id, role != Role::Broker, node.now());
                 }
-                let response = if is_relayed {
-                    node.handlers.metrics.relayed_requests.inc();
-                    node.relay.forward(request).await
-                } else {
-                    request.dispatch(&handlers).await
+                let changes = audit.is_some().then(|| audit::changes(&handlers, &request));
+                let serving = async {
+                    if is_relayed {
+                        node.handlers.metrics.relayed_requests.inc();
+                        node.relay.forward(request).await
+                    } else {
+                        request.dispatch(&handlers).await
+                    }
+                };
+                let response = match audit.as_mut().zip(changes) {
+                    Some((audit, changes)) => audit.record(changes, serving).await,
+                    None => serving.await,
                 };
                 // A refusal may be what tells a program that it is too old, so that one reads it.
                 let level = match &response {

@@ -75,6 +75,13 @@ def test_a_cluster_serves_over_tls_and_survives_its_leader(secured, topic):
     assert f"{topic}-after" in operate(secured, "topics").stdout
 
 
+def test_the_audit_log_names_an_operators_certificate(secured):
+    assert operate(secured, "configs", "set", "num.partitions=5").returncode == 0
+    logs = "".join(secured.log("controller", number + 1) for number in range(secured.controllers))
+    (line,) = (it for it in logs.splitlines() if "administrative change" in it and "num.partitions=5" in it)
+    assert 'principal="Operator:CN=' in line
+
+
 def test_only_tls_1_3_is_spoken(secured):
     address = controllers(secured).split(",")[0]
     for version, spoken in (("-tls1_2", False), ("-tls1_3", True)):

@@ -61,6 +61,9 @@ def test_top_follows_the_cluster_and_restores_the_terminal(terminal):
 
         load = Load(cluster, "busy", idempotent=True, pause=0.01)
         terminal.wait_for(r"busy +4 +[1-9]\d* ")
+        terminal.press("6")
+        terminal.wait_for(r"│rdkafka +User:ANONYMOUS +\d+ +[1-9]\d* +[1-9]\S+ +[1-9]\S+ +0% +0 ")
+        terminal.press("0")
         load.stop()
 
         (partition,) = result("topic", "describe", "calm", *profile)["partitions"]

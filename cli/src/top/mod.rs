@@ -1,6 +1,7 @@
 //! `millrace top`: a live view of a cluster. Other threads take the samples and read the keys, so neither a silent server nor a closed
 //! terminal blocks it.
 
+mod clients;
 mod sample;
 mod view;
 
@@ -68,14 +69,16 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
             .spawn(move || sample::watch_controllers(&client, interval, &sender))?;
     }
     let inputs = sender.clone();
-    thread::Builder::new().spawn(move || sample::watch_brokers(&brokers, interval, &sender))?;
+    let view = View::new(has_controllers, interval);
+    let shows_clients = view.shows_clients();
+    thread::Builder::new()
+        .spawn(move || sample::watch_brokers(&brokers, interval, &shows_clients, &sender))?;
 
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, Arc::clone(&stop)).context("cannot handle signals")?;
     }
     let mut terminal = ratatui::try_init().context("cannot set up the terminal")?;
-    let view = View::new(has_controllers, interval);
     let reader = thread::Builder::new().spawn(move || read_inputs(&inputs));
     let result =
         (reader.map_err(Into::into)).and_then(|_| show(&mut terminal, view, &updates, &stop));

@@ -1,5 +1,6 @@
 //! Takes the samples that `top` shows: topics, groups and moves from the brokers, and shards from the controllers.
 
+use super::clients::{ClientSample, ClientSampler};
 use crate::target::Brokers;
 use anyhow::Result;
 use control_api::balancing::BalancerStatus;
@@ -14,6 +15,7 @@ use kafka_client::offsets::TopicPartition;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
@@ -36,6 +38,8 @@ pub(super) struct Sample {
     pub(super) sizes: BTreeMap<i32, BTreeMap<TopicPartition, i64>>,
     pub(super) groups: Vec<Group>,
     pub(super) moves: Vec<Reassignment>,
+    /// Taken only while it is shown, because it lists every connection.
+    pub(super) clients: Option<ClientSample>,
     /// What is missing from the sample.
     pub(super) gaps: Vec<String>,
 }
@@ -52,16 +56,32 @@ pub(super) struct Group {
 type Logs = BTreeMap<TopicPartition, Range<i64>>;
 
 /// Runs until the receiver is dropped.
-pub(super) fn watch_brokers(brokers: &Brokers, interval: Duration, updates: &SyncSender<Update>) {
+pub(super) fn watch_brokers(
+    brokers: &Brokers,
+    interval: Duration,
+    shows_clients: &AtomicBool,
+    updates: &SyncSender<Update>,
+) {
     let send = |sample| updates.send(Update::Brokers(sample)).is_ok();
     loop {
         let watched = kafka_client::block_on(async {
             let (mut client, mut previous) = (brokers.connect().await?, None);
             let mut groups = BTreeMap::new();
-            while send(take(&mut client, &mut previous, &mut groups).await) {
+            let mut clients = ClientSampler::default();
+            loop {
+                let mut sample = take(&mut client, &mut previous, &mut groups).await;
+                if !shows_clients.load(Ordering::Relaxed) {
+                    clients = ClientSampler::default();
+                } else if let Ok(sample) = &mut sample {
+                    let brokers = &sample.metadata.brokers;
+                    let taking = clients.take(&mut client, brokers, &mut sample.gaps);
+                    sample.clients = Some(taking.await);
+                }
+                if !send(sample) {
+                    return Ok(());
+                }
                 monoio::time::sleep(interval).await;
             }
-            Ok(())
         });
         if watched.is_ok() || watched.is_err_and(|error| !send(Err(error))) {
             return;
@@ -129,6 +149,7 @@ async fn take(
         sizes,
         groups: groups.values().cloned().collect(),
         moves: or_gap(client.reassignments().await, "moves", &mut gaps),
+        clients: None,
         gaps,
         completed_at: now(),
     };

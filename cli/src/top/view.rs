@@ -1,10 +1,12 @@
 //! Draws the latest samples of `top` as five tables, or as one that fills the screen.
 
+use super::clients::ClientSample;
 use super::sample::Sample;
 use anyhow::Result;
 use control_api::balancing::{BalancerStatus, MoveStatus};
 use crossterm::event::KeyCode;
 use kafka_client::clock::now;
+use kafka_client::error::Refusal;
 use kafka_client::metadata::Reassignment;
 use process_support::printable::Printable;
 use ratatui::Frame;
@@ -14,12 +16,17 @@ use ratatui::text::Line;
 use ratatui::widgets::{Block, Paragraph, Row, Table};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-const HELP: &str = "q quit   1-5 one table   0 all tables   arrows scroll";
+const HELP: &str = "q quit   1-5 one table   0 all tables   6 clients   arrows scroll";
+/// It has no place in the grid.
+const CLIENTS_PANE: usize = 5;
 /// A sample that is this much later than its interval is overdue.
 const SAMPLING_TIME_MAX: Duration = Duration::from_secs(3);
 const NAME_WIDTH_MIN: u16 = 16;
+const NAME_WIDTH_MAX: usize = 32;
 const NOTICES_MAX: usize = 3;
 const PAGE_ROWS: usize = 10;
 const UNKNOWN: &str = "-";
@@ -33,6 +40,7 @@ pub(super) struct View {
     errors: [Option<String>; 2],
     zoomed: Option<usize>,
     scrolled: usize,
+    shows_clients: Arc<AtomicBool>,
 }
 
 struct Pane {
@@ -51,7 +59,13 @@ impl View {
             errors: [None, None],
             zoomed: None,
             scrolled: 0,
+            shows_clients: Arc::default(),
         }
+    }
+
+    /// For the thread that takes the samples.
+    pub(super) fn shows_clients(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.shows_clients)
     }
 
     /// After a failure the earlier sample stays on the screen, marked as outdated.
@@ -78,9 +92,11 @@ impl View {
 
     pub(super) fn press(&mut self, key: KeyCode) {
         match key {
-            KeyCode::Char(digit @ '0'..='5') => {
+            KeyCode::Char(digit @ '0'..='6') => {
                 self.zoomed = (digit as usize).checked_sub('1' as usize);
                 self.scrolled = 0;
+                let shows_clients = self.zoomed == Some(CLIENTS_PANE);
+                self.shows_clients.store(shows_clients, Ordering::Relaxed);
             }
             KeyCode::Down => self.scrolled += 1,
             KeyCode::PageDown => self.scrolled += PAGE_ROWS,
@@ -118,18 +134,23 @@ impl View {
             topics(sample),
             groups(sample),
             self.moves(sample),
+            clients(sample.clients.as_ref()),
         ];
         let shown = panes.iter().enumerate();
-        let shown = shown.filter(|(index, _)| self.zoomed.is_none_or(|it| it == *index));
+        let shown = shown.filter(|(index, _)| {
+            self.zoomed
+                .map_or(*index != CLIENTS_PANE, |it| it == *index)
+        });
         let longest = shown
             .clone()
             .map(|(_, it)| it.rows.len())
             .max()
             .unwrap_or(0);
         self.scrolled = self.scrolled.min(longest.saturating_sub(1));
-        let areas = self.zoomed.map_or_else(|| grid(body), |_| [body; 5]);
+        let areas = grid(body);
         for (index, pane) in shown {
-            pane.draw(frame, areas[index], index + 1, self.scrolled);
+            let area = self.zoomed.map_or_else(|| areas[index], |_| body);
+            pane.draw(frame, area, index + 1, self.scrolled);
         }
     }
 
@@ -372,6 +393,54 @@ fn groups(sample: &Sample) -> Pane {
     Pane {
         title: "Groups",
         header: &["GROUP", "STATE", "LAG"],
+        rows: rows.collect(),
+    }
+}
+
+/// The busiest first.
+fn clients(sample: Option<&ClientSample>) -> Pane {
+    let seconds = sample.and_then(|it| it.interval).map(|it| it.as_secs_f64());
+    let rate = |count: u64| seconds.map(|seconds| (count as f64 / seconds).ceil() as i64);
+    let applications = sample.iter().flat_map(|it| &it.applications);
+    let rows = applications.map(|it| {
+        let throttled_percent = rate(it.throttled_ms / it.connections as u64).map(|ms| ms / 10);
+        vec![
+            known(it.name.client_id.as_ref()),
+            known(
+                it.name
+                    .principal
+                    .clone()
+                    .map(|it| shorten(it, NAME_WIDTH_MAX)),
+            ),
+            it.connections.to_string(),
+            known(rate(it.requests)),
+            known(rate(it.received_bytes).map(bytes)),
+            known(rate(it.sent_bytes).map(bytes)),
+            known(throttled_percent.map(|it| format!("{}%", it.min(100)))),
+            known(rate(it.errors)),
+            known((it.errors > 0).then_some(Refusal(it.last_error))),
+            known(
+                it.name
+                    .software
+                    .clone()
+                    .map(|it| shorten(it, NAME_WIDTH_MAX)),
+            ),
+        ]
+    });
+    Pane {
+        title: "Clients",
+        header: &[
+            "CLIENT ID",
+            "PRINCIPAL",
+            "CONNS",
+            "REQ/S",
+            "IN/S",
+            "OUT/S",
+            "THROTTLED",
+            "ERR/S",
+            "ERROR",
+            "SOFTWARE",
+        ],
         rows: rows.collect(),
     }
 }

@@ -3,6 +3,8 @@
 //! The data plane depends on this crate, never on the controller. Everything here is archived with rkyv and read with
 //! checked access.
 
+#[doc(hidden)]
+pub mod audit;
 pub mod balancing;
 pub mod calls;
 pub mod client;

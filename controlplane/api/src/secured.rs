@@ -232,6 +232,16 @@ pub type Reader = ReadHalf<Stream>;
 pub type Writer = WriteHalf<Stream>;
 
 impl Stream {
+    /// The subject of the other side's certificate.
+    pub fn peer_subject(&self) -> Option<String> {
+        let Stream::Tls(stream) = self else {
+            return None;
+        };
+        let certificate = stream.get_ref().1.peer_certificates()?.first()?;
+        let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
+        Some(certificate.subject().to_string())
+    }
+
     /// For a task that reads and one that writes.
     pub fn split(self) -> (Reader, Writer) {
         tokio::io::split(self)

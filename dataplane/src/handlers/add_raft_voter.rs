@@ -68,6 +68,6 @@ async fn add<I: Io>(
         disk,
         address,
     };
-    let changed = quorum::change(services, change, time_ms.min(TIME_MS_MAX)).await;
+    let changed = quorum::change(services, &context.access, change, time_ms.min(TIME_MS_MAX)).await;
     changed.map_err(|refusal| (refusal.code, refusal.message))
 }

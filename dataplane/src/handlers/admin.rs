@@ -1,6 +1,7 @@
 //! What the handlers of administrative requests share: refusals with a text for the client, questions to the control plane
 //! with one result per item, and letting this broker's own metadata catch up with a change.
 
+use super::audit;
 use crate::io::Io;
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::access::Access;
@@ -176,11 +177,12 @@ pub(super) async fn wait_for_service<I: Io>(services: &Services<I>) {
 /// Changes `items` topics, but gives up after the request's `timeout_ms`, if that is positive. The change may still be made then.
 pub(super) async fn ask_topics_within<I: Io>(
     services: &Services<I>,
+    access: &Access<'_>,
     call: impl Call<Reply = TopicResults>,
     items: usize,
     timeout_ms: i32,
 ) -> TopicResults {
-    let asking = services.peers.call_controller_batch(call);
+    let asking = audit::call_batch(services, access, call);
     let Ok(timeout_ms @ 1..) = u64::try_from(timeout_ms) else {
         return asking.await;
     };

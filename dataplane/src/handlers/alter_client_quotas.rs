@@ -3,6 +3,7 @@
 use super::admin::{Refusal, outcome};
 use super::security_admin::{self, Change, Item, check_item_count};
 use crate::io::{Gather, Io};
+use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
@@ -39,7 +40,7 @@ pub(crate) async fn handle<I: Io>(
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let altered = match context.access.allows_cluster() {
-        true => alter(services, request).await,
+        true => alter(services, &context.access, request).await,
         false => Err(Refusal::denied(ResourceType::Cluster)),
     };
     let (mut entries, mut pace) = (Vec::new(), Pace::default());
@@ -82,6 +83,7 @@ fn entry_result<'a, T>(
 /// As in Kafka, an entity that is named twice gets one result, an error, although its first entry is applied.
 async fn alter<'a, I: Io>(
     services: &Services<I>,
+    access: &Access<'_>,
     request: &AlterClientQuotasRequest<'a>,
 ) -> Result<Vec<Altered<'a>>, Refusal> {
     check_item_count(request.entries.len())?;
@@ -110,8 +112,8 @@ async fn alter<'a, I: Io>(
         validate_only,
     };
     let results = match validate_only {
-        true => security_admin::submit(services, &planned, to_request).await?,
-        false => security_admin::commit(services, planned, to_request).await?,
+        true => security_admin::submit(services, access, &planned, to_request).await?,
+        false => security_admin::commit(services, access, planned, to_request).await?,
     };
     let mut altered = Vec::with_capacity(entities.len());
     for (names, (index, is_repeated)) in entities {

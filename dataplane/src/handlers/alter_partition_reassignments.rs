@@ -2,11 +2,13 @@
 //! begun; ListPartitionReassignments says what is still under way.
 
 use super::admin::{self, Refusal, outcome};
+use super::audit;
 use super::list_partition_reassignments::ongoing;
 use super::partitions;
 use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
+use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
@@ -51,7 +53,7 @@ pub(crate) async fn handle<I: Io>(
     let (whole, results) = match &allowed {
         // Kafka repeats a denial for every partition.
         Err(_) => (allowed.clone(), vec![allowed.clone(); named.len()]),
-        Ok(()) => match begin(services, &image, &named, factor_may_change).await {
+        Ok(()) => match begin(services, &context.access, &image, &named, factor_may_change).await {
             Ok(results) => (Ok(()), results),
             Err(refusal) => (Err(refusal), Vec::new()),
         },
@@ -103,6 +105,7 @@ pub(crate) async fn handle<I: Io>(
 /// One result for each partition, or what is wrong with the whole request.
 async fn begin<I: Io>(
     services: &Services<I>,
+    access: &Access<'_>,
     image: &MetadataImage,
     named: &[Named<'_>],
     factor_may_change: bool,
@@ -129,7 +132,7 @@ async fn begin<I: Io>(
     let request = ReassignPartitions {
         partitions: partitions.clone(),
     };
-    let answers = services.peers.call_controller(request).await?;
+    let answers = audit::call(services, access, request).await?;
     let answers = partitions.iter().zip(answers);
     let answers = answers
         .map(|(wanted, answer)| answer.map_err(|refusal| in_kafkas_words(image, wanted, refusal)));

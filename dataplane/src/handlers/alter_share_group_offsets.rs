@@ -1,6 +1,7 @@
 //! AlterShareGroupOffsets: sets the start offsets of an empty share group, and drops its other state in those partitions (KIP-932).
 
 use super::arena::Arena;
+use super::audit;
 use super::staleness::Staleness;
 use super::{groups, rosters};
 use crate::io::{Gather, Io};
@@ -9,6 +10,7 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::services::Services;
 use crate::task::pace::Pace;
+use control_api::audit::Change;
 use control_api::security::acl::{Operation, ResourceType};
 use control_api::share::{NO_START, ShareReset};
 use std::collections::BTreeMap;
@@ -101,15 +103,20 @@ async fn alter<'a, I: Io>(
         }
     }
     for starts in groups::portions(Vec::from_iter(starts), |_| 0) {
-        rosters::reset_shares(
-            services,
-            request.group_id,
-            ShareReset {
-                starts,
-                ..ShareReset::default()
-            },
-        )
-        .await?;
+        let reset = ShareReset {
+            starts: starts.clone(),
+            ..ShareReset::default()
+        };
+        let result = rosters::reset_shares(services, request.group_id, reset).await;
+        for ((topic, partition), start) in starts {
+            pace.steps(audit::STEPS_PER_LINE).await;
+            audit::log(&context.access, &result, || {
+                let topic = image.topics.get(&topic).map_or("", |it| &it.name);
+                let details = format!("{topic}-{partition} start={start}");
+                Change::new("reset_share_offset", request.group_id, details)
+            });
+        }
+        result?;
     }
     Ok(topics)
 }

@@ -99,7 +99,8 @@ async fn alter<I: Io>(
         planned.push(plan(&image.security, name, alteration));
         pace.steps(DERIVATION_STEPS).await;
     }
-    let mut results = security_admin::submit(services, &planned, AlterUsers).await?;
+    let mut results =
+        security_admin::submit(services, &context.access, &planned, AlterUsers).await?;
     // The controller client repeats a slow request, and the second attempt misses what the first one deleted.
     for (change, result) in planned.iter().zip(&mut results) {
         let is_missing = matches!(result, Err(it) if it.code == ErrorCode::ResourceNotFound);

@@ -1,5 +1,6 @@
 //! Topics that come into being because a client asks for their metadata.
 
+use super::audit;
 use super::{admin, mutation_quota, new_topics};
 use crate::io::Io;
 use crate::security::quota::MutationQuota;
@@ -9,6 +10,7 @@ use crate::task::lasting::lasting;
 use crate::task::pace::Pace;
 use crate::task::select;
 use config_tables::topic_config::{broker_value, is_reserved_topic};
+use control_api::audit::Actor;
 use control_api::calls::CreateTopics;
 use control_api::ids::TopicId;
 use control_api::message::{ControlError, NewTopic};
@@ -44,6 +46,7 @@ pub(super) fn is_enabled<I: Io>(services: &Services<I>) -> bool {
 pub(super) async fn create<'a, I: Io>(
     services: &Rc<Services<I>>,
     under_way: &UnderWay,
+    actor: Actor,
     quota: Option<MutationQuota>,
     names: &[&'a str],
     pace: &mut Pace,
@@ -69,6 +72,7 @@ pub(super) async fn create<'a, I: Io>(
         let asked = ask(
             services.clone(),
             under_way.clone(),
+            actor,
             quota,
             claim(under_way, &awaited),
         );
@@ -104,6 +108,7 @@ fn claim(under_way: &UnderWay, names: &[&str]) -> Vec<String> {
 async fn ask<I: Io>(
     services: Rc<Services<I>>,
     under_way: UnderWay,
+    actor: Actor,
     quota: Option<MutationQuota>,
     names: Vec<String>,
 ) -> HashMap<String, ErrorCode> {
@@ -134,12 +139,15 @@ async fn ask<I: Io>(
             assignment: Vec::new(),
             configs: BTreeMap::new(),
         });
+        let topics = Vec::from_iter(topics);
         let request = CreateTopics {
-            topics: topics.collect(),
+            topics: topics.clone(),
             validate_only: false,
         };
         let results = services.peers.call_controller_batch(request).await;
-        for (name, result) in names.iter().zip(results) {
+        for (topic, result) in topics.iter().zip(results) {
+            let name = &topic.name;
+            audit::log_implicit_topic(&actor, topic, &result);
             under_way.borrow_mut().remove(name);
             mutation_quota::refund_if_refused(&services, quota, mutations, &result);
             let code = result.err().as_ref().and_then(failure);

@@ -1,6 +1,7 @@
 //! Changing configurations: the common part of AlterConfigs and IncrementalAlterConfigs.
 
 use super::admin::{self, Refusal};
+use super::audit;
 use super::config_resources;
 use super::cordoned_log_dirs::check_cordoned_log_dirs;
 use super::new_topics::is_topic_name;
@@ -109,7 +110,7 @@ pub(super) async fn alter<I: Io>(
         changes: changes.clone(),
         validate_only,
     };
-    let answers = shard.peers.call_controller_batch(request).await;
+    let answers = audit::call_batch(&shard.services, access, request).await;
     if !validate_only {
         let made = changes.iter().zip(&answers);
         let made: Vec<_> = made

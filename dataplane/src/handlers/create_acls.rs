@@ -75,7 +75,7 @@ async fn create<I: Io>(
         planned.push(parse(&creation));
         pace.step().await;
     }
-    security_admin::commit(services, planned, CreateAcls).await
+    security_admin::commit(services, &context.access, planned, CreateAcls).await
 }
 
 fn codes(creation: &AclCreation<'_>) -> [i8; 4] {

@@ -57,7 +57,14 @@ pub(crate) async fn handle<I: Io>(
         topics,
         validate_only: request.validate_only,
     };
-    let answers = admin::ask_topics_within(services, question, asked, request.timeout_ms).await;
+    let answers = admin::ask_topics_within(
+        services,
+        &context.access,
+        question,
+        asked,
+        request.timeout_ms,
+    )
+    .await;
     charged.refund_refused(services, &answers);
     let results = admin::merge(verdicts, answers);
     if !request.validate_only {

@@ -49,8 +49,14 @@ pub(crate) async fn handle<I: Io>(
         topics,
         validate_only: request.validate_only,
     };
-    let answers =
-        admin::ask_topics_within(&shard.services, question, asked, request.timeout_ms).await;
+    let answers = admin::ask_topics_within(
+        &shard.services,
+        &context.access,
+        question,
+        asked,
+        request.timeout_ms,
+    )
+    .await;
     charged.refund_refused(&shard.services, &answers);
     let results = admin::merge(verdicts, answers);
     if !request.validate_only {

@@ -2,8 +2,10 @@
 
 use super::acl_fields::{authorize_change, filter_codes, parse_filter, reject_unknown};
 use super::admin;
+use super::audit;
 use super::security_admin::{self, Item, Results, check_item_count, outcome_at};
 use crate::io::{Gather, Io};
+use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
@@ -85,7 +87,7 @@ async fn delete<I: Io>(
     }
     let filters = security_admin::valid_items(services, &planned).await?;
     let before = services.image();
-    let responses = ask_controllers(services, filters).await?;
+    let responses = ask_controllers(services, &context.access, filters).await?;
     let mut results = admin::merge(security_admin::verdicts(&planned), responses);
     let mut budget = SEARCH_BYTES_MAX;
     for (filter, result) in planned.iter().zip(&mut results) {
@@ -134,12 +136,13 @@ async fn list_vanished(
 
 async fn ask_controllers<I: Io>(
     services: &Services<I>,
+    access: &Access<'_>,
     filters: Vec<AclFilter>,
 ) -> Result<Vec<Result<Vec<Acl>, ControlError>>, ControlError> {
     if filters.is_empty() {
         return Ok(Vec::new());
     }
-    services.peers.call_controller(DeleteAcls(filters)).await
+    audit::call(services, access, DeleteAcls(filters)).await
 }
 
 fn describe(acl: &Acl) -> DeleteAclsMatchingAcl<'_> {

@@ -1,13 +1,16 @@
 //! DeleteGroups: removes groups and all that they have committed.
 
+use super::audit;
 use super::groups;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::messages::group::Change;
+use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::services::Services;
+use control_api::audit::Change as AuditedChange;
 use std::collections::HashSet;
 use wire::messages::delete_groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
@@ -28,7 +31,7 @@ pub(crate) async fn handle<I: Io>(
     let names = request.groups_names.iter();
     let names = names.filter(|name| seen.insert(*name));
     let (mut names, denied) = groups::split_by_permission(&context.access, names).await;
-    let mut results = delete(services, &names).await;
+    let mut results = delete(services, &context.access, &names).await;
     names.extend(denied);
     results.resize(names.len(), ErrorCode::GroupAuthorizationFailed);
     let results: Vec<DeletableGroupResult<'_>> = names
@@ -51,13 +54,20 @@ pub(crate) async fn handle<I: Io>(
 }
 
 /// One result per name. A group that has members stays.
-async fn delete<I: Io>(services: &Services<I>, names: &[&str]) -> Vec<ErrorCode> {
+async fn delete<I: Io>(
+    services: &Services<I>,
+    access: &Access<'_>,
+    names: &[&str],
+) -> Vec<ErrorCode> {
     if names.len() > ADMIN_ITEMS_MAX {
         return vec![ErrorCode::PolicyViolation; names.len()];
     }
     let mut results = Vec::with_capacity(names.len());
     for name in names {
         let deleted = groups::change(services, name, Change::Delete).await;
+        audit::log(access, &deleted, || {
+            AuditedChange::new("delete_group", name, "")
+        });
         results.push(deleted.err().unwrap_or(ErrorCode::None));
     }
     results

@@ -1,5 +1,6 @@
 //! DeleteRecords: moves the start of partitions forward, so that consumers find nothing of what lies before (KIP-107).
 
+use super::audit;
 use super::staleness::Staleness;
 use crate::io::{Gather, Instant, Io};
 use crate::partition::routes::{PartitionKey, Place, TopicRoute};
@@ -10,6 +11,7 @@ use crate::shard::Shard;
 use crate::shard::question::Question;
 use crate::task::pace::Pace;
 use config_tables::topic_config::Origin;
+use control_api::audit::Change;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use std::collections::BTreeMap;
@@ -71,6 +73,11 @@ pub(crate) async fn handle<I: Io>(
                 // Repeating the deletion waits for the followers.
                 result = delete(shard, route, partition_index, before, deadline).await;
             }
+            audit::log(&context.access, &result, || {
+                let partition = format!("{name}-{partition_index}");
+                let before = result.unwrap_or(before);
+                Change::new("delete_records", partition, format!("before={before}"))
+            });
             partitions.push(DeleteRecordsPartitionResult {
                 partition_index,
                 low_watermark: result.unwrap_or(NO_LOW_WATERMARK),

@@ -1,5 +1,6 @@
 //! DeleteShareGroupOffsets: deletes an empty share group's state for some topics (KIP-932).
 
+use super::audit;
 use super::{groups, rosters};
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
@@ -7,6 +8,7 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::services::Services;
 use crate::task::pace::Pace;
+use control_api::audit::Change;
 use control_api::security::acl::{Operation, ResourceType};
 use control_api::share::ShareReset;
 use std::collections::BTreeSet;
@@ -91,15 +93,19 @@ async fn delete<'a, I: Io>(
         });
     }
     for deleted_topics in groups::portions(Vec::from_iter(deleted), |_| 0) {
-        rosters::reset_shares(
-            services,
-            group,
-            ShareReset {
-                deleted_topics,
-                ..ShareReset::default()
-            },
-        )
-        .await?;
+        let reset = ShareReset {
+            deleted_topics: deleted_topics.clone(),
+            ..ShareReset::default()
+        };
+        let result = rosters::reset_shares(services, group, reset).await;
+        for topic in deleted_topics {
+            pace.steps(audit::STEPS_PER_LINE).await;
+            audit::log(&context.access, &result, || {
+                let topic = image.topics.get(&topic).map_or("", |it| &it.name);
+                Change::new("delete_share_offsets", group, format!("topic={topic}"))
+            });
+        }
+        result?;
     }
     Ok(topics)
 }

@@ -79,7 +79,8 @@ pub(crate) async fn handle<I: Io>(
     let (ids, verdicts) = admin::split(planned);
     let asked = ids.len();
     let deletion = DeleteTopics { topics: ids };
-    let answers = admin::ask_topics_within(services, deletion, asked, request.timeout_ms).await;
+    let answers =
+        admin::ask_topics_within(services, access, deletion, asked, request.timeout_ms).await;
     charged.refund_refused(services, &answers);
     let results = admin::merge(verdicts, answers);
     let deleted = || results.iter().flatten();

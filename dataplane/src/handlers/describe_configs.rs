@@ -4,7 +4,7 @@ use super::admin::{Refusal, outcome};
 use super::config_entries::{self, ConfigEntry, ProcessSettings};
 use super::settings_in_force;
 use super::staleness::Staleness;
-use super::{config_resources, new_topics};
+use super::{config_resources, describe_connections, new_topics};
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::context::{RequestContext, Versions};
@@ -39,6 +39,9 @@ pub(crate) async fn handle<I: Io>(
     request: &DescribeConfigsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
+    if let Some(cursor) = describe_connections::cursor(request) {
+        return describe_connections::handle(context, cursor, shard.io.now(), answer).await;
+    }
     let is_broker = |it: DescribeConfigsResource<'_>| {
         it.resource_type == config_resources::BROKER && !it.resource_name.is_empty()
     };

@@ -1,10 +1,12 @@
 //! ElectLeaders: has partitions led by their first replicas, or, where nobody leads, by any replica that is there (KIP-460).
 
 use super::admin::{self, Refusal, outcome};
+use super::audit;
 use super::partitions::{self, PartitionId};
 use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
+use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
@@ -47,8 +49,10 @@ pub(crate) async fn handle<I: Io>(
     let checked = allowed.and(Staleness::of(services).check_admin());
     let elected = match (&named, checked.and(is_unclean(request.election_type))) {
         (_, Err(refusal)) => Err(refusal),
-        (Some(named), Ok(unclean)) => elect(services, &image, named, unclean).await,
-        (None, Ok(unclean)) => elect_everywhere(services, &image, unclean).await,
+        (Some(named), Ok(unclean)) => {
+            elect(services, &context.access, &image, named, unclean).await
+        }
+        (None, Ok(unclean)) => elect_everywhere(services, &context.access, &image, unclean).await,
     };
     let (error, elected) = match elected {
         Ok(elected) => (ErrorCode::None, elected),
@@ -118,6 +122,7 @@ fn is_unclean(election_type: i8) -> Result<bool, Refusal> {
 
 async fn elect<'a, I: Io>(
     services: &Services<I>,
+    access: &Access<'_>,
     image: &MetadataImage,
     named: &[(&'a str, i32)],
     unclean: bool,
@@ -131,7 +136,7 @@ async fn elect<'a, I: Io>(
     let (known, verdicts) = admin::split(found);
     let answers = match known.is_empty() {
         true => Vec::new(),
-        false => ask(services, Some(known), unclean).await?,
+        false => ask(services, access, Some(known), unclean).await?,
     };
     let answers = answers.into_iter().map(|(_, answer)| answer).collect();
     let results = admin::merge(verdicts, answers);
@@ -143,10 +148,11 @@ async fn elect<'a, I: Io>(
 /// In all partitions that are not led as they should be.
 async fn elect_everywhere<'a, I: Io>(
     services: &Services<I>,
+    access: &Access<'_>,
     image: &'a MetadataImage,
     unclean: bool,
 ) -> Result<Vec<Elected<'a>>, Refusal> {
-    let answers = ask(services, None, unclean).await?;
+    let answers = ask(services, access, None, unclean).await?;
     let elected = answers.into_iter().filter_map(|((topic, number), answer)| {
         let topic = image.topics.get(&topic)?;
         let result = answer.map_err(Refusal::from);
@@ -158,6 +164,7 @@ async fn elect_everywhere<'a, I: Io>(
 /// One answer for each partition that is named.
 async fn ask<I: Io>(
     services: &Services<I>,
+    access: &Access<'_>,
     partitions: Option<Vec<PartitionId>>,
     unclean: bool,
 ) -> Result<Vec<(PartitionId, Result<(), ElectionRefusal>)>, Refusal> {
@@ -165,7 +172,7 @@ async fn ask<I: Io>(
         partitions,
         unclean,
     };
-    let results = services.peers.call_controller(request).await?.into_iter();
+    let results = audit::call(services, access, request).await?.into_iter();
     Ok(results
         .map(|(topic, number, result)| ((topic, number), result))
         .collect())

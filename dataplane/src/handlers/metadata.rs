@@ -241,7 +241,8 @@ async fn create_missing<'a, I: Io>(
     }
     let quota = mutation_quota::of_client(services, context);
     if access.may_silently(Operation::Create, ResourceType::Cluster, CLUSTER_NAME) {
-        return auto_create::create(services, under_way, quota, &missing, pace).await;
+        return auto_create::create(services, under_way, access.actor(), quota, &missing, pace)
+            .await;
     }
     let (mut allowed, mut errors) = (Vec::new(), HashMap::new());
     for name in missing {
@@ -252,7 +253,9 @@ async fn create_missing<'a, I: Io>(
             errors.insert(name, ErrorCode::TopicAuthorizationFailed);
         }
     }
-    errors.extend(auto_create::create(services, under_way, quota, &allowed, pace).await);
+    errors.extend(
+        auto_create::create(services, under_way, access.actor(), quota, &allowed, pace).await,
+    );
     errors
 }
 

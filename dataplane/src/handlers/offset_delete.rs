@@ -1,5 +1,6 @@
 //! OffsetDelete: removes what a group has committed for some partitions (KIP-496).
 
+use super::audit;
 use super::groups::{self, EMPTY};
 use super::rosters;
 use super::staleness::Staleness;
@@ -12,6 +13,7 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::services::Services;
 use crate::task::pace::{Pace, give_way};
+use control_api::audit::Change as AuditedChange;
 use control_api::groups::topology::Subtopology;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
@@ -49,6 +51,14 @@ pub(crate) async fn handle<I: Io>(
         Ok(()) => delete(services, request.group_id, &mut topics).await,
         Err(error) => Err(error),
     };
+    for topic in topics.iter().filter(|topic| !topic.known.is_empty()) {
+        pace.steps(audit::STEPS_PER_LINE).await;
+        audit::log(access, &error, || {
+            let partitions = Vec::from_iter(topic.known.iter().map(|(_, number)| number));
+            let details = format!("topic={} partitions={partitions:?}", topic.name);
+            AuditedChange::new("delete_offsets", request.group_id, details)
+        });
+    }
     let named: Vec<OffsetDeleteResponseTopic<'_>> = topics
         .iter()
         .map(|topic| OffsetDeleteResponseTopic {

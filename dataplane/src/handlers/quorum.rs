@@ -2,6 +2,7 @@
 //! disk looks to Kafka's tools.
 
 use super::admin::{self, Refusal};
+use super::audit;
 use crate::io::Io;
 use crate::request::access::Access;
 use crate::shard::services::Services;
@@ -54,17 +55,20 @@ pub(super) async fn describe<I: Io>(
 /// Changes the members of both groups, one after the other, and waits for so long until it is done.
 pub(super) async fn change<I: Io>(
     services: &Services<I>,
+    access: &Access<'_>,
     change: QuorumChange,
     time_ms: u64,
 ) -> Result<(), Refusal> {
     let deadline = services.io.now().after_ms(time_ms);
     for group in QUORUM_GROUPS {
-        loop {
+        for attempt in 0_u64.. {
             let change = change.clone();
-            let asked = services
-                .peers
-                .call_controller(ChangeQuorum { group, change });
-            match asked.await? {
+            let call = ChangeQuorum { group, change };
+            let progress = match attempt {
+                0 => audit::call(services, access, call).await,
+                _ => services.peers.call_controller(call).await,
+            };
+            match progress? {
                 QuorumProgress::Done => break,
                 QuorumProgress::Pending(_) if services.io.now() < deadline => {}
                 QuorumProgress::Pending(reason) => {

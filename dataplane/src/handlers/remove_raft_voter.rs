@@ -59,7 +59,7 @@ async fn remove<I: Io>(
         return Err(unknown());
     }
     let change = QuorumChange::Remove { node, disk };
-    quorum::change(services, change, TIME_MS)
+    quorum::change(services, &context.access, change, TIME_MS)
         .await
         .map_err(|refusal| (refusal.code, refusal.message))
 }

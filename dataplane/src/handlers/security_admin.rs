@@ -1,9 +1,11 @@
 //! What the handlers for ACLs, SCRAM users and quotas share: sending a batch of changes to the controllers, and waiting for it to take effect.
 
 use super::admin::{self, Refusal};
+use super::audit;
 use super::staleness::Staleness;
 use crate::io::Io;
 use crate::limits::ADMIN_ITEMS_MAX;
+use crate::request::access::Access;
 use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::calls::{self, Call};
@@ -72,10 +74,11 @@ pub(super) async fn valid_items<I: Io, T: Item>(
 /// Sends the valid changes to the controllers, and waits until every shard of this broker enforces those that were made.
 pub(super) async fn commit<I: Io, T: Change, C: Call<Reply = calls::Results>>(
     services: &Services<I>,
+    access: &Access<'_>,
     planned: Vec<Result<T, Refusal>>,
     request: impl FnOnce(Vec<T>) -> C,
 ) -> Results<()> {
-    let results = submit(services, &planned, request).await?;
+    let results = submit(services, access, &planned, request).await?;
     wait_for_changes(services, planned, &results).await;
     Ok(results)
 }
@@ -96,11 +99,12 @@ pub(super) async fn wait_for_changes<I: Io, T: Change>(
 /// Sends the valid items to the controllers, and returns a result for every planned item.
 pub(super) async fn submit<I: Io, T: Item, C: Call<Reply = calls::Results>>(
     services: &Services<I>,
+    access: &Access<'_>,
     planned: &[Result<T, Refusal>],
     request: impl FnOnce(Vec<T>) -> C,
 ) -> Results<()> {
     let items = valid_items(services, planned).await?;
-    let responses = services.peers.call_controller_batch(request(items)).await;
+    let responses = audit::call_batch(services, access, request(items)).await;
     Ok(admin::merge(verdicts(planned), responses))
 }
 

@@ -1,6 +1,7 @@
 //! UnregisterBroker: has the controllers forget a broker that is gone for good (KIP-500).
 
 use super::admin::{self, Refusal, outcome};
+use super::audit;
 use super::quorum;
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
@@ -40,10 +41,7 @@ async fn unregister<I: Io>(
 ) -> Result<(), Refusal> {
     admin::check_cluster(&context.access)?;
     quorum::check_changes_are_enabled(services)?;
-    services
-        .peers
-        .call_controller(UnregisterBroker { broker })
-        .await?;
+    audit::call(services, &context.access, UnregisterBroker { broker }).await?;
     let forgotten = |image: &MetadataImage| !image.brokers.contains_key(&broker);
     // The request names no time.
     admin::catch_up(services, 0, forgotten).await;

@@ -2,6 +2,7 @@
 
 use super::admin::{self, Refusal, outcome};
 use super::api_versions::{TRANSACTION_FEATURE, TRANSACTION_VERSION};
+use super::audit;
 use super::quorum;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
@@ -135,7 +136,7 @@ async fn raise<I: Io>(
         level,
         validate_only: request.validate_only,
     };
-    services.peers.call_controller(ask).await?;
+    audit::call(services, &context.access, ask).await?;
     if !request.validate_only {
         let raised = |image: &control_api::image::MetadataImage| image.feature_level >= level;
         let wait_ms = context.ms_left(services.io.now());

@@ -3,6 +3,7 @@
 //! Coordinators do not use this API. A commit is refused, because only a coordinator may decide one. The request's coordinator epoch
 //! is ignored: the marker keeps the producer's last transaction number.
 
+use super::audit;
 use super::partitions;
 use super::staleness::Staleness;
 use crate::io::{Gather, Instant, Io};
@@ -12,6 +13,7 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::services::Services;
 use crate::task::pace::Pace;
+use control_api::audit::Change;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use control_api::transactions::Producer;
 use wire::messages::write_txn_markers::{
@@ -106,16 +108,14 @@ async fn abort<I: Io>(
         id: marker.producer_id,
         epoch: marker.producer_epoch,
     };
-    services
+    let result = services
         .transaction_router
         .abort_by_operator(PartitionKey { topic, partition }, producer)
-        .await?;
-    tracing::info!(
-        topic = name,
-        partition,
-        producer_id = producer.id,
-        principal = ?context.peer.principal().as_str(),
-        "an operator aborted the producer's open transaction, if it had one"
-    );
+        .await;
+    audit::log(&context.access, &result, || {
+        let details = format!("producer_id={}", producer.id);
+        Change::new("abort_transaction", format!("{name}-{partition}"), details)
+    });
+    result?;
     Ok(())
 }

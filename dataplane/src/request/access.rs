@@ -6,6 +6,7 @@ use crate::connection::peer::Peer;
 use crate::io::Io;
 use crate::security::authorizer::{Acls, Authorizer, Denial, Grants, Requester, TopicViewer};
 use crate::shard::Shard;
+use control_api::audit::Actor;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use wire::ApiKey;
 
@@ -48,6 +49,12 @@ impl<'a> Access<'a> {
     #[inline]
     pub fn has_authorizer(&self) -> bool {
         self.authorizer.is_some()
+    }
+
+    /// The client, as the audit log names it.
+    pub(crate) fn actor(&self) -> Actor {
+        let client_id = self.client_id.unwrap_or_default();
+        Actor::new(self.peer.principal().as_str(), self.peer.address, client_id)
     }
 
     /// Checks the API's rule on one resource.

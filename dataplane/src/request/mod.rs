@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod context;
+pub(crate) mod error_count;
 pub mod errors;
 pub mod later;
 pub mod memory;

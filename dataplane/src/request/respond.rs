@@ -1,6 +1,7 @@
 //! Encodes one answer into the bytes and shared slices that a connection sends.
 
 use crate::io::{Gather, GatherPart, Slice};
+use crate::request::error_count;
 use crate::request::errors::RequestError;
 use wire::{ApiKey, EncodeError, FrameStart, Splice, Writer};
 
@@ -44,6 +45,7 @@ pub fn append(
     let frame = begin(&mut writer, to);
     let result = encode(&mut writer, to.version).and_then(|()| writer.end_frame(frame));
     gather.throttle_at = writer.throttle_position();
+    error_count::note(writer.last_error());
     let splices = writer.into_splices();
     finish(gather, start, &splices, records, result)
 }
@@ -61,6 +63,7 @@ pub async fn append_in_turns(
     let result = encode(&mut writer, to.version).await;
     let result = result.and_then(|()| writer.end_frame(frame));
     gather.throttle_at = writer.throttle_position();
+    error_count::note(writer.last_error());
     let splices = writer.into_splices();
     finish(gather, start, &splices, records, result)
 }

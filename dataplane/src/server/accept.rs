@@ -13,6 +13,7 @@ use crate::shard::message::ClientHandoff;
 use crate::shard::reconcile::configs_of_broker;
 use crate::task::pace;
 use config_tables::topic_config::broker_value;
+use dataplane_net::connection::directory::Directory;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ struct Acceptor<I: Io> {
     clients: Rc<Clients<I>>,
     overflow: Rc<Overflow<I>>,
     limits: ConnectionLimits,
+    directory: Arc<Directory>,
     connections_max: usize,
 }
 
@@ -39,6 +41,7 @@ pub(super) fn start<I: Io>(
         clients: clients.clone(),
         overflow: Overflow::new(shard.clone()),
         limits: ConnectionLimits::exempting(exempt),
+        directory: Arc::default(),
         connections_max: connections_max.min(CONNECTIONS_MAX * clients.loads.len()),
     });
     for (socket, listener) in sockets.into_iter().zip(&shard.security.listeners) {
@@ -53,7 +56,9 @@ impl<I: Io> Acceptor<I> {
             match io.accept(&listening).await {
                 Ok((socket, address)) => {
                     let mut peer = Peer::new(listener.clone(), address);
-                    peer.number = io.now().0;
+                    let now = io.now();
+                    peer.number = now.0;
+                    peer.set_activity(self.directory.add(address, &listener.name, now));
                     self.admit(socket, peer).await;
                     if listener.tls.is_some() || listener.sasl.is_some() {
                         wait_for_logins(io).await;

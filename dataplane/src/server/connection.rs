@@ -20,6 +20,7 @@ use crate::metrics::{ShardMetrics, Stage};
 use crate::partition::routes::ShardId;
 use crate::replica::handshake::{HELLO_BYTES_MAX, Hello};
 use crate::request::context::Peer;
+use crate::request::error_count::counting;
 use crate::request::errors::RequestError;
 use crate::server::clients::{Client, Clients, KeptMemory, Move};
 use crate::server::pending::{PendingRequest, Started};
@@ -32,6 +33,7 @@ use smallvec::SmallVec;
 use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use wire::{ApiKey, EncodeError};
@@ -123,7 +125,8 @@ async fn read<I: Io>(client: Rc<Client<I>>) {
     let shard = &client.clients.shard;
     let (io, stream) = (shard.io.clone(), client.stream.clone());
     let mut frames = FrameReader::new(io, stream, shard.frame_memory.clone());
-    let ended = read_requests(&client, &mut frames).await;
+    let activity = client.peer.activity();
+    let ended = counting(activity, pin!(read_requests(&client, &mut frames))).await;
     (client.clients.state.fetch_sessions.borrow_mut()).disconnect(&client.peer);
     match ended {
         Ok(()) => {}
@@ -192,6 +195,10 @@ async fn read_requests<I: Io>(
     if !login::is_open(client) {
         boxed(|| login::run(client, frames)).await?;
     }
+    let activity = client.peer.activity();
+    if let Some(activity) = activity {
+        activity.principal.set(client.peer.principal().as_str());
+    }
     let has_sasl = client.peer.listener.sasl.is_some();
     // A request begins when it is here and the one before it has been begun: the clock is read once for each.
     let mut free_since = Instant(0);
@@ -218,6 +225,9 @@ async fn read_requests<I: Io>(
         }
         bytes_in_turn += PRODUCE_BATCH_BYTES_MIN + frame.bytes();
         let received = frames.received();
+        if let Some(activity) = activity {
+            activity.count_request(frame.bytes(), received);
+        }
         let started = Started {
             received,
             at: received.max(free_since),
@@ -248,8 +258,8 @@ async fn write<I: Io>(client: Rc<Client<I>>, kept: KeptMemory, id: u64) {
     } = &*client;
     let mut message = Gather::default();
     while let Some(first) = outbox.pop().await {
-        let sent = send_answers(&client, &kept, first, &mut message);
-        if let Err(error) = sent.await {
+        let sending = pin!(send_answers(&client, &kept, first, &mut message));
+        if let Err(error) = counting(client.peer.activity(), sending).await {
             tracing::debug!(client = %client.peer, %error, "cannot send a response");
             client.moves_to.set(None);
             break;
@@ -314,6 +324,9 @@ async fn send_answers<I: Io>(
         next.reuse(&client.clients);
     }
     message.bytes_per_turn = client.clients.bytes_per_turn(message.bytes(), ready);
+    if let Some(activity) = client.peer.activity() {
+        activity.sent_bytes.add(message.bytes() as u64);
+    }
     kept.borrow_mut().append(&mut message.charges);
     client.is_sending.set(true);
     let (result, returned) = client.stream.send(&shard.io, std::mem::take(message)).await;

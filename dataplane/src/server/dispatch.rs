@@ -296,6 +296,9 @@ fn read_produce_header<'a>(
 #[inline]
 fn access<'a, I: Io>(client: &'a Client<I>, api: ApiKey, client_id: Option<&'a str>) -> Access<'a> {
     let shard = &*client.clients.shard;
+    if let (Some(activity), Some(client_id)) = (client.peer.activity(), client_id) {
+        activity.client_id.set(client_id);
+    }
     Access::new(shard, &client.peer, api, client_id, served::rule(api))
 }
 

@@ -36,11 +36,13 @@ pub(super) async fn begin<I: Io>(
     let (header, request_bytes) = (read_header(&frame), frame.bytes());
     if let Some((api, client_id)) = &header {
         let who = peer.quota_client(Some(client_id));
+        let arrived = shard.io.now();
         quota_wait::for_request_quota(client, who, *api, frames, &mut frame).await;
         if *api == ApiKey::Produce {
             quota_wait::for_produce_quota(client, who, frames, &mut frame).await?;
         }
         started.at = shard.io.now();
+        count_delay(client, started.at.nanos_since(arrived) / 1_000_000);
         if *api == ApiKey::ShareFetch {
             let quotas = &shard.security.quotas;
             let metrics = &shard.metrics.families.quotas;
@@ -78,10 +80,17 @@ pub(super) async fn begin<I: Io>(
             request.throttle_ms = ms;
         }
     });
+    count_delay(client, ms.min(MUTE_MS_MAX).into());
     frames.release_buffers();
     let muted_until = begun.after_ms(ms.min(MUTE_MS_MAX).into());
     shard.io.sleep_until(muted_until).await;
     Ok(shard.io.now())
+}
+
+fn count_delay<I: Io>(client: &Client<I>, ms: u64) {
+    if let Some(activity) = client.peer.activity() {
+        activity.throttled_ms.add(ms);
+    }
 }
 
 /// Returns the throttle time.

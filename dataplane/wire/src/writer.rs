@@ -45,6 +45,7 @@ pub struct Writer<'b> {
     turn_ends: usize,
     throttle_position: Option<usize>,
     errors_limited_to: Option<(ApiKey, i16)>,
+    last_error: i16,
 }
 
 /// The place of a length prefix that [`Writer::end_frame`] fills in.
@@ -70,6 +71,7 @@ impl<'b> Writer<'b> {
             spliced_bytes: 0,
             throttle_position: None,
             errors_limited_to: None,
+            last_error: 0,
         }
     }
 
@@ -100,15 +102,21 @@ impl<'b> Writer<'b> {
         self.errors_limited_to = Some((api, version));
     }
 
+    /// The last error code that was written, or 0 if all were 0.
+    pub fn last_error(&self) -> i16 {
+        self.last_error
+    }
+
     #[inline]
-    pub(crate) fn known_error(&self, code: i16) -> i16 {
-        if code != 0
-            && let Some((api, version)) = self.errors_limited_to
-            && let Some(error) = ErrorCode::from_i16(code)
-        {
-            return error.for_version(api, version).code();
+    pub(crate) fn known_error(&mut self, code: i16) -> i16 {
+        if code == 0 {
+            return 0;
         }
-        code
+        self.last_error = match (self.errors_limited_to, ErrorCode::from_i16(code)) {
+            (Some((api, version)), Some(error)) => error.for_version(api, version).code(),
+            _ => code,
+        };
+        self.last_error
     }
 
     /// Leaves room for a frame's length prefix.

@@ -1,5 +1,6 @@
 //! A client's socket as frames and an outbox, and the memory that these take.
 
+pub mod directory;
 pub mod frame;
 pub mod frame_memory;
 pub mod outbox;

@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use super::directory::Activity;
 use crate::security::authorizer::GrantCache;
 use crate::security::quota::{ConnectionPermit, QuotaCache, QuotaClient};
 use crate::security::sasl::SaslState;
@@ -24,6 +25,7 @@ pub struct Peer {
     principal: OnceCell<Principal>,
     software: OnceCell<Software>,
     is_closing: Cell<bool>,
+    activity: Option<Arc<Activity>>,
 }
 
 /// What a client says that it is (KIP-511).
@@ -46,7 +48,20 @@ impl Peer {
             principal: OnceCell::new(),
             software: OnceCell::new(),
             is_closing: Cell::new(false),
+            activity: None,
         }
+    }
+
+    #[doc(hidden)]
+    pub fn set_activity(&mut self, activity: Arc<Activity>) {
+        self.activity = Some(activity);
+    }
+
+    /// Its entry among the broker's connections. `None` for the broker's own requests.
+    #[doc(hidden)]
+    #[inline]
+    pub fn activity(&self) -> Option<&Activity> {
+        self.activity.as_deref()
     }
 
     /// Anonymous until it is set.
@@ -87,6 +102,10 @@ impl Peer {
 
     /// What it says first counts: a client does not change while it is connected.
     pub fn set_software(&self, name: &str, version: &str) {
+        if let Some(activity) = &self.activity {
+            activity.software_name.set(name);
+            activity.software_version.set(version);
+        }
         self.software.get_or_init(|| Software {
             name: name.to_owned(),
             version: version.to_owned(),

@@ -2,7 +2,7 @@
 
 use crate::handlers::admin::{self, Refusal};
 use crate::handlers::auto_create::UnderWay;
-use crate::handlers::{mutation_quota, new_topics};
+use crate::handlers::{audit, mutation_quota, new_topics};
 use crate::io::Io;
 use crate::request::context::RequestContext;
 use crate::shard::Shard;
@@ -59,6 +59,7 @@ pub(crate) async fn create<I: Io>(
         }
     }
     let (owner, under_way) = (shard.clone(), under_way.clone());
+    let actor = access.actor();
     let creating = lasting(&shard.io, async move {
         let results = owner
             .peers
@@ -69,6 +70,7 @@ pub(crate) async fn create<I: Io>(
             .await;
         let failures = topics.iter().zip(results).filter_map(|(topic, result)| {
             under_way.borrow_mut().remove(&topic.name);
+            audit::log_implicit_topic(&actor, topic, &result);
             mutation_quota::refund_if_refused(
                 &owner.services,
                 quota,

@@ -1,0 +1,132 @@
+//! `millrace clients`: who is connected to the brokers, and what each client has done.
+
+pub(crate) mod survey;
+
+use self::survey::{Application, Connection, Survey};
+use crate::client_options::ClientOptions;
+use crate::target::{Access, Sources};
+use anyhow::Result;
+use clap::Args;
+use controlplane::operator::Table;
+use kafka_client::error::Refusal;
+use serde_json::{Value, json};
+
+#[derive(Args)]
+pub(crate) struct Arguments {
+    /// List each connection, instead of one row for each principal, client id and software
+    #[arg(long)]
+    connections: bool,
+    /// Only the connections to this broker
+    #[arg(long, value_name = "ID")]
+    broker: Option<i32>,
+    /// Only the connections of this principal, such as User:alice
+    #[arg(long)]
+    principal: Option<String>,
+    /// Only the connections with this client id
+    #[arg(long)]
+    client_id: Option<String>,
+    #[command(flatten)]
+    client: ClientOptions,
+}
+
+/// A broker that does not respond fails the command, after the others were shown.
+pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
+    let Arguments {
+        connections: lists_connections,
+        broker,
+        principal,
+        client_id,
+        client,
+    } = arguments;
+    client.run(sources, Access::Read, async |client, _, format| {
+        let mut brokers = client.metadata(Some(&[])).await?.brokers;
+        if let Some(id) = broker {
+            brokers.retain(|other, _| *other == id);
+            anyhow::ensure!(!brokers.is_empty(), "broker {id} is down or does not exist");
+        }
+        let mut survey = Survey::take(client, &brokers).await;
+        survey.connections.retain(|Connection { info, .. }| {
+            (principal.is_none() || info.principal == principal)
+                && (client_id.is_none() || info.client_id == client_id)
+        });
+        let table = match lists_connections {
+            true => connection_table(&survey.connections),
+            false => application_table(&survey::applications(&survey.connections)),
+        };
+        format.outcomes(&table, &survey.failures)
+    })
+}
+
+fn connection_table(connections: &[Connection]) -> Table {
+    let mut table = Table::new(&[
+        "broker",
+        "address",
+        "listener",
+        "principal",
+        "client_id",
+        "software",
+        "age_seconds",
+        "idle_seconds",
+        "requests",
+        "received_bytes",
+        "sent_bytes",
+        "throttled_ms",
+        "errors",
+        "last_error",
+    ]);
+    for Connection { broker, info } in connections {
+        table.row([
+            json!(broker),
+            json!(info.address),
+            json!(info.listener),
+            json!(info.principal),
+            json!(info.client_id),
+            json!(info.software()),
+            json!(info.age_ms / 1000),
+            json!(info.idle_ms / 1000),
+            json!(info.requests),
+            json!(info.received_bytes),
+            json!(info.sent_bytes),
+            json!(info.throttled_ms),
+            json!(info.errors),
+            error_name(info.last_error),
+        ]);
+    }
+    table
+}
+
+fn application_table(applications: &[Application]) -> Table {
+    let mut table = Table::new(&[
+        "principal",
+        "client_id",
+        "software",
+        "hosts",
+        "connections",
+        "requests",
+        "received_bytes",
+        "sent_bytes",
+        "throttled_ms",
+        "errors",
+        "last_error",
+    ]);
+    for application in applications {
+        table.row([
+            json!(application.name.principal),
+            json!(application.name.client_id),
+            json!(application.name.software),
+            json!(application.hosts.len()),
+            json!(application.connections),
+            json!(application.requests),
+            json!(application.received_bytes),
+            json!(application.sent_bytes),
+            json!(application.throttled_ms),
+            json!(application.errors),
+            error_name(application.last_error),
+        ]);
+    }
+    table
+}
+
+fn error_name(code: i16) -> Value {
+    json!((code != 0).then(|| Refusal(code).to_string()))
+}

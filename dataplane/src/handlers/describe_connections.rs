@@ -1,0 +1,119 @@
+//! One page of this broker's connections, as [`kafka_client::connections`] describes it.
+
+use super::admin::{Refusal, outcome};
+use crate::io::{Gather, Instant};
+use crate::request::context::RequestContext;
+use crate::request::errors::RequestError;
+use crate::request::respond::respond_in_turns;
+use crate::task::pace::Pace;
+use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
+use dataplane_net::connection::directory::{Activity, Name};
+use kafka_client::connections::{ConnectionInfo, RESOURCE_TYPE};
+use wire::Array;
+use wire::messages::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResourceResult, DescribeConfigsResponse,
+    DescribeConfigsResult,
+};
+
+const PAGE_CONNECTIONS_MAX: usize = 250;
+/// Names full of escapes make a connection's text twenty times as long as usual.
+const PAGE_BYTES_MAX: usize = 128 << 10;
+const STEPS_PER_CONNECTION: usize = 8;
+
+struct Entry {
+    id: String,
+    json: String,
+}
+
+/// The cursor, if the request asks for connections and nothing else.
+pub(super) fn cursor<'a>(request: &DescribeConfigsRequest<'a>) -> Option<&'a str> {
+    let resource = request.resources.iter().next()?;
+    let is_ours = request.resources.len() == 1 && resource.resource_type == RESOURCE_TYPE;
+    is_ours.then_some(resource.resource_name)
+}
+
+pub(super) async fn handle(
+    context: &RequestContext<'_>,
+    cursor: &str,
+    now: Instant,
+    answer: &mut Gather,
+) -> Result<(), RequestError> {
+    let page = page(context, cursor, now).await;
+    let entries = page.iter().flatten();
+    let configs = Vec::from_iter(entries.map(|entry| DescribeConfigsResourceResult {
+        name: &entry.id,
+        value: Some(&entry.json),
+        read_only: true,
+        ..Default::default()
+    }));
+    let (error_code, error_message) = outcome(&page);
+    let results = [DescribeConfigsResult {
+        error_code,
+        error_message,
+        resource_type: RESOURCE_TYPE,
+        resource_name: cursor,
+        configs: Array::from(&configs),
+    }];
+    let response = DescribeConfigsResponse {
+        results: Array::from(&results),
+        ..Default::default()
+    };
+    respond_in_turns(answer, context.to, async |writer, version| {
+        response.encode_in_turns(writer, version).await
+    })
+    .await
+}
+
+async fn page(
+    context: &RequestContext<'_>,
+    cursor: &str,
+    now: Instant,
+) -> Result<Vec<Entry>, Refusal> {
+    let operation = Operation::DescribeConfigs;
+    if !(context.access).may(operation, ResourceType::Cluster, CLUSTER_NAME) {
+        return Err(Refusal::denied(ResourceType::Cluster));
+    }
+    let invalid = |_| Refusal::invalid_request("The resource name must be a connection id.");
+    let after = cursor.parse().map_err(invalid)?;
+    let Some(own) = context.peer.activity() else {
+        return Ok(Vec::new());
+    };
+    let mut entries = Vec::new();
+    let mut bytes = 0;
+    let mut pace = Pace::default();
+    for activity in own.directory().page(after, PAGE_CONNECTIONS_MAX) {
+        let json = describe(&activity, now).to_json();
+        bytes += json.len();
+        entries.push(Entry {
+            id: activity.id.to_string(),
+            json,
+        });
+        if bytes >= PAGE_BYTES_MAX {
+            break;
+        }
+        pace.steps(STEPS_PER_CONNECTION).await;
+    }
+    Ok(entries)
+}
+
+fn describe(activity: &Activity, now: Instant) -> ConnectionInfo {
+    let text = |name: &Name| name.get().map(str::to_owned);
+    let ms_since = |then| now.nanos_since(then) / 1_000_000;
+    let mut info = ConnectionInfo::default();
+    info.id = activity.id;
+    info.address = activity.address.to_string();
+    info.listener = activity.listener.to_string();
+    info.principal = text(&activity.principal);
+    info.client_id = text(&activity.client_id);
+    info.software_name = text(&activity.software_name);
+    info.software_version = text(&activity.software_version);
+    info.age_ms = ms_since(activity.opened);
+    info.idle_ms = ms_since(activity.last_request());
+    info.requests = activity.requests.get();
+    info.received_bytes = activity.received_bytes.get();
+    info.sent_bytes = activity.sent_bytes.get();
+    info.throttled_ms = activity.throttled_ms.get();
+    info.errors = activity.errors.get();
+    info.last_error = activity.last_error();
+    info
+}
