@@ -57,7 +57,8 @@ impl<I: Io> RetentionChecks<I> {
             let share = self.next_pass.nanos_since(now) / self.remaining.len() as u64;
             io.sleep_until(now.after_nanos(share.min(PAUSE_NANOS_MAX)))
                 .await;
-            if io.now() >= tick.end {
+            // An overdue pass runs to its end, or slow urgent checks would starve it.
+            if (tick.end..self.next_pass).contains(&io.now()) {
                 return;
             }
         }

@@ -409,6 +409,47 @@ fn segments_that_expire_together_are_deleted_over_several_seconds() {
 }
 
 #[test]
+fn busy_partitions_on_a_slow_disk_do_not_starve_the_retention_of_others() {
+    const BUSY: i32 = 20;
+    let rig = Rig::new(1, 1);
+    let mut client = Client::new(rig.io.clone());
+    let quiet = [("retention.ms", "40000")];
+    let busy = [("retention.ms", "1"), ("segment.bytes", "1048576")];
+    (rig.world).run(&rig.io, async {
+        client.create_topic_with("quiet", PARTITIONS, &quiet).await;
+        client.create_topic_with("busy", BUSY, &busy).await;
+    });
+    let mut fill = |topic, partitions, value: &[u8]| {
+        let now_ms = rig.io.wall_clock_ms();
+        let mut batch = wire::BatchBuilder::new(now_ms);
+        batch.record(now_ms, None, Some(value), &[]);
+        let batch = batch.build();
+        rig.world.run(&rig.io, async {
+            for partition in 0..partitions {
+                while !matches!(
+                    client
+                        .try_produce_batch(topic, partition, &batch, 5_000)
+                        .await,
+                    Some((ErrorCode::None, _))
+                ) {}
+            }
+        });
+    };
+    let end = rig.io.now().after_ms(150_000);
+    fill("quiet", PARTITIONS, b"value");
+    for _ in 0..3 {
+        fill("busy", BUSY, &vec![0; 540_000]);
+    }
+    rig.world.simulation.slow_disk("broker", 30);
+    while rig.io.now() < end {
+        fill("busy", BUSY, b"value");
+    }
+    let partitions = rig.process.shards.borrow()[0].shard.open_partitions();
+    let expired = partitions.iter().filter(|it| it.log_start().0 > 0);
+    assert_eq!(expired.count(), (PARTITIONS + BUSY) as usize);
+}
+
+#[test]
 fn a_stop_finishes_the_deletion_of_a_topic() {
     let rig = Rig::new(1, 1);
     for partition in 0..PARTITIONS {
