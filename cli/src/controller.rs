@@ -16,7 +16,8 @@ use clap::CommandFactory;
 use process_support::logging::LogFormat;
 use std::process::ExitCode;
 
-const LOG_FILTER_DEFAULT: &str = "warn,controlplane=info,control_api::tls=info,control_api::audit=info,openraft=error";
+const LOG_FILTER_DEFAULT: &str =
+    "warn,controlplane=info,control_api::tls=info,control_api::audit=info,openraft=error";
 
 /// The command line's definition, for man pages and reference pages.
 pub fn command() -> clap::Command {

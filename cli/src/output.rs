@@ -20,6 +20,13 @@ impl Display for StdoutClosed {
 
 impl std::error::Error for StdoutClosed {}
 
+pub(crate) fn shorten(text: String, width: usize) -> String {
+    match text.chars().count() > width {
+        true => text.chars().take(width - 1).chain(['…']).collect(),
+        false => text,
+    }
+}
+
 /// How a command prints its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {

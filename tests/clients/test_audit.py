@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import uuid
 
@@ -63,7 +64,7 @@ def test_the_life_of_a_topic_names_its_user_once_for_each_change(secured, topic)
         ("add_partitions", "partitions=2", "done"),
         ("delete_records", "before=2", "done"),
         ("reassign_partition", "replicas=1", "done"),
-        ("elect_leader", "unclean", "refused"),
+        ("elect_leader", "unclean", "done"),
     ]
     assert deleted[0] == "delete_topic" and deleted[2] == "done"
     actors = [(it["principal"], it["address"], it["client_id"]) for it in lines(secured) if topic in it["resource"]]
@@ -93,7 +94,7 @@ def test_users_quotas_and_acls_are_logged_without_secrets(secured):
     found = changes(secured, user)
     assert [it[0] for it in found] == ["alter_user", "alter_user", "create_acl", "delete_acls", "alter_quota"]
     assert [it[1] for it in found[:2] + found[4:]] == ["SCRAM-SHA-256", "SCRAM-SHA-512", "producer_byte_rate=1024"]
-    assert f"principal=User:{user}" in found[3][1]
+    assert f"User:{user}" in found[3][1].partition(" deleted=1 ")[2]
     assert password_of(user) not in secured.log()
 
 
@@ -108,7 +109,7 @@ def test_deleted_offsets_and_groups_are_logged(secured, topic):
             return not any(it["error_code"] for it in response["topics"][0]["partitions"])
 
         wait_until(commit, "the commit")
-        admin.call("OffsetDelete", 0, group_id=group, topics=[{"name": topic, "partitions": [{"partition_index": 1}]}])
+        admin.call("OffsetDelete", 0, group_id=group, topics=[{"name": topic, "partitions": [{"partition_index": 1}]}] * 100)
         admin.call("DeleteGroups", 2, groups_names=[group, f"{group}-missing"])
     assert changes(secured, group) == [("delete_offsets", f"topic={topic} partitions=[1]", "done"), ("delete_group", "", "done")]
 
@@ -127,3 +128,23 @@ def test_a_change_without_a_response_is_logged_as_unknown(topic):
         response = admin.call("DeleteTopics", 5, topic_names=[topic], timeout_ms=1)
         assert response["responses"][0]["error_code"] != 0
         assert [(it[0], it[2]) for it in changes(cluster, topic)] == [("create_topic", "done"), ("delete_topic", "unknown")]
+
+
+def test_unknown_configs_are_hidden_and_padding_hides_nothing(secured, topic):
+    with secured.admin() as admin:
+        secret = [{"name": "basic.auth.user.info", "value": "hunter2"}]
+        admin.call("CreateTopics", 7, topics=[{"name": topic, "num_partitions": 1, "replication_factor": 1, "configs": secret}])
+        admin.create_topic(topic)
+        values = {"delete.retention.ms": "0" * 30_000 + "5", "retention.ms": "1", "segment.ms": "0" * 30_000 + "7"}
+        configs = [{"name": key, "config_operation": 0, "value": value} for key, value in values.items()]
+        admin.call("IncrementalAlterConfigs", 1, resources=[{"resource_type": 2, "resource_name": topic, "configs": configs}])
+    refused, _, (_, details, result) = changes(secured, topic)
+    assert refused[1].endswith(" basic.auth.user.info=[hidden]") and "hunter2" not in secured.log()
+    assert result == "done" and re.fullmatch(r"delete.retention.ms=0+\.+0+5 retention.ms=1 segment.ms=0+\.+0+7", details)
+
+
+def test_a_deletion_that_finds_nothing_may_have_been_its_own_repetition(secured):
+    user = f"user-{uuid.uuid4().hex}"
+    with secured.admin() as admin:
+        admin.call("AlterUserScramCredentials", 0, deletions=[{"name": user, "mechanism": 1}])
+    assert changes(secured, user) == [("alter_user", "-SCRAM-SHA-256", "unknown")]

@@ -63,7 +63,7 @@ def test_errors_count_only_for_the_connection_that_got_them(secured, flags, topi
         for other in others:
             other.call("Metadata", 12, topics=[])
         assert [it["errors"] for it in result("clients", "--connections", "--client-id", topic, *flags)] == [3, 0, 0, 0, 0]
-        (row,) = result("clients", "--client-id", topic, "--principal", "User:bob", *flags)
+        (row,) = result("clients", "--client-id", topic, "--principal", "bob", *flags)
         assert (row["connections"], row["hosts"], row["errors"], row["last_error"]) == (5, 1, 3, "TOPIC_AUTHORIZATION_FAILED")
 
 
@@ -88,7 +88,8 @@ def test_many_connections_are_listed_whole_and_their_names_stay_text(secured, fl
         rows = result("clients", "--connections", "--broker", 1, *flags)
         assert len({it["address"] for it in rows if it["client_id"] == name[:256]}) == 600
         assert [it["principal"] for it in rows if it["address"] == address] == [None]
-        assert b"\x1b" not in output("clients", *flags)
+        table = output("clients", *flags)
+        assert b"\x1b" not in table and max(map(len, table.splitlines())) < 250
 
 
 def test_the_listing_needs_a_permission(secured):

@@ -1,6 +1,6 @@
 //! `millrace acl`: its subcommands and their output.
 
-mod selection;
+pub(crate) mod selection;
 
 use crate::client_options::ClientOptions;
 use crate::output::Format;

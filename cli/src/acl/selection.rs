@@ -68,7 +68,7 @@ enum Pattern {
 }
 
 /// Certificate subjects and token subjects can contain a colon, so only `User:` counts as a type.
-fn parse_principal(text: &str) -> Result<String, &'static str> {
+pub(crate) fn parse_principal(text: &str) -> Result<String, &'static str> {
     match text.split_once(':') {
         _ if text.is_empty() || text == "User:" => Err("the name is empty"),
         Some(("User", _)) => Ok(text.to_owned()),

@@ -3,13 +3,18 @@
 pub(crate) mod survey;
 
 use self::survey::{Application, Connection, Survey};
+use crate::acl::selection::parse_principal;
 use crate::client_options::ClientOptions;
+use crate::output::{Format, shorten};
 use crate::target::{Access, Sources};
 use anyhow::Result;
 use clap::Args;
 use controlplane::operator::Table;
 use kafka_client::error::Refusal;
+use process_support::printable::Printable;
 use serde_json::{Value, json};
+
+const NAME_WIDTH_MAX: usize = 64;
 
 #[derive(Args)]
 pub(crate) struct Arguments {
@@ -19,8 +24,8 @@ pub(crate) struct Arguments {
     /// Only the connections to this broker
     #[arg(long, value_name = "ID")]
     broker: Option<i32>,
-    /// Only the connections of this principal, such as User:alice
-    #[arg(long)]
+    /// Only the connections of this principal, such as User:alice or just alice
+    #[arg(long, value_parser = parse_principal)]
     principal: Option<String>,
     /// Only the connections with this client id
     #[arg(long)]
@@ -50,14 +55,14 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
                 && (client_id.is_none() || info.client_id == client_id)
         });
         let table = match lists_connections {
-            true => connection_table(&survey.connections),
-            false => application_table(&survey::applications(&survey.connections)),
+            true => connection_table(&survey.connections, format),
+            false => application_table(&survey::applications(&survey.connections), format),
         };
         format.outcomes(&table, &survey.failures)
     })
 }
 
-fn connection_table(connections: &[Connection]) -> Table {
+fn connection_table(connections: &[Connection], format: Format) -> Table {
     let mut table = Table::new(&[
         "broker",
         "address",
@@ -80,8 +85,8 @@ fn connection_table(connections: &[Connection]) -> Table {
             json!(info.address),
             json!(info.listener),
             json!(info.principal),
-            json!(info.client_id),
-            json!(info.software()),
+            name_cell(info.client_id.as_deref(), format),
+            name_cell(info.software().as_deref(), format),
             json!(info.age_ms / 1000),
             json!(info.idle_ms / 1000),
             json!(info.requests),
@@ -95,7 +100,7 @@ fn connection_table(connections: &[Connection]) -> Table {
     table
 }
 
-fn application_table(applications: &[Application]) -> Table {
+fn application_table(applications: &[Application], format: Format) -> Table {
     let mut table = Table::new(&[
         "principal",
         "client_id",
@@ -112,8 +117,8 @@ fn application_table(applications: &[Application]) -> Table {
     for application in applications {
         table.row([
             json!(application.name.principal),
-            json!(application.name.client_id),
-            json!(application.name.software),
+            name_cell(application.name.client_id.as_deref(), format),
+            name_cell(application.name.software.as_deref(), format),
             json!(application.hosts.len()),
             json!(application.connections),
             json!(application.requests),
@@ -125,6 +130,14 @@ fn application_table(applications: &[Application]) -> Table {
         ]);
     }
     table
+}
+
+/// One client's long name must not make the table unreadable.
+fn name_cell(name: Option<&str>, format: Format) -> Value {
+    match (name, format) {
+        (Some(name), Format::Text) => json!(shorten(Printable(name).to_string(), NAME_WIDTH_MAX)),
+        _ => json!(name),
+    }
 }
 
 fn error_name(code: i16) -> Value {

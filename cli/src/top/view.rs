@@ -2,6 +2,7 @@
 
 use super::clients::ClientSample;
 use super::sample::Sample;
+use crate::output::shorten;
 use anyhow::Result;
 use control_api::balancing::{BalancerStatus, MoveStatus};
 use crossterm::event::KeyCode;
@@ -442,13 +443,6 @@ fn clients(sample: Option<&ClientSample>) -> Pane {
             "SOFTWARE",
         ],
         rows: rows.collect(),
-    }
-}
-
-fn shorten(text: String, width: usize) -> String {
-    match text.chars().count() > width {
-        true => text.chars().take(width - 1).chain(['…']).collect(),
-        false => text,
     }
 }
 

@@ -57,6 +57,14 @@ async fn send<I: Io>(services: &Services<I>, access: &Access<'_>, request: Reque
     response
 }
 
+/// For a call that was logged as started, and has been repeated until it was done.
+pub(super) fn log_done<I: Io>(services: &Services<I>, access: &Access<'_>, call: impl Call) {
+    let (request, _) = call.prepare();
+    for change in audit::changes(&request, &services.image()) {
+        access.actor().log(&change, &Verdict::Done);
+    }
+}
+
 /// For a change that is not one call to the controllers. A refusal is not logged, because it may
 /// cost the client nothing.
 pub(super) fn log<T>(

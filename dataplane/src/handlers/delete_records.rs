@@ -69,11 +69,13 @@ pub(crate) async fn handle<I: Io>(
         let mut partitions = Vec::with_capacity(results.len());
         for (partition_index, before, mut result) in results {
             pace.step().await;
+            let first_result = result;
             if result == Err(ErrorCode::RequestTimedOut) {
                 // Repeating the deletion waits for the followers.
                 result = delete(shard, route, partition_index, before, deadline).await;
             }
-            audit::log(&context.access, &result, || {
+            // The leader may have deleted, even if the wait ends with another error.
+            audit::log(&context.access, &result.or(first_result), || {
                 let partition = format!("{name}-{partition_index}");
                 let before = result.unwrap_or(before);
                 Change::new("delete_records", partition, format!("before={before}"))

@@ -8,6 +8,7 @@ use crate::groups::subscription::{self, CONSUMER};
 use crate::io::{Gather, Io};
 use crate::messages::group::{Change, Description};
 use crate::messages::roster::RosterDescription;
+use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
@@ -18,7 +19,7 @@ use control_api::groups::topology::Subtopology;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::security::acl::{Operation, ResourceType};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use topic_pattern::TopicPattern;
 use wire::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestTopic, OffsetDeleteResponse,
@@ -51,14 +52,7 @@ pub(crate) async fn handle<I: Io>(
         Ok(()) => delete(services, request.group_id, &mut topics).await,
         Err(error) => Err(error),
     };
-    for topic in topics.iter().filter(|topic| !topic.known.is_empty()) {
-        pace.steps(audit::STEPS_PER_LINE).await;
-        audit::log(access, &error, || {
-            let partitions = Vec::from_iter(topic.known.iter().map(|(_, number)| number));
-            let details = format!("topic={} partitions={partitions:?}", topic.name);
-            AuditedChange::new("delete_offsets", request.group_id, details)
-        });
-    }
+    log_deletion(access, request.group_id, &topics, error).await;
     let named: Vec<OffsetDeleteResponseTopic<'_>> = topics
         .iter()
         .map(|topic| OffsetDeleteResponseTopic {
@@ -81,6 +75,32 @@ pub(crate) async fn handle<I: Io>(
         response.encode_in_turns(writer, version).await
     })
     .await
+}
+
+/// Writes one audit line, however often the request names a topic.
+async fn log_deletion(
+    access: &Access<'_>,
+    group: &str,
+    topics: &[Checked<'_>],
+    result: Result<(), ErrorCode>,
+) {
+    let mut deleted: BTreeMap<&str, BTreeSet<u32>> = BTreeMap::new();
+    let mut pace = Pace::default();
+    for topic in topics {
+        for (_, number) in &topic.known {
+            pace.step().await;
+            deleted.entry(topic.name).or_default().insert(*number);
+        }
+    }
+    if deleted.is_empty() {
+        return;
+    }
+    audit::log(access, &result, || {
+        let details = (deleted.iter()).map(|(name, numbers)| {
+            format!("topic={name} partitions={:?}", Vec::from_iter(numbers))
+        });
+        AuditedChange::new("delete_offsets", group, Vec::from_iter(details).join(" "))
+    });
 }
 
 /// One topic's answer, unless the group is refused, and those of its partitions that exist.

@@ -62,14 +62,20 @@ pub(super) async fn change<I: Io>(
     let deadline = services.io.now().after_ms(time_ms);
     for group in QUORUM_GROUPS {
         for attempt in 0_u64.. {
-            let change = change.clone();
-            let call = ChangeQuorum { group, change };
+            let call = || ChangeQuorum {
+                group,
+                change: change.clone(),
+            };
             let progress = match attempt {
-                0 => audit::call(services, access, call).await,
-                _ => services.peers.call_controller(call).await,
+                0 => audit::call(services, access, call()).await,
+                _ => services.peers.call_controller(call()).await,
             };
             match progress? {
-                QuorumProgress::Done => break,
+                QuorumProgress::Done if attempt == 0 => break,
+                QuorumProgress::Done => {
+                    audit::log_done(services, access, call());
+                    break;
+                }
                 QuorumProgress::Pending(_) if services.io.now() < deadline => {}
                 QuorumProgress::Pending(reason) => {
                     let message = format!("The quorum change timed out: {reason}");

@@ -1,6 +1,6 @@
 //! Describes the administrative changes that a call asks for, without any secret.
 
-use super::Change;
+use super::{Change, NAME_CHARACTERS_MAX, shorten};
 use crate::calls::Request;
 use crate::frame::META_GROUP;
 use crate::ids::{BrokerId, TopicId};
@@ -11,6 +11,9 @@ use crate::security::acl::AclFilter;
 use crate::security::quota::QuotaChange;
 use crate::security::scram::UserChange;
 use crate::storage_health::StorageChange;
+use config_tables::group_config::group_key;
+use config_tables::topic_config::{broker_key, listener_key, topic_key};
+use std::borrow::Cow;
 use std::iter;
 
 /// The resource of a change to all topics or partitions. It is not a valid topic name.
@@ -111,7 +114,8 @@ impl Change {
                 format!("partitions={} replicas={replicas}", topic.partitions)
             }
         };
-        details.extend((topic.configs.iter()).map(|(key, value)| format!(" {key}={value}")));
+        let configs = topic.configs.iter();
+        details.extend(configs.map(|(key, value)| format!(" {key}={}", shown(key, value))));
         Change::new("create_topic", &topic.name, details)
     }
 }
@@ -142,12 +146,15 @@ fn configs(change: &ConfigChange, image: &MetadataImage) -> Change {
     }
 }
 
-/// No config here is secret, but tools that were written for Kafka may try to set one of its own.
-fn shown<'a>(key: &str, value: &'a str) -> &'a str {
-    let is_secret = ["password", "secret", "jaas", "ssl.", "sasl."]
-        .iter()
-        .any(|part| key.contains(part));
-    if is_secret { "[hidden]" } else { value }
+/// No known config is secret, but an unknown one may be. Long values are shortened, so that they
+/// cannot push other keys out of the line.
+fn shown<'a>(key: &str, value: &'a str) -> Cow<'a, str> {
+    let tables = [topic_key, broker_key, listener_key, group_key];
+    if tables.iter().any(|find| find(key).is_some()) {
+        shorten(value, NAME_CHARACTERS_MAX)
+    } else {
+        "[hidden]".into()
+    }
 }
 
 fn acl_filter(filter: &AclFilter) -> Change {
@@ -204,19 +211,47 @@ fn mirror(name: &str, change: &MirrorChange, image: &MetadataImage) -> Option<Ch
         None => ALL.to_owned(),
     };
     let (action, details) = match change {
-        MirrorChange::Create { definition, .. } => (
-            "create_mirror",
-            format!("source={}", definition.bootstrap.join(",")),
-        ),
+        MirrorChange::Create {
+            definition,
+            bytes_per_second,
+            skips_expired,
+        } => {
+            let source = definition.bootstrap.join(",");
+            let settings = mirror_settings(Some(*bytes_per_second), Some(*skips_expired));
+            ("create_mirror", format!("source={source} {settings}"))
+        }
         MirrorChange::Pause => ("pause_mirror", String::new()),
-        MirrorChange::Resume { .. } => ("resume_mirror", String::new()),
+        MirrorChange::Resume {
+            bytes_per_second,
+            skips_expired,
+        } => (
+            "resume_mirror",
+            mirror_settings(*bytes_per_second, *skips_expired),
+        ),
         MirrorChange::Delete { deletes_topics } => {
             ("delete_mirror", format!("delete_topics={deletes_topics}"))
         }
-        MirrorChange::Drain { topics, .. } => ("promote_mirror", names(topics.as_ref())),
+        MirrorChange::Drain {
+            topics,
+            ignores_groups,
+        } => {
+            let topics = names(topics.as_ref());
+            (
+                "promote_mirror",
+                format!("ignore_groups={ignores_groups} {topics}"),
+            )
+        }
         MirrorChange::CancelDrain(topics) => ("cancel_promotion", names(topics.as_ref())),
         MirrorChange::ForcePromote(topics) => ("force_promotion", names(Some(topics))),
         _ => return None,
     };
     Some(Change::new(action, name, details))
+}
+
+fn mirror_settings(bytes_per_second: Option<u64>, skips_expired: Option<bool>) -> String {
+    let settings = [
+        bytes_per_second.map(|it| format!("bytes_per_second={it}")),
+        skips_expired.map(|it| format!("skip_expired={it}")),
+    ];
+    words(settings.into_iter().flatten())
 }

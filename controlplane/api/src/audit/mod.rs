@@ -7,6 +7,7 @@ mod describe;
 
 pub use self::describe::changes;
 use crate::message::{ControlError, Response};
+use crate::partitions::ElectionRefusal;
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -14,6 +15,8 @@ use std::net::SocketAddr;
 
 const NAME_CHARACTERS_MAX: usize = 256;
 const TEXT_CHARACTERS_MAX: usize = 2_048;
+/// Only a change that may have been made gets this many.
+const DETAILS_CHARACTERS_MAX: usize = 65_536;
 
 /// Who asks for changes.
 #[derive(Clone, Debug)]
@@ -66,13 +69,17 @@ impl Actor {
             Verdict::Unknown(reason) => ("unknown", Some(reason)),
         };
         let reason = reason.map(|it| shorten(it, NAME_CHARACTERS_MAX));
+        let details = match verdict {
+            Verdict::Refused(_) => shorten(&change.details, TEXT_CHARACTERS_MAX),
+            _ => shorten(&change.details, DETAILS_CHARACTERS_MAX),
+        };
         tracing::info!(
             principal = self.principal.as_str(),
             address = %self.address,
             client_id = self.client_id.as_str(),
             action = change.action,
             resource = change.resource.as_str(),
-            details = change.details.as_str(),
+            details = &*details,
             result,
             reason = reason.as_deref(),
             "administrative change"
@@ -85,8 +92,67 @@ impl Change {
         Change {
             action,
             resource: shorten(&resource.to_string(), TEXT_CHARACTERS_MAX).into_owned(),
-            details: shorten(&details.to_string(), TEXT_CHARACTERS_MAX).into_owned(),
+            details: details.to_string(),
         }
+    }
+
+    /// The controller client repeats a slow request, and the second attempt does not find what the
+    /// first one deleted.
+    fn may_have_caused(&self, error: &ControlError) -> bool {
+        match error {
+            ControlError::UnknownTopic => self.action == "delete_topic",
+            ControlError::UnknownCredential => self.action == "alter_user",
+            ControlError::UnknownBroker => self.action == "unregister_broker",
+            _ => false,
+        }
+    }
+
+    /// Adds what the change at `index` affected to its details, and returns its result.
+    fn complete(&mut self, response: &Response, index: usize) -> Verdict {
+        fn error_at<T, E>(results: &[Result<T, E>], index: usize) -> Option<&E> {
+            results.get(index)?.as_ref().err()
+        }
+        let error = match response {
+            Response::Error(error) => Some(error),
+            Response::Done(results) => error_at(results, index),
+            Response::Topics(results) => error_at(results, index),
+            Response::AclsDeleted(results) => {
+                if let Some(Ok(acls)) = results.get(index) {
+                    self.add_list("deleted", acls.iter());
+                }
+                error_at(results, index)
+            }
+            Response::Pending(reason) => return Verdict::Started(reason.clone()),
+            Response::PartitionsReassigned(results) => {
+                let refusal = error_at(results, index);
+                return refusal.map_or(Verdict::Done, |it| Verdict::Refused(it.to_string()));
+            }
+            Response::LeadersElected(results) if self.resource == describe::ALL => {
+                let elected = results.iter().filter(|(_, _, result)| result.is_ok());
+                self.add_list(
+                    "elected",
+                    elected.map(|(id, number, _)| format!("{id}-{number}")),
+                );
+                None
+            }
+            Response::LeadersElected(results) => match results.get(index) {
+                Some((_, _, Err(refusal))) if *refusal != ElectionRefusal::NotNeeded => {
+                    return Verdict::Refused(refusal.to_string());
+                }
+                _ => None,
+            },
+            _ => return Verdict::Unknown("unexpected response".to_owned()),
+        };
+        match error {
+            None => Verdict::Done,
+            Some(error) if self.may_have_caused(error) => Verdict::Unknown(error.to_string()),
+            Some(error) => Verdict::of_error(error),
+        }
+    }
+
+    fn add_list(&mut self, name: &str, items: impl Iterator<Item = impl Display>) {
+        let items = Vec::from_iter(items.map(|it| it.to_string()));
+        self.details += &format!(" {name}={} [{}]", items.len(), items.join("; "));
     }
 }
 
@@ -98,30 +164,6 @@ impl Verdict {
             }
             _ => Verdict::Refused(error.to_string()),
         }
-    }
-
-    /// Of the request's change at `index`.
-    fn of_response(response: &Response, index: usize) -> Self {
-        fn error_at<T, E>(results: &[Result<T, E>], index: usize) -> Option<&E> {
-            results.get(index)?.as_ref().err()
-        }
-        let refused = |reason: &dyn Display| Verdict::Refused(reason.to_string());
-        let verdict = match response {
-            Response::Error(error) => Some(Self::of_error(error)),
-            Response::Pending(reason) => Some(Verdict::Started(reason.clone())),
-            Response::Done(results) => error_at(results, index).map(Self::of_error),
-            Response::Topics(results) => error_at(results, index).map(Self::of_error),
-            Response::AclsDeleted(results) => error_at(results, index).map(Self::of_error),
-            Response::PartitionsReassigned(results) => {
-                error_at(results, index).map(|it| refused(it))
-            }
-            Response::LeadersElected(results) => {
-                let error = results.get(index).and_then(|it| it.2.as_ref().err());
-                error.map(|it| refused(it))
-            }
-            _ => Some(Verdict::Unknown("unexpected response".to_owned())),
-        };
-        verdict.unwrap_or(Verdict::Done)
     }
 }
 
@@ -136,14 +178,10 @@ impl PendingChanges {
 
     /// Logs the result of the next change. Returns false if none was left.
     pub fn log_next(&mut self, response: &Response) -> bool {
-        let Some(change) = self.changes.pop_front() else {
+        let Some(mut change) = self.changes.pop_front() else {
             return false;
         };
-        let verdict = match response {
-            // The results are those of single partitions, and the change is for all.
-            Response::LeadersElected(_) if change.resource == describe::ALL => Verdict::Done,
-            _ => Verdict::of_response(response, self.logged),
-        };
+        let verdict = change.complete(response, self.logged);
         self.actor.log(&change, &verdict);
         self.logged += 1;
         true
@@ -164,9 +202,14 @@ impl Drop for PendingChanges {
     }
 }
 
+/// Keeps both ends, because padding may be at either.
 fn shorten(text: &str, characters_max: usize) -> Cow<'_, str> {
-    match text.char_indices().nth(characters_max) {
-        Some((end, _)) => format!("{}...", &text[..end]).into(),
+    let mut starts = text.char_indices().map(|(start, _)| start);
+    let half = characters_max / 2;
+    match starts.nth(half).zip(starts.nth_back(half - 1)) {
+        Some((head_end, tail_start)) => {
+            format!("{}...{}", &text[..head_end], &text[tail_start..]).into()
+        }
         None => text.into(),
     }
 }
