@@ -78,7 +78,8 @@ def test_each_item_of_a_request_has_its_own_result(secured, topic):
         admin.call("CreateTopics", 7, topics=topics, timeout_ms=30_000)
         admin.call("Metadata", 12, topics=[{"name": f"{topic}-implicit"}], allow_auto_topic_creation=True)
     found = wait_until(lambda: (it := [it for it in lines(secured) if topic in it["resource"]])[2:] and it, "the implicit creation")
-    assert [(it["resource"].removeprefix(topic), it["result"]) for it in found] == [("-9", "refused"), ("-1", "done"), ("-implicit", "done")]
+    results = [(it["resource"].removeprefix(topic), it["result"]) for it in found]
+    assert results == [("-9", "refused"), ("-1", "done"), ("-implicit", "done")]
     assert "9" in found[0]["reason"] and "reason" not in found[1]
 
 

@@ -71,6 +71,7 @@ const FLOORS: [Floors; 7] = [
             "backup",
             "restore",
             "server",
+            "audit",
             "http",
             "watch",
             "peer",
