@@ -121,6 +121,8 @@ def test_checks_and_configs(book):
     status, *_, sizes = book.follow("Check the cluster")
     assert "verdict: well" in status and "balancer on" in status
     assert len(sizes.splitlines()) == 1 + 4 * 3
+    everyone, of_alice = book.follow("See the clients")
+    assert f"User:{ADMIN}" in everyone and f"User:{ADMIN}" not in of_alice
     book.follow("Change configs")
     assert {"config": "log.retention.ms", "value": "86400000", "source": "cluster"} in book.result("cluster", "config", "--broker", 2)
     assert {"config": "num.partitions", "value": "6", "source": "broker"} in book.result("cluster", "config", "--broker", 2)
