@@ -18,7 +18,7 @@ const TEXT_CHARACTERS_MAX: usize = 2_048;
 /// Only a change that may have been made gets this many.
 const DETAILS_CHARACTERS_MAX: usize = 65_536;
 
-/// Who asks for changes.
+/// The principal and connection that request a change.
 #[derive(Clone, Debug)]
 pub struct Actor {
     principal: String,
