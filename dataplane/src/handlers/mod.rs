@@ -93,6 +93,7 @@ mod security_admin;
 pub mod served;
 mod share;
 mod streams;
+pub(crate) mod traffic;
 mod transactions;
 
 use self::fetch::sessions::FetchSessions;
