@@ -15,7 +15,6 @@ mod slots;
 use self::reading::{Reading, Visit};
 use self::sessions::{FetchSessions, SessionRequest, SessionUse};
 use self::slots::{FetchTopicName, Slots, View};
-use crate::handlers::traffic::Traffic;
 use crate::io::{Gather, Io};
 use crate::limits::{FETCH_BYTES_MAX, FETCH_WAIT_MS_MAX, MEMORY_WAIT_MS};
 use crate::partition::Isolation;
@@ -37,21 +36,14 @@ pub(crate) const VERSIONS: Versions = 4..=18;
 /// From this version on requests name topics by id.
 const TOPIC_ID_VERSION: i16 = 13;
 
-/// What outlives a fetch.
-pub(crate) struct FetchState<'a> {
-    pub(crate) sessions: &'a RefCell<FetchSessions>,
-    pub(crate) traffic: &'a Traffic,
-}
-
 /// Answers a fetch.
 pub(crate) async fn handle<I: Io>(
     shard: &Shard<I>,
-    state: FetchState<'_>,
+    sessions: &RefCell<FetchSessions>,
     context: &RequestContext<'_>,
     request: &FetchRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let FetchState { sessions, traffic } = state;
     let (session, mut slots) = match open_session(sessions, context, request).await {
         Ok(opened) => opened,
         Err(error) => {
@@ -67,7 +59,7 @@ pub(crate) async fn handle<I: Io>(
     };
     let mut visits = match is_of_a_replica(request) {
         true => reading::refuse_replica(shard, &context.access, &mut slots).await,
-        false => fetch(shard, traffic, context, request, session, &mut slots).await,
+        false => fetch(shard, context, request, session, &mut slots).await,
     };
     let turn = |(number, _): &Visit| slots.get(*number).turn;
     if !visits.is_sorted_by_key(turn) {
@@ -78,12 +70,7 @@ pub(crate) async fn handle<I: Io>(
     match session {
         SessionUse::None => {}
         SessionUse::Cached => sessions.borrow_mut().cache(context.peer, slots),
-        SessionUse::Full(id) | SessionUse::Incremental(id) => {
-            let previous = traffic.fetch_session.replace(Some(id));
-            // Only one session moves with a connection.
-            if session == SessionUse::Incremental(id) && previous.is_some_and(|it| it != id) {
-                traffic.pin();
-            }
+        SessionUse::Full(_) | SessionUse::Incremental(_) => {
             sessions.borrow_mut().return_slots(session, slots)
         }
     }
@@ -136,7 +123,6 @@ async fn open_session(
 /// Reads until there is enough or the client's time is over.
 async fn fetch<I: Io>(
     shard: &Shard<I>,
-    traffic: &Traffic,
     context: &RequestContext<'_>,
     request: &FetchRequest<'_>,
     session: SessionUse,
@@ -148,7 +134,6 @@ async fn fetch<I: Io>(
     let bytes_max = (usize::try_from(request.max_bytes).unwrap_or(0)).min(FETCH_BYTES_MAX);
     let reading = Reading {
         shard,
-        traffic,
         access: &context.access,
         readable: nearer::readable(shard, context, request),
         isolation: Isolation::of_level(request.isolation_level),

@@ -93,7 +93,6 @@ mod security_admin;
 pub mod served;
 mod share;
 mod streams;
-pub(crate) mod traffic;
 mod transactions;
 
 use self::fetch::sessions::FetchSessions;

@@ -9,10 +9,12 @@ mod messages;
 mod pending;
 mod record_errors;
 mod remote;
+mod traffic;
 mod walk;
 
 pub(crate) use pending::Answered;
 pub use pending::PendingProduce;
+pub(crate) use traffic::Traffic;
 pub(crate) use walk::Walk;
 
 use self::admission::Admission;
@@ -21,7 +23,6 @@ use self::pending::{PendingPartition, PendingState, PendingTopic};
 use self::remote::RemoteAppends;
 use crate::connection::frame::Frame;
 use crate::connection::frame_memory::SharedRecords;
-use crate::handlers::traffic::Traffic;
 use crate::io::{Instant, Io};
 use crate::limits::{PRODUCE_BATCH_BYTES_MIN, PRODUCE_BYTES_PER_TURN_MAX};
 use crate::partition::Partition;

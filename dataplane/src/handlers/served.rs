@@ -3,7 +3,6 @@
 //! An API without a row, or a row without a permission, does not compile. A handler checks the row's permission for each resource of
 //! its request, through [`RequestContext::access`], because Kafka's responses report denials for each resource.
 
-use super::traffic::Traffic;
 use super::*;
 use crate::io::{Charge, Gather, Instant, Io};
 use crate::limits::FETCH_WAIT_UNDER_PRESSURE_MS_MAX;
@@ -23,7 +22,6 @@ pub(crate) struct Call<'a, I: Io> {
     pub(crate) request_memory: &'a RequestMemory,
     /// For the copy of its frame.
     pub(crate) copied: Option<&'a Charge>,
-    pub(crate) traffic: &'a Traffic,
     /// When its turn came.
     pub(crate) at: Instant,
 }
@@ -101,7 +99,7 @@ apis! {
     |call|
     Produce needs [Write on Topic];
     Fetch needs [Read on Topic]: fetch::FetchRequest on shard {
-        with: fetch::FetchState { sessions: &call.state.fetch_sessions, traffic: call.traffic },
+        with: &call.state.fetch_sessions,
         unnamed: |request| call.state.fetch_sessions.borrow().partitions_of(request.session_id),
         limit: limit_fetch,
     };

@@ -2,7 +2,6 @@
 
 use crate::connection::outbox::Outbox;
 use crate::connection::stream::Stream;
-use crate::handlers::traffic::Traffic;
 use crate::handlers::{HandlerState, produce};
 use crate::io::{Charge, Instant, Io, MemoryBudget};
 use crate::limits::{
@@ -117,7 +116,7 @@ pub(super) struct Client<I: Io> {
     pub(super) outbox: Outbox<PendingRequest<I>>,
     /// The writer is waiting for the socket.
     pub(super) is_sending: Cell<bool>,
-    pub(super) traffic: Traffic,
+    pub(super) traffic: produce::Traffic,
     /// The reader has stopped, and the connection moves once all responses are sent.
     pub(super) moves_to: Cell<Option<Move>>,
 }

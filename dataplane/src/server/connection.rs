@@ -13,7 +13,7 @@
 use crate::connection::frame::{FrameError, FrameReader};
 use crate::connection::outbox::Outbox;
 use crate::connection::stream::Stream;
-use crate::handlers::traffic::Traffic;
+use crate::handlers::produce::Traffic;
 use crate::io::{Gather, Instant, Io};
 use crate::limits::*;
 use crate::metrics::{ShardMetrics, Stage};
@@ -41,12 +41,7 @@ use wire::{ApiKey, EncodeError};
 /// Serves a connection that was just accepted.
 pub(super) fn begin<I: Io>(clients: &Rc<Clients<I>>, socket: I::Socket, peer: Peer) {
     let Some(tls) = peer.listener.tls.clone() else {
-        return start(
-            clients,
-            Stream::plain(socket),
-            peer,
-            Traffic::of_new_connection(),
-        );
+        return start(clients, Stream::plain(socket), peer, Traffic::default());
     };
     clients.handshakes.set(clients.handshakes.get() + 1);
     clients.show_count();
@@ -55,7 +50,7 @@ pub(super) fn begin<I: Io>(clients: &Rc<Clients<I>>, socket: I::Socket, peer: Pe
         let stream = login::accept_tls(&own, socket, &peer, &tls).await;
         own.handshakes.set(own.handshakes.get() - 1);
         if let Some(stream) = stream {
-            start(&own, stream, peer, Traffic::of_new_connection());
+            start(&own, stream, peer, Traffic::default());
         }
         own.show_count();
     });
@@ -114,12 +109,14 @@ pub(super) fn take_over<I: Io>(
     peer: Peer,
     is_relief: bool,
 ) {
-    let io = &clients.shard.io;
-    let mut handoff = match handoff {
+    let (io, traffic) = (&clients.shard.io, Traffic::default());
+    let handoff = match handoff {
         ClientHandoff::Accepted(handoff) => return begin(clients, io.take_over(handoff), peer),
         ClientHandoff::Used(handoff) => handoff,
     };
-    let traffic = migration::take_over(clients, &mut handoff, is_relief);
+    if is_relief {
+        traffic.hold(io.now().after_ms(MIGRATION_RELIEF_MS));
+    }
     let stream = Stream::take_over(io, handoff, &clients.shard.frame_memory);
     start(clients, stream, peer, traffic);
 }
@@ -245,11 +242,8 @@ async fn read_requests<I: Io>(
         };
         if let Some(target) = migration::target(client, free_since) {
             frames.release_buffers();
-            if boxed(|| migration::has_appended_all(client)).await {
-                client.moves_to.set(Some(target));
-                break;
-            }
-            free_since = io.now();
+            client.moves_to.set(Some(target));
+            break;
         }
     }
     Ok(())

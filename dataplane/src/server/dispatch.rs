@@ -51,8 +51,8 @@ pub(super) async fn begin<I: Io>(
     }
     let (api, mut pending) = boxed(|| handle(client, started, bytes, copied.as_ref())).await?;
     drop(copied);
-    if api == ApiKey::ShareFetch {
-        // Its share session is on this shard.
+    if matches!(api, ApiKey::Fetch | ApiKey::ShareFetch) {
+        // Its fetch session is on this shard.
         client.traffic.pin();
     }
     // A JoinGroup waits for other members, whose requests need the memory that it has now released. As in Kafka, the connection's
@@ -163,7 +163,8 @@ async fn begin_produce<I: Io>(
         PendingRequest::new(ApiKey::Produce, started, begun, Pending::Produce(produce))
             .wait_in(&client.outbox);
     } else {
-        client.traffic.has_unacknowledged.set(true);
+        // Nothing says when its batches are appended, so later ones could overtake them after a move.
+        client.traffic.pin();
         clients.answered_produces.keep(produce);
         observe_unanswered(&shard.metrics, ApiKey::Produce, started, begun);
     }
@@ -358,7 +359,6 @@ async fn handle<I: Io>(
         state,
         request_memory,
         copied,
-        traffic: &client.traffic,
         at: started.at,
     };
     let handled = served::handle(call, context, &mut reader, &mut answer).await?;

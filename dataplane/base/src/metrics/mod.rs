@@ -187,7 +187,7 @@ impl Metrics {
         )?;
         let connection_moves = counters(
             "millrace_connection_moves_total",
-            "Client connections sent to the shard that owns most of their traffic, by result: moved, or failed and closed.",
+            "Producer connections sent to the shard that owns most of their traffic, by result: moved, or failed and closed.",
             &["result"],
         )?;
         for result in ["moved", "failed"] {

@@ -11,7 +11,6 @@ use crate::io::{Buffer, Gather, Io};
 use crate::metrics::tls::TlsMetrics;
 use crate::security::Principal;
 use crate::security::tls::{ClientTls, ServerTls};
-use std::any::Any;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -29,28 +28,11 @@ pub struct Stream<I: Io> {
 pub struct StreamHandoff<I: Io> {
     socket: I::Handoff,
     tls: Option<Box<Records>>,
-    attachment: Option<Box<dyn Any + Send>>,
 }
 
 impl<I: Io> StreamHandoff<I> {
     pub fn plain(socket: I::Handoff) -> Self {
-        StreamHandoff {
-            socket,
-            tls: None,
-            attachment: None,
-        }
-    }
-
-    /// Adds state of a higher layer, which moves with the stream.
-    #[doc(hidden)]
-    pub fn attach(&mut self, state: impl Any + Send) {
-        self.attachment = Some(Box::new(state));
-    }
-
-    #[doc(hidden)]
-    pub fn detach<T: Any>(&mut self) -> Option<T> {
-        let state = self.attachment.take()?.downcast().ok()?;
-        Some(*state)
+        StreamHandoff { socket, tls: None }
     }
 }
 
@@ -153,7 +135,6 @@ impl<I: Io> Stream<I> {
         Ok(StreamHandoff {
             tls: tls.transpose()?,
             socket: io.hand_off_used(self.socket.clone()).await?,
-            attachment: None,
         })
     }
 

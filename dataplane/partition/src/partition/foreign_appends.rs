@@ -27,18 +27,6 @@ pub struct ForeignRequest {
     pub deadline: Instant,
 }
 
-impl ForeignRequest {
-    /// Has no batches. Its reply is empty only if all earlier requests have been appended.
-    #[doc(hidden)]
-    pub fn barrier() -> Self {
-        ForeignRequest {
-            batches: Vec::new(),
-            acks: 1,
-            deadline: Instant(u64::MAX),
-        }
-    }
-}
-
 /// One batch, which was checked.
 pub struct ForeignBatch {
     pub key: PartitionKey,
@@ -100,9 +88,6 @@ impl<I: Io> ForeignAppends<I> {
         request: ForeignRequest,
         reply: impl FnOnce(Vec<ProduceOutcome>) + 'static,
     ) {
-        if request.batches.is_empty() && !self.blocked.borrow().is_empty() {
-            return reply(vec![ProduceOutcome::refused(ErrorCode::RequestTimedOut)]);
-        }
         let progress = Rc::new(Progress {
             states: RefCell::new(Vec::with_capacity(request.batches.len())),
             acks: request.acks,

@@ -8,7 +8,6 @@ use wire::ErrorCode;
 
 use super::slots::{FetchTopicName, Slots};
 use crate::handlers::staleness::Staleness;
-use crate::handlers::traffic::Traffic;
 use crate::io::Io;
 use crate::partition::Isolation;
 use crate::partition::fetch_watch::Watch;
@@ -26,7 +25,6 @@ type Route<I> = Result<Rc<TopicRoute<I>>, ErrorCode>;
 
 pub(super) struct Reading<'a, I: Io> {
     pub(super) shard: &'a Shard<I>,
-    pub(super) traffic: &'a Traffic,
     pub(super) access: &'a Access<'a>,
     pub(super) readable: Readable,
     pub(super) isolation: Isolation,
@@ -68,13 +66,10 @@ impl<I: Io> Reading<'_, I> {
             let outcomes = self
                 .read_on(group.shard, group.reads, group.watches, limit)
                 .await;
-            let mut bytes = 0;
             for (slot, outcome) in group.slots.into_iter().zip(outcomes) {
                 limit = limit.after(outcome.bytes());
-                bytes += outcome.bytes();
                 visits.push((slot, outcome));
             }
-            self.traffic.add_read(self.shard.id, group.shard, bytes);
         }
     }
 

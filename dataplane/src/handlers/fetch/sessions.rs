@@ -1,10 +1,9 @@
 //! Incremental fetch sessions (KIP-227): a client names its partitions once and then only what changes, and a response lists only the
 //! partitions that have something new.
 //!
-//! Sessions belong to the shard that the client's connection is on, and move with it. A client that
-//! reconnects to another shard is told that its session is unknown and starts a new one, as after a
-//! broker's restart. A request takes its session's slots and returns them with the response, so a
-//! session serves one request at a time.
+//! Sessions belong to the shard that the client's connection is on. A client that comes back on another shard is told that its
+//! session is unknown and starts a new one, as after a broker's restart. A request takes its session's slots and returns them with the
+//! response, so a session serves one request at a time.
 //!
 //! A connection without a session keeps the slots of its last fetch, in room that sessions leave.
 
@@ -31,12 +30,6 @@ struct FetchSession {
     slots: Option<Slots>,
     partitions: usize,
     last_used: u64,
-}
-
-/// A session between two shards.
-pub(crate) struct MovingSession {
-    id: i32,
-    session: FetchSession,
 }
 
 /// The sessions of one shard.
@@ -197,52 +190,27 @@ impl FetchSessions {
         }
     }
 
-    /// Removes a session whose connection moves, unless another connection is using it.
-    pub(crate) fn hand_off(&mut self, id: i32) -> Option<MovingSession> {
-        self.sessions.get(&id)?.slots.as_ref()?;
-        let session = self.remove(id)?;
-        Some(MovingSession { id, session })
-    }
-
-    /// Returns the session's id. If that is in use, the client has to start a new session.
-    pub(crate) fn take_over(&mut self, moving: MovingSession) -> Option<i32> {
-        let MovingSession { id, mut session } = moving;
-        if self.sessions.contains_key(&id) {
-            return None;
-        }
-        // Each shard counts its own routing generations, so an equal one proves nothing.
-        session.slots.as_mut()?.mark_all_due();
-        self.insert(id, session);
-        Some(id)
-    }
-
     fn create(&mut self, request: SessionRequest, partitions: usize) -> i32 {
+        while (self.sessions.len() >= FETCH_SESSIONS_MAX
+            || self.partitions + partitions > FETCH_SESSIONS_PARTITIONS_MAX)
+            && let Some((oldest, _)) = self.sessions.iter().min_by_key(|(_, it)| it.last_used)
+        {
+            self.remove(*oldest);
+        }
         let id = self.draw_id();
+        self.uses += 1;
+        self.partitions += partitions;
         let session = FetchSession {
             owner: request.owner,
             epoch: 1,
             by_id: request.by_id,
             slots: None,
             partitions,
-            last_used: 0,
+            last_used: self.uses,
         };
-        self.insert(id, session);
-        id
-    }
-
-    /// Evicts the least recently used sessions if there is no room.
-    fn insert(&mut self, id: i32, mut session: FetchSession) {
-        while (self.sessions.len() >= FETCH_SESSIONS_MAX
-            || self.partitions + session.partitions > FETCH_SESSIONS_PARTITIONS_MAX)
-            && let Some((oldest, _)) = self.sessions.iter().min_by_key(|(_, it)| it.last_used)
-        {
-            self.remove(*oldest);
-        }
-        self.uses += 1;
-        self.partitions += session.partitions;
-        session.last_used = self.uses;
         self.sessions.insert(id, session);
         self.trim_cache();
+        id
     }
 
     fn resize(&mut self, id: i32, slots: &Slots) -> Result<SessionUse, ErrorCode> {
@@ -258,10 +226,10 @@ impl FetchSessions {
         Ok(SessionUse::Incremental(id))
     }
 
-    fn remove(&mut self, id: i32) -> Option<FetchSession> {
-        let session = self.sessions.remove(&id)?;
-        self.partitions -= session.partitions;
-        Some(session)
+    fn remove(&mut self, id: i32) {
+        if let Some(session) = self.sessions.remove(&id) {
+            self.partitions -= session.partitions;
+        }
     }
 
     /// A random positive id that is not in use.

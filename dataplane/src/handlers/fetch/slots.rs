@@ -9,7 +9,7 @@
 //! connection's last fetch, and those that are not due are listed with the offsets sent then.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::rc::Rc;
 
 use foldhash::fast::RandomState;
 use smallvec::SmallVec;
@@ -32,7 +32,7 @@ const FORGOTTEN_SLOTS_KEPT: usize = 64;
 /// A topic as a fetch request names it: by name up to version 12, by id from 13 on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum FetchTopicName {
-    Name(Arc<str>),
+    Name(Rc<str>),
     Id(Uuid),
 }
 

@@ -85,59 +85,9 @@ fn a_connection_moves_to_the_shard_of_its_partition_and_keeps_its_order() {
 }
 
 #[test]
-fn a_connection_stays_if_its_traffic_is_even() {
+fn a_connection_stays_if_its_traffic_is_even_or_unacknowledged() {
     assert_eq!(produce(1, 2, -1), (1, 1));
-}
-
-#[test]
-fn a_connection_without_acknowledgements_moves_too() {
-    for_each_seed(4, |seed| assert_eq!(produce(seed, 1, 0), (2, 0)));
-}
-
-#[test]
-fn a_connection_does_not_overtake_its_unacknowledged_batches_that_wait_for_memory() {
-    const RECORDS: u8 = 40;
-    for_each_seed(4, |seed| {
-        let world = World::new(seed, 2);
-        let io = world.simulation.boot("clients");
-        let (_broker, process) = world.boot_process("broker", PORT);
-        world.run(&io, async {
-            let mut producers = [Client::new(io.clone()), Client::new(io.clone())];
-            for producer in &mut producers {
-                producer.produce(TOPIC, 0, b"first").await;
-            }
-            assert_eq!(connections(&process), (1, 1));
-            // Its records take all the memory that the partition may have.
-            let mut filler = Client::new(io.clone());
-            filler.produce(TOPIC, 0, b"first").await;
-            world.simulation.slow_disk("broker", 3_000);
-            let socket = filler.connected().await.unwrap();
-            let large = frame(&io, 0, &[b'v'; 200_000], 0);
-            io.spawn(async move {
-                for _ in 0..100 {
-                    filler.send_bytes(&socket, large.clone()).await.unwrap();
-                }
-                std::future::pending::<()>().await;
-            });
-            io.sleep_until(io.now().after_ms(200)).await;
-            for (id, producer) in (0u8..).zip(&mut producers) {
-                let socket = producer.connected().await.unwrap();
-                for number in 0..RECORDS {
-                    let small = frame(&io, 0, &[id, number], 0);
-                    producer.send_bytes(&socket, small).await.unwrap();
-                }
-            }
-            io.sleep_until(io.now().after_ms(200)).await;
-            world.simulation.slow_disk("broker", 1);
-            io.sleep_until(io.now().after_ms(30_000)).await;
-            let stored = Client::new(io.clone()).fetch_all(TOPIC, 0).await;
-            for id in 0..2 {
-                let own = stored.iter().filter(|record| record.value[0] == id);
-                let numbers = Vec::from_iter(own.map(|record| record.value[1]));
-                assert_eq!(numbers, Vec::from_iter(0..RECORDS));
-            }
-        });
-    });
+    assert_eq!(produce(1, 1, 0), (1, 1));
 }
 
 #[test]

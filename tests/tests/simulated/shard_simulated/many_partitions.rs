@@ -293,40 +293,6 @@ fn a_session_reads_only_the_partitions_that_change() {
 }
 
 #[test]
-fn a_session_moves_with_its_connection_to_the_shard_that_it_reads() {
-    const MOVES: &str = "millrace_connection_moves_total";
-    let rig = Rig::new(1, 2);
-    let mut consumers = [rig.consumer(), rig.consumer()];
-    let sessions = consumers.each_ref().map(|consumer| consumer.session.0);
-    let mut round = |partition| {
-        let offset = rig.produce(partition);
-        for consumer in &mut consumers {
-            assert_eq!(rig.fetch(consumer, LONG_WAIT_MS), [partition]);
-            assert_eq!(consumer.positions[partition as usize], offset + 1);
-        }
-    };
-    (0..20).for_each(|_| round(0));
-    assert_eq!(rig.metric(MOVES, "moved"), 1);
-    // The watches that the session left on both shards still report.
-    (1..5).for_each(&mut round);
-    assert_eq!(consumers.map(|consumer| consumer.session.0), sessions);
-}
-
-#[test]
-fn many_consumers_of_one_partition_do_not_all_move_to_its_shard() {
-    let rig = Rig::new(1, 2);
-    let mut consumers = Vec::from_iter((0..100).map(|_| rig.consumer()));
-    for _ in 0..10 {
-        rig.produce(0);
-        for consumer in &mut consumers {
-            assert_eq!(rig.fetch(consumer, LONG_WAIT_MS), [0]);
-        }
-    }
-    let moves = rig.metric("millrace_connection_moves_total", "moved");
-    assert!((25..40).contains(&moves), "{moves}");
-}
-
-#[test]
 fn a_session_hears_of_a_log_start_that_moves_without_an_append() {
     let rig = Rig::new(2, 2);
     let mut consumer = rig.consumer();

@@ -1,21 +1,13 @@
-//! Finds the shard that owns most of what a connection produces and fetches.
+//! Finds the shard that owns most of what a connection produces.
 //!
-//! It is a Boyer-Moore majority vote, weighted by the cost of each append or read, so it takes
-//! constant memory for any number of shards.
+//! It is a Boyer-Moore majority vote, weighted by the cost of each batch, so it takes constant memory for any number of shards.
 
 use crate::io::Instant;
 use crate::limits::{MIGRATION_WINDOW_BATCHES_MIN, MIGRATION_WINDOW_MS, PRODUCE_BATCH_BYTES_MIN};
 use crate::partition::routes::ShardId;
 use std::cell::Cell;
 
-/// A new connection moves at once if one shard owns this many of its first appends or reads.
-const FIRST_WINDOW_BATCHES: u64 = 8;
-
-/// From this size on, sending the records costs more than asking another shard for them. Such
-/// reads are better spread over all shards.
-const LARGE_READ_BYTES: usize = 256 << 10;
-
-/// One connection's appends and reads in the current window.
+/// One connection's batches in the current window.
 #[derive(Default)]
 pub(crate) struct Traffic {
     since: Cell<Option<Instant>>,
@@ -24,23 +16,10 @@ pub(crate) struct Traffic {
     candidate: Cell<usize>,
     /// The candidate's weight that no other shard's has cancelled.
     lead: Cell<u64>,
-    is_first_window: Cell<bool>,
     is_pinned: Cell<bool>,
-    /// No response tells when the batches of a request with `acks=0` have been appended.
-    pub(crate) has_unacknowledged: Cell<bool>,
-    pub(crate) has_fetched: Cell<bool>,
-    /// The id in the last response that had one.
-    pub(crate) fetch_session: Cell<Option<i32>>,
 }
 
 impl Traffic {
-    pub(crate) fn of_new_connection() -> Traffic {
-        Traffic {
-            is_first_window: Cell::new(true),
-            ..Traffic::default()
-        }
-    }
-
     #[inline]
     pub(super) fn add(&self, shard: ShardId, bytes: usize) {
         let (weight, lead) = ((PRODUCE_BATCH_BYTES_MIN + bytes) as u64, self.lead.get());
@@ -56,17 +35,6 @@ impl Traffic {
         self.lead.set(lead.abs_diff(weight));
     }
 
-    /// Counts what one fetch has read from `owner`, for a connection on the shard `here`.
-    #[inline]
-    pub(super) fn add_read(&self, here: ShardId, owner: ShardId, bytes: usize) {
-        self.has_fetched.set(true);
-        match bytes {
-            0 => {}
-            1..LARGE_READ_BYTES => self.add(owner, bytes),
-            _ => self.add(here, bytes),
-        }
-    }
-
     /// From now on the connection stays on its shard.
     pub(crate) fn pin(&self) {
         self.is_pinned.set(true);
@@ -77,18 +45,10 @@ impl Traffic {
         self.since.set(Some(until));
     }
 
-    /// Ends the window if it is long enough. Returns the shard that had a clear majority in it:
-    /// over three quarters, of two shards.
+    /// Ends the window if it is long enough. Returns the shard that had a clear majority in it: over three quarters, of two shards.
     #[inline]
     pub(crate) fn review(&self, now: Instant) -> Option<ShardId> {
-        let batches = self.batches.get();
-        if batches < FIRST_WINDOW_BATCHES || self.is_pinned.get() {
-            return None;
-        }
-        if self.is_first_window.take() && self.lead.get() == self.weight.get() {
-            return Some(ShardId(self.candidate.get()));
-        }
-        if batches < MIGRATION_WINDOW_BATCHES_MIN {
+        if self.batches.get() < MIGRATION_WINDOW_BATCHES_MIN || self.is_pinned.get() {
             return None;
         }
         let since = self.since.get().unwrap_or(now);
@@ -138,34 +98,5 @@ mod tests {
         assert_eq!(majority(&traffic, &[(0, 9), (2, 9), (1, 99_000)]), Some(1));
         traffic.pin();
         assert_eq!(majority(&traffic, &[(3, 100)]), None);
-    }
-
-    #[test]
-    fn a_new_connection_gets_one_early_verdict_if_all_its_traffic_has_one_owner() {
-        let verdicts = |owner_of: fn(u64) -> usize| {
-            let traffic = Traffic::of_new_connection();
-            let numbers = 1..MIGRATION_WINDOW_BATCHES_MIN;
-            let reviewed = numbers.filter(|number| {
-                traffic.add(ShardId(owner_of(*number)), 100);
-                traffic.review(Instant(1)).is_some()
-            });
-            reviewed.collect::<Vec<_>>()
-        };
-        assert_eq!(verdicts(|_| 3), [FIRST_WINDOW_BATCHES]);
-        assert!(verdicts(|number| usize::from(number == 2)).is_empty());
-    }
-
-    #[test]
-    fn only_small_reads_with_records_count_for_their_owner() {
-        let verdict = |bytes| {
-            let traffic = Traffic::of_new_connection();
-            for _ in 0..FIRST_WINDOW_BATCHES {
-                traffic.add_read(ShardId(0), ShardId(1), bytes);
-            }
-            traffic.review(Instant(1))
-        };
-        assert_eq!(verdict(0), None);
-        assert_eq!(verdict(100), Some(ShardId(1)));
-        assert_eq!(verdict(LARGE_READ_BYTES), Some(ShardId(0)));
     }
 }
