@@ -1,8 +1,11 @@
 //! What coordinators have the control plane change, for all groups of a shard together.
 //!
 //! One request is under way at a time, and whatever comes meanwhile goes with the next: so a commit waits for no timer, and thousands of them cost
-//! the control plane as much as one. They arrive in the order in which they were decided.
+//! the control plane as much as one.
+//!
+//! A group's changes arrive in the order in which they were decided. Groups share a request fairly.
 
+use super::fair_queue::FairQueue;
 use crate::io::Io;
 use crate::messages::group::{Change, Commit};
 use crate::shard::peers::Peers;
@@ -11,7 +14,6 @@ use control_api::groups::{GroupAction, GroupChange, PartitionOffset};
 use control_api::message::{ControlError, OffsetCommit};
 use control_api::transactions::StagedOffsets;
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
 use std::rc::Rc;
 
 /// A request that has so many bytes takes no further change. One change may be longer.
@@ -22,7 +24,7 @@ type Then = Box<dyn FnOnce(Result<(), ControlError>)>;
 
 #[derive(Default)]
 pub(super) struct Changes {
-    waiting: RefCell<VecDeque<(GroupChange, Then)>>,
+    waiting: RefCell<FairQueue<(GroupChange, Then)>>,
     is_asking: Cell<bool>,
 }
 
@@ -35,8 +37,7 @@ impl Changes {
         change: GroupChange,
         then: impl FnOnce(Result<(), ControlError>) + 'static,
     ) {
-        let waiting = (change, Box::new(then) as Then);
-        self.waiting.borrow_mut().push_back(waiting);
+        self.push(change, Box::new(then));
         if !self.is_asking.replace(true) {
             io.spawn(self.clone().ask(peers.clone()));
         }
@@ -56,17 +57,19 @@ impl Changes {
         }
     }
 
-    fn next(&self) -> (Vec<GroupChange>, Vec<Then>) {
-        let mut bytes = 0;
-        let mut next = Vec::new();
+    fn push(&self, change: GroupChange, then: Then) {
+        let group = Rc::from(change.group.as_str());
+        let bytes = change.group.len() + bytes_of(&change.action);
         let mut waiting = self.waiting.borrow_mut();
-        while let Some((change, _)) = waiting.front() {
-            bytes += change.group.len() + bytes_of(&change.action);
-            if !next.is_empty() && bytes > REQUEST_BYTES_MAX {
-                break;
-            }
-            next.extend(waiting.pop_front());
+        match change.action {
+            // A deletion fences earlier changes that would create any group of its coordinator shard.
+            GroupAction::Delete => waiting.push_last(group, bytes, (change, then)),
+            _ => waiting.push(group, bytes, (change, then)),
         }
+    }
+
+    fn next(&self) -> (Vec<GroupChange>, Vec<Then>) {
+        let next = self.waiting.borrow_mut().take(REQUEST_BYTES_MAX);
         next.into_iter().unzip()
     }
 }
@@ -176,7 +179,7 @@ mod tests {
         let waiting = (0..)
             .zip(sizes)
             .map(|(number, size)| deletion(number, size));
-        changes.waiting.borrow_mut().extend(waiting);
+        waiting.for_each(|(change, then)| changes.push(change, then));
         let numbers = || {
             let (changes, waiting) = changes.next();
             assert_eq!(changes.len(), waiting.len());

@@ -5,6 +5,7 @@
 pub(crate) mod changes;
 pub mod claims;
 pub mod coordinator;
+mod fair_queue;
 pub(crate) mod log_ends;
 pub(crate) mod offsets_topic;
 
